@@ -15,7 +15,7 @@ KEY_VALUES = st.builds(
 )
 
 
-def frame(kv: kv_pb2.KeyValue) -> bytes:
+def encoded_kv(kv: kv_pb2.KeyValue) -> bytes:
     return kv_pb2.Event(kv=kv).SerializeToString()
 
 
@@ -24,14 +24,14 @@ def field(**header: int) -> bytes:
     return rpc_pb2.PutResponse(header=rpc_pb2.ResponseHeader(**header)).SerializeToString()
 
 
-@given(cluster_id=U64, member_id=U64, answers=st.lists(st.tuples(REVISIONS, TERMS), min_size=1, max_size=6))
-@example(cluster_id=1, member_id=1, answers=[(1, 0), (1, 1), (1, 0)])
+@given(cluster_id=U64, member_id=U64, headers=st.lists(st.tuples(REVISIONS, TERMS), min_size=1, max_size=6))
+@example(cluster_id=1, member_id=1, headers=[(1, 0), (1, 1), (1, 0)])
 def test_the_header_is_what_protobuf_would_write(
-    cluster_id: int, member_id: int, answers: list[tuple[int, int]]
+    cluster_id: int, member_id: int, headers: list[tuple[int, int]]
 ) -> None:
     """G-10 to G-12; one encoder over many terms."""
     encoder = HeaderEncoder(cluster_id, member_id)
-    for revision, term in answers:
+    for revision, term in headers:
         ids = {"cluster_id": cluster_id, "member_id": member_id}
         assert encoder.encode(revision, term) == field(**ids, revision=revision, raft_term=term)
         assert encoder.without_revision(term) == field(**ids, raft_term=term)
@@ -55,7 +55,7 @@ def test_revision_and_succeeded_are_read_without_parsing(revision: int, succeede
 @given(kvs=st.lists(KEY_VALUES, max_size=3), more=st.booleans(), count=COUNTS)
 def test_range(kvs: list[kv_pb2.KeyValue], more: bool, count: int) -> None:
     expected = rpc_pb2.RangeResponse(kvs=kvs, more=more, count=count)
-    body = b"".join(map(frame, kvs)) + responses.range_tail(more, count)
+    body = b"".join(map(encoded_kv, kvs)) + responses.range_tail(more, count)
     assert body == expected.SerializeToString()
     streamed = rpc_pb2.RangeStreamResponse(range_response=expected)
     assert responses.range_stream_response(body) == streamed.SerializeToString()
@@ -64,7 +64,7 @@ def test_range(kvs: list[kv_pb2.KeyValue], more: bool, count: int) -> None:
 
 @given(kvs=st.lists(KEY_VALUES, max_size=3))
 def test_delete_range(kvs: list[kv_pb2.KeyValue]) -> None:
-    body = responses.delete_body(len(kvs), [responses.as_prev_kv(frame(kv)) for kv in kvs])
+    body = responses.delete_body(len(kvs), [responses.as_prev_kv(encoded_kv(kv)) for kv in kvs])
     assert body == rpc_pb2.DeleteRangeResponse(deleted=len(kvs), prev_kvs=kvs).SerializeToString()
 
 
@@ -88,8 +88,8 @@ def test_txn(revision: int, kv: kv_pb2.KeyValue) -> None:
     )
     parts = [
         responses.SUCCEEDED,
-        responses.range_op_head(revision, len(frame(kv))) + frame(kv),
-        responses.put_op_head(revision, len(frame(kv))) + frame(kv),
+        responses.range_op_head(revision, len(encoded_kv(kv))) + encoded_kv(kv),
+        responses.put_op_head(revision, len(encoded_kv(kv))) + encoded_kv(kv),
         responses.delete_op_head(revision, 0),
         responses.txn_op_head(len(responses.SUCCEEDED)) + responses.SUCCEEDED,
     ]
@@ -99,5 +99,5 @@ def test_txn(revision: int, kv: kv_pb2.KeyValue) -> None:
 @given(watch_id=COUNTS, kv=KEY_VALUES, prev_kv=KEY_VALUES)
 def test_watch(watch_id: int, kv: kv_pb2.KeyValue, prev_kv: kv_pb2.KeyValue) -> None:
     expected = rpc_pb2.WatchResponse(watch_id=watch_id, fragment=True, events=[kv_pb2.Event(kv=kv, prev_kv=prev_kv)])
-    event = responses.watch_event(frame(kv) + responses.as_prev_kv(frame(prev_kv)))
+    event = responses.watch_event(encoded_kv(kv) + responses.as_prev_kv(encoded_kv(prev_kv)))
     assert responses.watch_id_field(watch_id) + responses.FRAGMENT + event == expected.SerializeToString()

@@ -1,7 +1,7 @@
 """A cluster of RawNodes in one process. The network and the disks are lists.
 
-The tests (`raft_script`, `raft_simulator`) decide what is delivered, saved or lost next. Every message is encoded and
-decoded, so that nodes share no objects.
+The tests (script.py, simulator.py) decide what is delivered, saved or lost next. Every message is encoded and decoded,
+so that nodes share no objects.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class Member:
             self.storage.create_snapshot(0, conf, pickle.dumps([]))
         self.saving: deque[Ready] = deque()
         self.synced = self.hard_state
-        """What a power cut leaves: a commit index that was saved alone may be lost."""
+        """The hard state after a power cut: a commit index that was saved alone may be lost."""
         self.committed: deque[Ready] = deque()
         """Their committed entries are still to be applied."""
         self.applied: list[Entry] = []
@@ -69,7 +69,7 @@ class Member:
         self.start()
 
     def start(self) -> None:
-        """Start from disk. The state machine begins with the newest snapshot."""
+        """Start from disk. The state machine starts with the newest snapshot."""
         checkpoint = self.storage.snapshot()
         self.state: list[Applied] = pickle.loads(checkpoint.data)
         self.conf = checkpoint.conf_state
@@ -93,7 +93,7 @@ class Member:
         self.reads.clear()
         self.up = False
 
-    # -- the shell's four steps ----------------------------------------------------------------
+    # -- the server's four steps ---------------------------------------------------------------
 
     def take_ready(self) -> Ready | None:
         """Do everything that a Ready asks for, except for the save."""
@@ -145,7 +145,7 @@ class Member:
                 try:
                     self.conf = self.node.apply_conf_change(decode_conf_change(entry.data))
                 except BadConfChange:
-                    pass  # every member refuses it, so the entry changes nothing
+                    pass  # every member rejects it, so the entry changes nothing
             self.state.append((entry.index, entry.term, entry.data))
             self.node.advance_apply(entry.index)
             self.applied.append(entry)
@@ -179,7 +179,7 @@ class Cluster:
         **options: Any,
     ) -> None:
         """bootstrapped: the first configuration is a snapshot at index 1, so that new members can get it. Otherwise the
-        log begins at index 1, and no member can join."""
+        log starts at index 1, and no member can join."""
         make_rng = rng or (lambda node_id: random.Random(node_id))
         members = conf.voters + conf.learners
         self.members = {
@@ -209,7 +209,7 @@ class Cluster:
         return True
 
     def settle(self, limit: int = 20_000) -> None:
-        """Deliver and save everything at once until nothing happens any more."""
+        """Deliver and save everything until nothing happens any more."""
         for _ in range(limit):
             busy = False
             for member in self.members.values():
@@ -224,7 +224,7 @@ class Cluster:
                 self.deliver(message)
             if not busy:
                 return
-        raise AssertionError("the cluster does not come to rest")
+        raise AssertionError("the cluster does not quiesce")
 
     def leader(self) -> Member | None:
         """The leader of the newest term, if any."""
@@ -233,7 +233,7 @@ class Cluster:
 
 
 def three(**options: Any) -> Cluster:
-    """Voters 1, 2 and 3. Node 1 leads in term 1, and no message is on the way."""
+    """Voters 1, 2 and 3. Node 1 leads in term 1, and no message is in flight."""
     return elected(3, **options)
 
 

@@ -10,12 +10,12 @@ caused, in order, then an empty line. Comments (#) belong to the block after the
     transfer I to          forget I             leader I transfers; I reports all peers unreachable
     settle                 deliver and save until nothing happens
     run I                  let node I take its Readys; nothing is delivered
-    deliver [from=I] [to=J] [type=MsgApp]       deliver the messages on the way, oldest first
-    lose [from=I] [to=J] [type=MsgApp]          lose the messages on the way
-    repeat                 send all messages on the way a second time, in reverse order
+    deliver [from=I] [to=J] [type=MsgApp]       deliver the messages in flight, oldest first
+    lose [from=I] [to=J] [type=MsgApp]          lose the messages in flight
+    repeat                 send all messages in flight a second time, in reverse order
     drop [from=I] [to=J] [type=MsgApp]          from now on such messages are lost
     cut I J ...            disconnect these nodes from the others              heal    end all drops
-    disk I stop|one|go     saves of I do not finish | the oldest finishes | all finish at once
+    disk I stop|one|go     saves of I do not finish | the oldest finishes | all finish immediately
     crash I [written]      stop I; this many of its unfinished saves are on disk       start I
     crash I written torn   the same, and this many entries of the next save
     wipe I                 start I with an empty disk and its old id
@@ -25,7 +25,7 @@ caused, in order, then an empty line. Comments (#) belong to the block after the
     log I                  print the entries in I's log
 
 Events:  n1 -> n2 message   n1 -x n2 lost message   n1 saves ..   n1 saved ..   n1 applies ..
-         n1 is leader of term 2   n1 reads ctx at 3   n1 refuses ..
+         n1 is leader of term 2   n1 reads ctx at 3   n1 rejects ..
 """
 
 from __future__ import annotations
@@ -139,7 +139,7 @@ class Script:
         self.stopped_disks: set[int] = set()
         self.quiet = False
 
-    # -- the frame ---------------------------------------------------------------------------------
+    # -- script parsing --------------------------------------------------------------------------------
 
     def rewrite(self, text: str) -> str:
         """The same script with what really happens below each line."""
@@ -161,7 +161,7 @@ class Script:
         try:
             command(*words[1:])
         except RaftError as e:
-            self._say(f"{'n' + words[1] if len(words) > 1 else words[0]} refuses: {type(e).__name__}: {e}")
+            self._say(f"{'n' + words[1] if len(words) > 1 else words[0]} rejects: {type(e).__name__}: {e}")
 
     def _say(self, event: str) -> None:
         if not self.quiet:
@@ -170,7 +170,7 @@ class Script:
     def _member(self, number: str) -> Member:
         return self.cluster.members[int(number)]
 
-    # -- commands ------------------------------------------------------------------------------------
+    # -- commands --------------------------------------------------------------------------------------
 
     def do_cluster(self, voters: str, *words: str) -> None:
         given = dict(word.split("=") for word in words)
@@ -232,7 +232,7 @@ class Script:
             if not self.cluster.queue:
                 return
             self._deliver(self.cluster.queue.pop(0))
-        raise AssertionError("the story does not end")
+        raise AssertionError("the cluster does not quiesce")
 
     def do_run(self, number: str) -> None:
         self._run(self._member(number))
@@ -354,7 +354,7 @@ class Script:
         if ready.hard_state is not None:
             term, vote, commit = ready.hard_state
             parts.append(f"term={term} vote={vote} commit={commit}")
-        return " ".join(parts) or "nothing, behind what it is saving"
+        return " ".join(parts) or "nothing, after the saves in flight"
 
     def _save_one(self, member: Member) -> None:
         ready = member.finish_save()
@@ -378,4 +378,4 @@ class Script:
         try:
             self.cluster.deliver(message)
         except RaftError as e:
-            self._say(f"n{message.to} refuses: {type(e).__name__}: {e}")
+            self._say(f"n{message.to} rejects: {type(e).__name__}: {e}")

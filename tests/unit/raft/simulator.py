@@ -68,14 +68,14 @@ class Options:
 
 
 @dataclass
-class Laws:
-    """What has happened so far, and therefore must never happen."""
+class Invariants:
+    """The history so far, and the safety properties that are checked against it."""
 
     leaders: dict[int, int] = field(default_factory=dict)
     votes: dict[tuple[int, int], int] = field(default_factory=dict)
     applied: dict[int, tuple[int, bytes]] = field(default_factory=dict)
     reads: dict[bytes, int] = field(default_factory=dict)
-    reads_answered: int = 0
+    reads_served: int = 0
 
     def on_message(self, message: Message) -> None:
         """A member votes only once per term, however often it crashes in between (thesis §3.8)."""
@@ -104,8 +104,8 @@ class Laws:
                 )
 
     def on_read(self, context: bytes, index: int) -> None:
-        """RF-36: a read sees everything that any member knew to be committed when the read began."""
-        self.reads_answered += 1
+        """RF-36: a read sees everything that any member knew to be committed when the read started."""
+        self.reads_served += 1
         assert index >= self.reads[context], f"stale read: {index}, committed were {self.reads[context]}"
 
 
@@ -117,7 +117,7 @@ def log_matching(one: Member, other: Member) -> None:
     same = False
     for index in range(last, lo - 1, -1):
         equal = a.term(index) == b.term(index)
-        assert equal or not same, f"logs of n{one.id} and n{other.id} differ at {index}, agree behind it"
+        assert equal or not same, f"logs of n{one.id} and n{other.id} differ at {index}, agree after it"
         same = same or equal
 
 
@@ -139,7 +139,7 @@ class Simulator:
             max_uncommitted_bytes=400,
             max_committed_size_per_ready=120,
         )
-        self.laws = Laws()
+        self.invariants = Invariants()
         self.cut: set[int] = set()
         """One side of the present partition."""
         self.counter = 0
@@ -147,18 +147,18 @@ class Simulator:
         self.seen_lead: set[tuple[int, int]] = set()
         self.safe_phase = True
 
-    # -- the world -----------------------------------------------------------------------------
+    # -- the faults ----------------------------------------------------------------------------
 
     def run(self, steps: int) -> None:
         members = list(self.cluster.members.values())
         for _ in range(steps):
-            self._mischief(members)
+            self._inject_faults(members)
             self._act(self.rng.choice(members))
             self._network()
             if self.rng.random() < 0.02:
                 log_matching(*self.rng.choices([m for m in members if m.up] or members, k=2))
 
-    def _mischief(self, members: list[Member]) -> None:
+    def _inject_faults(self, members: list[Member]) -> None:
         rng, o = self.rng, self.options
         if rng.random() < o.partition:
             self.cut = set(rng.sample(sorted(self.cluster.members), rng.randint(0, o.members - 1)))
@@ -173,7 +173,7 @@ class Simulator:
         for member in members:
             if not member.up and rng.random() < 0.05:
                 member.start()
-                self.laws.on_applied(member, 0)
+                self.invariants.on_applied(member, 0)
                 self.seen_applied[member.id] = len(member.state)
 
     def _act(self, member: Member) -> None:
@@ -207,20 +207,20 @@ class Simulator:
             member.finish_save()
             self._observe(member)
         for message in self.cluster.collect(member):
-            self.laws.on_message(message)
+            self.invariants.on_message(message)
             if message.type is MessageType.SNAP and rng.random() < 0.5:
                 # The transport may report at any time, but it must report.
                 member.node.report_snapshot(message.to, rng.random() < 0.7)
 
     def _observe(self, member: Member) -> None:
         if len(member.state) != self.seen_applied[member.id]:
-            self.laws.on_applied(member, min(self.seen_applied[member.id], len(member.state)))
+            self.invariants.on_applied(member, min(self.seen_applied[member.id], len(member.state)))
             self.seen_applied[member.id] = len(member.state)
         if member.node.is_leader and (member.id, member.node.term) not in self.seen_lead:
             self.seen_lead.add((member.id, member.node.term))
-            self.laws.on_leader(member)
+            self.invariants.on_leader(member)
         for read in member.reads:
-            self.laws.on_read(read.context, read.index)
+            self.invariants.on_read(read.context, read.index)
         member.reads.clear()
 
     def _network(self) -> None:
@@ -236,7 +236,7 @@ class Simulator:
             if self.cluster.deliver(message):
                 self._pump(self.cluster.members[message.to])
 
-    # -- clients ---------------------------------------------------------------------------------
+    # -- clients -------------------------------------------------------------------------------
 
     def _propose(self, member: Member) -> None:
         self.counter += 1
@@ -249,7 +249,7 @@ class Simulator:
     def _read(self, member: Member) -> None:
         self.counter += 1
         context = b"r%d" % self.counter
-        self.laws.reads[context] = max(m.node.committed for m in self.cluster.members.values() if m.up)
+        self.invariants.reads[context] = max(m.node.committed for m in self.cluster.members.values() if m.up)
         member.node.read_index(context)
 
     def _change_membership(self, member: Member) -> None:
@@ -263,7 +263,7 @@ class Simulator:
         except ProposalDropped:
             pass
 
-    # -- liveness ----------------------------------------------------------------------------------
+    # -- liveness ------------------------------------------------------------------------------
 
     def heal_and_demand_progress(self) -> None:
         """All faults end. Within a few election timeouts, a write and a read must succeed, and every member must catch

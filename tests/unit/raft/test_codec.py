@@ -1,4 +1,4 @@
-"""Round trips, damaged data, and fixed bytes of each type."""
+"""Round trips, corrupt data, and fixed bytes of each type."""
 
 from __future__ import annotations
 
@@ -101,12 +101,12 @@ def test_corrupt_data_is_rejected_or_has_another_value(
     bad = bytearray(good)
     bad[position] ^= data.draw(st.integers(1, 255))
     cut = bytes(bad[: data.draw(st.integers(0, len(bad)))])
-    for damaged in (bytes(bad), cut, good + b"\0", good[:position]):
+    for corrupt in (bytes(bad), cut, good + b"\0", good[:position]):
         try:
-            value = decode(damaged)
+            value = decode(corrupt)
         except WireError:
             continue
-        assert encode(value) == damaged
+        assert encode(value) == corrupt
 
 
 @pytest.mark.parametrize(("values", "encode", "decode"), CODECS)
@@ -134,7 +134,7 @@ def test_error_names_another_version(values: Any, encode: Any, decode: Any) -> N
         decode(b"\x02" + encode(value)[1:])
 
 
-def test_huge_count_is_rejected_at_once() -> None:
+def test_huge_count_is_rejected_immediately() -> None:
     with pytest.raises(WireError):
         decode_entries(b"\x01\xff\xff\xff\xff" + bytes(100))
 

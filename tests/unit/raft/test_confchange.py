@@ -1,4 +1,4 @@
-"""Membership changes: the configuration that follows from each change, and the changes that are refused."""
+"""Membership changes: the configuration that follows from each change, and the changes that are rejected."""
 
 from __future__ import annotations
 
@@ -39,14 +39,14 @@ def test_one_voter_more_or_less_is_simple() -> None:
     assert simple(conf, changes((LEARN, 3))) == ConfState(voters=(1, 2), learners=(3,))
 
 
-def test_two_voters_at_once_need_a_joint_configuration() -> None:
+def test_changing_two_voters_needs_a_joint_configuration() -> None:
     with pytest.raises(BadConfChange):
         simple(ConfState(voters=(1, 2)), changes((ADD, 3), (ADD, 4)))
     with pytest.raises(BadConfChange):
         simple(ConfState(voters=(1, 2)), changes((ADD, 3), (REMOVE, 1)))
 
 
-def test_demoted_voter_waits_until_the_old_half_is_left() -> None:
+def test_demoted_voter_votes_until_the_joint_configuration_is_left() -> None:
     joint = enter_joint(ConfState(voters=(1, 2, 3)), changes((LEARN, 3), (ADD, 4)), auto_leave=True)
     assert joint == ConfState((1, 2, 4), (), (1, 2, 3), (3,), True)
     assert leave_joint(joint) == ConfState((1, 2, 4), (3,))
@@ -74,7 +74,7 @@ def test_impossible_changes_are_rejected(conf: ConfState, change: ConfChange) ->
 
 
 def test_change_of_member_0_changes_nothing() -> None:
-    """RF-62: a refused change is recorded like this."""
+    """RF-62: a rejected change is recorded like this."""
     conf = ConfState(voters=(1, 2), learners=(3,))
     assert apply_change(conf, ConfChange(tuple(changes((REMOVE, 0))))) == conf
 

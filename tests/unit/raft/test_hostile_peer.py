@@ -1,7 +1,7 @@
-"""A member may send anything. The node answers, ignores it, or raises BadMessage or WalCorrupt.
+"""A member may send anything. The node responds, ignores it, or raises BadMessage or WalCorrupt.
 
-It never raises any other error. In particular, no message may cause an AssertionError, since those mean mistakes in our
-own code.
+It never raises any other error. In particular, no message may cause an AssertionError, since those mean bugs in our own
+code.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class Victim:
         self.storage.append([Entry(1, 1), Entry(1, 2)])
         self.node = RawNode(Config(id=1), self.storage, random.Random(0))
 
-    def play(self, event: Message | str) -> None:
+    def handle(self, event: Message | str) -> None:
         if isinstance(event, Message):
             self.node.step(event)
         elif event == "propose":
@@ -107,7 +107,7 @@ def test_follower_raises_only_documented_errors(events: list[Message | str]) -> 
     committed = term = 0
     for event in events:
         try:
-            victim.play(event)
+            victim.handle(event)
         except BadMessage:
             pass
         except WalCorrupt:
@@ -122,16 +122,16 @@ def test_follower_raises_only_documented_errors(events: list[Message | str]) -> 
 def test_leader_raises_only_documented_errors(events: list[Message | str]) -> None:
     victim = Victim()
     victim.node.campaign()
-    victim.play(Message(MessageType.PRE_VOTE_RESP, 1, 2, term=2))
+    victim.handle(Message(MessageType.PRE_VOTE_RESP, 1, 2, term=2))
     victim.drain()
-    victim.play(Message(MessageType.VOTE_RESP, 1, 2, term=2))
+    victim.handle(Message(MessageType.VOTE_RESP, 1, 2, term=2))
     victim.drain()
     assert victim.node.is_leader
     for event in events:
         if isinstance(event, Message):
             event.term = min(event.term, 2)
         try:
-            victim.play(event)
+            victim.handle(event)
             victim.drain()
         except BadMessage:
             pass

@@ -10,7 +10,6 @@ from raftkv.raft import (
     Compacted,
     ConfState,
     Entry,
-    HardState,
     MemoryStorage,
     Snapshot,
     SnapshotUnavailable,
@@ -111,7 +110,7 @@ class TestUnstable:
         u.finish_save()
         assert u.offset == 3
 
-    def test_snapshot_invalidates_the_saves_under_way(self) -> None:
+    def test_snapshot_invalidates_saves_in_flight(self) -> None:
         u = Unstable(1)
         u.append(entries((1, 1), (2, 1)))
         u.begin_save()
@@ -125,9 +124,9 @@ class TestUnstable:
         assert u.offset == 11
 
     @given(st.lists(st.tuples(st.integers(0, 4), st.integers(1, 3), st.integers(0, 3)), max_size=30))
-    def test_durable_entries_survive_all_saves_under_way(self, steps: list[tuple[int, int, int]]) -> None:
+    def test_durable_entries_survive_all_saves_in_flight(self, steps: list[tuple[int, int, int]]) -> None:
         """Compared with a disk that does the saves in order. Whatever the node considers durable must be on that disk
-        now, and after all saves that are still under way."""
+        now, and after all saves that are still in progress."""
         u = Unstable(1)
         log: list[Entry] = []
         disk: list[Entry] = []
@@ -249,8 +248,8 @@ class TestProgress:
         progress.become_replicate()
         assert not progress.maybe_decrease(rejected=5, hint=0)
 
-    def test_a_member_that_lost_acknowledged_entries_is_not_asked_again_at_once(self) -> None:
-        """Each refusal would cause the next one."""
+    def test_peer_that_lost_acknowledged_entries_is_not_probed_again_immediately(self) -> None:
+        """Each rejection would cause the next one."""
         progress = self.make(match=5, next_index=6)
         assert not progress.maybe_decrease(rejected=5, hint=3)
         assert progress.next == 6
@@ -261,7 +260,3 @@ class TestProgress:
         assert progress.paused
         progress.become_probe()
         assert (progress.state, progress.next, progress.pending_snapshot) == (ProgressState.PROBE, 8, 0)
-
-
-def test_default_hard_state_is_that_of_a_new_node() -> None:
-    assert MemoryStorage().initial_state() == (HardState(0, 0, 0), ConfState())

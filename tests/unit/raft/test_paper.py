@@ -36,7 +36,7 @@ T = MessageType
 
 
 class Solo:
-    """Node 1 of voters 1..n. Its disk saves at once unless a test says otherwise."""
+    """Node 1 of voters 1..n. Its disk saves immediately unless a test says otherwise."""
 
     def __init__(self, voters: int = 3, log: tuple[int, ...] = (), **options: Any) -> None:
         hard = options.pop("hard", HardState(max(log, default=0)))
@@ -45,7 +45,7 @@ class Solo:
         options.setdefault("pre_vote", False)
         options.setdefault("check_quorum", False)
         self.node = RawNode(Config(id=1, **options), self.storage, random.Random(1))
-        self.at_once: list[Message] = []
+        self.before_sync: list[Message] = []
         self.after_sync: list[Message] = []
         self.applied: list[Entry] = []
 
@@ -60,7 +60,7 @@ class Solo:
     def settle(self) -> None:
         while self.node.has_ready():
             ready = self.node.ready()
-            self.at_once += ready.messages
+            self.before_sync += ready.messages
             self.save(ready)
             self.after_sync += ready.messages_after_sync
             self.applied += ready.committed_entries
@@ -68,11 +68,11 @@ class Solo:
                 self.node.advance_apply(ready.committed_entries[-1].index)
 
     def step(self, kind: MessageType, sender: int = 2, **fields: Any) -> list[Message]:
-        """Handle a message, and return the answers."""
-        self.at_once, self.after_sync = [], []
+        """Handle a message, and return the responses."""
+        self.before_sync, self.after_sync = [], []
         self.node.step(Message(kind, 1, sender, **fields))
         self.settle()
-        return self.at_once + self.after_sync
+        return self.before_sync + self.after_sync
 
     def lead(self, *followers: int) -> None:
         self.node.campaign()
@@ -103,11 +103,11 @@ def test_messages_of_an_old_term_are_rejected() -> None:
 
 
 @pytest.mark.parametrize("check_quorum", [True, False])
-def test_leader_of_an_older_term_is_told_the_newer_one(check_quorum: bool) -> None:
+def test_leader_of_an_older_term_learns_the_newer_one(check_quorum: bool) -> None:
     """RF-10."""
     solo = Solo(log=(3,), check_quorum=check_quorum)
-    answers = [(m.type, m.term) for m in solo.step(T.HEARTBEAT, term=2)]
-    assert answers == ([(T.HEARTBEAT_RESP, 3)] if check_quorum else [])
+    responses = [(m.type, m.term) for m in solo.step(T.HEARTBEAT, term=2)]
+    assert responses == ([(T.HEARTBEAT_RESP, 3)] if check_quorum else [])
 
 
 def test_follower_campaigns_after_the_randomized_election_timeout() -> None:
@@ -128,7 +128,7 @@ def test_follower_campaigns_after_the_randomized_election_timeout() -> None:
 
 
 @pytest.mark.parametrize(
-    ("answers", "role"),
+    ("responses", "role"),
     [
         ([True], Role.CANDIDATE),
         ([True, True], Role.LEADER),
@@ -136,12 +136,12 @@ def test_follower_campaigns_after_the_randomized_election_timeout() -> None:
         ([False, False, False], Role.FOLLOWER),
     ],
 )
-def test_a_majority_of_votes_wins(answers: list[bool], role: Role) -> None:
+def test_a_majority_of_votes_wins(responses: list[bool], role: Role) -> None:
     """Paper §5.2: a candidate wins if it receives votes from a majority of the full cluster."""
     solo = Solo(voters=5)
     solo.node.campaign()
     solo.settle()
-    for sender, granted in enumerate(answers, start=2):
+    for sender, granted in enumerate(responses, start=2):
         solo.step(T.VOTE_RESP, sender, term=1, reject=not granted)
     assert solo.node.status().role is role
 
@@ -209,12 +209,12 @@ def test_own_vote_of_an_earlier_election_does_not_count() -> None:
     assert (solo.node.is_leader, solo.node.term) == (True, 2)
 
 
-def test_new_leader_sends_appends_at_once() -> None:
+def test_new_leader_sends_appends_immediately() -> None:
     """Paper §5.2: a new leader sends messages to all others to establish its authority. RF-07: they have an empty
     entry."""
     solo = Solo(log=(1,))
     solo.lead()
-    appends = [m for m in solo.at_once if m.type is T.APP]
+    appends = [m for m in solo.before_sync if m.type is T.APP]
     assert [(m.to, m.index, m.log_term, m.entries) for m in appends] == [
         (2, 1, 1, [Entry(2, 2)]),
         (3, 1, 1, [Entry(2, 2)]),
@@ -235,7 +235,7 @@ def test_appends_to_a_slow_follower_increase_with_each_acknowledgement() -> None
     indexes = [entry.index for messages in sent for m in messages if m.to == 3 for entry in m.entries]
     assert indexes == list(range(1, 42)), "each once, in order, and all of them"
     sizes = [sum(len(m.entries) for m in messages if m.to == 3) for messages in sent]
-    in_flight = [sum(sizes[: answers + 1]) - answers for answers in range(len(sizes))]
+    in_flight = [sum(sizes[: responses + 1]) - responses for responses in range(len(sizes))]
     assert max(in_flight) == 16, "it grows to what may be in flight"
 
 
@@ -253,7 +253,7 @@ def test_appends_to_a_slow_follower_increase_with_each_acknowledgement() -> None
 def test_follower_checks_the_previous_entry_and_removes_conflicts(
     theirs: tuple[int, int, list[Entry]], expected_log: list[int], reject: bool
 ) -> None:
-    """Paper §5.3: refuse an append if the entry before it is missing; delete a conflicting entry and all that follow
+    """Paper §5.3: reject an append if the entry before it is missing; delete a conflicting entry and all that follow
     it. A late, short append must not delete anything."""
     solo = Solo(log=(1, 1, 1))
     index, log_term, new = theirs
@@ -389,12 +389,12 @@ def test_follower_defends_its_leader_except_in_a_transfer() -> None:
     for transfer in (False, True):
         solo = Solo(check_quorum=True)
         solo.step(T.HEARTBEAT, 2, term=1)
-        answers = solo.step(T.VOTE, 3, term=2, index=9, log_term=1, transfer=transfer)
-        assert bool(answers) is transfer
+        responses = solo.step(T.VOTE, 3, term=2, index=9, log_term=1, transfer=transfer)
+        assert bool(responses) is transfer
 
 
 def test_pre_vote_changes_neither_term_nor_vote() -> None:
-    """Thesis §9.6; RF-02. A granted pre-vote has the term of the possible election, a refused one has the voter's own
+    """Thesis §9.6; RF-02. A granted pre-vote has the term of the possible election, a rejected one has the voter's own
     term."""
     solo = Solo(log=(1,))
     (grant,) = solo.step(T.PRE_VOTE, 2, term=7, index=1, log_term=1)
@@ -413,8 +413,8 @@ def test_vote_response_has_the_commit_index() -> None:
     assert solo.node.committed == 1
 
 
-def test_single_voter_answers_reads_after_its_first_commit() -> None:
-    """RF-32, RF-30: after a restart, the commit index on disk may be lower than that of earlier answers."""
+def test_sole_voter_serves_reads_after_its_first_commit() -> None:
+    """RF-32, RF-30: after a restart, the commit index on disk may be lower than that of earlier reads."""
     solo = Solo(voters=1, log=(1, 1))
     solo.node.campaign()
     solo.save(solo.node.ready())
@@ -434,8 +434,8 @@ def test_pending_reads_are_limited() -> None:
     assert solo.node.status().pending_reads == 2
 
 
-def test_late_answer_of_an_old_round_is_ignored() -> None:
-    """RF-33: the late answer of an old round is ignored."""
+def test_late_response_of_an_old_round_is_ignored() -> None:
+    """RF-33."""
     solo = Solo()
     solo.lead()
     solo.step(T.APP_RESP, 2, term=1, index=1)
@@ -447,7 +447,7 @@ def test_late_answer_of_an_old_round_is_ignored() -> None:
 
 
 def test_follower_does_not_forward_reads_of_other_members() -> None:
-    """The sender wrongly takes this follower for the leader. The answer would not reach the sender."""
+    """The sender wrongly believes that this follower is the leader. The response would not reach the sender."""
     solo = Solo()
     solo.step(T.HEARTBEAT, 2, term=1)
     assert solo.step(T.READ_INDEX, 3, context=b"r") == []
@@ -513,7 +513,7 @@ def test_proposals_of_one_call_are_accepted_together_or_not_at_all() -> None:
 
 
 def test_committed_proposals_are_not_uncommitted_while_they_wait_to_be_applied() -> None:
-    """A leader applies nothing while its store is defragmented, and the other members go on writing."""
+    """A leader applies nothing while its store is defragmented, and the other members continue writing."""
     solo = Solo(voters=1, max_uncommitted_bytes=4, max_committed_size_per_ready=1)
     solo.node.campaign()
     solo.settle()
@@ -526,7 +526,7 @@ def test_committed_proposals_are_not_uncommitted_while_they_wait_to_be_applied()
 
 
 def test_proposals_that_wait_to_be_applied_are_bounded_too() -> None:
-    """They are in memory. The clients of a leader that applies nothing for minutes try again and again."""
+    """They are in memory. The clients of a leader that applies nothing for minutes keep retrying."""
     solo = Solo(voters=1, max_unapplied_bytes=8)
     solo.node.campaign()
     solo.settle()
@@ -541,8 +541,8 @@ def test_proposals_that_wait_to_be_applied_are_bounded_too() -> None:
     solo.node.propose([b"e"])
 
 
-def test_a_new_leader_counts_what_earlier_ones_have_left_to_apply() -> None:
-    """A delete that takes minutes holds up all members. If each new leader began at zero, the log would still grow."""
+def test_new_leader_counts_unapplied_entries_of_earlier_terms() -> None:
+    """A delete that takes minutes blocks all members. If each new leader started at zero, the log would still grow."""
     solo = Solo(max_unapplied_bytes=8)
     solo.step(T.APP, term=1, entries=[Entry(1, 1, data=b"abcdefgh")])
     solo.lead()
@@ -555,7 +555,7 @@ def test_a_new_leader_counts_what_earlier_ones_have_left_to_apply() -> None:
 
 def test_rejected_membership_change_does_not_count_as_uncommitted() -> None:
     """RF-60: it enters the log as an empty entry. If its data were counted, it would never be subtracted, and in the
-    end every proposal would be refused (simulator, seed 651)."""
+    end every proposal would be rejected (simulator, seed 651)."""
     solo = Solo(voters=1)
     solo.node.campaign()
     solo.settle()

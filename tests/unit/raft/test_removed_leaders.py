@@ -12,7 +12,7 @@ from tests.unit.raft.cluster import Cluster, Member
 MAX_TICKS = 200
 
 
-class Room(Cluster):
+class LossyCluster(Cluster):
     """Voters, then learners. `loses` decides which messages are lost."""
 
     def __init__(self, voters: int, learners: int = 0) -> None:
@@ -53,86 +53,86 @@ class Room(Cluster):
 @pytest.mark.parametrize("learners", [0, 1])
 @pytest.mark.parametrize("voters", [2, 3, 4, 5, 7])
 def test_leaders_can_be_removed_until_one_voter_is_left(voters: int, learners: int) -> None:
-    room = Room(voters, learners)
+    cluster = LossyCluster(voters, learners)
     for _ in range(voters - 1):
-        leaver = room.elect()
-        room.remove(leaver)
+        leaver = cluster.elect()
+        cluster.remove(leaver)
         assert not leaver.node.is_leader
-        assert all(room.knows(each, leaver) for each in room.running), "before it leaves, all know"
+        assert all(cluster.knows(each, leaver) for each in cluster.running), "before it leaves, all know"
         leaver.crash()
-    last = room.elect()
+    last = cluster.elect()
     last.node.propose([b"alone"])
-    room.settle()
+    cluster.settle()
     assert last.state[-1][2] == b"alone"
     assert last.conf.voters == (last.id,)
 
 
 @pytest.mark.parametrize("voters", [2, 3, 5])
-def test_next_leader_is_elected_at_once(voters: int) -> None:
+def test_next_leader_is_elected_immediately(voters: int) -> None:
     """Without waiting for an election timeout, because no client can write in that time."""
-    room = Room(voters)
-    leaver = room.elect()
-    room.remove(leaver)
+    cluster = LossyCluster(voters)
+    leaver = cluster.elect()
+    cluster.remove(leaver)
     leaver.crash()
-    for member in room.running:
+    for member in cluster.running:
         member.node.tick()
-    room.settle()
-    leader = room.leader()
+    cluster.settle()
+    leader = cluster.leader()
     assert leader is not None
     assert leader.conf.voters[0] == leader.id
 
 
 def test_follower_learns_that_it_was_removed() -> None:
-    """A client of that follower waits for the answer."""
-    room = Room(3)
-    room.remove(room.members[2])
-    assert room.knows(room.members[2], room.members[2])
+    """A client of that follower waits for the response."""
+    cluster = LossyCluster(3)
+    cluster.remove(cluster.members[2])
+    assert cluster.knows(cluster.members[2], cluster.members[2])
 
 
 @pytest.mark.parametrize("voters", [2, 3, 4, 5, 7])
-def test_vote_responses_tell_that_the_removal_is_committed(voters: int) -> None:
-    """The removed leader sends nothing, but it still answers."""
-    room = Room(voters)
-    leaver = room.elect()
-    room.loses = lambda message: message.sender == leaver.id and room.knows(leaver, leaver)
-    room.remove(leaver)
-    others = [each for each in room.running if each is not leaver]
-    assert room.knows(leaver, leaver)
-    assert not any(room.knows(each, leaver) for each in others)
+def test_vote_responses_show_that_the_removal_is_committed(voters: int) -> None:
+    """The removed leader sends nothing, but it still responds."""
+    cluster = LossyCluster(voters)
+    leaver = cluster.elect()
+    cluster.loses = lambda message: message.sender == leaver.id and cluster.knows(leaver, leaver)
+    cluster.remove(leaver)
+    others = [each for each in cluster.running if each is not leaver]
+    assert cluster.knows(leaver, leaver)
+    assert not any(cluster.knows(each, leaver) for each in others)
     responses = (MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP)
-    room.loses = lambda message: message.sender == leaver.id and message.type not in responses
-    assert room.elect() is not leaver
-    room.settle()
+    cluster.loses = lambda message: message.sender == leaver.id and message.type not in responses
+    assert cluster.elect() is not leaver
+    cluster.settle()
 
 
 def test_slow_follower_may_be_half_of_the_remaining_members() -> None:
     """It gets nothing until the leader has gone, and is needed then."""
-    room = Room(3)
-    leaver, quick, slow = (room.members[each] for each in (1, 2, 3))
-    room.loses = lambda message: message.to == slow.id
+    cluster = LossyCluster(3)
+    leaver, quick, slow = (cluster.members[each] for each in (1, 2, 3))
+    cluster.loses = lambda message: message.to == slow.id
     leaver.node.propose([b"x"])
-    room.remove(leaver)
-    assert room.knows(quick, leaver)
-    assert not room.knows(slow, leaver)
+    cluster.remove(leaver)
+    assert cluster.knows(quick, leaver)
+    assert not cluster.knows(slow, leaver)
     leaver.crash()
-    room.loses = lambda _message: False
-    assert room.elect() is quick
-    room.settle()
-    assert room.knows(slow, leaver)
+    cluster.loses = lambda _message: False
+    assert cluster.elect() is quick
+    cluster.settle()
+    assert cluster.knows(slow, leaver)
 
 
 def test_vote_response_tells_the_candidate_that_the_quorum_is_smaller() -> None:
     """Of 4 voters, the leader is removed and another one is disconnected. The two others are a quorum of the new
     configuration, but not of the old one."""
-    room = Room(4)
-    leaver, informed, candidate, away = (room.members[each] for each in (1, 2, 3, 4))
-    room.loses = lambda message: message.to != informed.id and room.knows(leaver, leaver)
-    room.remove(leaver)
-    assert (room.knows(informed, leaver), room.knows(candidate, leaver)) == (True, False)
+    cluster = LossyCluster(4)
+    leaver, informed, candidate, away = (cluster.members[each] for each in (1, 2, 3, 4))
+    cluster.loses = lambda message: message.to != informed.id and cluster.knows(leaver, leaver)
+    cluster.remove(leaver)
+    assert (cluster.knows(informed, leaver), cluster.knows(candidate, leaver)) == (True, False)
     leaver.crash()
     away.crash()
-    room.loses = lambda _message: False
+    cluster.loses = lambda _message: False
     for _ in range(MAX_TICKS):
         candidate.node.tick()
-        room.settle()
+        cluster.settle()
     assert candidate.node.is_leader

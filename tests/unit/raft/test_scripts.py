@@ -16,13 +16,13 @@ SCRIPTS = sorted((Path(__file__).parent / "scripts").glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
-def test_story(path: Path) -> None:
-    told = path.read_text()
-    happened = Script().rewrite(told)
+def test_script(path: Path) -> None:
+    expected = path.read_text()
+    actual = Script().rewrite(expected)
     if os.environ.get("RAFTKV_REWRITE"):
-        path.write_text(happened)
+        path.write_text(actual)
         return
-    assert happened == told
+    assert actual == expected
 
 
 def test_there_are_scripts() -> None:

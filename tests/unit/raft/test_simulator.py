@@ -43,6 +43,6 @@ def test_the_same_seed_gives_the_same_history() -> None:
 def test_simulator_has_elections_writes_and_reads() -> None:
     """Otherwise the other tests would check nothing."""
     runs = [_run(seed) for seed in range(6)]
-    assert sum(len(run.laws.leaders) for run in runs) > 6
-    assert sum(len(run.laws.applied) for run in runs) > 200
-    assert sum(run.laws.reads_answered for run in runs) > 50
+    assert sum(len(run.invariants.leaders) for run in runs) > 6
+    assert sum(len(run.invariants.applied) for run in runs) > 200
+    assert sum(run.invariants.reads_served for run in runs) > 50

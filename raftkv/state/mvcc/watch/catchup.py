@@ -90,9 +90,9 @@ class Catchup:
         self._history = history
         self._events = events
         self._scans: deque[CatchupScan] = deque()
-        """In round-robin order, at most MAX_WALKS."""
+        """In round-robin order, at most MAX_SCANS."""
         self._waiting: dict[Watcher, None] = {}
-        """Watchers that wait because there are MAX_WALKS already."""
+        """Watchers that wait because there are MAX_SCANS already."""
 
     def __bool__(self) -> bool:
         return bool(self._scans)

@@ -10,12 +10,12 @@ from raftkv.state.auth import ROOT, Identity
 from tests.unit.state.apply.support import Machine, Request, raw
 
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
-EVER = 1 << 60
-"""An authRevision that does not get old."""
+NEVER_STALE = 1 << 60
+"""An authRevision that is never stale."""
 HASH = b"$2b$04$hash"
 
 
-def as_user(user: str, request: Request, revision: int = EVER) -> Request:
+def as_user(user: str, request: Request, revision: int = NEVER_STALE) -> Request:
     return Kind.AS_USER, encode_as_user(Identity(user, revision), *request)
 
 
@@ -70,7 +70,7 @@ def forbid(role: str, key: bytes, range_end: bytes = b"") -> Request:
     return Kind.ROLE_REVOKE_PERMISSION, raw(request)
 
 
-def turn_on(machine: Machine) -> None:
+def enable_auth(machine: Machine) -> None:
     """Enable authentication with four users. root and admin are administrators. alice may read r/, write w/, and do
     both in x/. bob has no permissions."""
     requests = [

@@ -18,7 +18,7 @@ def machine() -> Iterator[Machine]:
 
 @pytest.fixture(scope="module")
 def shared_machine() -> Iterator[Machine]:
-    """One machine for all examples of a test. Each example begins with `reset`, and none may commit."""
+    """One machine for all examples of a test. Each example starts with `reset`, and none may commit."""
     machine = Machine()
     yield machine
     machine.close()

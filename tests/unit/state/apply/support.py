@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import shutil
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeAlias
@@ -115,7 +116,7 @@ class Machine:
         hashed = run_to_end(self.store.hash_kv(self.backend.read, 0))
         return hashed[:3]
 
-    def install_copy_of(self, other: Machine) -> None:
+    def install_snapshot_of(self, other: Machine) -> None:
         """A snapshot replaces the store while the process runs (RF-45)."""
         copy = other.backend.begin_snapshot()
         received = ReceivedSnapshot(self.directory, copy.size_bytes)
@@ -155,6 +156,12 @@ class Machine:
         self.backend._env.close()
         os.close(self.backend._fd)
         self.backend._lock.release()
+
+
+@contextmanager
+def machines(count: int) -> Iterator[list[Machine]]:
+    with ExitStack() as stack:
+        yield [stack.enter_context(closing(Machine())) for _ in range(count)]
 
 
 def entry(index: int, requests: Sequence[Request]) -> Entry:
@@ -232,7 +239,7 @@ def raw(message: Message) -> bytes:
 
 
 def plain(applied: Sequence[Applied]) -> list[tuple[int, int, list[Any]]]:
-    """The results in a form that can be compared: a refusal becomes its class."""
+    """The results in a form that can be compared: a rejection becomes its class."""
     return [(each.proposer, each.number, [outcome(result) for result in each.results]) for each in applied]
 
 

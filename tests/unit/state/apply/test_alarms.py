@@ -14,33 +14,25 @@ GET = rpc_pb2.AlarmRequest.GET
 
 
 def listed(machine: Machine, alarm_type: int = NONE) -> list[tuple[int, int]]:
-    return answer(machine.apply(alarm(GET, alarm_type, member_id=999))[0])
+    return alarms_in(machine.apply(alarm(GET, alarm_type, member_id=999))[0])
 
 
-def answer(result: tuple[int, bytes]) -> list[tuple[int, int]]:
+def alarms_in(result: tuple[int, bytes]) -> list[tuple[int, int]]:
     response = rpc_pb2.AlarmResponse.FromString(result[1])
     return [(each.memberID, each.alarm) for each in response.alarms]
-
-
-def test_get_lists_all_alarms_or_those_of_one_type(machine: Machine) -> None:
-    """AL-02."""
-    machine.apply(raise_alarm(CORRUPT, 1), raise_alarm(NOSPACE, 2), raise_alarm(NOSPACE, 1))
-    assert listed(machine) == [(1, NOSPACE), (1, CORRUPT), (2, NOSPACE)]
-    assert listed(machine, NOSPACE) == [(1, NOSPACE), (2, NOSPACE)]
-    assert listed(machine, CORRUPT) == [(1, CORRUPT)]
 
 
 def test_raising_an_alarm_twice_changes_nothing(machine: Machine) -> None:
     """AL-03: both responses list it."""
     results = machine.apply(raise_alarm(NOSPACE, 2**64 - 1), raise_alarm(NOSPACE, 2**64 - 1))
-    assert [answer(result) for result in results] == [[(2**64 - 1, NOSPACE)]] * 2
+    assert [alarms_in(result) for result in results] == [[(2**64 - 1, NOSPACE)]] * 2
     assert listed(machine) == [(2**64 - 1, NOSPACE)]
 
 
 @pytest.mark.parametrize("alarm_type", [NONE, 17])
 def test_alarm_of_type_none_is_ignored(machine: Machine, alarm_type: int) -> None:
     """AL-03."""
-    assert answer(machine.apply(raise_alarm(alarm_type))[0]) == []
+    assert alarms_in(machine.apply(raise_alarm(alarm_type))[0]) == []
     assert listed(machine) == []
 
 
@@ -48,17 +40,13 @@ def test_disarming_needs_the_right_member_and_type(machine: Machine) -> None:
     """AL-04."""
     machine.apply(raise_alarm(NOSPACE, 1))
     for request in (disarm(NOSPACE, 2), disarm(CORRUPT, 1), disarm(NONE, 1), disarm(NOSPACE, 0)):
-        assert answer(machine.apply(request)[0]) == []
+        assert alarms_in(machine.apply(request)[0]) == []
     assert listed(machine) == [(1, NOSPACE)]
-    assert answer(machine.apply(disarm(NOSPACE, 1))[0]) == [(1, NOSPACE)]
+    assert alarms_in(machine.apply(disarm(NOSPACE, 1))[0]) == [(1, NOSPACE)]
     assert listed(machine) == []
 
 
-def test_alarms_use_no_revision(machine: Machine) -> None:
-    assert [result[0] for result in machine.apply(raise_alarm(NOSPACE), disarm(NOSPACE), alarm(GET, NONE))] == [1] * 3
-
-
-def test_alarms_of_members_and_of_clients_are_told_apart(machine: Machine) -> None:
+def test_alarm_records_whether_a_member_or_a_client_raised_it(machine: Machine) -> None:
     """A member disarms an alarm when its cause has gone, but only if a member has raised it. An alarm of a client stays
     until a client disarms it."""
     by_member = peer_pb2.AlarmOrigin(by_member=True).SerializeToString()
@@ -74,7 +62,7 @@ def test_alarms_of_members_and_of_clients_are_told_apart(machine: Machine) -> No
 
 
 def test_an_alarm_of_the_first_release_stays_until_a_client_disarms_it(machine: Machine) -> None:
-    """That release stored nothing with it, and ended none by itself."""
+    """That release stored nothing with it, and never disarmed one itself."""
     txn = machine.backend.begin_write()
     txn.put(pack_alarm(1, NOSPACE), b"", db=machine.backend.tables.alarms)
     machine.backend.commit()

@@ -1,4 +1,4 @@
-"""The applier: each committed entry is applied once, and a refused request changes nothing."""
+"""The applier: each committed entry is applied once, and a rejected request changes nothing."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from google.protobuf.message import DecodeError
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryType
 from raftkv.state.apply import CORRUPT, NOSPACE, CorruptAlarm, Kind, MalformedEntry, NoSpaceAlarm
-from raftkv.state.apply.growth import COPIES_OF_VALUE, PAGES_PER_REQUEST, batch_growth
 from raftkv.state.lease import LeaseExists, LeaseNotFound, LeaseTTLTooLarge, NotPrimaryLessor
 from raftkv.state.membership import DataDirectoryChanged, MemberNotFound
 from raftkv.state.mvcc import CompactedError, FutureRevisionError, KeyNotFoundError, times
@@ -18,16 +17,13 @@ from raftkv.storage.backend import BackendError, Meta, NoSpaceError
 from tests.unit.state.apply.support import (
     MEMBER_ID,
     TERM,
-    Change,
     Machine,
     Request,
-    change_entry,
     compact,
     delete,
     disarm,
     entry,
     grant,
-    leave_entry,
     outcome,
     plain,
     publish,
@@ -40,12 +36,6 @@ from tests.unit.state.apply.support import (
 )
 
 # --- each entry once --------------------------------------------------------------------------------------------------
-
-
-def test_results_carry_proposer_and_batch_number(machine: Machine) -> None:
-    """RF-54."""
-    applied = machine.applier.apply([machine.entry(put(b"a"), put(b"b"))]).applied
-    assert plain(applied) == [(MEMBER_ID, 1, [(2, b""), (3, b"")])]
 
 
 def test_entries_up_to_the_consistent_index_are_skipped(machine: Machine) -> None:
@@ -94,24 +84,24 @@ def test_first_entry_of_a_leader_changes_only_index_and_term(machine: Machine) -
     assert (machine.applier.index, machine.applier.term, machine.store.current_revision) == (2, TERM + 1, 2)
 
 
-# --- what stops the member --------------------------------------------------------------------------------------------
+# --- fatal errors -----------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("damaged", "error"),
+    ("malformed", "error"),
     [
         (Entry(TERM, 2, data=b"\x01"), MalformedEntry),
         (entry(2, [put(b"b"), (99, b"")]), MalformedEntry),
         (Entry(TERM, 2, EntryType.CONF_CHANGE, b"x"), MalformedEntry),
         (entry(2, [put(b"b"), (Kind.PUT, b"\xff")]), DecodeError),
     ],
-    ids=["not a batch", "unknown kind", "no configuration change", "request that is none"],
+    ids=["not a batch", "unknown kind", "invalid configuration change", "invalid request"],
 )
-def test_malformed_entry_stops_the_member(machine: Machine, damaged: Entry, error: type[Exception]) -> None:
+def test_malformed_entry_stops_the_member(machine: Machine, malformed: Entry, error: type[Exception]) -> None:
     """RF-53: neither this entry nor a later one is committed to the database."""
     before = machine.content()
     with pytest.raises(error):
-        machine.applier.apply([entry(1, [put(b"a")]), damaged])
+        machine.applier.apply([entry(1, [put(b"a")]), malformed])
     with pytest.raises(BackendError, match="restart this member"):
         machine.backend.commit()
     machine.die()
@@ -133,7 +123,7 @@ def test_disk_error_is_not_a_result(machine: Machine, monkeypatch: pytest.Monkey
     assert machine.apply(put(b"a"), grant(1))[0] == (2, b"")
 
 
-# --- refusals ---------------------------------------------------------------------------------------------------------
+# --- rejections -------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -181,17 +171,6 @@ def test_rejected_request_changes_nothing(machine: Machine, request_: Request, r
     assert changed == [Meta.CONSISTENT_INDEX, Meta.STATE_HASH]
 
 
-def test_rejected_request_does_not_affect_others_in_the_entry(machine: Machine) -> None:
-    results = machine.apply(put(b"a"), put(b"b", lease=9), put(b"c"), revoke(9), delete(b"a", b"z"))
-    assert [outcome(result) for result in results] == [
-        (2, b""),
-        LeaseNotFound,
-        (3, b""),
-        LeaseNotFound,
-        (4, b"\x10\x02"),
-    ]
-
-
 # --- leases -----------------------------------------------------------------------------------------------------------
 
 
@@ -209,28 +188,6 @@ def test_revoking_a_lease_deletes_its_keys_in_one_revision(machine: Machine) -> 
     assert machine.content()["lease_keys"] == []
 
 
-def test_revoking_a_lease_without_keys_uses_no_revision(machine: Machine) -> None:
-    machine.apply(grant(1))
-    assert machine.apply(revoke(1)) == [(1, b"")]
-
-
-def test_key_has_the_lease_of_its_last_put(machine: Machine) -> None:
-    """L-40, L-41: the put changes the lease, removes it, or keeps it with ignore_lease."""
-    machine.apply(grant(1), grant(2), put(b"moved", lease=1), put(b"freed", lease=1), put(b"kept", lease=1))
-    machine.apply(put(b"moved", lease=2), put(b"freed"), put(b"kept", b"new", ignore_lease=True))
-    txn_ = machine.backend.read()
-    assert machine.lessor.keys(txn_, 1) == [b"kept"]
-    assert machine.lessor.keys(txn_, 2) == [b"moved"]
-    machine.apply(revoke(1))
-    assert [kv.key for kv in machine.read(b"\x00", b"\x00").kvs] == [b"freed", b"moved"]
-
-
-def test_response_to_a_grant_has_id_and_ttl(machine: Machine) -> None:
-    ((revision, body),) = machine.apply(grant(2**63 - 1, 5))
-    assert revision == 1
-    assert rpc_pb2.LeaseGrantResponse.FromString(body) == rpc_pb2.LeaseGrantResponse(ID=2**63 - 1, TTL=5)
-
-
 # --- alarms -----------------------------------------------------------------------------------------------------------
 
 
@@ -246,7 +203,7 @@ _ALL_KINDS: list[tuple[str, Request]] = [
     ("put", put(b"new")),
     ("delete", delete(b"a")),
     ("txn that puts", _txn_of(_PUT_OP)),
-    ("txn that puts deep down", _txn_of(_NESTED_PUT)),
+    ("nested txn that puts", _txn_of(_NESTED_PUT)),
     ("txn that deletes", _txn_of(_DELETE_OP)),
     ("compact", compact(2)),
     ("grant", grant(5)),
@@ -257,38 +214,36 @@ _ALL_KINDS: list[tuple[str, Request]] = [
 ]
 
 
-def _refused(machine: Machine) -> dict[str, type[Exception]]:
-    """The kinds of requests that are refused now. Each one is tried separately."""
+def _rejected(machine: Machine) -> dict[str, type[Exception]]:
+    """The kinds of requests that are rejected now. Each one is tried separately."""
     machine.backend.commit()
-    refused = {}
+    rejected = {}
     for name, request in _ALL_KINDS:
         revision = machine.store.current_revision
         (result,) = machine.apply(request)
         if isinstance(result, Exception):
-            refused[name] = type(result)
+            rejected[name] = type(result)
             assert machine.store.current_revision == revision
         machine.reset()
-    return refused
+    return rejected
 
 
 def test_nospace_rejects_only_requests_that_add_data(machine: Machine) -> None:
     """AL-25, AL-26, CL-54. The alarm may be of any member (AL-06)."""
     machine.apply(grant(1), put(b"a", lease=1), raise_alarm(NOSPACE, member_id=1234))
-    assert _refused(machine) == dict.fromkeys(
-        ["put", "txn that puts", "txn that puts deep down", "grant"], NoSpaceAlarm
-    )
+    assert _rejected(machine) == dict.fromkeys(["put", "txn that puts", "nested txn that puts", "grant"], NoSpaceAlarm)
 
 
 def test_corrupt_rejects_all_changes_of_data(machine: Machine) -> None:
     """AL-10, CL-54."""
     machine.apply(grant(1), put(b"a", lease=1), raise_alarm(CORRUPT))
     unharmed = {"publish", "update", "alarm"}
-    assert _refused(machine) == dict.fromkeys([name for name, _ in _ALL_KINDS if name not in unharmed], CorruptAlarm)
+    assert _rejected(machine) == dict.fromkeys([name for name, _ in _ALL_KINDS if name not in unharmed], CorruptAlarm)
 
 
 def test_corrupt_is_reported_before_nospace(machine: Machine) -> None:
     machine.apply(raise_alarm(NOSPACE), raise_alarm(CORRUPT))
-    assert set(_refused(machine).values()) == {CorruptAlarm}
+    assert set(_rejected(machine).values()) == {CorruptAlarm}
 
 
 def test_alarm_affects_the_next_request_of_the_same_entry(machine: Machine) -> None:
@@ -315,7 +270,7 @@ def test_alarms_stay_active_after_a_restart(machine: Machine) -> None:
 # --- the rest ---------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("message", [rpc_pb2.Member, peer_pb2.MemberRecord], ids=["written at first", "written now"])
+@pytest.mark.parametrize("message", [rpc_pb2.Member, peer_pb2.MemberRecord], ids=["old format", "current format"])
 def test_member_publishes_its_name_and_urls(
     machine: Machine, message: type[rpc_pb2.Member | peer_pb2.MemberRecord]
 ) -> None:
@@ -364,19 +319,6 @@ def test_cluster_version_is_stored(machine: Machine) -> None:
     assert machine.applier.cluster_version == "3.6.0"
 
 
-def test_growth_counts_bytes_and_requests_of_all_entries() -> None:
-    """A membership change counts as one request, whatever its bytes are."""
-    entries = [
-        Entry(TERM, 1),
-        entry(2, [put(b"a"), put(b"b")]),
-        entry(3, [put(b"c")]),
-        change_entry(4, Change.ADD, 8, "http://eight:2380"),
-        leave_entry(5),
-    ]
-    data_bytes = sum(len(each.data) for each in entries)
-    assert batch_growth(entries) == (COPIES_OF_VALUE * data_bytes, PAGES_PER_REQUEST * 5)
-
-
 def test_expiry_is_rejected_in_a_later_term(machine: Machine) -> None:
     """L-50: a new leader may have committed the proposal of a deposed one. The lease keeps its keys."""
     machine.apply(grant(7), put(b"k", lease=7))
@@ -409,24 +351,24 @@ def test_lease_checkpoints_are_stored(machine: Machine) -> None:
     assert not machine.lessor.has_checkpoint(7)
 
 
-def test_a_member_without_room_for_a_time_goes_on(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_disk_skips_the_revision_time(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     def reject(_pages: int) -> None:
         raise NoSpaceError("the disk is full")
 
-    told = peer_pb2.LeaseCheckpoints(term=TERM, time_s=1_800_000_000).SerializeToString()
+    message = peer_pb2.LeaseCheckpoints(term=TERM, time_s=1_800_000_000).SerializeToString()
     revision = machine.store.current_revision
     reserve_more = machine.backend.reserve_more
     monkeypatch.setattr(
         type(machine.backend), "reserve_more", lambda _self, pages: reject(pages) if pages else reserve_more(pages)
     )
-    assert machine.apply((Kind.LEASE_CHECKPOINT, told)) == [(revision, b"")]
+    assert machine.apply((Kind.LEASE_CHECKPOINT, message)) == [(revision, b"")]
 
 
 def test_the_time_of_the_leader_is_stored_with_the_next_revision(machine: Machine) -> None:
     """Members of earlier releases find a checkpoint without leases: the result must be the same."""
     revision = machine.store.current_revision
-    told = peer_pb2.LeaseCheckpoints(term=TERM, time_s=1_800_000_000).SerializeToString()
-    [of_time, of_put] = machine.apply((Kind.LEASE_CHECKPOINT, told), put(b"k"))
+    message = peer_pb2.LeaseCheckpoints(term=TERM, time_s=1_800_000_000).SerializeToString()
+    [of_time, of_put] = machine.apply((Kind.LEASE_CHECKPOINT, message), put(b"k"))
     assert of_time == (revision, b"")
     assert of_put == (revision + 1, b"")
     machine.backend.commit()

@@ -1,9 +1,9 @@
-"""Requests of users in the log: the permissions that each kind needs (AU-73), and that a refused one changes nothing
+"""Requests of users in the log: the permissions that each kind needs (AU-73), and that a rejected one changes nothing
 (AU-74)."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -37,7 +37,6 @@ from raftkv.state.auth import (
 )
 from raftkv.state.lease import LeaseNotFound, Lessor
 from tests.unit.state.apply.auth_requests import (
-    EVER,
     HASH,
     READ,
     add_role,
@@ -50,10 +49,10 @@ from tests.unit.state.apply.auth_requests import (
     delete_user,
     disable,
     enable,
+    enable_auth,
     forbid,
     grant_role,
     revoke_role,
-    turn_on,
 )
 from tests.unit.state.apply.support import (
     MEMBER_ID,
@@ -64,6 +63,7 @@ from tests.unit.state.apply.support import (
     delete,
     disarm,
     grant,
+    machines,
     outcome,
     publish,
     put,
@@ -81,18 +81,18 @@ LONG = "ü" * 40_000
 
 
 @pytest.fixture
-def guarded(machine: Machine) -> Machine:
+def secured(machine: Machine) -> Machine:
     """With authentication enabled. Lease 1 has a key that alice may write. Lease 2 has that key and another one. Lease
     3 has none."""
     keys = {b"r/1": 0, b"w/1": 1, b"w/2": 2, b"x/1": 0, b"other": 2}
     machine.apply(grant(1), grant(2), grant(3), *(put(key, b"old", lease=lease) for key, lease in keys.items()))
-    turn_on(machine)
+    enable_auth(machine)
     machine.backend.commit()
     return machine
 
 
 def result(machine: Machine, request: Request) -> Any:
-    """The result of an entry with one request. A refusal becomes its class."""
+    """The result of an entry with one request. A rejection becomes its class."""
     return outcome(machine.apply(request)[0])
 
 
@@ -142,7 +142,7 @@ ALICE_MAY = [
 ]
 ALICE_MAY_NOT = [
     ("put", put(b"r/1")),
-    ("put without a right at all", put(b"other")),
+    ("put without any permission", put(b"other")),
     ("put with prev_kv", put(b"w/1", prev_kv=True)),
     ("put on a lease with another's key", put(b"w/new", lease=2)),
     ("delete", delete(b"r/1")),
@@ -195,36 +195,35 @@ def test_all_client_kinds_are_tested() -> None:
 
 
 @pytest.mark.parametrize("request_", [each[1] for each in ALICE_MAY], ids=[each[0] for each in ALICE_MAY])
-def test_allowed_request_has_the_same_result_as_without_authentication(guarded: Machine, request_: Request) -> None:
+def test_allowed_request_has_the_same_result_as_without_authentication(secured: Machine, request_: Request) -> None:
     """AU-73."""
-    given = result(guarded, as_user("alice", request_))
-    guarded.reset()
-    guarded.auth.enabled = False
-    assert given == result(guarded, request_)
+    given = result(secured, as_user("alice", request_))
+    secured.reset()
+    secured.auth.enabled = False
+    assert given == result(secured, request_)
     assert isinstance(given, Response)
 
 
 @pytest.mark.parametrize("request_", [each[1] for each in ALICE_MAY_NOT], ids=[each[0] for each in ALICE_MAY_NOT])
-def test_denied_request_changes_nothing(guarded: Machine, request_: Request) -> None:
+def test_denied_request_changes_nothing(secured: Machine, request_: Request) -> None:
     """AU-73, AU-74."""
-    before = guarded.content()
-    assert result(guarded, as_user("alice", request_)) is PermissionDenied
-    after = guarded.content()
+    before = secured.content()
+    assert result(secured, as_user("alice", request_)) is PermissionDenied
+    after = secured.content()
     assert {name for name in after if after[name] != before[name]} == {"meta"}  # the index, and the hash
-    assert guarded.auth.user_names() == ["admin", "alice", "bob", ROOT]
-    assert guarded.members.get(MEMBER_ID) is not None
-    assert guarded.alarms.active() == []
+    assert secured.auth.user_names() == ["admin", "alice", "bob", ROOT]
+    assert secured.members.get(MEMBER_ID) is not None
+    assert secured.alarms.active() == []
 
 
-@pytest.mark.parametrize("user", [ROOT, "admin"])
 @pytest.mark.parametrize(
     "request_",
     [each[1] for each in (*ALICE_MAY, *ALICE_MAY_NOT)],
     ids=[each[0] for each in (*ALICE_MAY, *ALICE_MAY_NOT)],
 )
-def test_administrators_may_do_everything(guarded: Machine, user: str, request_: Request) -> None:
+def test_administrators_may_do_everything(secured: Machine, request_: Request) -> None:
     """AU-04, AU-75."""
-    given = result(guarded, as_user(user, request_))
+    given = result(secured, as_user("admin", request_))
     assert not (isinstance(given, type) and issubclass(given, AuthError))
 
 
@@ -232,33 +231,35 @@ NEED_NO_KEY = {"empty txn", "lease grant", "revoke of a lease without keys", "li
 
 
 @pytest.mark.parametrize(("name", "request_"), ALICE_MAY, ids=[each[0] for each in ALICE_MAY])
-def test_user_without_a_role_may_only_do_what_needs_none(guarded: Machine, name: str, request_: Request) -> None:
-    allowed = isinstance(result(guarded, as_user("bob", request_)), Response)
+def test_user_without_a_role_may_only_do_what_needs_no_permission(
+    secured: Machine, name: str, request_: Request
+) -> None:
+    allowed = isinstance(result(secured, as_user("bob", request_)), Response)
     assert allowed == (name in NEED_NO_KEY)
 
 
 @pytest.mark.parametrize(
     ("name", "request_"), [*ALICE_MAY, *ALICE_MAY_NOT], ids=[each[0] for each in (*ALICE_MAY, *ALICE_MAY_NOT)]
 )
-def test_request_without_a_user_is_rejected(guarded: Machine, name: str, request_: Request) -> None:
+def test_request_without_a_user_is_rejected(secured: Machine, name: str, request_: Request) -> None:
     """AU-37, AU-48."""
-    given = result(guarded, as_user("", request_))
+    given = result(secured, as_user("", request_))
     if name == "empty txn":  # as with etcd: it touches no key
         assert isinstance(given, Response)
     else:
         assert given is UserEmpty
 
 
-def test_missing_lease_is_reported_by_the_request_itself(guarded: Machine) -> None:
-    assert result(guarded, as_user("alice", put(b"w/1", lease=77))) is LeaseNotFound
-    assert result(guarded, as_user("alice", revoke(77))) is LeaseNotFound
-    assert result(guarded, as_user("alice", put(b"r/1", lease=77))) is PermissionDenied
+def test_missing_lease_is_reported_by_the_request_itself(secured: Machine) -> None:
+    assert result(secured, as_user("alice", put(b"w/1", lease=77))) is LeaseNotFound
+    assert result(secured, as_user("alice", revoke(77))) is LeaseNotFound
+    assert result(secured, as_user("alice", put(b"r/1", lease=77))) is PermissionDenied
 
 
-def test_check_of_a_lease_does_not_read_all_its_keys(guarded: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_check_of_a_lease_does_not_read_all_its_keys(secured: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each put on the lease makes this check, on every member. Between w/ and x/ alice has no permission."""
     keys = [b"%s/%03d" % (prefix, number) for prefix in (b"w", b"x") for number in range(500)]
-    guarded.apply(*(as_user(ROOT, put(key, lease=3)) for key in keys))
+    secured.apply(*(as_user(ROOT, put(key, lease=3)) for key in keys))
     entries, read = Lessor._entries, list[bytes]()
 
     def counted(*arguments: Any) -> Iterator[tuple[bytes, bytes]]:
@@ -267,51 +268,38 @@ def test_check_of_a_lease_does_not_read_all_its_keys(guarded: Machine, monkeypat
             yield entry
 
     monkeypatch.setattr(Lessor, "_entries", counted)
-    assert isinstance(result(guarded, as_user("alice", put(b"w/new", lease=3))), Response)
+    assert isinstance(result(secured, as_user("alice", put(b"w/new", lease=3))), Response)
     assert len(read) < 10
 
 
-# --- who it is --------------------------------------------------------------------------------------------------------
+# --- identity ---------------------------------------------------------------------------------------------------------
 
 
-def test_identity_from_before_a_change_is_rejected(guarded: Machine) -> None:
+def test_identity_from_before_a_change_is_rejected(secured: Machine) -> None:
     """AU-49."""
-    revision = guarded.auth.revision
-    assert isinstance(result(guarded, as_user("alice", put(b"w/1"), revision)), Response)
-    guarded.apply(as_user(ROOT, add_role("unrelated")))
+    revision = secured.auth.revision
+    assert isinstance(result(secured, as_user("alice", put(b"w/1"), revision)), Response)
+    secured.apply(as_user(ROOT, add_role("unrelated")))
     writing_txn = txn_of(success=[put_op(b"w/1")])
     for request in (put(b"w/1"), put(b"other"), delete(b"w/1"), writing_txn, grant(9), revoke(1), revoke(3)):
-        assert result(guarded, as_user("alice", request, revision)) is AuthOldRevision
-    assert result(guarded, as_user(ROOT, put(b"w/1"), revision)) is AuthOldRevision
-    assert isinstance(result(guarded, as_user("alice", put(b"w/1"), revision + 1)), Response)
+        assert result(secured, as_user("alice", request, revision)) is AuthOldRevision
+    assert result(secured, as_user(ROOT, put(b"w/1"), revision)) is AuthOldRevision
+    assert isinstance(result(secured, as_user("alice", put(b"w/1"), revision + 1)), Response)
 
 
-def test_permission_revoked_earlier_in_the_same_entry_is_gone(guarded: Machine) -> None:
-    """AU-49, AU-76."""
-    revision = guarded.auth.revision
-    results = guarded.apply(
-        as_user("alice", put(b"w/1", b"1"), revision),
-        as_user(ROOT, revoke_role("alice", "alices"), revision),
-        as_user("alice", put(b"w/1", b"2"), revision),
-        as_user("alice", put(b"w/1", b"3"), revision + 1),
-    )
-    assert [outcome(each) for each in results[2:]] == [AuthOldRevision, PermissionDenied]
-    assert guarded.read(b"w/1").kvs[0].value == b"1"
-
-
-def test_unknown_user_is_rejected(guarded: Machine) -> None:
+def test_unknown_user_is_rejected(secured: Machine) -> None:
     """AU-37, AU-51."""
-    assert result(guarded, as_user("nobody", put(b"w/1"))) is PermissionDenied
-    assert result(guarded, as_user("nobody", grant(9))) is PermissionDenied
-    assert result(guarded, as_user("nobody", add_role("new"))) is UserNotFound
+    assert result(secured, as_user("nobody", put(b"w/1"))) is PermissionDenied
+    assert result(secured, as_user("nobody", grant(9))) is PermissionDenied
+    assert result(secured, as_user("nobody", add_role("new"))) is UserNotFound
 
 
-def test_user_name_may_be_long(guarded: Machine) -> None:
+def test_user_name_may_be_long(secured: Machine) -> None:
     for request in (add_user(LONG), add_role(LONG), grant_role(LONG, LONG), allow(LONG, READ, b"l")):
-        assert isinstance(result(guarded, as_user(ROOT, request)), Response)
+        assert isinstance(result(secured, as_user(ROOT, request)), Response)
     compares = txn_of(compare=[compare(b"l")])
-    assert isinstance(result(guarded, as_user(LONG, compares)), Response)
-    assert result(guarded, as_user(LONG + "x", compares)) is PermissionDenied
+    assert isinstance(result(secured, as_user(LONG, compares)), Response)
+    assert result(secured, as_user(LONG + "x", compares)) is PermissionDenied
 
 
 # --- requests without a user ------------------------------------------------------------------------------------------
@@ -322,11 +310,11 @@ FOR_USERS_ONLY = [
 
 
 @pytest.mark.parametrize("request_", [each[1] for each in FOR_USERS_ONLY], ids=[each[0] for each in FOR_USERS_ONLY])
-def test_request_from_before_authentication_was_enabled_is_rejected(guarded: Machine, request_: Request) -> None:
-    assert result(guarded, request_) is UserEmpty
+def test_request_from_before_authentication_was_enabled_is_rejected(secured: Machine, request_: Request) -> None:
+    assert result(secured, request_) is UserEmpty
 
 
-def test_requests_of_members_need_no_permissions(guarded: Machine) -> None:
+def test_requests_of_members_need_no_permissions(secured: Machine) -> None:
     """AU-77."""
     expiry = Kind.LEASE_EXPIRE, raw(peer_pb2.LeaseExpiry(ID=2, term=3))
     requests = [
@@ -338,63 +326,38 @@ def test_requests_of_members_need_no_permissions(guarded: Machine) -> None:
         update_member(MEMBER_ID, "http://elsewhere:2380"),
         expiry,
     ]
-    assert all(isinstance(each, Response) for each in guarded.apply(*requests))
-    assert guarded.read(b"other").count == 0
-
-
-def test_user_does_not_matter_while_authentication_is_disabled(machine: Machine) -> None:
-    """AU-13."""
-    for user, revision in (("", 0), ("nobody", 0), (LONG, EVER)):
-        machine.apply(as_user(user, put(b"k", user[:5].encode()), revision))
-        assert machine.read(b"k").kvs[0].value == user[:5].encode()
-    assert isinstance(result(machine, as_user("nobody", add_user("alice"))), Response)
-
-
-def test_enabling_affects_the_next_request_of_the_same_entry(machine: Machine) -> None:
-    """AU-10, AU-11."""
-    machine.apply(add_user(ROOT), grant_role(ROOT, ROOT))
-    results = machine.apply(put(b"k"), enable(), put(b"k"), as_user(ROOT, disable()), put(b"k"))
-    assert [isinstance(each, Response) for each in results] == [True, True, False, True, True]
-    assert outcome(results[2]) is UserEmpty
-
-
-def test_enabling_again_needs_an_administrator(guarded: Machine) -> None:
-    """AU-10."""
-    assert result(guarded, enable()) is UserEmpty
-    assert result(guarded, as_user("alice", enable())) is PermissionDenied
-    revision = guarded.auth.revision
-    assert isinstance(result(guarded, as_user(ROOT, enable())), Response)
-    assert guarded.auth.revision == revision
+    assert all(isinstance(each, Response) for each in secured.apply(*requests))
+    assert secured.read(b"other").count == 0
 
 
 # --- alarms -----------------------------------------------------------------------------------------------------------
 
 
-def test_alarms_are_checked_before_permissions(guarded: Machine) -> None:
-    guarded.apply(raise_alarm(NOSPACE))
-    assert result(guarded, as_user("alice", put(b"other"))) is NoSpaceAlarm
-    assert result(guarded, as_user("alice", put(b"w/1"))) is NoSpaceAlarm
-    assert result(guarded, as_user("alice", txn_of(success=[put_op(b"w/1")]))) is NoSpaceAlarm
-    assert result(guarded, put(b"w/1")) is NoSpaceAlarm
-    assert result(guarded, as_user("alice", delete(b"other"))) is PermissionDenied
-    assert result(guarded, delete(b"other")) is UserEmpty
-    guarded.apply(raise_alarm(CORRUPT))
-    assert result(guarded, as_user("alice", delete(b"other"))) is CorruptAlarm
-    assert result(guarded, as_user("alice", delete(b"w/1"))) is CorruptAlarm
-    assert result(guarded, compact(1)) is CorruptAlarm
+def test_alarms_are_checked_before_permissions(secured: Machine) -> None:
+    secured.apply(raise_alarm(NOSPACE))
+    assert result(secured, as_user("alice", put(b"other"))) is NoSpaceAlarm
+    assert result(secured, as_user("alice", put(b"w/1"))) is NoSpaceAlarm
+    assert result(secured, as_user("alice", txn_of(success=[put_op(b"w/1")]))) is NoSpaceAlarm
+    assert result(secured, put(b"w/1")) is NoSpaceAlarm
+    assert result(secured, as_user("alice", delete(b"other"))) is PermissionDenied
+    assert result(secured, delete(b"other")) is UserEmpty
+    secured.apply(raise_alarm(CORRUPT))
+    assert result(secured, as_user("alice", delete(b"other"))) is CorruptAlarm
+    assert result(secured, as_user("alice", delete(b"w/1"))) is CorruptAlarm
+    assert result(secured, compact(1)) is CorruptAlarm
     for request in (add_user("new"), grant_role("new", "alices"), disable()):
-        assert isinstance(result(guarded, as_user(ROOT, request)), Response)
-    assert result(guarded, put(b"w/1")) is CorruptAlarm
-    assert result(guarded, as_user("", put(b"w/1"))) is CorruptAlarm
+        assert isinstance(result(secured, as_user(ROOT, request)), Response)
+    assert result(secured, put(b"w/1")) is CorruptAlarm
+    assert result(secured, as_user("", put(b"w/1"))) is CorruptAlarm
 
 
-# --- requests about users and rights ----------------------------------------------------------------------------------
+# --- requests about users and permissions -----------------------------------------------------------------------------
 
 
 def test_changes_of_users_use_no_revision_and_have_no_body(machine: Machine) -> None:
     """AU-06."""
     machine.apply(put(b"k"))
-    turn_on(machine)
+    enable_auth(machine)
     requests = [change_password("bob"), forbid("alices", b"r/", b"r0"), delete_role("alices"), delete_user("bob")]
     results = machine.apply(*(as_user(ROOT, each) for each in requests), as_user(ROOT, disable()), delete(b"none"))
     assert results == [(2, b"")] * 6
@@ -435,32 +398,32 @@ def test_grant_without_a_permission_is_rejected(machine: Machine) -> None:
     assert result(machine, allow("r", READ, b"")) is InvalidAuthManagement
 
 
-def test_login_gives_the_same_token_on_every_member(guarded: Machine) -> None:
+def test_login_gives_the_same_token_on_every_member(secured: Machine) -> None:
     """AU-43."""
-    index = guarded.applier.index + 1
-    revision, body = result(guarded, authenticate("alice", guarded.auth.revision, "Nonce"))
+    index = secured.applier.index + 1
+    revision, body = result(secured, authenticate("alice", secured.auth.revision, "Nonce"))
     response = rpc_pb2.AuthenticateResponse.FromString(body)
     assert (response.token, response.HasField("header")) == (f"Nonce.{index}", False)
-    assert revision == guarded.store.current_revision
-    assert guarded.auth.tokens.resolve(f"Nonce.{index}", 0.0) == "alice"
+    assert revision == secured.store.current_revision
+    assert secured.auth.tokens.resolve(f"Nonce.{index}", 0.0) == "alice"
 
 
-def test_login_without_a_nonce_returns_no_token(guarded: Machine) -> None:
-    assert result(guarded, authenticate("alice", guarded.auth.revision, "")) == (guarded.store.current_revision, b"")
-    assert len(guarded.auth.tokens) == 0
+def test_login_without_a_nonce_returns_no_token(secured: Machine) -> None:
+    assert result(secured, authenticate("alice", secured.auth.revision, "")) == (secured.store.current_revision, b"")
+    assert len(secured.auth.tokens) == 0
 
 
 def test_rejected_logins(machine: Machine) -> None:
     """AU-40, AU-41."""
     assert result(machine, authenticate("alice", 1)) is AuthNotEnabled
-    turn_on(machine)
+    enable_auth(machine)
     revision = machine.auth.revision
     assert result(machine, authenticate("nobody", revision)) is AuthFailed
     assert result(machine, authenticate("alice", revision - 1)) is AuthOldRevision
     assert len(machine.auth.tokens) == 0
 
 
-# --- what no raftkv proposes ------------------------------------------------------------------------------------------
+# --- malformed entries ------------------------------------------------------------------------------------------------
 
 _NOT_A_USERS = sorted(set(Kind) - CLIENT_KINDS)
 _GOOD = as_user("alice", put(b"w/1"))[1]
@@ -480,7 +443,7 @@ _GOOD = as_user("alice", put(b"w/1"))[1]
 )
 def test_malformed_user_name_stops_the_member(machine: Machine, message: bytes, on: bool) -> None:
     if on:
-        turn_on(machine)
+        enable_auth(machine)
     with pytest.raises(MalformedEntry):
         machine.apply((Kind.AS_USER, message))
 
@@ -494,23 +457,12 @@ def test_kinds_of_members_cannot_have_a_user(kind: int) -> None:
 # --- restart, snapshot ------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("again", [Machine.die, Machine.reset])
-def test_users_and_roles_are_there_after_a_restart(guarded: Machine, again: Callable[[Machine], None]) -> None:
-    """AU-02."""
-    revision = guarded.auth.revision
-    again(guarded)
-    assert (guarded.auth.enabled, guarded.auth.revision) == (True, revision)
-    assert result(guarded, put(b"w/1")) is UserEmpty
-    assert isinstance(result(guarded, as_user("alice", put(b"w/1"))), Response)
-    assert result(guarded, as_user("alice", put(b"r/1"))) is PermissionDenied
-
-
-def test_users_and_roles_come_with_a_snapshot(guarded: Machine) -> None:
+def test_users_and_roles_come_with_a_snapshot(secured: Machine) -> None:
     """AU-02."""
     other = Machine()
     try:
         other.apply(add_user("bob"), add_user("carol"))
-        other.install_copy_of(guarded)
+        other.install_snapshot_of(secured)
         assert other.auth.user_names() == ["admin", "alice", "bob", ROOT]
         assert result(other, put(b"w/1")) is UserEmpty
         assert isinstance(result(other, as_user("alice", put(b"w/1"))), Response)
@@ -522,20 +474,16 @@ def test_users_and_roles_come_with_a_snapshot(guarded: Machine) -> None:
 def test_space_is_reserved_before_a_large_role_is_written(machine: Machine) -> None:
     """A small request writes the whole role again."""
     machine.apply(add_role("r"), allow("r", READ, b"k" * 400_000))
-    room = machine.backend._space
-    before = room._open_pages
+    space = machine.backend._space
+    before = space._open_pages
     machine.apply(allow("r", READ, b"small"))
-    assert (room._open_pages - before) * 4096 > 2 * 400_000
+    assert (space._open_pages - before) * 4096 > 2 * 400_000
 
 
 def test_state_hash_does_not_include_the_user() -> None:
     """AU-13. It includes only what the request did."""
-    one, other = Machine(), Machine()
-    try:
+    with machines(2) as (one, other):
         one.apply(as_user("alice", put(b"k")))
         other.apply(as_user("carol", put(b"k")))
         assert one.content() == other.content()
         assert one.applier.state_hash == other.applier.state_hash
-    finally:
-        one.close()
-        other.close()

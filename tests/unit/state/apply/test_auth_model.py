@@ -3,8 +3,7 @@ that lists every key, and on two members that apply the log in different batches
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeAlias
 
 from hypothesis import given, settings
@@ -31,7 +30,7 @@ from raftkv.state.auth import (
     UserNotFound,
 )
 from tests.unit.state.apply.auth_requests import (
-    EVER,
+    NEVER_STALE,
     READ,
     READWRITE,
     WRITE,
@@ -49,7 +48,7 @@ from tests.unit.state.apply.auth_requests import (
     grant_role,
     revoke_role,
 )
-from tests.unit.state.apply.support import Machine, Request, delete, entry, outcome, plain, put, txn
+from tests.unit.state.apply.support import Machine, Request, delete, entry, machines, outcome, plain, put, txn
 
 KEYS = [b"a", b"b", b"c", b"d"]
 BEYOND = b"e"
@@ -84,7 +83,7 @@ def keys_in(key: bytes, range_end: bytes) -> set[bytes]:
 
 
 class Step(NamedTuple):
-    """A request and its result in the model: None for success, or the refusal."""
+    """A request and its result in the model: None for success, or the rejection."""
 
     request: Request
     run: Callable[[Model], type[AuthError] | None]
@@ -210,10 +209,10 @@ def _forbid(role: str, key: bytes, range_end: bytes) -> Step:
     return Step(forbid(role, key, range_end), run)
 
 
-# --- requests in a name -----------------------------------------------------------------------------------------------
+# --- requests by a user -----------------------------------------------------------------------------------------------
 
 Need: TypeAlias = "tuple[tuple[int, ...], bytes, bytes]"
-"""(types that give the right, key, range_end)."""
+"""(types that grant the permission, key, range_end)."""
 READS, WRITES = (READ, READWRITE), (WRITE, READWRITE)
 
 
@@ -289,7 +288,7 @@ intervals = st.tuples(keys, st.sampled_from([b"", b"", b"\x00", *KEYS]))
 asked_intervals = intervals.filter(lambda each: bool(keys_in(*each)))
 users, roles = st.sampled_from(NAMES), st.sampled_from([ROOT, "r", "s"])
 callers = st.sampled_from([*NAMES, ""])
-revisions = st.one_of(st.just(EVER), st.integers(0, 25))
+revisions = st.one_of(st.just(NEVER_STALE), st.integers(0, 25))
 
 changes = st.one_of(
     st.just(Step(enable(), _enable)),
@@ -316,24 +315,16 @@ steps = st.one_of(
     st.builds(_keyed, callers, revisions, asked),
     st.builds(_authenticate, users, revisions),
 )
-BEGINNING = [_add_user(ROOT), _grant_role(ROOT, ROOT), *(_add_user(each) for each in ("u", "v"))]
-BEGINNING += [step for role in ("r", "s") for step in (_add_role(role), _grant_role("u", role))]
-"""Without it, few logs would get anywhere."""
+SETUP = [_add_user(ROOT), _grant_role(ROOT, ROOT), *(_add_user(each) for each in ("u", "v"))]
+SETUP += [step for role in ("r", "s") for step in (_add_role(role), _grant_role("u", role))]
+"""Without this setup, few random requests would succeed."""
 logs = st.lists(st.lists(steps, min_size=1, max_size=6), max_size=8).map(
-    lambda entries: [BEGINNING, [Step(enable(), _enable)], *entries]
+    lambda entries: [SETUP, [Step(enable(), _enable)], *entries]
 )
 
 
 def to_entries(log: Sequence[Sequence[Step]]) -> list[Entry]:
     return [entry(at, [step.request for step in steps]) for at, steps in enumerate(log, start=1)]
-
-
-@contextmanager
-def machines(count: int) -> Iterator[list[Machine]]:
-    made = [Machine() for _ in range(count)]
-    yield made
-    for each in made:
-        each.close()
 
 
 def state(machine: Machine) -> tuple[bool, int, dict[str, set[str]], dict[str, dict[tuple[bytes, bytes], int]]]:
@@ -372,16 +363,16 @@ def test_batches_and_crashes_do_not_change_the_results(
 ) -> None:
     """RF-50, RF-52: the same results, tables and state hash."""
     entries = to_entries(log)
-    with machines(2) as (steady, mortal):
-        expected = steady.applier.apply(entries).applied
+    with machines(2) as (reference, crashing):
+        expected = reference.applier.apply(entries).applied
         for each in entries[:died_after]:
-            mortal.applier.apply([each])
+            crashing.applier.apply([each])
             if each.index in commits:
-                mortal.backend.commit()
-        mortal.die()
-        survived = mortal.applier.index
-        replayed = mortal.applier.apply(entries[data.draw(st.integers(0, survived)) :]).applied
+                crashing.backend.commit()
+        crashing.die()
+        survived = crashing.applier.index
+        replayed = crashing.applier.apply(entries[data.draw(st.integers(0, survived)) :]).applied
         assert plain(replayed) == plain(expected[survived:])
-        assert steady.content() == mortal.content()
-        assert steady.applier.state_hash == mortal.applier.state_hash
-        assert state(steady) == state(mortal)
+        assert reference.content() == crashing.content()
+        assert reference.applier.state_hash == crashing.applier.state_hash
+        assert state(reference) == state(crashing)

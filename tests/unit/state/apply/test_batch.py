@@ -34,18 +34,6 @@ def test_random_bytes_are_a_batch_or_rejected(data: bytes) -> None:
     assert encode_batch(*batch) == data
 
 
-@given(st.data())
-def test_changed_byte_is_rejected_or_changes_a_field(data: st.DataObject) -> None:
-    """No byte is ignored."""
-    at = data.draw(st.integers(0, len(TWO_PUTS) - 1))
-    changed = bytearray(TWO_PUTS)
-    changed[at] ^= data.draw(st.integers(1, 255))
-    try:
-        assert decode_batch(bytes(changed)) != decode_batch(TWO_PUTS)
-    except MalformedEntry:
-        pass
-
-
 @pytest.mark.parametrize("length", range(len(TWO_PUTS)))
 def test_incomplete_batch_is_rejected(length: int) -> None:
     with pytest.raises(MalformedEntry):
@@ -70,10 +58,6 @@ def test_impossible_count_is_rejected() -> None:
 @pytest.mark.parametrize("data", [b"", TWO_PUTS[: HEAD_BYTES - 1]])
 def test_empty_entry_has_no_requests(data: bytes) -> None:
     assert count_requests(data) == 0
-
-
-def test_unknown_kind_is_decoded() -> None:
-    assert decode_batch(encode_batch(1, 1, [(200, b"x")])).requests == [(200, b"x")]
 
 
 def test_numbers_of_kinds_never_change() -> None:

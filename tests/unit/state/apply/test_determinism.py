@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -11,15 +10,7 @@ from hypothesis import strategies as st
 from raftkv.raft import Entry
 from raftkv.state.apply import Applied
 from tests.unit.state.apply.logs import logs
-from tests.unit.state.apply.support import Machine, plain
-
-
-@contextmanager
-def machines(count: int) -> Iterator[list[Machine]]:
-    made = [Machine() for _ in range(count)]
-    yield made
-    for each in made:
-        each.close()
+from tests.unit.state.apply.support import Machine, machines, plain
 
 
 def apply_one_by_one(machine: Machine, entries: Sequence[Entry], commits: set[int]) -> list[Applied]:
@@ -59,16 +50,16 @@ def test_batches_and_commits_do_not_change_the_results(entries: list[Entry], com
 def test_crash_at_any_point_does_not_change_the_results(
     entries: list[Entry], commits: set[int], died_after: int, data: st.DataObject
 ) -> None:
-    """RF-50: the log is replayed from its beginning. Committed entries are skipped, the others applied again."""
-    with machines(2) as (steady, mortal):
-        expected = apply_one_by_one(steady, entries, commits)
-        before = apply_one_by_one(mortal, entries[:died_after], commits)
-        mortal.die()
-        survived = mortal.applier.index
+    """RF-50: the log is replayed from its start. Committed entries are skipped, the others applied again."""
+    with machines(2) as (reference, crashing):
+        expected = apply_one_by_one(reference, entries, commits)
+        before = apply_one_by_one(crashing, entries[:died_after], commits)
+        crashing.die()
+        survived = crashing.applier.index
         assert survived == max((index for index in commits if index <= len(before)), default=0)
 
-        replayed = mortal.applier.apply(entries[data.draw(st.integers(0, survived)) :]).applied
+        replayed = crashing.applier.apply(entries[data.draw(st.integers(0, survived)) :]).applied
 
         assert plain(before) == plain(expected[: len(before)])
         assert plain(replayed) == plain(expected[survived:])
-        assert_same_state(steady, mortal)
+        assert_same_state(reference, crashing)

@@ -53,7 +53,7 @@ def test_range_may_contain_keys_of_earlier_requests() -> None:
 
 
 def test_requests_for_several_keys_are_not_multiplied() -> None:
-    """Each key is deleted once. Otherwise some thousand small transactions seem to need more than any disk has, and a
-    member waits for that room for ever."""
+    """Each key is deleted once. Otherwise a few thousand small transactions seem to need more than any disk has, and a
+    member waits for that space forever."""
     two_keys = rpc_pb2.TxnRequest(success=[op(rpc_pb2.PutRequest(key=b"b")), op(ONE)])
     assert keys(*[(Kind.TXN, two_keys.SerializeToString())] * 1000) <= 4 * 1000

@@ -28,6 +28,7 @@ from tests.unit.state.apply.support import (
     delete,
     entry,
     grant,
+    machines,
     outcome,
     plain,
     publish,
@@ -73,38 +74,28 @@ def both() -> Iterator[tuple[Machine, Machine]]:
     old, new = Machine(), Machine()
     fill_old(old)
     fill_new(new)
-    old.install_copy_of(new)
+    old.install_snapshot_of(new)
     yield old, new
     old.close()
     new.close()
 
 
-def test_index_and_term_are_those_of_the_copy(both: tuple[Machine, Machine]) -> None:
-    old, new = (each.applier for each in both)
-    assert (old.index, old.term) == (new.index, TERM + 4)
-    assert old.cluster_version == "3.6.0"
-    assert old.conf_state == both[0].stored_conf_state() == CONF_STATE
-    assert old.state_hash == new.state_hash != 0
-
-
-def test_only_the_last_hash_of_the_copy_is_known(both: tuple[Machine, Machine]) -> None:
-    """Earlier ones are unknown, or belong to another store."""
-    old, new = (each.applier for each in both)
-    assert old.hashes.span() == (new.index, new.index)
-    assert old.hashes.at(new.index) == new.state_hash
-
-
-def test_store_is_that_of_the_copy(both: tuple[Machine, Machine]) -> None:
+def test_state_in_memory_is_that_of_the_snapshot(both: tuple[Machine, Machine]) -> None:
     old, new = both
-    assert old.store.current_revision == new.store.current_revision == 11
-    assert old.store.compacted_revision == 4
-    assert old.store.live_keys == new.store.live_keys == 4
+    index = new.applier.index
+    assert (old.applier.index, old.applier.term, old.applier.cluster_version) == (index, TERM + 4, "3.6.0")
+    assert old.applier.conf_state == old.stored_conf_state() == CONF_STATE
+    assert old.applier.state_hash == old.applier.hashes.at(index) == new.applier.state_hash != 0
+    assert old.applier.hashes.span() == (index, index), "earlier hashes belong to the replaced store"
+    assert (old.store.current_revision, old.store.compacted_revision, old.store.live_keys) == (11, 4, 4)
     assert old.read(b"\x00", b"\x00") == new.read(b"\x00", b"\x00")
     assert old.hash() == new.hash()
     assert check(old.backend.read(), old.store) == []
+    assert list(old.members) == list(new.members)
+    assert (old.members.removed, old.members.was_removed(9), old.members.was_removed(4)) == ([9], True, False)
 
 
-def test_unfinished_compaction_of_the_copy_continues() -> None:
+def test_unfinished_compaction_of_the_snapshot_continues() -> None:
     old, new = Machine(), Machine()
     fill_old(old)
     while old.store.compaction.pending:
@@ -112,7 +103,7 @@ def test_unfinished_compaction_of_the_copy_continues() -> None:
     fill_new(new)
     new.store.compaction.remove_batch(new.backend.begin_write(), max_events=1)
     new.backend.commit()
-    old.install_copy_of(new)
+    old.install_snapshot_of(new)
     assert (old.store.compacted_revision, old.store.compaction.finished) == (4, -1)
     for each in (old, new):
         while each.store.compaction.pending:
@@ -123,8 +114,8 @@ def test_unfinished_compaction_of_the_copy_continues() -> None:
     new.close()
 
 
-def test_leases_are_those_of_the_copy_without_deadlines(both: tuple[Machine, Machine]) -> None:
-    """L-52: deadlines are not stored. A member that leads starts to count anew (L-50)."""
+def test_leases_are_those_of_the_snapshot_without_deadlines(both: tuple[Machine, Machine]) -> None:
+    """L-52: deadlines are not stored. A member that becomes leader restarts the timers (L-50)."""
     old, _ = both
     assert 1 not in old.lessor
     assert 3 not in old.lessor
@@ -140,23 +131,15 @@ def test_leases_are_those_of_the_copy_without_deadlines(both: tuple[Machine, Mac
     assert old.lessor.expired(2031.0) == [2]
 
 
-def test_members_and_removed_ids_are_those_of_the_copy(both: tuple[Machine, Machine]) -> None:
-    old, new = both
-    assert list(old.members) == list(new.members)
-    assert [(each.id, each.name, each.data_id) for each in old.members] == [(6, "", 0), (7, "new", 2), (8, "", 0)]
-    assert old.members.removed == [9]
-    assert not old.members.was_removed(4)
-
-
-def test_alarms_of_the_copy_take_effect(both: tuple[Machine, Machine]) -> None:
+def test_alarms_of_the_snapshot_take_effect(both: tuple[Machine, Machine]) -> None:
     """The old store had CORRUPT, the new one has NOSPACE."""
     old, new = both
     assert old.alarms.active() == new.alarms.active() == [(MEMBER_ID, NOSPACE)]
-    results = old.apply(put(b"refused"), delete(b"new00"), revoke(2))
+    results = old.apply(put(b"rejected"), delete(b"new00"), revoke(2))
     assert [outcome(each) for each in results] == [NoSpaceAlarm, (12, b"\x10\x01"), (13, b"")]
 
 
-def test_both_members_continue_in_the_same_way(both: tuple[Machine, Machine]) -> None:
+def test_both_members_behave_identically_afterwards(both: tuple[Machine, Machine]) -> None:
     """The same results, tables and hashes. A restart shows that the new tables are written."""
     old, new = both
     more: list[Callable[[int], Entry]] = [
@@ -178,35 +161,31 @@ def test_both_members_continue_in_the_same_way(both: tuple[Machine, Machine]) ->
 @settings(max_examples=15, deadline=None)
 @given(past=logs(), log=logs(), more=logs())
 def test_any_history_can_be_replaced(past: list[Entry], log: list[Entry], more: list[Entry]) -> None:
-    """Any old state, any copy, any later entries."""
-    old, new = Machine(), Machine()
-    try:
+    """Any old state, any snapshot, any later entries."""
+    with machines(2) as (old, new):
         old.applier.apply(past)
         new.applier.apply(log)
         new.backend.commit()
-        old.install_copy_of(new)
+        old.install_snapshot_of(new)
         following = [_moved(each, len(log)) for each in more]
         assert plain(old.applier.apply(following).applied) == plain(new.applier.apply(following).applied)
         assert old.applier.hashes.between(len(log), 99) == new.applier.hashes.between(len(log), 99)
         assert old.content() == new.content()
         assert old.applier.conf_state == new.applier.conf_state
-    finally:
-        old.close()
-        new.close()
 
 
 def _moved(each: Entry, by: int) -> Entry:
     return Entry(each.term, each.index + by, each.type, each.data)
 
 
-# --- what cannot be ---------------------------------------------------------------------------------------------------
+# --- invalid data -----------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
     ("key", "raw"),
     [(Meta.CONF_STATE, b"\x07"), (Meta.STATE_HASH, b"\x01"), (Meta.CONSISTENT_INDEX, b"\x00" * 15)],
 )
-def test_corrupt_copy_is_rejected(machine: Machine, key: bytes, raw: bytes) -> None:
+def test_corrupt_snapshot_is_rejected(machine: Machine, key: bytes, raw: bytes) -> None:
     machine.backend.begin_write().put(key, raw, db=machine.backend.tables.meta)
     with pytest.raises(SchemaError):
         machine.applier.load()

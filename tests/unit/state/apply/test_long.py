@@ -16,8 +16,8 @@ from raftkv.state.lease import lessor
 from raftkv.state.mvcc import range_cache, writer
 from raftkv.steps import run_to_end
 from tests.unit.state.apply.logs import logs
-from tests.unit.state.apply.support import Machine, delete, entry, plain, put, txn
-from tests.unit.state.apply.test_determinism import assert_same_state, machines
+from tests.unit.state.apply.support import Machine, delete, entry, machines, plain, put, txn
+from tests.unit.state.apply.test_determinism import assert_same_state
 
 KEYS = [b"a", b"a1", b"a2", b"b", b"b1", b"c", b"l" * 600 + b"1", b"l" * 600 + b"2", b"z"]
 
@@ -33,7 +33,7 @@ def apply_in_steps(
         progress = machine.applier.apply(entries, Policy(max_work))
         applied += progress.applied
         if progress.long_entry is None:
-            assert machine.applier.index > index, "the next entry would wait for ever"
+            assert machine.applier.index > index, "the next entry would wait forever"
             continue
         before = seen(machine)
         while steps != die_after:
@@ -61,7 +61,7 @@ def seen(machine: Machine) -> object:
 
 
 @pytest.fixture(scope="module", autouse=True)
-def small_slices() -> object:
+def small_steps() -> object:
     with pytest.MonkeyPatch.context() as patch:
         for module in (writer, lessor, transactions):
             patch.setattr(module, "KEYS_PER_STEP", 1)
@@ -87,12 +87,12 @@ def test_steps_do_not_change_the_result(entries: list[Entry], max_work: int) -> 
 def test_crash_between_two_steps_leaves_nothing_of_the_entry(
     entries: list[Entry], max_work: int, die_after: int
 ) -> None:
-    with machines(2) as (steady, mortal):
-        steady.applier.apply(entries)
-        mortal.backend.make_durable()
-        apply_in_steps(mortal, entries, max_work, die_after=die_after)
-        mortal.applier.apply(entries)
-        assert_same_state(steady, mortal)
+    with machines(2) as (reference, crashing):
+        reference.applier.apply(entries)
+        crashing.backend.make_durable()
+        apply_in_steps(crashing, entries, max_work, die_after=die_after)
+        crashing.applier.apply(entries)
+        assert_same_state(reference, crashing)
 
 
 @pytest.mark.parametrize("version", [b"3.6.0", b"3.7.0"])
@@ -100,11 +100,11 @@ def test_long_entry_follows_the_cluster_version(version: bytes) -> None:
     """The version decides which error a put gets if both its key and its lease are missing. Members may apply the same
     entry in different steps."""
     no_key = rpc_pb2.PutRequest(key=b"x", ignore_value=True, lease=9)
-    refused = txn(rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=no_key)]))
+    rejected = txn(rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=no_key)]))
     entries = [
         entry(1, [(Kind.CLUSTER_VERSION, version), *(put(key) for key in KEYS)]),
-        entry(2, [delete(b"a", b"z"), refused]),
-        entry(3, [refused]),
+        entry(2, [delete(b"a", b"z"), rejected]),
+        entry(3, [rejected]),
     ]
     with machines(2) as (one, other):
         in_one_go = one.applier.apply(entries).applied

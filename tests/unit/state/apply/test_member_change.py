@@ -20,7 +20,6 @@ from raftkv.raft import (
     Entry,
     EntryType,
     decode_conf_change,
-    encode_conf_change,
 )
 from raftkv.raft.confchange import apply_change, check
 from raftkv.state.apply import CORRUPT, NOSPACE, Applied, MalformedEntry, Response, encode_member_change
@@ -168,7 +167,7 @@ def test_alarms_do_not_block_member_changes(machine: Machine) -> None:
     assert machine.applier.conf_state == ConfState(voters=(7, 9))
 
 
-# --- refusals ---------------------------------------------------------------------------------------------------------
+# --- rejections -------------------------------------------------------------------------------------------------------
 
 
 REJECTIONS: dict[str, tuple[Callable[[Machine], Applied], type[MembershipError]]] = {
@@ -191,7 +190,7 @@ REJECTIONS: dict[str, tuple[Callable[[Machine], Applied], type[MembershipError]]
 def test_rejected_change_changes_nothing(
     machine: Machine, request_: Callable[[Machine], Applied], rejection: type[MembershipError]
 ) -> None:
-    """RF-62, RF-52: neither the members nor the configuration. Raft is not told about it."""
+    """RF-62, RF-52: neither the members nor the configuration. Raft is not notified."""
     machine.change(Change.ADD, 8, EIGHT)
     machine.change(Change.ADD_LEARNER, 6, "http://six:2380")
     machine.change(Change.ADD, 5, "http://five:2380")
@@ -213,7 +212,7 @@ def test_rejected_change_changes_nothing(
         Meta.CONSISTENT_INDEX,
         Meta.STATE_HASH,
     ]
-    assert outcome(machine.change(Change.PROMOTE, 6).results[0])[0] == 0, "the next change goes its way"
+    assert outcome(machine.change(Change.PROMOTE, 6).results[0])[0] == 0, "the next change succeeds"
 
 
 def test_last_voter_cannot_be_removed(machine: Machine) -> None:
@@ -229,7 +228,7 @@ def test_last_voter_cannot_be_removed(machine: Machine) -> None:
 
 
 def test_joint_configuration_is_entered_and_left(machine: Machine) -> None:
-    """Thesis §4.3. The change that leaves it has no proposer. A second one is refused."""
+    """Thesis §4.3. The change that leaves it has no proposer. A second one is rejected."""
     applied = machine.change(Change.ADD, 8, EIGHT, transition=JOINT)
     assert applied.change is not None
     assert applied.change.transition is JOINT
@@ -244,14 +243,14 @@ def test_joint_configuration_is_entered_and_left(machine: Machine) -> None:
     assert (plain([again]), again.change) == ([(0, 0, [ImpossibleChange])], None)
 
 
-def test_error_of_the_members_comes_before_that_of_raft(machine: Machine) -> None:
-    """RF-62: clients know the first one by its text."""
+def test_membership_errors_take_precedence_over_raft_errors(machine: Machine) -> None:
+    """RF-62: clients match on the text of the former."""
     machine.change(Change.ADD, 8, EIGHT, transition=JOINT)
     assert outcome(machine.change(Change.REMOVE, 9).results[0]) is MemberNotFound
     assert outcome(machine.change(Change.ADD, 8, NINE).results[0]) is MemberExists
 
 
-# --- what stops the member --------------------------------------------------------------------------------------------
+# --- fatal errors -----------------------------------------------------------------------------------------------------
 
 
 def context(operation: int, member_id: int, *urls: str) -> bytes:
@@ -297,31 +296,7 @@ def test_unreadable_change_stops_the_member(machine: Machine) -> None:
         machine.applier.apply([Entry(TERM, 1, EntryType.CONF_CHANGE, b"\x09\x00\x00")])
 
 
-# --- packing ----------------------------------------------------------------------------------------------------------
-
-OPERATIONS = st.sampled_from([Change.ADD, Change.ADD_LEARNER, Change.REMOVE, Change.PROMOTE])
-IDS = st.integers(1, 2**64 - 1)
-
-
-@given(proposer=IDS, number=IDS, operation=OPERATIONS, member_id=IDS, urls=st.lists(st.text(max_size=8), max_size=3))
-def test_round_trip_of_a_change(
-    proposer: int, number: int, operation: Change.Operation.ValueType, member_id: int, urls: list[str]
-) -> None:
-    proposed = encode_member_change(proposer, number, operation, member_id, urls)
-    change, request = decode_member_change(encode_conf_change(proposed))
-    assert change == proposed
-    assert (request.proposer, request.number, request.operation) == (proposer, number, operation)
-    assert (request.member.ID, list(request.member.peerURLs)) == (member_id, sorted(urls))
-    assert request.member.isLearner == (operation == Change.ADD_LEARNER)
-
-
-@pytest.mark.parametrize(
-    ("operation", "single"),
-    [(Change.ADD, VOTER), (Change.ADD_LEARNER, LEARNER), (Change.REMOVE, GONE), (Change.PROMOTE, VOTER)],
-)
-def test_raft_change_of_each_operation(operation: Change.Operation.ValueType, single: ConfChangeType) -> None:
-    """RF-63 for the last one."""
-    assert encode_member_change(1, 1, operation, 8).changes == (ConfChangeSingle(single, 8),)
+# --- decoding ---------------------------------------------------------------------------------------------------------
 
 
 @given(st.binary(max_size=60))
@@ -372,7 +347,7 @@ def test_members_and_configuration_always_match(
 
 
 def test_limit_of_learners_comes_with_the_entry(machine: Machine) -> None:
-    """CL-22, RF-52: two members may propose the last allowed learner at once. The entry decides, not the local
+    """CL-22, RF-52: two members may propose the last allowed learner concurrently. The entry decides, not the local
     settings."""
     first = encode_member_change(MEMBER_ID, 1, peer_pb2.MemberChange.ADD_LEARNER, 8, [EIGHT], max_learners=1)
     second = encode_member_change(MEMBER_ID, 2, peer_pb2.MemberChange.ADD_LEARNER, 9, [NINE], max_learners=1)

@@ -16,27 +16,23 @@ from tests.unit.state.apply.support import Machine, Request, delete, grant, put,
 
 
 @pytest.mark.parametrize("key_bytes", [8, 300], ids=["short keys", "long keys"])
-def test_writes_stay_within_the_reserved_space(key_bytes: int) -> None:
+def test_writes_stay_within_the_reserved_space(machine: Machine, key_bytes: int) -> None:
     """A page outside of it may kill the process. Many requests share one transaction, and all that they add is new."""
-    machine = Machine()
     machine.store.blocks = Blocks(machine.backend.tables)  # as large as in a member
     keys = [b"%08d" % number + b"k" * (key_bytes - 8) for number in range(10_000)]
-    try:
-        for at in range(0, len(keys), 500):
-            apply(machine, *(put(key, b"") for key in keys[at : at + 500]))
-        machine.backend.commit()
-        assert machine.backend.size_bytes <= machine.backend._space.reserved_bytes
-        apply(machine, delete(b"0", b"\x00"))
-        machine.backend.commit()
-        assert machine.backend.size_bytes <= machine.backend._space.reserved_bytes
-    finally:
-        machine.close()
+    for at in range(0, len(keys), 500):
+        apply(machine, *(put(key, b"") for key in keys[at : at + 500]))
+    machine.backend.commit()
+    assert machine.backend.size_bytes <= machine.backend._space.reserved_bytes
+    apply(machine, delete(b"0", b"\x00"))
+    machine.backend.commit()
+    assert machine.backend.size_bytes <= machine.backend._space.reserved_bytes
 
 
 @pytest.mark.parametrize("lease", [0, 1])
 @pytest.mark.parametrize("key_bytes", [100, 300, 480, 481, 900, 100_000])
 def test_keys_stay_within_the_reserved_space(machine: Machine, key_bytes: int, lease: int) -> None:
-    """In random order, which leaves the most room in the pages. The keys of a lease are stored once more."""
+    """In random order, which leaves the most space in the pages. The keys of a lease are stored once more."""
     random = Random(1)
     apply(machine, grant(1))
     for _ in range(5):
@@ -54,7 +50,7 @@ KEEP = rpc_pb2.PutRequest(key=b"k", ignore_value=True)
     [(Kind.PUT, raw(KEEP)), txn(rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=KEEP)]))],
     ids=["put", "txn"],
 )
-def test_room_for_a_value_that_a_put_keeps_is_reserved(machine: Machine, request_: Request) -> None:
+def test_space_is_reserved_for_a_value_that_a_put_keeps(machine: Machine, request_: Request) -> None:
     """The request is small, but it stores the whole value again."""
     apply(machine, put(b"k", bytes(1_000_000)))
     for _ in range(4):
@@ -64,55 +60,47 @@ def test_room_for_a_value_that_a_put_keeps_is_reserved(machine: Machine, request
 
 
 @pytest.mark.parametrize("key_bytes", [8, 100, 300])
-def test_a_delete_that_has_room_can_be_applied(monkeypatch: pytest.MonkeyPatch, key_bytes: int) -> None:
-    """The disk gives what was asked for before, and then no block more. Without room the member would have to stop."""
-    machine = Machine()
+def test_delete_fits_in_the_estimated_space(machine: Machine, monkeypatch: pytest.MonkeyPatch, key_bytes: int) -> None:
+    """The disk grants the estimate and not one block more. If that were too little, the member would have to stop."""
     machine.store.blocks = Blocks(machine.backend.tables)  # as large as in a member
     machine.backend._space._reservation._step_bytes = 0
     keys = [b"%08d" % number + b"k" * (key_bytes - 8) for number in range(10_000)]
-    try:
-        for at in range(0, len(keys), 500):
-            apply(machine, *(put(key, b"") for key in keys[at : at + 500]))
-        machine.backend.commit()
-        entry = machine.entry(delete(b"0", b"\x00"))
-        value_bytes, pages = batch_growth([entry])
-        machine.backend.check_batch(value_bytes, pages + machine.growth.extra_pages([entry]))
-        with monkeypatch.context() as full:
-            full.setattr(os, "posix_fallocate", _no_space)
-            apply(machine, delete(b"0", b"\x00"))
-        assert machine.store.live_keys == 0
-    finally:
-        machine.close()
+    for at in range(0, len(keys), 500):
+        apply(machine, *(put(key, b"") for key in keys[at : at + 500]))
+    machine.backend.commit()
+    entry = machine.entry(delete(b"0", b"\x00"))
+    value_bytes, pages = batch_growth([entry])
+    machine.backend.check_batch(value_bytes, pages + machine.growth.extra_pages([entry]))
+    with monkeypatch.context() as full:
+        full.setattr(os, "posix_fallocate", _no_space)
+        apply(machine, delete(b"0", b"\x00"))
+    assert machine.store.live_keys == 0
 
 
-def test_the_end_of_a_lease_that_has_room_can_be_applied(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lease_revocation_fits_in_the_estimated_space(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its keys are longer than the others in the store."""
-    machine = Machine()
     machine.store.blocks = Blocks(machine.backend.tables)  # as large as in a member
     machine.backend._space._reservation._step_bytes = 0
-    try:
-        apply(machine, grant(1))
-        for at in range(0, 4000, 500):
-            apply(machine, *(put(b"%08d" % number, b"") for number in range(at, at + 500)))
-        for at in range(0, 500, 50):
-            apply(machine, *(put(b"long%03d" % number + b"k" * 400, b"", lease=1) for number in range(at, at + 50)))
-            machine.backend.commit()
-        entry = machine.entry(revoke(1))
-        value_bytes, pages = batch_growth([entry])
-        machine.backend.check_batch(value_bytes, pages + machine.growth.extra_pages([entry]))
-        with monkeypatch.context() as full:
-            full.setattr(os, "posix_fallocate", _no_space)
-            apply(machine, revoke(1))
-        assert machine.store.live_keys == 4000
-    finally:
-        machine.close()
+    apply(machine, grant(1))
+    for at in range(0, 4000, 500):
+        apply(machine, *(put(b"%08d" % number, b"") for number in range(at, at + 500)))
+    for at in range(0, 500, 50):
+        apply(machine, *(put(b"long%03d" % number + b"k" * 400, b"", lease=1) for number in range(at, at + 50)))
+        machine.backend.commit()
+    entry = machine.entry(revoke(1))
+    value_bytes, pages = batch_growth([entry])
+    machine.backend.check_batch(value_bytes, pages + machine.growth.extra_pages([entry]))
+    with monkeypatch.context() as full:
+        full.setattr(os, "posix_fallocate", _no_space)
+        apply(machine, revoke(1))
+    assert machine.store.live_keys == 4000
 
 
 @pytest.mark.sources
-def test_room_for_the_end_of_a_lease_depends_only_on_its_keys(
+def test_estimate_for_a_revocation_reads_only_the_keys_of_the_lease(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A leader asks for hundreds of expired leases at once, and the store may have millions of keys."""
+    """A leader estimates hundreds of expired leases in one loop iteration, and the store may have millions of keys."""
     apply(machine, grant(1), put(b"k", lease=1), put(b"other"))
     monkeypatch.setattr(Blocks, "key_bytes", None)
     assert machine.growth.pages_of_request(*revoke(1)) > 0
@@ -131,7 +119,7 @@ def test_room_for_the_end_of_a_lease_depends_only_on_its_keys(
     ],
     ids=["long keys", "lease", "long keys and lease", "value kept", "new value kept"],
 )
-def test_puts_that_have_room_can_be_applied(
+def test_puts_fit_in_the_estimated_space(
     machine: Machine, monkeypatch: pytest.MonkeyPatch, puts: list[dict[str, Any]], in_txn: bool
 ) -> None:
     machine.backend._space._reservation._step_bytes = 0

@@ -80,7 +80,7 @@ def apply(machine, *requests, batch_format=LOCAL_RESPONSES):
 
 
 @pytest.mark.sources
-@pytest.mark.parametrize("max_work", [None, 0], ids=["at once", "in slices"])
+@pytest.mark.parametrize("max_work", [None, 0], ids=["in one step", "in steps"])
 @pytest.mark.parametrize("name", LARGE)
 def test_members_agree_whether_they_respond_fully_partly_or_not_at_all(member, monkeypatch, name, max_work):
     requests = (put(b"before"), LARGE[name], put(b"after"))
@@ -168,7 +168,7 @@ def test_the_new_format_is_used_only_while_all_members_read_it(member):
         assert (machine.applier.cluster_version, machine.applier.versions.batch_format) == (shown, batch_format)
 
 
-def test_a_read_only_txn_begins_no_range_past_its_limit(member):
+def test_read_only_txn_starts_no_range_beyond_its_limit(member):
     machine = member(0)
 
     def read(request):
@@ -193,7 +193,7 @@ def test_a_read_only_txn_begins_no_range_past_its_limit(member):
     ],
     ids=["deletes", "compares of an interval", "compares of a value", "filtered ranges"],
 )
-def test_a_txn_may_not_scan_the_store_again_and_again(member, monkeypatch, scanning):
+def test_txn_that_scans_the_store_repeatedly_is_rejected(member, monkeypatch, scanning):
     monkeypatch.setattr(work, "MAX_TXN_WORK", 1000)
     machine = member(0)
     assert not work.scans_too_much(machine.store, machine.backend.read(), ops(scanning))

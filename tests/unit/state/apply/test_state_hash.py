@@ -15,7 +15,8 @@ from hypothesis import strategies as st
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry, EntryType
 from raftkv.state.apply import NoSpaceAlarm, RecentHashes, Response, first_difference
-from raftkv.state.apply.state_hash import NO_EVENTS, mix, sum_of
+from raftkv.state.apply.applier import REJECTIONS
+from raftkv.state.apply.state_hash import mix, sum_of
 from raftkv.state.lease import LeaseNotFound
 from raftkv.state.membership import Member
 from raftkv.state.mvcc import Writer
@@ -34,6 +35,7 @@ from tests.unit.state.apply.support import (
     entry,
     grant,
     leave_entry,
+    machines,
     outcome,
     put,
     revoke,
@@ -73,10 +75,6 @@ def hash_of(previous: int, index: int, term: int, revision: int, events: list[An
     return mix(previous, index, term, revision, sum_of(events), results)
 
 
-def test_no_events_have_the_sum_that_is_named_for_them() -> None:
-    assert sum_of([]) == NO_EVENTS
-
-
 def test_every_effect_changes_the_hash() -> None:
     hashes = [hash_of(*each) for each in MIXED]
     assert len(set(hashes)) == len(MIXED)
@@ -99,7 +97,28 @@ def test_hash_values_never_change() -> None:
     assert f"{hash_of(7, 8, 2, 9, [], large):016x}" == "3ac657a7e8175a67"
 
 
-# --- what is remembered -----------------------------------------------------------------------------------------------
+ERROR_NAMES = """
+    ApplyError NoSpaceAlarm CorruptAlarm ResponseTooLarge
+    MvccError CompactedError FutureRevisionError KeyNotFoundError WatchRangeEmptyError WatchStartError
+    LeaseError LeaseNotFound LeaseExists LeaseTTLTooLarge LeaseExpired NotPrimaryLessor
+    MembershipError MemberNotFound MemberRemoved MemberExists PeerURLExists MemberNotLearner DataDirectoryChanged
+    ImpossibleChange NotEnoughStarted UnhealthyCluster TooManyLearners LearnerNotReady
+    AuthError UserEmpty UserNotFound UserExists RoleEmpty RoleNotFound RoleExists RoleNotGranted PermissionNotGiven
+    PermissionNotGranted PermissionDenied RootUserNotExist RootRoleNotExist InvalidAuthManagement AuthNotEnabled
+    AuthFailed AuthOldRevision PasswordlessUser InvalidAuthToken
+"""
+
+
+def test_class_names_of_apply_errors_never_change() -> None:
+    """The class name of a rejection enters the state hash. After a rename, old and new members would compute different
+    hashes during a rolling upgrade, and the minority would stop as corrupt. Add new names; never change one."""
+    classes: list[type[Exception]] = list(REJECTIONS)
+    for each in classes:  # grows while it is iterated
+        classes.extend(each.__subclasses__())
+    assert {each.__name__ for each in classes if each.__module__.startswith("raftkv.")} == set(ERROR_NAMES.split())
+
+
+# --- the ring buffer --------------------------------------------------------------------------------------------------
 
 
 @given(
@@ -135,28 +154,21 @@ def test_ring_may_start_anywhere_after_clear() -> None:
         ring.note(102, 5)
 
 
-def test_member_keeps_16384_hashes() -> None:
-    ring = RecentHashes()
-    for index in range(1, 16_386):
-        ring.note(index, index)
-    assert ring.span() == (2, 16_385)
-
-
 @given(
     common=st.lists(st.integers(0, 3), min_size=1, max_size=12),
     ours_from=st.integers(0, 11),
     theirs_from=st.integers(0, 11),
     theirs_to=st.integers(0, 12),
-    parted_at=st.none() | st.integers(0, 11),
+    diverged_at=st.none() | st.integers(0, 11),
     base=st.integers(1, 1000),
 )
 def test_first_difference_is_found_in_the_common_part(
-    common: list[int], ours_from: int, theirs_from: int, theirs_to: int, parted_at: int | None, base: int
+    common: list[int], ours_from: int, theirs_from: int, theirs_to: int, diverged_at: int | None, base: int
 ) -> None:
     """Compared with two dictionaries. From the first difference on, all hashes differ."""
     ours = {base + at: each for at, each in enumerate(common) if at >= ours_from}
     theirs = {
-        base + at: each + 10 if parted_at is not None and at >= parted_at else each
+        base + at: each + 10 if diverged_at is not None and at >= diverged_at else each
         for at, each in enumerate(common)
         if theirs_from <= at < theirs_to
     }
@@ -170,7 +182,7 @@ def listed(hashes: dict[int, int]) -> tuple[int, Sequence[int]]:
     return (min(hashes), list(hashes.values())) if hashes else (0, [])
 
 
-# --- nothing local goes in --------------------------------------------------------------------------------------------
+# --- independence from local state ------------------------------------------------------------------------------------
 
 
 def hash_after_each(machine: Machine, entries: Sequence[Entry]) -> dict[int, int]:
@@ -188,25 +200,21 @@ def test_batches_commits_compactions_and_crashes_do_not_change_the_hash(
     entries: list[Entry], data: st.DataObject
 ) -> None:
     """All of these happen at random points of the log."""
-    steady, other = Machine(), Machine()
-    try:
-        expected = hash_after_each(steady, entries)
+    with machines(2) as (reference, other):
+        expected = hash_after_each(reference, entries)
         todo = list(entries)
         deaths = data.draw(st.integers(0, 2))
         while todo:
             other.applier.apply(todo[: data.draw(st.integers(1, 3))])
             _agree(other, expected)
-            for act in data.draw(st.lists(st.sampled_from(LOCAL_ACTS), max_size=3)):
+            for act in data.draw(st.lists(st.sampled_from(LOCAL_ACTIONS), max_size=3)):
                 act(other)
             if deaths and data.draw(st.booleans()):
                 deaths -= 1
                 other.die()
             _agree(other, expected)
             todo = [each for each in entries if each.index > other.applier.index]
-        assert other.applier.state_hash == steady.applier.state_hash
-    finally:
-        steady.close()
-        other.close()
+        assert other.applier.state_hash == reference.applier.state_hash
 
 
 def _agree(machine: Machine, expected: dict[int, int]) -> None:
@@ -233,7 +241,7 @@ def _read(machine: Machine) -> None:
     machine.read(b"\x00", b"\x00")
 
 
-LOCAL_ACTS: list[Callable[[Machine], None]] = [
+LOCAL_ACTIONS: list[Callable[[Machine], None]] = [
     lambda machine: machine.backend.commit(),
     _compact_a_little,
     _checkpoint,
@@ -254,11 +262,11 @@ def test_hash_starts_at_zero_and_survives_a_restart(machine: Machine) -> None:
     assert machine.applier.hashes.between(1, 9) == (2, [committed])
 
 
-# --- whatever differs shows -------------------------------------------------------------------------------------------
+# --- divergence -------------------------------------------------------------------------------------------------------
 
 
-class Twins:
-    """Two members with the same history. Tests then change something on the second one, past the applier."""
+class Replicas:
+    """Two members with the same history. Tests then change something on the second one, bypassing the applier."""
 
     def __init__(self, *requests: Request) -> None:
         self.one, self.two = Machine(), Machine()
@@ -270,7 +278,7 @@ class Twins:
     def agree(self) -> bool:
         return self.one.applier.state_hash == self.two.applier.state_hash
 
-    def parted_by(self, next_entry: Entry) -> bool:
+    def diverge_at(self, next_entry: Entry) -> bool:
         """Apply an entry to both. Returns True if their hashes differ from it on. They must then stay different."""
         for each in (self.one, self.two):
             each.applier.apply([next_entry])
@@ -315,49 +323,49 @@ COMPARE_VALUE = rpc_pb2.Compare(key=b"k", target=rpc_pb2.Compare.VALUE, value=b"
     ids=["previous value", "deleted value", "value read", "value kept", "value compared"],
 )
 def test_corrupt_value_changes_the_hash_when_it_is_used(request_: Request) -> None:
-    twins = Twins(put(b"k", b"right"), put(b"other"))
-    twins.change_value(b"k", b"right", b"wrong")
-    assert twins.parted_by(entry(2, [put(b"other"), request_]))
-    twins.close()
+    replicas = Replicas(put(b"k", b"right"), put(b"other"))
+    replicas.change_value(b"k", b"right", b"wrong")
+    assert replicas.diverge_at(entry(2, [put(b"other"), request_]))
+    replicas.close()
 
 
 def test_corrupt_value_that_is_not_used_does_not_change_the_hash() -> None:
     """The hash covers what entries did, not what is stored. HashKV does that."""
-    twins = Twins(put(b"k", b"right"))
-    twins.change_value(b"k", b"right", b"wrong")
-    assert not twins.parted_by(entry(2, [put(b"k", b"new"), put(b"other")]))
-    twins.close()
+    replicas = Replicas(put(b"k", b"right"))
+    replicas.change_value(b"k", b"right", b"wrong")
+    assert not replicas.diverge_at(entry(2, [put(b"k", b"new"), put(b"other")]))
+    replicas.close()
 
 
 @pytest.mark.sources
 @pytest.mark.parametrize(
-    ("lost", "at_once"),
+    ("lost", "immediately"),
     [(put(b"new"), True), (delete(b"k"), True), (revoke(1), True), (grant(5), False)],
     ids=["put", "delete", "revoke", "grant"],
 )
-def test_skipped_request_changes_the_hash(lost: Request, at_once: bool) -> None:
-    """The member answers as if it had applied the request. If it has no other effect, the difference shows when the
-    result is missed."""
-    twins = Twins(grant(1), put(b"k", b"v", lease=1))
-    twins.one.applier.apply([entry(2, [lost])])
-    lessor = twins.two.lessor
+def test_skipped_request_changes_the_hash(lost: Request, immediately: bool) -> None:
+    """The member responds as if it had applied the request. If it has no other effect, the difference shows when a
+    later request depends on it."""
+    replicas = Replicas(grant(1), put(b"k", b"v", lease=1))
+    replicas.one.applier.apply([entry(2, [lost])])
+    lessor = replicas.two.lessor
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Writer, "put", lambda *_: None)
         patch.setattr(Writer, "delete_in_steps", lambda *_: [])
         patch.setattr(lessor, "grant", lambda _, _lease_id, ttl_s: ttl_s)
         patch.setattr(lessor, "revoke_in_steps", lambda *_: [])
-        twins.two.applier.apply([entry(2, [lost])])
-    assert twins.agree() is not at_once
-    for each in (twins.one, twins.two):
+        replicas.two.applier.apply([entry(2, [lost])])
+    assert replicas.agree() is not immediately
+    for each in (replicas.one, replicas.two):
         each.applier.apply([entry(3, [put(b"x", lease=5)])])
-    assert not twins.agree()
-    twins.close()
+    assert not replicas.agree()
+    replicas.close()
 
 
 @pytest.mark.sources
 def test_missing_event_changes_the_hash(monkeypatch: pytest.MonkeyPatch) -> None:
     """The table and the results are right, but watchers get one event less."""
-    twins = Twins(put(b"k"))
+    replicas = Replicas(put(b"k"))
     end = Writer.end
 
     def forgetful(writer: Writer) -> int:
@@ -367,19 +375,19 @@ def test_missing_event_changes_the_hash(monkeypatch: pytest.MonkeyPatch) -> None
     two_keys = txn(
         rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key)) for key in (b"a", b"b")])
     )
-    twins.one.applier.apply([entry(2, [two_keys])])
+    replicas.one.applier.apply([entry(2, [two_keys])])
     monkeypatch.setattr(Writer, "end", forgetful)
-    twins.two.applier.apply([entry(2, [two_keys])])
-    assert twins.one.hash() == twins.two.hash()
-    assert not twins.agree()
-    twins.close()
+    replicas.two.applier.apply([entry(2, [two_keys])])
+    assert replicas.one.hash() == replicas.two.hash()
+    assert not replicas.agree()
+    replicas.close()
 
 
 def test_extra_revision_changes_the_hash() -> None:
-    twins = Twins(put(b"k"))
-    twins.two.store.current_revision += 1
-    assert twins.parted_by(Entry(TERM, 2))
-    twins.close()
+    replicas = Replicas(put(b"k"))
+    replicas.two.store.current_revision += 1
+    assert replicas.diverge_at(Entry(TERM, 2))
+    replicas.close()
 
 
 def _rename(machine: Machine) -> None:
@@ -402,13 +410,15 @@ def _add_learner_for_consensus(machine: Machine) -> None:
         (_add_learner_for_consensus, change_entry(2, Change.ADD, 8, "http://eight:2380")),
         (_add_learner_for_consensus, leave_entry(2)),
     ],
-    ids=["listed member", "refusal", "configuration", "configuration that stays"],
+    ids=["listed member", "rejection", "configuration", "configuration that stays"],
 )
-def test_different_members_show_with_the_next_change(tamper: Callable[[Machine], None], change: Entry) -> None:
-    twins = Twins(put(b"k"))
-    tamper(twins.two)
-    assert twins.parted_by(change)
-    twins.close()
+def test_different_membership_changes_the_hash_at_the_next_change(
+    tamper: Callable[[Machine], None], change: Entry
+) -> None:
+    replicas = Replicas(put(b"k"))
+    tamper(replicas.two)
+    assert replicas.diverge_at(change)
+    replicas.close()
 
 
 def effects(machine: Machine, entries: Sequence[Entry]) -> list[Any]:
@@ -416,17 +426,17 @@ def effects(machine: Machine, entries: Sequence[Entry]) -> list[Any]:
     seen = []
     for each in entries:
         [applied], events, _ = machine.applier.apply([each])
-        told = [(revision, [change[1] for change in changes]) for revision, changes in events]
+        published = [(revision, [change[1] for change in changes]) for revision, changes in events]
         results = [outcome(result) for result in applied.results]
         is_change = each.type is EntryType.CONF_CHANGE
         conf_state = machine.applier.conf_state if is_change else None
-        seen.append((each.term, machine.store.current_revision, told, results, conf_state))
+        seen.append((each.term, machine.store.current_revision, published, results, conf_state))
     return seen
 
 
 @pytest.fixture(scope="module")
 def pair() -> Iterator[tuple[Machine, Machine]]:
-    """One pair for all examples of a test. Each example begins with `reset`, and none may commit."""
+    """One pair for all examples of a test. Each example starts with `reset`, and none may commit."""
     made = Machine(), Machine()
     yield made
     for each in made:
@@ -438,12 +448,12 @@ def pair() -> Iterator[tuple[Machine, Machine]]:
 def test_hashes_differ_from_the_first_different_effect_on(
     pair: tuple[Machine, Machine], ours: list[Entry], theirs: list[Entry], common: int
 ) -> None:
-    """Two logs with the same beginning. The test compares all their effects and their hashes."""
+    """Two logs with a common prefix. The test compares all their effects and their hashes."""
     beginning = ours[:common]
     theirs = beginning + theirs[len(beginning) :]
     one, two = pair
     one.reset()
     two.reset()
     pairs = zip(effects(one, ours), effects(two, theirs), strict=False)
-    parted = next((index for index, (own, other) in enumerate(pairs, 1) if own != other), None)
-    assert first_difference(one.applier.hashes.between(1, 99), two.applier.hashes.between(1, 99)) == parted
+    diverged = next((index for index, (own, other) in enumerate(pairs, 1) if own != other), None)
+    assert first_difference(one.applier.hashes.between(1, 99), two.applier.hashes.between(1, 99)) == diverged

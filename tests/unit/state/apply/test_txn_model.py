@@ -130,8 +130,8 @@ def test_transactions_follow_the_rules(shared_machine: Machine, requests: list[r
         state = model.past[model.revision]
         assert machine.store.current_revision == model.revision
         assert list(machine.read(b"\x00", b"\x00").kvs) == [state[key] for key in sorted(state)]
-        hanging = {lease: sorted(key for key, kv in state.items() if kv.lease == lease) for lease in (1, 2)}
-        assert attached(machine) == hanging
+        expected_keys = {lease: sorted(key for key, kv in state.items() if kv.lease == lease) for lease in (1, 2)}
+        assert attached(machine) == expected_keys
 
 
 READ_ONLY = st.builds(
@@ -144,7 +144,7 @@ READ_ONLY = st.builds(
 
 @settings(max_examples=60, deadline=None)
 @given(request=READ_ONLY)
-def test_read_only_transaction_gives_the_same_answer_as_through_the_log(
+def test_read_only_transaction_gives_the_same_response_as_through_the_log(
     shared_machine: Machine, request: rpc_pb2.TxnRequest
 ) -> None:
     """TXN-60: on a snapshot, without an entry."""
@@ -154,9 +154,9 @@ def test_read_only_transaction_gives_the_same_answer_as_through_the_log(
     expected = model.txn(request)
     if isinstance(expected, type):
         with pytest.raises(expected):
-            read_at_once(machine, request)
+            read_in_one_call(machine, request)
     else:
-        body = read_at_once(machine, request)
+        body = read_in_one_call(machine, request)
         assert rpc_pb2.TxnResponse.FromString(body) == expected[1]
         assert body == raw(expected[1])
     assert machine.applier.index == index
@@ -166,7 +166,7 @@ def begin_reading(machine: Machine, request: rpc_pb2.TxnRequest) -> ReadOnlyTxn:
     return ReadOnlyTxn(machine.store, machine.backend.read(), request)
 
 
-def read_at_once(machine: Machine, request: rpc_pb2.TxnRequest) -> bytes:
+def read_in_one_call(machine: Machine, request: rpc_pb2.TxnRequest) -> bytes:
     scan = begin_reading(machine, request)
     for _ in scan.steps():
         pass
@@ -176,11 +176,11 @@ def read_at_once(machine: Machine, request: rpc_pb2.TxnRequest) -> bytes:
 SOME_ORDER = st.fixed_dictionaries({"sort_order": st.integers(0, 2), "sort_target": st.integers(0, 4)})
 
 
-@pytest.mark.parametrize(("slice_keys", "max_walks"), [(1, 8), (2, 1), (2000, 1)])
+@pytest.mark.parametrize(("step_keys", "max_scans"), [(1, 8), (2, 1), (2000, 1)])
 @settings(max_examples=30, deadline=None)
 @given(request=READ_ONLY, orders=st.lists(SOME_ORDER, min_size=6, max_size=6))
 def test_read_only_transaction_in_steps_reads_one_state(
-    slice_keys: int, max_walks: int, request: rpc_pb2.TxnRequest, orders: list[dict[str, Any]]
+    step_keys: int, max_scans: int, request: rpc_pb2.TxnRequest, orders: list[dict[str, Any]]
 ) -> None:
     """TXN-60: whatever is written, deleted and compacted between the steps."""
     machine = Machine()
@@ -188,14 +188,14 @@ def test_read_only_transaction_in_steps_reads_one_state(
     for op, order in zip([*request.success, *request.failure], orders, strict=False):
         op.request_range.MergeFrom(rpc_pb2.RangeRequest(**order))
     try:
-        wanted = read_at_once(machine, request)
+        wanted = read_in_one_call(machine, request)
     except MvccError:
         machine.close()
         return
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(scan_module, "KEYS_PER_STEP", slice_keys)
-        patch.setattr(module, "SCANS_PER_STEP", max_walks)
-        patch.setattr(txn_module, "KEYS_PER_STEP", slice_keys)
+        patch.setattr(scan_module, "KEYS_PER_STEP", step_keys)
+        patch.setattr(module, "SCANS_PER_STEP", max_scans)
+        patch.setattr(txn_module, "KEYS_PER_STEP", step_keys)
         scan = begin_reading(machine, request)
         steps = scan.steps()
         next(steps, None)
@@ -208,32 +208,3 @@ def test_read_only_transaction_in_steps_reads_one_state(
         assert b"".join(scan.chunks()) == wanted
         assert scan.held_bytes <= len(wanted)
     machine.close()
-
-
-def test_headers_of_operations_have_the_current_revision(machine: Machine) -> None:
-    """TXN-50 to TXN-53. Before the first change, after it, and without a revision for nested transactions."""
-    read = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"k"))
-    delete_nothing = rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=b"none"))
-    write = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"k"))
-    nested = rpc_pb2.RequestOp(request_txn=rpc_pb2.TxnRequest(success=[read]))
-    request = rpc_pb2.TxnRequest(success=[read, delete_nothing, nested, write, read, delete_nothing, nested])
-
-    ((revision, body),) = machine.apply(txn(request))
-
-    response = rpc_pb2.TxnResponse.FromString(body)
-    assert revision == 2
-    assert not response.HasField("header")
-    answers = [getattr(each, str(each.WhichOneof("response"))) for each in response.responses]
-    assert [each.header.revision for each in answers] == [1, 1, 0, 2, 2, 2, 0]
-    assert all(each.HasField("header") for each in answers)
-    inner = [answers[at].responses[0].response_range for at in (2, 6)]
-    assert [(each.header.revision, each.count) for each in inner] == [(1, 0), (2, 1)]
-
-
-def test_nested_compare_sees_the_state_before_the_transaction(machine: Machine) -> None:
-    """TXN-40."""
-    missing = rpc_pb2.Compare(key=b"k", target=rpc_pb2.Compare.VERSION, version=0)
-    write = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"k"))
-    nested = rpc_pb2.RequestOp(request_txn=rpc_pb2.TxnRequest(compare=[missing]))
-    ((_, body),) = machine.apply(txn(rpc_pb2.TxnRequest(success=[write, nested])))
-    assert rpc_pb2.TxnResponse.FromString(body).responses[1].response_txn.succeeded

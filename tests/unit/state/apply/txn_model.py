@@ -24,7 +24,7 @@ class Model:
     """Main revision -> all live keys then."""
 
     def txn(self, request: rpc_pb2.TxnRequest) -> tuple[int, rpc_pb2.TxnResponse] | type[Exception]:
-        """Returns (revision for the top header, response without it), or the refusal, which changes nothing."""
+        """Returns (revision for the top header, response without it), or the rejection, which changes nothing."""
         before = self.past[self.revision]
         plan = _plan(before, request)
         rejection = self._rejection(before, plan)
@@ -128,7 +128,7 @@ def within(state: State, key: bytes, range_end: bytes) -> list[KeyValue]:
 
 
 class _Run:
-    """The third step. `now` is the state within the transaction."""
+    """Executes a plan. `now` is the state within the transaction."""
 
     def __init__(self, model: Model, now: State) -> None:
         self._model = model
@@ -143,16 +143,16 @@ class _Run:
     def txn(self, plan: _Plan) -> rpc_pb2.TxnResponse:
         response = rpc_pb2.TxnResponse(succeeded=plan.succeeded)
         for name, op in plan.ops:
-            answer = response.responses.add()
+            op_response = response.responses.add()
             if name == "request_put":
-                answer.response_put.CopyFrom(self._put(op))
+                op_response.response_put.CopyFrom(self._put(op))
             elif name == "request_delete_range":
-                answer.response_delete_range.CopyFrom(self._delete(op))
+                op_response.response_delete_range.CopyFrom(self._delete(op))
             elif name == "request_range":
-                answer.response_range.CopyFrom(self._range(op))
+                op_response.response_range.CopyFrom(self._range(op))
             else:
-                answer.response_txn.CopyFrom(self.txn(op))
-                answer.response_txn.header.SetInParent()  # there, and empty (TXN-53)
+                op_response.response_txn.CopyFrom(self.txn(op))
+                op_response.response_txn.header.SetInParent()  # there, and empty (TXN-53)
         return response
 
     def _put(self, put: rpc_pb2.PutRequest) -> rpc_pb2.PutResponse:

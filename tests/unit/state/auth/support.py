@@ -13,12 +13,12 @@ from raftkv.state.auth import ROOT, AuthStore, Identity, PermissionDenied
 from raftkv.storage.backend.schema import Tables
 
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
-EVER = 1 << 60
-"""An authRevision that does not get old."""
+NEVER_STALE = 1 << 60
+"""An authRevision that is never stale."""
 
 
 class Disk:
-    """The tables and an AuthStore. Each change is a transaction, which is undone if the change is refused."""
+    """The tables and an AuthStore. Each change is a transaction, which is undone if the change is rejected."""
 
     def __init__(self, directory: Path) -> None:
         self.env = lmdb.open(str(directory), max_dbs=3, map_size=1 << 26, sync=False)
@@ -79,7 +79,7 @@ def listed(role: auth_pb2.Role | None) -> list[tuple[int, bytes, bytes]]:
 
 
 def by(user: str) -> Identity:
-    return Identity(user, EVER)
+    return Identity(user, NEVER_STALE)
 
 
 def allows(check: Callable[..., None], *arguments: Any) -> bool:

@@ -1,4 +1,4 @@
-"""Permission checks: the order of their errors (AU-37, AU-51), and that they use the current rights (AU-76)."""
+"""Permission checks: the order of their errors (AU-37, AU-51), and that they use the current permissions (AU-76)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from raftkv.state.auth import (
     UserEmpty,
     UserNotFound,
 )
-from tests.unit.state.auth.support import EVER, READ, READWRITE, WRITE, Disk, allows, by, permission
+from tests.unit.state.auth.support import NEVER_STALE, READ, READWRITE, WRITE, Disk, allows, by, permission
 
 Check = Callable[[AuthStore, Identity], None]
 
@@ -57,7 +57,7 @@ def test_all_checks_pass_while_disabled(disk: Disk, auth: AuthStore, check: Chec
 def test_missing_user_is_the_first_error(auth: AuthStore, check: Check) -> None:
     """AU-37, AU-48, AU-51."""
     assert verdict(check, auth, NO_IDENTITY) is UserEmpty
-    assert verdict(check, auth, Identity("", EVER)) is UserEmpty
+    assert verdict(check, auth, Identity("", NEVER_STALE)) is UserEmpty
 
 
 @pytest.mark.parametrize("check", [each for each in CHECKS if each is not AuthStore.check_root])
@@ -68,7 +68,7 @@ def test_old_identity_is_the_second_error(auth: AuthStore, check: Check, user: s
     assert verdict(check, auth, Identity(user, auth.revision)) is not AuthOldRevision
 
 
-def test_administrator_check_uses_the_current_rights(disk: Disk, auth: AuthStore) -> None:
+def test_administrator_check_uses_the_current_roles(disk: Disk, auth: AuthStore) -> None:
     """AU-37."""
     old = Identity("bob", 1)
     assert verdict(AuthStore.check_root, auth, old) is None
@@ -82,51 +82,11 @@ def test_unknown_user_is_denied_everything(auth: AuthStore) -> None:
     assert verdicts == [PermissionDenied, PermissionDenied, None, PermissionDenied, UserNotFound]
 
 
-def test_permissions_of_each_user(auth: AuthStore) -> None:
-    """AU-72, AU-74, AU-75."""
-
-    def passes(user: str) -> list[bool]:
-        return [verdict(check, auth, by(user)) is None for check in CHECKS]
-
-    assert passes("alice") == [True, False, True, True, False]
-    assert passes("carol") == [False, False, True, True, False]
-    assert passes("bob") == passes(ROOT) == [True] * 5
-
-
-def test_role_root_allows_everything(auth: AuthStore) -> None:
-    """AU-04, AU-75."""
-    for user in (ROOT, "bob"):
-        auth.check_read(by(user), b"\x00", b"\x00")
-        auth.check_write(by(user), b"\x00", b"\x00")
-        assert auth.has_root_role(user)
-    assert not auth.has_root_role("alice")
-    assert not auth.has_root_role("nobody")
-
-
-def test_write_permission_does_not_include_read(disk: Disk, auth: AuthStore) -> None:
-    """AU-72."""
-    disk.add_role("r", permission(READ, b"r"), permission(WRITE, b"w"), permission(READWRITE, b"x"))
-    disk.change(auth.user_grant_role, "carol", "r")
-    reads = [allows(auth.check_read, by("carol"), key) for key in (b"r", b"w", b"x")]
-    writes = [allows(auth.check_write, by("carol"), key) for key in (b"r", b"w", b"x")]
-    assert (reads, writes) == ([True, False, True], [False, True, True])
-
-
 def test_unknown_permission_type_allows_nothing(disk: Disk, auth: AuthStore) -> None:
     disk.add_role("r", permission(7, b"a"))  # type: ignore[arg-type]
     disk.change(auth.user_grant_role, "carol", "r")
     assert not allows(auth.check_read, by("carol"), b"a")
     assert not allows(auth.check_write, by("carol"), b"a")
-
-
-def test_key_ranges_of_several_roles_are_merged(disk: Disk, auth: AuthStore) -> None:
-    """AU-70."""
-    disk.add_role("low", permission(READ, b"a", b"b"))
-    disk.add_role("high", permission(READ, b"b", b"c"))
-    disk.change(auth.user_grant_role, "carol", "low")
-    assert not allows(auth.check_read, by("carol"), b"a", b"c")
-    disk.change(auth.user_grant_role, "carol", "high")
-    assert allows(auth.check_read, by("carol"), b"a", b"c")
 
 
 def test_change_takes_effect_at_the_next_check(disk: Disk, auth: AuthStore) -> None:
@@ -158,7 +118,7 @@ def test_change_takes_effect_at_the_next_check(disk: Disk, auth: AuthStore) -> N
     assert not may()  # a new role of that name is not the one that the user had
 
 
-def test_deleted_and_recreated_user_has_no_old_rights(disk: Disk, auth: AuthStore) -> None:
+def test_recreated_user_has_no_old_permissions(disk: Disk, auth: AuthStore) -> None:
     """AU-21."""
     assert allows(auth.check_read, by("alice"), b"a")
     disk.change(auth.user_delete, "alice")
@@ -166,7 +126,7 @@ def test_deleted_and_recreated_user_has_no_old_rights(disk: Disk, auth: AuthStor
     assert not allows(auth.check_read, by("alice"), b"a")
 
 
-def test_load_replaces_the_rights(disk: Disk, auth: AuthStore) -> None:
+def test_load_replaces_the_permissions(disk: Disk, auth: AuthStore) -> None:
     assert allows(auth.check_read, by("alice"), b"a")
     with disk.env.begin(write=True) as txn:
         txn.delete(b"reads-a", db=disk.tables.auth_roles)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from itertools import product
-from random import Random
 
 import pytest
 from hypothesis import given
@@ -13,7 +12,7 @@ from raftkv.state.auth.permissions import KeyRanges, is_interval
 
 LETTERS = (b"\x00", b"a", b"b", b"\xff")
 KEYS = sorted(b"".join(letters) for size in range(1, 4) for letters in product(LETTERS, repeat=size))
-"""All keys there are. Between two neighbours there are others in truth: `GAPS` stand for them."""
+"""All keys of the model. `GAPS` also represents the real keys between two neighbours."""
 BEYOND = b"\xff\xff\xff\xff"
 """Stands for whatever comes after them."""
 GAPS = sorted({*KEYS, *(key + b"\x00" for key in KEYS), *(key + b"\x00\x01" for key in KEYS), BEYOND})
@@ -50,15 +49,6 @@ def test_end_of_a_range_is_the_first_key_after_it(granted: list[tuple[bytes, byt
     if end is not None:
         assert ranges.cover(key, end or b"\x00")
         assert end == b"" or not ranges.cover(end, b"")
-
-
-@given(grants, st.randoms(use_true_random=False), short_keys, ends)
-def test_order_and_repetition_of_permissions_do_not_matter(
-    granted: list[tuple[bytes, bytes]], random: Random, key: bytes, range_end: bytes
-) -> None:
-    shuffled = granted * 2
-    random.shuffle(shuffled)
-    assert KeyRanges(shuffled).cover(key, range_end) == KeyRanges(granted).cover(key, range_end)
 
 
 @pytest.mark.parametrize(

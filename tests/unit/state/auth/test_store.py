@@ -1,4 +1,4 @@
-"""Changes of users, roles and permissions: their effect, their errors, and what is left after a restart."""
+"""Changes of users, roles and permissions: cases that tests/unit/state/apply/test_auth_model.py does not cover."""
 
 from __future__ import annotations
 
@@ -12,19 +12,14 @@ from raftkv.state.auth import (
     ROOT,
     AuthError,
     AuthFailed,
-    AuthNotEnabled,
-    AuthOldRevision,
     AuthStore,
     InvalidAuthManagement,
     PermissionNotGranted,
     RoleEmpty,
     RoleExists,
     RoleNotFound,
-    RoleNotGranted,
     RootRoleNotExist,
     RootUserNotExist,
-    UserEmpty,
-    UserExists,
     UserNotFound,
 )
 from raftkv.storage.backend import SchemaError
@@ -32,10 +27,10 @@ from raftkv.storage.backend.schema import Meta, short_key
 from tests.unit.state.auth.support import READ, READWRITE, WRITE, Disk, listed, permission
 
 LONG = "é" * 5000
-"""A name that is no table key."""
+"""A name that is too long for a table key."""
 
 
-def refused(disk: Disk, expected: type[AuthError], change: Callable[..., None], *arguments: Any) -> None:
+def assert_rejected(disk: Disk, expected: type[AuthError], change: Callable[..., None], *arguments: Any) -> None:
     """Checks the exact error, and that nothing has changed on disk or in memory."""
     auth = disk.auth
     before = disk.content(), auth.revision, auth.enabled, auth.user_names(), auth.role_names()
@@ -48,35 +43,15 @@ def refused(disk: Disk, expected: type[AuthError], change: Callable[..., None], 
 # --- on and off -------------------------------------------------------------------------------------------------------
 
 
-def test_new_store_is_disabled_at_revision_1(disk: Disk) -> None:
-    """AU-03."""
-    assert (disk.auth.enabled, disk.auth.revision, disk.auth.user_names(), disk.auth.role_names()) == (False, 1, [], [])
-
-
 def test_enabling_needs_the_user_root_with_the_role_root(disk: Disk) -> None:
     """AU-10."""
-    refused(disk, RootUserNotExist, disk.auth.enable)
+    assert_rejected(disk, RootUserNotExist, disk.auth.enable)
     disk.add_user(ROOT)
-    refused(disk, RootRoleNotExist, disk.auth.enable)
+    assert_rejected(disk, RootRoleNotExist, disk.auth.enable)
     disk.change(disk.auth.user_grant_role, ROOT, ROOT)
     disk.change(disk.auth.enable)
     assert disk.auth.enabled
     assert disk.load().enabled
-
-
-def test_another_administrator_is_not_enough_to_enable(disk: Disk) -> None:
-    """AU-04."""
-    disk.add_user("admin", ROOT)
-    refused(disk, RootUserNotExist, disk.auth.enable)
-
-
-def test_enabling_twice_changes_nothing(disk: Disk) -> None:
-    """AU-03, AU-10."""
-    disk.enable()
-    before = disk.content()
-    disk.change(disk.auth.enable)
-    assert (disk.auth.enabled, disk.auth.revision) == (True, 3)  # the user, and its role
-    assert disk.content() == before
 
 
 def test_disabling_removes_tokens_and_raises_the_revision(disk: Disk) -> None:
@@ -90,79 +65,22 @@ def test_disabling_removes_tokens_and_raises_the_revision(disk: Disk) -> None:
     assert (disk.load().enabled, disk.auth.revision) == (False, revision + 1)
 
 
-def test_disabling_twice_changes_nothing(disk: Disk) -> None:
-    """AU-11."""
-    disk.change(disk.auth.disable)
-    assert (disk.auth.enabled, disk.auth.revision) == (False, 1)
-
-
-def test_each_change_raises_the_revision_by_one(disk: Disk) -> None:
-    """AU-03."""
-    auth = disk.auth
-    changes: list[tuple[Any, ...]] = [
-        (auth.user_add, "u", b"hash", False),
-        (auth.role_add, "r"),
-        (auth.user_grant_role, "u", "r"),
-        (auth.role_grant_permission, "r", permission(READ, b"a")),
-        (auth.role_grant_permission, "r", permission(READ, b"a")),
-        (auth.role_revoke_permission, "r", b"a", b""),
-        (auth.user_change_password, "u", b"other"),
-        (auth.user_revoke_role, "u", "r"),
-        (auth.role_delete, "r"),
-        (auth.user_delete, "u"),
-    ]
-    for expected, change in enumerate(changes, start=2):
-        disk.change(*change)
-        assert auth.revision == expected
-    assert disk.load().revision == 11
-
-
 # --- users ------------------------------------------------------------------------------------------------------------
-
-
-def test_adding_a_user(disk: Disk) -> None:
-    """AU-20."""
-    refused(disk, UserEmpty, disk.auth.user_add, "", b"hash", False)
-    disk.add_user("alice", password=b"\x00\xff")
-    refused(disk, UserExists, disk.auth.user_add, "alice", b"hash", False)
-    user = disk.load().user("alice")
-    assert user is not None
-    assert (user.name, user.password, list(user.roles), user.options.no_password) == (b"alice", b"\x00\xff", [], False)
-
-
-def test_user_without_a_password_ignores_a_given_one(disk: Disk) -> None:
-    """AU-20, AU-22."""
-    disk.add_user("cert", password=b"hash", no_password=True)
-    disk.change(disk.auth.user_change_password, "cert", b"hash")
-    user = disk.auth.user("cert")
-    assert user is not None
-    assert (user.password, user.options.no_password) == (b"", True)
 
 
 def test_deleting_a_user(disk: Disk) -> None:
     """AU-21."""
-    refused(disk, UserNotFound, disk.auth.user_delete, "alice")
+    assert_rejected(disk, UserNotFound, disk.auth.user_delete, "alice")
     disk.enable()
     disk.add_user("alice")
     token = disk.auth.authenticated("alice", disk.auth.revision, "nonce", 9)
-    refused(disk, InvalidAuthManagement, disk.auth.user_delete, ROOT)
+    assert_rejected(disk, InvalidAuthManagement, disk.auth.user_delete, ROOT)
     disk.change(disk.auth.user_delete, "alice")
     assert disk.auth.user("alice") is None
     assert disk.auth.tokens.resolve(token, 0.0) is None
     disk.change(disk.auth.disable)
     disk.change(disk.auth.user_delete, ROOT)
     assert disk.load().user_names() == []
-
-
-def test_changing_a_password(disk: Disk) -> None:
-    """AU-22."""
-    refused(disk, UserNotFound, disk.auth.user_change_password, "alice", b"hash")
-    disk.add_role("r")
-    disk.add_user("alice", "r")
-    disk.change(disk.auth.user_change_password, "alice", b"")
-    user = disk.load().user("alice")
-    assert user is not None
-    assert (user.password, list(user.roles)) == (b"", ["r"])
 
 
 def test_changing_a_password_removes_only_the_tokens_of_that_user(disk: Disk) -> None:
@@ -176,9 +94,9 @@ def test_changing_a_password_removes_only_the_tokens_of_that_user(disk: Disk) ->
 
 def test_granting_a_role(disk: Disk) -> None:
     """AU-23."""
-    refused(disk, UserNotFound, disk.auth.user_grant_role, "alice", "r")
+    assert_rejected(disk, UserNotFound, disk.auth.user_grant_role, "alice", "r")
     disk.add_user("alice")
-    refused(disk, RoleNotFound, disk.auth.user_grant_role, "alice", "r")
+    assert_rejected(disk, RoleNotFound, disk.auth.user_grant_role, "alice", "r")
     disk.add_role("r")
     disk.add_role("a")
     for role in ("r", ROOT, "a"):
@@ -189,20 +107,6 @@ def test_granting_a_role(disk: Disk) -> None:
     user = disk.load().user("alice")
     assert user is not None
     assert list(user.roles) == ["a", "r", ROOT]
-
-
-def test_revoking_a_role(disk: Disk) -> None:
-    """AU-24."""
-    refused(disk, UserNotFound, disk.auth.user_revoke_role, "alice", "r")
-    disk.enable()
-    disk.add_user("alice", ROOT)
-    refused(disk, InvalidAuthManagement, disk.auth.user_revoke_role, ROOT, ROOT)
-    refused(disk, RoleNotGranted, disk.auth.user_revoke_role, "alice", "r")
-    disk.change(disk.auth.user_revoke_role, "alice", ROOT)
-    assert not disk.load().has_root_role("alice")
-    disk.change(disk.auth.disable)
-    disk.change(disk.auth.user_revoke_role, ROOT, ROOT)
-    assert not disk.auth.has_root_role(ROOT)
 
 
 def test_names_are_sorted_by_their_bytes(disk: Disk) -> None:
@@ -216,7 +120,7 @@ def test_names_are_sorted_by_their_bytes(disk: Disk) -> None:
     assert disk.load().user_names() == disk.auth.role_names() == expected
 
 
-def test_long_names_with_the_same_beginning_are_different(disk: Disk) -> None:
+def test_long_names_with_a_common_prefix_are_distinct(disk: Disk) -> None:
     disk.add_user(LONG)
     disk.add_user(LONG + "x")
     disk.change(disk.auth.user_delete, LONG)
@@ -228,46 +132,20 @@ def test_long_names_with_the_same_beginning_are_different(disk: Disk) -> None:
 
 def test_adding_a_role(disk: Disk) -> None:
     """AU-30."""
-    refused(disk, RoleEmpty, disk.auth.role_add, "")
+    assert_rejected(disk, RoleEmpty, disk.auth.role_add, "")
     disk.add_role("r")
-    refused(disk, RoleExists, disk.auth.role_add, "r")
+    assert_rejected(disk, RoleExists, disk.auth.role_add, "r")
     assert listed(disk.load().role("r")) == []
-
-
-def test_deleting_a_role_removes_it_from_all_users(disk: Disk) -> None:
-    """AU-31."""
-    refused(disk, RoleNotFound, disk.auth.role_delete, "r")
-    disk.add_role("r")
-    disk.add_role("s")
-    disk.add_user("alice", "r", "s")
-    disk.add_user("bob", "r")
-    disk.change(disk.auth.role_delete, "r")
-    auth = disk.load()
-    users = [auth.user("alice"), auth.user("bob")]
-    assert [list(user.roles) for user in users if user is not None] == [["s"], []]
-    assert [user.password for user in users if user is not None] == [b"hash", b"hash"]
-    assert auth.role_names() == ["s"]
-
-
-def test_role_root_can_only_be_deleted_while_disabled(disk: Disk) -> None:
-    """AU-31."""
-    disk.add_role(ROOT)
-    disk.enable()
-    refused(disk, InvalidAuthManagement, disk.auth.role_delete, ROOT)
-    disk.change(disk.auth.disable)
-    disk.change(disk.auth.role_delete, ROOT)
-    assert not disk.load().has_root_role(ROOT)
-    refused(disk, RoleNotFound, disk.auth.role_delete, ROOT)
 
 
 def test_permission_needs_a_role_and_a_range_that_is_not_empty(disk: Disk) -> None:
     """AU-32."""
     grant = disk.auth.role_grant_permission
-    refused(disk, RoleNotFound, grant, "r", permission(READ, b"a"))
-    refused(disk, InvalidAuthManagement, grant, "r", permission(READ, b""))  # etcd checks the range first
+    assert_rejected(disk, RoleNotFound, grant, "r", permission(READ, b"a"))
+    assert_rejected(disk, InvalidAuthManagement, grant, "r", permission(READ, b""))  # etcd checks the range first
     disk.add_role("r")
     for key, range_end in ((b"", b""), (b"", b"b"), (b"b", b"b"), (b"b", b"a"), (b"", b"\x00")):
-        refused(disk, InvalidAuthManagement, grant, "r", permission(READ, key, range_end))
+        assert_rejected(disk, InvalidAuthManagement, grant, "r", permission(READ, key, range_end))
     for key, range_end in ((b"\x00", b"\x00"), (b"b", b"\x00"), (b"a", b"a\x00")):
         disk.change(grant, "r", permission(READ, key, range_end))
 
@@ -292,10 +170,10 @@ def test_permissions_are_sorted_and_replaced_by_range(disk: Disk) -> None:
 def test_revoking_needs_exactly_the_same_range(disk: Disk) -> None:
     """AU-33."""
     revoke = disk.auth.role_revoke_permission
-    refused(disk, RoleNotFound, revoke, "r", b"a", b"")
+    assert_rejected(disk, RoleNotFound, revoke, "r", b"a", b"")
     disk.add_role("r", permission(READ, b"a", b"c"), permission(WRITE, b"a"))
     for key, range_end in ((b"a", b"b"), (b"b", b"c"), (b"b", b"")):
-        refused(disk, PermissionNotGranted, revoke, "r", key, range_end)
+        assert_rejected(disk, PermissionNotGranted, revoke, "r", key, range_end)
     disk.change(revoke, "r", b"a", b"c")
     assert listed(disk.load().role("r")) == [(WRITE, b"a", b"")]
 
@@ -310,36 +188,6 @@ def test_role_root_shows_a_permission_for_all_keys(disk: Disk) -> None:
 # --- logging in -------------------------------------------------------------------------------------------------------
 
 
-def test_login_returns_a_token_with_the_index_of_the_entry(disk: Disk) -> None:
-    """AU-43."""
-    disk.enable()
-    assert disk.auth.authenticated(ROOT, disk.auth.revision, "abc", 17) == "abc.17"
-    assert disk.auth.tokens.resolve("abc.17", 0.0) == ROOT
-
-
-def test_login_without_a_nonce_returns_no_token(disk: Disk) -> None:
-    disk.enable()
-    assert disk.auth.authenticated(ROOT, disk.auth.revision, "", 17) == ""
-    assert len(disk.auth.tokens) == 0
-
-
-def test_login_is_rejected_while_disabled(disk: Disk) -> None:
-    """AU-40."""
-    disk.add_user("alice")
-    with pytest.raises(AuthNotEnabled):
-        disk.auth.authenticated("alice", disk.auth.revision, "abc", 17)
-
-
-def test_login_is_rejected_if_a_user_or_role_has_changed_since_the_check(disk: Disk) -> None:
-    """AU-41."""
-    disk.enable()
-    checked_at = disk.auth.revision
-    disk.add_user("alice")
-    with pytest.raises(AuthOldRevision):
-        disk.auth.authenticated(ROOT, checked_at, "abc", 17)
-    assert len(disk.auth.tokens) == 0
-
-
 def test_user_without_a_password_cannot_log_in(disk: Disk) -> None:
     """AU-40."""
     disk.enable()
@@ -349,7 +197,7 @@ def test_user_without_a_password_cannot_log_in(disk: Disk) -> None:
             disk.auth.authenticated(user, disk.auth.revision, "abc", 17)
 
 
-# --- what a restart and a snapshot find -------------------------------------------------------------------------------
+# --- loading ----------------------------------------------------------------------------------------------------------
 
 
 def test_load_keeps_tokens_only_if_nothing_has_changed(disk: Disk) -> None:

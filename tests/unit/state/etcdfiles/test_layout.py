@@ -1,4 +1,4 @@
-"""The meta page of bbolt, beside one that etcd 3.7 has written."""
+"""The meta page of bbolt, compared with one that etcd 3.7 has written."""
 
 from __future__ import annotations
 
@@ -27,6 +27,6 @@ def test_a_meta_page_with_a_changed_byte_is_rejected(at: int) -> None:
         unpack_meta(bytes(changed))
 
 
-def test_a_meta_page_that_ends_early_is_rejected() -> None:
+def test_truncated_meta_page_is_rejected() -> None:
     with pytest.raises(BboltError, match="ends after 63 of 64 bytes"):
         unpack_meta(OF_ETCD[:-1])

@@ -1,4 +1,4 @@
-"""The reader beside a file of etcd, and on files that are damaged in every way."""
+"""The reader on files written by etcd, and on corrupt files."""
 
 from __future__ import annotations
 
@@ -35,25 +35,25 @@ def read(path: Path) -> Content:
 
 
 @pytest.fixture(scope="module", params=ARCHIVES, ids=lambda path: path.name.removesuffix(".tar.xz"))
-def of_etcd(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A snapshot that etcd has made."""
+def etcd_file(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A snapshot written by etcd."""
     directory = tmp_path_factory.mktemp("etcd")
     unpack(request.param, directory)
     return directory / "snapshot.db"
 
 
-def test_a_file_of_etcd_is_read(of_etcd: Path) -> None:
-    content = read(of_etcd)
+def test_a_file_of_etcd_is_read(etcd_file: Path) -> None:
+    content = read(etcd_file)
     assert set(content) >= {b"key", b"meta", b"lease", b"alarm", b"auth", b"authUsers", b"authRoles", b"members"}
     assert content[b"alarm"] == {}
     assert len(content[b"lease"]) == 2
     assert [key[:8] for key in content[b"key"]] == sorted(key[:8] for key in content[b"key"])
-    with BboltReader(of_etcd) as file:
+    with BboltReader(etcd_file) as file:
         assert file.bucket(b"nothing") is None
-        assert file.size_bytes <= of_etcd.stat().st_size
+        assert file.size_bytes <= etcd_file.stat().st_size
 
 
-# --- files made here --------------------------------------------------------------------------------------------------
+# --- synthetic files --------------------------------------------------------------------------------------------------
 
 
 def page(number: int, flags: int, elements: bytes, count: int, overflow: int = 0) -> bytes:
@@ -117,7 +117,7 @@ def test_an_inline_bucket(tmp_path: Path) -> None:
     assert read(path) == {b"in": {b"a": b"1", b"b": b"2"}}
 
 
-def test_the_newer_sound_meta_page_counts(tmp_path: Path) -> None:
+def test_newer_valid_meta_page_is_used(tmp_path: Path) -> None:
     path = file_of(tmp_path / "file", leaf(3, ITEMS.items(), overflow=1), txids=(9, 8))
     with BboltReader(path) as file:
         assert file.meta.txid == 9
@@ -157,7 +157,7 @@ def test_the_newer_sound_meta_page_counts(tmp_path: Path) -> None:
         ([leaf(3, [(b"bucket", BUCKET.pack(3, 0))], BUCKET_FLAG)], "has the flags 0x1, where all have 0x0"),
     ],
 )
-def test_pages_that_cannot_be_right(pages: list[bytes], text: str, tmp_path: Path) -> None:
+def test_invalid_pages_are_rejected(pages: list[bytes], text: str, tmp_path: Path) -> None:
     with pytest.raises(BboltError, match=text):
         read(file_of(tmp_path / "file", *pages))
 
@@ -191,7 +191,7 @@ def test_pages_of_one_node_cannot_be_nodes_themselves(tmp_path: Path) -> None:
         assert file.read_bytes < 2 * path.stat().st_size
 
 
-# --- random damage ----------------------------------------------------------------------------------------------------
+# --- random corruption ------------------------------------------------------------------------------------------------
 
 
 def flip(raw: bytearray, random: Random) -> None:
@@ -219,21 +219,21 @@ def copy_a_page(raw: bytearray, random: Random) -> None:
     raw[one : one + PAGE_BYTES] = raw[other : other + PAGE_BYTES]
 
 
-@pytest.mark.parametrize("damage", [flip, flip_in_a_header, cut, swap_pages, copy_a_page])
+@pytest.mark.parametrize("corrupt", [flip, flip_in_a_header, cut, swap_pages, copy_a_page])
 def test_a_corrupt_file_is_rejected_or_read_to_its_end(
-    damage: Callable[[bytearray, Random], None], of_etcd: Path, tmp_path: Path
+    corrupt: Callable[[bytearray, Random], None], etcd_file: Path, tmp_path: Path
 ) -> None:
-    """Nothing but BboltError, and always an end. A changed value cannot be noticed here."""
-    sound, whole = of_etcd.read_bytes(), read(of_etcd)
-    refused = 0
+    """The reader always terminates, and raises only BboltError. A changed value cannot be noticed here."""
+    intact, whole = etcd_file.read_bytes(), read(etcd_file)
+    rejected = 0
     for seed in range(100):
-        raw = bytearray(sound)
-        damage(raw, Random(seed))
-        (tmp_path / "damaged").write_bytes(raw)
+        raw = bytearray(intact)
+        corrupt(raw, Random(seed))
+        (tmp_path / "corrupt").write_bytes(raw)
         try:
-            found = read(tmp_path / "damaged")
+            found = read(tmp_path / "corrupt")
         except BboltError:
-            refused += 1
+            rejected += 1
         else:
             assert sum(map(len, found.values())) <= sum(map(len, whole.values())) + 1
-    assert refused or damage is flip
+    assert rejected or corrupt is flip

@@ -73,7 +73,7 @@ SHAPES: dict[str, list[writer.Bucket]] = {
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-def test_a_file_has_what_was_written(shape: str, tmp_path: Path) -> None:
+def test_file_round_trips(shape: str, tmp_path: Path) -> None:
     path = tmp_path / "db"
     assert save(path, SHAPES[shape]) == path.stat().st_size
     assert path.read_bytes().startswith(file_start())

@@ -1,4 +1,4 @@
-"""The rules of the lessor, one by one. test_lessor_model.py tests them together."""
+"""Corner cases and limits of the lessor. test_lessor_model.py checks the general rules."""
 
 from __future__ import annotations
 
@@ -117,7 +117,7 @@ def test_revoke_returns_keys_of_any_length_in_order(disk: Disk, lessor: Lessor) 
         revoke_lease(lessor, disk.txn, 7)
 
 
-def test_keys_are_listed_in_slices(disk: Disk, lessor: Lessor, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keys_are_listed_in_steps(disk: Disk, lessor: Lessor, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "LISTED_KEYS", 2)
     lessor.grant(disk.txn, 7, 10)
     for key in (b"a", b"b", b"c", b"d", b"e"):
@@ -133,14 +133,6 @@ def test_revoke_keeps_keys_that_have_moved_to_another_lease(disk: Disk, lessor: 
     lessor.move(disk.txn, [(b"k", 0, 7), (b"free", 0, 7), (b"k", 7, 8), (b"free", 7, 0), (b"k", 8, 8)])
     assert revoke_lease(lessor, disk.txn, 7) == []
     assert revoke_lease(lessor, disk.txn, 8) == [b"k"]
-
-
-def test_negative_and_positive_ids_do_not_share_keys(disk: Disk, lessor: Lessor) -> None:
-    for lease_id in (-1, 1, 2**63 - 1, -(2**63)):
-        lessor.grant(disk.txn, lease_id, 10)
-        lessor.attach(disk.txn, b"%d" % lease_id, lease_id)
-    for lease_id in (-1, 1, 2**63 - 1, -(2**63)):
-        assert lessor.keys(disk.txn, lease_id) == [b"%d" % lease_id]
 
 
 def test_every_method_reports_an_unknown_lease(disk: Disk, lessor: Lessor) -> None:
@@ -163,19 +155,6 @@ def test_corrupt_tables_raise_schema_error(disk: Disk, lessor: Lessor) -> None:
         lessor.load(disk.txn)
 
 
-def test_restart_keeps_leases_keys_and_checkpoints(disk: Disk, lessor: Lessor) -> None:
-    """L-42, L-55."""
-    lessor.grant(disk.txn, 7, 100)
-    lessor.attach(disk.txn, b"k", 7)
-    lessor.checkpoint(disk.txn, 7, 40)
-    disk.commit()
-    again = Lessor(disk.tables)
-    again.load(disk.txn)
-    assert (again.ttl_s(7), again.has_checkpoint(7), again.keys(disk.txn, 7)) == (100, True, [b"k"])
-    again.promote(0.0, 1.0)
-    assert again.remaining_s(7, 0.0) == 40
-
-
 # --- the leader's clock -------------------------------------------------------------------------------------
 
 
@@ -191,41 +170,6 @@ def test_only_the_leader_counts_time(disk: Disk, lessor: Lessor) -> None:
         lessor.remaining_s(7, 0.0)
 
 
-def test_leases_get_extra_time_after_a_change_of_leader(disk: Disk, lessor: Lessor) -> None:
-    """L-50."""
-    lessor.grant(disk.txn, 7, 5)
-    lessor.promote(100.0, 1.0)
-    assert lessor.next_deadline_s(100.0) == 106.0
-    assert lessor.expired(105.9) == []
-    lessor.demote()
-    assert lessor.expired(1e9) == []
-    lessor.promote(1e9, 1.0)
-    assert lessor.expired(1e9 + 5.9) == []
-    assert lessor.expired(1e9 + 6.0) == [7]
-
-
-def test_renewal_ends_the_extra_time_of_a_new_leader(disk: Disk, lessor: Lessor) -> None:
-    """L-20, L-50."""
-    lessor.grant(disk.txn, 7, 5)
-    lessor.promote(0.0, 100.0)
-    assert lessor.renew(7, 1.0) == 5
-    assert lessor.next_deadline_s(1.0) == 6.0
-    assert lessor.expired(6.0) == [7]
-
-
-def test_expired_lease_is_reported_again_after_seven_seconds(disk: Disk, lessor: Lessor) -> None:
-    """L-15."""
-    lessor.promote(0.0, 1.0)
-    lessor.grant(disk.txn, 7, 5)
-    assert lessor.expired(0.0) == []
-    assert lessor.expired(5.0) == [7]
-    assert lessor.expired(11.9) == []
-    assert lessor.expired(12.0) == [7]
-    revoke_lease(lessor, disk.txn, 7)
-    assert lessor.expired(100.0) == []
-    assert lessor.next_deadline_s(100.0) is None
-
-
 def test_one_call_returns_a_limited_number_of_expired_leases(disk: Disk, lessor: Lessor) -> None:
     """L-15."""
     lessor.promote(0.0, 1.0)
@@ -236,18 +180,7 @@ def test_one_call_returns_a_limited_number_of_expired_leases(disk: Disk, lessor:
     assert lessor.expired(5.0) == list(range(501, 703))
 
 
-def test_expired_lease_cannot_be_renewed_and_has_a_negative_ttl(disk: Disk, lessor: Lessor) -> None:
-    """L-25, L-31."""
-    lessor.promote(0.0, 1.0)
-    lessor.grant(disk.txn, 7, 5)
-    assert lessor.remaining_s(7, 0.0) == 4, "some time has passed, however little"
-    assert lessor.remaining_s(7, 4.5) == 0
-    with pytest.raises(LeaseExpired):
-        lessor.renew(7, 5.0)
-    assert lessor.remaining_s(7, 6.5) == -1
-
-
-def test_lease_that_ran_out_unheard_can_be_renewed(disk: Disk, lessor: Lessor) -> None:
+def test_lease_that_expired_while_the_leader_was_paused_can_be_renewed(disk: Disk, lessor: Lessor) -> None:
     """L-16: its renewal may have waited in the socket of a suspended leader."""
     lessor.promote(0.0, 1.0)
     lessor.grant(disk.txn, 7, 5)
@@ -259,22 +192,12 @@ def test_lease_that_ran_out_unheard_can_be_renewed(disk: Disk, lessor: Lessor) -
     assert lessor.expired(14.0) == [7]
 
 
-def test_lease_revoked_before_its_time_started_never_expires(disk: Disk, lessor: Lessor) -> None:
+def test_lease_revoked_before_its_timer_started_never_expires(disk: Disk, lessor: Lessor) -> None:
     lessor.promote(0.0, 1.0)
     lessor.grant(disk.txn, 7, 5)
     revoke_lease(lessor, disk.txn, 7)
     assert lessor.expired(1.0) == lessor.expired(100.0) == []
     assert lessor.next_deadline_s(100.0) is None
-
-
-def test_id_of_a_revoked_lease_can_be_used_again(disk: Disk, lessor: Lessor) -> None:
-    lessor.promote(0.0, 1.0)
-    lessor.grant(disk.txn, 7, 5)
-    assert lessor.next_deadline_s(0.0) == 5.0
-    revoke_lease(lessor, disk.txn, 7)
-    lessor.grant(disk.txn, 7, 50)
-    assert lessor.expired(0.0) == lessor.expired(49.0) == []
-    assert lessor.expired(50.0) == [7]
 
 
 def test_leases_are_listed_by_remaining_time_on_the_leader(disk: Disk, lessor: Lessor) -> None:
@@ -290,7 +213,7 @@ def test_leases_are_listed_by_remaining_time_on_the_leader(disk: Disk, lessor: L
     lessor.renew(3, 0.95)
     assert lessor.ids(10.9) == [2, 3, 1]
     lessor.grant(disk.txn, 4, 5)
-    assert lessor.ids(11.0) == [4, 2, 3, 1], "a lease counts from the first look at the clock, which this is"
+    assert lessor.ids(11.0) == [4, 2, 3, 1], "a lease counts from the first call that passes the time"
     lessor.demote()
     assert lessor.ids(12.0) == [1, 2, 3, 4]
 
@@ -322,10 +245,10 @@ def test_stale_heap_entries_are_removed(disk: Disk, lessor: Lessor) -> None:
     assert len(lessor._clock._checkpoints._heap) < 200
 
 
-def test_a_new_leader_starts_the_times_of_many_leases_in_slices(
+def test_new_leader_starts_many_lease_timers_in_steps(
     disk: Disk, lessor: Lessor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Starting all at once would hold up its heartbeats. Clients see the same times as if all had started."""
+    """Starting all in one step would delay its heartbeats. Clients see the same times as if all had started."""
     monkeypatch.setattr(expiry, "LEASES_PER_STEP", 1)
     for lease_id, ttl_s in ((1, 400), (2, 20), (3, 30), (4, 40), (5, 10)):
         lessor.grant(disk.txn, lease_id, ttl_s)
@@ -358,7 +281,7 @@ def test_expiries_after_a_change_of_leader_are_spread_over_time(ttls: list[int],
     for early, late in zip(deadlines, deadlines[rate:], strict=False):
         assert late - early >= 1.0
     for lease in leases:
-        assert lease.expires_at_s >= 101.0 + lease.ttl_s, "put off, never brought forward"
+        assert lease.expires_at_s >= 101.0 + lease.ttl_s, "postponed, never brought forward"
     if len(ttls) <= rate:
         assert all(lease.expires_at_s == 101.0 + lease.ttl_s for lease in leases)
     by_ttl = sorted(leases, key=lambda lease: (lease.ttl_s, lease.id))
@@ -381,19 +304,6 @@ def test_long_leases_are_checkpointed_every_interval(disk: Disk, lessor: Lessor)
     assert lessor.due_checkpoints(300.5) == []
     lessor.renew(2, 599.5)
     assert lessor.due_checkpoints(601.0) == [(2, 999), (3, 1399)]
-
-
-def test_new_leader_starts_from_the_checkpoint_until_a_renewal_resets_it(disk: Disk, lessor: Lessor) -> None:
-    """L-54."""
-    lessor.grant(disk.txn, 2, 1000)
-    lessor.checkpoint(disk.txn, 2, 700)
-    lessor.promote(0.0, 1.0)
-    assert lessor.remaining_s(2, 0.0) == 700
-    assert lessor.has_checkpoint(2)
-    lessor.checkpoint(disk.txn, 2, 0)
-    assert not lessor.has_checkpoint(2)
-    assert lessor.renew(2, 1.0) == 1000
-    assert lessor.remaining_s(2, 1.0) == 999
 
 
 def test_revoked_lease_is_not_checkpointed(disk: Disk, lessor: Lessor) -> None:

@@ -25,7 +25,7 @@ KEYS = [b"a", b"b\x00", b"\xff", b"p" * 480, b"p" * 481, b"p" * 496, LONG + b"1"
 EXTEND_S = 1
 
 
-class LessorBesideModel(RuleBasedStateMachine):
+class LessorModel(RuleBasedStateMachine):
     """A key belongs to the lease of its last put. A lease expires on the leader only, and never before its TTL."""
 
     def __init__(self) -> None:
@@ -43,8 +43,7 @@ class LessorBesideModel(RuleBasedStateMachine):
         self.now = 1000.0
         self.primary = False
         self.deadlines: dict[int, float] = {}
-        """On the leader; a lease that is not in here starts to count with the next call that brings the
-        time."""
+        """On the leader; a lease that is not in here starts to count with the next call that passes the time."""
         self.reported: dict[int, float] = {}
 
     def teardown(self) -> None:
@@ -244,5 +243,5 @@ class LessorBesideModel(RuleBasedStateMachine):
         assert self.lessor.is_primary == self.primary
 
 
-TestLessorBesideModel = LessorBesideModel.TestCase
-TestLessorBesideModel.settings = settings(max_examples=100, stateful_step_count=40, deadline=None)
+TestLessorModel = LessorModel.TestCase
+TestLessorModel.settings = settings(max_examples=100, stateful_step_count=40, deadline=None)

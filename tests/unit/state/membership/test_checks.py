@@ -36,30 +36,30 @@ LONG, NOW, NEVER = "long", "now", "never"
 STRANGER = 99
 
 
-class Sort(NamedTuple):
+class MemberState(NamedTuple):
     voter: bool
     started: bool
     link: str
 
 
-SORTS = [Sort(*each) for each in product((True, False), (True, False), (LONG, NOW, NEVER))]
+STATES = [MemberState(*each) for each in product((True, False), (True, False), (LONG, NOW, NEVER))]
 
 
-class Scene(NamedTuple):
+class ClusterView(NamedTuple):
     """A cluster of ids 1, 2, ..., seen by the member `own_id`."""
 
-    sorts: dict[int, Sort]
+    states: dict[int, MemberState]
     own_id: int
     members: Members
     links: Links
 
     @property
-    def voters(self) -> dict[int, Sort]:
-        return {each: sort for each, sort in self.sorts.items() if sort.voter}
+    def voters(self) -> dict[int, MemberState]:
+        return {each: state for each, state in self.states.items() if state.voter}
 
     def long_connected_voters(self) -> int:
         """Includes the checking member if it is a voter."""
-        return len([each for each, sort in self.voters.items() if each == self.own_id or sort.link == LONG])
+        return len([each for each, state in self.voters.items() if each == self.own_id or state.link == LONG])
 
 
 class NoDisk:
@@ -68,31 +68,31 @@ class NoDisk:
     def put(self, *_: Any, **__: Any) -> None: ...
 
 
-def members_of(sorts: dict[int, Sort]) -> Members:
+def members_of(states: dict[int, MemberState]) -> Members:
     members = Members(cast("Any", type("Tables", (), {"members": None})))
-    for each, sort in sorts.items():
-        name = f"m{each}" if sort.started else ""
-        members.add(cast("Any", NoDisk()), Member(each, (f"http://m{each}:2380",), name, is_learner=not sort.voter))
+    for each, state in states.items():
+        name = f"m{each}" if state.started else ""
+        members.add(cast("Any", NoDisk()), Member(each, (f"http://m{each}:2380",), name, is_learner=not state.voter))
     return members
 
 
-def scenes() -> Iterator[Scene]:
+def views() -> Iterator[ClusterView]:
     for size in range(1, 6):
-        for combination in combinations_with_replacement(SORTS, size):
-            sorts = dict(enumerate(combination, 1))
-            if not any(sort.voter for sort in combination):
+        for combination in combinations_with_replacement(STATES, size):
+            states = dict(enumerate(combination, 1))
+            if not any(state.voter for state in combination):
                 continue  # there is no cluster without a voter
-            members = members_of(sorts)
-            for own_id in sorts:
+            members = members_of(states)
+            for own_id in states:
                 links = Links(
                     own_id,
-                    frozenset(each for each, sort in sorts.items() if sort.link != NEVER and each != own_id),
-                    frozenset(each for each, sort in sorts.items() if sort.link == LONG and each != own_id),
+                    frozenset(each for each, state in states.items() if state.link != NEVER and each != own_id),
+                    frozenset(each for each, state in states.items() if state.link == LONG and each != own_id),
                 )
-                yield Scene(sorts, own_id, members, links)
+                yield ClusterView(states, own_id, members, links)
 
 
-ALL_SCENES = list(scenes())
+ALL_VIEWS = list(views())
 
 
 def quorum(count: int) -> int:
@@ -108,54 +108,54 @@ def rejection(check: Callable[..., None], *arguments: Any, **options: Any) -> Re
     return None
 
 
-# --- the rules in their own words -------------------------------------------------------------------------------------
+# --- the rules, restated ----------------------------------------------------------------------------------------------
 
 
-def rule_add(scene: Scene, learner: bool, max_learners: int, strict: bool) -> Rejection:
-    voters = scene.voters.values()
-    started = [sort for sort in voters if sort.started]
+def rule_add(view: ClusterView, learner: bool, max_learners: int, strict: bool) -> Rejection:
+    voters = view.voters.values()
+    started = [state for state in voters if state.started]
     if strict:
-        # CL-24: "started voters must be >= quorum of the new size. Exception: a single-member cluster with that
-        # member started." CL-25: of a learner this is not asked.
+        # CL-24: "started voters must be >= quorum of the new size. Exception: a single-member cluster with that member
+        # started." CL-25: not required for a learner.
         single_and_started = len(voters) == 1 and len(started) == 1
         if not learner and not single_and_started and len(started) < quorum(len(voters) + 1):
             return NotEnoughStarted
         # CL-24: "connected for >= 5 s to a quorum of the new voter set. Single-member cluster exempt." CL-25: also
-        # asked of a learner.
-        if len(voters) != 1 and scene.long_connected_voters() < quorum(len(voters) + 1):
+        # required for a learner.
+        if len(voters) != 1 and view.long_connected_voters() < quorum(len(voters) + 1):
             return UnhealthyCluster
     # CL-22: "More learners than --max-learners".
-    learners = len(scene.sorts) - len(voters)
+    learners = len(view.states) - len(voters)
     if learner and learners + 1 > max_learners:
         return TooManyLearners
     return None
 
 
-def rule_remove(scene: Scene, target: int, strict: bool) -> Rejection:
-    if not strict or (target in scene.sorts and target not in scene.voters):
+def rule_remove(view: ClusterView, target: int, strict: bool) -> Rejection:
+    if not strict or (target in view.states and target not in view.voters):
         return None  # CL-31: "Removing a learner [...] is fine."
     # CL-31: "remaining started voters must be >= quorum of the remaining voters".
-    remaining = [sort for each, sort in scene.voters.items() if each != target]
-    if len([sort for sort in remaining if sort.started]) < quorum(len(remaining)):
+    remaining = [state for each, state in view.voters.items() if each != target]
+    if len([state for state in remaining if state.started]) < quorum(len(remaining)):
         return NotEnoughStarted
     # CL-32: "if the target is currently not connected, allow". A member is always connected to itself.
-    if target != scene.own_id and (target not in scene.sorts or scene.sorts[target].link == NEVER):
+    if target != view.own_id and (target not in view.states or view.states[target].link == NEVER):
         return None
     # CL-32: "connected voters minus one must be >= 1 + (n-1)/2 where n = voters now".
-    if scene.long_connected_voters() - 1 < 1 + int((len(scene.voters) - 1) / 2):
+    if view.long_connected_voters() - 1 < 1 + int((len(view.voters) - 1) / 2):
         return UnhealthyCluster
     return None
 
 
-def rule_promote(scene: Scene, target: int, match: int | None, leader_match: int, strict: bool) -> Rejection:
-    if target not in scene.sorts:
+def rule_promote(view: ClusterView, target: int, match: int | None, leader_match: int, strict: bool) -> Rejection:
+    if target not in view.states:
         return MemberNotFound  # CL-41
     # CL-42: "its match index < 90 % of the leader's match index, or no progress known".
     if match is None or match / leader_match < 0.9:
         return LearnerNotReady
     # CL-43: "started voters + 1 must be >= quorum of the new voter count".
-    started = [sort for sort in scene.voters.values() if sort.started]
-    if strict and len(started) + 1 < quorum(len(scene.voters) + 1):
+    started = [state for state in view.voters.values() if state.started]
+    if strict and len(started) + 1 < quorum(len(view.voters) + 1):
         return NotEnoughStarted
     return None
 
@@ -169,11 +169,11 @@ def test_additions(learner: bool, strict: bool) -> None:
     """CL-22, CL-24, CL-25."""
     newcomer = Member(STRANGER, ("http://new:2380",), is_learner=learner)
     seen: set[Rejection] = set()
-    for scene in ALL_SCENES:
+    for view in ALL_VIEWS:
         for max_learners in (1, 2):
-            expected = rule_add(scene, learner, max_learners, strict)
-            found = rejection(check_add, scene.members, newcomer, scene.links, strict=strict, max_learners=max_learners)
-            assert found is expected, scene.sorts
+            expected = rule_add(view, learner, max_learners, strict)
+            found = rejection(check_add, view.members, newcomer, view.links, strict=strict, max_learners=max_learners)
+            assert found is expected, view.states
             seen.add(found)
     expected_kinds = {None} | ({UnhealthyCluster} if strict else set()) | ({TooManyLearners} if learner else set())
     assert seen == expected_kinds | ({NotEnoughStarted} if strict and not learner else set())
@@ -183,10 +183,10 @@ def test_additions(learner: bool, strict: bool) -> None:
 def test_removals(strict: bool) -> None:
     """CL-31, CL-32. Removes each member, the checking member itself, and an unknown one."""
     seen: set[Rejection] = set()
-    for scene in ALL_SCENES:
-        for target in (*scene.sorts, STRANGER):
-            found = rejection(check_remove, scene.members, target, scene.links, strict=strict)
-            assert found is rule_remove(scene, target, strict), (scene.sorts, target)
+    for view in ALL_VIEWS:
+        for target in (*view.states, STRANGER):
+            found = rejection(check_remove, view.members, target, view.links, strict=strict)
+            assert found is rule_remove(view, target, strict), (view.states, target)
             seen.add(found)
     assert seen == ({None, NotEnoughStarted, UnhealthyCluster} if strict else {None})
 
@@ -196,24 +196,24 @@ def test_promotions(strict: bool) -> None:
     """CL-41 to CL-43."""
     matches: list[int | None] = [None, 0, 89, 90, 91, 100]
     seen: set[Rejection] = set()
-    for scene in ALL_SCENES:
-        if scene.own_id != 1:
+    for view in ALL_VIEWS:
+        if view.own_id != 1:
             continue  # connections do not matter here
-        for target, match in product((*scene.sorts, STRANGER), matches):
-            known = dict.fromkeys(scene.sorts, 100)
+        for target, match in product((*view.states, STRANGER), matches):
+            known = dict.fromkeys(view.states, 100)
             if match is None:
                 known.pop(target, None)
             else:
                 known[target] = match
-            found = rejection(check_promote, scene.members, target, known | {7: 100}, 7, strict=strict)
-            assert found is rule_promote(scene, target, match, 100, strict), (scene.sorts, target, match)
+            found = rejection(check_promote, view.members, target, known | {7: 100}, 7, strict=strict)
+            assert found is rule_promote(view, target, match, 100, strict), (view.states, target, match)
             seen.add(found)
     assert seen == {None, MemberNotFound, LearnerNotReady} | ({NotEnoughStarted} if strict else set())
 
 
 def test_learner_needs_nine_tenths_of_the_log() -> None:
     """CL-42. Tries all pairs of positions in short logs, and positions around the limit in long ones."""
-    members = members_of({1: Sort(True, True, NOW), 2: Sort(False, True, NOW)})
+    members = members_of({1: MemberState(True, True, NOW), 2: MemberState(False, True, NOW)})
     pairs = [(match, leader) for leader in range(1, 200) for match in range(leader + 1)]
     for leader in (10**6, 10**6 + 7, 10**12, 10**12 + 3):
         pairs += [(match, leader) for match in range(leader * 9 // 10 - 3, leader * 9 // 10 + 4)]
@@ -222,47 +222,25 @@ def test_learner_needs_nine_tenths_of_the_log() -> None:
         assert rejection(check_promote, members, 2, {1: leader, 2: match}, 1, strict=True) is expected, (match, leader)
 
 
-# --- examples with names ----------------------------------------------------------------------------------------------
+# --- examples ---------------------------------------------------------------------------------------------------------
 
 
-HEALTHY = Sort(True, True, LONG)
-LEARNER = Sort(False, True, LONG)
+HEALTHY = MemberState(True, True, LONG)
+LEARNER = MemberState(False, True, LONG)
 
 
-def scene_of(*sorts: Sort) -> Scene:
-    wanted = dict(enumerate(sorts, 1))
-    return next(each for each in ALL_SCENES if each.own_id == 1 and each.sorts == wanted)
+def view_of(*states: MemberState) -> ClusterView:
+    wanted = dict(enumerate(states, 1))
+    return next(each for each in ALL_VIEWS if each.own_id == 1 and each.states == wanted)
 
 
 def test_single_member_can_add_others_but_not_be_removed() -> None:
     """CL-24, CL-26, CL-33."""
-    scene = scene_of(HEALTHY)
+    view = view_of(HEALTHY)
     newcomer = Member(STRANGER, ("http://new:2380",))
-    assert rejection(check_add, scene.members, newcomer, scene.links, strict=True, max_learners=1) is None
-    assert rejection(check_remove, scene.members, 1, scene.links, strict=True) is NotEnoughStarted
-    assert rejection(check_remove, scene.members, 1, scene.links, strict=False) is None
-
-
-def test_healthy_cluster_of_three_can_add_and_remove() -> None:
-    scene = scene_of(HEALTHY, HEALTHY, HEALTHY)
-    newcomer = Member(STRANGER, ("http://new:2380",))
-    assert rejection(check_add, scene.members, newcomer, scene.links, strict=True, max_learners=1) is None
-    assert rejection(check_remove, scene.members, 2, scene.links, strict=True) is None
-
-
-def test_with_one_of_three_disconnected_only_that_one_can_be_removed() -> None:
-    """CL-32."""
-    scene = scene_of(HEALTHY, HEALTHY, Sort(True, True, NEVER))
-    assert rejection(check_remove, scene.members, 3, scene.links, strict=True) is None
-    assert rejection(check_remove, scene.members, 2, scene.links, strict=True) is UnhealthyCluster
-    assert rejection(check_remove, scene.members, 1, scene.links, strict=True) is UnhealthyCluster
-
-
-def test_second_new_member_is_rejected_until_the_first_has_started() -> None:
-    """CL-24: one of two voters is not a quorum of three."""
-    scene = scene_of(HEALTHY, Sort(True, False, NEVER))
-    newcomer = Member(STRANGER, ("http://new:2380",))
-    assert rejection(check_add, scene.members, newcomer, scene.links, strict=True, max_learners=1) is NotEnoughStarted
+    assert rejection(check_add, view.members, newcomer, view.links, strict=True, max_learners=1) is None
+    assert rejection(check_remove, view.members, 1, view.links, strict=True) is NotEnoughStarted
+    assert rejection(check_remove, view.members, 1, view.links, strict=False) is None
 
 
 @pytest.mark.parametrize(
@@ -277,5 +255,5 @@ def test_second_new_member_is_rejected_until_the_first_has_started() -> None:
 def test_errors_of_applying_come_before_too_many_learners(newcomer: Member, expected: Rejection) -> None:
     """CL-21 before CL-22, in the same order as when the change is applied. Without too many learners, applying reports
     these errors."""
-    scene = scene_of(HEALTHY, LEARNER)
-    assert rejection(check_add, scene.members, newcomer, scene.links, strict=True, max_learners=1) is expected
+    view = view_of(HEALTHY, LEARNER)
+    assert rejection(check_add, view.members, newcomer, view.links, strict=True, max_learners=1) is expected

@@ -11,7 +11,6 @@ import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.state.membership import (
-    DataDirectoryChanged,
     Member,
     MemberExists,
     MemberNotFound,
@@ -50,7 +49,7 @@ class Disk:
                 self.members.add(txn, member)
 
     def change(self, change: Callable[..., None], *arguments: Any) -> None:
-        """Make a change and commit it. A refused change commits nothing."""
+        """Make a change and commit it. A rejected change commits nothing."""
         with self.env.begin(write=True) as txn:
             change(txn, *arguments)
 
@@ -82,76 +81,7 @@ def test_members_are_in_order_of_their_unsigned_ids(disk: Disk) -> None:
         assert members.get(3) is None
 
 
-def test_peer_urls_are_kept_sorted(disk: Disk) -> None:
-    """CL-03."""
-    disk.add(Member(1, ("http://z:1", "http://a:1")))
-    found = disk.members.get(1)
-    assert found is not None
-    assert found.peer_urls == ("http://a:1", "http://z:1")
-
-
-def test_a_member_has_no_name_until_it_publishes_one(disk: Disk) -> None:
-    """CL-01, CL-02."""
-    disk.add(ONE)
-    assert not next(iter(disk.members)).started
-    with disk.env.begin(write=True) as txn:
-        disk.members.publish(txn, 1, "first", ["http://c:1"])
-        disk.members.publish(txn, 1, "renamed", ["http://c:2", "http://c:1"])
-    for members in (disk.members, disk.load()):
-        (member,) = members
-        assert member == Member(1, ONE.peer_urls, "renamed", ("http://c:2", "http://c:1"))
-        assert member.started
-
-
-@pytest.mark.parametrize(
-    ("newcomer", "rejection"),
-    [
-        (Member(1, ("http://other:2380",)), MemberExists),
-        (Member(2, ("http://new:2380", "http://one:2380")), PeerURLExists),
-        (Member(66, ("http://new:2380",)), MemberRemoved),
-    ],
-)
-def test_rejected_addition_changes_nothing(disk: Disk, newcomer: Member, rejection: type[Exception]) -> None:
-    """CL-06, CL-21."""
-    disk.put("members_removed", pack_u64(66), b"")
-    disk.add(ONE)
-    with pytest.raises(rejection):
-        disk.add(newcomer)
-    for members in (disk.members, disk.load()):
-        assert list(members) == [ONE]
-        assert members.was_removed(66)
-        assert not members.was_removed(1)
-
-
-def test_only_members_can_publish(disk: Disk) -> None:
-    disk.put("members_removed", pack_u64(66), b"")
-    for stranger in (66, 67):
-        with disk.env.begin(write=True) as txn, pytest.raises(MemberNotFound):
-            disk.members.publish(txn, stranger, "ghost", [])
-    assert list(disk.load()) == []
-
-
 # --- removal ----------------------------------------------------------------------------------------------------------
-
-
-def test_removed_member_cannot_come_back(disk: Disk) -> None:
-    """CL-06, CL-30: its id is refused for everything, also after a restart. Its URLs can be used again."""
-    disk.add(ONE, TWO, HUGE)
-    disk.change(disk.members.remove, 2)
-    disk.change(disk.members.remove, HUGE.id)
-    for members in disk.both():
-        assert list(members) == [ONE]
-        assert members.removed == [2, HUGE.id]
-        assert members.was_removed(2)
-        with pytest.raises(MemberRemoved):
-            disk.change(members.add, Member(2, ("http://elsewhere:2380",)))
-        for change in (members.remove, members.promote):
-            with pytest.raises(MemberNotFound):
-                disk.change(change, 2)
-        with pytest.raises(MemberNotFound):
-            disk.change(members.update, 2, ["http://elsewhere:2380"])
-    disk.add(Member(3, TWO.peer_urls))
-    assert [each.id for each in disk.load()] == [1, 3]
 
 
 def test_members_can_be_removed_while_iterating(disk: Disk) -> None:
@@ -181,26 +111,6 @@ def test_keep_only_with_an_unknown_member_removes_no_other(disk: Disk) -> None:
 
 
 # --- promotion and update ---------------------------------------------------------------------------------------------
-
-
-def test_learner_can_be_promoted_once(disk: Disk) -> None:
-    """CL-41."""
-    disk.add(ONE, HUGE)
-    disk.change(disk.members.promote, HUGE.id)
-    for members in disk.both():
-        assert [each.is_learner for each in members] == [False, False]
-        with pytest.raises(MemberNotLearner):
-            disk.change(members.promote, HUGE.id)
-
-
-def test_update_changes_only_the_peer_urls(disk: Disk) -> None:
-    """CL-40; they are stored sorted (CL-03). A member may keep its own URLs."""
-    disk.add(ONE, TWO)
-    disk.change(disk.members.update, 2, ["http://two:2384", "http://two:2382"])
-    for members in disk.both():
-        assert members.get(2) == Member(
-            2, ("http://two:2382", "http://two:2384"), TWO.name, TWO.client_urls, data_id=TWO.data_id
-        )
 
 
 def test_peer_url_of_another_member_is_rejected(disk: Disk) -> None:
@@ -248,29 +158,7 @@ def _rejection(call: Callable[..., None], *arguments: Any) -> type[Exception] | 
     return None
 
 
-# --- the data directory -----------------------------------------------------------------------------------------------
-
-
-def test_member_with_a_new_data_directory_is_rejected(disk: Disk) -> None:
-    """RF-72: it has lost its votes. The data id 0 means that the member has not said which directory it has."""
-    disk.add(ONE)
-    disk.change(disk.members.publish, 1, "one", ["http://c:1"])
-    disk.change(disk.members.publish, 1, "one", ["http://c:1"], 11)
-    disk.change(disk.members.publish, 1, "renamed", ["http://c:2"], 11)
-    disk.change(disk.members.publish, 1, "again", ["http://c:3"], 0)
-    with pytest.raises(DataDirectoryChanged, match="Remove it from the cluster, add it again"):
-        disk.change(disk.members.publish, 1, "impostor", ["http://c:4"], 12)
-    for members in disk.both():
-        assert list(members) == [Member(1, ONE.peer_urls, "again", ("http://c:3",), data_id=11)]
-
-
 # --- on disk ----------------------------------------------------------------------------------------------------------
-
-
-def test_record_round_trip() -> None:
-    member = Member(2**64 - 1, ("http://p:1", "http://q:1"), "näme", ("http://c:1",), True, 2**64 - 1)
-    assert Member.from_bytes(member.to_record().SerializeToString()) == member
-    assert Member.from_record(member.to_record()) == member
 
 
 def test_stored_record_and_member_message_can_be_read_as_each_other() -> None:

@@ -1,10 +1,11 @@
-"""A store on a directory of its own, and the list of all writes that it is compared with."""
+"""A store in a temporary directory, and the list of all writes that it is compared with."""
 
 from __future__ import annotations
 
 import shutil
+import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
@@ -13,8 +14,8 @@ import lmdb
 
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.state.mvcc import RangeQuery, RangeResult, Store, Writer
-from raftkv.state.mvcc.codec import KeyState, parse_event
-from raftkv.state.mvcc.query import ASCEND, CREATE, DESCEND, KEY, MOD, NONE, VALUE, VERSION
+from raftkv.state.mvcc.codec import KeyState
+from raftkv.state.mvcc.query import CREATE, DESCEND, KEY, MOD, NONE, VALUE, VERSION
 from raftkv.state.mvcc.scan import RangeScan
 from raftkv.steps import run_to_end
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
@@ -120,7 +121,7 @@ class Disk:
 
 
 def response(result: RangeResult) -> rpc_pb2.RangeResponse:
-    """The answer as a client parses it, checked against what the result says about itself."""
+    """The response as a client parses it, checked against the result's own counters."""
     parsed = rpc_pb2.RangeResponse.FromString(result.body)
     assert (parsed.count, len(parsed.kvs), parsed.more) == (result.total, result.returned, result.more)
     assert parsed.SerializeToString() == result.body
@@ -146,7 +147,7 @@ class Write:
 
 @dataclass
 class Model:
-    """The full list of writes. Every question is answered by reading all of it."""
+    """The full list of writes. Every query scans all of it."""
 
     writes: list[Write] = field(default_factory=list)
     revision: int = 1
@@ -173,9 +174,9 @@ class Model:
     def range(self, request: rpc_pb2.RangeRequest, newest: int) -> rpc_pb2.RangeResponse:
         """RNG-06..15, in the order of RNG-11; `newest` is what revision 0 means."""
         found = self.within(request.key, request.range_end, request.revision or newest)
-        answer = rpc_pb2.RangeResponse(count=len(found))
+        result = rpc_pb2.RangeResponse(count=len(found))
         if request.count_only:
-            return answer
+            return result
         bounds = (request.min_mod_revision, request.max_mod_revision)
         create_bounds = (request.min_create_revision, request.max_create_revision)
         filtered = any(bounds + create_bounds)
@@ -185,13 +186,13 @@ class Model:
         if request.sort_order != NONE or request.sort_target != KEY:
             name = SORT_FIELDS[request.sort_target]
             kvs.sort(key=lambda s: getattr(s, name), reverse=request.sort_order == DESCEND)
-        answer.more = 0 < request.limit < len(kvs)
+        result.more = 0 < request.limit < len(kvs)
         for state in kvs[: request.limit if request.limit > 0 else None]:
             kv = key_value(state, keys_only=request.keys_only)
             if request.keys_only and request.sort_target != VALUE:
                 kv.lease = 0
-            answer.kvs.append(kv)
-        return answer
+            result.kvs.append(kv)
+        return result
 
     def hash(self, revision: int) -> int:
         """etcd's algorithm, on the full list: see raftkv.state.mvcc.hashkv."""
@@ -230,21 +231,12 @@ def key_value(state: KeyState, *, keys_only: bool = False) -> kv_pb2.KeyValue:
     )
 
 
-def states(encoded_kvs: list[bytes]) -> list[KeyState]:
-    return [parse_event(encoded_kv) for encoded_kv in encoded_kvs]
-
-
-__all__ = [
-    "ASCEND",
-    "CREATE",
-    "DESCEND",
-    "KEY",
-    "MOD",
-    "NONE",
-    "VALUE",
-    "VERSION",
-    "Disk",
-    "Model",
-    "Write",
-    "run",
-]
+def count_calls(function: Callable[[], object]) -> int:
+    """The number of Python function calls that `function` makes: a measure of work that does not depend on timing."""
+    events: list[str] = []
+    sys.setprofile(lambda _frame, event, _argument: events.append(event))
+    try:
+        function()
+    finally:
+        sys.setprofile(None)
+    return events.count("call")

@@ -53,7 +53,7 @@ def test_blocks_stay_within_their_bounds(order: str, small_blocks: Disk) -> None
     assert small_blocks.problems() == []
 
 
-def test_what_a_count_walks_is_bounded_by_entries_not_by_tombstones(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_count_scans_a_bounded_number_of_entries_despite_tombstones(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = Disk(block_entries=8)
     fill(disk, list(range(500)))
     disk.delete(b"k000100", b"k000490")
@@ -108,7 +108,9 @@ def test_corrupt_counters_are_rejected(disk: Disk, raw: bytes) -> None:
         disk.load()
 
 
-def test_counting_in_the_past_corrects_by_the_events_since(small_blocks: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_count_at_an_old_revision_is_corrected_by_later_events(
+    small_blocks: Disk, monkeypatch: pytest.MonkeyPatch
+) -> None:
     disk = small_blocks
     fill(disk, list(range(100)))
     revision = disk.store.current_revision
@@ -117,7 +119,7 @@ def test_counting_in_the_past_corrects_by_the_events_since(small_blocks: Disk, m
     disk.put(b"k000200")
     expected = disk.range(b"k", b"l", revision=revision, limit=3)
     assert expected.count == 100
-    # The same by walking, for a past too far away for the events.
+    # The same by scanning, as for a revision with too many later events.
     monkeypatch.setattr("raftkv.state.mvcc.scan.FEW_EVENTS", 0)
     monkeypatch.setattr(type(disk.store.blocks), "plan", lambda *_: (0, []))
     assert disk.range(b"k", b"l", revision=revision, limit=3) == expected

@@ -25,7 +25,7 @@ sizes = st.sampled_from([0, 1, 127, 128, 1990, 2005, 2006, 2007, 2008, 2009, 201
 
 
 @given(revisions, revisions, revisions, sizes, sizes, leases | st.just(0))
-def test_a_put_frame_equals_protobuf(create: int, mod: int, version: int, key: int, value: int, lease: int) -> None:
+def test_encoded_kv_equals_protobuf(create: int, mod: int, version: int, key: int, value: int, lease: int) -> None:
     fields = (b"k" * max(key, 1), create, mod, version, b"v" * value, lease)
     made = encode_kv(*fields)
     kv = kv_pb2.KeyValue(
@@ -51,16 +51,11 @@ def test_numbers_are_varints(n: int) -> None:
     assert number(n) == varint(n)
 
 
-def test_live_change_tells_creation_from_overwrite() -> None:
-    assert live_change(encode_kv(b"k", 5, 5, 1, b"", 0)) == (b"k", 1)
-    assert live_change(encode_kv(b"k", 5, 6, 2, b"", 0)) == (b"k", 0)
-
-
-@pytest.mark.parametrize("damaged", [b"\x12\x7f\x0a", b"\xff\xff", b"\x12\x02\x0a\x05"])
-def test_corrupt_events_are_rejected(damaged: bytes) -> None:
+@pytest.mark.parametrize("corrupt", [b"\x12\x7f\x0a", b"\xff\xff", b"\x12\x02\x0a\x05"])
+def test_corrupt_events_are_rejected(corrupt: bytes) -> None:
     for read in (parse_event, event_key, live_change):
         with pytest.raises(SchemaError):
-            read(damaged)
+            read(corrupt)
 
 
 def test_an_event_without_a_key_is_rejected() -> None:

@@ -1,4 +1,4 @@
-"""Compaction: what stays, what it costs, and how it continues after a crash."""
+"""Compaction: what it keeps, what it costs, and how it resumes after a crash."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def kept(disk: Disk) -> list[tuple[int, bytes]]:
     return [(int.from_bytes(revision[:8], "big"), event_key(event)) for revision, event in disk.events()]
 
 
-def test_cmp02_and_cmp03_what_may_be_compacted(disk: Disk) -> None:
+def test_cmp02_and_cmp03_valid_compaction_revisions(disk: Disk) -> None:
     disk.put(b"k")
     with disk.write() as txn:
         with pytest.raises(CompactedError):
@@ -28,7 +28,7 @@ def test_cmp02_and_cmp03_what_may_be_compacted(disk: Disk) -> None:
     assert disk.store.compacted_revision == 2
 
 
-def test_cmp05_the_effect_is_logical_at_once(disk: Disk) -> None:
+def test_cmp05_compaction_takes_effect_before_data_is_removed(disk: Disk) -> None:
     disk.put(b"k", b"1")
     disk.put(b"k", b"2")
     disk.compact(3, finish=False)
@@ -39,7 +39,7 @@ def test_cmp05_the_effect_is_logical_at_once(disk: Disk) -> None:
         assert disk.store.encoded_kv_at(txn, b"k", 2) is None
 
 
-def test_cmp07_what_survives(disk: Disk) -> None:
+def test_cmp07_revisions_that_survive(disk: Disk) -> None:
     for key in (b"a", b"b", b"a", b"c"):  # 2 .. 5
         disk.put(key)
     disk.delete(b"b")  # 6
@@ -54,16 +54,16 @@ def test_cmp07_what_survives(disk: Disk) -> None:
     assert disk.problems() == []
 
 
-def test_cmp08_it_resumes_after_a_crash(disk: Disk) -> None:
+def test_cmp08_compaction_resumes_after_a_crash(disk: Disk) -> None:
     for _ in range(10):
         disk.put(b"a")
         disk.put(b"b")
     disk.compact(21, finish=False)
     assert not disk.compact_step(5)
     left = len(kept(disk))
-    torn = disk.write()
-    disk.store.compaction.remove_batch(torn, 5)
-    torn.abort()
+    aborted = disk.write()
+    disk.store.compaction.remove_batch(aborted, 5)
+    aborted.abort()
     disk.load()
     assert len(kept(disk)) == left
     assert disk.store.compaction.pending
@@ -73,7 +73,7 @@ def test_cmp08_it_resumes_after_a_crash(disk: Disk) -> None:
     assert not disk.load().compaction.pending
 
 
-def test_a_later_compaction_extends_one_under_way(disk: Disk) -> None:
+def test_later_compaction_extends_one_in_progress(disk: Disk) -> None:
     disk.put(b"a")
     disk.delete(b"a")  # 3: spared by the first, not by the second
     for _ in range(10):
@@ -86,7 +86,7 @@ def test_a_later_compaction_extends_one_under_way(disk: Disk) -> None:
     assert disk.problems() == []
 
 
-def test_it_costs_the_writes_since_the_last_one(disk: Disk) -> None:
+def test_cost_is_proportional_to_the_writes_since_the_last_compaction(disk: Disk) -> None:
     with disk.batch() as writer:
         for number in range(2000):
             writer.begin()

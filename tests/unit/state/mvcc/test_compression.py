@@ -1,4 +1,4 @@
-"""The stored form of events: the same bytes come back, and damage is named."""
+"""The stored form of events: round trips, and errors for corrupt data."""
 
 import random
 
@@ -22,14 +22,14 @@ def event_of(value: bytes) -> tuple[bytes, int]:
         disk.close()
 
 
-def test_what_compresses_is_compressed_and_comes_back() -> None:
+def test_compressible_event_round_trips() -> None:
     event, head = event_of(TEXT)
-    packed = compression.compress_event(event, head)
-    assert packed[0] == compression.COMPRESSED
-    assert len(packed) < len(event) / 4
-    assert compression.decompress_event(packed) == event
-    assert parse_event(compression.decompress_event(packed)).value == TEXT
-    assert compression.head(packed) == event[:head]
+    compressed = compression.compress_event(event, head)
+    assert compressed[0] == compression.COMPRESSED
+    assert len(compressed) < len(event) / 4
+    assert compression.decompress_event(compressed) == event
+    assert parse_event(compression.decompress_event(compressed)).value == TEXT
+    assert compression.head(compressed) == event[:head]
 
 
 @pytest.mark.parametrize(
@@ -37,21 +37,21 @@ def test_what_compresses_is_compressed_and_comes_back() -> None:
     [TEXT[:200], random.Random(1).randbytes(5000), b"", TEXT * 200],
     ids=["short", "random", "empty", "very long"],
 )
-def test_what_gains_nothing_stays_as_it_is(value: bytes) -> None:
+def test_event_that_gains_nothing_is_stored_uncompressed(value: bytes) -> None:
     event, head = event_of(value)
     assert compression.compress_event(event, head) == event
     assert compression.decompress_event(event) == event
 
 
 def test_values_are_compressed_and_restored_at_both_levels() -> None:
-    chance = random.Random(1)
-    words = [chance.randbytes(8).hex().encode() for _ in range(30)]
+    rng = random.Random(1)
+    words = [rng.randbytes(8).hex().encode() for _ in range(30)]
     sizes = [compression.DENSE_BYTES + 1, 3000, compression.DENSE_BYTES, 40_000, compression.DENSE_BYTES - 1]
-    values = [b" ".join(chance.choices(words, k=size))[:size] for size in sizes]
+    values = [b" ".join(rng.choices(words, k=size))[:size] for size in sizes]
     for value in values:
-        packed = compression.compress_event(b"head" + value, 4)
-        assert len(packed) < len(value)
-        assert compression.decompress_event(packed) == b"head" + value
+        compressed = compression.compress_event(b"head" + value, 4)
+        assert len(compressed) < len(value)
+        assert compression.decompress_event(compressed) == b"head" + value
 
 
 @pytest.mark.parametrize("value", [b"", b"v", bytes(5000)])
@@ -62,26 +62,26 @@ def test_the_head_of_a_put_ends_before_its_value_and_lease(value):
         assert encoded_kv[: put_head_bytes(encoded_kv, value, lease)].endswith(head)
 
 
-def test_every_corruption_is_an_error_of_its_own() -> None:
-    """A flipped bit or a cut gives the same event, another event, or SchemaError, but no other error."""
+def test_corruption_raises_only_schema_error() -> None:
+    """A flipped bit or a truncation gives the same event, another event, or SchemaError, but no other error."""
     event, head = event_of(TEXT)
-    packed = compression.compress_event(event, head)
+    compressed = compression.compress_event(event, head)
     rng = random.Random(2)
     for _ in range(2000):
-        damaged = bytearray(packed)
-        damaged[rng.randrange(len(damaged))] ^= 1 << rng.randrange(8)
+        corrupt = bytearray(compressed)
+        corrupt[rng.randrange(len(corrupt))] ^= 1 << rng.randrange(8)
         if rng.random() < 0.3:
-            del damaged[rng.randrange(1, len(damaged)) :]
+            del corrupt[rng.randrange(1, len(corrupt)) :]
         for read in (compression.decompress_event, compression.head):
             try:
-                read(bytes(damaged))
+                read(bytes(corrupt))
             except SchemaError:
                 pass
 
 
-def test_a_claimed_size_takes_no_memory() -> None:
+def test_huge_claimed_size_is_rejected_without_allocating() -> None:
     event, head = event_of(TEXT)
-    packed = bytearray(compression.compress_event(event, head))
-    packed[3:7] = (1 << 31).to_bytes(4, "big")
+    compressed = bytearray(compression.compress_event(event, head))
+    compressed[3:7] = (1 << 31).to_bytes(4, "big")
     with pytest.raises(SchemaError, match="claims"):
-        compression.decompress_event(bytes(packed))
+        compression.decompress_event(bytes(compressed))

@@ -55,7 +55,7 @@ def convert_step(disk: Disk) -> bool:
 
 
 @pytest.fixture
-def small_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(conversion, "RECORDS_PER_STEP", 7)
 
 
@@ -66,8 +66,8 @@ def other() -> Iterator[Disk]:
     disk.close()
 
 
-@pytest.mark.usefixtures("small_slices")
-def test_a_converted_store_is_the_one_that_would_have_been_written(disk: Disk, other: Disk) -> None:
+@pytest.mark.usefixtures("small_steps")
+def test_converted_store_equals_one_written_in_the_new_format(disk: Disk, other: Disk) -> None:
     """With writes and restarts between the steps."""
     for each in (disk, other):
         write_some(each, 1)
@@ -88,7 +88,7 @@ def test_a_converted_store_is_the_one_that_would_have_been_written(disk: Disk, o
 
 
 def test_the_checksum_of_the_whole_store_stays_that_of_the_first_release(disk: Disk) -> None:
-    """Maintenance.Hash. Members of both releases, and those that still convert their stores, answer alike."""
+    """Maintenance.Hash. Members of both releases, and those that still convert their stores, return the same hash."""
     write_some(disk, 5)
     converted = checksum(disk)
     make_format_1(disk)
@@ -100,7 +100,7 @@ def checksum(disk: Disk) -> int:
         return run_to_end(hash_store(txn, disk.tables))
 
 
-@pytest.mark.usefixtures("small_slices")
+@pytest.mark.usefixtures("small_steps")
 def test_an_aborted_step_is_done_again(disk: Disk) -> None:
     write_some(disk, 2)
     expected = tables_of(disk)
@@ -127,7 +127,7 @@ def test_a_store_that_compresses_nothing_keeps_its_events(disk: Disk) -> None:
     assert not disk.problems()
 
 
-def test_compaction_and_conversion_take_turns(disk: Disk, other: Disk) -> None:
+def test_compaction_and_conversion_can_interleave(disk: Disk, other: Disk) -> None:
     for each in (disk, other):
         write_some(each, 4)
         each.compact(100, finish=False)

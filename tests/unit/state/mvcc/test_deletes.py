@@ -25,13 +25,13 @@ def one_by_one(batch: Writer, start: bytes, end: bytes) -> list[bytes]:
 
 
 @settings(max_examples=60, deadline=None)
-@given(script=SCRIPTS, slice_keys=st.sampled_from([1, 2, 5, 1000]))
-def test_an_interval_is_its_keys(
-    script: list[tuple[list[tuple[bytes, bytes, int]], bytes, bytes]], slice_keys: int
+@given(script=SCRIPTS, step_keys=st.sampled_from([1, 2, 5, 1000]))
+def test_range_delete_equals_single_deletes(
+    script: list[tuple[list[tuple[bytes, bytes, int]], bytes, bytes]], step_keys: int
 ) -> None:
     """Each request puts some keys and deletes an interval that may contain some of them."""
     disks = [Disk(block_entries=2), Disk(block_entries=2)]
-    told = []
+    observed = []
     for disk, delete in zip(disks, (delete_range, one_by_one), strict=True):
         batches = []
         for puts, start, end in script:
@@ -40,13 +40,13 @@ def test_an_interval_is_its_keys(
                 for put in puts:
                     batch.put(*put)
                 with pytest.MonkeyPatch.context() as patch:
-                    patch.setattr(writer, "KEYS_PER_STEP", slice_keys)
+                    patch.setattr(writer, "KEYS_PER_STEP", step_keys)
                     deleted = delete(batch, start, end)
                 batches.append((deleted, batch.end(), batch.events, batch.lease_moves, batch.deletes))
         assert disk.problems() == []
-        told.append((batches, content(disk)))
+        observed.append((batches, content(disk)))
         disk.close()
-    assert told[0] == told[1]
+    assert observed[0] == observed[1]
 
 
 def content(disk: Disk) -> dict[str, list[tuple[bytes, bytes]]]:

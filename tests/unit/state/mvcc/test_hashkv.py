@@ -1,4 +1,4 @@
-"""HashKV compared with fixed values and with the real etcd. test_mvcc_model compares it with a list of all writes."""
+"""HashKV compared with fixed values and with the real etcd. test_model.py compares it with a list of all writes."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_mt20_readable_revisions(disk: Disk) -> None:
         disk.hash(2)
     with pytest.raises(FutureRevisionError):
         disk.hash(6)
-    assert disk.hash(-1) == (google_crc32c.value(b"key"), 3, -1)  # as old as nothing is
+    assert disk.hash(-1) == (google_crc32c.value(b"key"), 3, -1)  # a negative revision hashes nothing
 
 
 def test_mt21_independent_of_physical_progress(disk: Disk) -> None:

@@ -1,4 +1,4 @@
-"""A store that was loaded at once, beside one in which every change was written by itself."""
+"""A bulk-loaded store compared with one in which each change was written separately."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.unit.state.mvcc.support import Disk
 KEYS = [b"k%02d" % number for number in range(30)] + [b"long/" + b"x" * size for size in (475, 476, 900, 2000)]
 
 
-def a_life(disk: Disk, random: Random) -> None:
+def write_random_history(disk: Disk, random: Random) -> None:
     for _ in range(60):
         with disk.batch() as writer:
             writer.begin()
@@ -44,7 +44,7 @@ def history(disk: Disk) -> Iterator[HistoryItem]:
 
 
 @pytest.mark.parametrize("run_items", [3, 50, 10_000])
-@pytest.mark.parametrize("compaction", ["none", "finished", "under way"])
+@pytest.mark.parametrize("compaction", ["none", "finished", "in progress"])
 def test_a_loaded_store_equals_one_that_was_written(
     run_items: int, compaction: str, disk: Disk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -52,7 +52,7 @@ def test_a_loaded_store_equals_one_that_was_written(
     monkeypatch.setattr(loader, "RUN_ITEMS", run_items)
     monkeypatch.setattr(loader, "_BATCH_ITEMS", 7)
     monkeypatch.setattr(loader, "_BATCH_BYTES", 3000)
-    a_life(disk, Random(run_items))
+    write_random_history(disk, Random(run_items))
     if compaction != "none":
         disk.compact(30, finish=compaction == "finished")
     leased: dict[bytes, int] = {}

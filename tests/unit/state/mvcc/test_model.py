@@ -87,8 +87,8 @@ some_range = st.fixed_dictionaries(
 )
 
 
-class StoreBesideHistory(RuleBasedStateMachine):
-    """At every revision not yet compacted, the store answers like the full list of writes."""
+class StoreModel(RuleBasedStateMachine):
+    """At every revision not yet compacted, the store behaves like the full list of writes."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -97,15 +97,15 @@ class StoreBesideHistory(RuleBasedStateMachine):
         self.model = Model()
 
     @initialize(
-        slice_keys=st.sampled_from([1, 3, 2000]),
+        step_keys=st.sampled_from([1, 3, 2000]),
         few_events=st.sampled_from([0, 4, 512]),
         max_best=st.sampled_from([0, 2, 10_000]),
     )
-    def bounds(self, slice_keys: int, few_events: int, max_best: int) -> None:
-        self.patch.setattr(scan_module, "KEYS_PER_STEP", slice_keys)
+    def bounds(self, step_keys: int, few_events: int, max_best: int) -> None:
+        self.patch.setattr(scan_module, "KEYS_PER_STEP", step_keys)
         self.patch.setattr(scan_module, "FEW_EVENTS", few_events)
         self.patch.setattr(ordering_module, "MAX_BEST", max_best)
-        self.patch.setattr(hashkv_module, "EVENTS_PER_STEP", slice_keys)
+        self.patch.setattr(hashkv_module, "EVENTS_PER_STEP", step_keys)
 
     def teardown(self) -> None:
         self.patch.undo()
@@ -153,10 +153,10 @@ class StoreBesideHistory(RuleBasedStateMachine):
                 expected = model.range(request, newest)
                 assert response(writer.range(RangeQuery.from_request(request))) == expected
             elif name == "delete":
-                doomed = model.within(key, arguments[0], newest)
+                removed = model.within(key, arguments[0], newest)
                 deleted = delete_range(writer, key, arguments[0])
-                assert [parse_event(writer.encoded_kv(revision)) for revision in deleted] == doomed
-                for state in doomed:
+                assert [parse_event(writer.encoded_kv(revision)) for revision in deleted] == removed
+                for state in removed:
                     model.writes.append(Write(main, subs, state.key, None))
                     subs += 1
                     moves += [(state.key, state.lease, 0)] if state.lease else []
@@ -178,10 +178,10 @@ class StoreBesideHistory(RuleBasedStateMachine):
 
     def _check_published(self, writer: Writer, writes: list[Write]) -> None:
         """Checks what watches get: the changes of the batch by revision, with the values before."""
-        told = [(main, *change) for main, changes in writer.events for change in changes]
-        assert len(told) == len(writes)
+        observed = [(main, *change) for main, changes in writer.events for change in changes]
+        assert len(observed) == len(writes)
         assert [main for main, _ in writer.events] == sorted({w.main for w in writes})
-        for (main, key, event, prev), write in zip(told, writes, strict=True):
+        for (main, key, event, prev), write in zip(observed, writes, strict=True):
             assert (main, key) == (write.main, write.key)
             is_create = write.state is not None and write.state.version == 1
             before = None if is_create else self.model.at(main - 1).get(key)
@@ -306,8 +306,8 @@ def _after_put(old: KeyState | None, key: bytes, main: int, value: bytes | None,
     return KeyState(key, old.create, main, old.version + 1, value, lease)
 
 
-TestStoreBesideHistory = StoreBesideHistory.TestCase
-TestStoreBesideHistory.settings = settings(
+TestStoreModel = StoreModel.TestCase
+TestStoreModel.settings = settings(
     max_examples=60,
     stateful_step_count=30,
     deadline=None,

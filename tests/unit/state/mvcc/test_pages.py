@@ -1,4 +1,4 @@
-"""A range in pieces at one revision equals the same range in one piece."""
+"""A range read in pages at one revision equals the same range read in one call."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from raftkv.state.mvcc import pages as pages_module
 from tests.unit.state.mvcc.support import Disk
 
 LONG = b"k" * 1200
-"""Keys with this prefix are cut into nodes."""
+"""Keys with this prefix are split into nodes."""
 
 
 def chunk(disk: Disk, pages: RangePages) -> bytes:
@@ -25,12 +25,12 @@ def rest(disk: Disk, pages: RangePages) -> int:
         return disk.store.range(txn, pages.rest()).total
 
 
-def change_at_random(disk: Disk, die: random.Random) -> None:
-    key = die.choice((b"k%02d" % die.randrange(40), LONG + b"%02d" % die.randrange(10)))
-    if die.random() < 0.3:
+def change_at_random(disk: Disk, rng: random.Random) -> None:
+    key = rng.choice((b"k%02d" % rng.randrange(40), LONG + b"%02d" % rng.randrange(10)))
+    if rng.random() < 0.3:
         disk.delete(key)
     else:
-        disk.put(key, b"%d" % die.randrange(1000), lease=die.randrange(3))
+        disk.put(key, b"%d" % rng.randrange(1000), lease=rng.randrange(3))
 
 
 QUERIES = (
@@ -48,14 +48,14 @@ INTERVALS = ((b"k", b"l"), (b"\x00", b"\x00"), (b"k05", b"k31"), (b"k07", b""), 
 
 @pytest.mark.parametrize("options", QUERIES, ids=str)
 @pytest.mark.parametrize("seed", range(3))
-def test_pieces_are_the_range_whatever_is_written_meanwhile(
+def test_pages_equal_the_range_despite_concurrent_writes(
     disk: Disk, monkeypatch: pytest.MonkeyPatch, options: dict[str, int], seed: int
 ) -> None:
-    """RNG-05, RNG-07, RNG-12: all pieces are of the first piece's revision, or of the requested one."""
+    """RNG-05, RNG-07, RNG-12: all pages are read at the first page's revision, or at the requested one."""
     monkeypatch.setattr(pages_module, "KEYS_PER_STEP", 4)
-    die = random.Random(seed)
+    rng = random.Random(seed)
     for _ in range(150):
-        change_at_random(disk, die)
+        change_at_random(disk, rng)
     for interval in INTERVALS:
         for past in (0, 60):
             query = RangeQuery(*interval, revision=past, **options)  # type: ignore[arg-type]
@@ -63,14 +63,14 @@ def test_pieces_are_the_range_whatever_is_written_meanwhile(
             pages, body = disk.store.pages(query), b""
             while not pages.done:
                 body += chunk(disk, pages)
-                change_at_random(disk, die)
+                change_at_random(disk, rng)
             kvs = rpc_pb2.RangeResponse.FromString(body).kvs
             assert list(kvs) == list(wanted.kvs)
             left = rest(disk, pages) if pages.limit_reached else 0
             assert (pages.returned, pages.returned + left, left > 0) == (len(kvs), wanted.count, wanted.more)
 
 
-def test_a_piece_is_bounded_in_keys_and_in_bytes(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_page_is_bounded_in_keys_and_in_bytes(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     for number in range(30):
         disk.put(b"k%02d" % number, bytes(100))
     disk.delete(b"k00", b"k20")
@@ -101,7 +101,7 @@ def test_old_values_count_although_only_keys_are_wanted(disk: Disk, monkeypatch:
 
 
 @pytest.mark.sources
-def test_a_second_reader_takes_what_the_first_one_has_read(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_second_reader_uses_the_cache(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     for number in range(10):
         disk.put(b"k%02d" % number)
     query = RangeQuery(b"k", b"l")
@@ -125,7 +125,7 @@ def test_a_compaction_may_overtake_the_reader(disk: Disk, monkeypatch: pytest.Mo
         chunk(disk, pages)
 
 
-def test_what_cannot_be_read_is_rejected_at_once(disk: Disk) -> None:
+def test_unreadable_revision_is_rejected_immediately(disk: Disk) -> None:
     """RNG-04."""
     disk.put(b"k")
     disk.put(b"k")

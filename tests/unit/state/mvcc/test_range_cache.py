@@ -1,7 +1,6 @@
-"""The cache of lists is never outdated, and keeps within its budget. The other tests here use it too."""
+"""The range cache is never stale, and stays within its budget. The other tests here use it too."""
 
 import random
-from time import process_time
 
 import pytest
 
@@ -9,12 +8,12 @@ from raftkv.state.mvcc import RangeQuery, range_cache, scan
 from raftkv.state.mvcc.codec import encode_kv
 from raftkv.state.mvcc.range_cache import RangeCache
 from raftkv.steps import run_to_end
-from tests.unit.state.mvcc.support import Disk, response
+from tests.unit.state.mvcc.support import Disk, count_calls, response
 
 pytestmark = pytest.mark.sources
 
 
-def frames_of(*keys: bytes, value: bytes = b"v") -> list[bytes]:
+def encode_all(*keys: bytes, value: bytes = b"v") -> list[bytes]:
     return [encode_kv(key, 1, 1, 1, value, 0) for key in keys]
 
 
@@ -23,22 +22,22 @@ def cache() -> RangeCache:
     return RangeCache(1000)
 
 
-def test_a_write_ends_the_run_that_it_falls_into(cache: RangeCache) -> None:
-    cache.add(b"a", b"c", frames_of(b"a", b"b"), bytes(8))
-    cache.add(b"c", None, frames_of(b"c", b"x"), bytes(8))
+def test_write_invalidates_the_run_that_contains_its_key(cache: RangeCache) -> None:
+    cache.add(b"a", b"c", encode_all(b"a", b"b"), bytes(8))
+    cache.add(b"c", None, encode_all(b"c", b"x"), bytes(8))
     assert cache.find(b"") == (None, b"a")
     cache.invalidate(b"bb")  # a new key
     assert cache.find(b"b") == (None, b"c")
     run, _ = cache.find(b"zz")
     assert run is not None
-    assert run.body == b"".join(frames_of(b"c", b"x"))
+    assert run.body == b"".join(encode_all(b"c", b"x"))
     cache.invalidate(b"c")
     assert cache.held_bytes == len(cache) == 0
 
 
 def test_a_whole_run_is_not_copied(cache: RangeCache) -> None:
     """A list of large objects would copy all of them."""
-    encoded_kvs = frames_of(b"a", b"b", b"c")
+    encoded_kvs = encode_all(b"a", b"b", b"c")
     cache.add(b"a", None, encoded_kvs, bytes(8))
     run, _ = cache.find(b"a")
     assert run is not None
@@ -48,15 +47,15 @@ def test_a_whole_run_is_not_copied(cache: RangeCache) -> None:
 
 def test_large_objects_share_a_run(cache: RangeCache, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(range_cache, "MIN_RUN_KEYS", 3)
-    encoded_kvs = frames_of(b"a", b"b", b"c", b"d", b"e", value=bytes(2 * range_cache.RUN_BYTES))
+    encoded_kvs = encode_all(b"a", b"b", b"c", b"d", b"e", value=bytes(2 * range_cache.RUN_BYTES))
     cache.add(b"a", None, encoded_kvs, bytes(8))
     assert [cache.find(key)[0].body for key in (b"a", b"d")] == [b"".join(encoded_kvs[:3]), b"".join(encoded_kvs[3:])]
     cache.invalidate(b"b")
     assert cache.find(b"a") == (None, b"d")
 
 
-def test_memory_is_given_back_when_there_are_no_more_lists(cache: RangeCache) -> None:
-    cache.add(b"a", b"c", frames_of(b"a", b"b"), bytes(8))
+def test_unused_cache_is_cleared(cache: RangeCache) -> None:
+    cache.add(b"a", b"c", encode_all(b"a", b"b"), bytes(8))
     cache.clear_unused()
     assert cache.find(b"a")[0] is not None  # that list may have been the first of many
     cache.clear_unused()
@@ -65,55 +64,53 @@ def test_memory_is_given_back_when_there_are_no_more_lists(cache: RangeCache) ->
     assert cache.held_bytes == len(cache) == 0
 
 
-def test_many_writes_end_all_runs_between_them(cache: RangeCache) -> None:
+def test_invalidate_range_drops_all_overlapping_runs(cache: RangeCache) -> None:
     for key in (b"a", b"c", b"e", b"g"):
-        cache.add(key, key + b"x", frames_of(key), bytes(8))
+        cache.add(key, key + b"x", encode_all(key), bytes(8))
     cache.invalidate_range(b"b", b"bb")
     assert len(cache) == 4
     cache.invalidate_range(b"ab", b"e")
     assert [cache.find(key)[0] is not None for key in (b"a", b"c", b"e", b"g")] == [False, False, False, True]
 
 
-def test_all_runs_of_a_large_cache_end_quickly() -> None:
-    """The event loop waits for it. One by one they would take 2 s."""
+def test_a_range_of_runs_is_invalidated_in_bulk() -> None:
+    """One by one, 100,000 runs would block the event loop for 2 s."""
     cache = RangeCache(1 << 30)
-    for number in range(100_000):
+    for number in range(1000):
         key = b"%06d" % number
-        cache.add(key, key + b"x", frames_of(key), bytes(8))
-    started_s = process_time()
-    cache.invalidate_range(b"0", b"9")
-    assert process_time() - started_s < 0.5
+        cache.add(key, key + b"x", encode_all(key), bytes(8))
+    assert count_calls(lambda: cache.invalidate_range(b"0", b"9")) < 100
     assert cache.held_bytes == len(cache) == 0
 
 
 def test_runs_never_overlap(cache: RangeCache) -> None:
-    cache.add(b"c", b"e", frames_of(b"c", b"d"), bytes(8))
-    cache.add(b"a", b"d", frames_of(b"a", b"c"), bytes(8))
-    cache.add(b"d", None, frames_of(b"d"), bytes(8))
-    cache.add(b"a", None, frames_of(b"a", b"c", b"d"), bytes(8))
+    cache.add(b"c", b"e", encode_all(b"c", b"d"), bytes(8))
+    cache.add(b"a", b"d", encode_all(b"a", b"c"), bytes(8))
+    cache.add(b"d", None, encode_all(b"d"), bytes(8))
+    cache.add(b"a", None, encode_all(b"a", b"c", b"d"), bytes(8))
     assert len(cache) == 1
 
 
-def test_the_budget_is_kept_and_one_long_list_does_not_throw_out_everything(cache: RangeCache) -> None:
+def test_budget_holds_and_a_long_list_does_not_evict_everything(cache: RangeCache) -> None:
     for number in range(100):
         key = b"%03d" % number
-        cache.add(key, key + b"\x00", frames_of(key, value=bytes(80)), bytes(8))
+        cache.add(key, key + b"\x00", encode_all(key, value=bytes(80)), bytes(8))
         assert cache.held_bytes <= 1000
     kept = [number for number in range(100) if cache.find(b"%03d" % number)[0]]
     assert len(kept) == len(cache) > 8
     assert max(kept) > 80
-    cache.add(b"x", None, frames_of(b"x", value=bytes(2000)), bytes(8))
+    cache.add(b"x", None, encode_all(b"x", value=bytes(2000)), bytes(8))
     assert cache.held_bytes <= 1000
 
 
 def test_without_a_budget_nothing_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(range_cache, "ADMIT_ONE_IN", 1)
     cache = RangeCache(0)
-    cache.add(b"a", None, frames_of(b"a"), bytes(8))
+    cache.add(b"a", None, encode_all(b"a"), bytes(8))
     assert len(cache) == 0
 
 
-def test_lists_from_the_cache_are_lists_from_the_tables(disk: Disk) -> None:
+def test_cached_lists_equal_uncached_lists(disk: Disk) -> None:
     """Random writes between random lists, with limits, and at revisions of the past."""
     rng = random.Random(1)
     disk.store.range_cache = RangeCache(20_000)
@@ -141,7 +138,7 @@ def test_lists_from_the_cache_are_lists_from_the_tables(disk: Disk) -> None:
     assert hits > 500
 
 
-def test_a_list_that_a_write_has_overtaken_leaves_nothing(disk: Disk) -> None:
+def test_list_overtaken_by_a_write_is_not_cached(disk: Disk) -> None:
     for number in range(20):
         disk.put(b"%03d" % number)
     with disk.read() as txn:
@@ -154,7 +151,7 @@ def test_a_list_that_a_write_has_overtaken_leaves_nothing(disk: Disk) -> None:
 
 
 def test_a_long_list_keeps_keys_that_a_compaction_has_removed(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without their tombstones, a run in the cache does not show that it has changed since the list began."""
+    """Without their tombstones, a run in the cache does not show that it has changed since the list started."""
     monkeypatch.setattr(scan, "KEYS_PER_STEP", 1)
     disk.store.range_cache = RangeCache(10_000)
     for key in (b"a", b"b", b"c"):

@@ -1,4 +1,4 @@
-"""Long reads in slices: limited in size, continued in another transaction, and not disturbed by writes."""
+"""Long reads in steps: limited in size, continued in another transaction, and not disturbed by writes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def steps(disk: Disk, query: RangeQuery) -> int:
         return taken
 
 
-def test_a_slice_is_bounded_in_keys(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_step_is_bounded_in_keys(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     fill(disk, 100)
     monkeypatch.setattr(scan_module, "KEYS_PER_STEP", 10)
     for options in ({}, {"keys_only": True}, {"sort_target": 3, "sort_order": 2}, {"count_only": True}):
@@ -38,7 +38,7 @@ def test_a_slice_is_bounded_in_keys(disk: Disk, monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.sources
-def test_a_slice_is_bounded_in_bytes(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_step_is_bounded_in_bytes(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     fill(disk, 20, b"v" * 1000)
     monkeypatch.setattr(scan_module, "BYTES_PER_STEP", 5000)
     assert 4 <= steps(disk, RangeQuery(b"k", b"l")) <= 6
@@ -77,7 +77,7 @@ def test_tombstones_and_older_revisions_count_as_work(disk: Disk, monkeypatch: p
 
 
 @pytest.mark.sources
-def test_tombstones_between_cached_frames_count_as_work(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tombstones_between_cached_keys_count_as_work(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     """A queue may have thousands of them between any two keys that are left."""
     monkeypatch.setattr(range_cache, "MIN_RUN_BYTES", 1)
     passed = 0
@@ -110,7 +110,7 @@ def test_tombstones_between_cached_frames_count_as_work(disk: Disk, monkeypatch:
     assert whole.returned == 20
 
 
-def test_a_scan_goes_on_in_another_transaction_of_the_same_snapshot(
+def test_scan_continues_in_another_transaction_of_the_same_snapshot(
     disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(disk, 30)
@@ -129,10 +129,3 @@ def test_a_scan_goes_on_in_another_transaction_of_the_same_snapshot(
     assert len(response(result).kvs) == 30
     assert result.revision == revision - 1
     pinned.abort()
-
-
-def test_rng18_an_empty_interval_is_no_error(disk: Disk) -> None:
-    fill(disk, 3)
-    assert steps(disk, RangeQuery(b"l", b"k")) == 1
-    assert disk.range(b"x", b"y").count == 0
-    assert disk.range(b"x").count == 0

@@ -19,7 +19,7 @@ RUNS = st.lists(st.lists(st.integers(0, 5), max_size=6), max_size=6)
 
 
 def fill(order: Ordering, runs: list[list[int]]) -> list[tuple[int, bytes]]:
-    """Adds frames of different lengths that contain their position in the walk."""
+    """Adds items of different lengths that contain their position in the scan."""
     everything = []
     for run in runs:
         for value in run:
@@ -33,7 +33,7 @@ def fill(order: Ordering, runs: list[list[int]]) -> list[tuple[int, bytes]]:
 @pytest.mark.sources
 @settings(max_examples=300)
 @given(RUNS, st.booleans(), st.integers(0, 9), st.sampled_from([0, 4, 10_000]))
-def test_runs_come_out_as_if_sorted_at_once(runs: list[list[int]], descend: bool, limit: int, max_best: int) -> None:
+def test_merged_runs_equal_a_single_sort(runs: list[list[int]], descend: bool, limit: int, max_best: int) -> None:
     """RNG-06, RNG-11: equal values stay in the order of the keys, in both directions."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(module, "MAX_BEST", max_best)
@@ -49,7 +49,7 @@ def test_runs_come_out_as_if_sorted_at_once(runs: list[list[int]], descend: bool
 
 @settings(max_examples=300)
 @given(RUNS, st.integers(0, 9))
-def test_the_walk_from_its_end(runs: list[list[int]], limit: int) -> None:
+def test_descending_key_order(runs: list[list[int]], limit: int) -> None:
     """RNG-06, RNG-11: no more is kept than the limit and one run."""
     order = Backwards(limit)
     everything = fill(order, runs)
@@ -61,8 +61,8 @@ def test_the_walk_from_its_end(runs: list[list[int]], limit: int) -> None:
     assert list(order.encoded_kvs()) == [encoded_kv for _, encoded_kv in reversed(everything)][: limit or None]
 
 
-def test_what_was_handed_out_is_let_go() -> None:
-    """So a large answer is not in memory twice while it is joined."""
+def test_returned_items_are_released() -> None:
+    """So a large response is not in memory twice while it is joined."""
     for order in (SortedRuns(False, 0), Backwards(0)):
         everything = fill(order, [[1, 2], [3], [0]])
         encoded_kv = everything[0][1]
@@ -76,7 +76,7 @@ def test_what_was_handed_out_is_let_go() -> None:
     "options", [{"sort_target": 3, "sort_order": 2}, {"sort_target": 4}, {"sort_order": 2}], ids=str
 )
 @pytest.mark.parametrize("limit", [0, 3, 40])
-def test_pieces_of_a_sorted_range_are_bounded(
+def test_chunks_of_a_sorted_range_are_bounded(
     disk: Disk, monkeypatch: pytest.MonkeyPatch, options: dict[str, int], limit: int
 ) -> None:
     monkeypatch.setattr(scan_module, "KEYS_PER_STEP", 8)
@@ -95,7 +95,7 @@ def test_pieces_of_a_sorted_range_are_bounded(
     assert (parsed[-1].count, parsed[-1].more) == (whole.count, whole.more) == (100, limit > 0)
 
 
-def test_a_small_limit_keeps_little(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_small_limit_needs_little_memory(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     """The estimate is small too, so such a range does not wait for memory (docs/reference/limits.md)."""
     monkeypatch.setattr(scan_module, "KEYS_PER_STEP", 8)
     for number in range(200):

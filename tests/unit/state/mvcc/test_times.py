@@ -1,4 +1,4 @@
-"""When revisions were written: the answers, and what stays of them after a year, a compaction and a wrong clock."""
+"""Revision timestamps: lookups, thinning of old records, compaction, and wrong clocks."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NEVER = -1
 
 
 class Clock:
-    """A store that is told the time before its writes, and the list of all writes."""
+    """A store that records the time before its writes, and the list of all writes."""
 
     def __init__(self) -> None:
         self.disk = Disk()
@@ -54,8 +54,8 @@ def clock() -> Iterator[Clock]:
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(st.tuples(st.integers(-30, 100), st.integers(0, 4)), min_size=1, max_size=25))
-def test_both_questions_are_answered_as_by_the_list_of_all_writes(steps: list[tuple[int, int]]) -> None:
-    """Also if clocks go back."""
+def test_lookups_match_the_list_of_all_writes(steps: list[tuple[int, int]]) -> None:
+    """Even if the clock goes backwards."""
     clock = Clock()
     try:
         now_s = NOON_S
@@ -100,7 +100,7 @@ def test_compacted_revisions_lose_their_times_but_the_last(clock: Clock) -> None
     assert clock.time_of(301) == NOON_S + 149
 
 
-def test_wrong_times_are_replaced_when_the_leader_says_so(clock: Clock) -> None:
+def test_wrong_times_are_replaced_on_the_leaders_request(clock: Clock) -> None:
     clock.write(NOON_S)
     clock.write(NOON_S + 10**9, count=3)
     clock.write(NOON_S + 60)

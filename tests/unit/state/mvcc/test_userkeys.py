@@ -13,14 +13,14 @@ from tests.unit.state.mvcc.support import Disk
 
 RECORD = b"r" * 36
 
-# Pieces chosen so that keys share whole chunks, end exactly at a chunk, and differ in the byte after one.
+# Chunks chosen so that keys share whole chunks, end exactly at a chunk, and differ in the byte after one.
 chunk = st.sampled_from([b"\x00", b"\xff", b"c" * 479, b"c" * 480, b"c" * 481, b"\x00" * 480, b"\xff" * 480])
 some_key = st.lists(chunk, min_size=1, max_size=4).map(b"".join)
 
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(some_key, max_size=12, unique=True), some_key, some_key, st.data())
-def test_a_walk_is_the_sorted_interval(keys: list[bytes], start: bytes, end: bytes, data: st.DataObject) -> None:
+def test_walk_yields_the_interval_in_order(keys: list[bytes], start: bytes, end: bytes, data: st.DataObject) -> None:
     disk = Disk()
     try:
         with disk.write() as txn:
@@ -58,7 +58,7 @@ def test_the_longest_key_a_request_can_carry(disk: Disk) -> None:
         assert txn.stat(disk.tables.current)["entries"] == 1
 
 
-def test_a_branch_goes_only_with_its_last_key(disk: Disk) -> None:
+def test_branch_is_removed_only_with_its_last_key(disk: Disk) -> None:
     chunk = b"c" * KEY_CHUNK
     with disk.write() as txn:
         for key in (chunk, chunk + b"1", chunk + b"2", chunk * 2 + b"3"):
@@ -71,7 +71,7 @@ def test_a_branch_goes_only_with_its_last_key(disk: Disk) -> None:
         assert [key for key, _ in txn.cursor(disk.tables.current)] == [chunk]
 
 
-def test_deleting_what_is_not_there_changes_nothing(disk: Disk) -> None:
+def test_deleting_a_missing_key_changes_nothing(disk: Disk) -> None:
     disk.put(b"c" * 500)
     with disk.write() as txn:
         for key in (b"x", b"x" * 500, b"c" * 499, b"c" * 1500):

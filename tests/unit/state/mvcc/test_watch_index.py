@@ -70,7 +70,7 @@ def intervals(draw: st.DrawFn) -> Interval:
     return min(key, other), max(key, other)
 
 
-class IndexBesideList(RuleBasedStateMachine):
+class IndexModel(RuleBasedStateMachine):
     """`match` returns each range that contains the key exactly once."""
 
     def __init__(self) -> None:
@@ -113,8 +113,8 @@ class IndexBesideList(RuleBasedStateMachine):
         self.index._spans.check()
 
 
-TestIndexBesideList = IndexBesideList.TestCase
-TestIndexBesideList.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestIndexModel = IndexModel.TestCase
+TestIndexModel.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
 
 
 @given(st.lists(st.tuples(st.integers(0, 60), st.integers(1, 30)), unique=True, max_size=80), st.data())
@@ -131,18 +131,18 @@ def test_tree_stays_balanced_whatever_the_order(spans: list[tuple[int, int]], da
     assert not tree
 
 
-def test_ten_thousand_ranges_elsewhere_are_not_looked_at() -> None:
+def test_match_does_not_examine_unrelated_ranges() -> None:
     """Counts comparisons with range bounds, not time."""
 
     class CountedKey(bytes):
-        looks = 0
+        comparisons = 0
 
         def __lt__(self, other: bytes) -> bool:
-            CountedKey.looks += 1
+            CountedKey.comparisons += 1
             return bytes(self) < other
 
         def __ge__(self, other: bytes) -> bool:
-            CountedKey.looks += 1
+            CountedKey.comparisons += 1
             return bytes(self) >= other
 
     index: RangeIndex[int] = RangeIndex()
@@ -150,4 +150,4 @@ def test_ten_thousand_ranges_elsewhere_are_not_looked_at() -> None:
         name = b"%06d" % number
         index.add((name, name + b"m"), number)
     assert index.match(CountedKey(b"004711a")) == [4711]
-    assert CountedKey.looks < 100
+    assert CountedKey.comparisons < 100

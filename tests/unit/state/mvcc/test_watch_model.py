@@ -75,8 +75,8 @@ class Expected:
 class CheckedSink(RecordingSink):
     """Compares each delivery with the next events that its watcher must get."""
 
-    def __init__(self, model: HubBesideHistory) -> None:
-        super().__init__(room=2)
+    def __init__(self, model: HubModel) -> None:
+        super().__init__(capacity=2)
         self.model = model
 
     def deliver(self, watcher: Watcher, batch: EventBatch) -> bool:
@@ -90,8 +90,8 @@ class CheckedSink(RecordingSink):
         self.model.check_cancel(watcher, compact_revision)
 
 
-class HubBesideHistory(RuleBasedStateMachine):
-    """Every watcher gets exactly the changes it asked for, in order, whole revisions at a time, or is told
+class HubModel(RuleBasedStateMachine):
+    """Every watcher gets exactly the changes it asked for, in order, whole revisions at a time, or is notified
     that a compaction came first."""
 
     def __init__(self) -> None:
@@ -103,7 +103,7 @@ class HubBesideHistory(RuleBasedStateMachine):
         self.sinks = [CheckedSink(self) for _ in range(3)]
         self.expected: dict[Watcher, Expected] = {}
         self.publishing = False
-        """Whether what comes now is live; else it comes from history."""
+        """True while events are delivered live, not from history."""
 
     @initialize(
         revisions=st.sampled_from([1, 3, 1000]),
@@ -113,7 +113,7 @@ class HubBesideHistory(RuleBasedStateMachine):
         live_prev_bytes=st.sampled_from([1, 50, 1 << 20]),
     )
     def bounds(self, revisions: int, size_bytes: int, scans: int, long_revision: int, live_prev_bytes: int) -> None:
-        self.slice_revisions = revisions
+        self.step_revisions = revisions
         self.patch.setattr(catchup, "REVISIONS_PER_STEP", revisions)
         self.patch.setattr(catchup, "BYTES_PER_STEP", size_bytes)
         self.patch.setattr(catchup, "MAX_SCANS", scans)
@@ -146,7 +146,7 @@ class HubBesideHistory(RuleBasedStateMachine):
             assert batch.header_revision == batch.first_revision == batch.last_revision, "W-56"
         else:
             assert batch.header_revision == self.hub.revision >= batch.last_revision, "W-57"
-            assert len({change.revision for change in wanted}) <= self.slice_revisions, "W-57"
+            assert len({change.revision for change in wanted}) <= self.step_revisions, "W-57"
         expected.next_revision = batch.last_revision + 1
 
     @staticmethod
@@ -166,7 +166,7 @@ class HubBesideHistory(RuleBasedStateMachine):
 
     def check_cancel(self, watcher: Watcher, compact_revision: int) -> None:
         expected = self.expected[watcher]
-        assert not expected.gone, "told twice"
+        assert not expected.gone, "cancelled twice"
         assert compact_revision == self.history.compacted_revision > expected.next_revision, "W-40, W-41"
         assert watcher not in self.synced_before, "W-42"
         expected.gone = True
@@ -181,12 +181,12 @@ class HubBesideHistory(RuleBasedStateMachine):
             self.hub.publish(batch, txn)
         self.publishing = False
 
-    @rule(revisions=st.lists(WRITES, min_size=1, max_size=3), lies_apart=st.booleans())
-    def apply_in_slices(self, revisions: list[list[tuple[bytes, bytes | None]]], lies_apart: bool) -> None:
-        """`lies_apart`: the spans are as narrow as can be."""
+    @rule(revisions=st.lists(WRITES, min_size=1, max_size=3), narrow_spans=st.booleans())
+    def apply_in_steps(self, revisions: list[list[tuple[bytes, bytes | None]]], narrow_spans: bool) -> None:
+        """`narrow_spans`: one span per key."""
         self.history.commit(*revisions)
         keys = [key for revision in revisions for key, _ in revision]
-        spans = [(key, key) for key in keys] if lies_apart else [(min(keys), max(keys))]
+        spans = [(key, key) for key in keys] if narrow_spans else [(min(keys), max(keys))]
         self.hub.publish_spans(self.history.current_revision, spans)
 
     @rule(revisions=st.lists(WRITES, min_size=1, max_size=3), compact=st.booleans())
@@ -223,9 +223,9 @@ class HubBesideHistory(RuleBasedStateMachine):
                 expected.gone = True
         self.sinks[sink] = CheckedSink(self)
 
-    @rule(sink=st.integers(0, 2), room=st.integers(1, 5))
-    def client_reads(self, sink: int, room: int) -> None:
-        self.sinks[sink].room = room
+    @rule(sink=st.integers(0, 2), capacity=st.integers(1, 5))
+    def client_reads(self, sink: int, capacity: int) -> None:
+        self.sinks[sink].capacity = capacity
         self.hub.sink_ready(self.sinks[sink])
 
     @rule(budget=st.integers(1, 12))
@@ -253,7 +253,7 @@ class HubBesideHistory(RuleBasedStateMachine):
                 assert not expected.outstanding(self.history.changes, self.hub.revision)
 
     @invariant()
-    def progress_says_what_is_true(self) -> None:
+    def progress_is_accurate(self) -> None:
         """W-70, W-72."""
         for sink in self.sinks:
             own = [expected for expected in self.alive() if expected.watcher.stream.sink is sink]
@@ -278,7 +278,7 @@ class HubBesideHistory(RuleBasedStateMachine):
     def drain(self) -> None:
         """Once every client reads, every watcher gets all it wanted (W-91)."""
         for sink in self.sinks:
-            sink.room = None
+            sink.capacity = None
             self.hub.sink_ready(sink)
         for _ in range(10_000):
             if not self.run_catch_up(5):
@@ -290,5 +290,5 @@ class HubBesideHistory(RuleBasedStateMachine):
             assert not expected.outstanding(self.history.changes, self.history.current_revision)
 
 
-TestHubBesideHistory = HubBesideHistory.TestCase
-TestHubBesideHistory.settings = settings(max_examples=150, stateful_step_count=40, deadline=None)
+TestHubModel = HubModel.TestCase
+TestHubModel.settings = settings(max_examples=150, stateful_step_count=40, deadline=None)

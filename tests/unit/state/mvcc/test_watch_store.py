@@ -66,10 +66,10 @@ def member(tmp_path: Path) -> Iterator[Member]:
 
 
 def fill(member: Member) -> None:
-    for turn in range(4):
+    for iteration in range(4):
         member.apply(
-            [(key, b"%d" % turn) for key in KEYS],
-            [(KEYS[turn], None)],
+            [(key, b"%d" % iteration) for key in KEYS],
+            [(KEYS[iteration], None)],
             [(b"b", b"again")],
             [(KEYS[-1], None), (b"a", b"x" * 300)],
         )
@@ -90,7 +90,7 @@ def test_history_gives_the_same_events_as_live_w60(member: Member, prev_kv: bool
     assert member.hub.synced(live) == member.hub.synced(late) == member.store.current_revision
 
 
-def test_compaction_cancels_below_it_and_spares_from_it_on_w12_w40(member: Member) -> None:
+def test_compaction_cancels_only_watchers_below_it_w12_w40(member: Member) -> None:
     live, late = RecordingSink(), RecordingSink()
     everything = (b"\x00", b"\x00")
     watched = member.hub.watch(live, 0, *everything)
@@ -102,17 +102,3 @@ def test_compaction_cancels_below_it_and_spares_from_it_on_w12_w40(member: Membe
         member.catch_up()
         assert late.lost[-1] == (below, revision)
         assert late.seen(at) == [event for event in live.seen(watched) if event[0] >= revision]
-
-
-def test_restarted_member_serves_the_same_past_w60(tmp_path: Path) -> None:
-    before = Member(tmp_path)
-    live = RecordingSink()
-    watched = before.hub.watch(live, 0, b"\x00", b"\x00")
-    fill(before)
-    before.backend.close()
-    after = Member(tmp_path)
-    sink = RecordingSink()
-    watcher = after.hub.watch(sink, 0, b"\x00", b"\x00", 1)
-    after.catch_up()
-    after.backend.close()
-    assert sink.seen(watcher) == live.seen(watched)

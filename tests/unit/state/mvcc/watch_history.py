@@ -29,7 +29,7 @@ class Change(NamedTuple):
     value: bytes
     """b"" for a delete."""
     prev_value: bytes | None
-    """None: the key did not live before."""
+    """None: the key did not exist before."""
 
 
 def encoded_kv(kv: Any) -> bytes:
@@ -38,7 +38,7 @@ def encoded_kv(kv: Any) -> bytes:
 
 
 class WatchedHistory:
-    """Writes go in by `commit`, which returns what the hub is to publish."""
+    """`commit` records writes and returns the events for the hub to publish."""
 
     def __init__(self, directory: Path) -> None:
         self.env = lmdb.open(str(directory), max_dbs=1, map_size=1 << 26, sync=False)
@@ -113,32 +113,32 @@ class WatchedHistory:
         with self.env.begin(write=True) as txn, txn.cursor(self.tables.events) as cursor:
             past = [change for change in self.changes if change.revision <= revision]
             newest = {change.key: change.revision for change in past}
-            doomed = {
+            removed = {
                 (change.revision, change.key)
                 for change in past
                 if change.revision < newest[change.key] or (change.kind == DELETE and change.revision < revision)
             }
             for raw, event in list(cursor.iternext()):
                 parsed = kv_pb2.Event.FromString(event)
-                if (int.from_bytes(raw[:8], "big"), parsed.kv.key) in doomed:
+                if (int.from_bytes(raw[:8], "big"), parsed.kv.key) in removed:
                     txn.delete(raw, db=self.tables.events)
 
 
 class RecordingSink:
-    """A sink with room for so many responses; None = no bound."""
+    """A sink with capacity for this many responses; None = unbounded."""
 
-    def __init__(self, room: int | None = None) -> None:
-        self.room = room
+    def __init__(self, capacity: int | None = None) -> None:
+        self.capacity = capacity
         self.rejections = 0
         self.taken: list[tuple[Watcher, EventBatch]] = []
         self.lost: list[tuple[Watcher, int]] = []
 
     def deliver(self, watcher: Watcher, batch: EventBatch) -> bool:
-        if self.room == 0:
+        if self.capacity == 0:
             self.rejections += 1
             return False
-        if self.room is not None:
-            self.room -= 1
+        if self.capacity is not None:
+            self.capacity -= 1
         self.taken.append((watcher, batch))
         return True
 

@@ -22,7 +22,7 @@ def stores() -> Iterator[Stores]:
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of 12 MiB of its own."""
+    """A separate file system of 12 MiB."""
     (tmp_path / "disk").mkdir()
     with small_file_system(tmp_path / "disk", 12) as directory:
         yield directory
@@ -30,6 +30,6 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 @pytest.fixture
 def no_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Makes syncs return at once. The test decides what reached the disk, so a real sync would only be slow."""
+    """Makes syncs no-ops. The test decides what reached the disk, so a real sync would only be slow."""
     monkeypatch.setattr(os, "fsync", lambda _fd: None)
     monkeypatch.setattr(os, "fdatasync", lambda _fd: None)

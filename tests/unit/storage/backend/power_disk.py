@@ -1,8 +1,8 @@
 """A model of a disk after a power cut: only what was synced is certain to be there.
 
-Watches one directory tree of this process. Names (renames, links, new and removed files) are sure once their directory
-was synced, content once its file was. Anything later is there, or not, or torn, independently of each other: more than
-a real file system would do to us.
+Watches one directory tree of this process. Names (renames, links, new and removed files) are durable once their
+directory was synced, content once its file was. Each later change is independently kept, lost or torn, which is harsher
+than a real file system.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Names = dict[str, int]
 
 
 class PowerDisk:
-    """From its making on; what is in `root` then is sure."""
+    """Everything in `root` at construction counts as durable."""
 
     def __init__(self, root: Path, patch: pytest.MonkeyPatch, before_step: Callable[[PowerDisk], None]) -> None:
         """`before_step` is called before each call that changes or syncs anything, and may take an `image`."""
@@ -36,15 +36,15 @@ class PowerDisk:
         self._held: dict[int, int] = {}
         """Inode -> a descriptor of it, so that its number is not used again, and a file's content stays readable."""
         self._names: dict[int, list[Names]] = {}
-        """Directory -> its listings since it was last synced; the first is sure."""
-        self._sure: dict[int, bytes] = {}
+        """Directory -> its listings since it was last synced; the first is durable."""
+        self._durable: dict[int, bytes] = {}
         """File -> its content when it was last synced."""
-        self._look()
+        self._scan()
         for directory in list(self._names):
             self._names[directory] = self._names[directory][-1:]
         for inode, fd in self._held.items():
             if inode not in self._names:
-                self._sure[inode] = _content(fd)
+                self._durable[inode] = _content(fd)
         for name in _SYNCS:
             patch.setattr(os, name, self._stepped(getattr(os, name), syncs=True))
         for name in _OTHERS:
@@ -62,9 +62,9 @@ class PowerDisk:
             try:
                 self._before_step(self)
                 self.steps += 1
-                self._look()
+                self._scan()
                 result = call(*args, **kwargs)
-                self._look()
+                self._scan()
                 if syncs:
                     self._note_sync(args[0])
                 return result
@@ -78,10 +78,10 @@ class PowerDisk:
         if inode in self._names:
             self._names[inode] = self._names[inode][-1:]
         elif inode in self._held:  # else: of another directory tree
-            self._sure[inode] = _content(self._held[inode])
+            self._durable[inode] = _content(self._held[inode])
 
-    def _look(self) -> None:
-        """Notes the listings that have changed."""
+    def _scan(self) -> None:
+        """Records the listings that have changed."""
         todo = [self._root]
         while todo:
             directory = todo.pop()
@@ -99,8 +99,8 @@ class PowerDisk:
                 history.append(listing)
 
     def image(self, target: Path, rng: random.Random | None, *, kept: bool = False) -> None:
-        """Writes to `target` what a power cut now might leave: all that is not sure is lost, or `kept`, or, with
-        `rng`, whatever it says."""
+        """Writes to `target` what a power cut now might leave: unsynced changes are lost, or `kept`, or, with `rng`,
+        decided at random."""
         target.mkdir()
         self._write_directory(self._root, target, rng, kept)
 
@@ -115,8 +115,8 @@ class PowerDisk:
                 self._write_file(child, target / name, rng, kept)
 
     def _write_file(self, inode: int, target: Path, rng: random.Random | None, kept: bool) -> None:
-        sure, now = self._sure.get(inode, b""), _content(self._held[inode])
-        data = _torn(sure, now, rng) if rng else now if kept else sure
+        durable, now = self._durable.get(inode, b""), _content(self._held[inode])
+        data = _torn(durable, now, rng) if rng else now if kept else durable
         target.write_bytes(data)
 
 
@@ -125,12 +125,12 @@ def _content(fd: int) -> bytes:
     return os.pread(fd, size_bytes, 0)
 
 
-def _torn(sure: bytes, now: bytes, rng: random.Random) -> bytes:
-    size_bytes = rng.choice((len(sure), len(now)))
+def _torn(durable: bytes, now: bytes, rng: random.Random) -> bytes:
+    size_bytes = rng.choice((len(durable), len(now)))
     disk = []
     for at in range(0, size_bytes, PAGE_BYTES):
         end = min(at + PAGE_BYTES, size_bytes)
-        versions = [version[at:end].ljust(end - at, b"\0") for version in (sure, now)]
+        versions = [version[at:end].ljust(end - at, b"\0") for version in (durable, now)]
         if versions[0] != versions[1] and rng.random() < 0.2:
             versions = [rng.randbytes(end - at)]
         disk.append(rng.choice(versions))

@@ -1,4 +1,4 @@
-"""A peer's store on its way to this member: the sender, the pieces, and a stand-in for the log that decides."""
+"""Helpers for snapshot transfers: a sender, a receiver, and a fake WAL that records the install."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def identify(backend: Backend, position: tuple[int, int], member_id: int) -> Non
 
 
 def sender(stores: Stores, directory: Path, items: dict[bytes, bytes] = NEW, map_size_bytes: int = 16 << 20) -> Backend:
-    """The store of a peer that is ahead of us. Its file has free pages as well, with the garbage of a life."""
+    """The store of a peer that is ahead of us. Its file also has free pages with stale data."""
     backend = stores.open(directory, map_size_bytes=map_size_bytes)
     fill(backend, dict.fromkeys(items, b"overwritten" * 90))
     fill(backend, items)
@@ -44,7 +44,7 @@ def sender(stores: Stores, directory: Path, items: dict[bytes, bytes] = NEW, map
     return backend
 
 
-def behind(stores: Stores, directory: Path, map_size_bytes: int = 16 << 20) -> Backend:
+def receiver(stores: Stores, directory: Path, map_size_bytes: int = 16 << 20) -> Backend:
     """This member's own store. It holds OLD."""
     backend = stores.open(directory, map_size_bytes=map_size_bytes)
     fill(backend, OLD)
@@ -52,26 +52,26 @@ def behind(stores: Stores, directory: Path, map_size_bytes: int = 16 << 20) -> B
     return backend
 
 
-def copied(backend: Backend) -> bytes:
-    """A complete copy of a store, as it is sent."""
+def snapshot_bytes(backend: Backend) -> bytes:
+    """The bytes of a complete snapshot."""
     copy = backend.begin_snapshot()
     try:
-        return all_of(copy)
+        return read_all_chunks(copy)
     finally:
         copy.close()
 
 
-def all_of(copy: SnapshotReader) -> bytes:
-    pieces = bytearray()
-    while piece := copy.read(len(pieces), 32 << 10):
-        pieces += piece
-    return bytes(pieces)
+def read_all_chunks(copy: SnapshotReader) -> bytes:
+    chunks = bytearray()
+    while chunk := copy.read(len(chunks), 32 << 10):
+        chunks += chunk
+    return bytes(chunks)
 
 
-def receive(directory: Path, data: bytes, expect: Expected = EXPECTED, piece_bytes: int = 64 << 10) -> ReceivedSnapshot:
+def receive(directory: Path, data: bytes, expect: Expected = EXPECTED, chunk_bytes: int = 64 << 10) -> ReceivedSnapshot:
     received = ReceivedSnapshot(directory, len(data))
-    for offset in range(0, len(data), piece_bytes):
-        received.write(offset, data[offset : offset + piece_bytes])
+    for offset in range(0, len(data), chunk_bytes):
+        received.write(offset, data[offset : offset + chunk_bytes])
     received.finish(expect)
     return received
 
@@ -79,8 +79,8 @@ def receive(directory: Path, data: bytes, expect: Expected = EXPECTED, piece_byt
 # --- the log ------------------------------------------------------------------------------------------------
 
 
-def decide(log: Path, position: tuple[int, int]) -> None:
-    """The log restarts behind `position`, durably when this returns."""
+def record_in_wal(log: Path, position: tuple[int, int]) -> None:
+    """Durably records that the log restarts after `position`."""
     fd = os.open(log / "log.tmp", os.O_WRONLY | os.O_CREAT, 0o600)
     os.write(fd, b"%d %d" % position)
     os.fsync(fd)
@@ -90,7 +90,7 @@ def decide(log: Path, position: tuple[int, int]) -> None:
 
 
 def read_log(log: Path) -> tuple[int, int] | None:
-    """Where the log restarts, durable as read; None if it begins with the first entry."""
+    """The position after which the log restarts, synced first; None if it starts with the first entry."""
     sync_directory(log)
     try:
         index, term = (log / "log").read_bytes().split()
@@ -100,6 +100,6 @@ def read_log(log: Path) -> tuple[int, int] | None:
 
 
 def restart(member: Path, stores: Stores, map_size_bytes: int = 16 << 20) -> Backend:
-    """What a process does when it starts: read the log, settle, open."""
+    """The startup sequence: read the WAL, resolve received snapshots, open the store."""
     resolve_received(member / "snap", read_log(member / "wal"))
     return stores.open(member / "snap", map_size_bytes)

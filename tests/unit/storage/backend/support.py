@@ -28,7 +28,7 @@ class Stores:
         return backend
 
     def drop(self, backend: Backend) -> None:
-        """What a dying process does: no checkpoint, no clean mark."""
+        """Closes like a killed process: no checkpoint, no clean mark."""
         backend._env.close()
         os.close(backend._fd)
         backend._lock.release()
@@ -42,7 +42,7 @@ class Stores:
 def fill(backend: Backend, items: dict[bytes, bytes]) -> None:
     """Puts `items` into `current` with one commit."""
     net_bytes = sum(len(key) + len(value) + 32 for key, value in items.items())
-    for gross_bytes in (2 * net_bytes, net_bytes * 9 // 8):  # the first is reckoned high
+    for gross_bytes in (2 * net_bytes, net_bytes * 9 // 8):  # the first is a generous estimate
         with contextlib.suppress(NoSpaceError):
             backend.reserve(gross_bytes)
             break
@@ -66,7 +66,7 @@ def checkpoint(backend: Backend) -> None:
 
 
 def in_child(work: Callable[[], None]) -> int:
-    """Runs `work` in a forked process that ends without cleaning up. Its exit status; 99 = it raised."""
+    """Runs `work` in a forked process that exits without cleanup. Returns its exit status; 99 = it raised."""
     pid = os.fork()
     if pid == 0:
         try:
@@ -78,7 +78,7 @@ def in_child(work: Callable[[], None]) -> int:
 
 
 class CrashAt:
-    """Ends the process at its nth step: right before a system call that changes files or names."""
+    """Kills the process at its nth step: right before a system call that changes files or names."""
 
     def __init__(self, step: int) -> None:
         self.left = step

@@ -1,4 +1,4 @@
-"""Processes that die in the middle: killed, crashed at every step of a swap, or out of disk."""
+"""Crash tests: a killed process, a crash at every step of a file swap, and a full disk."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def test_a_kill_leaves_the_last_checkpoint(tmp_path: Path, stores: Stores) -> No
     pid = os.fork()
     if pid == 0:
         os.close(reader)
-        _commit_for_ever(tmp_path, writer)
+        _commit_forever(tmp_path, writer)
     os.close(writer)
     reported = b""
     while len(reported) < 8 * 300:
@@ -49,7 +49,7 @@ def test_a_kill_leaves_the_last_checkpoint(tmp_path: Path, stores: Stores) -> No
 CHECKPOINT_EVERY = 50
 
 
-def _commit_for_ever(directory: Path, writer: int) -> None:
+def _commit_forever(directory: Path, writer: int) -> None:
     try:
         stores = Stores()
         backend = stores.open(directory)
@@ -104,12 +104,12 @@ def _install(directory: Path, step: int) -> None:
 
 class AfterCrash(NamedTuple):
     swapped: bool
-    """Opening had a staged store to put in place."""
+    """A staged file was swapped in during the open."""
     content: dict[bytes, bytes]
 
 
 def _reopen(directory: Path, stores: Stores) -> AfterCrash:
-    """Opens the directory after a crash. The store must be intact and take writes."""
+    """Opens the directory after a crash. The store must be intact and accept writes."""
     directory.mkdir(exist_ok=True)
     backend = stores.open(directory)
     found = AfterCrash(backend.recovered.swapped, content(backend))
@@ -128,8 +128,8 @@ def test_defragment_survives_a_crash_at_each_step(tmp_path: Path, stores: Stores
         found.append(_reopen(tmp_path / str(step), stores))
         step += 1
     assert status == 0
-    # Not staged yet, staged, in place: the crashes met all three. The old checkpoint counts before the copy is staged,
-    # and never again afterwards.
+    # Not staged yet, staged, in place: the crashes hit all three phases. The old checkpoint is used before the copy is
+    # staged, and never again afterwards.
     swapped = [each.swapped for each in found]
     first = swapped.index(True)
     assert 0 < first < first + sum(swapped) < len(found)
@@ -204,7 +204,7 @@ try:
             pass
 except OSError:
     pass
-# Reads, a commit inside the reservation, and checkpoints go on.
+# Reads, a commit inside the reservation, and checkpoints still work.
 assert backend.read().stat(backend.tables.current)["entries"] == done
 for turn in range(5):
     backend.reserve(64 << 10)
@@ -218,7 +218,7 @@ try:
     backend.reserve(64 << 20)
 except NoSpaceError:
     backend.close()
-    # Opening again finds all of it, and still refuses.
+    # Opening again finds all of it, and still rejects the reservation.
     backend = Backend.open(Path(sys.argv[1]))
     assert not backend.recovered.rolled_back
     assert backend.read().stat(backend.tables.current)["entries"] == done + 1
@@ -243,30 +243,30 @@ def _fill_the_disk(mount: Path, mode: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_a_full_disk_rejects_writes_and_keeps_the_rest(small_disk: Path) -> None:
+def test_full_disk_rejects_writes_and_keeps_existing_data(small_disk: Path) -> None:
     """PY-30: no SIGBUS, everything reserved works, everything written is readable."""
     done = _fill_the_disk(small_disk, "reserve")
     assert (done.returncode, done.stderr) == (0, "")
     assert int(done.stdout) > 3000
 
 
-def test_without_reserving_a_full_disk_kills(small_disk: Path) -> None:
+def test_full_disk_causes_sigbus_without_a_reservation(small_disk: Path) -> None:
     """The danger is real: this is why `reserve` exists."""
     assert _fill_the_disk(small_disk, "careless").returncode == -signal.SIGBUS
 
 
-def _leave_room(disk: Path, left_bytes: int) -> None:
-    """Fills the disk up to so much."""
+def _leave_free(disk: Path, left_bytes: int) -> None:
+    """Fills the disk until `left_bytes` are free."""
     counts = os.statvfs(disk)
     (disk / "others").write_bytes(bytes(counts.f_bavail * counts.f_frsize - left_bytes))
 
 
-def test_a_full_disk_rejects_a_new_store(small_disk: Path) -> None:
-    """Wherever it becomes full."""
+def test_opening_a_new_store_fails_cleanly_on_a_full_disk(small_disk: Path) -> None:
+    """At whichever step the disk fills up."""
     for pages in range(0, 40, 2):
         snap = small_disk / str(pages)
         snap.mkdir()
-        _leave_room(small_disk, pages * 4096)
+        _leave_free(small_disk, pages * 4096)
 
         def work(directory: Path = snap) -> None:
             with pytest.raises((NoSpaceError, OSError), match=r"the disk is full|No space left"):
@@ -278,15 +278,15 @@ def test_a_full_disk_rejects_a_new_store(small_disk: Path) -> None:
 
 
 @pytest.mark.parametrize("pages", range(4))
-def test_a_full_disk_rejects_a_store_to_be_filled(small_disk: Path, pages: int) -> None:
-    _leave_room(small_disk, pages * 4096)
+def test_bulk_load_fails_cleanly_on_a_full_disk(small_disk: Path, pages: int) -> None:
+    _leave_free(small_disk, pages * 4096)
     with pytest.raises(NoSpaceError):
         NewStore(small_disk / "new", 1 << 20)
     assert not (small_disk / "new").exists()
 
 
-def test_a_full_disk_rejects_to_add_tables_to_an_old_store(small_disk: Path, stores: Stores) -> None:
-    """Once there is room, it opens."""
+def test_adding_tables_fails_cleanly_on_a_full_disk(small_disk: Path, stores: Stores) -> None:
+    """Once there is space, it opens."""
     snap = small_disk / "snap"
     backend = stores.open(snap)
     fill(backend, {b"k": b"v"})
@@ -297,7 +297,7 @@ def test_a_full_disk_rejects_to_add_tables_to_an_old_store(small_disk: Path, sto
     job.txn.abort()
     stores.drop(backend)
     install(snap, job.path)  # a file without a spare block
-    _leave_room(small_disk, 0)
+    _leave_free(small_disk, 0)
 
     def work() -> None:
         with pytest.raises(NoSpaceError):

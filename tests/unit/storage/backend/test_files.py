@@ -30,7 +30,7 @@ def length_bytes(directory: Path) -> int:
 
 
 def test_a_new_store_is_small(tmp_path: Path) -> None:
-    """Its length and its blocks, with the room that is reserved ahead."""
+    """In length and in blocks, including the reservation."""
     backend = Backend.open(tmp_path)
     Quota(backend, 2 << 30)
     assert length_bytes(tmp_path) <= 16 * MIB
@@ -39,8 +39,8 @@ def test_a_new_store_is_small(tmp_path: Path) -> None:
     assert length_bytes(tmp_path) <= 16 * MIB
 
 
-def test_others_may_not_read_the_files(tmp_path: Path) -> None:
-    """Not even where somebody has opened the directory to them."""
+def test_files_are_readable_only_by_their_owner(tmp_path: Path) -> None:
+    """Even if the directory is world-readable."""
     umask = os.umask(0o022)
     try:
         Backend.open(tmp_path).close()
@@ -65,7 +65,7 @@ def test_the_file_grows_with_its_content(tmp_path: Path) -> None:
 
 
 def test_a_file_as_long_as_the_map_shrinks_when_it_is_opened(tmp_path: Path, stores: Stores) -> None:
-    """The first version made all files so long, and a crash during the open can leave one."""
+    """The first version made all files that long, and a crash during the open can leave one."""
     backend = stores.open(tmp_path)
     fill(backend, {b"a": b"1"})
     stores.close(backend)
@@ -75,7 +75,7 @@ def test_a_file_as_long_as_the_map_shrinks_when_it_is_opened(tmp_path: Path, sto
     assert content(backend) == {b"a": b"1"}
 
 
-def test_received_and_compacted_stores_are_as_short(tmp_path: Path) -> None:
+def test_installed_and_defragmented_files_are_small(tmp_path: Path) -> None:
     source = Backend.open(tmp_path / "a")
     copy = source.begin_snapshot()
     with (tmp_path / "copy").open("wb") as file:
@@ -92,8 +92,8 @@ def test_received_and_compacted_stores_are_as_short(tmp_path: Path) -> None:
         backend.close()
 
 
-def test_blocks_of_an_earlier_life_are_kept(tmp_path: Path) -> None:
-    """The disk may be full now, but replaying the log needs the room that was reserved for it."""
+def test_reserved_blocks_survive_a_restart(tmp_path: Path) -> None:
+    """The disk may be full by now, but replaying the log needs the space that was reserved for it."""
     backend = Backend.open(tmp_path)
     backend.reserve(40 * MIB)
     before_bytes = (tmp_path / "data.mdb").stat().st_blocks
@@ -104,7 +104,7 @@ def test_blocks_of_an_earlier_life_are_kept(tmp_path: Path) -> None:
 
 
 def test_every_slot_of_the_reader_table_has_a_block(tmp_path: Path, stores: Stores) -> None:
-    """On a full disk, a slot without a block kills the process as soon as a snapshot uses it."""
+    """On a full disk, a slot without a block kills the process as soon as a reader uses it."""
     backend = stores.open(tmp_path)
     table = (tmp_path / "lock.mdb").stat()
     assert table.st_blocks * 512 >= table.st_size >= (MAX_PINS + 24) * 64
@@ -142,8 +142,8 @@ backend.close()
 
 
 @pytest.mark.parametrize(("when", "pins"), [("after", MAX_PINS), ("before", 38)])
-def test_snapshots_on_a_full_disk(small_disk: Path, when: str, pins: int) -> None:
-    """In an old directory the reader table has only one block, so fewer snapshots can be open at once."""
+def test_read_transactions_work_on_a_full_disk(small_disk: Path, when: str, pins: int) -> None:
+    """In an old directory the reader table has only one block, so fewer read transactions can be open concurrently."""
     store = small_disk / "store"
     Backend.open(store, map_size_bytes=1 << 20, reserve_step_bytes=1 << 12).close()
     if when == "before":
@@ -156,8 +156,8 @@ def test_snapshots_on_a_full_disk(small_disk: Path, when: str, pins: int) -> Non
     assert (done.returncode, done.stdout.strip()) == (0, str(pins)), done.stderr
 
 
-def test_growth_that_may_come_needs_room_on_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A small store has not reserved blocks for it yet."""
+def test_headroom_needs_free_disk_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A small store has not reserved blocks for its growth yet."""
     backend = Backend.open(tmp_path)
     free_bytes = AHEAD_BYTES
     monkeypatch.setattr(backend._space, "_free_bytes", lambda: free_bytes)
@@ -168,9 +168,7 @@ def test_growth_that_may_come_needs_room_on_the_disk(tmp_path: Path, monkeypatch
     backend.close()
 
 
-def test_where_rewriting_takes_blocks_there_must_be_room_for_that(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_copy_on_write_file_system_needs_space_for_rewrites(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     backend = Backend.open(tmp_path)
     fill(backend, {b"%d" % n: bytes(MIB) for n in range(100)})
     free_bytes, copies = AHEAD_BYTES + 90 * MIB, False
@@ -180,28 +178,26 @@ def test_where_rewriting_takes_blocks_there_must_be_room_for_that(
     copies = True
     with pytest.raises(NoSpaceError):
         backend.ensure_headroom(AHEAD_BYTES)
-    backend.check_batch(MIB, 100)  # what was promised by then
+    backend.check_batch(MIB, 100)  # already accepted writes still fit
     free_bytes, before_bytes = 2 * MIB, free_bytes
     with pytest.raises(NoSpaceError):
         backend.check_batch(MIB, 100)
     free_bytes = before_bytes + 12 * MIB
     with pytest.raises(NoSpaceError):
-        backend.ensure_headroom(
-            AHEAD_BYTES
-        )  # a little more than enough: the answer must not change with every small file
+        backend.ensure_headroom(AHEAD_BYTES)  # hysteresis: the result must not flap with every small file
     free_bytes += 40 * MIB
     backend.ensure_headroom(AHEAD_BYTES)
     backend.close()
 
 
-def test_blocks_that_are_there_are_not_asked_for_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A full XFS would refuse them, although they exist, and the log must be replayed."""
+def test_existing_blocks_are_not_allocated_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A full XFS would reject them, although they exist, and the log must be replayed."""
     backend = Backend.open(tmp_path)
     backend.reserve(20 * MIB)
     backend.close()
     with (tmp_path / "data.mdb").open("rb") as file:
         if not blocks_end(file.fileno()):
-            pytest.skip("this file system does not tell which blocks a file has")
+            pytest.skip("this file system does not report the extents of a file")
 
     def no_space(_fd: int, _offset: int, _size: int) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -215,19 +211,19 @@ def test_blocks_that_are_there_are_not_asked_for_again(tmp_path: Path, monkeypat
     backend.close()
 
 
-def test_blocks_with_a_gap_end_there(tmp_path: Path) -> None:
+def test_blocks_end_stops_at_the_first_hole(tmp_path: Path) -> None:
     with (tmp_path / "file").open("w+b") as file:
         os.posix_fallocate(file.fileno(), 0, MIB)
         os.posix_fallocate(file.fileno(), 3 * MIB, MIB)
         os.truncate(tmp_path / "file", 9 * MIB)
-        assert blocks_end(file.fileno()) in (MIB, 0)  # 0: this file system does not tell
+        assert blocks_end(file.fileno()) in (MIB, 0)  # 0: this file system does not report extents
         assert not has_shared_blocks(file.fileno())
 
 
-def test_a_store_that_was_not_closed_is_read_from_the_disk_again(
+def test_page_cache_is_dropped_after_an_unclean_shutdown(
     tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The kernel may have failed to write a page, and keep it all the same."""
+    """The kernel may have failed to write a page, and still cache it."""
     backend = stores.open(tmp_path)
     fill(backend, {b"key": b"value"})
     checkpoint(backend)
@@ -241,9 +237,7 @@ def test_a_store_that_was_not_closed_is_read_from_the_disk_again(
     assert dropped == [(data, 0, 0, os.POSIX_FADV_DONTNEED)]
 
 
-def test_a_mount_with_an_odd_name_does_not_keep_a_store_from_opening(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_store_opens_despite_unusual_mount_names(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Any other volume of the machine may have one: in Latin-1, or with a character that ends a line elsewhere."""
     mounts = tmp_path / "mountinfo"
     mounts.write_bytes(
@@ -262,10 +256,10 @@ def test_a_mount_with_an_odd_name_does_not_keep_a_store_from_opening(
 def test_a_file_system_without_hard_links(
     tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch, code: int
 ) -> None:
-    def refused(*_: object) -> None:
+    def fail(*_: object) -> None:
         raise OSError(code, os.strerror(code))
 
-    monkeypatch.setattr(os, "link", refused)
+    monkeypatch.setattr(os, "link", fail)
     backend = stores.open(tmp_path)
     for value in (b"1", b"2"):
         fill(backend, {b"k": value})
@@ -274,31 +268,31 @@ def test_a_file_system_without_hard_links(
     assert content(stores.open(tmp_path)) == {b"k": b"2"}
 
 
-def test_a_system_that_allows_no_further_thread(
+def test_store_is_replaced_even_if_no_thread_can_be_started(
     tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The store is replaced all the same, and copies of the old one end."""
+    """Snapshot readers of the old file can still be closed."""
     backend = stores.open(tmp_path)
     fill(backend, {b"k": b"v"})
     copy = backend.begin_snapshot()
     job = backend.begin_defragment()
     job.run()
 
-    def refused(_thread: threading.Thread) -> None:
+    def fail(_thread: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
     with monkeypatch.context() as patch:
-        patch.setattr(threading.Thread, "start", refused)
+        patch.setattr(threading.Thread, "start", fail)
         backend.finish_defragment(job)
         copy.close()
     assert backend.pin_count == 0
     assert content(backend) == {b"k": b"v"}
 
 
-def test_an_abandoned_copy_is_deleted_without_waiting(
+def test_abandoned_copy_is_deleted_off_the_event_loop(
     tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The event loop would wait while the system frees its blocks."""
+    """The event loop would block while the kernel frees its blocks."""
     backend = stores.open(tmp_path)
     job = backend.begin_defragment()
     job.run()
@@ -306,12 +300,12 @@ def test_an_abandoned_copy_is_deleted_without_waiting(
     real = os.close
     inode = job.path.stat().st_ino
 
-    def noted(fd: int) -> None:
+    def recording(fd: int) -> None:
         if os.fstat(fd).st_ino == inode:
             last_closed_by.append(threading.current_thread().name)
         real(fd)
 
-    monkeypatch.setattr(os, "close", noted)
+    monkeypatch.setattr(os, "close", recording)
     backend.abandon_defragment(job)
     assert not job.path.exists()
     for thread in threading.enumerate():

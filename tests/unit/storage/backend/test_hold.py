@@ -1,4 +1,4 @@
-"""A change that takes more than one turn of the loop: until it is complete, readers see the state before it."""
+"""A change that spans several loop iterations: until it is complete, readers see the state before it."""
 
 from __future__ import annotations
 
@@ -30,22 +30,22 @@ def finish(backend: Backend) -> None:
     backend.release()
 
 
-def shown(backend: Backend) -> dict[bytes, bytes]:
+def visible(backend: Backend) -> dict[bytes, bytes]:
     return dict(backend.read().cursor(db=backend.tables.current))
 
 
-def test_it_is_seen_when_it_is_whole(backend: Backend) -> None:
-    assert shown(backend) == BEFORE
+def test_held_change_is_visible_once_released(backend: Backend) -> None:
+    assert visible(backend) == BEFORE
     backend.commit()
-    assert shown(backend) == content(backend) == BEFORE
+    assert visible(backend) == content(backend) == BEFORE
     finish(backend)
-    assert shown(backend) == AFTER
-    assert content(backend) == BEFORE, "it is open like any batch"
+    assert visible(backend) == AFTER
+    assert content(backend) == BEFORE, "it stays uncommitted like any batch"
     backend.commit()
     assert content(backend) == AFTER
 
 
-def test_pins_and_copies_have_the_state_before(backend: Backend, stores: Stores, tmp_path: Path) -> None:
+def test_pins_and_snapshots_see_the_state_before_it(backend: Backend, stores: Stores, tmp_path: Path) -> None:
     pin, copy = backend.pin(), backend.begin_snapshot()
     finish(backend)
     backend.commit()
@@ -59,51 +59,51 @@ def test_pins_and_copies_have_the_state_before(backend: Backend, stores: Stores,
         assert dict(txn.cursor(db=env.open_db(b"current", txn, create=False))) == BEFORE
 
 
-def test_a_checkpoint_has_nothing_of_it(backend: Backend, stores: Stores, tmp_path: Path) -> None:
+def test_checkpoint_excludes_the_held_change(backend: Backend, stores: Stores, tmp_path: Path) -> None:
     checkpoint(backend)
     stores.drop(backend)
-    assert shown(stores.open(tmp_path)) == BEFORE
+    assert visible(stores.open(tmp_path)) == BEFORE
 
 
-def test_closing_drops_it(backend: Backend, stores: Stores, tmp_path: Path) -> None:
+def test_close_discards_the_held_change(backend: Backend, stores: Stores, tmp_path: Path) -> None:
     stores.close(backend)
     again = stores.open(tmp_path)
     assert not again.recovered.rolled_back
-    assert shown(again) == BEFORE
+    assert visible(again) == BEFORE
 
 
-def test_what_is_torn_does_not_outlive_the_process(stores: Stores, tmp_path: Path) -> None:
+def test_partially_applied_entry_does_not_survive_a_restart(stores: Stores, tmp_path: Path) -> None:
     """A part of an entry is committed for readers, but the consistent index does not include it."""
     backend = stores.open(tmp_path)
     fill(backend, BEFORE)
     checkpoint(backend)
     fill(backend, AFTER)
     backend.hold(partially_applied=True)
-    assert shown(backend) == AFTER
+    assert visible(backend) == AFTER
     assert backend.begin_checkpoint() is None
     with pytest.raises(TooManyPinsError):
         backend.begin_snapshot()
     stores.close(backend)
-    assert shown(stores.open(tmp_path)) == BEFORE
+    assert visible(stores.open(tmp_path)) == BEFORE
 
 
-def test_what_was_torn_is_whole_in_the_end(stores: Stores, tmp_path: Path) -> None:
+def test_partially_applied_entry_is_durable_once_released(stores: Stores, tmp_path: Path) -> None:
     backend = stores.open(tmp_path)
     backend.hold(partially_applied=True).put(b"a", b"1", db=backend.tables.current)
     backend.release()
     backend.begin_snapshot().close()
     stores.close(backend)
-    assert shown(stores.open(tmp_path)) == BEFORE
+    assert visible(stores.open(tmp_path)) == BEFORE
 
 
-def test_undone_it_leaves_nothing(backend: Backend) -> None:
+def test_abort_discards_the_held_change(backend: Backend) -> None:
     backend.abort()
     assert not backend.is_held
-    assert shown(backend) == BEFORE
+    assert visible(backend) == BEFORE
     fill(backend, AFTER)
     assert content(backend) == AFTER
 
 
-def test_the_store_is_not_rewritten_meanwhile(backend: Backend) -> None:
-    with pytest.raises(BackendError, match="half done"):
+def test_defragmentation_is_rejected_during_a_hold(backend: Backend) -> None:
+    with pytest.raises(BackendError, match="partially applied"):
         backend.begin_defragment()

@@ -1,4 +1,4 @@
-"""A received store takes the place of the open one, and copies of the old one continue to their end (RF-45)."""
+"""A received snapshot replaces the open store, and snapshot readers of the old one can finish (RF-45)."""
 
 from __future__ import annotations
 
@@ -31,76 +31,76 @@ from tests.unit.storage.backend.received_support import (
     OPEN,
     OUR_ID,
     POSITION,
-    all_of,
-    behind,
-    copied,
+    read_all_chunks,
     receive,
+    receiver,
     sender,
+    snapshot_bytes,
 )
 from tests.unit.storage.backend.support import Stores, checkpoint, content, fill
 
 
-class Scene:
-    """This member's store, and beside it a store received from another member."""
+class Transfer:
+    """This member's store, and a snapshot received from a peer."""
 
     def __init__(self, directory: Path, stores: Stores) -> None:
         self.directory = directory / "ours"
-        self.data = copied(sender(stores, directory / "sender"))
-        self.backend = behind(stores, self.directory)
+        self.data = snapshot_bytes(sender(stores, directory / "sender"))
+        self.backend = receiver(stores, self.directory)
         self.received = receive(self.directory, self.data)
 
 
 @pytest.fixture
-def scene(tmp_path: Path, stores: Stores) -> Scene:
-    return Scene(tmp_path, stores)
+def transfer(tmp_path: Path, stores: Stores) -> Transfer:
+    return Transfer(tmp_path, stores)
 
 
-def test_the_received_store_takes_over(scene: Scene, stores: Stores) -> None:
-    """It has the new content, this member's id and the right durable index: at once, after a restart, and after a
+def test_received_snapshot_replaces_the_store(transfer: Transfer, stores: Stores) -> None:
+    """It has the new content, this member's id and the right durable index: immediately, after a restart, and after a
     reboot."""
-    backend, old_tables = scene.backend, scene.backend.tables
+    backend, old_tables = transfer.backend, transfer.backend.tables
     assert backend.read().get(b"000", db=old_tables.current) == OLD[b"000"]
-    backend.install(scene.received)
+    backend.install(transfer.received)
     assert backend.tables is not old_tables
     assert content(backend) == NEW
     assert backend.read().get(Meta.MEMBER_ID, db=backend.tables.meta) == pack_u64(OUR_ID)
     assert backend.read().get(Meta.CONSISTENT_INDEX, db=backend.tables.meta) == pack_consistent_index(*POSITION)
     assert backend.durable_index == POSITION[0]
-    assert {path.name for path in scene.directory.iterdir()} == {
+    assert {path.name for path in transfer.directory.iterdir()} == {
         "data.mdb", "checkpoint", "checkpoint.tmp", "lock.mdb", "backend.lock",
     }  # fmt: skip
     fill(backend, AFTER)
     checkpoint(backend)
     stores.drop(backend)
-    again = stores.open(scene.directory)
+    again = stores.open(transfer.directory)
     assert (again.recovered.swapped, again.recovered[-2:]) == (False, POSITION)
     assert content(again) == NEW | AFTER
 
 
-def test_a_power_cut_right_after_it_leads_to_the_new_store(scene: Scene, stores: Stores) -> None:
+def test_power_cut_after_install_recovers_the_new_store(transfer: Transfer, stores: Stores) -> None:
     """Writing the old file's checkpoint into the new file would destroy it."""
-    checkpoint(scene.backend)
-    scene.backend.install(scene.received)
-    fill(scene.backend, AFTER)
-    stores.drop(scene.backend)
-    again = stores.open(scene.directory)
+    checkpoint(transfer.backend)
+    transfer.backend.install(transfer.received)
+    fill(transfer.backend, AFTER)
+    stores.drop(transfer.backend)
+    again = stores.open(transfer.directory)
     assert (again.recovered.rolled_back, again.recovered[-2:]) == (True, POSITION)
     assert content(again) == NEW
 
 
-def test_what_is_open_is_dropped(scene: Scene) -> None:
+def test_open_transaction_is_discarded(transfer: Transfer) -> None:
     """The received store is newer, and the old consistent index must not get into it."""
-    told: list[object] = []
-    scene.backend.before_commit = told.append
-    fill_open(scene.backend)
-    scene.backend.reserve_batch(1000, 3)
-    scene.backend.install(scene.received)
-    assert (told, scene.backend.open_bytes) == ([], 0)
-    assert content(scene.backend) == NEW
-    fill_open(scene.backend)
-    scene.backend.commit()
-    assert len(told) == 1
-    assert content(scene.backend) == NEW | OPEN
+    reported: list[object] = []
+    transfer.backend.before_commit = reported.append
+    fill_open(transfer.backend)
+    transfer.backend.reserve_batch(1000, 3)
+    transfer.backend.install(transfer.received)
+    assert (reported, transfer.backend.open_bytes) == ([], 0)
+    assert content(transfer.backend) == NEW
+    fill_open(transfer.backend)
+    transfer.backend.commit()
+    assert len(reported) == 1
+    assert content(transfer.backend) == NEW | OPEN
 
 
 def fill_open(backend: Backend) -> None:
@@ -108,71 +108,71 @@ def fill_open(backend: Backend) -> None:
         backend.begin_write().put(key, value, db=backend.tables.current)
 
 
-def test_it_happens_while_reads_go_on_and_again(tmp_path: Path, stores: Stores, scene: Scene) -> None:
-    """Two installs one after the other, while hot copies are read."""
-    backend = scene.backend
-    backend.install(scene.received)
+def test_snapshots_can_be_installed_repeatedly(tmp_path: Path, stores: Stores, transfer: Transfer) -> None:
+    """With reads and writes in between."""
+    backend = transfer.backend
+    backend.install(transfer.received)
     fill(backend, AFTER)
-    for turn in range(3):
-        received = receive(scene.directory, scene.data)
+    for iteration in range(3):
+        received = receive(transfer.directory, transfer.data)
         assert backend.read().get(b"after", db=backend.tables.current) == AFTER[b"after"]
         backend.install(received)
         assert content(backend) == NEW
-        fill(backend, AFTER | {b"turn": b"%d" % turn})
+        fill(backend, AFTER | {b"turn": b"%d" % iteration})
     stores.close(backend)
-    assert not stores.open(scene.directory).recovered.rolled_back
+    assert not stores.open(transfer.directory).recovered.rolled_back
 
 
 # --- readers of the old store -----------------------------------------------------------------------------------
 
 
-def test_scans_are_waited_for(scene: Scene) -> None:
-    backend = scene.backend
+def test_open_pins_block_the_install(transfer: Transfer) -> None:
+    backend = transfer.backend
     pin = backend.pin()
     assert (backend.pin_count, backend.blocking_pin_count) == (1, 1)
     with pytest.raises(PinsOpenError, match="1 snapshots"):
-        backend.install(scene.received)
+        backend.install(transfer.received)
     assert dict(pin.txn.cursor(db=backend.tables.current)) == OLD
     fill(backend, AFTER)
     pin.close()
-    backend.install(scene.received)
+    backend.install(transfer.received)
     assert content(backend) == NEW
 
 
-def test_new_pins_can_be_held_off(scene: Scene) -> None:
+def test_new_pins_can_be_rejected(transfer: Transfer) -> None:
     """Otherwise the wait for the open ones might never end. Everything else still works."""
-    backend = scene.backend
+    backend = transfer.backend
     pin = backend.pin()
     backend.reject_pins = True
-    for ask in (backend.pin, backend.begin_snapshot):
+    for call in (backend.pin, backend.begin_snapshot):
         with pytest.raises(TooManyPinsError, match="about to be replaced"):
-            ask()
+            call()
     assert backend.read().get(b"000", db=backend.tables.current) == OLD[b"000"]
     fill(backend, AFTER)
     checkpoint(backend)
     pin.close()
-    backend.install(scene.received)
+    backend.install(transfer.received)
     with pytest.raises(TooManyPinsError):
         backend.pin()
     backend.reject_pins = False
     backend.pin().close()
 
 
-def test_a_hot_copy_goes_on_to_its_end(tmp_path: Path, stores: Stores, scene: Scene) -> None:
-    """It reads the old file, which has no name any more and does not change, so the copy is complete."""
-    backend = scene.backend
+def test_snapshot_reader_survives_an_install(tmp_path: Path, stores: Stores, transfer: Transfer) -> None:
+    """It reads the old file, which is unlinked and no longer changes, so the snapshot is complete."""
+    backend = transfer.backend
     copy = backend.begin_snapshot()
     first = copy.read(0, 64 << 10)
     fill(backend, dict.fromkeys(OLD, b"later" * 200))
     assert (backend.pin_count, backend.blocking_pin_count) == (1, 0)
-    backend.install(scene.received)
+    backend.install(transfer.received)
     assert backend.pin_count == 0
-    for turn in range(20):
-        fill(backend, dict.fromkeys(NEW, b"%d" % turn * 400))
+    for iteration in range(20):
+        fill(backend, dict.fromkeys(NEW, b"%d" % iteration * 400))
         checkpoint(backend)
     rest = bytearray(first)
-    while piece := copy.read(len(rest), 32 << 10):
-        rest += piece
+    while chunk := copy.read(len(rest), 32 << 10):
+        rest += chunk
     assert (len(rest), copy.consistent_index, copy.term) == (copy.size_bytes, *OLD_POSITION)
     copy.close()
     copy.close()
@@ -181,22 +181,22 @@ def test_a_hot_copy_goes_on_to_its_end(tmp_path: Path, stores: Stores, scene: Sc
     assert content(stores.open(tmp_path / "other")) == OLD
 
 
-def test_hot_copies_in_threads_do_not_notice(scene: Scene) -> None:
-    copies = [scene.backend.begin_snapshot() for _ in range(3)]
-    expected, results = all_of(copies[0]), [b""] * 3
+def test_snapshot_readers_in_threads_survive_an_install(transfer: Transfer) -> None:
+    copies = [transfer.backend.begin_snapshot() for _ in range(3)]
+    expected, results = read_all_chunks(copies[0]), [b""] * 3
     started = threading.Barrier(4)
 
     def read_all(number: int) -> None:
         started.wait(10)
         for _ in range(20):
-            results[number] = all_of(copies[number])
+            results[number] = read_all_chunks(copies[number])
 
     threads = [threading.Thread(target=read_all, args=(number,)) for number in range(3)]
     for thread in threads:
         thread.start()
     started.wait(10)
-    scene.backend.install(scene.received)
-    fill(scene.backend, dict.fromkeys(NEW, b"later" * 200))
+    transfer.backend.install(transfer.received)
+    fill(transfer.backend, dict.fromkeys(NEW, b"later" * 200))
     for thread in threads:
         thread.join()
     assert results == [expected] * 3
@@ -204,28 +204,28 @@ def test_hot_copies_in_threads_do_not_notice(scene: Scene) -> None:
         copy.close()
 
 
-def test_hot_copies_outlive_a_defragmentation_too(scene: Scene) -> None:
-    copy = scene.backend.begin_snapshot()
-    expected = all_of(copy)
-    job = scene.backend.begin_defragment()
+def test_snapshot_reader_survives_a_defragmentation(transfer: Transfer) -> None:
+    copy = transfer.backend.begin_snapshot()
+    expected = read_all_chunks(copy)
+    job = transfer.backend.begin_defragment()
     job.run()
-    scene.backend.finish_defragment(job)
-    fill(scene.backend, dict.fromkeys(OLD, b"later" * 200))
-    assert all_of(copy) == expected
+    transfer.backend.finish_defragment(job)
+    fill(transfer.backend, dict.fromkeys(OLD, b"later" * 200))
+    assert read_all_chunks(copy) == expected
     copy.close()
 
 
-def test_the_old_file_goes_with_its_last_reader(scene: Scene) -> None:
+def test_old_file_is_closed_with_its_last_reader(transfer: Transfer) -> None:
     """Otherwise its blocks would stay in use."""
-    copy = scene.backend.begin_snapshot()
-    scene.backend.install(scene.received)
-    assert wait_for(lambda: len(unnamed_files(scene.directory)) == 1)
+    copy = transfer.backend.begin_snapshot()
+    transfer.backend.install(transfer.received)
+    assert wait_for(lambda: len(unnamed_files(transfer.directory)) == 1)
     copy.close()
-    assert wait_for(lambda: not unnamed_files(scene.directory))
+    assert wait_for(lambda: not unnamed_files(transfer.directory))
 
 
 def unnamed_files(directory: Path) -> list[str]:
-    """Descriptors of this process for files of `directory` that have no name any more."""
+    """Descriptors of this process for unlinked files of `directory`."""
     found = []
     for entry in os.listdir("/proc/self/fd"):
         try:
@@ -246,22 +246,22 @@ def wait_for(holds: Callable[[], bool]) -> bool:
     return True
 
 
-# --- sizes ----------------------------------------------------------------------------------------------------
+# --- sizes ------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(("our_map_bytes", "their_map_bytes"), [(16 << 20, 64 << 20), (64 << 20, 16 << 20)])
-def test_a_larger_store_of_a_peer_with_another_map(
+def test_larger_snapshot_from_a_peer_with_another_map_size(
     tmp_path: Path, stores: Stores, our_map_bytes: int, their_map_bytes: int
 ) -> None:
     """The map size in the received file does not matter. Sizes and reserved blocks are those of the new file."""
     big = {b"%05d" % n: b"v" * 3000 for n in range(2000)}
     source = sender(stores, tmp_path / "sender", big, their_map_bytes)
-    backend = behind(stores, tmp_path / "ours", our_map_bytes)
-    received = receive(tmp_path / "ours", copied(source))
-    facts = store_info(received.path)
+    backend = receiver(stores, tmp_path / "ours", our_map_bytes)
+    received = receive(tmp_path / "ours", snapshot_bytes(source))
+    info = store_info(received.path)
     backend.install(received)
     assert backend._env.info()["map_size"] == our_map_bytes
-    assert backend.size_bytes >= facts.size_bytes > 6 << 20
+    assert backend.size_bytes >= info.size_bytes > 6 << 20
     free_bytes = backend.size_bytes - backend.in_use_bytes
     assert free_bytes == pytest.approx(source.size_bytes - source.in_use_bytes, abs=10 * 4096)
     blocks_bytes = os.stat(tmp_path / "ours" / "data.mdb").st_blocks * 512
@@ -277,10 +277,10 @@ def test_a_larger_store_of_a_peer_with_another_map(
 
 
 def test_a_store_that_fills_our_map_can_be_read(tmp_path: Path, stores: Stores) -> None:
-    """Writes are refused as on a full disk (PY-30), not in the middle of a transaction."""
+    """Writes are rejected as on a full disk (PY-30), not in the middle of a transaction."""
     big = {b"%05d" % n: b"v" * 3000 for n in range(500)}
-    backend = behind(stores, tmp_path / "ours", 1 << 20)
-    backend.install(receive(tmp_path / "ours", copied(sender(stores, tmp_path / "sender", big))))
+    backend = receiver(stores, tmp_path / "ours", 1 << 20)
+    backend.install(receive(tmp_path / "ours", snapshot_bytes(sender(stores, tmp_path / "sender", big))))
     assert content(backend) == big
     with pytest.raises(Exception, match="its memory map has only"):
         backend.reserve_batch(100_000, 10)
@@ -288,62 +288,64 @@ def test_a_store_that_fills_our_map_can_be_read(tmp_path: Path, stores: Stores) 
     assert content(stores.open(tmp_path / "ours", map_size_bytes=16 << 20)) == big
 
 
-# --- what must not be, and what goes wrong -----------------------------------------------------------------------
+# --- errors -----------------------------------------------------------------------------------------------------
 
 
-def test_mistakes_are_rejected(tmp_path: Path, stores: Stores, scene: Scene) -> None:
-    half = ReceivedSnapshot(tmp_path / "elsewhere", len(scene.data))
-    with pytest.raises(AssertionError, match="not complete"):
-        scene.backend.install(half)
+def test_install_checks_its_preconditions(tmp_path: Path, stores: Stores, transfer: Transfer) -> None:
+    half = ReceivedSnapshot(tmp_path / "elsewhere", len(transfer.data))
+    with pytest.raises(AssertionError, match="incomplete"):
+        transfer.backend.install(half)
     half.discard()
     with pytest.raises(AssertionError, match="another directory"):
-        scene.backend.install(receive(tmp_path / "elsewhere", scene.data))
-    fill(scene.backend, AFTER)
-    point = scene.backend.begin_checkpoint()
+        transfer.backend.install(receive(tmp_path / "elsewhere", transfer.data))
+    fill(transfer.backend, AFTER)
+    point = transfer.backend.begin_checkpoint()
     assert point is not None
     with pytest.raises(AssertionError, match="in flight"):
-        scene.backend.install(scene.received)
+        transfer.backend.install(transfer.received)
     point.sync()
-    scene.backend.end_checkpoint(point)
-    job = scene.backend.begin_defragment()
-    with pytest.raises(AssertionError, match="under way"):
-        scene.backend.install(scene.received)
-    scene.backend.abandon_defragment(job)
-    scene.backend.install(scene.received)
+    transfer.backend.end_checkpoint(point)
+    job = transfer.backend.begin_defragment()
+    with pytest.raises(AssertionError, match="in progress"):
+        transfer.backend.install(transfer.received)
+    transfer.backend.abandon_defragment(job)
+    transfer.backend.install(transfer.received)
 
 
-def next_start(scene: Scene, stores: Stores) -> dict[bytes, bytes]:
-    """Starts the next process after the log has decided."""
-    resolve_received(scene.directory, POSITION)
-    return content(stores.open(scene.directory))
+def next_start(transfer: Transfer, stores: Stores) -> dict[bytes, bytes]:
+    """Starts the next process after the WAL has recorded the snapshot."""
+    resolve_received(transfer.directory, POSITION)
+    return content(stores.open(transfer.directory))
 
 
-def test_a_poisoned_backend_leaves_it_to_the_next_start(scene: Scene, stores: Stores) -> None:
+def test_poisoned_backend_defers_the_install_to_the_next_start(transfer: Transfer, stores: Stores) -> None:
     """The state in memory may still contain what was dropped, so the member must restart."""
-    scene.backend.poison(RuntimeError("a mistake of ours"))
+    transfer.backend.poison(RuntimeError("a bug"))
     with pytest.raises(BackendError, match="restart this member"):
-        scene.backend.install(scene.received)
-    stores.close(scene.backend)
-    assert next_start(scene, stores) == NEW
+        transfer.backend.install(transfer.received)
+    stores.close(transfer.backend)
+    assert next_start(transfer, stores) == NEW
 
 
-def test_lost_pages_are_not_replaced_at_run_time(scene: Scene, stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
-    fill(scene.backend, AFTER)
-    point = scene.backend.begin_checkpoint()
+def test_store_is_not_replaced_after_a_failed_sync(
+    transfer: Transfer, stores: Stores, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(transfer.backend, AFTER)
+    point = transfer.backend.begin_checkpoint()
     assert point is not None
     with monkeypatch.context() as patch:
         patch.setattr(os, "fdatasync", broken)
         with pytest.raises(OSError, match="input/output"):
             point.sync()
-    scene.backend.end_checkpoint(point)
+    transfer.backend.end_checkpoint(point)
     with pytest.raises(BackendError, match="restart this member"):
-        scene.backend.install(scene.received)
-    job = scene.backend.begin_defragment()
+        transfer.backend.install(transfer.received)
+    job = transfer.backend.begin_defragment()
     job.run()
     with pytest.raises(BackendError, match="restart this member"):
-        scene.backend.finish_defragment(job)
-    stores.close(scene.backend)
-    assert next_start(scene, stores) == NEW
+        transfer.backend.finish_defragment(job)
+    stores.close(transfer.backend)
+    assert next_start(transfer, stores) == NEW
 
 
 def broken(*_: object, **__: object) -> None:
@@ -376,28 +378,33 @@ def test_an_error_at_any_step_closes_the_backend_and_the_next_start_finishes(
     """It stays closed: no write, no checkpoint, and it closes no other file's descriptor."""
     number = failures = 0
     while True:
-        scene = Scene(tmp_path / str(number), stores)
+        transfer = Transfer(tmp_path / str(number), stores)
         with monkeypatch.context() as patch:
             steps = FailAt(patch, number)
             try:
-                scene.backend.install(scene.received)
+                transfer.backend.install(transfer.received)
             except OSError:
                 failures += 1
             else:
                 break
         assert steps.left < 0
-        for ask in (scene.backend.begin_write, scene.backend.commit, scene.backend.pin, scene.backend.begin_snapshot):
+        for call in (
+            transfer.backend.begin_write,
+            transfer.backend.commit,
+            transfer.backend.pin,
+            transfer.backend.begin_snapshot,
+        ):
             with pytest.raises(BackendError, match="restart this member"):
-                ask()
+                call()
         taken = os.open(tmp_path, os.O_RDONLY)  # would be the victim of a second close
-        stores.close(scene.backend)
+        stores.close(transfer.backend)
         os.fstat(taken)
         os.close(taken)
-        assert next_start(scene, stores) == NEW
+        assert next_start(transfer, stores) == NEW
         number += 1
     assert steps.left >= 0
     assert failures == number > 12
-    assert content(scene.backend) == NEW
+    assert content(transfer.backend) == NEW
 
 
 def test_a_failed_defragmentation_closes_the_backend_too(
@@ -406,7 +413,7 @@ def test_a_failed_defragmentation_closes_the_backend_too(
     """Commits after the copy was staged would be lost by the swap at the next open."""
     number = 0
     while True:
-        backend = behind(stores, tmp_path / str(number))
+        backend = receiver(stores, tmp_path / str(number))
         checkpoint(backend)
         job = backend.begin_defragment()
         job.run()
@@ -426,19 +433,19 @@ def test_a_failed_defragmentation_closes_the_backend_too(
     assert number > 12
 
 
-def test_it_is_over_quickly_beside_a_large_store(scene: Scene) -> None:
+def test_old_file_is_freed_off_the_event_loop(transfer: Transfer) -> None:
     """The last descriptor of the old file is not closed on the loop: freeing its blocks takes long."""
     closed_on = []
     real = os.close
 
-    def noted(fd: int) -> None:
+    def recording(fd: int) -> None:
         if os.fstat(fd).st_ino == inode:
             closed_on.append(threading.current_thread().name)
         real(fd)
 
-    inode = os.stat(scene.directory / "data.mdb").st_ino
+    inode = os.stat(transfer.directory / "data.mdb").st_ino
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(os, "close", noted)
-        scene.backend.install(scene.received)
+        patch.setattr(os, "close", recording)
+        transfer.backend.install(transfer.received)
         assert wait_for(lambda: len(closed_on) == 2)
     assert closed_on == ["MainThread", "free-blocks"]

@@ -1,7 +1,6 @@
-"""A store is received and installed, and the process is killed or the power fails at each step (RF-46).
+"""A snapshot is received and installed, and the process is killed or the power fails at each step (RF-46).
 
-The outcome is judged as the next process finds it, with the log beside it: the old store and the old log, or the new
-store and the new log.
+The next process must find the old store with the old WAL, or the new store with the new WAL.
 """
 
 from __future__ import annotations
@@ -27,13 +26,13 @@ from tests.unit.storage.backend.received_support import (
     OPEN,
     OUR_ID,
     POSITION,
-    behind,
-    copied,
-    decide,
     read_log,
     receive,
+    receiver,
+    record_in_wal,
     restart,
     sender,
+    snapshot_bytes,
 )
 from tests.unit.storage.backend.support import CRASHED, CrashAt, Stores, checkpoint, content, fill, in_child
 
@@ -46,13 +45,13 @@ OLD_NAMES = {"data.mdb", "checkpoint", "checkpoint.tmp", "lock.mdb", "backend.lo
 
 @pytest.fixture
 def data(tmp_path: Path, stores: Stores) -> bytes:
-    return copied(sender(stores, tmp_path / "sender"))
+    return snapshot_bytes(sender(stores, tmp_path / "sender"))
 
 
 def make_member(member: Path, stores: Stores) -> Backend:
     """A log from the first entry on, and a store whose checkpoint holds OLD, with one and a half commits after it."""
     (member / "wal").mkdir(parents=True)
-    backend = behind(stores, member / "snap", MAP_BYTES)
+    backend = receiver(stores, member / "snap", MAP_BYTES)
     checkpoint(backend)
     fill(backend, LATER)
     for key, value in OPEN.items():
@@ -64,36 +63,36 @@ def receive_and_install(member: Path, backend: Backend, data: bytes) -> None:
     """In the same order as the server, and then the first steps of the member."""
     received = ReceivedSnapshot(member / "snap", len(data))
     half = len(data) // 2
-    for offset, piece in ((half, data[half:]), (0, data[:half])):
-        received.write(offset, piece)
+    for offset, chunk in ((half, data[half:]), (0, data[:half])):
+        received.write(offset, chunk)
     received.finish(EXPECTED)
-    decide(member / "wal", POSITION)
+    record_in_wal(member / "wal", POSITION)
     backend.install(received)
     fill(backend, AFTER)
     checkpoint(backend)
 
 
-def judged(member: Path, stores: Stores) -> str:
-    """Restarts from the files. Returns "old" or "new" if store and log agree, and checks that it takes writes."""
-    decided = read_log(member / "wal")
+def recover_and_check(member: Path, stores: Stores) -> str:
+    """Restarts from the files. Returns "old" or "new" if store and log agree, and checks that it accepts writes."""
+    recorded = read_log(member / "wal")
     backend = restart(member, stores, MAP_BYTES)
     found, index = content(backend), backend.recovered.consistent_index
     member_id = backend.read().get(Meta.MEMBER_ID, db=backend.tables.meta)
     assert member_id == pack_u64(OUR_ID)
-    if decided is None:
+    if recorded is None:
         # The log replays what is not in the checkpoint.
         assert (found, index) == (OLD, OLD_POSITION[0])
     else:
-        assert (decided, index) == (POSITION, POSITION[0])
+        assert (recorded, index) == (POSITION, POSITION[0])
         assert found in (NEW, NEW | AFTER)
     fill(backend, {b"serves": b"on"})
     checkpoint(backend)
     assert {path.name for path in (member / "snap").iterdir()} == OLD_NAMES
     stores.drop(backend)
-    again = restart(member, stores, MAP_BYTES)  # what was settled once stays so
+    again = restart(member, stores, MAP_BYTES)  # the outcome is stable
     assert content(again) == found | {b"serves": b"on"}
     stores.drop(again)
-    return "new" if decided else "old"
+    return "new" if recorded else "old"
 
 
 # --- killed ---------------------------------------------------------------------------------------------------
@@ -117,7 +116,7 @@ def _state(member: Path) -> tuple[object, ...]:
 
 @pytest.mark.slow
 def test_a_crash_at_each_step_of_receiving_and_installing(tmp_path: Path, stores: Stores, data: bytes) -> None:
-    """... and at each step of the start after it, wherever the first crash left something of its own kind."""
+    """For each distinct state that the crash leaves, the following startup is crashed at each step too."""
     outcomes: list[str] = []
     seen: set[tuple[object, ...]] = set()
     second_crashes = 0
@@ -129,11 +128,11 @@ def test_a_crash_at_each_step_of_receiving_and_installing(tmp_path: Path, stores
         if (state := _state(member)) not in seen:
             seen.add(state)
             second_crashes += _crash_again(member, stores)
-        outcomes.append(judged(member, stores))
+        outcomes.append(recover_and_check(member, stores))
         shutil.rmtree(member)
     assert status == 0
-    assert judged(member, stores) == "new"
-    # The log decides, once.
+    assert recover_and_check(member, stores) == "new"
+    # The WAL record is the single commit point.
     first_new = outcomes.index("new")
     assert outcomes == ["old"] * first_new + ["new"] * (len(outcomes) - first_new)
     assert first_new > 10
@@ -143,7 +142,7 @@ def test_a_crash_at_each_step_of_receiving_and_installing(tmp_path: Path, stores
 
 
 def _crash_again(member: Path, stores: Stores) -> int:
-    """Crashes the start on a copy of `member` at each of its steps. How many there are."""
+    """Crashes the startup on a copy of `member` at each of its steps. Returns the number of steps."""
     step = 0
     while True:
         copy = member.with_name(f"{member.name}-{step}")
@@ -151,39 +150,39 @@ def _crash_again(member: Path, stores: Stores) -> int:
         if in_child(partial(_die_starting, copy, step)) != CRASHED:
             break
         outcome = "new" if read_log(member / "wal") else "old"
-        assert judged(copy, stores) == outcome
+        assert recover_and_check(copy, stores) == outcome
         shutil.rmtree(copy)
         step += 1
-    assert judged(copy, stores)
+    assert recover_and_check(copy, stores)
     return step
 
 
-# --- without power ----------------------------------------------------------------------------------------------
+# --- power cuts -----------------------------------------------------------------------------------------------
 
 
-Judge = Callable[[Path, Stores], str]
+Checker = Callable[[Path, Stores], str]
 
 
-class Cuts:
-    """Plays power cuts before every step of a story, and judges what each leaves."""
+class PowerCuts:
+    """Simulates power cuts before every step, and checks the recovery from each."""
 
-    def __init__(self, stores: Stores, directory: Path, seed: int, judge: Judge) -> None:
+    def __init__(self, stores: Stores, directory: Path, seed: int, checker: Checker) -> None:
         self._stores = stores
         self._directory = directory
-        self._judge = judge
+        self._checker = checker
         self._rng = random.Random(seed)
         self.outcomes: list[set[str]] = []
         """Before each step."""
 
     def before_step(self, disk: PowerDisk) -> None:
-        outcomes = {self._judged(disk, None, kept=False), self._judged(disk, None, kept=True)}
-        outcomes |= {self._judged(disk, self._rng) for _ in range(2)}
+        outcomes = {self._check_image(disk, None, kept=False), self._check_image(disk, None, kept=True)}
+        outcomes |= {self._check_image(disk, self._rng) for _ in range(2)}
         self.outcomes.append(outcomes)
 
-    def _judged(self, disk: PowerDisk, rng: random.Random | None, *, kept: bool = False) -> str:
+    def _check_image(self, disk: PowerDisk, rng: random.Random | None, *, kept: bool = False) -> str:
         member = self._directory / "cut"
         disk.image(member, rng, kept=kept)
-        outcome = self._judge(member, self._stores)
+        outcome = self._checker(member, self._stores)
         shutil.rmtree(member)
         return outcome
 
@@ -194,7 +193,7 @@ def test_a_power_cut_at_each_step_of_receiving_and_installing(
 ) -> None:
     member = tmp_path / "member"
     backend = make_member(member, stores)
-    cuts = Cuts(stores, tmp_path, seed, judged)
+    cuts = PowerCuts(stores, tmp_path, seed, recover_and_check)
     with monkeypatch.context() as patch:
         disk = PowerDisk(member, patch, cuts.before_step)
         receive_and_install(member, backend, data)
@@ -211,14 +210,14 @@ def test_a_power_cut_at_each_step_of_receiving_and_installing(
 def test_a_power_cut_at_each_step_of_the_start_that_installs(
     tmp_path: Path, stores: Stores, data: bytes, monkeypatch: pytest.MonkeyPatch, staged: bool
 ) -> None:
-    """The process was killed after the log had decided, and the power fails during the next start."""
+    """The process was killed after the WAL recorded the snapshot, and the power fails during the next start."""
     member = tmp_path / "member"
     stores.drop(make_member(member, stores))
     received = receive(member / "snap", data)
-    decide(member / "wal", POSITION)
+    record_in_wal(member / "wal", POSITION)
     if staged:
         os.rename(received.path, member / "snap" / "data.mdb.next")
-    cuts = Cuts(stores, tmp_path, 1, judged)
+    cuts = PowerCuts(stores, tmp_path, 1, recover_and_check)
     with monkeypatch.context() as patch:
         disk = PowerDisk(member, patch, cuts.before_step)
         backend = restart(member, stores, MAP_BYTES)
@@ -228,12 +227,12 @@ def test_a_power_cut_at_each_step_of_the_start_that_installs(
     assert disk.steps > 20
 
 
-def judged_without_an_old_store(member: Path, stores: Stores) -> str:
-    decided = read_log(member / "wal")
+def recover_without_an_old_store(member: Path, stores: Stores) -> str:
+    recorded = read_log(member / "wal")
     backend = restart(member, stores, MAP_BYTES)
-    assert content(backend) == (NEW if decided else {})
+    assert content(backend) == (NEW if recorded else {})
     stores.drop(backend)
-    return "new" if decided else "old"
+    return "new" if recorded else "old"
 
 
 def test_a_power_cut_at_each_step_of_rebuilding_from_nothing(
@@ -242,11 +241,11 @@ def test_a_power_cut_at_each_step_of_rebuilding_from_nothing(
     """The store's directory is new, and must be as durable as the received store."""
     member = tmp_path / "member"
     (member / "wal").mkdir(parents=True)
-    cuts = Cuts(stores, tmp_path, 1, judged_without_an_old_store)
+    cuts = PowerCuts(stores, tmp_path, 1, recover_without_an_old_store)
     with monkeypatch.context() as patch:
         disk = PowerDisk(member, patch, cuts.before_step)
         receive(member / "snap", data)
-        decide(member / "wal", POSITION)
+        record_in_wal(member / "wal", POSITION)
         backend = restart(member, stores, MAP_BYTES)
     disk.close()
     assert content(backend) == NEW
@@ -254,7 +253,7 @@ def test_a_power_cut_at_each_step_of_rebuilding_from_nothing(
     assert {"new"} in cuts.outcomes
 
 
-def test_what_was_not_synced_can_be_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulated_disk_loses_unsynced_data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Tests the model of the disk. If it lost too little, the tests above would prove nothing."""
     root, step = tmp_path / "root", 0
     (root / "a").mkdir(parents=True)
@@ -286,9 +285,9 @@ def test_what_was_not_synced_can_be_lost(tmp_path: Path, monkeypatch: pytest.Mon
         os.rename(root / "a" / "new", root / "a" / "kept")
         assert left() == old | {"a/new": b"2" * 8192}
         assert left(kept=True) == {"a/kept": b"3" * 4096 + b"2" * 4096}
-        partially_applied = [left(random.Random(seed)).get("a/kept", b"") for seed in range(40)]
-        assert {b"1" * 8192, b"2" * 8192, b"3" * 4096 + b"2" * 4096} < set(partially_applied)
-        assert all(each in (b"1" * 8192, b"") or each[4096:] == b"2" * 4096 for each in partially_applied)
+        torn = [left(random.Random(seed)).get("a/kept", b"") for seed in range(40)]
+        assert {b"1" * 8192, b"2" * 8192, b"3" * 4096 + b"2" * 4096} < set(torn)
+        assert all(each in (b"1" * 8192, b"") or each[4096:] == b"2" * 4096 for each in torn)
         os.fsync(directory)
         assert left() == {"a/kept": b"2" * 8192}
         os.close(fd)

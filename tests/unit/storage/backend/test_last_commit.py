@@ -1,4 +1,4 @@
-"""A store that was not closed still says how far it had applied the log, even with damaged pages."""
+"""A store that was not closed still reveals its last applied index, even with corrupt pages."""
 
 import random
 import shutil
@@ -9,7 +9,15 @@ import pytest
 from raftkv.storage.backend import Backend, Meta, forget_commits, last_applied
 from raftkv.storage.backend.schema import pack_consistent_index
 from raftkv.storage.backend.snapshot.saved_store import SavedStore
-from tests.unit.storage.backend.received_support import POSITION, SENDER_ID, all_of, behind, identify, receive, sender
+from tests.unit.storage.backend.received_support import (
+    POSITION,
+    SENDER_ID,
+    identify,
+    read_all_chunks,
+    receive,
+    receiver,
+    sender,
+)
 from tests.unit.storage.backend.support import Stores, checkpoint, fill
 
 PAGE_BYTES = 4096
@@ -24,7 +32,7 @@ def apply(backend: Backend, index: int, keys: int = 20) -> None:
     backend.commit()
 
 
-def test_the_newest_commit_counts_and_not_the_checkpoint(tmp_path: Path, stores: Stores) -> None:
+def test_index_comes_from_the_newest_commit_not_the_checkpoint(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path / "store")
     apply(backend, 1)
     checkpoint(backend)
@@ -34,8 +42,8 @@ def test_the_newest_commit_counts_and_not_the_checkpoint(tmp_path: Path, stores:
     assert backend.durable_index < 39
 
 
-def test_what_the_store_was_before_it_was_restored_does_not_count(tmp_path: Path, stores: Stores) -> None:
-    """A restored store begins a new log, but one of its two meta pages is still an old one."""
+def test_commits_from_before_a_restore_are_ignored(tmp_path: Path, stores: Stores) -> None:
+    """A restored store starts a new log, but one of its two meta pages is still an old one."""
     backend = stores.open(tmp_path)
     apply(backend, 107)
     checkpoint(backend)
@@ -48,7 +56,7 @@ def test_what_the_store_was_before_it_was_restored_does_not_count(tmp_path: Path
     assert last_applied(tmp_path) == 2
 
 
-def test_no_store_says_nothing(tmp_path: Path, stores: Stores) -> None:
+def test_missing_or_empty_store_gives_zero(tmp_path: Path, stores: Stores) -> None:
     assert last_applied(tmp_path) == 0
     (tmp_path / "data.mdb").write_bytes(b"")
     assert last_applied(tmp_path) == 0
@@ -56,9 +64,9 @@ def test_no_store_says_nothing(tmp_path: Path, stores: Stores) -> None:
     assert last_applied(tmp_path / "new") == 0
 
 
-def test_what_the_sender_of_a_store_applied_later_does_not_count(tmp_path: Path, stores: Stores) -> None:
-    """The free pages of a copy may hold its later commits. After a power cut one of them can still be there in the
-    place of a page of ours."""
+def test_later_commits_of_the_snapshot_sender_are_ignored(tmp_path: Path, stores: Stores) -> None:
+    """The free pages of a snapshot may hold its later commits. After a power cut one of them can reappear in place of
+    one of our pages."""
     theirs = sender(stores, tmp_path / "theirs")
     for index in range(81, 101):
         apply(theirs, index, keys=1)
@@ -70,10 +78,10 @@ def test_what_the_sender_of_a_store_applied_later_does_not_count(tmp_path: Path,
         apply(theirs, index, keys=1)
         if index % 7 == 0:
             checkpoint(theirs)
-    data = all_of(copy)
+    data = read_all_chunks(copy)
     copy.close()
     store = tmp_path / "store"
-    ours = behind(stores, store)
+    ours = receiver(stores, store)
     ours.install(receive(store, data))
     synced = (store / "data.mdb").read_bytes()
     cut = tmp_path / "cut"
@@ -110,19 +118,19 @@ def test_forgetting_old_commits_touches_only_free_pages(tmp_path: Path, stores: 
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_corruption_never_claims_more_than_was_true(tmp_path: Path, stores: Stores, seed: int) -> None:
+def test_corruption_never_gives_too_high_an_index(tmp_path: Path, stores: Stores, seed: int) -> None:
     rng = random.Random(seed)
     backend = stores.open(tmp_path / "store")
     for index in range(1, 12):
         apply(backend, index)
-    damaged = tmp_path / "damaged"
-    damaged.mkdir()
+    corrupt = tmp_path / "corrupt"
+    corrupt.mkdir()
     whole = (tmp_path / "store" / "data.mdb").read_bytes()[: backend.size_bytes]
     for _ in range(50):
         disk = bytearray(whole)
         for _ in range(rng.randrange(1, 6)):
             at = rng.randrange(0, len(disk), 4096)
             disk[at : at + 4096] = rng.choice((bytes(4096), rng.randbytes(4096)))
-        (damaged / "data.mdb").write_bytes(disk[: rng.randrange(len(disk))] if rng.random() < 0.2 else disk)
-        assert last_applied(damaged) <= 11
-    shutil.rmtree(damaged)
+        (corrupt / "data.mdb").write_bytes(disk[: rng.randrange(len(disk))] if rng.random() < 0.2 else disk)
+        assert last_applied(corrupt) <= 11
+    shutil.rmtree(corrupt)

@@ -1,4 +1,4 @@
-"""Limits of the system, really set for the test, are never reported as damage."""
+"""Real resource limits are never reported as corruption."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ def limited(limit: int, size: int, work: Callable[[], None]) -> None:
 
 
 def with_address_space(size: int, work: Callable[[], None]) -> None:
-    """Limits the address space to so much more than now, because earlier tests may have left maps."""
+    """Limits the address space to `size` above the current use, because earlier tests may have left maps."""
     pages = int(Path("/proc/self/statm").read_text().split()[0])
     limited(resource.RLIMIT_AS, pages * resource.getpagesize() + size, work)
 
 
-def test_the_map_holds_the_quota_and_free_pages_beside_it(tmp_path: Path) -> None:
+def test_map_size_covers_the_quota_and_free_pages(tmp_path: Path) -> None:
     assert choose_map_size(tmp_path, 2 * GIB, 0) == DEFAULT_BYTES
     assert choose_map_size(tmp_path, 100 * GIB, 0) == 400 * GIB
     assert choose_map_size(tmp_path, 2 * GIB, 100 * GIB) == 400 * GIB  # the quota was lowered
@@ -57,7 +57,7 @@ def test_a_limit_of_address_space_makes_the_map_smaller(tmp_path: Path) -> None:
     with_address_space(28 * GIB, work)
 
 
-def test_a_quota_that_no_address_space_is_left_for_is_rejected(tmp_path: Path) -> None:
+def test_quota_beyond_the_address_space_limit_is_rejected(tmp_path: Path) -> None:
     def work() -> None:
         with pytest.raises(LimitError, match=r"cannot reserve 51 GiB of address space .* raise `ulimit -v`"):
             Backend.open(tmp_path, quota_bytes=40 * GIB)
@@ -65,7 +65,7 @@ def test_a_quota_that_no_address_space_is_left_for_is_rejected(tmp_path: Path) -
     with_address_space(28 * GIB, work)
 
 
-def test_a_limit_of_file_sizes_counts_too(tmp_path: Path) -> None:
+def test_file_size_limit_reduces_the_map_size(tmp_path: Path) -> None:
     def work() -> None:
         assert choose_map_size(tmp_path, 2 * GIB, 0) == 8 * GIB
         with pytest.raises(LimitError, match="does not allow a file of 14 GiB"):
@@ -74,9 +74,7 @@ def test_a_limit_of_file_sizes_counts_too(tmp_path: Path) -> None:
     limited(resource.RLIMIT_FSIZE, 9 * GIB, work)
 
 
-def test_a_disk_without_room_for_another_file_does_not_keep_a_store_from_opening(
-    tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_store_opens_if_no_file_can_be_created(tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
     """All its own files are there already. The file system may have no inode left."""
     backend = stores.open(tmp_path)
     fill(backend, {b"k": b"v"})
@@ -92,9 +90,7 @@ def test_a_disk_without_room_for_another_file_does_not_keep_a_store_from_opening
     backend.close()
 
 
-def test_a_disk_that_fails_during_the_opening_is_named(
-    tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_io_error_during_open_is_reported(tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
     stores.close(stores.open(tmp_path))
 
     def broken(*_: object) -> None:
@@ -107,13 +103,13 @@ def test_a_disk_that_fails_during_the_opening_is_named(
     stores.open(tmp_path)
 
 
-def test_more_than_a_process_can_map_is_not_tried(tmp_path: Path) -> None:
-    """The largest map is tried; the system says whether it is possible."""
+def test_quota_beyond_the_maximum_map_size_is_rejected(tmp_path: Path) -> None:
+    """The largest map is tried; the kernel decides whether it is possible."""
     with pytest.raises(LimitError):
         choose_map_size(tmp_path, MAX_BYTES, 0)
 
 
-def test_rejected_address_space_is_no_corruption(tmp_path: Path) -> None:
+def test_failed_mmap_is_not_reported_as_corruption(tmp_path: Path) -> None:
     def work() -> None:
         with pytest.raises(OSError, match="Cannot allocate memory") as raised:
             Backend.open(tmp_path, map_size_bytes=64 * GIB)
@@ -123,7 +119,7 @@ def test_rejected_address_space_is_no_corruption(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("spare", range(12))
-def test_too_many_open_files_are_no_corruption(tmp_path: Path, stores: Stores, spare: int) -> None:
+def test_too_many_open_files_is_not_reported_as_corruption(tmp_path: Path, stores: Stores, spare: int) -> None:
     """At whatever step of the open the limit is reached."""
     stores.close(stores.open(tmp_path))
 
@@ -141,7 +137,7 @@ def test_too_many_open_files_are_no_corruption(tmp_path: Path, stores: Stores, s
     assert in_child(work) == 0
 
 
-def test_a_reader_without_memory_is_no_corruption(tmp_path: Path, stores: Stores) -> None:
+def test_out_of_memory_in_the_reader_is_not_reported_as_corruption(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path)
     fill(backend, {b"%d" % n: bytes(1_000_000) for n in range(10)})
     stores.close(backend)

@@ -32,12 +32,12 @@ def backend(tmp_path: Path) -> Backend:
     return backend
 
 
-def test_poisoned_it_takes_no_more(backend: Backend, tmp_path: Path) -> None:
-    told: list[Exception] = []
-    backend.failed.add_done_callback(lambda failed: told.append(failed.result()))
-    failure = RuntimeError("a mistake of ours")
+def test_poisoned_backend_rejects_all_writes(backend: Backend, tmp_path: Path) -> None:
+    reported: list[Exception] = []
+    backend.failed.add_done_callback(lambda failed: reported.append(failed.result()))
+    failure = RuntimeError("a bug")
     backend.poison(failure)
-    assert told == [failure]
+    assert reported == [failure]
     for write in (backend.begin_write, backend.commit, backend.pin, backend.begin_checkpoint, backend.begin_snapshot):
         with pytest.raises(BackendError, match="restart this member"):
             write()
@@ -45,14 +45,14 @@ def test_poisoned_it_takes_no_more(backend: Backend, tmp_path: Path) -> None:
     assert _committed(tmp_path) == [b"committed"]
 
 
-def test_a_failed_commit_poisons_it_whoever_asked(backend: Backend, tmp_path: Path) -> None:
+def test_any_failed_commit_poisons_the_backend(backend: Backend, tmp_path: Path) -> None:
     """A long read commits to get its snapshot. Besides its own error, all further writes must fail."""
-    told: list[Exception] = []
-    backend.failed.add_done_callback(lambda failed: told.append(failed.result()))
+    reported: list[Exception] = []
+    backend.failed.add_done_callback(lambda failed: reported.append(failed.result()))
     backend.before_commit = lambda _: (_ for _ in ()).throw(MemoryError("no pages"))
     with pytest.raises(BackendError, match="commit failed"):
         backend.pin()
-    assert len(told) == 1
+    assert len(reported) == 1
     backend.before_commit = lambda txn: txn.put(
         Meta.CONSISTENT_INDEX, pack_consistent_index(9, 1), db=backend.tables.meta
     )

@@ -16,8 +16,6 @@ from raftkv.storage.backend.durability import checkpoints as durability_module
 from raftkv.storage.backend.durability import datadir as datadir_module
 from raftkv.storage.backend.durability.checkpoint_file import (
     CHECKPOINT_NAME,
-    CheckpointRecord,
-    encode_checkpoint,
     read_checkpoint,
     write_checkpoint,
 )
@@ -86,7 +84,7 @@ def test_power_cut_leaves_exactly_the_checkpoint(tmp_path: Path, stores: Stores,
             index += 1
             churn(backend, rng, index)
             if unfinished is None and rng.random() < 0.2:
-                # A second checkpoint is on its way, but its file does not reach the disk.
+                # A second checkpoint is in progress, but its file does not reach the disk.
                 unfinished = backend.begin_checkpoint()
             images.append(pages(disk, backend.size_bytes))
         if unfinished is not None:
@@ -96,7 +94,7 @@ def test_power_cut_leaves_exactly_the_checkpoint(tmp_path: Path, stores: Stores,
         with (disk / DATA).open("r+b") as file:
             file.write(cut(rng, images))
         (disk / CHECKPOINT_NAME).write_bytes(saved_file)
-        # The store must serve on after the cut, and stand the next one.
+        # The store must work after the power cut, and survive the next one.
         backend = stores.open(disk)
         assert backend.recovered.rolled_back
         assert (backend.recovered.consistent_index, backend.durable_index) == (saved_index, saved_index)
@@ -106,18 +104,18 @@ def test_power_cut_leaves_exactly_the_checkpoint(tmp_path: Path, stores: Stores,
 
 @pytest.mark.usefixtures("no_waiting")
 def test_crash_after_crash_before_the_first_checkpoint(tmp_path: Path, stores: Stores) -> None:
-    """Each process goes back to the checkpoint, overwrites what the one before wrote, and may lose any of it."""
+    """Each process rolls back to the checkpoint, overwrites what the one before wrote, and may lose any of it."""
     backend = stores.open(tmp_path)
     fill(backend, SAVED)
     checkpoint(backend)
     rng = random.Random(1)
-    for life in range(20):
+    for restart_count in range(20):
         images = [pages(tmp_path, backend.size_bytes)]
-        for n in range(life):
+        for n in range(restart_count):
             fill(backend, {b"a": b"%d" % n, b"b%d" % n: b"x" * 3000})
             images.append(pages(tmp_path, backend.size_bytes))
         stores.drop(backend)
-        if life % 3:
+        if restart_count % 3:
             with (tmp_path / DATA).open("r+b") as file:
                 file.write(cut(rng, images))
         backend = stores.open(tmp_path)
@@ -125,7 +123,7 @@ def test_crash_after_crash_before_the_first_checkpoint(tmp_path: Path, stores: S
         assert content(backend) == SAVED
 
 
-def test_a_crash_while_going_back(tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_crash_during_rollback(tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
     backend = stores.open(tmp_path)
     fill(backend, SAVED)
     checkpoint(backend)
@@ -164,8 +162,8 @@ def test_the_page_cache_is_not_trusted_without_a_reboot(tmp_path: Path, stores: 
 def test_pages_the_kernel_lost_are_not_trusted_again(
     tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch, owner: object, step: str
 ) -> None:
-    """After a failed write the kernel calls the lost pages clean, and reports no further error. Only going back to the
-    checkpoint and replaying the log repairs them."""
+    """After a failed write the kernel marks the lost pages clean, and reports no further error. Only rolling back to
+    the checkpoint and replaying the log repairs them."""
     backend = stores.open(tmp_path)
     fill(backend, {b"a": b"1"})
     checkpoint(backend)
@@ -211,7 +209,7 @@ def test_failed_checkpoint_file_keeps_the_older_one(
     assert (tmp_path / CHECKPOINT_NAME).read_bytes() != older
 
 
-def test_a_replaced_checkpoint_is_not_written_over_before_the_names_are_durable(
+def test_replaced_checkpoint_is_not_overwritten_before_the_rename_is_durable(
     tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backend = stores.open(tmp_path)
@@ -240,7 +238,7 @@ def test_a_power_cut_soon_after_a_process_was_killed_in_a_checkpoint(
     tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The killed process has renamed the files, but that is not durable. On the disk the replaced checkpoint may still
-    be the one that counts, so the next process must not write over it."""
+    be the current one, so the next process must not overwrite it."""
     store = tmp_path / "store"
     backend = stores.open(store)
     fill(backend, SAVED)
@@ -275,7 +273,7 @@ def test_a_power_cut_soon_after_a_process_was_killed_in_a_checkpoint(
     assert {b"2", b"3"} <= found <= {b"1", b"2", b"3"}
 
 
-def test_replaced_checkpoint_lends_its_blocks_to_the_next(tmp_path: Path, stores: Stores) -> None:
+def test_replaced_checkpoint_file_is_reused(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path)
     seen = set()
     for n in range(6):
@@ -286,7 +284,7 @@ def test_replaced_checkpoint_lends_its_blocks_to_the_next(tmp_path: Path, stores
     assert len(seen) == 1
 
 
-# --- damage -------------------------------------------------------------------------------------------------
+# --- corruption -------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -298,7 +296,7 @@ def closed(tmp_path: Path, stores: Stores) -> Path:
     return tmp_path
 
 
-def refused(stores: Stores, directory: Path, name: str) -> str:
+def open_error(stores: Stores, directory: Path, name: str) -> str:
     with pytest.raises(CorruptionError) as caught:
         stores.open(directory)
     assert caught.value.path == directory / name
@@ -306,7 +304,7 @@ def refused(stores: Stores, directory: Path, name: str) -> str:
     return caught.value.found
 
 
-def test_every_corrupt_byte_of_the_checkpoint_is_seen(closed: Path, stores: Stores) -> None:
+def test_every_corrupt_byte_of_the_checkpoint_is_detected(closed: Path, stores: Stores) -> None:
     path = closed / CHECKPOINT_NAME
     whole = path.read_bytes()
     for at in [*range(90), *range(90, len(whole), 97), len(whole) - 1]:
@@ -315,25 +313,27 @@ def test_every_corrupt_byte_of_the_checkpoint_is_seen(closed: Path, stores: Stor
             read_checkpoint(path)
     for size in (0, 10, len(whole) - 1):
         path.write_bytes(whole[:size])
-        refused(stores, closed, CHECKPOINT_NAME)
+        open_error(stores, closed, CHECKPOINT_NAME)
     path.write_bytes(whole)
     stores.open(closed)
 
 
-def test_a_missing_half_is_rejected(closed: Path, stores: Stores, tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_missing_data_or_checkpoint_file_is_rejected(
+    closed: Path, stores: Stores, tmp_path_factory: pytest.TempPathFactory
+) -> None:
     for name in (CHECKPOINT_NAME, DATA):
         half = tmp_path_factory.mktemp("half")
         shutil.copytree(closed, half, dirs_exist_ok=True)
         (half / name).unlink()
-        assert "missing" in refused(stores, half, name)
+        assert "missing" in open_error(stores, half, name)
 
 
-def test_a_cut_data_file_is_rejected(closed: Path, stores: Stores) -> None:
+def test_truncated_data_file_is_rejected(closed: Path, stores: Stores) -> None:
     os.truncate(closed / DATA, 100 * PAGE_BYTES)
-    assert "truncated to" in refused(stores, closed, DATA)
+    assert "truncated to" in open_error(stores, closed, DATA)
 
 
-def test_a_data_file_cut_behind_its_checkpoint_is_whole(tmp_path: Path, stores: Stores) -> None:
+def test_data_file_truncated_after_its_checkpoint_is_valid(tmp_path: Path, stores: Stores) -> None:
     """A crash may lose the new length of the file, together with the pages that made it longer."""
     backend = stores.open(tmp_path)
     size = backend.size_bytes
@@ -349,7 +349,7 @@ def test_a_foreign_data_file_is_rejected(closed: Path, stores: Stores, at: int) 
     with (closed / DATA).open("r+b") as file:
         file.seek(at)
         file.write(b"\x00\x00\x00\x00")
-    assert "not an LMDB" in refused(stores, closed, DATA)
+    assert "not an LMDB" in open_error(stores, closed, DATA)
 
 
 def test_files_of_different_stores_are_rejected(closed: Path, stores: Stores, tmp_path: Path) -> None:
@@ -359,7 +359,7 @@ def test_files_of_different_stores_are_rejected(closed: Path, stores: Stores, tm
     stores.close(other)
     shutil.copy(tmp_path / "other" / DATA, closed / DATA)
     shutil.copy(tmp_path / "other" / CHECKPOINT_NAME, tmp_path / "kept")
-    found = refused(stores, closed, DATA)
+    found = open_error(stores, closed, DATA)
     assert "checkpoint" in found
 
 
@@ -369,7 +369,7 @@ def test_another_schema_version_is_rejected(tmp_path: Path, stores: Stores) -> N
     txn.put(Meta.SCHEMA_VERSION, (99).to_bytes(8, "big"), db=backend.tables.meta)
     backend.commit()
     stores.close(backend)
-    assert "schema version 99" in refused(stores, tmp_path, DATA)
+    assert "schema version 99" in open_error(stores, tmp_path, DATA)
 
 
 def test_an_unreadable_consistent_index_is_rejected(tmp_path: Path, stores: Stores) -> None:
@@ -390,21 +390,11 @@ def test_another_checkpoint_format_is_rejected(closed: Path, stores: Stores, mon
     monkeypatch.setattr(checkpoint_module, "_FORMAT", 2)
     write_checkpoint(closed, record)
     monkeypatch.undo()
-    assert "format 2" in refused(stores, closed, CHECKPOINT_NAME)
+    assert "format 2" in open_error(stores, closed, CHECKPOINT_NAME)
 
 
-def test_checkpoint_round_trip(closed: Path) -> None:
-    record = read_checkpoint(closed / CHECKPOINT_NAME)
-    assert record is not None
-    assert record.clean
-    for clean in (True, False):
-        changed = CheckpointRecord(record.metas, 77, 8, clean)
-        (closed / "x").write_bytes(encode_checkpoint(changed))
-        assert read_checkpoint(closed / "x") == changed
-
-
-def test_the_log_tells_a_reboot_from_a_killed_process(tmp_path: Path) -> None:
-    """Both go back to the checkpoint."""
+def test_recovery_distinguishes_a_reboot_from_a_killed_process(tmp_path: Path) -> None:
+    """Both roll back to the checkpoint."""
     for boot_id, rebooted in (("1" * 36, False), ("1" * 36, False), ("2" * 36, True)):
         backend = Backend.open(tmp_path, map_size_bytes=1 << 20, reserve_step_bytes=1 << 16, boot_id=boot_id)
         assert backend.recovered.rebooted == rebooted

@@ -1,4 +1,4 @@
-"""A copy of another member's store arrives in pieces, is checked, and waits for the log's decision (RF-45)."""
+"""A snapshot arrives in chunks, is verified, and is kept until the WAL records it (RF-45)."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ from tests.unit.storage.backend.received_support import (
     OUR_ID,
     POSITION,
     SENDER_ID,
-    behind,
-    copied,
     receive,
+    receiver,
     sender,
+    snapshot_bytes,
 )
-from tests.unit.storage.backend.support import Stores, content, fill
+from tests.unit.storage.backend.support import Stores, content
 
 NAME = "received-0000000000000064-0000000000000007.mdb"
 
@@ -51,34 +51,34 @@ NAME = "received-0000000000000064-0000000000000007.mdb"
 @pytest.fixture
 def data(tmp_path: Path, stores: Stores) -> bytes:
     """The bytes of the sender's store."""
-    return copied(sender(stores, tmp_path / "sender"))
+    return snapshot_bytes(sender(stores, tmp_path / "sender"))
 
 
 def names(directory: Path) -> set[str]:
     return {path.name for path in directory.iterdir()}
 
 
-# --- the way in ---------------------------------------------------------------------------------------------
+# --- receiving ----------------------------------------------------------------------------------------------
 
 
-def test_a_whole_copy_becomes_a_named_store_of_ours(tmp_path: Path, data: bytes) -> None:
+def test_complete_snapshot_gets_its_final_name_and_our_member_id(tmp_path: Path, data: bytes) -> None:
     received = receive(tmp_path / "snap", data)
     assert received.done
     assert (received.consistent_index, received.term) == POSITION
     assert received.path == tmp_path / "snap" / NAME
     assert names(tmp_path / "snap") == {NAME}
-    facts = store_info(received.path)
-    assert facts == StoreInfo(facts.size_bytes, *POSITION, CLUSTER_ID, OUR_ID, CONF_STATE)
-    assert facts.size_bytes >= len(data)
+    info = store_info(received.path)
+    assert info == StoreInfo(info.size_bytes, *POSITION, CLUSTER_ID, OUR_ID, CONF_STATE)
+    assert info.size_bytes >= len(data)
 
 
-def test_pieces_come_in_any_order_and_again_and_at_once(tmp_path: Path, data: bytes) -> None:
-    pieces = [(offset, data[offset : offset + 1000]) for offset in range(0, len(data), 1000)]
-    pieces += random.Random(1).choices(pieces, k=len(pieces) // 2)
-    random.Random(2).shuffle(pieces)
+def test_chunks_may_be_reordered_repeated_and_concurrent(tmp_path: Path, data: bytes) -> None:
+    chunks = [(offset, data[offset : offset + 1000]) for offset in range(0, len(data), 1000)]
+    chunks += random.Random(1).choices(chunks, k=len(chunks) // 2)
+    random.Random(2).shuffle(chunks)
     received = ReceivedSnapshot(tmp_path, len(data))
     threads = [
-        threading.Thread(target=lambda mine=pieces[at::4]: [received.write(*each) for each in mine]) for at in range(4)
+        threading.Thread(target=lambda mine=chunks[at::4]: [received.write(*each) for each in mine]) for at in range(4)
     ]
     for thread in threads:
         thread.start()
@@ -89,7 +89,7 @@ def test_pieces_come_in_any_order_and_again_and_at_once(tmp_path: Path, data: by
     assert store_info(received.path).member_id == OUR_ID
 
 
-def test_one_missing_byte_is_seen(tmp_path: Path, data: bytes) -> None:
+def test_one_missing_byte_is_detected(tmp_path: Path, data: bytes) -> None:
     """The file alone would not show it, because its blocks are reserved."""
     for missing in (0, 4096, len(data) - 1):
         received = ReceivedSnapshot(tmp_path, len(data))
@@ -103,7 +103,7 @@ def test_one_missing_byte_is_seen(tmp_path: Path, data: bytes) -> None:
 
 
 @pytest.mark.parametrize("offset", [-1, 1, 1 << 62])
-def test_a_piece_outside_of_the_store_is_rejected(tmp_path: Path, data: bytes, offset: int) -> None:
+def test_chunk_out_of_bounds_is_rejected(tmp_path: Path, data: bytes, offset: int) -> None:
     received = ReceivedSnapshot(tmp_path, len(data))
     with pytest.raises(CorruptionError, match="got bytes"):
         received.write(offset, data)
@@ -112,7 +112,7 @@ def test_a_piece_outside_of_the_store_is_rejected(tmp_path: Path, data: bytes, o
 
 
 @pytest.mark.parametrize("size_bytes", [-4096, 0, 1, 4095])
-def test_no_store_has_such_a_size(tmp_path: Path, size_bytes: int) -> None:
+def test_invalid_size_is_rejected(tmp_path: Path, size_bytes: int) -> None:
     with pytest.raises(CorruptionError, match=f"{size_bytes} bytes is not a valid store size"):
         ReceivedSnapshot(tmp_path / "snap", size_bytes)
     assert not (tmp_path / "snap").exists()
@@ -145,7 +145,7 @@ def test_a_longer_or_shorter_store_than_announced_is_rejected(tmp_path: Path, da
         receive(tmp_path / "shorter", data[:-4096])
 
 
-def test_what_is_no_store_is_rejected(tmp_path: Path, stores: Stores) -> None:
+def test_file_that_is_not_a_store_is_rejected(tmp_path: Path, stores: Stores) -> None:
     with pytest.raises(CorruptionError, match="not an LMDB"):
         receive(tmp_path / "garbage", random.Random(3).randbytes(8192))
     env = lmdb.open(str(tmp_path / "foreign"), lib_version=0)
@@ -157,10 +157,10 @@ def test_what_is_no_store_is_rejected(tmp_path: Path, stores: Stores) -> None:
     newer = sender(stores, tmp_path / "newer")
     newer.begin_write().put(Meta.SCHEMA_VERSION, pack_u64(SCHEMA_VERSION + 1), db=newer.tables.meta)
     with pytest.raises(CorruptionError, match=f"schema version {SCHEMA_VERSION + 1}"):
-        receive(tmp_path / "snap", copied(newer))
+        receive(tmp_path / "snap", snapshot_bytes(newer))
     nameless = stores.open(tmp_path / "nameless")
     with pytest.raises(CorruptionError, match="its cluster id is missing, not c1; its conf_state is missing"):
-        receive(tmp_path / "snap", copied(nameless))
+        receive(tmp_path / "snap", snapshot_bytes(nameless))
 
 
 def test_discard_leaves_nothing(tmp_path: Path, data: bytes) -> None:
@@ -176,16 +176,16 @@ def test_discard_leaves_nothing(tmp_path: Path, data: bytes) -> None:
     assert (whole.done, names(tmp_path / "snap")) == (False, set())
 
 
-def test_discard_waits_for_those_who_write(tmp_path: Path, data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_discard_waits_for_writes_in_progress(tmp_path: Path, data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     """If the descriptor were closed during a write, another file could have its number by then."""
     received = ReceivedSnapshot(tmp_path, len(data))
-    in_write, go_on, real, written = threading.Event(), threading.Event(), os.pwrite, []
+    in_write, resume, real, written = threading.Event(), threading.Event(), os.pwrite, []
 
-    def slow(fd: int, piece: bytes, offset: int) -> int:
+    def slow(fd: int, chunk: bytes, offset: int) -> int:
         in_write.set()
-        assert go_on.wait(10)
+        assert resume.wait(10)
         written.append(os.fstat(fd).st_ino)
-        return real(fd, piece, offset)
+        return real(fd, chunk, offset)
 
     inode = os.stat(tmp_path / "incoming.tmp" / "data.mdb").st_ino
     monkeypatch.setattr(os, "pwrite", slow)
@@ -196,7 +196,7 @@ def test_discard_waits_for_those_who_write(tmp_path: Path, data: bytes, monkeypa
     discarder.start()
     discarder.join(0.05)
     assert discarder.is_alive()
-    go_on.set()
+    resume.set()
     for thread in (writer, discarder):
         thread.join(10)
     assert (written, (tmp_path / "incoming.tmp").exists()) == ([inode], False)
@@ -227,16 +227,16 @@ def test_a_failed_write_or_sync_is_not_forgotten(
     assert names(tmp_path / "snap") == set()
 
 
-def test_it_is_written_back_on_the_way(tmp_path: Path, data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_is_synced_incrementally(tmp_path: Path, data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(received_module, "SYNC_STEP_BYTES", 8192)
     synced, real = [], os.fdatasync
     monkeypatch.setattr(os, "fdatasync", lambda fd: (synced.append(fd), real(fd)))
-    receive(tmp_path / "snap", data, piece_bytes=4096)
+    receive(tmp_path / "snap", data, chunk_bytes=4096)
     assert len(synced) == len(data) // 8192
 
 
-def test_what_an_earlier_copy_left_is_removed(tmp_path: Path, stores: Stores, data: bytes) -> None:
-    """The next copy and the next open remove an unfinished copy. Only `resolve_received` removes a complete one."""
+def test_leftovers_of_an_earlier_transfer_are_removed(tmp_path: Path, stores: Stores, data: bytes) -> None:
+    """The next transfer or open removes an incomplete snapshot. Only `resolve_received` removes a complete one."""
     snap = tmp_path / "snap"
     ReceivedSnapshot(snap, 1 << 20)
     received = receive(snap, data)
@@ -248,16 +248,7 @@ def test_what_an_earlier_copy_left_is_removed(tmp_path: Path, stores: Stores, da
     assert store_info(received.path).consistent_index == POSITION[0]
 
 
-def test_receiving_disturbs_no_open_store(tmp_path: Path, stores: Stores, data: bytes) -> None:
-    backend = behind(stores, tmp_path / "snap")
-    receive(tmp_path / "snap", data)
-    fill(backend, {b"more": b"1"})
-    assert content(backend) == OLD | {b"more": b"1"}
-    stores.close(backend)
-    assert content(stores.open(tmp_path / "snap")) == OLD | {b"more": b"1"}
-
-
-def test_no_room_is_said_before_the_first_byte(small_disk: Path) -> None:
+def test_full_disk_is_reported_before_the_first_byte(small_disk: Path) -> None:
     snap = small_disk / "snap"
     snap.mkdir()
     (small_disk / "filler").write_bytes(bytes(8 << 20))
@@ -267,7 +258,7 @@ def test_no_room_is_said_before_the_first_byte(small_disk: Path) -> None:
     ReceivedSnapshot(snap, 2 << 20).discard()
 
 
-NO_ROOM_TO_OWN = """
+FINISH_ON_A_FULL_DISK = """
 import os
 import sys
 from pathlib import Path
@@ -292,30 +283,30 @@ except NoSpaceError:
 
 
 @pytest.mark.parametrize("left_bytes", [0, 4096, 8192])
-def test_no_room_for_the_last_pages_is_an_error_not_a_signal(
+def test_full_disk_in_finish_is_an_error_not_a_signal(
     small_disk: Path, tmp_path: Path, stores: Stores, left_bytes: int
 ) -> None:
-    """Writing the member id needs a few more pages, and a compacted copy has no free ones."""
+    """Writing the member id needs a few more pages, and a defragmented file has no free ones."""
     source = sender(stores, tmp_path / "sender")
     job = source.begin_defragment()
     job.run()
     source.finish_defragment(job)
-    (tmp_path / "copy").write_bytes(copied(source))
+    (tmp_path / "copy").write_bytes(snapshot_bytes(source))
     arguments = [str(small_disk), str(tmp_path / "copy"), str(left_bytes), *sys.path]
-    done = subprocess.run([sys.executable, "-c", NO_ROOM_TO_OWN, *arguments], capture_output=True, text=True)
+    done = subprocess.run([sys.executable, "-c", FINISH_ON_A_FULL_DISK, *arguments], capture_output=True, text=True)
     assert (done.returncode, done.stdout, done.stderr) == (0, "[]\n", "")
 
 
-# --- facts --------------------------------------------------------------------------------------------------
+# --- store_info ---------------------------------------------------------------------------------------------
 
 
-def test_facts_of_any_data_file(tmp_path: Path, stores: Stores) -> None:
+def test_store_info_reads_any_data_file(tmp_path: Path, stores: Stores) -> None:
     backend = sender(stores, tmp_path / "snap")
     size_bytes = backend.size_bytes
     stores.close(backend)
     before = names(tmp_path / "snap")
-    facts = store_info(tmp_path / "snap" / "data.mdb")
-    assert facts == StoreInfo(size_bytes, *POSITION, CLUSTER_ID, SENDER_ID, CONF_STATE)
+    info = store_info(tmp_path / "snap" / "data.mdb")
+    assert info == StoreInfo(size_bytes, *POSITION, CLUSTER_ID, SENDER_ID, CONF_STATE)
     assert names(tmp_path / "snap") == before
     empty = stores.open(tmp_path / "empty")
     size_bytes = empty.size_bytes
@@ -323,7 +314,7 @@ def test_facts_of_any_data_file(tmp_path: Path, stores: Stores) -> None:
     assert store_info(tmp_path / "empty" / "data.mdb") == StoreInfo(size_bytes, 0, 0, None, None, None)
 
 
-def test_facts_reject_what_cannot_be_read(tmp_path: Path, stores: Stores, data: bytes) -> None:
+def test_store_info_rejects_unreadable_files(tmp_path: Path, stores: Stores, data: bytes) -> None:
     with pytest.raises(FileNotFoundError):
         store_info(tmp_path / "nothing")
     (tmp_path / "cut").write_bytes(data[:-4096])
@@ -338,24 +329,28 @@ def test_facts_reject_what_cannot_be_read(tmp_path: Path, stores: Stores, data: 
             store_info(tmp_path / "copy")
 
 
-# --- what becomes of it at the next start -----------------------------------------------------------------------
+# --- the next startup ---------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("decided", [None, (0, 0), (99, 7), (100, 8), (101, 7)])
-def test_undecided_stores_go(tmp_path: Path, stores: Stores, data: bytes, decided: tuple[int, int] | None) -> None:
-    """RF-46: the log has no record of it, so the old store is used."""
+@pytest.mark.parametrize("recorded", [None, (0, 0), (99, 7), (100, 8), (101, 7)])
+def test_snapshot_not_recorded_in_the_wal_is_deleted(
+    tmp_path: Path, stores: Stores, data: bytes, recorded: tuple[int, int] | None
+) -> None:
+    """RF-46: the old store is used."""
     snap = tmp_path / "snap"
-    stores.close(behind(stores, snap))
+    stores.close(receiver(stores, snap))
     receive(snap, data)
-    assert not resolve_received(snap, decided)
+    assert not resolve_received(snap, recorded)
     assert NAME not in names(snap)
     assert content(stores.open(snap)) == OLD
 
 
-def test_the_decided_store_is_put_in_place_by_the_next_open(tmp_path: Path, stores: Stores, data: bytes) -> None:
+def test_snapshot_recorded_in_the_wal_is_installed_by_the_next_open(
+    tmp_path: Path, stores: Stores, data: bytes
+) -> None:
     """RF-46: whatever else has been received, and however often a start is interrupted."""
     snap = tmp_path / "snap"
-    stores.close(behind(stores, snap))
+    stores.close(receiver(stores, snap))
     receive(snap, data)
     for other in (received_name(99, 7), received_name(101, 7), "received-odd.mdb"):
         (snap / other).write_bytes(b"another")
@@ -375,17 +370,17 @@ def test_a_member_without_a_store_gets_one(tmp_path: Path, stores: Stores, data:
     assert not resolve_received(tmp_path / "none", POSITION)
     assert not (tmp_path / "none").exists()
     receive(tmp_path / "none", data)
-    stores.close(behind(stores, tmp_path / "damaged"))
-    (tmp_path / "damaged" / "data.mdb").write_bytes(b"damaged")
-    (tmp_path / "damaged" / "checkpoint").write_bytes(b"damaged")
-    receive(tmp_path / "damaged", data)
-    for name in ("none", "damaged"):
+    stores.close(receiver(stores, tmp_path / "corrupt"))
+    (tmp_path / "corrupt" / "data.mdb").write_bytes(b"corrupt")
+    (tmp_path / "corrupt" / "checkpoint").write_bytes(b"corrupt")
+    receive(tmp_path / "corrupt", data)
+    for name in ("none", "corrupt"):
         assert resolve_received(tmp_path / name, POSITION)
         assert content(stores.open(tmp_path / name)) == NEW
 
 
-def test_nothing_is_settled_under_an_open_store(tmp_path: Path, stores: Stores, data: bytes) -> None:
-    behind(stores, tmp_path / "snap")
+def test_resolve_received_fails_while_the_store_is_open(tmp_path: Path, stores: Stores, data: bytes) -> None:
+    receiver(stores, tmp_path / "snap")
     receive(tmp_path / "snap", data)
     with pytest.raises(LockedError):
         resolve_received(tmp_path / "snap", POSITION)

@@ -1,4 +1,4 @@
-"""Every layout is decoded as it was encoded, and impossible values are refused."""
+"""Every layout is decoded as it was encoded, and impossible values are rejected."""
 
 from __future__ import annotations
 
@@ -36,19 +36,19 @@ def test_revisions_sort_by_number(a: tuple[int, int], b: tuple[int, int]) -> Non
 
 
 @given(st.integers(1, I64_MAX), st.integers(0, 9), st.integers(1, I64_MAX), lease_ids | st.just(0), st.binary())
-def test_current_round_trip(mod: int, sub: int, version: int, lease: int, frame: bytes) -> None:
+def test_current_round_trip(mod: int, sub: int, version: int, lease: int, encoded_kv: bytes) -> None:
     raw = schema.pack_current(mod, sub, mod, version, lease, live=True)
     assert schema.unpack_current(raw) == (mod, sub, mod, version, lease, True)
-    as_format_1 = raw[: schema.CURRENT_HEADER_BYTES] + b"\x12" + frame
+    as_format_1 = raw[: schema.CURRENT_HEADER_BYTES] + b"\x12" + encoded_kv
     assert schema.unpack_current(as_format_1) == (mod, sub, mod, version, lease, True)
 
 
-def test_a_tombstone_is_told_by_its_length() -> None:
+def test_tombstone_is_recognized_by_its_length() -> None:
     assert schema.unpack_current(schema.pack_current(7, 1, 0, 0, 0, live=False)) == (7, 1, 0, 0, 0, False)
 
 
 @given(user_keys)
-def test_short_key_fits_and_is_cut_only_when_long(key: bytes) -> None:
+def test_short_key_fits_and_is_truncated_only_when_long(key: bytes) -> None:
     short = schema.short_key(key)
     assert schema.is_truncated(short) == (len(key) > schema.KEY_CHUNK)
     assert len(short) <= schema.MAX_TABLE_KEY_BYTES - schema.LEASE_ID.size
@@ -98,7 +98,7 @@ def test_consistent_index_round_trip(index: int, term: int) -> None:
     assert schema.unpack_u64(schema.pack_u64(index)) == index
 
 
-NONSENSE: list[Callable[[], object]] = [
+INVALID: list[Callable[[], object]] = [
     lambda: schema.pack_u64(-1),
     lambda: schema.pack_u64(1 << 64),
     lambda: schema.unpack_u64(b"1234567"),
@@ -140,7 +140,7 @@ NONSENSE: list[Callable[[], object]] = [
 ]
 
 
-@pytest.mark.parametrize("call", NONSENSE)
-def test_nonsense_is_rejected(call: Callable[[], object]) -> None:
+@pytest.mark.parametrize("call", INVALID)
+def test_invalid_values_are_rejected(call: Callable[[], object]) -> None:
     with pytest.raises(SchemaError):
         call()

@@ -1,4 +1,4 @@
-"""Snapshot files: what is written, what is accepted, and what is refused (MT-11, PY-34, CT-22)."""
+"""Snapshot files: what is written, what is accepted, and what is rejected (MT-11, PY-34, CT-22)."""
 
 from __future__ import annotations
 
@@ -74,9 +74,9 @@ def test_layout(snapshot: Path) -> None:
     assert snapshot.stat().st_mode & 0o077 == 0  # it may hold secrets
     saved = open_snapshot(snapshot)
     assert (saved.size_bytes, saved.digest) == (len(body), digest)
-    told: list[tuple[int, int]] = []
-    assert b"".join(store_chunks(saved, verify=True, progress=lambda *each: told.append(each))) == body
-    assert told[-1] == (len(body), len(body))
+    reported: list[tuple[int, int]] = []
+    assert b"".join(store_chunks(saved, verify=True, progress=lambda *each: reported.append(each))) == body
+    assert reported[-1] == (len(body), len(body))
     with SavedStore(snapshot) as opened:
         assert opened.txn.get(b"00299", db=opened.tables.current) == b"value" * 20
 
@@ -106,8 +106,8 @@ def test_every_flipped_byte_is_found(snapshot: Path) -> None:
             verify_snapshot(open_snapshot(bad))
 
 
-def test_every_cut_is_found(snapshot: Path) -> None:
-    """At any length. If only the checksum is cut off, the file is a plain copy, and the result says so."""
+def test_every_truncation_is_found(snapshot: Path) -> None:
+    """At any length. If only the checksum is missing, the file is a plain copy, and the result says so."""
     content = snapshot.read_bytes()
     cut = snapshot.with_name("cut.db")
     lengths = [0, 1, 31, 32, 511, 4096, 8191, *range(512 + DIGEST_BYTES, len(content), 1777)]
@@ -144,8 +144,8 @@ def test_a_data_file_is_a_plain_copy(store: Path) -> None:
         (lambda snapshot: snapshot[:-DIGEST_BYTES] + bytes(512 + DIGEST_BYTES), "are not a store of"),
     ],
 )
-def test_what_is_no_snapshot(make: Callable[[bytes], bytes], text: str, snapshot: Path) -> None:
-    """CT-20: the reader is told what it is instead, and what to do."""
+def test_error_says_what_the_file_is_instead(make: Callable[[bytes], bytes], text: str, snapshot: Path) -> None:
+    """CT-20: it also says what to do."""
     other = snapshot.with_name("other")
     other.write_bytes(make(snapshot.read_bytes()))
     with pytest.raises(CorruptionError, match=text):
@@ -160,8 +160,8 @@ def test_an_lmdb_file_of_another_program(tmp_path: Path) -> None:
         SavedStore(path)
 
 
-def test_reading_corruption_does_not_end_the_reader(snapshot: Path) -> None:
-    """Without a checksum, LMDB reads the damaged pages, and it trusts them."""
+def test_corrupt_pages_do_not_crash_the_caller(snapshot: Path) -> None:
+    """Without a checksum, LMDB reads the corrupt pages, and it trusts them."""
     content = bytearray(snapshot.read_bytes()[:-DIGEST_BYTES])
     bad = snapshot.with_name("bad.db")
     content[2 * 4096 :] = os.urandom(len(content) - 2 * 4096)
@@ -183,7 +183,7 @@ def test_reading_corruption_does_not_end_the_reader(snapshot: Path) -> None:
         (bytes(1024) + hashlib.sha256(bytes(1023)).digest(), "does not match the SHA-256"),
     ],
 )
-def test_what_came_wrong_gets_no_name(written: bytes, text: str, tmp_path: Path) -> None:
+def test_invalid_snapshot_does_not_replace_the_old_file(written: bytes, text: str, tmp_path: Path) -> None:
     """MT-11. An older backup of that name stays."""
     path = tmp_path / "backup.db"
     path.write_bytes(b"older")
@@ -197,7 +197,7 @@ def test_what_came_wrong_gets_no_name(written: bytes, text: str, tmp_path: Path)
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_a_whole_one_replaces_the_older(tmp_path: Path) -> None:
+def test_complete_snapshot_replaces_the_old_file(tmp_path: Path) -> None:
     path = tmp_path / "backup.db"
     path.write_bytes(b"older")
     writer = SnapshotWriter(path)
@@ -211,7 +211,7 @@ def test_a_whole_one_replaces_the_older(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_two_at_a_time_do_not_write_into_each_other(tmp_path: Path) -> None:
+def test_concurrent_writers_of_one_path_do_not_interfere(tmp_path: Path) -> None:
     """Such as those of two jobs that overlap."""
     path = tmp_path / "backup.db"
     first = SnapshotWriter(path)

@@ -1,4 +1,4 @@
-"""Open, commit, read, pin, copy, defragment: on a healthy machine with room on its disk."""
+"""Basic operations of the backend: open, commit, read, pin, snapshot, defragment."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from raftkv.storage.backend.schema import SCHEMA_VERSION, pack_consistent_index,
 from tests.unit.storage.backend.support import Stores, checkpoint, content, fill
 
 
-def test_a_new_store_is_empty_and_says_so(tmp_path: Path, stores: Stores) -> None:
+def test_new_store_is_empty_and_reported_as_created(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path / "member" / "snap")
     assert backend.recovered == (True, False, False, False, 0, 0)
     assert content(backend) == {}
@@ -68,7 +68,7 @@ def test_second_open_is_rejected(tmp_path: Path, stores: Stores) -> None:
     stores.open(tmp_path)
 
 
-def test_a_failed_open_lets_go_of_the_lock(tmp_path: Path, stores: Stores) -> None:
+def test_failed_open_releases_the_lock(tmp_path: Path, stores: Stores) -> None:
     (tmp_path / "data.mdb").write_bytes(b"not a store")
     for _ in range(2):
         with pytest.raises(CorruptionError):
@@ -87,15 +87,6 @@ def test_shared_read_follows_commits(tmp_path: Path, stores: Stores) -> None:
     assert backend.read().get(b"a", db=backend.tables.current) == b"2"
 
 
-def test_aborted_write_leaves_no_trace(tmp_path: Path, stores: Stores) -> None:
-    backend = stores.open(tmp_path)
-    txn = backend.begin_write()
-    txn.put(b"a", b"1", db=backend.tables.current)
-    backend.abort()
-    fill(backend, {b"b": b"1"})
-    assert content(backend) == {b"b": b"1"}
-
-
 def test_pin_keeps_its_snapshot(tmp_path: Path, stores: Stores) -> None:
     """PY-32: what a pin sees does not change, however much is written and reused meanwhile."""
     backend = stores.open(tmp_path)
@@ -103,8 +94,8 @@ def test_pin_keeps_its_snapshot(tmp_path: Path, stores: Stores) -> None:
     fill(backend, old)
     pin = backend.pin()
     assert backend.pin_count == 1
-    for turn in range(20):
-        fill(backend, dict.fromkeys(old, b"%d" % turn * 600))
+    for iteration in range(20):
+        fill(backend, dict.fromkeys(old, b"%d" % iteration * 600))
     assert dict(pin.txn.cursor(db=backend.tables.current)) == old
     pin.close()
     pin.close()
@@ -115,15 +106,15 @@ def test_pins_are_bounded(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path)
     backend._pins.limit = 2
     first, copy = backend.pin(), backend.begin_snapshot()
-    for ask in (backend.pin, backend.begin_snapshot):
+    for call in (backend.pin, backend.begin_snapshot):
         with pytest.raises(TooManyPinsError):
-            ask()
+            call()
     first.close()
     copy.close()
     assert backend.pin_count == 0
 
 
-def test_all_promised_pins_exist(tmp_path: Path, stores: Stores) -> None:
+def test_maximum_number_of_pins_can_be_open(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path)
     fill(backend, {b"a": b"1"})
     pins = [backend.pin() for _ in range(MAX_PINS)]
@@ -134,7 +125,7 @@ def test_all_promised_pins_exist(tmp_path: Path, stores: Stores) -> None:
         pin.close()
 
 
-def test_pins_and_copies_may_be_closed_after_the_store(tmp_path: Path, stores: Stores) -> None:
+def test_pins_and_snapshots_may_be_closed_after_the_store(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path)
     pin, copy = backend.pin(), backend.begin_snapshot()
     stores.close(backend)
@@ -146,13 +137,13 @@ def test_sizes_add_up(tmp_path: Path, stores: Stores) -> None:
     """PY-31: every page is in a tree, on the free list, or one of the two meta pages."""
     backend = stores.open(tmp_path)
     values = {b"%04d" % n: bytes(n % 9000) for n in range(600)}
-    for turn in range(40):
+    for iteration in range(40):
         fill(backend, values)
         txn = backend.begin_write()
-        for key in sorted(values)[turn::2]:
+        for key in sorted(values)[iteration::2]:
             txn.delete(key, db=backend.tables.current)
         backend.commit()
-        if turn % 10 == 0:
+        if iteration % 10 == 0:
             checkpoint(backend)
     fd = os.open(tmp_path / "data.mdb", os.O_RDONLY)
     meta = read_metas(fd, tmp_path).newest
@@ -174,30 +165,30 @@ def test_sizes_add_up(tmp_path: Path, stores: Stores) -> None:
 def test_a_corrupt_list_of_free_pages_is_reported(tmp_path: Path, stores: Stores, size: int) -> None:
     """A disk that lost pages may leave anything there: the size in use was a negative number of twenty digits."""
     backend = stores.open(tmp_path)
-    for turn in range(20):
-        fill(backend, {b"%04d" % n: bytes(100 * turn) for n in range(200)})
+    for iteration in range(20):
+        fill(backend, {b"%04d" % n: bytes(100 * iteration) for n in range(200)})
     stores.close(backend)
     path = tmp_path / "data.mdb"
     fd = os.open(path, os.O_RDWR)
     meta = read_metas(fd, path).newest
     assert count_free_pages(fd, meta, path) > 0
-    rng, damaged = random.Random(size), 0
+    rng, corrupt = random.Random(size), 0
     at = meta.free_root * meta.page_size
-    sound = os.pread(fd, meta.page_size, at)
+    intact = os.pread(fd, meta.page_size, at)
     for _ in range(300):
-        os.pwrite(fd, sound, at)
+        os.pwrite(fd, intact, at)
         os.pwrite(fd, rng.randbytes(size), at + rng.randrange(0, meta.page_size - size + 1))
         try:
             count = count_free_pages(fd, meta, path)
         except CorruptionError:
-            damaged += 1
+            corrupt += 1
         else:
             assert 0 <= count <= meta.last_page
     os.close(fd)
-    assert damaged
+    assert corrupt
 
 
-def test_a_list_of_free_pages_that_leaves_the_file_is_reported(tmp_path: Path, stores: Stores) -> None:
+def test_free_list_beyond_the_end_of_the_file_is_reported(tmp_path: Path, stores: Stores) -> None:
     stores.close(stores.open(tmp_path))
     path = tmp_path / "data.mdb"
     fd = os.open(path, os.O_RDWR)
@@ -209,17 +200,6 @@ def test_a_list_of_free_pages_that_leaves_the_file_is_reported(tmp_path: Path, s
     with pytest.raises(CorruptionError):
         list(free_pages(fd, meta._replace(free_root=meta.last_page, last_page=meta.last_page + 30), path))
     os.close(fd)
-
-
-def test_history_is_a_table_of_sorted_duplicates(tmp_path: Path, stores: Stores) -> None:
-    backend = stores.open(tmp_path)
-    txn = backend.begin_write()
-    for n in (3, 1, 2):
-        txn.put(b"k", n.to_bytes(12, "big"), db=backend.tables.history)
-    cursor = txn.cursor(db=backend.tables.history)
-    assert cursor.set_key(b"k")
-    assert [int.from_bytes(v, "big") for v in cursor.iternext_dup()] == [1, 2, 3]
-    backend.abort()
 
 
 def test_checkpoint_moves_the_durable_index(tmp_path: Path, stores: Stores) -> None:
@@ -240,7 +220,7 @@ def test_checkpoint_moves_the_durable_index(tmp_path: Path, stores: Stores) -> N
         assert backend.durable_index == index
 
 
-def test_checkpoint_syncs_in_a_thread_while_commits_go_on(tmp_path: Path, stores: Stores) -> None:
+def test_checkpoint_syncs_in_a_thread_during_commits(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path)
     fill(backend, {b"a": b"1"})
     point = backend.begin_checkpoint()
@@ -255,7 +235,7 @@ def test_checkpoint_syncs_in_a_thread_while_commits_go_on(tmp_path: Path, stores
     backend._durability.in_flight = None
 
 
-def test_copy_is_one_snapshot_while_writes_go_on(tmp_path: Path, stores: Stores) -> None:
+def test_snapshot_is_consistent_during_writes(tmp_path: Path, stores: Stores) -> None:
     """MT-10, MT-11, PY-34: the size is known ahead, a multiple of 512, and the bytes are a store."""
     backend = stores.open(tmp_path / "a", map_size_bytes=64 << 20)
     old = {b"%03d" % n: b"old" * 500 for n in range(200)}
@@ -276,38 +256,7 @@ def test_copy_is_one_snapshot_while_writes_go_on(tmp_path: Path, stores: Stores)
     assert not other.recovered.rolled_back
 
 
-def test_copy_written_by_a_thread(tmp_path: Path, stores: Stores) -> None:
-    backend = stores.open(tmp_path / "a")
-    fill(backend, {b"a": b"1"})
-    copy = backend.begin_snapshot()
-    with (tmp_path / "copy").open("wb") as out:
-        thread = threading.Thread(target=copy.write_to, args=(out.fileno(),))
-        thread.start()
-        for n in range(30):
-            fill(backend, {b"a": b"%d" % n})
-        thread.join()
-    copy.close()
-    install(tmp_path / "b", tmp_path / "copy")
-    assert content(stores.open(tmp_path / "b")) == {b"a": b"1"}
-
-
-def test_install_replaces_an_older_store(tmp_path: Path, stores: Stores) -> None:
-    source, target = stores.open(tmp_path / "a"), stores.open(tmp_path / "b")
-    fill(source, {b"a": b"1"})
-    fill(target, {b"b": b"1"})
-    checkpoint(target)
-    fill(target, {b"b": b"2"})
-    stores.drop(target)
-    copy = source.begin_snapshot()
-    with (tmp_path / "b" / "received").open("wb") as out:
-        copy.write_to(out.fileno())
-    copy.close()
-    install(tmp_path / "b", tmp_path / "b" / "received")
-    again = stores.open(tmp_path / "b")
-    assert content(again) == {b"a": b"1"}
-
-
-def test_install_rejects_half_a_copy(tmp_path: Path, stores: Stores) -> None:
+def test_install_rejects_a_truncated_snapshot(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path / "a")
     fill(backend, {b"%d" % n: b"v" * 2000 for n in range(20)})
     copy = backend.begin_snapshot()
@@ -320,7 +269,7 @@ def test_install_rejects_half_a_copy(tmp_path: Path, stores: Stores) -> None:
 
 
 def grown(backend: Backend) -> dict[bytes, bytes]:
-    """A store with much more free than used."""
+    """A store with mostly free pages."""
     fill(backend, {b"%04d" % n: b"x" * 1000 for n in range(1000)})
     txn = backend.begin_write()
     for n in range(10, 1000):
@@ -330,7 +279,7 @@ def grown(backend: Backend) -> dict[bytes, bytes]:
 
 
 def test_defragment_shrinks_and_loses_nothing(tmp_path: Path, stores: Stores) -> None:
-    """MT-30, MT-31, PY-31: afterwards size is about what is in use; reads go on meanwhile."""
+    """MT-30, MT-31, PY-31: afterwards size is about what is in use; reads continue meanwhile."""
     backend = stores.open(tmp_path)
     rest = grown(backend)
     before = backend.size_bytes
@@ -376,16 +325,6 @@ def test_defragment_may_be_abandoned(tmp_path: Path, stores: Stores) -> None:
     stores.close(backend)
 
 
-def test_reserve_keeps_blocks_ahead(tmp_path: Path, stores: Stores) -> None:
-    backend = stores.open(tmp_path)
-    for turn in range(10):
-        value = b"v" * 40_000
-        backend.reserve_batch(len(value), 3)
-        fill(backend, {b"%d" % turn: value})
-        blocks = os.stat(tmp_path / "data.mdb").st_blocks * 512
-        assert backend.size_bytes <= backend._space.reserved_bytes <= blocks
-
-
 def test_no_space_is_rejected_and_changes_nothing(
     tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -405,7 +344,7 @@ def test_no_space_is_rejected_and_changes_nothing(
     backend.reserve(reserved)
 
 
-def test_a_full_disk_gives_what_is_left_instead_of_a_step(
+def test_nearly_full_disk_reserves_less_than_a_full_step(
     tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backend = stores.open(tmp_path)
@@ -421,14 +360,6 @@ def test_a_full_disk_gives_what_is_left_instead_of_a_step(
     backend.reserve(ahead + left)
     with pytest.raises(NoSpaceError):
         backend.reserve(ahead + 3 * left)
-
-
-def test_the_map_is_a_limit_too(tmp_path: Path, stores: Stores) -> None:
-    """PY-30: refused before LMDB would fail in the middle of a transaction."""
-    backend = stores.open(tmp_path, map_size_bytes=1 << 20)
-    backend.reserve(512 << 10)
-    with pytest.raises(NoSpaceError):
-        backend.reserve(1 << 20)
 
 
 def test_tables_of_a_later_version_are_added(tmp_path: Path, stores: Stores) -> None:

@@ -1,4 +1,4 @@
-"""Writing dirty pages before a sync: in steps over the used part of the file; and what errors mean."""
+"""Writing dirty pages before a sync: in steps over the used part of the file, and error handling."""
 
 from __future__ import annotations
 
@@ -39,18 +39,18 @@ def test_everything_is_written_in_steps(monkeypatch: pytest.MonkeyPatch, size_by
     assert at == size_bytes
 
 
-def test_a_page_that_cannot_be_written_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_write_error_is_raised(monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel reports it only once: the sync that follows would succeed."""
     kernel = Kernel(0, errno.EIO)
     monkeypatch.setattr(module, "_sync_file_range", kernel)
-    with pytest.raises(OSError, match="Input/output error") as told:
+    with pytest.raises(OSError, match="Input/output error") as reported:
         write_back(5, 5 * STEP_BYTES)
-    assert told.value.errno == errno.EIO
+    assert reported.value.errno == errno.EIO
     assert len(kernel.calls) == 2
 
 
 @pytest.mark.parametrize("code", [errno.ENOSYS, errno.EINVAL, errno.EPERM, errno.ESPIPE])
-def test_where_it_is_not_to_be_had_the_sync_does_it_all(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
+def test_unsupported_system_call_is_ignored(monkeypatch: pytest.MonkeyPatch, code: int) -> None:
     kernel = Kernel(code)
     monkeypatch.setattr(module, "_sync_file_range", kernel)
     write_back(5, 5 * STEP_BYTES)
@@ -59,7 +59,7 @@ def test_where_it_is_not_to_be_had_the_sync_does_it_all(monkeypatch: pytest.Monk
     write_back(5, 5 * STEP_BYTES)
 
 
-def test_the_real_one(tmp_path: Path) -> None:
+def test_real_system_call(tmp_path: Path) -> None:
     """With pages changed through a map, as LMDB does; beyond the end of the file; and without a file."""
     if module._sync_file_range is None:
         pytest.skip("the C library here has no sync_file_range")

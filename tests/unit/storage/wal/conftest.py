@@ -1,7 +1,8 @@
-"""The tests of the log check which system calls are made in which order. They need not wait for a real disk."""
+"""The WAL tests check which system calls are made in which order. They need not wait for a real disk."""
 
 import os
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -15,3 +16,8 @@ def _no_waiting_for_the_disk() -> Iterator[None]:
         patch.setattr(os, "fsync", no_wait)
         patch.setattr(os, "fdatasync", no_wait)
         yield
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> Path:
+    return tmp_path / "member" / "wal"

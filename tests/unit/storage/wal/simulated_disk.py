@@ -1,4 +1,4 @@
-"""Simulates a disk and its page cache for one directory, below the system calls of the log.
+"""Simulates a disk and its page cache for one directory, below the system calls of the WAL.
 
 Reads always return what was written last. A power failure shows what is on the disk: each sector written since the last
 sync may be lost, and so may each directory change since the last sync of the directory. A sync may fail. As on Linux,
@@ -22,7 +22,7 @@ SECTOR = 512
 
 
 class PowerCut(BaseException):
-    """The machine is off. This is not an Exception, so that no code of the log can catch it."""
+    """The machine is off. This is not an Exception, so that no WAL code can catch it."""
 
 
 class SimulatedDisk:
@@ -33,7 +33,7 @@ class SimulatedDisk:
         self._rng = rng
         self._calls_left = -1
         self.failure_rate = 0.0
-        """How many of the syncs of files fail."""
+        """The fraction of file syncs that fail."""
         self._files: dict[int, int] = {}
         """inode -> a descriptor of our own, so that a deleted file can still be read."""
         self._durable: dict[int, bytes] = {}

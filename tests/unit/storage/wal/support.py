@@ -1,4 +1,4 @@
-"""Helpers for the tests of the log: short ways to write entries, and a list that behaves like the log."""
+"""Helpers for the WAL tests: short ways to write entries, and a list that behaves like the log."""
 
 import shutil
 from pathlib import Path
@@ -27,7 +27,7 @@ def reopen(directory: Path) -> tuple[Wal, WalContents]:
 
 
 def read(directory: Path) -> WalContents:
-    """Open and close the log at once. The directory is then as after a restart."""
+    """Open and close the WAL. The directory is then as after a restart."""
     wal, contents = reopen(directory)
     wal.close()
     return contents
@@ -39,7 +39,7 @@ def save(wal: Wal, *staged: Entry, state: HardState | None = None) -> None:
 
 
 def abandon(wal: Wal) -> None:
-    """Close the files like a killed process: no SEAL, no last flush."""
+    """Close the files like a killed process: no SEAL, no final sync."""
     wal._broken = True
     wal.close()
 
@@ -78,7 +78,7 @@ class LogModel:
         del self.entries[new[0].index - self.base.index - 1 :]
         self.entries.extend(new)
 
-    def restart_behind(self, position: LogPosition) -> None:
+    def restart_after(self, position: LogPosition) -> None:
         self.base = position
         self.entries.clear()
 

@@ -38,18 +38,18 @@ from tests.unit.storage.wal.support import (
 )
 
 
-class Life:
-    """A process that uses the log at random, and keeps the states that a crash may leave."""
+class Workload:
+    """Uses the WAL at random, and tracks the states that a crash may leave."""
 
     def __init__(self, wal: Wal, model: LogModel, rng: random.Random) -> None:
         self._wal = wal
         self._rng = rng
         self.states = [deepcopy(model)]
-        """The model after each unit staged since the last sync, beginning with the last synced one."""
+        """The model after each unit staged since the last sync, starting with the last synced one."""
 
     def work(self) -> None:
         action = self._rng.choices(
-            [self._append, self._flush, self._commit, self._replace, self._maintain, self._snapshot],
+            [self._append, self._sync, self._commit, self._replace, self._maintain, self._snapshot],
             [8, 8, 3, 1, 6, 0.3],
         )[0]
         action()
@@ -94,13 +94,13 @@ class Life:
         state = self.states[-1].hard_state._replace(commit=position.index)
 
         def change(model: LogModel) -> None:
-            model.restart_behind(position)
+            model.restart_after(position)
             model.hard_state = state
 
         self._stage(change)
         self._wal.stage(state, [], position)
 
-    def _flush(self) -> None:
+    def _sync(self) -> None:
         if self._wal.sync().sync_s:
             del self.states[:-1]
 
@@ -121,37 +121,26 @@ def survivor(states: list[LogModel], contents: WalContents) -> LogModel:
     pytest.fail(f"the log came back as none of the possible states: {contents}")
 
 
-@pytest.fixture
-def directory(tmp_path: Path) -> Path:
-    return tmp_path / "wal"
-
-
-@pytest.fixture
-def patch() -> Iterator[pytest.MonkeyPatch]:
-    with pytest.MonkeyPatch.context() as patch:
-        yield patch
-
-
-def _live_until_it_ends(life: Life, wal: Wal) -> None:
+def _run_until_failure(workload: Workload, wal: Wal) -> None:
     try:
         while True:
-            life.work()
+            workload.work()
     except (PowerCut, WalIoError):
         abandon(wal)
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_every_acknowledged_state_survives(directory: Path, patch: pytest.MonkeyPatch, seed: int) -> None:
+def test_every_acknowledged_state_survives(directory: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     """RF-40, RF-47, RF-73. Several processes use the log one after the other. Each ends with a power failure or a
     failed sync, even while it opens the log."""
     rng = random.Random(seed)
-    directory.mkdir()
+    directory.mkdir(parents=True)
     disk = SimulatedDisk(directory, rng)
     if seed % 4 >= 2:
-        patch.setattr(files, "FIRST_SEGMENT_BYTES", SEGMENT_BYTES // 4)
+        monkeypatch.setattr(files, "FIRST_SEGMENT_BYTES", SEGMENT_BYTES // 4)
     create(directory).close()
     disk.synced_all()
-    disk.install(patch)
+    disk.install(monkeypatch)
     states = [LogModel()]
     disk.failure_rate = seed % 2 * 0.1
     for _ in range(8):
@@ -161,10 +150,10 @@ def test_every_acknowledged_state_survives(directory: Path, patch: pytest.Monkey
         except (PowerCut, WalIoError):
             disk.restart()
             continue
-        life = Life(wal, survivor(states, contents), rng)
-        _live_until_it_ends(life, wal)
+        workload = Workload(wal, survivor(states, contents), rng)
+        _run_until_failure(workload, wal)
         disk.restart()
-        states = life.states
+        states = workload.states
     disk.failure_rate = 0.0
     wal, contents = reopen(directory)
     wal.close()
@@ -173,7 +162,7 @@ def test_every_acknowledged_state_survives(directory: Path, patch: pytest.Monkey
 
 
 @pytest.mark.parametrize("calls", range(12))
-def test_power_failure_in_create_leaves_a_log_or_none(directory: Path, patch: pytest.MonkeyPatch, calls: int) -> None:
+def test_power_failure_in_create_leaves_a_log_or_none(directory: Path, calls: int) -> None:
     for seed in range(6):
         home = directory / str(seed)
         home.mkdir(parents=True)
@@ -243,14 +232,14 @@ def test_file_may_end_within_the_last_record(directory: Path, kept: int) -> None
     assert read(directory).torn is None
 
 
-@pytest.mark.parametrize("place", ["behind the last record", "behind the end of the file"])
+@pytest.mark.parametrize("place", ["after the last record", "after the end of the file"])
 def test_garbage_after_the_log_is_removed_and_reported(directory: Path, place: str) -> None:
     wal = create(directory)
     save(wal, entry(1))
     end = wal._offset
     abandon(wal)
     with segments(directory)[0].open("r+b") as file:
-        file.seek(end if place == "behind the last record" else SEGMENT_BYTES)
+        file.seek(end if place == "after the last record" else SEGMENT_BYTES)
         file.write(b"garbage")
     contents = read(directory)
     assert contents.entries == [entry(1)]
@@ -279,7 +268,7 @@ def _flip_each(directory: Path, file: Path, stop: int) -> Iterator[tuple[int, Wa
 
 
 def test_flipped_bit_after_a_crash_is_rejected_or_torn(directory: Path) -> None:
-    """RF-47. Before the last record, it is refused with file and offset. In the last record, it is a torn tail."""
+    """RF-47. Before the last record, it is rejected with file and offset. In the last record, it is a torn tail."""
     wal = create(directory)
     save(wal, *entries(1, 2), state=HardState(1, 1, 1))
     save(wal, *entries(3, 4), state=HardState(1, 1, 3))

@@ -1,4 +1,4 @@
-"""Full and broken disks: noticed early if possible, reported with the right error, and never tried again."""
+"""Full and broken disks: noticed early if possible, reported with the right error, and never retried."""
 
 import errno
 import os
@@ -19,7 +19,7 @@ from tests.unit.storage.wal.support import SEGMENT_BYTES, create, entry, flip, r
 
 @contextmanager
 def file_size_limit(size_bytes: int) -> Iterator[None]:
-    """Limit the size of files in this process. The kernel then refuses writes as on a full disk."""
+    """Limit the size of files in this process. The kernel then rejects writes as on a full disk."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size_bytes, hard))
     try:
@@ -33,11 +33,6 @@ def failing(number: int) -> "object":
         raise OSError(number, os.strerror(number))
 
     return fail
-
-
-@pytest.fixture
-def directory(tmp_path: Path) -> Path:
-    return tmp_path / "wal"
 
 
 def test_full_disk_is_noticed_while_the_current_segment_has_space(
@@ -56,13 +51,13 @@ def test_full_disk_is_noticed_while_the_current_segment_has_space(
         assert index > 5
         # The reserve still has space for a term, a vote, and the entry that raises the alarm.
         save(wal, entry(index + 1, data=bytes(200)), state=HardState(1, 1, 0))
-        # The log does not try again until it is told that there may be space.
+        # The log does not retry until it is notified that there may be space.
         assert not wal.maintain()
     assert not wal.maintain()
     assert wal.preallocate_failed
-    assert wal.disk_has_space(), "a limit of its own is nothing that the file system knows"
+    assert wal.disk_has_space(), "the file system does not know about the rlimit"
     wal.retry_preallocation()
-    assert wal.preallocate_failed, "until a try has shown otherwise"
+    assert wal.preallocate_failed, "until an attempt succeeds"
     wal.maintain()
     assert not wal.preallocate_failed
     assert wal.available_bytes > SEGMENT_BYTES - 1000
@@ -71,7 +66,7 @@ def test_full_disk_is_noticed_while_the_current_segment_has_space(
 
 
 @pytest.mark.parametrize("call", ["pwritev", "fdatasync"])
-def test_full_disk_after_the_reservation_is_no_failure_of_the_log(
+def test_full_disk_after_the_reservation_does_not_stop_the_wal(
     directory: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
     """ZFS grants a reservation without reserving anything."""
@@ -94,13 +89,13 @@ def test_full_disk_after_the_reservation_is_no_failure_of_the_log(
     wal.close()
 
 
-@pytest.mark.parametrize(("free_blocks", "has_room"), [(1, True), (0, False)])
-def test_disk_has_room_needs_space_for_a_whole_segment(
-    directory: Path, monkeypatch: pytest.MonkeyPatch, free_blocks: int, has_room: bool
+@pytest.mark.parametrize(("free_blocks", "has_space"), [(1, True), (0, False)])
+def test_disk_has_space_needs_a_whole_segment(
+    directory: Path, monkeypatch: pytest.MonkeyPatch, free_blocks: int, has_space: bool
 ) -> None:
     wal = create(directory)
     monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_bavail=free_blocks, f_frsize=SEGMENT_BYTES))
-    assert wal.disk_has_space() is has_room
+    assert wal.disk_has_space() is has_space
     wal.close()
 
 
@@ -147,7 +142,7 @@ def test_full_disk_at_a_new_segment_stops_the_log(directory: Path) -> None:
 
 
 def test_torn_tail_is_removed_on_a_full_disk(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A full XFS refuses to reserve blocks even if the file has them. Writing to them works."""
+    """A full XFS rejects to reserve blocks even if the file has them. Writing to them works."""
     wal = create(directory)
     save(wal, entry(1))
     offset = wal._offset
@@ -173,7 +168,7 @@ def test_full_disk_at_creation(directory: Path) -> None:
 
 
 @pytest.mark.parametrize("call", ["fdatasync", "pwritev"])
-def test_failed_flush_is_never_tried_again(directory: Path, monkeypatch: pytest.MonkeyPatch, call: str) -> None:
+def test_failed_sync_is_never_retried(directory: Path, monkeypatch: pytest.MonkeyPatch, call: str) -> None:
     """RF-73. After a failed fdatasync, the kernel may report success although the data is lost."""
     wal = create(directory)
     save(wal, entry(1))

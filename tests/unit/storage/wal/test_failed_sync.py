@@ -19,11 +19,6 @@ SEEDS = range(8)
 
 
 @pytest.fixture
-def directory(tmp_path: Path) -> Path:
-    return tmp_path / "wal"
-
-
-@pytest.fixture
 def attach(directory: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[int], SimulatedDisk]]:
     """Consider everything in the directory durable, and simulate the disk from now on."""
     disks: list[SimulatedDisk] = []

@@ -64,7 +64,7 @@ def test_each_segment_is_twice_as_large_up_to_the_usual_size(directory: Path, re
 
 
 def test_next_segment_is_ready_before_it_is_needed(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No flush has to wait for disk space, neither while segments grow nor later."""
+    """No sync has to wait for disk space, neither while segments grow nor later."""
     wal = create(directory, segment_bytes=LARGEST_BYTES)
     _maintain(wal)
     reserve = os.posix_fallocate
@@ -114,7 +114,7 @@ def test_unit_that_is_too_large_for_the_next_segment(directory: Path, size: int,
     assert (contents.entries[0], contents.last.index) == (large, index - 1)
 
 
-def _no_room_beside(directory: Path, reserve: Callable[[int, int, int], None]) -> Callable[[int, int, int], None]:
+def _nearly_full_disk(directory: Path, reserve: Callable[[int, int, int], None]) -> Callable[[int, int, int], None]:
     """A disk with space for the current segment and the next one, but not for the first one as well."""
 
     def reserve_if_first_is_gone(descriptor: int, offset: int, size_bytes: int) -> None:
@@ -129,7 +129,7 @@ def test_deleting_small_segments_makes_space_on_a_full_disk(directory: Path, mon
     """They are too small to be recycled, but their space may be enough for the next segment."""
     wal = create(directory, segment_bytes=LARGEST_BYTES)
     with monkeypatch.context() as patch:
-        patch.setattr(os, "posix_fallocate", _no_room_beside(directory, reserve=os.posix_fallocate))
+        patch.setattr(os, "posix_fallocate", _nearly_full_disk(directory, reserve=os.posix_fallocate))
         index = _fill(wal, 2)
         assert wal.preallocate_failed
         wal.release_before(index)

@@ -15,15 +15,15 @@ from raftkv.storage.wal import KernelSync, Wal, WalIoError
 def kernel() -> KernelSync:
     kernel = KernelSync.open()
     if kernel is None:
-        pytest.skip("this kernel does not sync asynchronously; the log is flushed in a thread")
+        pytest.skip("this kernel does not sync asynchronously; the WAL is synced in a thread")
     return kernel
 
 
 def _wait(kernel: KernelSync) -> None:
-    assert select.select([kernel.fileno()], [], [], 30)[0], "the request did not end"
+    assert select.select([kernel.fileno()], [], [], 30)[0], "the request did not complete"
 
 
-def test_descriptor_becomes_readable_when_the_sync_has_ended(kernel: KernelSync, tmp_path: Path) -> None:
+def test_descriptor_becomes_readable_when_the_sync_completes(kernel: KernelSync, tmp_path: Path) -> None:
     with (tmp_path / "file").open("wb") as file:
         for _ in range(3):
             os.write(file.fileno(), b"data")
@@ -85,7 +85,7 @@ def _entries(wal: Wal, *data: bytes) -> None:
         wal.stage(HardState(1, 1, 0), [Entry(1, index, data=each)])
 
 
-def test_begin_flush_and_end_flush_work_like_flush(tmp_path: Path) -> None:
+def test_begin_sync_and_end_sync_work_like_sync(tmp_path: Path) -> None:
     wal = Wal.create(tmp_path / "wal", b"")
     _entries(wal, b"one", b"two")
     descriptor = wal.begin_sync()
@@ -97,7 +97,7 @@ def test_begin_flush_and_end_flush_work_like_flush(tmp_path: Path) -> None:
     assert [entry.data for entry in Wal.open(tmp_path / "wal")[1].entries] == [b"one", b"two"]
 
 
-def test_begin_flush_rejects_large_flushes_and_those_that_need_a_new_segment(tmp_path: Path) -> None:
+def test_begin_sync_declines_large_writes_that_need_a_new_segment(tmp_path: Path) -> None:
     wal = Wal.create(tmp_path / "wal", b"", segment_bytes=1 << 16)
     _entries(wal, bytes(1 << 16))
     assert wal.begin_sync() is None

@@ -1,4 +1,4 @@
-"""The public methods of the log: entries come back after a restart, and invalid logs are refused."""
+"""The public methods of the WAL: entries survive a restart, and invalid logs are rejected."""
 
 import errno
 import os
@@ -35,11 +35,6 @@ from tests.unit.storage.wal.support import (
 )
 
 
-@pytest.fixture
-def directory(tmp_path: Path) -> Path:
-    return tmp_path / "member" / "wal"
-
-
 def test_new_log_is_empty(directory: Path) -> None:
     create(directory).close()
     contents = read(directory)
@@ -48,7 +43,7 @@ def test_new_log_is_empty(directory: Path) -> None:
     assert (contents.first_index, contents.entries, contents.torn) == (1, [], None)
 
 
-def test_flushed_entries_are_there_after_a_restart(directory: Path) -> None:
+def test_synced_entries_survive_a_restart(directory: Path) -> None:
     """RF-40."""
     wal = create(directory)
     written = entries(1, 5)
@@ -75,7 +70,7 @@ def test_staged_entries_are_not_in_the_log(directory: Path) -> None:
     assert read(directory).entries == [entry(1)]
 
 
-def test_close_flushes_and_may_be_called_twice(directory: Path) -> None:
+def test_close_syncs_and_is_idempotent(directory: Path) -> None:
     wal = create(directory)
     wal.stage(None, [entry(1)])
     wal.close()
@@ -130,7 +125,7 @@ def test_log_with_several_segments(directory: Path) -> None:
     assert contents.hard_state == HardState(1, 1, 97)
 
 
-def test_one_flush_may_fill_several_segments(directory: Path) -> None:
+def test_one_sync_may_fill_several_segments(directory: Path) -> None:
     wal = create(directory)
     for first in range(1, 100, 3):
         wal.stage(None, entries(first, first + 2, size=100))
@@ -278,7 +273,7 @@ def test_old_data_of_a_recycled_segment_never_reappears(directory: Path) -> None
 
 
 @pytest.mark.parametrize("is_reserved", [False, True], ids=["no next file", "next file without zeros"])
-def test_two_segments_that_are_released_at_once_are_both_used_again(directory: Path, is_reserved: bool) -> None:
+def test_two_segments_released_together_are_both_recycled(directory: Path, is_reserved: bool) -> None:
     def write_until(segment_count: int) -> None:
         while wal.segment_count < segment_count:
             save(wal, entry(wal._last.index + 1, data=bytes(100)))
@@ -303,7 +298,7 @@ def test_two_segments_that_are_released_at_once_are_both_used_again(directory: P
     assert contents.entries == [entry(index, data=bytes(100)) for index in range(contents.first_index, last + 1)]
 
 
-def test_stage_and_flush_from_two_threads_lose_nothing(directory: Path) -> None:
+def test_stage_and_sync_from_two_threads_lose_nothing(directory: Path) -> None:
     wal = create(directory, segment_bytes=1 << 20, unsafe_no_fsync=True)
     total = 5000
     done = threading.Event()
@@ -350,7 +345,7 @@ def test_next_segment_is_prepared_in_steps_and_then_used(directory: Path) -> Non
     assert read(directory).last.index == 2
 
 
-# -- what is refused -----------------------------------------------------------------------------------------
+# -- invalid logs --------------------------------------------------------------------------------------------
 
 
 def test_missing_log_is_an_error(directory: Path) -> None:
@@ -370,7 +365,7 @@ def test_missing_log_is_an_error(directory: Path) -> None:
 def test_a_log_whose_directory_cannot_be_listed_is_not_missing(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A new log would be made beside it."""
+    """A second WAL would be created in it."""
     create(directory).close()
 
     def fail(*_: object) -> list[str]:

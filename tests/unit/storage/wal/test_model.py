@@ -13,7 +13,7 @@ from raftkv.storage.wal import LogPosition
 from tests.unit.storage.wal.support import LogModel, abandon, create, entries, reopen
 
 
-class LogBesideList(RuleBasedStateMachine):
+class WalModel(RuleBasedStateMachine):
     """After each restart, clean or killed, the log has the same entries as the list."""
 
     def __init__(self) -> None:
@@ -32,7 +32,7 @@ class LogBesideList(RuleBasedStateMachine):
         if index:
             position = LogPosition(index, 1)
             self.wal.stage(None, [], position)
-            self.model.restart_behind(position)
+            self.model.restart_after(position)
 
     @rule(back=st.integers(0, 6), count=st.integers(1, 8), size=st.sampled_from([0, 10, 300, 2000, 5000]))
     def append(self, back: int, count: int, size: int) -> None:
@@ -63,7 +63,7 @@ class LogBesideList(RuleBasedStateMachine):
         position = LogPosition(self.model.last.index + jump, self.model.last.term + 1)
         state = self.model.hard_state._replace(commit=position.index)
         self.wal.stage(state, [], position)
-        self.model.restart_behind(position)
+        self.model.restart_after(position)
         self.model.hard_state = state
 
     @rule()
@@ -97,9 +97,9 @@ class LogBesideList(RuleBasedStateMachine):
 
     @precondition(lambda self: not self.wal.staged_bytes)
     @invariant()
-    def nothing_waits_after_a_flush(self) -> None:
+    def nothing_is_pending_after_a_sync(self) -> None:
         assert self.wal._pending == []
 
 
-TestLogBesideList = LogBesideList.TestCase
-TestLogBesideList.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestWalModel = WalModel.TestCase
+TestWalModel.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)

@@ -112,6 +112,6 @@ def test_frames_are_found_between_garbage() -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, 65_535, 65_536, 65_537, 200_000])
-def test_data_ends_behind_last_byte_that_is_not_zero(size: int) -> None:
+def test_data_ends_after_the_last_nonzero_byte(size: int) -> None:
     for end in {0, min(1, size), size // 2, max(size - 1, 0), size}:
         assert data_end(b"x".rjust(end, b"\0")[:end] + bytes(size - end)) == end

@@ -31,7 +31,7 @@ ME, ONE, TWO = 1, 2, 3
 
 
 class Member:
-    """One of three members. Its disk saves at once."""
+    """One of three members. Its disk saves immediately."""
 
     def __init__(self, *, applies: bool = True) -> None:
         self.storage = MemoryStorage(HardState(), ConfState(voters=(ME, ONE, TWO)))
@@ -56,7 +56,7 @@ class Member:
         self.storage.append(ready.entries)
         self.node.advance_append(ready)
 
-    def hear(self, kind: MessageType, sender: int = ONE, **fields: object) -> None:
+    def receive(self, kind: MessageType, sender: int = ONE, **fields: object) -> None:
         self.node.step(Message(kind, ME, sender=sender, **fields))  # type: ignore[arg-type]
         self.run()
 
@@ -64,14 +64,14 @@ class Member:
         """Leads in term 1. Another member has acknowledged its first entry."""
         self.node.campaign()
         self.run()
-        self.hear(MessageType.PRE_VOTE_RESP, term=1)
-        self.hear(MessageType.VOTE_RESP, term=1)
+        self.receive(MessageType.PRE_VOTE_RESP, term=1)
+        self.receive(MessageType.VOTE_RESP, term=1)
         self.acknowledge(1)
         assert self.node.is_leader
         self.sent.clear()
 
     def acknowledge(self, index: int) -> None:
-        self.hear(MessageType.APP_RESP, term=1, index=index)
+        self.receive(MessageType.APP_RESP, term=1, index=index)
 
     def may_change(self) -> bool:
         return self.node.can_change_conf
@@ -119,7 +119,7 @@ def test_change_is_possible_once_the_last_one_is_applied() -> None:
     """RF-60. A new leader first applies everything in its log, since there may be a change in it (thesis §4.1)."""
     member = Member(applies=False)
     member.lead()
-    assert member.may_change(), "nothing lay in its log before its first entry"
+    assert member.may_change(), "its log was empty before its first entry"
     member.node.propose_conf_change(ConfChange((ConfChangeSingle(ConfChangeType.ADD_LEARNER, 9),)))
     member.run()
     assert not member.may_change()
@@ -150,7 +150,7 @@ def test_no_other_change_in_a_joint_configuration() -> None:
 
 
 @pytest.mark.parametrize("proposes", [False, True])
-def test_a_new_commit_index_is_sent_once_and_at_once(proposes):
+def test_new_commit_index_is_sent_once_and_immediately(proposes):
     """With new entries in the same Ready, their append carries it."""
     member = Member()
     member.lead()
@@ -201,7 +201,7 @@ def test_a_change_that_is_applied_while_a_snapshot_is_saved_does_not_take_effect
     member = Member(applies=False)
     add = ConfChange((ConfChangeSingle(ConfChangeType.ADD_VOTER, 4),))
     entry = Entry(1, 1, EntryType.CONF_CHANGE, encode_conf_change(add))
-    member.hear(MessageType.APP, term=1, entries=[entry], commit=1)
+    member.receive(MessageType.APP, term=1, entries=[entry], commit=1)
     conf = ConfState(voters=(ME, ONE, TWO))
     member.node.step(Message(MessageType.SNAP, ME, sender=ONE, term=1, snapshot=Snapshot(40, 1, conf)))
     ready = member.node.ready()
@@ -215,7 +215,7 @@ def test_ignored_snapshot_is_not_pending() -> None:
     """It is older than the commit index, comes from an old leader, or does not have this member."""
     for index, term, voters in ((0, 3, (ME, ONE)), (40, 2, (ME, ONE)), (40, 3, (ONE, TWO))):
         member = Member()
-        member.hear(MessageType.HEARTBEAT, term=3)
+        member.receive(MessageType.HEARTBEAT, term=3)
         member.node.step(
             Message(MessageType.SNAP, ME, sender=ONE, term=term, snapshot=Snapshot(index, 1, ConfState(voters=voters)))
         )

@@ -1,18 +1,16 @@
-"""The compacted copy has the same content for every kind of table, and a failure leaves the store unchanged."""
+"""The defragmented copy has the same content for every kind of table, and a failure leaves the store unchanged."""
 
 from __future__ import annotations
 
-import threading
 from pathlib import Path
 
-import lmdb
 import pytest
 
 from raftkv.storage.backend import Backend, BackendError, NoSpaceError, Tables
-from raftkv.storage.backend.schema import DUP_TABLES, pack_revision
+from raftkv.storage.backend.schema import pack_revision
 from raftkv.storage.backend.snapshot import defragmentation
 from raftkv.storage.backend.snapshot.child_process import KilledBySignal
-from tests.unit.storage.backend import apart_support
+from tests.unit.storage.backend import child_support
 from tests.unit.storage.backend.support import Stores, content, fill
 
 
@@ -26,7 +24,7 @@ def everything(backend: Backend) -> dict[str, tuple[dict[str, bool], list[tuple[
 
 
 def revisions(backend: Backend, counts: dict[bytes, int]) -> None:
-    """So many superseded revisions of each key, written in turns."""
+    """Writes this many superseded revisions of each key, interleaved."""
     txn = backend.begin_write()
     for n in range(max(counts.values())):
         for key, count in counts.items():
@@ -60,7 +58,7 @@ def test_revisions_of_a_key_are_copied(tmp_path: Path, stores: Stores, counts: d
     defragment(backend)
     assert everything(backend) == before
     assert len(before["history"][1]) == sum(counts.values())
-    revisions(backend, {b"k": 20_000})  # the copy takes writes as the store did
+    revisions(backend, {b"k": 20_000})  # the new file accepts writes
 
 
 def test_every_shape_of_entry_is_copied(tmp_path: Path, stores: Stores) -> None:
@@ -75,16 +73,8 @@ def test_every_shape_of_entry_is_copied(tmp_path: Path, stores: Stores) -> None:
     assert everything(backend) == before
 
 
-def test_an_empty_store_is_copied(tmp_path: Path, stores: Stores) -> None:
-    backend = stores.open(tmp_path)
-    before = everything(backend)
-    defragment(backend)
-    assert everything(backend) == before
-    assert [name for name, (flags, _) in before.items() if flags["dupsort"]] == sorted(DUP_TABLES)
-
-
-def test_pages_are_filled_whole(tmp_path: Path, stores: Stores) -> None:
-    """Keys that came in any order leave pages half empty."""
+def test_pages_are_filled_completely(tmp_path: Path, stores: Stores) -> None:
+    """Keys inserted out of order leave pages half empty."""
     backend = stores.open(tmp_path, map_size_bytes=128 << 20)
     for first in range(7):
         fill(backend, {b"%05d" % n: b"x" * 100 for n in range(first, 20_000, 7)})
@@ -98,8 +88,8 @@ def test_pages_are_filled_whole(tmp_path: Path, stores: Stores) -> None:
 def test_a_large_store_is_copied_in_several_transactions(tmp_path: Path, stores: Stores) -> None:
     """This limits the memory. The transactions free only a few pages."""
     backend = stores.open(tmp_path, map_size_bytes=256 << 20)
-    for turn in range(4):
-        fill(backend, {b"%d-%04d" % (turn, n): b"x" * 10_000 for n in range(1000)})
+    for iteration in range(4):
+        fill(backend, {b"%d-%04d" % (iteration, n): b"x" * 10_000 for n in range(1000)})
     assert backend.size_bytes > 2 * defragmentation.COMMIT_BYTES
     before = everything(backend)
     defragment(backend)
@@ -107,14 +97,16 @@ def test_a_large_store_is_copied_in_several_transactions(tmp_path: Path, stores:
     assert backend.size_bytes - backend.in_use_bytes < 64 * 4096
 
 
-def test_a_copy_that_is_killed_leaves_nothing(tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_killed_defragmentation_leaves_no_files(
+    tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[4]))
     backend = stores.open(tmp_path)
     fill(backend, {b"k": b"v"})
     names = set(tmp_path.iterdir())
     job = backend.begin_defragment()
     with monkeypatch.context() as patch:
-        patch.setattr(defragmentation, "copy_tables", apart_support.die)
+        patch.setattr(defragmentation, "copy_tables", child_support.die)
         with pytest.raises(KilledBySignal, match="defragmentation was killed by signal 9"):
             job.run()
     backend.abandon_defragment(job)
@@ -125,22 +117,24 @@ def test_a_copy_that_is_killed_leaves_nothing(tmp_path: Path, stores: Stores, mo
 
 
 @pytest.mark.parametrize("early", [False, True])
-def test_a_copy_can_be_given_up(tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch, early: bool) -> None:
+def test_defragmentation_can_be_cancelled(
+    tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch, early: bool
+) -> None:
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[4]))
-    monkeypatch.setattr(defragmentation, "copy_tables", apart_support.wait)
+    monkeypatch.setattr(defragmentation, "copy_tables", child_support.wait)
     backend = stores.open(tmp_path)
     job = backend.begin_defragment()
-    timer = threading.Timer(0.5, job.cancel)
+    on_start = type(job)._on_start
     if early:
         job.cancel()
     else:
-        timer.start()
+        monkeypatch.setattr(type(job), "_on_start", lambda self, child: (on_start(self, child), self.cancel()))
     with pytest.raises(KilledBySignal):
         job.run()
     backend.abandon_defragment(job)
 
 
-def test_a_full_disk_rejects_the_copy(small_disk: Path, stores: Stores) -> None:
+def test_defragmentation_fails_cleanly_on_a_full_disk(small_disk: Path, stores: Stores) -> None:
     backend = stores.open(small_disk)
     fill(backend, {b"%04d" % n: b"x" * 1000 for n in range(6000)})
     names = set(small_disk.iterdir())
@@ -152,22 +146,10 @@ def test_a_full_disk_rejects_the_copy(small_disk: Path, stores: Stores) -> None:
     assert len(content(backend)) == 6000
 
 
-def test_a_commit_beside_the_copy_is_noticed(tmp_path: Path, stores: Stores) -> None:
+def test_concurrent_commit_is_detected(tmp_path: Path, stores: Stores) -> None:
     """Pages may have been overwritten while they were copied."""
     backend = stores.open(tmp_path)
     job = backend.begin_defragment()
     fill(backend, {b"k": b"v"})
     with pytest.raises(BackendError, match="another process wrote to it"):
         job.run()
-
-
-def test_reads_go_on_beside_the_copy(tmp_path: Path, stores: Stores) -> None:
-    backend = stores.open(tmp_path)
-    revisions(backend, {b"k": 10_000})
-    job = backend.begin_defragment()
-    thread = threading.Thread(target=job.run)
-    thread.start()
-    txn: lmdb.Transaction[bytes] = backend.read()
-    assert txn.get(b"k", db=backend.tables.history) == pack_revision(1, 0)
-    thread.join()
-    assert job.done

@@ -16,17 +16,17 @@ def die(*_arguments: str) -> None:
 
 def fail(kind: str) -> None:
     raise {
-        "full": NoSpaceError("no room"),
-        "damaged": CorruptionError(Path("/a/file"), "partially_applied", "mend it"),
-        "refused": PermissionError(errno.EACCES, "Permission denied", "/a/file"),
+        "full": NoSpaceError("disk full"),
+        "corrupt": CorruptionError(Path("/a/file"), "torn", "repair it"),
+        "denied": PermissionError(errno.EACCES, "Permission denied", "/a/file"),
         "memory": MemoryError(),
         "bug": ValueError("a mistake\nof two lines"),
         "other": BackendError("something else"),
     }[kind]
 
 
-def tell_and_wait(fd: str) -> None:
-    """Writes a byte, then waits for ever."""
+def notify_and_wait(fd: str) -> None:
+    """Writes a byte, then waits forever."""
     os.write(int(fd), b"1")
     wait()
 

@@ -1,4 +1,4 @@
-"""Functions in a child process: their errors come back, and no child is left over."""
+"""Functions in a child process: their errors reach the parent, and no child is orphaned."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 from raftkv.storage.backend import BackendError, CorruptionError, NoSpaceError
 from raftkv.storage.backend.snapshot.child_process import KilledBySignal, run_in_child
-from tests.unit.storage.backend import apart_support
+from tests.unit.storage.backend import child_support
 
 
 @pytest.fixture(autouse=True)
@@ -22,44 +22,44 @@ def _importable(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("kind", "expected", "text"),
     [
-        ("full", NoSpaceError, "^no room$"),
-        ("damaged", CorruptionError, "^/a/file: torn; mend it$"),
-        ("refused", PermissionError, "Permission denied: '/a/file'"),
+        ("full", NoSpaceError, "^disk full$"),
+        ("corrupt", CorruptionError, "^/a/file: torn; repair it$"),
+        ("denied", PermissionError, "Permission denied: '/a/file'"),
         ("bug", BackendError, "the process for a test failed: of two lines"),
         ("other", BackendError, "^something else$"),
     ],
 )
-def test_errors_come_back_as_what_they_were(kind: str, expected: type[Exception], text: str) -> None:
+def test_errors_keep_their_class_and_message(kind: str, expected: type[Exception], text: str) -> None:
     with pytest.raises(expected, match=text) as raised:
-        run_in_child("a test", apart_support.fail, kind)
+        run_in_child("a test", child_support.fail, kind)
     assert type(raised.value) is expected
 
 
-def test_too_little_memory_is_no_corruption() -> None:
+def test_out_of_memory_is_not_reported_as_corruption() -> None:
     with pytest.raises(OSError, match="Cannot allocate memory") as raised:
-        run_in_child("a test", apart_support.fail, "memory")
+        run_in_child("a test", child_support.fail, "memory")
     assert raised.value.errno == errno.ENOMEM
 
 
-def test_a_signal_is_named() -> None:
+def test_error_names_the_signal() -> None:
     with pytest.raises(KilledBySignal, match=r"the process for a test was killed by signal 9 \(Killed\)") as raised:
-        run_in_child("a test", apart_support.die)
+        run_in_child("a test", child_support.die)
     assert raised.value.signal_number == signal.SIGKILL
 
 
-def test_the_process_ends_with_its_parent() -> None:
-    """Also if the parent is killed."""
+def test_child_exits_with_its_parent() -> None:
+    """Even if the parent is killed."""
     reader, writer = os.pipe()
     parent = os.fork()
     if parent == 0:
         try:
             os.close(reader)
-            run_in_child("a test", apart_support.tell_and_wait, str(writer), pass_fds=(writer,))
+            run_in_child("a test", child_support.notify_and_wait, str(writer), pass_fds=(writer,))
         finally:
             os._exit(99)
     os.close(writer)
     assert os.read(reader, 1) == b"1"
     os.kill(parent, signal.SIGKILL)
     os.waitpid(parent, 0)
-    assert os.read(reader, 1) == b""  # comes when the last process that could write has ended
+    assert os.read(reader, 1) == b""  # EOF: the last process with the write end has exited
     os.close(reader)
