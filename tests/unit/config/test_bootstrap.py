@@ -1,4 +1,4 @@
-"""The checks of a first start (F-65, F-70), and the messages to systemd (F-09)."""
+"""The checks of a first start (F-65, F-70), and systemd notifications (F-09)."""
 
 import socket
 from pathlib import Path
@@ -35,7 +35,7 @@ def config(members: str, advertised: str) -> Config:
         ("a=http://10.0.0.1:1,a=http://10.0.0.2:1", "http://10.0.0.2:1,http://db1.example:1"),
     ],
 )
-def test_cluster_agrees_with_the_member(members: str, advertised: str) -> None:
+def test_initial_cluster_matches_advertised_urls(members: str, advertised: str) -> None:
     """F-65."""
     verify_bootstrap(config(members, advertised), resolver)
 
@@ -51,7 +51,7 @@ def test_cluster_agrees_with_the_member(members: str, advertised: str) -> None:
         ("a=unix://x", "unix://y"),
     ],
 )
-def test_cluster_contradicts_the_member(members: str, advertised: str) -> None:
+def test_initial_cluster_that_contradicts_advertised_urls_is_rejected(members: str, advertised: str) -> None:
     """F-65."""
     with pytest.raises(ConfigError, match="--initial-cluster gives member 'a' the URLs"):
         verify_bootstrap(config(members, advertised), resolver)
@@ -59,29 +59,29 @@ def test_cluster_contradicts_the_member(members: str, advertised: str) -> None:
 
 @pytest.mark.parametrize("more", [(), ("--discovery-srv=example.com",)])
 def test_a_new_member_needs_a_name(more: tuple[str, ...]) -> None:
-    """As in etcd. A member without one counts as not started, for ever."""
+    """As in etcd. A member without a name would count as unstarted forever."""
     with pytest.raises(ConfigError, match="--name is empty"):
         verify_bootstrap(load(["--name=", *more], {}), resolver)
 
 
-def test_cluster_does_not_name_the_member() -> None:
+def test_initial_cluster_without_this_member_is_rejected() -> None:
     """F-65."""
     with pytest.raises(ConfigError) as caught:
         verify_bootstrap(config("b=http://h:1,c=http://i:1", "http://h:1"), resolver)
-    assert caught.value.text == "--initial-cluster names b, c, but not this member, 'a'"
+    assert caught.value.text == "--initial-cluster lists b, c, but not this member, 'a'"
 
 
 def test_members_from_discovery_are_not_checked() -> None:
     verify_bootstrap(load(["--discovery-srv=example.org"], {}, unsupported={}), resolver)
 
 
-def test_resolving() -> None:
+def test_resolve_returns_no_addresses_for_invalid_names() -> None:
     assert resolve("127.0.0.1") == {"127.0.0.1"}
     assert resolve("no such name") == frozenset()
     assert resolve("fe80::1%\udcff") == frozenset()  # an argument that is not UTF-8
 
 
-def test_data_means_a_log_segment(tmp_path: Path) -> None:
+def test_only_a_wal_segment_counts_as_data(tmp_path: Path) -> None:
     """F-70: an empty volume, even with lost+found, has no data."""
     member = load([f"--data-dir={tmp_path}"], {})
     assert not member.has_data()
@@ -91,7 +91,7 @@ def test_data_means_a_log_segment(tmp_path: Path) -> None:
     assert member.has_data()
 
 
-def test_systemd_is_told(tmp_path: Path) -> None:
+def test_systemd_is_notified(tmp_path: Path) -> None:
     """F-09."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         path = str(tmp_path / "notify")
@@ -113,5 +113,5 @@ def test_systemd_with_an_abstract_socket() -> None:
 @pytest.mark.parametrize(
     "environ", [{}, {"NOTIFY_SOCKET": ""}, {"NOTIFY_SOCKET": "/no/such/socket"}, {"NOTIFY_SOCKET": "x"}]
 )
-def test_without_systemd(environ: dict[str, str]) -> None:
+def test_notify_returns_false_without_systemd(environ: dict[str, str]) -> None:
     assert not notify(READY, environ)

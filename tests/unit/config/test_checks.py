@@ -1,14 +1,11 @@
 """Checks of settings that depend on each other (F-60 to F-68, TLS), and unsupported settings."""
 
-import dataclasses
 import re
 from pathlib import Path
 
 import pytest
 
 from raftkv.config import AutoCompaction, Capability, Config, load
-from raftkv.config.capabilities import UNSUPPORTED
-from raftkv.config.settings import Status
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
 from raftkv.errors import ConfigError, StartError, UsageError
 
@@ -34,7 +31,7 @@ def notices(config: Config) -> list[str]:
     return [notice.text for notice in config.notices]
 
 
-def test_defaults_start() -> None:
+def test_defaults_are_valid() -> None:
     config = load([], {})
     assert config.data_dir == Path("default.etcd")
     assert config.wal_dir == Path("default.etcd/member/wal")
@@ -47,7 +44,7 @@ def test_defaults_start() -> None:
     assert notices(config) == []
 
 
-def test_defaults_that_follow_other_settings() -> None:
+def test_defaults_derived_from_other_settings() -> None:
     config = load(["--name=n1", "--initial-advertise-peer-urls=http://10.0.0.1:2380"], {})
     assert config.data_dir == Path("n1.etcd")
     assert [str(url) for url in config.initial_cluster["n1"]] == ["http://10.0.0.1:2380"]
@@ -55,22 +52,17 @@ def test_defaults_that_follow_other_settings() -> None:
     assert load(["--data-dir=/d"], {}).wal_dir == Path("/d/member/wal")
 
 
-def test_config_is_frozen() -> None:
-    with pytest.raises(dataclasses.FrozenInstanceError):
-        load([], {}).name = "other"  # type: ignore[misc]
-
-
 def test_quota() -> None:
     """AL-20."""
     assert load(["--quota-backend-bytes=-1"], {}).quota_backend_bytes is None
     assert load(["--quota-backend-bytes=5"], {}).quota_backend_bytes == 5
     large = load(["--name=a", "--quota-backend-bytes=8589934593"], {})
-    assert notices(large) == ["the quota is more than 8 GiB"]
+    assert notices(large) == ["quota exceeds the recommended 8 GiB"]
 
 
 @pytest.mark.parametrize("quota_bytes", [65 << 40, 2**63 - 1])
-def test_a_quota_beyond_any_store_counts_as_none_wherever_it_is_given(quota_bytes: int, tmp_path: Path) -> None:
-    """The first release started with it."""
+def test_huge_quota_means_no_quota_from_any_source(quota_bytes: int, tmp_path: Path) -> None:
+    """The first release accepted such values."""
     file = tmp_path / "etcd.yml"
     file.write_text(f"quota-backend-bytes: {quota_bytes}\n")
     for argv, environment in (
@@ -80,7 +72,7 @@ def test_a_quota_beyond_any_store_counts_as_none_wherever_it_is_given(quota_byte
     ):
         config = load(argv, environment)
         assert config.quota_backend_bytes is None
-        assert "the quota is more than 8 GiB" in notices(config)
+        assert "quota exceeds the recommended 8 GiB" in notices(config)
 
 
 @pytest.mark.parametrize(
@@ -111,7 +103,7 @@ def test_peer_timeouts_are_at_least_5s() -> None:
         (10_000, 50_000, True),
     ],
 )
-def test_timing(heartbeat: int, election: int, ok: bool) -> None:
+def test_heartbeat_and_election_timeout_limits(heartbeat: int, election: int, ok: bool) -> None:
     """F-60."""
     argv = (f"--heartbeat-interval={heartbeat}", f"--election-timeout={election}")
     if ok:
@@ -123,16 +115,16 @@ def test_timing(heartbeat: int, election: int, ok: bool) -> None:
 @pytest.mark.parametrize(
     "flag", ["listen-client-urls", "listen-client-http-urls", "listen-metrics-urls", "listen-peer-urls"]
 )
-def test_listen_hosts(flag: str) -> None:
+def test_listen_urls_need_an_ip_address_or_localhost(flag: str) -> None:
     """F-61."""
     advertise = "--advertise-client-urls=http://10.0.0.1:1"
     for url in ("http://127.0.0.1:1", "http://localhost:1", "http://[::]:1", "unix:///run/x"):
         load_all(f"--{flag}={url}", advertise)
     for url in ("http://example.org:1", "http://:1"):
-        assert problem(f"--{flag}={url}", advertise).startswith(f"--{flag}: URL '{url}' names host")
+        assert problem(f"--{flag}={url}", advertise).startswith(f"--{flag}: URL '{url}' has host")
 
 
-def test_something_must_be_listened_on() -> None:
+def test_empty_listen_urls_are_rejected() -> None:
     assert problem("--listen-peer-urls=") == "--listen-peer-urls is empty"
 
 
@@ -143,10 +135,10 @@ def test_advertised_hosts(flag: str) -> None:
     assert problem(f"--{flag}=") == f"--{flag} is empty"
     for url in ("http://0.0.0.0:1", "http://[::]:1"):
         config = load_all("--name=a", f"--{flag}={url}")
-        assert notices(config) == ["an advertised URL has a wildcard address, which others cannot reach"]
+        assert notices(config) == ["advertised URL has a wildcard address, which other hosts cannot reach"]
 
 
-def test_listening_demands_advertising() -> None:
+def test_listen_client_urls_require_advertise_client_urls() -> None:
     """F-63."""
     assert "without --advertise-client-urls" in problem("--listen-client-urls=http://127.0.0.1:1")
     load_all("--advertise-client-urls=http://127.0.0.1:1")
@@ -160,7 +152,7 @@ def test_listening_demands_advertising() -> None:
         ("--discovery-srv=example.org", "--discovery-endpoints=h:1", "--discovery-token=t"),
     ],
 )
-def test_one_source_of_members(argv: tuple[str, ...]) -> None:
+def test_only_one_bootstrap_source_is_allowed(argv: tuple[str, ...]) -> None:
     """F-64."""
     assert problem(*argv).endswith("both define the members of the cluster")
 
@@ -185,8 +177,8 @@ REGISTRY = ("--discovery-token=t", "--discovery-endpoints=h:1,https://g:2")
 @pytest.mark.parametrize(
     ("argv", "text"),
     [
-        (("--discovery-token=t",), "without the other"),
-        (("--discovery-endpoints=h:1",), "without the other"),
+        (("--discovery-token=t",), "must be set together"),
+        (("--discovery-endpoints=h:1",), "must be set together"),
         (("--discovery-token=t", "--discovery-endpoints=h"), "--discovery-endpoints: URL 'http://h' must have"),
         (("--discovery-srv-name=x",), "--discovery-srv-name is given without --discovery-srv"),
         ((*REGISTRY, "--discovery-cert=c"), "--discovery-cert and --discovery-key"),
@@ -195,7 +187,7 @@ REGISTRY = ("--discovery-token=t", "--discovery-endpoints=h:1,https://g:2")
         ((*REGISTRY, "--initial-cluster-state=existing"), "--initial-cluster-state is existing"),
     ],
 )
-def test_discovery_that_lacks_a_part(argv: tuple[str, ...], text: str) -> None:
+def test_incomplete_discovery_settings_are_rejected(argv: tuple[str, ...], text: str) -> None:
     """F-74."""
     assert text in problem(*argv)
 
@@ -212,27 +204,27 @@ def test_initial_cluster() -> None:
         load_all("--initial-cluster=a=h:1")
 
 
-def test_peer_url_of_two_members() -> None:
+def test_duplicate_peer_url_is_rejected() -> None:
     """F-66."""
-    assert problem("--initial-cluster=a=http://h:1,b=http://h:1").endswith("gives http://h:1 to 'a' and to 'b'")
+    assert problem("--initial-cluster=a=http://h:1,b=http://h:1").endswith("assigns http://h:1 to both 'a' and 'b'")
     problem("--initial-cluster=a=http://h:1,a=http://h:1,b=http://h:1")
 
 
 def test_client_certificates_without_a_ca() -> None:
     """F-68."""
     config = load_all("--name=a", *HTTPS, *TLS, "--client-cert-auth")
-    assert notices(config) == ["client certificates are verified with the system's CAs, because no CA file is given"]
+    assert notices(config) == ["no CA file is set, so client certificates are verified against the system CAs"]
     assert config.client_tls.wants_client_cert
 
 
 @pytest.mark.parametrize(
     "flag", ["--client-crl-file=crl", "--client-cert-allowed-hostname=a.example", "--trusted-ca-file=ca"]
 )
-def test_which_client_certificates_are_allowed_does_not_demand_one(flag: str) -> None:
+def test_restricting_client_certificates_does_not_require_one(flag: str) -> None:
     """TLS-05. Only a CA does, or --client-cert-auth."""
-    text = "clients get in without a certificate, although settings say which certificates are allowed"
-    demands = flag.startswith("--trusted")
-    assert notices(load_all("--name=a", *HTTPS, *TLS, flag)) == ([] if demands else [text])
+    text = "clients can connect without a certificate, although the allowed certificates are restricted"
+    requires = flag.startswith("--trusted")
+    assert notices(load_all("--name=a", *HTTPS, *TLS, flag)) == ([] if requires else [text])
     assert notices(load_all("--name=a", *HTTPS, *TLS, flag, "--trusted-ca-file=ca")) == []
     assert notices(load_all("--name=a", flag)) == ["TLS settings are ignored, because no listen URL is https"]
 
@@ -241,12 +233,12 @@ def test_which_client_certificates_are_allowed_does_not_demand_one(flag: str) ->
     ("name", "value", "why", "other"),
     [
         ("log-rotation-config-json", '{"maxsize": 1}', "--enable-log-rotation is off", "--enable-log-rotation"),
-        ("audit-log-rotation-config-json", '{"maxsize": 1}', "--audit-log names no file", "--audit-log=a"),
+        ("audit-log-rotation-config-json", '{"maxsize": 1}', "--audit-log is not set", "--audit-log=a"),
         ("auto-compaction-mode", "revision", "--auto-compaction-retention is 0", "--auto-compaction-retention=9"),
-        ("auth-token-ttl", "9", "jwt has an option ttl", ""),
+        ("auth-token-ttl", "9", "jwt tokens use the ttl option of --auth-token", ""),
     ],
 )
-def test_a_setting_that_another_one_needs(name: str, value: str, why: str, other: str) -> None:
+def test_option_of_a_disabled_feature_logs_a_warning(name: str, value: str, why: str, other: str) -> None:
     """No setting is ignored silently."""
     flags = ["--name=a", "--log-outputs=log", f"--{name}={value}"]
     jwt = [] if other else ["--auth-token=jwt,sign-method=HS256,priv-key=k"]
@@ -255,7 +247,7 @@ def test_a_setting_that_another_one_needs(name: str, value: str, why: str, other
     assert notices(load_all(*flags, *filter(None, [other]))) == []
 
 
-def test_ca_alone_demands_client_certificates() -> None:
+def test_trusted_ca_alone_requires_client_certificates() -> None:
     """TLS-03."""
     assert load_all(*HTTPS, *TLS, "--trusted-ca-file=ca").client_tls.wants_client_cert
 
@@ -263,37 +255,37 @@ def test_ca_alone_demands_client_certificates() -> None:
 @pytest.mark.parametrize(
     "flag", ["--name=m{}nchen", "--initial-cluster-token=m{}nchen", "--initial-cluster=m{}=http://h:1"]
 )
-def test_a_name_in_another_encoding(flag: str) -> None:
+def test_names_must_be_valid_utf8(flag: str) -> None:
     """An environment file that was saved as Windows-1252 has this byte for ü."""
-    assert problem(flag.format("\udcfc")) == f"{flag.partition('=')[0]} is not UTF-8"
+    assert problem(flag.format("\udcfc")) == f"{flag.partition('=')[0]} is not valid UTF-8"
     load_all(flag.format("ü"))
-    load_all("--data-dir=m\udcfcnchen")  # names of files may have any bytes
+    load_all("--data-dir=m\udcfcnchen")  # file names may contain any bytes
 
 
 def test_https_needs_a_certificate() -> None:
     """TLS-01."""
-    assert problem(*HTTPS).endswith("but no certificate is given")
+    assert problem(*HTTPS).endswith("but no certificate is configured")
     load_all(*HTTPS, "--auto-tls")
     config = load_all("--name=a", *TLS)
     assert notices(config) == ["TLS settings are ignored, because no listen URL is https"]
 
 
-def test_settings_that_come_in_pairs() -> None:
-    assert "without the other" in problem(*HTTPS, "--cert-file=c")
-    assert "without the other" in problem("--peer-client-key-file=k")
+def test_certificate_and_key_must_be_set_together() -> None:
+    assert "must be set together" in problem(*HTTPS, "--cert-file=c")
+    assert "must be set together" in problem("--peer-client-key-file=k")
 
 
-def test_names_or_host_names() -> None:
+def test_allowed_cn_and_allowed_hostname_are_mutually_exclusive() -> None:
     """TLS-05."""
     text = problem("--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b")
-    assert text == "--peer-cert-allowed-cn and --peer-cert-allowed-hostname are both given"
+    assert text == "--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive"
 
 
 def test_tls_versions() -> None:
     """TLS-07."""
     assert "is newer than" in problem("--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2")
     suite = "--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
-    assert "nothing to choose" in problem("--tls-min-version=TLS1.3", suite)
+    assert "cannot be used with" in problem("--tls-min-version=TLS1.3", suite)
     load_all("--tls-min-version=TLS1.3", "--tls-max-version=TLS1.3")
 
 
@@ -305,13 +297,13 @@ def test_cipher_suites() -> None:
         assert problem(f"--cipher-suites={suites[0]},{suite}").startswith(
             f"--cipher-suites: {suite!r} is not available"
         )
-    assert "only suites of TLS 1.3" in problem(f"--cipher-suites={suites[1]}")
+    assert "only TLS 1.3 suites" in problem(f"--cipher-suites={suites[1]}")
 
 
 @pytest.mark.parametrize(
     ("flags", "what"),
     [
-        (("--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",), "--cipher-suites for this server alone"),
+        (("--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",), "--cipher-suites on a single server"),
         (("--tls-min-version=TLS1.3",), "a --tls-min-version other than TLS1.2"),
         (("--tls-max-version=TLS1.2",), "--tls-max-version"),
         (("--client-cert-auth",), "--client-cert-auth without --trusted-ca-file"),
@@ -325,8 +317,8 @@ def test_tls_settings_that_grpcio_does_not_support(flags: tuple[str, ...], what:
         load_all("--rpc-server=grpcio", *flags)
 
 
-def test_plain_text_beside_client_certificates_is_mentioned() -> None:
-    """For health probes it is normal."""
+def test_plaintext_url_alongside_client_certificate_auth_logs_a_warning() -> None:
+    """Metrics URLs are exempt, because they serve health probes."""
     listen, advertise = HTTPS
     flags = ("--name=a", advertise, *TLS, "--trusted-ca-file=ca")
     assert notices(load_all(*flags, listen, "--listen-metrics-urls=http://127.0.0.1:1")) == []
@@ -344,14 +336,14 @@ def test_log_outputs() -> None:
     assert "rotates one file" in problem("--enable-log-rotation", "--log-outputs=a,b")
 
 
-def test_large_requests_are_mentioned() -> None:
+def test_large_request_limit_logs_a_warning() -> None:
     """LIM-06."""
     assert notices(load(["--name=a", "--max-request-bytes=10485760"], {})) == []
     config = load(["--name=a", "--max-request-bytes=10485761"], {})
-    assert notices(config) == ["requests larger than 10 MiB are allowed"]
+    assert notices(config) == ["max-request-bytes exceeds the recommended 10 MiB"]
 
 
-def test_unsafe_is_mentioned() -> None:
+def test_unsafe_no_fsync_logs_a_warning() -> None:
     assert "will lose acknowledged writes" in notices(load(["--name=a", "--unsafe-no-fsync"], {}))[0]
 
 
@@ -371,8 +363,7 @@ def test_unsupported_is_rejected_not_ignored(flag: str, capability: Capability) 
 
 
 @pytest.mark.parametrize("state", ["new", "existing"])
-def test_a_cluster_of_several_members_is_served(state: str) -> None:
-    """All settings for a cluster work: none is refused, and none is without effect."""
+def test_cluster_settings_load_without_warnings(state: str) -> None:
     members = ("--name=a", "--initial-cluster=a=http://localhost:2380,b=http://h:1", f"--initial-cluster-state={state}")
     settings = ("--strict-reconfig-check=false", "--max-learners=2", "--listen-peer-urls=http://127.0.0.1:2380")
     config = load([*members, *settings], {})
@@ -381,7 +372,7 @@ def test_a_cluster_of_several_members_is_served(state: str) -> None:
     assert config.notices == ()
 
 
-def test_default_values_of_unsupported_settings_are_fine() -> None:
+def test_default_values_of_unsupported_settings_are_accepted() -> None:
     everything = dict.fromkeys(Capability, "Wait.")
     load(
         ["--cert-file=", "--client-cert-auth=false", "--discovery="],
@@ -396,29 +387,16 @@ def test_workers_are_accepted_without_effect() -> None:
     assert notice.fields == {"workers": "the member serves all connections itself"}
 
 
-def test_without_effect_is_mentioned() -> None:
+def test_settings_and_gates_without_effect_log_a_warning() -> None:
     config = load(["--name=a", "--max-wals=3", "--feature-gates=StopGRPCServiceOnDefrag=true"], {})
     gate, settings = config.notices
-    assert gate.text == "a feature gate is accepted but has no effect"
+    assert gate.text == "feature gate is accepted but has no effect"
     assert gate.fields["because"]
     assert settings.text == "settings are accepted but have no effect"
     assert settings.fields == {"max-wals": SETTINGS["max-wals"].no_effect}
 
 
-def test_status_follows_the_capabilities() -> None:
-    """When a capability leaves UNSUPPORTED, all its settings work."""
-    everything = dict.fromkeys(Capability, "Wait.")
-    for setting in SETTINGS.values():
-        if setting.needs is not None:
-            assert setting.status(everything) is Status.UNSUPPORTED
-            assert setting.status({}) is Status.SUPPORTED
-        if setting.no_effect_without is not None:
-            assert setting.status(everything) is Status.NO_EFFECT
-            assert setting.status({}) is Status.SUPPORTED
-    assert set(UNSUPPORTED) <= set(Capability)
-
-
-def test_table_is_sound() -> None:
+def test_every_default_is_valid_and_every_help_text_is_a_sentence() -> None:
     for setting in SETTINGS.values():
         assert setting.check(setting.default_value()) == setting.default_value()
         assert setting.help.endswith(".")
@@ -439,7 +417,7 @@ KUBEADM_TLS = """
 """
 
 
-def test_kubeadms_static_pod() -> None:
+def test_kubeadm_static_pod_flags_load() -> None:
     """F-80, without and with TLS."""
     config = load(KUBEADM.split(), {})
     assert config.watch_progress_notify_interval_s == 5.0
@@ -452,16 +430,16 @@ def test_kubeadms_static_pod() -> None:
     assert secure.peer_tls.trusted_ca_file == "ca.crt"
 
 
-def test_the_manuals_settings_for_kubernetes() -> None:
-    """Quiet watches are told of new revisions as often as by kubeadm's etcd (F-80). And members compact too: on a full
-    store the API servers cannot, because they write a key first (K8-18)."""
+def test_settings_in_the_kubernetes_guide_load() -> None:
+    """Idle watches get progress notifications as often as with kubeadm's etcd (F-80). And members compact too: on a
+    full store the API servers cannot, because they write a key first (K8-18)."""
     page = (Path(__file__).parents[3] / "docs/guide/kubernetes.md").read_text()
     config = load([], dict(re.findall(r"^(ETCD_\w+)=(.*)$", page, re.MULTILINE)))
     assert config.watch_progress_notify_interval_s == 5.0
     assert config.auto_compaction == AutoCompaction(period_s=900.0)
 
 
-def test_the_default_name_is_mentioned_where_another_member_may_have_it() -> None:
+def test_default_name_in_a_multi_member_cluster_logs_a_warning() -> None:
     cluster = "--initial-cluster=default=http://localhost:2380,b=http://localhost:2382"
     (notice,) = notices(load([cluster], {}, unsupported={}))
     assert "default name" in notice

@@ -13,7 +13,7 @@ from raftkv.config.settings import env_name
 from raftkv.errors import ConfigError, UsageError
 
 
-def test_value_behind_a_space() -> None:
+def test_value_as_next_argument() -> None:
     values = read_flags(["--name", "n1", "-data-dir", "--odd"]).inputs.values
     assert values["name"].value == "n1"
     assert values["data-dir"].value == "--odd"
@@ -45,10 +45,10 @@ def test_lone_double_dash_ends_the_flags() -> None:
     assert read_flags(["--name=a", "--"]).inputs.values["name"].value == "a"
 
 
-def test_last_of_repeated_flags_counts_and_is_mentioned() -> None:
+def test_last_repeated_flag_wins_with_a_warning() -> None:
     inputs = read_flags(["--name=a", "--name=b"]).inputs
     assert inputs.values["name"].value == "b"
-    assert inputs.notices[0].text == "a flag is given twice; the last value counts"
+    assert inputs.notices[0].text == "flag is set twice; using the last value"
 
 
 @pytest.mark.parametrize(
@@ -73,7 +73,7 @@ def test_last_of_repeated_flags_counts_and_is_mentioned() -> None:
         ),
     ],
 )
-def test_unreadable_command_line(argv: list[str], text: str) -> None:
+def test_invalid_command_line_is_a_usage_error(argv: list[str], text: str) -> None:
     """F-02: usage errors, exit code 2."""
     with pytest.raises(UsageError) as caught:
         load(argv, {})
@@ -81,8 +81,8 @@ def test_unreadable_command_line(argv: list[str], text: str) -> None:
     assert caught.value.exit_code == 2
 
 
-def test_all_mistakes_are_reported_at_once() -> None:
-    """Problems that only follow from another one are left out: here, that --advertise-client-urls is missing."""
+def test_all_problems_are_reported_together() -> None:
+    """Consequences of another problem are omitted: here, that --advertise-client-urls is missing."""
     argv = ["--nmae", "n1", "--max-wals=many", "--pre-vote", "false", "--election-timeout=1"]
     argv += ["--listen-client-urls=http://127.0.0.1:1", "--advertise-client-url=http://127.0.0.1:1"]
     with pytest.raises(UsageError) as caught:
@@ -104,19 +104,19 @@ def test_all_mistakes_are_reported_at_once() -> None:
         assert text in line
 
 
-def test_the_first_mistake_decides_the_exit_code() -> None:
+def test_first_problem_decides_the_exit_code() -> None:
     with pytest.raises(ConfigError) as caught:
         load(["start", "--nonsense"], {})
     assert caught.value.exit_code == 1
 
 
 @pytest.mark.parametrize("flag", ["-h", "--help", "-help"])
-def test_help_stops_reading(flag: str) -> None:
+def test_help_stops_parsing(flag: str) -> None:
     """F-06."""
     assert read_flags(["--name=x", flag, "--nonsense"]).help
 
 
-def test_help_behind_a_flag_is_its_value() -> None:
+def test_help_after_a_flag_is_its_value() -> None:
     line = read_flags(["--name", "--help"])
     assert not line.help
     assert line.inputs.values["name"].value == "--help"
@@ -154,17 +154,17 @@ def test_empty_variable_is_not_set() -> None:
     assert load(["--name=a"], {"ETCD_NAME": "", "ETCD_LOG_LEVEL": ""}).name == "a"
 
 
-def test_unreadable_variable_ends_with_exit_code_1() -> None:
+def test_invalid_variable_exits_with_code_1() -> None:
     with pytest.raises(ConfigError, match="environment variable ETCD_MAX_WALS: 'x' is not") as caught:
         load([], {"ETCD_MAX_WALS": "x"})
     assert caught.value.exit_code == 1
 
 
-def test_unknown_variable_is_only_mentioned() -> None:
+def test_unknown_variable_only_logs_a_warning() -> None:
     """F-02."""
     config = load(["--name=a"], {"ETCD_NMAE": "x", "ETCDCTL_API": "3", "PATH": "/bin"})
     assert [(notice.text, dict(notice.fields)) for notice in config.notices] == [
-        ("an environment variable is not a known setting", {"variable": "ETCD_NMAE"})
+        ("unrecognized environment variable", {"variable": "ETCD_NMAE"})
     ]
 
 
@@ -179,6 +179,6 @@ _TEXTS = st.sampled_from(["", "0", "-1", "1s", "a=b", "http://h:1", "jwt", "[]",
 
 @settings(max_examples=300, deadline=None)
 @given(st.lists(st.builds(lambda flag, text: f"{flag}={text}", _FLAGS, _TEXTS) | _FLAGS | _TEXTS, max_size=4))
-def test_no_command_line_does_worse_than_a_config_error(argv: list[str]) -> None:
+def test_arbitrary_command_lines_raise_only_config_errors(argv: list[str]) -> None:
     with contextlib.suppress(ConfigError):
         load(argv, {}, unsupported={})

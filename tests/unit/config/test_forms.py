@@ -25,10 +25,10 @@ def by_file(name: str, text: str, file: Path) -> Config:
     return load([f"--config-file={file}"], {})
 
 
-ways = pytest.mark.parametrize("give", [by_flag, by_variable, by_file])
+every_source = pytest.mark.parametrize("load_by", [by_flag, by_variable, by_file])
 
 
-@ways
+@every_source
 @pytest.mark.parametrize(
     ("name", "text", "field", "value"),
     [
@@ -58,20 +58,20 @@ ways = pytest.mark.parametrize("give", [by_flag, by_variable, by_file])
         ("cors", "https://a.example/,", "cors", {"https://a.example"}),
     ],
 )
-def test_form(give: Any, name: str, text: str, field: str, value: object, tmp_path: Path) -> None:
-    assert getattr(give(name, text, tmp_path / "c.yml"), field) == value
+def test_accepted_spellings(load_by: Any, name: str, text: str, field: str, value: object, tmp_path: Path) -> None:
+    assert getattr(load_by(name, text, tmp_path / "c.yml"), field) == value
 
 
-@ways
+@every_source
 @pytest.mark.parametrize(
     ("text", "level"),
     [("WARNING", "warn"), ("Warn", "warn"), ("'info'", "info"), ("ERR", "error"), ("critical", "fatal")],
 )
-def test_log_level(give: Any, text: str, level: str, tmp_path: Path) -> None:
-    assert give("log-level", text, tmp_path / "c.yml").log.level == level
+def test_log_level(load_by: Any, text: str, level: str, tmp_path: Path) -> None:
+    assert load_by("log-level", text, tmp_path / "c.yml").log.level == level
 
 
-@ways
+@every_source
 @pytest.mark.parametrize(
     ("name", "text", "message"),
     [
@@ -88,30 +88,30 @@ def test_log_level(give: Any, text: str, level: str, tmp_path: Path) -> None:
         ("listen-peer-urls", "localhost:2380", "write http://localhost:2380, or https:// for TLS"),
     ],
 )
-def test_what_can_mean_two_things_is_rejected_with_the_right_form(
-    give: Any, name: str, text: str, message: str, tmp_path: Path
+def test_ambiguous_value_is_rejected_with_a_correction(
+    load_by: Any, name: str, text: str, message: str, tmp_path: Path
 ) -> None:
     with pytest.raises(ConfigError) as caught:
-        give(name, text, tmp_path / "c.yml")
+        load_by(name, text, tmp_path / "c.yml")
     assert message in str(caught.value)
 
 
-def test_a_duration_without_a_unit() -> None:
-    """Outside the file nothing says what it counts."""
+def test_duration_flag_without_a_unit_is_rejected() -> None:
+    """Only in the file does a plain number mean nanoseconds."""
     with pytest.raises(ConfigError, match="'20' is not a duration: the unit is missing; write 20s for seconds"):
         load(["--grpc-keepalive-timeout=20"], {})
 
 
-def test_a_number_of_nanoseconds_that_were_seconds_is_mentioned(tmp_path: Path) -> None:
+def test_tiny_unitless_duration_in_the_file_logs_a_warning(tmp_path: Path) -> None:
     config = by_file("grpc-keepalive-timeout", "20", tmp_path / "c.yml")
     assert config.grpc_keepalive_timeout_s == 20e-9
     assert [notice.text for notice in config.notices] == [
-        "a duration without a unit counts nanoseconds in a configuration file"
+        "duration without a unit in the configuration file is read as nanoseconds"
     ]
 
 
 @pytest.mark.parametrize("quoted", ['"n1"', "'n1'", '\\"n1\\"', "\u201cn1\u201d", "n1\r", " n1\u00a0", "\ufeffn1"])
-def test_what_a_tool_leaves_around_a_name_is_not_part_of_it(quoted: str) -> None:
+def test_quotes_and_blanks_around_a_name_are_removed(quoted: str) -> None:
     assert load([f"--name={quoted}"], {}).name == "n1"
     assert load([], {"ETCD_NAME": quoted}).name == "n1"
     cluster = f"{quoted}=http://10.0.0.1:2380,n2=http://10.0.0.2:2380"
@@ -119,11 +119,11 @@ def test_what_a_tool_leaves_around_a_name_is_not_part_of_it(quoted: str) -> None
 
 
 @pytest.mark.parametrize("text", ['a"b', '"', 'x"', '"a" and "b"'])
-def test_quotes_within_a_text_stay(text: str) -> None:
+def test_quotes_inside_a_value_are_kept(text: str) -> None:
     assert load([f"--initial-cluster-token={text}"], {}).initial_cluster_token == text
 
 
-def test_a_password_is_taken_as_it_is() -> None:
+def test_password_is_used_verbatim() -> None:
     flags = ["--discovery-token=t", "--discovery-endpoints=h:1", "--discovery-user=u", '--discovery-password=" p "\r']
     discovery = load(flags, {}).discovery
     assert discovery is not None
@@ -135,8 +135,10 @@ def test_an_empty_value_from_a_template_sets_nothing(tmp_path: Path) -> None:
     assert by_file("max-txn-ops", "''", tmp_path / "c.yml").max_txn_ops == 128
 
 
-def test_a_directory_with_quotes_in_its_name_is_used_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else a member would begin anew beside its data."""
+def test_existing_directory_with_quotes_in_its_name_stays_in_use(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the member would start empty, next to its data."""
     monkeypatch.chdir(tmp_path)
     assert load(['--data-dir="d"'], {}).data_dir == Path("d")
     (tmp_path / '"d"').mkdir()
@@ -145,17 +147,15 @@ def test_a_directory_with_quotes_in_its_name_is_used_on(tmp_path: Path, monkeypa
         config = load([flag], {})
         assert config.data_dir.name.startswith('"')
         assert [notice.text for notice in config.notices] == [
-            "an existing directory has quotes or spaces around its name and stays in use"
+            "using an existing directory whose name has surrounding quotes or spaces"
         ]
 
 
 @pytest.mark.parametrize("text", ["${HOSTNAME}", "$HOSTNAME", "$(POD_NAME)", "{{ .Values.name }}", "<no value>"])
-def test_a_template_that_was_not_filled_in_is_mentioned(text: str) -> None:
+def test_unexpanded_template_placeholder_logs_a_warning(text: str) -> None:
     config = load([f"--initial-cluster-token={text}"], {})
     assert config.initial_cluster_token == text
-    assert [notice.text for notice in config.notices] == [
-        "a value contains a template placeholder that was not replaced"
-    ]
+    assert [notice.text for notice in config.notices] == ["value contains an unexpanded template placeholder"]
 
 
 @pytest.mark.parametrize(
@@ -166,7 +166,7 @@ def test_a_template_that_was_not_filled_in_is_mentioned(text: str) -> None:
         ("\u2013name=n1", "It begins with a typographic dash. Write two hyphens: --name=n1."),
     ],
 )
-def test_an_argument_that_a_tool_has_spoiled(argument: str, message: str) -> None:
+def test_mangled_argument_is_explained(argument: str, message: str) -> None:
     with pytest.raises(ConfigError) as caught:
         load([argument], {})
     assert str(caught.value).endswith(message)
@@ -196,7 +196,7 @@ TEXT = "name: n1  # é\ndata-dir: /d\nclient-transport-security:\n  cert-file: c
         b"\t\n\t# tabs alone\n" + TEXT.encode(),
     ],
 )
-def test_file_as_editors_save_it(raw: bytes, tmp_path: Path) -> None:
+def test_file_encodings_line_endings_and_tabs(raw: bytes, tmp_path: Path) -> None:
     file = tmp_path / "c.yml"
     file.write_bytes(raw)
     config = load([f"--config-file={file}"], {})
@@ -208,17 +208,17 @@ def test_file_as_editors_save_it(raw: bytes, tmp_path: Path) -> None:
     ("raw", "message"),
     [
         (TEXT.encode("latin-1"), "line 1 is not YAML: it is not UTF-8. Save the file as UTF-8."),
-        (b"name: n1\nsocket-options:\n\treuse-port: true\n", "Line 3 begins with a tab: indent with spaces."),
+        (b"name: n1\nsocket-options:\n\treuse-port: true\n", "Line 3 starts with a tab: indent with spaces."),
         (b"name: n1\ndata-dir:/d\n", "Line 2 needs a space after the colon: write data-dir: /d"),
         (b"name:n1\n", "is not a map of settings. Line 1 needs a space after the colon: write name: n1"),
         ("name:\u00a0n1\n".encode(), "Line 1 has a no-break space, which YAML treats as a letter"),
         (b'# [member]\nETCD_NAME="n1"\nETCD_DATA_DIR=/d\n', "This is a file of environment variables"),
-        (b"```yaml\nname: n1\n```\n", "Line 1 is Markdown, copied with the text: delete it."),
+        (b"```yaml\nname: n1\n```\n", "Line 1 is a Markdown code fence: delete it."),
         (b"{{- if .Values.x }}\nname: n1\n", "Line 1 is part of a template: render it first."),
-        (b"name: n1\ndata-dir: \x07\n", "line 2 is not YAML: it has the character U+0007"),
+        (b"name: n1\ndata-dir: \x07\n", "line 2 is not YAML: it contains the character U+0007"),
     ],
 )
-def test_file_that_is_no_yaml(raw: bytes, message: str, tmp_path: Path) -> None:
+def test_invalid_yaml_is_rejected_with_a_hint(raw: bytes, message: str, tmp_path: Path) -> None:
     file = tmp_path / "c.yml"
     file.write_bytes(raw)
     with pytest.raises(ConfigError) as caught:
@@ -247,7 +247,7 @@ cipher-suites: TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256
     assert config.host_whitelist == {"a", "b"}
 
 
-@ways
+@every_source
 @pytest.mark.parametrize(
     "text",
     [
@@ -256,15 +256,15 @@ cipher-suites: TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256
         '"{\\"maxsize\\": 7, \\"compress\\": true}"',
     ],
 )
-def test_json_with_and_without_quotes(give: Any, text: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_json_with_and_without_quotes(load_by: Any, text: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without quotes it is a YAML map. A wrong value would be an error."""
-    give("log-rotation-config-json", text, tmp_path / "c.yml")
+    load_by("log-rotation-config-json", text, tmp_path / "c.yml")
     with pytest.raises(ConfigError, match="maxsize cannot be -7"):
-        give("log-rotation-config-json", text.replace("7", "-7"), tmp_path / "c.yml")
+        load_by("log-rotation-config-json", text.replace("7", "-7"), tmp_path / "c.yml")
 
 
 @pytest.mark.parametrize("between", [",", ", ", "; ", "\n", " ,\n"])
-def test_members_with_something_else_between_them(between: str) -> None:
+def test_initial_cluster_accepts_other_separators(between: str) -> None:
     text = between.join(("a b=http://10.0.0.1:1/", "c=http://10.0.0.2:1", "c=http://10.0.0.3:1/", ""))
     assert {name: len(urls) for name, urls in load([f"--initial-cluster={text}"], {}).initial_cluster.items()} == {
         "a b": 1,
@@ -272,7 +272,7 @@ def test_members_with_something_else_between_them(between: str) -> None:
     }
 
 
-def test_a_socket_with_a_blank_in_its_name() -> None:
+def test_socket_path_may_contain_a_space() -> None:
     [url] = load(["--initial-cluster=a=unix:///run/my socket"], {}).initial_cluster["a"]
     assert url.path == "/run/my socket"
 
@@ -284,6 +284,6 @@ def test_keys_in_other_spellings_are_explained(key: str, tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("name", ["initial-cluster-state", "log-level", "log-format", "tls-min-version", "metrics"])
-def test_an_empty_word_in_the_file_sets_nothing(name: str, tmp_path: Path) -> None:
+def test_empty_choice_in_the_file_is_unset(name: str, tmp_path: Path) -> None:
     """As in etcd."""
     assert name not in by_file(name, "''", tmp_path / "c.yml").given

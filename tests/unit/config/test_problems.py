@@ -1,4 +1,4 @@
-"""All problems of a configuration are reported at once; settings of older etcd releases."""
+"""All problems of a configuration are reported together; settings of older etcd releases."""
 
 from pathlib import Path
 
@@ -107,15 +107,15 @@ def test_retired_variables_are_one_warning() -> None:
         ("proxy: on", "etcd.yml line 1: proxy no longer exists: etcd removed its v2 proxy."),
         (
             "peer-transport-security:\n  ca-file: ca.crt",
-            "etcd.yml line 2: peer-transport-security.ca-file no longer exists: etcd replaced it by trusted",
+            "etcd.yml line 2: peer-transport-security.ca-file no longer exists: etcd replaced it with trusted",
         ),
     ],
 )
-def test_retired_settings_that_would_be_missed_are_rejected(tmp_path: Path, text: str, message: str) -> None:
+def test_retired_settings_that_are_unsafe_to_ignore_are_rejected(tmp_path: Path, text: str, message: str) -> None:
     assert problem(tmp_path, text).startswith(message)
 
 
-def test_every_problem_is_told_with_its_line(tmp_path: Path) -> None:
+def test_every_problem_is_reported_with_its_line(tmp_path: Path) -> None:
     text = """\
 heartbeat-interval: 100
 nmae: n1
@@ -132,34 +132,34 @@ log-outputs: [default, stdout]
     assert problem(tmp_path, text) == (
         "etcd.yml has 7 problems:\n"
         "  lines 1 and 4: --election-timeout (200 ms) is less than 5 times --heartbeat-interval (100 ms): a single "
-        "lost heartbeat could start an election. Set it to 500 or more; 10 heartbeats are usual.\n"
+        "lost heartbeat could start an election. Set it to 500 or more; 10 heartbeat intervals is typical.\n"
         "  line 2: unknown setting 'nmae'. Did you mean name?\n"
         "  line 3: max-wals: 'many' is not a whole number\n"
-        "  line 6: --auth-token=other: the kind of token must be simple or jwt. Write simple, or "
+        "  line 6: --auth-token=other: the token type must be simple or jwt. Use simple, or "
         "jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE.\n"
         "  line 7: name is given twice. Keep one of the two.\n"
         "  line 10: unknown setting 'key_file' in client-transport-security. Did you mean key-file?\n"
-        "  line 11: --log-outputs combines 'default' with other outputs. Write stderr instead of default."
+        "  line 11: --log-outputs combines 'default' with other outputs. Use stderr instead of default."
     )
 
 
-def test_what_only_follows_from_another_problem_is_not_told(tmp_path: Path) -> None:
+def test_consequences_of_another_problem_are_omitted(tmp_path: Path) -> None:
     """--listen-client-urls requires --advertise-client-urls, which is there, but invalid."""
     listen = "listen-client-urls: http://127.0.0.1:1\n"
     assert problem(tmp_path, f"{listen}advertise-client-urls: 127.0.0.1:1").count("advertise") == 1
     assert problem(tmp_path, f"{listen}advertise-client-url: http://127.0.0.1:1").startswith("etcd.yml line 2: unknown")
 
 
-def test_one_problem_is_told_with_its_line(tmp_path: Path) -> None:
+def test_single_problem_is_reported_with_its_line(tmp_path: Path) -> None:
     assert problem(tmp_path, "name: a\nheartbeat-interval: 0").startswith(
         "etcd.yml line 2: --heartbeat-interval is 0 ms."
     )
     assert problem(tmp_path, "\nlisten-client-urls: https://127.0.0.1:1\nadvertise-client-urls: http://a:1").startswith(
-        "etcd.yml line 2: https://127.0.0.1:1 uses TLS, but no certificate is given."
+        "etcd.yml line 2: https://127.0.0.1:1 uses TLS, but no certificate is configured."
     )
 
 
-def test_problems_of_variables_are_told_together() -> None:
+def test_problems_in_variables_are_reported_together() -> None:
     with pytest.raises(ConfigError) as caught:
         load([], {"ETCD_MAX_WALS": "x", "ETCD_PRE_VOTE": "maybe"})
     assert str(caught.value) == (

@@ -1,4 +1,4 @@
-"""Advice for errors of the operating system, also if they are the cause of another error."""
+"""Advice for operating system errors, also if they are the cause of another error."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from raftkv.system.remedies import remedy_for
         (errno.EIO, "dmesg"),
     ],
 )
-def test_each_rejection_has_its_remedy(code: int, word: str) -> None:
+def test_each_errno_has_a_remedy(code: int, word: str) -> None:
     outer = RuntimeError("the store cannot be opened")
     outer.__cause__ = OSError(code, "no")
     assert word in remedy_for(outer)
 
 
-def test_other_failures_have_none() -> None:
+def test_remedies_for_other_exceptions() -> None:
     assert remedy_for(ValueError("damaged")) == ""
     assert remedy_for(FileNotFoundError(errno.ENOENT, "no such file")) == ""
     assert "ulimit -v" in remedy_for(MemoryError())

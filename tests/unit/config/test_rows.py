@@ -1,6 +1,6 @@
-"""Every setting of the contract's sections 12.2 to 12.4, read from a flag, a variable and a file.
+"""Every etcd setting: its default, and its value from a flag, a variable and a file.
 
-The table here is written out from the contract, not taken from raftkv.config: it is what users rely on.
+The table here is written out, not derived from raftkv.config: it is what users rely on.
 """
 
 from pathlib import Path
@@ -29,7 +29,7 @@ class Row(NamedTuple):
     value: Any
     """… what it means …"""
     yaml: str
-    """… and the line of a file that says the same; the key is the flag's unless written out."""
+    """… and the line of a file that sets the same value; the key is the flag's unless written out."""
 
 
 def duration(flag: str, default_ns: int, text: str, ns: int) -> Row:
@@ -192,48 +192,24 @@ OWN = {
     "rpc-server",
     "workers",
 }
-"""Not in the contract's tables: the file itself (F-03) and raftkv's own flags."""
+"""Not in the table above: the file itself (F-03) and raftkv's own flags."""
 
 
-def row_id(row: Row) -> str:
-    return row.flag
-
-
-every_row = pytest.mark.parametrize("row", ROWS, ids=row_id)
-
-
-def test_the_contract_and_the_table_name_the_same_settings() -> None:
+def test_table_here_lists_every_setting() -> None:
     assert {row.flag for row in ROWS} | OWN == set(SETTINGS)
 
 
-@every_row
-def test_default(row: Row) -> None:
+@pytest.mark.parametrize("row", ROWS, ids=lambda row: row.flag)
+def test_default_flag_variable_and_yaml(row: Row, tmp_path: Path) -> None:
+    """F-01, F-04."""
     assert SETTINGS[row.flag].default_value() == row.default
-
-
-@every_row
-@pytest.mark.parametrize("dashes", ["-", "--"])
-def test_flag(row: Row, dashes: str) -> None:
-    """F-01."""
-    line = read_flags([f"{dashes}{row.flag}={row.text}"])
-    assert line.inputs.values[row.flag].value == row.value
-
-
-@every_row
-def test_environment_variable(row: Row) -> None:
-    """F-01."""
-    inputs = Inputs()
-    read_environ({"ETCD_" + row.flag.replace("-", "_").upper(): row.text}, inputs)
-    assert inputs.values[row.flag].value == row.value
-
-
-@every_row
-def test_yaml(row: Row, tmp_path: Path) -> None:
-    """F-04."""
+    by_flags = [read_flags([f"{dashes}{row.flag}={row.text}"]).inputs for dashes in ("-", "--")]
+    by_variable = Inputs()
+    read_environ({"ETCD_" + row.flag.replace("-", "_").upper(): row.text}, by_variable)
     file = tmp_path / "raftkv.yml"
     file.write_text(f"{row.flag}: {row.yaml}\n")
-    inputs = read_yaml(file)
-    assert inputs.values[row.flag].value == row.value
+    for inputs in (*by_flags, by_variable, read_yaml(file)):
+        assert inputs.values[row.flag].value == row.value
 
 
 EXPERIMENTAL = (
@@ -260,14 +236,14 @@ EXPERIMENTAL = (
 
 @pytest.mark.parametrize("name", EXPERIMENTAL)
 def test_experimental_spelling_of_a_setting(name: str) -> None:
-    """F-51: by flag and by variable, with a notice that it is old."""
+    """F-51: by flag and by variable, with a deprecation warning."""
     row = next(row for row in ROWS if row.flag == name)
     by_flag = read_flags([f"--experimental-{name}={row.text}"]).inputs
     by_environ = Inputs()
     read_environ({env_name(f"experimental-{name}"): row.text}, by_environ)
     for inputs in (by_flag, by_environ):
         assert inputs.values[name].value == row.value
-        assert [notice.text for notice in inputs.notices] == ["a deprecated setting is used"]
+        assert [notice.text for notice in inputs.notices] == ["setting is deprecated"]
 
 
 GATE_FLAGS = {

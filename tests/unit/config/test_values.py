@@ -1,6 +1,7 @@
 """Single values: durations, numbers, bools, URLs, and settings with their own syntax."""
 
 import subprocess
+import sys
 
 import pytest
 from hypothesis import given
@@ -41,7 +42,7 @@ def test_durations(text: str, ns: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "1", "s", ".s", "1x", "--1s", "1M", "1e3s", "+", "\u0661s\n"])
-def test_no_durations(text: str) -> None:
+def test_invalid_durations(text: str) -> None:
     with pytest.raises(ValueError, match="is not a duration"):
         parse_duration(text)
 
@@ -52,7 +53,7 @@ def test_duration_too_long() -> None:
 
 
 @given(st.integers(-(2**63) + 1, 2**63 - 1))
-def test_durations_survive_formatting(ns: int) -> None:
+def test_durations_round_trip(ns: int) -> None:
     assert parse_duration(format_duration(ns)) == ns
 
 
@@ -81,7 +82,7 @@ def test_numbers(text: str, value: int) -> None:
 @pytest.mark.parametrize(
     "text", ["", "x", "1.5", "1e-3", "1e999", "1e9999999", "089", "1__0", "10.000", "10,000", "10 000"]
 )
-def test_no_numbers(text: str) -> None:
+def test_invalid_numbers(text: str) -> None:
     with pytest.raises(ValueError, match="is not a whole number"):
         parse_int(text)
 
@@ -139,15 +140,15 @@ def test_urls(text: str, url: Url) -> None:
         ("http://[nonsense]:1", "not an IPv6 address"),
         ("http://*:1", "write 0.0.0.0 for every interface"),
         ("http://two words:1", "not a host name"),
-        ("unix://", "names no socket file"),
+        ("unix://", "has no socket path"),
     ],
 )
-def test_no_urls(text: str, why: str) -> None:
+def test_invalid_urls(text: str, why: str) -> None:
     with pytest.raises(ValueError, match=why):
         Url.parse(text)
 
 
-def test_url_lists_are_sorted_and_without_repetitions() -> None:
+def test_url_lists_are_sorted_and_deduplicated() -> None:
     assert parse_urls("http://b:2, http://a:1,http://b:2") == (Url("http", "a", 1), Url("http", "b", 2))
     assert parse_urls("") == ()
     for text in (
@@ -188,13 +189,13 @@ def test_auto_compaction(mode: str, retention: str, result: AutoCompaction | Non
         ("odd", "1"),
     ],
 )
-def test_no_auto_compaction(mode: str, retention: str) -> None:
+def test_invalid_auto_compaction(mode: str, retention: str) -> None:
     """F-67."""
     with pytest.raises(ConfigError, match="--auto-compaction-"):
         load([f"--auto-compaction-mode={mode}", f"--auto-compaction-retention={retention}"], {})
 
 
-def test_feature_gates_have_the_contracts_defaults() -> None:
+def test_feature_gates_have_etcds_defaults() -> None:
     """F-50."""
     assert load([], {}).feature_gates == {
         "StopGRPCServiceOnDefrag": False,
@@ -210,7 +211,7 @@ def test_feature_gates_have_the_contracts_defaults() -> None:
 
 
 def test_all_gates_of_a_stage() -> None:
-    """F-50: a gate that is named itself keeps its own value."""
+    """F-50: a gate that is listed explicitly keeps its own value."""
     gates = load(["--feature-gates=AllAlpha=true,CompactHashCheck=false,AllBeta=false"], {}).feature_gates
     assert gates["LeaseCheckpoint"]
     assert not gates["CompactHashCheck"]
@@ -221,12 +222,12 @@ def test_all_gates_of_a_stage() -> None:
     ("text", "why"),
     [
         ("LeaseCheckpont=true", "unknown feature 'LeaseCheckpont'. Did you mean LeaseCheckpoint?"),
-        ("Zzz=true", "unknown feature 'Zzz'. There are CompactHashCheck, "),
+        ("Zzz=true", "unknown feature 'Zzz'. The known gates are CompactHashCheck, "),
         ("LeaseCheckpoint", "is not of the form Name=true"),
         ("LeaseCheckpointPersist=true", "is on without LeaseCheckpoint"),
     ],
 )
-def test_wrong_feature_gates(text: str, why: str) -> None:
+def test_invalid_feature_gates(text: str, why: str) -> None:
     """F-50."""
     with pytest.raises(ConfigError) as caught:
         load([f"--feature-gates={text}"], {})
@@ -242,12 +243,12 @@ def test_auth_tokens() -> None:
 
 
 @pytest.mark.parametrize("keys", ["pub-key=p", "priv-key=q", "pub-key=p,priv-key=q"])
-def test_tokens_of_others_can_be_verified_without_signing_any(keys: str) -> None:
+def test_jwt_needs_only_one_of_the_keys(keys: str) -> None:
     """AU-45: a member with only the public key can verify tokens."""
     load([f"--auth-token=jwt,sign-method=EdDSA,{keys}"], {})
 
 
-def test_a_secret_is_no_public_key() -> None:
+def test_hmac_takes_only_a_private_key() -> None:
     """AU-45: HS* takes only the priv-key, which is the secret."""
     config = load(["--auth-token=jwt,sign-method=HS256,priv-key=s"], {})
     assert config.auth_token == AuthToken("jwt", {"sign-method": "HS256", "priv-key": "s"})
@@ -272,7 +273,7 @@ def test_a_secret_is_no_public_key() -> None:
         "jwt,sign-method=RS256,pub-key=p,odd=1",
     ],
 )
-def test_no_auth_tokens(text: str) -> None:
+def test_invalid_auth_tokens(text: str) -> None:
     with pytest.raises(ConfigError, match="--auth-token"):
         load([f"--auth-token={text}"], {}, unsupported={})
 
@@ -286,15 +287,14 @@ def test_log_rotation() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "[]", '{"size": 1}', '{"maxsize": true}', '{"maxage": -1}', '{"compress": 1}'])
-def test_no_log_rotation(text: str) -> None:
+def test_invalid_log_rotation(text: str) -> None:
     with pytest.raises(ConfigError, match="--log-rotation-config-json"):
         load([f"--log-rotation-config-json={text}"], {})
 
 
-def test_importing_the_configuration_is_light() -> None:
+def test_importing_the_cli_loads_no_server_libraries() -> None:
     """`raftkv serve --help` must not load a server, an event loop or a gRPC library."""
     code = "import sys, raftkv.cli.main; print(sorted({'asyncio', 'uvloop', 'grpc', 'lmdb'} & set(sys.modules)))"
-    import sys
 
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=30)
     assert done.stdout == "[]\n"

@@ -36,18 +36,18 @@ def test_file_by_flag_or_by_variable(file: Path) -> None:
     assert load([], {"ETCD_CONFIG_FILE": f'"{file}"'}).name == "n1"
 
 
-def test_an_empty_name_of_a_file_is_none() -> None:
-    """As in etcd. A template such as --config-file=$FILE leaves it there."""
+def test_empty_config_file_flag_is_ignored() -> None:
+    """As in etcd. A template such as --config-file=$FILE produces it."""
     assert load(["--config-file=", "--name=n1"], {}).name == "n1"
 
 
 @pytest.mark.parametrize("text", ["name: n1\npre-vote\nmax-wals: 1\n", 'max-wals: 1\nname: "n1\npre-vote: true\n'])
-def test_a_mistake_is_reported_where_it_begins(file: Path, text: str) -> None:
-    """Not where the parser notices it, which may be behind the end of the file."""
+def test_syntax_error_is_reported_where_it_starts(file: Path, text: str) -> None:
+    """Not where the parser notices it, which may be past the end of the file."""
     assert "line 2 is not YAML" in problem(file, text)
 
 
-def test_flags_and_variables_beside_a_file_are_ignored_and_named(file: Path) -> None:
+def test_flags_and_variables_are_ignored_with_a_file_and_listed(file: Path) -> None:
     """F-03."""
     file.write_text("name: n1")
     argv = [f"--config-file={file}", "--name=n2", "--experimental-initial-corrupt-check"]
@@ -61,7 +61,7 @@ def test_flags_and_variables_beside_a_file_are_ignored_and_named(file: Path) -> 
     ]
 
 
-def test_file_by_flag_and_by_variable(file: Path) -> None:
+def test_config_file_flag_and_variable_conflict(file: Path) -> None:
     file.write_text("name: n1")
     with pytest.raises(ConfigError, match="ETCD_CONFIG_FILE set the same thing"):
         load([f"--config-file={file}"], {"ETCD_CONFIG_FILE": str(file)})
@@ -120,13 +120,13 @@ def test_catch_up_entries_has_its_own_spelling(file: Path) -> None:
     assert load_file(file, "experimental-snapshot-catch-up-entries: 9").snapshot_catchup_entries == 9
 
 
-def test_feature_gates_are_a_text(file: Path) -> None:
+def test_feature_gates_as_a_string(file: Path) -> None:
     """F-04."""
     assert load_file(file, "feature-gates: LeaseCheckpoint=true").feature_gates["LeaseCheckpoint"]
 
 
 @pytest.mark.parametrize("value", ["1", '"1"', "01"])
-def test_texts_arrive_as_written(file: Path, value: str) -> None:
+def test_strings_are_not_converted_by_yaml(file: Path, value: str) -> None:
     config = load_file(file, f"auto-compaction-retention: {value}\ninitial-cluster-token: 12:30\nname: 0123")
     assert config.auto_compaction is not None
     assert config.auto_compaction.period_s == 3600
@@ -166,9 +166,9 @@ def test_empty_file_is_all_defaults(file: Path, text: str) -> None:
             "max-txn-ops: 0",
             "line 1: max-txn-ops: 0 is less than 1, the minimum",
         ),
-        ("name: [a]", "line 1: name: a text is needed here, not a list"),
-        ("log-outputs: {a: b}", "line 1: log-outputs: a list is needed here, not a map"),
-        ("log-outputs: [[a]]", "line 1: log-outputs: a text is needed here, not a list"),
+        ("name: [a]", "line 1: name: expected a string, got a list"),
+        ("log-outputs: {a: b}", "line 1: log-outputs: expected a list, got a map"),
+        ("log-outputs: [[a]]", "line 1: log-outputs: expected a string, got a list"),
         ("? [a]\n: b", "line 1: a key must be the name of a setting"),
         (
             "listen-peer-urls: localhost",
@@ -178,12 +178,12 @@ def test_empty_file_is_all_defaults(file: Path, text: str) -> None:
         ("log-level: loud", "line 1: log-level: 'loud' is not one of debug, info, warn, error, panic, fatal"),
     ],
 )
-def test_mistakes_are_named_with_their_line(file: Path, text: str, message: str) -> None:
+def test_problems_are_reported_with_their_line(file: Path, text: str, message: str) -> None:
     assert problem(file, text) == message
 
 
-def test_one_thing_in_two_places(file: Path) -> None:
-    """F-10: an old and a new name, a flag name and its place in a map."""
+def test_setting_under_two_names_is_rejected(file: Path) -> None:
+    """F-10: an old and a new name, a flag name and its key in a map."""
     assert "set the same thing" in problem(file, "max-learners: 1\nexperimental-max-learners: 1")
     assert "set the same thing" in problem(file, "key-file: a\nclient-transport-security: {key-file: a}")
 
@@ -217,7 +217,7 @@ _VALUES = st.recursive(
     text=st.dictionaries(_KEYS, _VALUES, max_size=4).map(lambda tree: yaml.safe_dump(tree).encode())
     | st.binary(max_size=60)
 )
-def test_no_file_does_worse_than_a_config_error(file: Path, text: bytes) -> None:
+def test_arbitrary_files_raise_only_config_errors(file: Path, text: bytes) -> None:
     file.write_bytes(text)
     with contextlib.suppress(ConfigError):
         load([f"--config-file={file}"], {}, unsupported={})

@@ -16,11 +16,11 @@ def page_of(family: Family, read: Reader) -> Page:
     return Page(200, "", "".join(Exposition([family], {family.name: read}).chunks()))
 
 
-def test_a_counter_has_the_name_that_it_was_given() -> None:
-    """PY-20: no suffix is added, and no series tells when it was made."""
-    page = page_of(counter("etcd_server_health_success", "Answers."), lambda: 3)
+def test_counter_name_gets_no_suffix() -> None:
+    """PY-20: no `_total` is added, and there is no `_created` series."""
+    page = page_of(counter("etcd_server_health_success", "Checks."), lambda: 3)
     assert page.text == (
-        "# HELP etcd_server_health_success Answers.\n"
+        "# HELP etcd_server_health_success Checks.\n"
         "# TYPE etcd_server_health_success counter\n"
         "etcd_server_health_success 3\n"
     )
@@ -32,19 +32,19 @@ def test_a_gauge_may_end_in_total() -> None:
     assert (page.types, page.value("etcd_mvcc_keys_total")) == ({"etcd_mvcc_keys_total": "gauge"}, -1)
 
 
-def test_a_family_with_labels_and_no_series_is_not_there() -> None:
+def test_labelled_family_without_series_is_omitted() -> None:
     """M-03."""
     assert page_of(counter("x_total", "X.", ("To",)), lambda: ()).text == ""
 
 
-def test_label_values_may_be_anything() -> None:
+def test_label_values_are_escaped() -> None:
     """They come from clients."""
     values = ['a"b', "back\\slash", "two\nlines", "ümläut", ""]
     page = page_of(counter("x_total", "X.", ("who",)), lambda: [((value,), 1) for value in values])
     assert {dict(labels)["who"] for labels in page.samples["x_total"]} == set(values)
 
 
-def test_buckets_add_up() -> None:
+def test_buckets_are_cumulative() -> None:
     counted = Histogram(exponential(0.001, 2, 3))
     for value in (0.0005, 0.001, 0.003, 0.004, 1.0):
         counted.observe(value)
@@ -75,7 +75,7 @@ def test_buckets_add_up() -> None:
         (float("inf"), "+Inf"),
     ],
 )
-def test_bounds_are_written_as_go_does(bound: float, text: str) -> None:
+def test_bounds_are_formatted_as_in_go(bound: float, text: str) -> None:
     """PY-22. A dashboard may ask for le="1.048576e+06"."""
     assert go_number(bound) == text
 
@@ -83,7 +83,7 @@ def test_bounds_are_written_as_go_does(bound: float, text: str) -> None:
 @pytest.mark.parametrize(
     ("value", "text"), [(1e300, 1e300), (float("inf"), float("inf")), (2**63, 2.0**63), (0.1, 0.1)]
 )
-def test_values_come_through(value: float, text: float) -> None:
+def test_extreme_values_round_trip(value: float, text: float) -> None:
     assert page_of(gauge("x", "X."), lambda: value).value("x") == text
 
 
@@ -95,18 +95,18 @@ def test_every_family_has_a_reader_and_every_reader_a_family() -> None:
         Exposition([family], {"x": lambda: 1, "y": lambda: 1})
 
 
-def test_what_is_remembered_of_lines_is_bounded() -> None:
+def test_prefix_cache_is_bounded() -> None:
     """Members come and go, and clients make up versions."""
     names = iter(range(3 * MAX_PREFIXES))
     family = gauge("x", "X.", ("who",))
     exposition = Exposition([family], {"x": lambda: [((str(next(names)),), 1) for _ in range(MAX_PREFIXES // 4)]})
     for _ in range(12):
-        assert sum(piece.count("\n") for piece in exposition.chunks()) == MAX_PREFIXES // 4 + 2
+        assert sum(chunk.count("\n") for chunk in exposition.chunks()) == MAX_PREFIXES // 4 + 2
         assert len(exposition._writers[0]._prefixes) <= MAX_PREFIXES + MAX_PREFIXES // 4
 
 
-def test_the_largest_family_is_written_well_within_a_slice() -> None:
-    """One family is written whole, and the event loop waits for it: a millisecond or two."""
+def test_largest_family_is_cheap_to_write() -> None:
+    """A family is written in one step, which blocks the event loop: it must take only a millisecond or two."""
     labels = [(code.name, f"Method{at}", "etcdserverpb.KV", "unary") for at in range(60) for code in Code]
     family = counter("grpc_server_handled_total", "Calls.", ("grpc_code", "grpc_method", "grpc_service", "grpc_type"))
     exposition = Exposition([family], {family.name: lambda: [(each, 12345) for each in labels]})

@@ -3,7 +3,7 @@
 from raftkv.observability.histogram import Histogram
 
 
-def test_a_bound_belongs_to_its_bucket() -> None:
+def test_upper_bound_is_inclusive() -> None:
     histogram = Histogram((1.0, 2.0, 4.0))
     for value in (0.0, 1.0, 1.5, 2.0, 4.0, 4.1, 100.0):
         histogram.observe(value)
@@ -12,11 +12,11 @@ def test_a_bound_belongs_to_its_bucket() -> None:
     assert histogram.total == 112.6
 
 
-def test_several_as_one() -> None:
+def test_merged() -> None:
     parts = Histogram((1.0, 2.0)), Histogram((1.0, 2.0))
     parts[0].observe(0.5)
     parts[1].observe(0.5)
     parts[1].observe(9.0)
     whole = Histogram.merged(parts)
     assert (whole.bounds, whole.counts, whole.total) == ((1.0, 2.0), [2, 0, 1], 10.0)
-    assert parts[0].counts == [1, 0, 0], "the parts stay as they are"
+    assert parts[0].counts == [1, 0, 0], "the parts are unchanged"

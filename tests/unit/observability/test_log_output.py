@@ -7,7 +7,7 @@ import io
 import logging
 import os
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import TextIO
 
 import pytest
@@ -15,8 +15,8 @@ import pytest
 from raftkv.observability.logging import output as logoutput
 from raftkv.observability.logging.output import BackgroundHandler, StreamOutput
 
-PATIENCE_S = 20.0
-LOST = "log lines were lost, because they could not be written in time"
+TIMEOUT_S = 20.0
+LOST = "dropped log lines that could not be written in time"
 
 
 class FakeOutput:
@@ -26,16 +26,18 @@ class FakeOutput:
         self.lines: list[str] = []
         self.open = threading.Event()
         self.open.set()
-        self.entered = threading.Event()
+        self.entered, self.failed, self.written = threading.Event(), threading.Event(), threading.Event()
         self.failing = False
         self.closed = self.abandoned = False
 
     def write(self, line: bytes) -> None:
         self.entered.set()
-        assert self.open.wait(PATIENCE_S)
+        assert self.open.wait(TIMEOUT_S)
         if self.failing:
+            self.failed.set()
             raise OSError(28, "No space left on device")
         self.lines.append(line.decode().rstrip("\n"))
+        self.written.set()
 
     def close(self) -> None:
         self.closed = True
@@ -44,7 +46,7 @@ class FakeOutput:
         self.abandoned = True
 
 
-class Form(logging.Formatter):
+class Formatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         return f"{record.getMessage()} {getattr(record, 'kv', '')}".strip()
 
@@ -57,94 +59,85 @@ def output() -> Iterator[FakeOutput]:
 
 
 def handler_of(output: FakeOutput) -> BackgroundHandler:
-    return BackgroundHandler(lambda: output, Form())
+    return BackgroundHandler(lambda: output, Formatter())
 
 
-def say(handler: BackgroundHandler, *lines: str) -> None:
+def emit(handler: BackgroundHandler, *lines: str) -> None:
     for line in lines:
         handler.handle(logging.makeLogRecord({"msg": line}))
 
 
-def test_lines_come_out_in_order_and_all_before_the_end(output: FakeOutput) -> None:
+def test_lines_are_written_in_order_before_close_returns(output: FakeOutput) -> None:
     handler = handler_of(output)
     lines = [f"line {number}" for number in range(1000)]
-    say(handler, *lines)
+    emit(handler, *lines)
     handler.close()
     handler.close()
     assert output.lines == lines
     assert (output.closed, output.abandoned, handler.lost) == (True, False, 0)
 
 
-def test_a_record_that_makes_no_line_is_told_of(output: FakeOutput) -> None:
+def test_formatting_error_is_logged(output: FakeOutput) -> None:
     handler = handler_of(output)
     handler.handle(logging.makeLogRecord({"msg": "%d members", "args": ("three",), "name": "x"}))
     handler.close()
     [line] = output.lines
-    assert line.startswith("a log line could not be formatted {'logger': 'x', 'sentence': '%d members'")
+    assert line.startswith("failed to format log line {'logger': 'x', 'sentence': '%d members'")
 
 
-def test_what_finds_no_room_is_lost_counted_and_told(output: FakeOutput, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_queue_overflow_is_counted_and_reported(output: FakeOutput, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logoutput, "MAX_QUEUED_BYTES", 12)
     handler = handler_of(output)
     output.open.clear()
-    say(handler, "first")
-    assert output.entered.wait(PATIENCE_S)
-    say(handler, "other", "lost", "lost")
+    emit(handler, "first")
+    assert output.entered.wait(TIMEOUT_S)
+    emit(handler, "other", "lost", "lost")
     assert handler.lost == 2
     output.open.set()
     handler.close()
     assert output.lines == ["first", "other", f"{LOST} {{'lines': 2}}"]
 
 
-def test_a_full_disk_is_told_of_when_it_has_room_though_nothing_is_logged(
-    output: FakeOutput, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_lost_lines_are_reported_once_the_disk_has_space(output: FakeOutput, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Even if nothing else is logged."""
     monkeypatch.setattr(logoutput, "REPORT_RETRY_S", 0.001)
-    told = threading.Event()
-    write = output.write
-
-    def write_and_tell(line: bytes) -> None:
-        write(line)
-        told.set()
-
-    output.write = write_and_tell  # type: ignore[method-assign]
     handler = handler_of(output)
     output.failing = True
-    say(handler, "lost")
-    assert output.entered.wait(PATIENCE_S)
+    emit(handler, "lost")
+    assert output.failed.wait(TIMEOUT_S)
     output.failing = False
-    assert told.wait(PATIENCE_S)
+    assert output.written.wait(TIMEOUT_S)
     handler.close()
     assert output.lines == [f"{LOST} {{'lines': 1}}"]
 
 
-def test_an_output_that_hangs_keeps_nobody_from_ending(output: FakeOutput, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hung_output_does_not_block_close(output: FakeOutput, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logoutput, "CLOSE_WAIT_S", 0.01)
     handler = handler_of(output)
     output.open.clear()
-    say(handler, "never")
-    assert output.entered.wait(PATIENCE_S)
+    emit(handler, "never")
+    assert output.entered.wait(TIMEOUT_S)
     handler.close()
     assert output.abandoned
 
 
-def test_a_file_that_cannot_be_opened_is_rejected_and_one_that_hangs_is_not(
+def test_open_error_is_raised_but_a_hung_open_is_not_awaited(
     output: FakeOutput, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def reject() -> FakeOutput:
         raise PermissionError
 
     with pytest.raises(PermissionError):
-        BackgroundHandler(reject, Form())
+        BackgroundHandler(reject, Formatter())
     monkeypatch.setattr(logoutput, "OPEN_WAIT_S", 0.01)
     mounted = threading.Event()
 
     def hang() -> FakeOutput:
-        assert mounted.wait(PATIENCE_S)
+        assert mounted.wait(TIMEOUT_S)
         return output
 
-    handler = BackgroundHandler(hang, Form())
-    say(handler, "early")
+    handler = BackgroundHandler(hang, Formatter())
+    emit(handler, "early")
     mounted.set()
     handler.close()
     assert output.lines == ["early"]
@@ -167,41 +160,40 @@ class Pipe:
 
 
 @pytest.mark.parametrize("blocking", [True, False])
-def test_a_pipe_that_is_read_late_has_every_line(blocking: bool) -> None:
+def test_slow_pipe_reader_gets_every_line(blocking: bool) -> None:
     pipe = Pipe(blocking=blocking)
-    handler = BackgroundHandler(lambda: StreamOutput(pipe.stream), Form())
+    handler = BackgroundHandler(lambda: StreamOutput(pipe.stream), Formatter())
     lines = [f"{number:099}" for number in range(200)]
-    say(handler, *lines)
+    emit(handler, *lines)
     assert pipe.read(20_000).decode().split() == lines
     handler.close()
     assert handler.lost == 0
 
 
-def test_after_a_reader_that_never_reads_the_process_can_still_speak(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It then writes to /dev/null, so that later output cannot keep the process from ending."""
+def test_unread_pipe_does_not_block_later_output(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The stream is redirected to /dev/null, so that later output cannot keep the process from exiting."""
     monkeypatch.setattr(logoutput, "CLOSE_WAIT_S", 0.01)
     pipe = Pipe(blocking=True)
-    handler = BackgroundHandler(lambda: StreamOutput(pipe.stream), Form())
-    say(handler, "x" * 5000)
+    handler = BackgroundHandler(lambda: StreamOutput(pipe.stream), Formatter())
+    emit(handler, "x" * 5000)
     handler.close()
     pipe.stream.write("y" * 10_000)
     pipe.stream.flush()
-    pipe.read(5001)  # lets the thread go
+    pipe.read(5001)  # unblocks the thread
 
 
-def test_a_reader_that_is_gone_loses_lines_and_nothing_else() -> None:
+def test_closed_pipe_only_drops_lines() -> None:
     pipe = Pipe(blocking=True)
     os.close(pipe.reader)
-    handler = BackgroundHandler(lambda: StreamOutput(pipe.stream), Form())
-    say(handler, "a", "b")
+    handler = BackgroundHandler(lambda: StreamOutput(pipe.stream), Formatter())
+    emit(handler, "a", "b")
     handler.close()
     assert handler.lost == 2
 
 
-def test_a_stream_in_memory() -> None:
+def test_in_memory_stream() -> None:
     stream = io.StringIO()
-    make: Callable[[], StreamOutput] = lambda: StreamOutput(stream)  # noqa: E731
-    handler = BackgroundHandler(make, Form())
-    say(handler, "a")
+    handler = BackgroundHandler(lambda: StreamOutput(stream), Formatter())
+    emit(handler, "a")
     handler.close()
     assert stream.getvalue() == "a\n"

@@ -19,7 +19,7 @@ from raftkv.observability.logging.files import LogFile, RotatingFile
 from raftkv.observability.logging.setup import ConsoleFormatter, JsonFormatter, setup, teardown, wants_colour
 
 
-def record(msg: str = "a sentence", level: int = logging.INFO, **kv: object) -> logging.LogRecord:
+def record(msg: str = "a message", level: int = logging.INFO, **kv: object) -> logging.LogRecord:
     made = logging.makeLogRecord({"name": "raftkv.x", "levelno": level, "msg": msg, "created": 1.5})
     if kv:
         made.kv = kv
@@ -41,7 +41,7 @@ def test_json_line() -> None:
         "level": "info",
         "ts": "1970-01-01T00:00:01.500Z",
         "logger": "raftkv.x",
-        "msg": "a sentence",
+        "msg": "a message",
         "member": 7,
         "key": "k\\xff",
         "peers": ["a", "b"],
@@ -57,18 +57,18 @@ def test_json_of_an_error_stays_one_line() -> None:
     assert "ValueError" in parsed["stacktrace"]
 
 
-def test_json_field_cannot_replace_the_frame() -> None:
+def test_json_field_cannot_overwrite_reserved_keys() -> None:
     forged = record()
     forged.kv = {"level": "x", "msg": "y"}
     parsed = json.loads(JsonFormatter().format(forged))
-    assert (parsed["level"], parsed["msg"]) == ("info", "a sentence")
+    assert (parsed["level"], parsed["msg"]) == ("info", "a message")
     assert (parsed["level_"], parsed["msg_"]) == ("x", "y")
 
 
 def test_console_line() -> None:
     line = ConsoleFormatter(colour=False).format(record(term=3, name="n1", why="two words", empty="", on=True))
     assert line == (
-        '1970-01-01T00:00:01.500Z  INFO   raftkv.x  a sentence  term=3 name=n1 why="two words" empty="" on=true'
+        '1970-01-01T00:00:01.500Z  INFO   raftkv.x  a message  term=3 name=n1 why="two words" empty="" on=true'
     )
 
 
@@ -79,9 +79,9 @@ def test_console_value_cannot_forge_a_line(value: str) -> None:
     assert json.loads(line.partition("key=")[2]) == value
 
 
-def test_console_error_has_its_stack_below() -> None:
+def test_console_error_is_followed_by_its_traceback() -> None:
     lines = ConsoleFormatter(colour=False).format(failed()).splitlines()
-    assert lines[0].endswith("a sentence")
+    assert lines[0].endswith("a message")
     assert lines[1].startswith("Traceback")
 
 
@@ -116,7 +116,7 @@ def root() -> Iterator[logging.Logger]:
 def run_setup(log: LogConfig, environ: Mapping[str, str], level: int = logging.INFO) -> None:
     handlers = setup(log, environ)
     try:
-        logging.getLogger("raftkv.x").log(level, "a sentence", extra={"kv": {"a": 1}})
+        logging.getLogger("raftkv.x").log(level, "a message", extra={"kv": {"a": 1}})
     finally:
         teardown(handlers)
 
@@ -137,7 +137,7 @@ def test_terminal_gets_colours_and_a_pipe_none(form: str, monkeypatch: pytest.Mo
         monkeypatch.setattr(sys, "stderr", stream)
         run_setup(LogConfig("info", form, ("stderr",), None), {})
         assert ("\x1b[" in stream.getvalue()) is coloured
-        assert "a sentence" in stream.getvalue()
+        assert "a message" in stream.getvalue()
 
 
 @pytest.mark.usefixtures("root")
@@ -146,7 +146,7 @@ def test_terminal_gets_colours_and_a_pipe_none(form: str, monkeypatch: pytest.Mo
     [("debug", 10), ("info", 20), ("warn", 30), ("error", 40), ("panic", 50), ("fatal", 50)],
 )
 def test_levels(level: str, lowest: int, capsys: pytest.CaptureFixture[str]) -> None:
-    for wanted, expected in ((lowest - 1, ""), (lowest, "a sentence")):
+    for wanted, expected in ((lowest - 1, ""), (lowest, "a message")):
         run_setup(LogConfig(level, "console", ("stdout",), None), {}, wanted)
         written = capsys.readouterr().out
         assert expected in written
@@ -166,12 +166,12 @@ def test_warnings_of_libraries_are_logged(capsys: pytest.CaptureFixture[str]) ->
 def test_file_that_cannot_be_opened(root: logging.Logger, tmp_path: Path) -> None:
     before = list(root.handlers)
     log = LogConfig("info", "json", (str(tmp_path / "a.log"), str(tmp_path / "no" / "b.log")), None)
-    with pytest.raises(StartError, match=r"b\.log cannot be opened: No such file"):
+    with pytest.raises(StartError, match=r"cannot open log file .*b\.log: No such file"):
         setup(log, {})
     assert root.handlers == before
 
 
-def test_file_moved_away_by_logrotate(tmp_path: Path, root: logging.Logger) -> None:
+def test_file_renamed_by_logrotate_is_reopened(tmp_path: Path, root: logging.Logger) -> None:
     file = tmp_path / "raftkv.log"
     handlers = setup(LogConfig("info", "json", (str(file),), None), {})
     root.warning("first")
@@ -182,17 +182,15 @@ def test_file_moved_away_by_logrotate(tmp_path: Path, root: logging.Logger) -> N
     assert "second" not in (tmp_path / "raftkv.log.1").read_text()
 
 
-def test_a_line_that_a_full_disk_cut_off_does_not_spoil_the_next(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_partial_line_on_a_full_disk_does_not_corrupt_the_next(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = LogFile(str(tmp_path / "raftkv.log"))
-    write, room = os.write, [3]
+    write, space = os.write, [3]
 
     def write_what_fits(fd: int, data: bytes) -> int:
-        if not room[0]:
+        if not space[0]:
             raise OSError(28, "No space left on device")
-        written = write(fd, data[: room[0]])
-        room[0] -= written
+        written = write(fd, data[: space[0]])
+        space[0] -= written
         return written
 
     with monkeypatch.context() as patch:
@@ -207,8 +205,8 @@ def test_a_line_that_a_full_disk_cut_off_does_not_spoil_the_next(
 
 
 @pytest.mark.usefixtures("root")
-def test_pythons_own_errors_are_logged(capsys: pytest.CaptureFixture[str]) -> None:
-    """Logging it must not block on stderr either."""
+def test_unraisable_exceptions_are_logged(capsys: pytest.CaptureFixture[str]) -> None:
+    """Python's own hook would write to stderr, which can block."""
 
     class Careless:
         def __del__(self) -> None:
@@ -241,7 +239,7 @@ def fill(file: Path, how: LogRotation, lines: int) -> RotatingFile:
     return handler
 
 
-def test_full_file_is_set_aside(tmp_path: Path) -> None:
+def test_full_file_is_rotated(tmp_path: Path) -> None:
     file = tmp_path / "raftkv.log"
     handler = fill(file, rotation(), 3)
     handler.close()
@@ -253,7 +251,7 @@ def test_full_file_is_set_aside(tmp_path: Path) -> None:
     assert all(path.name.startswith("raftkv-") and path.suffix == ".log" for path in handler.backups())
 
 
-def test_size_is_remembered_over_restarts(tmp_path: Path) -> None:
+def test_size_is_kept_across_restarts(tmp_path: Path) -> None:
     file = tmp_path / "raftkv.log"
     fill(file, rotation(), 1).close()
     handler = fill(file, rotation(), 1)
@@ -261,7 +259,7 @@ def test_size_is_remembered_over_restarts(tmp_path: Path) -> None:
     assert len(handler.backups()) == 1
 
 
-def test_surplus_backups_go(tmp_path: Path) -> None:
+def test_excess_backups_are_deleted(tmp_path: Path) -> None:
     file = tmp_path / "raftkv.log"
     bystander = tmp_path / "raftkv-notes.log"
     bystander.touch()
@@ -276,7 +274,7 @@ def test_surplus_backups_go(tmp_path: Path) -> None:
     assert bystander.exists()
 
 
-def test_old_backups_go(tmp_path: Path) -> None:
+def test_old_backups_are_deleted(tmp_path: Path) -> None:
     file = tmp_path / "raftkv.log"
     handler = fill(file, rotation(), 3)
     handler.close()
@@ -296,7 +294,7 @@ def test_backups_are_compressed(tmp_path: Path) -> None:
     assert gzip.decompress(backup.read_bytes()) == b"line 00000000000000\n"
 
 
-def test_rename_that_fails_loses_no_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_rename_loses_no_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """In a read-only directory, the old file stays in use."""
 
     def reject(source: object, target: object) -> None:
@@ -315,8 +313,8 @@ def test_rename_that_fails_loses_no_line(tmp_path: Path, monkeypatch: pytest.Mon
     assert "line 00000000000002" in text
 
 
-def test_no_more_users_may_read_the_next_file(tmp_path: Path) -> None:
-    """As in etcd. An audit log says who writes which key."""
+def test_rotation_keeps_file_permissions(tmp_path: Path) -> None:
+    """As in etcd. An audit log reveals who writes which key."""
     file = tmp_path / "raftkv.log"
     handler = fill(file, rotation(compress=True), 1)
     file.chmod(0o600)

@@ -23,16 +23,16 @@ NOT_LISTED = {
 
 
 @pytest.mark.parametrize("name", [name for name, row in listed().items() if not row.absent])
-def test_a_metric_of_etcd(name: str) -> None:
+def test_metric_matches_etcds(name: str) -> None:
     """M-01: name, type, labels and buckets."""
     if name in FROM_CLIENT_LIBRARY:
-        assert name not in BY_NAME, "it would be there twice"
+        assert name not in BY_NAME, "it would be exported twice"
         return
     row, family = listed()[name], BY_NAME[name]
     assert (family.kind.value, family.labels, family.bounds) == (row.kind, row.labels, row.bounds)
 
 
-def test_nothing_else_is_called_as_if_it_were_etcds() -> None:
+def test_all_other_metrics_have_the_raftkv_prefix() -> None:
     """M-01, M-04."""
     shown = {name for name, row in listed().items() if not row.absent} - FROM_CLIENT_LIBRARY
     own = {family.name for family in OWN_FAMILIES}
@@ -40,14 +40,13 @@ def test_nothing_else_is_called_as_if_it_were_etcds() -> None:
     assert all(name.startswith("raftkv_") for name in own)
 
 
-def test_what_is_missing_is_said() -> None:
-    """Every metric of etcd is either there or in the list of missing ones."""
+def test_missing_etcd_metrics_are_documented() -> None:
     absent = {name for name, row in listed().items() if row.absent}
     assert {each.name for each in ABSENT} == absent | NOT_LISTED
     assert not {each.name for each in ABSENT} & set(BY_NAME)
 
 
-def test_names_are_used_once_and_texts_fit_into_a_line() -> None:
+def test_names_are_unique_and_help_texts_are_one_line() -> None:
     assert len(BY_NAME) == len(ALL_FAMILIES)
     for family in ALL_FAMILIES:
         assert family.help.endswith(".")

@@ -1,6 +1,6 @@
 """grpc.testing.TestService, which gRPC's interoperability tests call, as a raftkv service.
 
-Its messages are compiled at first use. Knows no server and no client.
+Its messages are compiled on first use.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ SERVICE: Final = "grpc.testing.TestService"
 
 @cache
 def messages() -> dict[str, Any]:
-    """Message classes by name without package. In a pool of their own, because other packages use these names too."""
+    """Message classes by name without package. In a separate pool, because other packages use these names too."""
     with tempfile.NamedTemporaryFile() as out:
         arguments = [f"--proto_path={_PROTO.parent}", f"--descriptor_set_out={out.name}", _PROTO.name]
         assert protoc.main(["protoc", *arguments]) == 0, "testing.proto does not compile"
@@ -53,7 +53,7 @@ def _unary_call(call: Call, message: bytes) -> None:
 
 
 class Output:
-    """Answers each request with the payloads that it asks for, all at once: `interval_us` is ignored."""
+    """Responds to each request with the payloads that it asks for, without delay: `interval_us` is ignored."""
 
     def __init__(self, call: Call) -> None:
         self._call = call
@@ -75,7 +75,7 @@ class Output:
 
 
 class Input:
-    """Answers with the total size of all payloads."""
+    """Responds with the total size of all payloads."""
 
     def __init__(self, call: Call) -> None:
         self._call = call

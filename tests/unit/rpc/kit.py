@@ -1,30 +1,34 @@
-"""A client without a socket for the tests of connection objects, and small services for the tests with sockets."""
+"""Shared by the rpc tests: an echo service, a client without a socket, and servers on loopback ports."""
 
 from __future__ import annotations
 
 import asyncio
 import socket
 import struct
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from typing import Any
 
 import hpack
-import pytest
-import uvloop
 
 from raftkv.rpc.codes import Code
 from raftkv.rpc.grpc.server_connection import ServerConnection
 from raftkv.rpc.grpc.server_context import ServerContext
+from raftkv.rpc.grpcio.server import GrpcioServer
 from raftkv.rpc.http2 import frames
 from raftkv.rpc.http2.frames import END_HEADERS, END_STREAM, PREFACE
-from raftkv.rpc.http_exchange import HttpExchange
-from raftkv.rpc.limits import Limits
+from raftkv.rpc.http_exchange import HttpExchange, HttpHandler
+from raftkv.rpc.limits import DEFAULT_LIMITS, Limits
+from raftkv.rpc.listener import Listener, Scheduler
 from raftkv.rpc.service import Call, Routes, Service, build_routes
 from raftkv.rpc.stats import Stats
+from raftkv.rpc.tls.contexts import Tls
+from tests.support.async_waiting import until
 
 Frame = tuple[int, int, int, bytes]
 
-LOOPS = pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+FAST_HOUSEKEEPING_S = 0.05
 
 REQUEST = [
     (b":method", b"POST"),
@@ -68,8 +72,6 @@ def split_frames(data: bytes) -> list[Frame]:
 class EchoStream:
     """Sends each message back, and records what happens to the stream."""
 
-    opened: list[EchoStream]
-
     def __init__(self, call: Call) -> None:
         self.call = call
         self.messages: list[bytes] = []
@@ -93,7 +95,7 @@ class EchoStream:
 
 
 class EchoService:
-    """Methods of every kind, some of which fail. Calls of `Hold` wait until the test answers them."""
+    """Methods of every kind, some of which fail. Calls of `Hold` wait until the test responds to them."""
 
     def __init__(self) -> None:
         self.streams: list[EchoStream] = []
@@ -126,7 +128,7 @@ class EchoService:
 
 
 class CountStream(EchoStream):
-    """Answers the number n with n messages."""
+    """Responds to the number n with n messages."""
 
     def on_message(self, message: bytes) -> None:
         for number in range(int(message)):
@@ -138,7 +140,7 @@ class CountStream(EchoStream):
 
 
 class Peer:
-    """A client of a ServerConnection, without a socket. Time stands still until a test changes `now`."""
+    """A client of a ServerConnection, without a socket. The clock only moves when a test changes `now`."""
 
     def __init__(self, limits: Limits | None = None, *, start: bool = True, is_tls: bool = False) -> None:
         self.service = EchoService()
@@ -215,12 +217,40 @@ def bound_socket(port: int = 0) -> tuple[socket.socket, int]:
     return sock, sock.getsockname()[1]
 
 
-def run(main: Callable[[], Coroutine[Any, Any, None]], timeout_s: float = 60.0) -> None:
-    run_on(asyncio.new_event_loop, main(), timeout_s)
+@dataclass
+class Server:
+    port: int
+    stats: Stats
+    listener: Any
+    """The native server's Listener; None with grpcio."""
 
 
-def run_on(
-    new_loop: Callable[[], asyncio.AbstractEventLoop], main: Coroutine[Any, Any, None], timeout_s: float = 30.0
-) -> None:
-    with asyncio.Runner(loop_factory=new_loop) as runner:
-        runner.run(asyncio.wait_for(main, timeout_s))
+@asynccontextmanager
+async def listening(
+    routes: Routes,
+    kind: str = "native",
+    limits: Limits = DEFAULT_LIMITS,
+    http_handler: HttpHandler | None = None,
+    tls: Tls | None = None,
+    *,
+    allow_plaintext: bool = False,
+    scheduler: Scheduler | None = None,
+) -> AsyncIterator[Server]:
+    """A "native" or "grpcio" server on a free loopback port."""
+    if kind == "native":
+        listener = Listener(asyncio.get_running_loop(), routes, http_handler, limits, scheduler=scheduler)
+        sock, port = bound_socket()
+        await listener.start(sock, tls, allow_plaintext=allow_plaintext)
+        try:
+            yield Server(port, listener.stats, listener)
+        finally:
+            listener.close()
+            await until(lambda: listener.connections == 0)
+    else:
+        server = GrpcioServer(routes, limits)
+        port = server.add_port("127.0.0.1:0", tls)
+        await server.start()
+        try:
+            yield Server(port, server.stats, None)
+        finally:
+            await server.close()

@@ -17,16 +17,16 @@ class Item:
 
 
 def test_a_sweep_is_requested_once_until_it_runs() -> None:
-    asked: list[None] = []
-    deadlines = Deadlines(lambda: asked.append(None))
+    requests: list[None] = []
+    deadlines = Deadlines(lambda: requests.append(None))
     for _ in range(10):
         item = Item()
         deadlines.discard(item, deadlines.add(item, 5.0, 1.0))
-    assert len(asked) == 1
+    assert len(requests) == 1
     deadlines.sweep(1.01)
-    assert len(asked) == 1
+    assert len(requests) == 1
     deadlines.add(Item(), 5.0, 2.0)
-    assert len(asked) == 2
+    assert len(requests) == 2
 
 
 def test_calls_expire_once_and_never_early() -> None:
@@ -44,7 +44,7 @@ def test_calls_expire_once_and_never_early() -> None:
     assert all(item.expired == 1 for item in items)
 
 
-def test_a_call_that_was_answered_because_another_expired_does_not_expire() -> None:
+def test_call_completed_during_a_sweep_does_not_expire() -> None:
     peer = Peer()
     for stream_id in (1, 3):
         peer.call(stream_id, b"", "/test.Echo/Hold", (b"grpc-timeout", b"1S"))
@@ -58,7 +58,7 @@ def test_a_call_that_was_answered_because_another_expired_does_not_expire() -> N
     assert peer.stats.calls_expired == 1
 
 
-def test_a_call_that_begins_too_late_while_others_expire_is_not_forgotten() -> None:
+def test_overdue_call_added_during_a_sweep_expires_in_the_next() -> None:
     deadlines = Deadlines(lambda: None)
     late = Item()
 
@@ -72,12 +72,12 @@ def test_a_call_that_begins_too_late_while_others_expire_is_not_forgotten() -> N
     assert late.expired == 1
 
 
-def test_a_process_that_was_stopped_for_a_week_goes_on_at_once() -> None:
+def test_sweep_is_fast_after_a_week_of_suspension() -> None:
     deadlines = Deadlines(lambda: None)
     early, late = Item(), Item()
     deadlines.add(early, 3.0, 1.0)
     deadlines.add(late, 1e9, 1.0)
-    began_s = process_time()
+    started_s = process_time()
     deadlines.sweep(7 * 24 * 3600.0)
-    assert process_time() - began_s < 1
+    assert process_time() - started_s < 1
     assert (early.expired, late.expired) == (1, 0)

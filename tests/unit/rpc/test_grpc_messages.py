@@ -28,7 +28,7 @@ def test_messages_in_any_chunks(bodies: list[bytes], step: int) -> None:
 
 
 def test_a_message_in_tiny_frames_takes_little_memory() -> None:
-    """Each frame as an object of its own would take fifty times as much."""
+    """Each frame as a separate object would take fifty times as much."""
     reader = MessageReader(1 << 20, gzip=False)
     body = bytes(range(256)) * 400
     data = message(body)
@@ -74,14 +74,14 @@ def test_malformed_timeouts(value: bytes) -> None:
 
 
 @given(st.floats(0, 1e9))
-def test_a_sent_timeout_is_never_shorter(timeout_s: float) -> None:
+def test_formatted_timeout_is_never_shorter(timeout_s: float) -> None:
     value = format_timeout(timeout_s)
     assert len(value) <= 9
     assert parse_timeout(value) >= min(timeout_s, 99999999 * 3600) * (1 - 1e-12)
 
 
 @given(st.text(st.characters(exclude_categories=["Cs"])))
-def test_status_text_survives(text: str) -> None:
+def test_status_text_round_trips(text: str) -> None:
     encoded = percent_encode(text)
     assert encoded.isascii()
     assert all(0x20 <= octet <= 0x7E for octet in encoded)
@@ -92,15 +92,15 @@ def test_status_text_survives(text: str) -> None:
     ("method", "body", "status"),
     [("Unary", b"x", b"0"), ("Size", b"20000", b"0"), ("Bidi", b"x", b"0"), ("Fail", b"14", b"14")],
 )
-def test_trailers_are_a_status_and_a_text_even_if_it_is_empty(method: str, body: bytes, status: bytes) -> None:
-    """The Erlang client eetcd knows the end of a Campaign by these two fields in this order."""
+def test_trailers_have_status_and_message_even_if_empty(method: str, body: bytes, status: bytes) -> None:
+    """The Erlang client eetcd detects the end of a Campaign by these two fields in this order."""
     peer = Peer()
     peer.call(1, body, f"/test.Echo/{method}")
     block = [payload for kind, _, _, payload in peer.frames() if kind == frames.HEADERS][-1]
     assert peer.decoder.decode(block, raw=True)[-2:] == [(b"grpc-status", status), (b"grpc-message", b"")]
 
 
-def test_an_unknown_encoding_is_answered_with_the_supported_ones() -> None:
+def test_unknown_encoding_is_rejected_with_the_supported_ones() -> None:
     peer = Peer()
     peer.call(1, b"x", "/test.Echo/Unary", (b"grpc-encoding", b"snappy"))
     fields = peer.replies()[1][0]
@@ -116,7 +116,7 @@ def test_content_type_other_than_grpc_is_415_in_plain_text() -> None:
     assert peer.replies()[1][0][b":status"] == b"415"
 
 
-def test_h_03_http_over_tls_reaches_the_pages() -> None:
+def test_h_03_http_over_tls_reaches_the_http_handler() -> None:
     peer = Peer(is_tls=True)
     headers = [(n, v) for n, v in request("/health") if n != b"content-type"]
     peer.headers(1, headers)

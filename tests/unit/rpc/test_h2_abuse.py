@@ -1,4 +1,4 @@
-"""Floods of cheap frames end in ENHANCE_YOUR_CALM, and well-behaved clients are never taken for attackers."""
+"""Floods of cheap frames end in ENHANCE_YOUR_CALM, and well-behaved clients are never mistaken for attackers."""
 
 from __future__ import annotations
 
@@ -13,7 +13,13 @@ from raftkv.rpc.http2 import frames
 from raftkv.rpc.http2.frames import CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PRIORITY, ErrorCode, frame
 from raftkv.rpc.limits import Limits
 from raftkv.rpc.stats import Stats
-from tests.unit.rpc.kit import HTTP_REQUEST, Peer, message, plain_block, request
+from tests.unit.rpc.kit import (
+    HTTP_REQUEST,
+    Peer,
+    message,
+    plain_block,
+    request,
+)
 
 HOLD = plain_block(request("/test.Echo/Hold"))
 SMALL = Limits(
@@ -26,7 +32,7 @@ SMALL = Limits(
 
 
 def held(stream_id: int) -> bytes:
-    """The beginning of a call."""
+    """The HEADERS frame of a call that stays open."""
     return frame(HEADERS, END_HEADERS, stream_id, HOLD)
 
 
@@ -43,10 +49,10 @@ FLOODS: dict[str, Callable[[int], bytes]] = {
     "unknown frames": lambda n: frame(0x77, 0, 0),
     "stream errors": lambda n: frame(HEADERS, END_HEADERS, 2 * n + 1, b"\x83"),
     "PING": lambda n: frames.ping(bytes(8), ack=False),
-    "PING answers": lambda n: frames.ping(bytes(8), ack=True),
-    "SETTINGS answers": lambda n: frames.SETTINGS_ACK,
+    "PING ACK": lambda n: frames.ping(bytes(8), ack=True),
+    "SETTINGS ACK": lambda n: frames.SETTINGS_ACK,
     "CONTINUATION": lambda n: frame(CONTINUATION, 0, 1, bytes(100)) if n else frame(HEADERS, 0, 1, b"\x83"),
-    "resets that we are made to send": lambda n: held(2 * n + 1) + frames.window_update(2 * n + 1, 0),
+    "provoked resets": lambda n: held(2 * n + 1) + frames.window_update(2 * n + 1, 0),
     "DATA after the end": lambda n: held(2 * n + 1) + frame(DATA, END_STREAM, 2 * n + 1, b"\0") * 2,
     "streams beyond the limit": lambda n: held(2 * n + 1),
     "a new window for many streams": lambda n: (
@@ -67,7 +73,7 @@ def test_flood_ends_the_connection(name: str) -> None:
     assert not peer.connection.streams
 
 
-def test_resets_at_a_low_rate_are_no_flood() -> None:
+def test_resets_at_a_low_rate_are_not_a_flood() -> None:
     peer = Peer(SMALL)
     for n in range(500):
         peer.now += 0.11
@@ -76,8 +82,8 @@ def test_resets_at_a_low_rate_are_no_flood() -> None:
 
 
 @pytest.mark.parametrize("by_server", [False, True])
-def test_calls_that_end_together_are_no_flood(by_server: bool) -> None:
-    """Because they time out, or because the server ends them: clients answer that with a reset."""
+def test_calls_that_end_together_are_not_a_flood(by_server: bool) -> None:
+    """Because they time out, or because the server closes them: clients react with a reset."""
     peer = Peer()
     streams = range(1, 10_000, 2)
     for stream_id in streams:
@@ -93,22 +99,22 @@ def test_calls_that_end_together_are_no_flood(by_server: bool) -> None:
     assert peer.stats.floods == 0
 
 
-def test_calls_that_time_out_while_the_server_is_slow_are_no_flood() -> None:
+def test_timeouts_on_a_slow_server_are_not_a_flood() -> None:
     """4000 a second, with a timeout of half a second."""
     peer = Peer()
-    for turn in range(500):
+    for tick in range(500):
         peer.now += 0.01
-        opened = range(80 * turn + 1, 80 * turn + 81, 2)
+        opened = range(80 * tick + 1, 80 * tick + 81, 2)
         peer.send(b"".join(held(stream_id) for stream_id in opened))
-        if turn >= 50:
+        if tick >= 50:
             peer.send(b"".join(frames.rst_stream(stream_id - 50 * 80, ErrorCode.CANCEL) for stream_id in opened))
-        if turn % 100 == 99:
+        if tick % 100 == 99:
             peer.connection.on_tick(peer.now)
     assert peer.goaway_code() is None
 
 
-def test_requests_that_come_after_their_rejection_are_no_flood() -> None:
-    """A client may send the heads of many calls first. Its messages then cross our answers."""
+def test_messages_after_their_rejection_are_not_a_flood() -> None:
+    """A client may send the heads of many calls first. Its messages then cross our responses."""
     peer = Peer()
     streams = range(1, 10_000, 2)
     for stream_id in streams:
@@ -119,8 +125,8 @@ def test_requests_that_come_after_their_rejection_are_no_flood() -> None:
     assert peer.errors() == []
 
 
-def test_calls_that_are_cancelled_while_they_are_answered_are_no_flood() -> None:
-    """A program may give up thousands that it has just begun."""
+def test_cancellations_that_cross_responses_are_not_a_flood() -> None:
+    """A program may cancel thousands of calls that it has just started."""
     peer = Peer()
     streams = range(1, 10_000, 2)
     for stream_id in streams:
@@ -170,7 +176,7 @@ def test_a_client_may_change_its_window_often() -> None:
     assert not peer.connection.closing
 
 
-def test_a_new_window_is_no_flood_even_with_many_streams() -> None:
+def test_window_change_with_many_streams_is_not_a_flood() -> None:
     peer = Peer(SMALL._replace(max_concurrent_streams=10_000))
     for number in range(10_000):
         peer.send(held(2 * number + 1))
@@ -213,7 +219,7 @@ def unread_heads(number: int) -> bytes:
 
 
 @pytest.mark.parametrize("how", ["window", "transport"])
-def test_small_replies_that_are_not_read_are_bounded(how: str) -> None:
+def test_unread_small_responses_are_bounded(how: str) -> None:
     """Each is five bytes, but its stream takes memory too."""
     peer = Peer(Limits(max_queued_bytes=200_000, flood_burst=100_000))
     if how == "window":
@@ -235,7 +241,7 @@ def test_idle_streams_do_not_count_while_the_client_reads() -> None:
     assert len(peer.connection.streams) == 1000
 
 
-def test_answers_without_a_body_that_are_not_read_are_bounded() -> None:
+def test_unread_responses_without_a_body_are_bounded() -> None:
     peer = Peer(Limits(max_control_bytes=10_000), is_tls=True)
     peer.connection.pause()
     for number in range(1000):
@@ -247,7 +253,7 @@ def test_answers_without_a_body_that_are_not_read_are_bounded() -> None:
     assert sum(len(part) for part in peer.connection.outbox._parts) < 20_000
 
 
-def test_control_frames_that_are_not_read_are_bounded() -> None:
+def test_unread_control_frames_are_bounded() -> None:
     peer = Peer(Limits(max_control_bytes=1000, keepalive_min_time_s=0.0))
     peer.connection.pause()
     for _ in range(200):
@@ -256,8 +262,8 @@ def test_control_frames_that_are_not_read_are_bounded() -> None:
     assert peer.stats.floods == 1
 
 
-def test_lim_01_many_large_requests_may_come_side_by_side() -> None:
-    """As clients in Go send them: a frame of each in turn."""
+def test_lim_01_many_concurrent_large_requests() -> None:
+    """Interleaved frame by frame, as Go clients send them."""
     peer = Peer()
     streams = range(1, 200, 2)
     body = message(bytes(1_500_000))
@@ -312,7 +318,7 @@ def test_slow_loris_in_a_request(slow: bytes) -> None:
 
 
 def test_slow_loris_in_a_long_message() -> None:
-    """What has come of the frame is taken at once, but the frame is still incomplete."""
+    """The frame keeps receiving bytes, but stays incomplete for too long."""
     peer = Peer()
     peer.headers(1, request("/test.Echo/Hold"))
     body = message(bytes(20_000))
@@ -328,7 +334,7 @@ def test_slow_loris_in_a_long_message() -> None:
     assert peer.connection.partial_bytes == 0
 
 
-def test_a_peer_that_never_answers_our_settings() -> None:
+def test_peer_that_never_acknowledges_settings_times_out() -> None:
     peer = Peer(start=False)
     peer.send(frames.PREFACE + frames.settings({}))
     peer.connection.on_tick(peer.now + 11)
@@ -336,7 +342,7 @@ def test_a_peer_that_never_answers_our_settings() -> None:
     assert peer.stats.handshake_timeouts == 1
 
 
-def test_a_client_that_sends_without_a_pause_is_not_slow() -> None:
+def test_client_that_sends_continuously_does_not_time_out() -> None:
     """On a busy connection nearly every read ends in the middle of a frame."""
     peer = Peer()
     peer.headers(1, request("/test.Echo/Bidi"))
@@ -351,7 +357,7 @@ def test_a_client_that_sends_without_a_pause_is_not_slow() -> None:
 
 
 def test_a_large_frame_may_take_longer() -> None:
-    """A client on a slow line. Each 16 KiB may take as long as a frame of this size, the usual largest one."""
+    """A client on a slow link. The timeout applies to each 16 KiB, the default maximum frame size."""
     peer = Peer()
     peer.headers(1, request())
     upload = frame(DATA, END_STREAM, 1, message(b"x" * 60_000))
@@ -397,7 +403,7 @@ def test_g_40_without_a_stream_one_ping_in_two_hours() -> None:
     assert peer.connection.closing
 
 
-def test_g_40_strikes_are_forgotten_when_data_is_sent() -> None:
+def test_g_40_strikes_are_reset_when_data_is_sent() -> None:
     peer = Peer()
     peer.headers(1, request("/test.Echo/Bidi"))
     for _ in range(20):
@@ -455,7 +461,7 @@ def test_a_server_may_ping_with_every_request() -> None:
     assert not connection.closing
 
 
-def test_an_incomplete_request_does_not_keep_all_that_was_read_with_it() -> None:
+def test_incomplete_request_does_not_pin_the_read_buffer() -> None:
     """A client could fill one read with other frames, and the server would count only the request."""
     peer = Peer()
     peer.headers(1, request("/test.Echo/Unary"))
@@ -464,7 +470,7 @@ def test_an_incomplete_request_does_not_keep_all_that_was_read_with_it() -> None
     assert [type(each) for each in peer.connection.streams[1]._reader._parts] == [bytes]
 
 
-def test_errors_that_are_not_read_are_bounded() -> None:
+def test_unread_errors_are_bounded() -> None:
     """They need no window, so the limit for control frames applies."""
     peer = Peer(Limits(max_control_bytes=100_000))
     peer.connection.pause()

@@ -38,8 +38,8 @@ def test_a_reply_larger_than_the_windows_waits_for_them() -> None:
     assert peer.connection.outbox.queued_bytes == 0
 
 
-def test_large_answers_are_not_copied_together() -> None:
-    """Small ones are, which costs less than to write each."""
+def test_large_responses_are_not_joined() -> None:
+    """Small ones are, which is cheaper than writing each part."""
     peer = Peer()
     peer.send(frames.window_update(0, 1 << 20) + frames.settings({4: 1 << 20, 5: 1 << 16}))
     peer.frames()
@@ -53,7 +53,7 @@ def test_large_answers_are_not_copied_together() -> None:
 
 
 def test_no_frame_holds_two_messages() -> None:
-    """Clients for Erlang and Elixir read one message of each frame, and see the next one only when more data comes."""
+    """Erlang and Elixir clients read one message per frame, and see the next one only when more data arrives."""
     peer = Peer()
     peer.headers(1, request("/test.Echo/Bidi"))
     bodies = [b"first", bytes(20_000), b"second", b"", bytes(range(256)) * 100, bytes(16_379), b"last"]
@@ -69,8 +69,8 @@ def test_no_frame_holds_two_messages() -> None:
 @pytest.mark.parametrize("frame_bytes", [16_000, 40_000])
 @pytest.mark.parametrize("read_bytes", [1000, 16_384, 16_393, 50_000, 262_144])
 @pytest.mark.parametrize("padding", [b"", bytes(7)])
-def test_long_messages_side_by_side(read_bytes: int, padding: bytes, frame_bytes: int) -> None:
-    """They come in frames of two streams in turns, and reads end anywhere in a frame."""
+def test_interleaved_large_messages(read_bytes: int, padding: bytes, frame_bytes: int) -> None:
+    """The frames of two streams alternate, and reads end anywhere in a frame."""
     rng = Random(1)
     peer = Peer(Limits(recv_window_bytes=1 << 20))
     bodies = {stream_id: rng.randbytes(200_000 + stream_id) for stream_id in (1, 3)}
@@ -103,8 +103,8 @@ def test_6_9_2_a_smaller_initial_window_makes_windows_negative() -> None:
     assert len(body_of(peer, 1)) == 100_005 - 65535 - 7
 
 
-def test_a_call_that_expires_while_it_waits_for_the_window_ends_at_once() -> None:
-    """The end of a call needs no window."""
+def test_call_that_expires_while_blocked_by_flow_control_ends_immediately() -> None:
+    """Trailers are exempt from flow control."""
     peer = Peer()
     peer.send(frames.settings({4: 1 << 20}))
     peer.headers(1, request("/test.Echo/Bidi", (b"grpc-timeout", b"1S")))
@@ -139,7 +139,7 @@ def test_5_1_a_reset_stream_frees_its_queue() -> None:
     assert peer.frames() == []
 
 
-def test_a_paused_transport_holds_replies_back() -> None:
+def test_paused_transport_delays_responses() -> None:
     peer = Peer()
     peer.connection.pause()
     peer.call(1, b"x")
@@ -158,7 +158,7 @@ def test_new_streams_are_rejected_while_too_much_is_queued() -> None:
 
 
 class Sender:
-    """The user of a stream. Counts how often it is told that it may send again."""
+    """The caller's side of a stream. Counts the calls of `on_writable`."""
 
     def __init__(self) -> None:
         self.writable = 0
@@ -167,8 +167,8 @@ class Sender:
         self.writable += 1
 
 
-def test_a_sender_that_was_stopped_before_the_stream_opened_may_go_on() -> None:
-    """Even if all that it sent went out at once, so that no queue ever drains."""
+def test_sender_throttled_before_the_stream_opened_is_resumed() -> None:
+    """Even if all that it sent went out immediately, so that no queue ever drains."""
     sender: Any = Sender()
     owner: Any = SimpleNamespace(limits=Limits(stream_high_bytes=1000))
     connection = ClientConnection(owner.limits, Stats(), lambda: None, lambda: None, 0.0)

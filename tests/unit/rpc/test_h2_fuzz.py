@@ -44,7 +44,7 @@ valid_frames = st.one_of(
 sessions = st.lists(valid_frames, max_size=25).map(lambda parts: b"".join(parts))
 
 
-def play(data: bytes, cuts: list[int]) -> bytes:
+def feed(data: bytes, cuts: list[int]) -> bytes:
     peer = Peer()
     written = b""
     edges = sorted({0, len(data), *(cut for cut in cuts if cut < len(data))})
@@ -64,17 +64,17 @@ def play(data: bytes, cuts: list[int]) -> bytes:
 @settings(max_examples=300, deadline=None)
 @given(sessions, st.lists(st.integers(1, 400), max_size=8))
 def test_chunking_changes_nothing(data: bytes, cuts: list[int]) -> None:
-    assert play(data, cuts) == play(data, [])
+    assert feed(data, cuts) == feed(data, [])
 
 
 @settings(max_examples=200, deadline=None)
 @given(sessions, st.lists(st.tuples(st.integers(0, 600), st.integers(0, 255)), max_size=6))
-def test_corrupt_sessions(data: bytes, damage: list[tuple[int, int]]) -> None:
-    damaged = bytearray(data)
-    for at, octet in damage:
-        if at < len(damaged):
-            damaged[at] = octet
-    play(bytes(damaged), [])
+def test_corrupt_sessions(data: bytes, mutations: list[tuple[int, int]]) -> None:
+    mutated = bytearray(data)
+    for at, octet in mutations:
+        if at < len(mutated):
+            mutated[at] = octet
+    feed(bytes(mutated), [])
 
 
 @settings(max_examples=200, deadline=None)
@@ -93,31 +93,31 @@ def test_noise_for_a_client(data: bytes) -> None:
     connection.connection_lost()
 
 
-def _mutated(chance: random.Random, seeds: list[bytes]) -> bytes:
-    """Pieces of valid sessions, with a few bytes changed, removed or inserted."""
+def _mutated(rng: random.Random, seeds: list[bytes]) -> bytes:
+    """Fragments of valid sessions, with a few bytes changed, removed or inserted."""
     data = bytearray()
-    for _ in range(chance.randint(1, 6)):
-        data += chance.choice(seeds)
-    for _ in range(chance.randint(0, 4)):
-        at = chance.randrange(len(data))
-        kind = chance.randrange(4)
+    for _ in range(rng.randint(1, 6)):
+        data += rng.choice(seeds)
+    for _ in range(rng.randint(0, 4)):
+        at = rng.randrange(len(data))
+        kind = rng.randrange(4)
         if kind == 0:
-            data[at] = chance.randrange(256)
+            data[at] = rng.randrange(256)
         elif kind == 1:
-            data[at] ^= 1 << chance.randrange(8)
+            data[at] ^= 1 << rng.randrange(8)
         elif kind == 2:
-            del data[at : at + chance.randint(1, 9)]
+            del data[at : at + rng.randint(1, 9)]
         else:
-            data[at:at] = chance.randbytes(chance.randint(1, 9))
+            data[at:at] = rng.randbytes(rng.randint(1, 9))
         if not data:
             return b"\0"
     return bytes(data)
 
 
 def test_many_corrupt_sessions() -> None:
-    """As many as RAFTKV_FUZZ_INPUTS says, 2000 by default. A million take some five minutes.
+    """RAFTKV_FUZZ_INPUTS sets their number, 2000 by default. A million take about five minutes.
 
-    Whatever comes, the connection answers, holds nothing in the end, and has not worked for long.
+    Whatever arrives, the connection leaks nothing and uses little CPU.
     """
     seeds = [
         *(frame(frames.HEADERS, END_HEADERS, stream_id, block) for block in BLOCKS for stream_id in (1, 3, 5)),
@@ -136,7 +136,7 @@ def test_many_corrupt_sessions() -> None:
     for number in range(inputs):
         data = _mutated(random.Random(number), seeds)
         try:
-            calls = calls_during(partial(play, data, [len(data) // 2]))
+            calls = calls_during(partial(feed, data, [len(data) // 2]))
         except BaseException as error:  # the HPACK decoder panics in native code with one of these
             error.add_note(f"input {number}: {data.hex()}")
             raise

@@ -1,4 +1,4 @@
-"""HPACK: remembered blocks stay correct when tables change, and blocks that break RFC 7541 are refused."""
+"""HPACK: cached blocks stay correct when tables change, and blocks that violate RFC 7541 are rejected."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ texts = st.sampled_from([b"a", b"bb", b"token", b"x" * 300, b"grpc-timeout", b"0
 
 @settings(max_examples=150, deadline=None)
 @given(st.lists(st.lists(st.tuples(texts, texts), max_size=5), max_size=40), st.sampled_from([4096, 100, 0]))
-def test_remembered_blocks_equal_decoded_ones(lists: list[list[tuple[bytes, bytes]]], table_bytes: int) -> None:
+def test_cached_blocks_equal_decoded_ones(lists: list[list[tuple[bytes, bytes]]], table_bytes: int) -> None:
     encoder = hpack.Encoder()
     reader = HeaderReader(lambda headers: [(n, v) for n, v, _ in headers], 1 << 20)
     for number, headers in enumerate(lists):
@@ -28,7 +28,7 @@ def test_remembered_blocks_equal_decoded_ones(lists: list[list[tuple[bytes, byte
 
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.lists(st.tuples(texts, texts), max_size=5).map(tuple), max_size=30))
-def test_written_blocks_are_decoded_by_others(lists: list[tuple[tuple[bytes, bytes], ...]]) -> None:
+def test_encoded_blocks_are_decoded_by_another_implementation(lists: list[tuple[tuple[bytes, bytes], ...]]) -> None:
     writer = HeaderWriter()
     decoder = hpack.Decoder()
     for number, headers in enumerate(lists):
@@ -46,9 +46,9 @@ def test_length_of_each_huffman_code() -> None:
 
 FORBIDDEN = {
     "4.2 size update after a field": b"\x82\x20",
-    "5.1 integer cut short": b"\xff",
+    "5.1 truncated integer": b"\xff",
     "5.1 integer too large": b"\xff\xff\xff\xff\xff\x01",
-    "5.2 string cut short": b"\x00\x05abc",
+    "5.2 truncated string": b"\x00\x05abc",
     "5.2 value missing": b"\x00\x01a",
     "5.2 padding of more than seven bits": b"\x00\x85\xf2\xb2\x4a\x84\xff\x84\xf2\xb2\x4a\x84",
     "5.2 padding with zeros": b"\x00\x85\xf2\xb2\x4a\x84\x80\x01a",
@@ -59,7 +59,7 @@ FORBIDDEN = {
 
 
 @pytest.mark.parametrize("rule", FORBIDDEN)
-def test_forbidden(rule: str) -> None:
+def test_invalid_block_is_a_compression_error(rule: str) -> None:
     with pytest.raises(Http2Error) as caught:
         HeaderReader(list, 1 << 16).read(FORBIDDEN[rule])
     assert caught.value.code is ErrorCode.COMPRESSION_ERROR

@@ -63,7 +63,7 @@ def test_an_address_has_the_names_from_all_sources() -> None:
 def test_a_name_has_every_address() -> None:
     assert list(addresses_of("twice.test")) == ["10.0.0.1", "10.0.0.2"]
     assert list(addresses_of("forward.test")) == ["10.0.0.3", "10.0.0.4"]
-    assert list(addresses_of("x.test")) == [""], "no address is equal to this"
+    assert list(addresses_of("x.test")) == [""], "matches no address"
     assert list(addresses_of("nobody.test")) == []
 
 
@@ -73,12 +73,12 @@ def test_the_hosts_file_may_be_missing(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(("text", "form"), [("10.0.0.7", "10.0.0.7"), ("fe80::1%eth0", "fe80::1"), ("a.test", None)])
-def test_usual_form(text: str, form: str | None) -> None:
+def test_canonical_ip(text: str, form: str | None) -> None:
     assert canonical_ip(text) == form
 
 
 @pytest.mark.parametrize(
-    ("names", "address", "fits"),
+    ("names", "address", "matches"),
     [
         (["*.etcd.test"], "10.0.0.7", True),
         (["b.etcd.test"], "10.0.0.7", True),
@@ -89,6 +89,6 @@ def test_usual_form(text: str, form: str | None) -> None:
         (["*.etcd.test"], "10.0.0.250", False),
     ],
 )
-def test_a_certificate_may_be_for_any_name_of_the_client(names: list[str], address: str, fits: bool) -> None:
+def test_a_certificate_may_be_for_any_name_of_the_client(names: list[str], address: str, matches: bool) -> None:
     """TLS-06."""
-    assert tls_checks._is_one_of(names, address) is fits
+    assert tls_checks._is_one_of(names, address) is matches

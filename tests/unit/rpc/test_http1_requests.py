@@ -1,4 +1,4 @@
-"""Parsing HTTP/1.1 requests, and refusing those that two servers could read differently (RFC 9112)."""
+"""Parsing HTTP/1.1 requests, and rejecting those that could be used for request smuggling (RFC 9112)."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_the_result_does_not_depend_on_how_the_bytes_are_split(cuts: list[int]) 
     assert [request.body for request in read_all(*parts, data)] == [b"", b"one", b"twothree", b""]
 
 
-def test_a_body_of_many_pieces() -> None:
+def test_body_larger_than_one_parser_call() -> None:
     body = bytes(range(256)) * 300
     assert [each.body for each in read_all(post(body) + GET)] == [body, b""]
 
@@ -106,7 +106,7 @@ def test_which_connections_are_kept_alive(data: bytes, keeps_alive: bool) -> Non
         (b"GET /\r\nHost: x\r\n\r\n", 400, "HTTP/1.1"),
         (b"PRI *\r\n\r\n", 400, "HTTP/1.1"),
         (b"BREW / HTTP/1.1\r\nHost: x\r\n\r\n", 501, "method"),
-        (b"CONNECT x:1 HTTP/1.1\r\nHost: x\r\n\r\n", 501, "proxy"),
+        (b"CONNECT x:1 HTTP/1.1\r\nHost: x\r\n\r\n", 501, "CONNECT"),
         (post(b"abc", b"Content-Length: 3\r\n"), 400, "Content-Length"),
         (post(b"abc", b"Content-Length: 4\r\n"), 400, "Content-Length"),
         (post(b"abc", b"Transfer-Encoding: chunked\r\n"), 400, "Transfer-Encoding"),
@@ -131,8 +131,8 @@ def test_which_connections_are_kept_alive(data: bytes, keeps_alive: bool) -> Non
     ],
 )
 def test_rejected_requests(data: bytes, status: int, word: str) -> None:
-    refused, text = rejection_of(data)
-    assert refused == status, text
+    actual, text = rejection_of(data)
+    assert actual == status, text
     assert word.lower() in text.lower()
 
 
@@ -146,7 +146,7 @@ def test_requests_before_an_invalid_one_are_served() -> None:
             reader.next()
 
 
-def test_trailers_are_no_headers() -> None:
+def test_trailers_are_not_exposed_as_headers() -> None:
     """Otherwise a client could add headers behind a proxy that checks them."""
     [request] = read_all(chunked(b"a", trailers=b"Authorization: token\r\n"))
     assert "authorization" not in dict(request.headers)
@@ -179,7 +179,7 @@ def test_a_client_that_does_not_wait_for_100_continue() -> None:
     assert not reader.take_expectation()
 
 
-# --- offers of another protocol
+# --- protocol upgrades
 
 SOCKET = (
     b"GET / HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
@@ -205,7 +205,7 @@ def test_a_rejected_websocket_request() -> None:
     "offer", [b"Upgrade: h2c\r\nConnection: Upgrade, HTTP2-Settings\r\nHTTP2-Settings: AAMAAABk\r\n", SOCKET[25:]]
 )
 @pytest.mark.parametrize("size", [0, 3, 3 * PARSE_BYTES])
-def test_the_body_after_a_declined_upgrade_is_not_taken_for_a_request(offer: bytes, size: int) -> None:
+def test_body_after_a_declined_upgrade_is_not_parsed_as_a_request(offer: bytes, size: int) -> None:
     """Even if it looks like one."""
     body = (GET * PARSE_BYTES)[:size]
     requests = read_all(post(body, offer) + GET)
@@ -220,7 +220,7 @@ def test_a_declined_upgrade_with_a_chunked_body() -> None:
     assert [each.body for each in read_all(data + GET)] == [b"onetwo", b""]
 
 
-def test_a_declined_upgrade_is_served_at_once() -> None:
+def test_declined_upgrade_still_gets_100_continue() -> None:
     reader = RequestReader(MAX_BODY_BYTES)
     head = post(b"", b"Upgrade: h2c\r\nConnection: upgrade\r\nExpect: 100-continue\r\n")
     reader.receive(head.replace(b"Length: 0", b"Length: 1"))
@@ -229,7 +229,7 @@ def test_a_declined_upgrade_is_served_at_once() -> None:
     assert reader.take_expectation()
 
 
-# --- whatever comes
+# --- arbitrary input
 
 
 @given(st.lists(st.one_of(st.binary(max_size=50), st.sampled_from([GET, SOCKET, post(b"abc"), chunked(b"a")]))))
@@ -242,7 +242,7 @@ def test_only_request_errors_are_raised(parts: list[bytes]) -> None:
     assert rejection is None or rejection.status in (400, 413, 431, 501)
 
 
-def test_a_closed_reader_is_freed_at_once() -> None:
+def test_closed_reader_is_freed_without_gc() -> None:
     class Reader(RequestReader):
         __slots__ = ("__weakref__",)
 

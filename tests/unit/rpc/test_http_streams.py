@@ -1,4 +1,4 @@
-"""Answers of unknown length over HTTP/1.1, HTTP/2 and WebSockets (H-27, H-28): chunks, slow and vanished clients."""
+"""Streamed responses over HTTP/1.1, HTTP/2 and WebSockets (H-27, H-28): chunks, slow clients and disconnects."""
 
 from __future__ import annotations
 
@@ -32,31 +32,31 @@ LIMITS = Limits(stream_high_bytes=1000, max_http_body_bytes=500)
 
 
 class Browser:
-    """A client of an Http1Connection, without a socket. The test answers the exchanges."""
+    """A client of an Http1Connection, without a socket. The test responds to the exchanges."""
 
     def __init__(self, on_http: Callable[[HttpExchange], None] | None = None) -> None:
         self.exchanges: list[HttpExchange] = []
         self.stats = Stats()
         self.texts: list[str] = []
-        self.happened: list[str] = []
+        self.callbacks: list[str] = []
         handler = on_http or self.exchanges.append
         self.connection = Http1Connection(handler, LIMITS, self.stats, "peer:1", False, None, lambda: None, 0.0)
 
     def send(self, data: bytes) -> None:
         self.connection.receive_data(data, 0.0)
 
-    def ask(self, data: bytes = GET) -> HttpExchange:
+    def request(self, data: bytes = GET) -> HttpExchange:
         self.send(data)
         exchange = self.exchanges[-1]
-        exchange.on_closed = lambda: self.happened.append("closed")
-        exchange.on_writable = lambda: self.happened.append("writable")
+        exchange.on_closed = lambda: self.callbacks.append("closed")
+        exchange.on_writable = lambda: self.callbacks.append("writable")
         return exchange
 
     def take(self) -> bytes:
         return self.connection.take_output()
 
     def open_socket(self) -> tuple[HttpExchange, Connection]:
-        exchange = self.ask(UPGRADE)
+        exchange = self.request(UPGRADE)
         assert exchange.wants_socket
         exchange.open_socket(None, self.texts.append)
         self.take()
@@ -67,8 +67,8 @@ class Browser:
         return list(client.events())
 
 
-def answers(data: bytes, count: int = 1) -> Iterator[tuple[int, dict[bytes, bytes], bytes]]:
-    """The answers, parsed by h11."""
+def responses(data: bytes, count: int = 1) -> Iterator[tuple[int, dict[bytes, bytes], bytes]]:
+    """The responses, parsed by h11."""
     client = h11.Connection(h11.CLIENT)
     for number in range(count):
         client.send(h11.Request(method="GET", target="/", headers=[("host", "x")]))
@@ -89,9 +89,9 @@ def answers(data: bytes, count: int = 1) -> Iterator[tuple[int, dict[bytes, byte
 # --- HTTP/1.1 -----------------------------------------------------------------------------------------------------
 
 
-def test_parts_are_sent_at_once_and_the_connection_is_kept() -> None:
+def test_chunks_are_sent_immediately_and_the_connection_is_kept() -> None:
     browser = Browser()
-    exchange = browser.ask()
+    exchange = browser.request()
     assert browser.take() == b""
     exchange.start(202, [("x-a", "b")])
     assert exchange.send(b"one")
@@ -103,20 +103,20 @@ def test_parts_are_sent_at_once_and_the_connection_is_kept() -> None:
     exchange.finish()
     exchange.respond(500)
     out += browser.take()
-    browser.ask().respond(200, (), b"next")
+    browser.request().respond(200, (), b"next")
     out += browser.take()
-    [first, second] = answers(out, 2)
+    [first, second] = responses(out, 2)
     assert first[0] == 202
     assert first[1][b"transfer-encoding"] == b"chunked"
     assert first[1][b"x-a"] == b"b"
     assert first[2] == b"onetwo"
     assert second[2] == b"next"
-    assert browser.happened == []
+    assert browser.callbacks == []
 
 
-def test_for_http_1_0_the_answer_ends_with_the_connection() -> None:
+def test_http_1_0_response_ends_with_the_connection() -> None:
     browser = Browser()
-    exchange = browser.ask(b"GET / HTTP/1.0\r\n\r\n")
+    exchange = browser.request(b"GET / HTTP/1.0\r\n\r\n")
     exchange.start(200)
     exchange.send(b"one")
     exchange.finish()
@@ -128,7 +128,7 @@ def test_for_http_1_0_the_answer_ends_with_the_connection() -> None:
 
 def test_a_draining_server_announces_that_the_connection_closes() -> None:
     browser = Browser()
-    exchange = browser.ask()
+    exchange = browser.request()
     browser.connection.drain(0.0)
     assert not browser.connection.finished
     exchange.start(200)
@@ -137,10 +137,10 @@ def test_a_draining_server_announces_that_the_connection_closes() -> None:
     assert browser.connection.finished
 
 
-def test_the_handler_learns_once_that_a_client_does_not_read() -> None:
-    """The queue holds no more than the high mark and the part that exceeded it."""
+def test_slow_client_applies_backpressure_to_the_handler() -> None:
+    """The queue holds no more than the high watermark and the part that exceeded it."""
     browser = Browser()
-    exchange = browser.ask()
+    exchange = browser.request()
     browser.connection.pause()
     exchange.start(200)
     sent = 0
@@ -148,18 +148,18 @@ def test_the_handler_learns_once_that_a_client_does_not_read() -> None:
         sent += 300
     assert sent < LIMITS.stream_high_bytes
     assert browser.take() == b""
-    assert browser.happened == []
+    assert browser.callbacks == []
     browser.connection.resume()
     assert len(browser.take()) < LIMITS.stream_high_bytes + 600
-    assert browser.happened == ["writable"]
+    assert browser.callbacks == ["writable"]
     assert exchange.send(b"x")
     browser.take()
-    assert browser.happened == ["writable"]
+    assert browser.callbacks == ["writable"]
 
 
 def test_parts_sent_from_on_writable_are_in_the_next_output() -> None:
     browser = Browser()
-    exchange = browser.ask()
+    exchange = browser.request()
     exchange.on_writable = lambda: exchange.send(b"more") and None
     exchange.start(200)
     assert not exchange.send(bytes(2000))
@@ -167,33 +167,33 @@ def test_parts_sent_from_on_writable_are_in_the_next_output() -> None:
     assert b"more" in browser.take()
 
 
-@pytest.mark.parametrize("begun", [False, True])
-def test_the_handler_learns_once_that_the_client_disconnected(begun: bool) -> None:
+@pytest.mark.parametrize("started", [False, True])
+def test_disconnect_notifies_the_handler_once(started: bool) -> None:
     browser = Browser()
-    exchange = browser.ask()
-    if begun:
+    exchange = browser.request()
+    if started:
         exchange.start(200)
         exchange.send(b"x")
     browser.connection.connection_lost()
     browser.connection.connection_lost()
     assert exchange.cancelled
-    assert browser.happened == ["closed"]
+    assert browser.callbacks == ["closed"]
     exchange.send(b"x")
     exchange.finish()
     exchange.respond(200)
 
 
-def test_the_handler_does_not_learn_of_a_disconnect_after_the_answer() -> None:
+def test_disconnect_after_the_response_does_not_notify_the_handler() -> None:
     browser = Browser()
-    browser.ask().respond(200)
-    exchange = browser.ask()
+    browser.request().respond(200)
+    exchange = browser.request()
     exchange.start(200)
     exchange.finish()
     browser.connection.connection_lost()
-    assert browser.happened == []
+    assert browser.callbacks == []
 
 
-def test_an_exception_in_the_middle_of_an_answer_closes_the_connection() -> None:
+def test_exception_in_the_middle_of_a_response_closes_the_connection() -> None:
     def on_http(exchange: HttpExchange) -> None:
         exchange.start(200)
         raise ValueError("on purpose")
@@ -205,9 +205,9 @@ def test_an_exception_in_the_middle_of_an_answer_closes_the_connection() -> None
     assert browser.stats.handler_errors == 1
 
 
-def test_exceptions_in_callbacks_do_not_leave_the_connection() -> None:
+def test_exceptions_in_callbacks_are_contained() -> None:
     browser = Browser()
-    exchange = browser.ask()
+    exchange = browser.request()
     exchange.start(200)
     exchange.on_writable = exchange.on_closed = lambda: 1 / 0 and None
     exchange.send(bytes(2000))
@@ -216,16 +216,16 @@ def test_exceptions_in_callbacks_do_not_leave_the_connection() -> None:
     assert browser.stats.handler_errors == 2
 
 
-def test_requests_during_an_answer_are_bounded() -> None:
+def test_input_during_a_response_is_bounded() -> None:
     browser = Browser()
-    browser.ask().start(200)
+    browser.request().start(200)
     for _ in range(600):
         browser.send(bytes(1024))
     assert browser.connection.finished
     assert len(browser.exchanges) == 1
 
 
-def test_requests_that_come_faster_than_answers_are_bounded() -> None:
+def test_pipelined_requests_are_bounded() -> None:
     browser = Browser()
     sent_bytes = 0
     while not browser.connection.finished:
@@ -237,9 +237,9 @@ def test_requests_that_come_faster_than_answers_are_bounded() -> None:
     assert browser.stats.http_pipelining_closes == 1
 
 
-def test_a_long_body_may_come_slowly_and_a_head_may_not() -> None:
+def test_slow_body_is_allowed_but_a_slow_head_times_out() -> None:
     def upload(head: bytes, rest: bytes) -> int:
-        """Seconds until the connection closes, if one byte comes each second. 0 if the request was complete before."""
+        """Seconds until the connection closes, if one byte arrives per second. 0 if the request was complete before."""
         browser = Browser()
         browser.send(head)
         for now, byte in enumerate(rest, 1):
@@ -258,7 +258,7 @@ def test_a_long_body_may_come_slowly_and_a_head_may_not() -> None:
 
 
 class SecurePeer(Peer):
-    """A client over HTTP/2. The test answers the exchanges."""
+    """A client over HTTP/2. The test responds to the exchanges."""
 
     def __init__(self) -> None:
         super().__init__(LIMITS, is_tls=True)
@@ -266,7 +266,7 @@ class SecurePeer(Peer):
     def _on_http(self, exchange: HttpExchange) -> None:
         self.exchanges.append(exchange)
 
-    def ask(self) -> HttpExchange:
+    def request(self) -> HttpExchange:
         self.headers(1, HTTP_REQUEST, frames.END_HEADERS | frames.END_STREAM)
         return self.exchanges[-1]
 
@@ -274,7 +274,7 @@ class SecurePeer(Peer):
 def test_parts_over_http2() -> None:
     """H-03, H-27."""
     peer = SecurePeer()
-    exchange = peer.ask()
+    exchange = peer.request()
     exchange.start(202, [("x-a", "b")])
     exchange.send(b"one")
     fields, body = peer.replies()[1]
@@ -289,9 +289,9 @@ def test_parts_over_http2() -> None:
 
 def test_a_client_with_a_closed_window() -> None:
     peer = SecurePeer()
-    exchange = peer.ask()
-    happened: list[str] = []
-    exchange.on_writable = lambda: happened.append("writable")
+    exchange = peer.request()
+    callbacks: list[str] = []
+    exchange.on_writable = lambda: callbacks.append("writable")
     exchange.start(200)
     sent = 0
     while exchange.send(bytes(100)):
@@ -299,27 +299,27 @@ def test_a_client_with_a_closed_window() -> None:
         peer.frames()
     # The client's window, and the queue.
     assert 65_000 < sent < 65_535 + LIMITS.stream_high_bytes + 100
-    assert happened == []
+    assert callbacks == []
     peer.send(frames.window_update(0, 100_000) + frames.window_update(1, 100_000))
     peer.frames()
-    assert happened == ["writable"]
+    assert callbacks == ["writable"]
 
 
 def test_the_client_resets_a_stream() -> None:
     peer = SecurePeer()
-    exchange = peer.ask()
-    happened: list[str] = []
-    exchange.on_closed = lambda: happened.append("closed")
+    exchange = peer.request()
+    callbacks: list[str] = []
+    exchange.on_closed = lambda: callbacks.append("closed")
     exchange.start(200)
     peer.send(frames.rst_stream(1, frames.ErrorCode.CANCEL))
     exchange.send(b"x")
     exchange.finish()
-    assert happened == ["closed"]
+    assert callbacks == ["closed"]
     assert peer.connection.outbox.queued_bytes == 0
 
 
-def test_a_client_that_still_sends_gets_its_answer_without_a_reset() -> None:
-    """curl 7.88 takes the reset for an error, and does not show the answer."""
+def test_client_that_is_still_sending_gets_its_response_without_a_reset() -> None:
+    """curl 7.88 treats the reset as an error, and does not show the response."""
     peer = SecurePeer()
     peer.headers(1, HTTP_REQUEST)
     peer.data(1, bytes(600))
@@ -334,7 +334,7 @@ def test_a_client_that_still_sends_gets_its_answer_without_a_reset() -> None:
 
 @pytest.mark.parametrize("timeout", [b"5S", b"soon"])
 def test_the_handler_sees_a_timeout_over_http2(timeout: bytes) -> None:
-    """The JSON gateway serves it, and refuses one that is malformed."""
+    """The JSON gateway serves it, and rejects one that is malformed."""
     peer = SecurePeer()
     peer.headers(1, [*HTTP_REQUEST, (b"grpc-timeout", timeout)], frames.END_HEADERS | frames.END_STREAM)
     [exchange] = peer.exchanges
@@ -346,7 +346,7 @@ def test_the_handler_sees_a_timeout_over_http2(timeout: bytes) -> None:
 
 def test_a_websocket_opens() -> None:
     browser = Browser()
-    exchange = browser.ask(UPGRADE)
+    exchange = browser.request(UPGRADE)
     exchange.open_socket("bearer", browser.texts.append)
     head = browser.take().decode().lower()
     assert head.startswith("http/1.1 101 ")
@@ -354,7 +354,7 @@ def test_a_websocket_opens() -> None:
     assert "sec-websocket-protocol: bearer\r\n" in head
 
 
-def test_texts_go_both_ways() -> None:
+def test_messages_in_both_directions() -> None:
     browser = Browser()
     exchange, client = browser.open_socket()
     browser.send(client.send(TextMessage(data="\u00e9")))
@@ -372,7 +372,7 @@ def test_texts_go_both_ways() -> None:
     assert browser.connection.finished
 
 
-def test_letters_of_a_binary_message_may_come_in_pieces() -> None:
+def test_utf8_character_may_be_split_across_fragments() -> None:
     browser = Browser()
     _, client = browser.open_socket()
     for byte in client.send(BytesMessage(data="\u20ac".encode()[:2], message_finished=False)):
@@ -382,14 +382,14 @@ def test_letters_of_a_binary_message_may_come_in_pieces() -> None:
     assert browser.texts == ["\u20ac", "\ufffd", "\ufffd"]
 
 
-def test_a_text_directly_after_the_request() -> None:
+def test_message_directly_after_the_upgrade_request() -> None:
     texts: list[str] = []
     browser = Browser(lambda exchange: exchange.open_socket(None, texts.append))
     browser.send(UPGRADE + Connection(ConnectionType.CLIENT).send(TextMessage(data="early")))
     assert texts == ["early"]
 
 
-def test_pings_are_answered_while_the_client_reads() -> None:
+def test_pings_get_a_pong_only_while_the_client_reads() -> None:
     browser = Browser()
     _, client = browser.open_socket()
     ping = client.send(Ping(payload=b"1"))
@@ -411,7 +411,7 @@ def test_the_client_closes_a_websocket() -> None:
     assert browser.connection.finished
     browser.connection.connection_lost()
     assert exchange.cancelled
-    assert browser.happened == ["closed"]
+    assert browser.callbacks == ["closed"]
 
 
 @pytest.mark.parametrize(
@@ -423,7 +423,7 @@ def test_the_client_closes_a_websocket() -> None:
     ],
     ids=["too long", "no frame", "not masked"],
 )
-def test_frames_that_end_a_websocket(data: bytes, reason: CloseReason) -> None:
+def test_invalid_frames_close_the_websocket(data: bytes, reason: CloseReason) -> None:
     browser = Browser()
     _, client = browser.open_socket()
     browser.send(data)
@@ -433,7 +433,7 @@ def test_frames_that_end_a_websocket(data: bytes, reason: CloseReason) -> None:
     assert browser.texts == []
 
 
-def test_a_text_in_pieces_has_the_same_limit() -> None:
+def test_fragmented_message_has_the_same_size_limit() -> None:
     browser = Browser()
     _, client = browser.open_socket()
     for _ in range(6):
@@ -449,7 +449,7 @@ def test_a_text_in_pieces_has_the_same_limit() -> None:
 )
 def test_upgrades_that_are_not_websockets(old: bytes, new: bytes) -> None:
     browser = Browser()
-    exchange = browser.ask(UPGRADE.replace(old, new))
+    exchange = browser.request(UPGRADE.replace(old, new))
     assert not exchange.wants_socket
     exchange.respond(200, (), b"plain")
     assert browser.take().endswith(b"plain")
@@ -457,7 +457,7 @@ def test_upgrades_that_are_not_websockets(old: bytes, new: bytes) -> None:
 
 # --- random input -------------------------------------------------------------------------------------------------
 
-_PIECES = st.one_of(
+_FRAGMENTS = st.one_of(
     st.sampled_from(
         [GET, UPGRADE, b"POST /v3/x HTTP/1.1\r\nhost: x\r\ncontent-length: 3\r\n\r\n", b"{}\n", b"\r\n\r\n"]
     ),
@@ -470,7 +470,7 @@ _PIECES = st.one_of(
 
 
 @settings(max_examples=300, deadline=None)
-@given(st.lists(_PIECES, max_size=12).map(b"".join), st.lists(st.integers(1, 500), max_size=6))
+@given(st.lists(_FRAGMENTS, max_size=12).map(b"".join), st.lists(st.integers(1, 500), max_size=6))
 def test_random_input_raises_nothing(data: bytes, cuts: list[int]) -> None:
     """H-28."""
 

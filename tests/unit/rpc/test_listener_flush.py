@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import select
 import socket
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any
 
 import pytest
@@ -16,8 +16,15 @@ from raftkv.rpc.http2.outbox import MAX_TAKE_BYTES
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.listener import Listener
 from tests.support.async_waiting import until
-from tests.unit.rpc.kit import LOOPS, EchoService, bound_socket, message, plain_block, request, run_on
+from tests.unit.rpc.kit import (
+    EchoService,
+    bound_socket,
+    message,
+    plain_block,
+    request,
+)
 
+EVENT_LOOPS = ["asyncio", "uvloop"]
 CLIENTS = 3
 
 
@@ -25,34 +32,31 @@ def readable(socks: list[socket.socket]) -> int:
     return len(select.select(socks, [], [], 0)[0])
 
 
-def test_an_error_on_one_connection_does_not_delay_the_answers_on_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def main() -> None:
-        asked: list[HttpExchange] = []
-        loop = asyncio.get_running_loop()
-        listener = Listener(loop, {}, asked.append)
-        sock, port = bound_socket()
-        await listener.start(sock)
-        clients = [socket.create_connection(("127.0.0.1", port), timeout=10) for _ in range(CLIENTS)]
-        for client in clients:
-            client.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
-        await until(lambda: len(asked) == CLIENTS)
-        for exchange in asked:
-            exchange.respond(200, (), b"answer")
-        monkeypatch.setattr(listener._with_output[0], "_transport", None)
-        errors: list[BaseException] = []
-        loop.set_exception_handler(lambda _loop, context: errors.append(context["exception"]))
-        await until(lambda: readable(clients) >= CLIENTS - 1)
-        assert [type(error) for error in errors] == [AttributeError]
-        assert readable(clients) == CLIENTS - 1
-        for client in clients:
-            client.close()
-        listener._servers[0].close()
-
-    run_on(asyncio.new_event_loop, main())
+async def test_error_on_one_connection_does_not_delay_responses_on_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    exchanges: list[HttpExchange] = []
+    loop = asyncio.get_running_loop()
+    listener = Listener(loop, {}, exchanges.append)
+    sock, port = bound_socket()
+    await listener.start(sock)
+    clients = [socket.create_connection(("127.0.0.1", port), timeout=10) for _ in range(CLIENTS)]
+    for client in clients:
+        client.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+    await until(lambda: len(exchanges) == CLIENTS)
+    for exchange in exchanges:
+        exchange.respond(200, (), b"body")
+    monkeypatch.setattr(listener._with_output[0], "_transport", None)
+    errors: list[BaseException] = []
+    loop.set_exception_handler(lambda _loop, context: errors.append(context["exception"]))
+    await until(lambda: readable(clients) >= CLIENTS - 1)
+    assert [type(error) for error in errors] == [AttributeError]
+    assert readable(clients) == CLIENTS - 1
+    for client in clients:
+        client.close()
+    listener._servers[0].close()
 
 
 class Wire(asyncio.Transport):
-    """Takes any amount at once."""
+    """A transport with an unlimited buffer."""
 
     written_bytes = 0
 
@@ -62,19 +66,14 @@ class Wire(asyncio.Transport):
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None: ...
 
 
-@LOOPS
-def test_a_long_answer_is_written_in_equal_parts(new_loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
-    """One in each turn of the event loop, so that others are served between them."""
-
-    async def main() -> None:
-        wire = Wire()
-        protocol = Listener(asyncio.get_running_loop(), EchoService().routes)._make_protocol()
-        protocol.connection_made(wire)
-        protocol.data_received(PREFACE + frames.settings({4: 2**30}) + frames.window_update(0, 2**30))
-        protocol.data_received(frame(HEADERS, END_HEADERS, 1, plain_block(request("/test.Echo/Size"))))
-        protocol.data_received(frame(DATA, END_STREAM, 1, message(b"%d" % (20 * MAX_TAKE_BYTES))))
-        for turn in range(1, 10):
-            await asyncio.sleep(0)
-            assert wire.written_bytes < (turn + 1) * MAX_TAKE_BYTES
-
-    run_on(new_loop, main())
+async def test_long_response_is_written_in_bounded_parts() -> None:
+    """One per loop iteration, so that other clients are served in between."""
+    wire = Wire()
+    protocol = Listener(asyncio.get_running_loop(), EchoService().routes)._make_protocol()
+    protocol.connection_made(wire)
+    protocol.data_received(PREFACE + frames.settings({4: 2**30}) + frames.window_update(0, 2**30))
+    protocol.data_received(frame(HEADERS, END_HEADERS, 1, plain_block(request("/test.Echo/Size"))))
+    protocol.data_received(frame(DATA, END_STREAM, 1, message(b"%d" % (20 * MAX_TAKE_BYTES))))
+    for iteration in range(1, 10):
+        await asyncio.sleep(0)
+        assert wire.written_bytes < (iteration + 1) * MAX_TAKE_BYTES

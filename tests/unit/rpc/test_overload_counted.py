@@ -16,7 +16,13 @@ from raftkv.rpc.limits import Limits
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Call, Service, build_routes
 from tests.support.async_waiting import until
-from tests.unit.rpc.kit import Peer, bound_socket, message, plain_block, request, run
+from tests.unit.rpc.kit import (
+    Peer,
+    bound_socket,
+    message,
+    plain_block,
+    request,
+)
 
 PARTS = [b"a" * 50_000, b"b" * 30_000, b"c" * 20_000]
 SIZE = sum(map(len, PARTS))
@@ -35,7 +41,7 @@ class Counter:
 
 
 def hold(peer: Peer, stream_id: int = 1) -> tuple[Any, Counter]:
-    """A call that was answered in parts. The windows admit 65535 bytes of them."""
+    """A call that has a response in parts. The windows admit 65535 bytes of them."""
     peer.call(stream_id, b"", "/test.Echo/Hold")
     call: Any = peer.service.held[-1][0]
     counter = Counter()
@@ -85,7 +91,7 @@ def test_everything_is_released_when_the_call_ends_early(end: Any, sent: bool) -
     assert (peer.connection.outbox.queued_bytes, peer.connection.outbox.in_flight.size_bytes) == (0, 0)
 
 
-def test_a_large_answer_does_not_shut_out_other_calls() -> None:
+def test_large_response_does_not_lock_out_other_calls() -> None:
     """Its budget bounds it, and it may be larger than what a connection may queue."""
     peer = Peer(Limits(max_queued_bytes=10_000))
     hold(peer)
@@ -99,8 +105,8 @@ def test_a_large_answer_does_not_shut_out_other_calls() -> None:
     assert peer.connection.outbox.counted_bytes == 0
 
 
-def test_several_large_answers_that_are_not_read_are_limited() -> None:
-    """What a write returns is counted, but does not wait for the budget."""
+def test_several_unread_large_responses_are_limited() -> None:
+    """The response to a write counts towards the budget, but does not wait for it."""
     peer = Peer(Limits(max_queued_bytes=SIZE))
     hold(peer, 1)
     hold(peer, 3)
@@ -108,7 +114,7 @@ def test_several_large_answers_that_are_not_read_are_limited() -> None:
     assert peer.stats.streams_refused == 1
 
 
-def test_an_answer_is_finished_after_a_goaway_from_the_client() -> None:
+def test_response_completes_after_a_goaway_from_the_client() -> None:
     peer = Peer()
     _, counter = hold(peer)
     peer.send(frames.goaway(0, ErrorCode.NO_ERROR, b""))
@@ -119,7 +125,7 @@ def test_an_answer_is_finished_after_a_goaway_from_the_client() -> None:
 
 
 @pytest.mark.parametrize("path", ["/test.Echo/Hold", "/test.Echo/Bidi"])
-def test_an_answer_to_a_call_that_has_ended_is_released_at_once(path: str) -> None:
+def test_response_to_a_finished_call_is_released_immediately(path: str) -> None:
     peer = Peer()
     peer.call(1, b"", path)
     call: Any = peer.service.held[0][0] if path.endswith("Hold") else peer.service.streams[0].call
@@ -159,7 +165,7 @@ def test_messages_of_a_stream_are_released_in_order() -> None:
     assert (first.released, second.released, small.released) == (60_005, 60_005, 15)
 
 
-def test_a_message_that_is_sent_at_once_is_released_at_once() -> None:
+def test_message_that_bypasses_the_queue_is_released_immediately() -> None:
     peer = Peer()
     peer.headers(1, request("/test.Echo/Bidi"))
     counter = Counter()
@@ -195,7 +201,7 @@ def test_the_last_bytes_stay_in_flight() -> None:
     assert (one.released, two.released, in_flight.size_bytes) == (10, 20, 0)
 
 
-class Turns:
+class ManualScheduler:
     """A scheduler whose tasks run only when the test runs them."""
 
     def __init__(self) -> None:
@@ -205,44 +211,41 @@ class Turns:
         self.tasks.append(task)
 
 
-def test_large_replies_wait_for_their_turn_and_small_ones_do_not() -> None:
-    counter, turns = Counter(), Turns()
+async def test_large_responses_wait_for_the_scheduler_and_small_ones_do_not() -> None:
+    counter, scheduler = Counter(), ManualScheduler()
 
     def large(call: Call, _message: bytes) -> None:
         call.reply_in_parts([bytes(1 << 20)] * 3, counter.release)
 
-    async def main() -> None:
-        loop = asyncio.get_running_loop()
-        service = Service("test.Echo").unary("Large", large).unary("Small", lambda call, sent: call.reply(sent))
-        listener = Listener(loop, build_routes([service]), scheduler=turns)
-        sock, port = bound_socket()
-        await listener.start(sock)
-        channel = Channel(loop, "127.0.0.1", port)
-        ends: list[Code] = []
-        sizes: list[int] = []
+    loop = asyncio.get_running_loop()
+    service = Service("test.Echo").unary("Large", large).unary("Small", lambda call, sent: call.reply(sent))
+    listener = Listener(loop, build_routes([service]), scheduler=scheduler)
+    sock, port = bound_socket()
+    await listener.start(sock)
+    channel = Channel(loop, "127.0.0.1", port)
+    ends: list[Code] = []
+    sizes: list[int] = []
 
-        def on_done(_: object, code: Code, _text: str, body: bytes) -> None:
-            ends.append(code)
-            sizes.append(len(body))
+    def on_done(_: object, code: Code, _text: str, body: bytes) -> None:
+        ends.append(code)
+        sizes.append(len(body))
 
-        channel.unary(b"/test.Echo/Large", b"", on_done)
-        await until(lambda: bool(turns.tasks))
-        assert await channel.unary_future(b"/test.Echo/Small", b"quick") == b"quick"
-        assert (len(turns.tasks), ends) == (1, [])
-        while not ends:
-            assert len(turns.tasks) <= 1
-            turns.tasks = [steps for steps in turns.tasks if next(steps, "done") != "done"]
-            await asyncio.sleep(0.001)
-        assert (ends, sizes) == ([Code.OK], [3 << 20])
-        await until(lambda: counter.released == (3 << 20) + 5)
-        channel.close()
-        await listener.drain()
-
-    run(main)
+    channel.unary(b"/test.Echo/Large", b"", on_done)
+    await until(lambda: bool(scheduler.tasks))
+    assert await channel.unary_future(b"/test.Echo/Small", b"quick") == b"quick"
+    assert (len(scheduler.tasks), ends) == (1, [])
+    while not ends:
+        assert len(scheduler.tasks) <= 1
+        scheduler.tasks = [steps for steps in scheduler.tasks if next(steps, "done") != "done"]
+        await asyncio.sleep(0.001)
+    assert (ends, sizes) == ([Code.OK], [3 << 20])
+    await until(lambda: counter.released == (3 << 20) + 5)
+    channel.close()
+    await listener.drain()
 
 
-async def ask_and_read_nothing(port: int) -> asyncio.StreamWriter:
-    """A client with large windows that does not read its answer."""
+async def request_without_reading(port: int) -> asyncio.StreamWriter:
+    """A client with large windows that does not read its response."""
     _, writer = await asyncio.open_connection("127.0.0.1", port, limit=1024)
     head = frames.frame(frames.HEADERS, frames.END_HEADERS, 1, plain_block(request("/test.Echo/Large")))
     body = frames.frame(DATA, frames.END_STREAM, 1, message(b""))
@@ -251,7 +254,7 @@ async def ask_and_read_nothing(port: int) -> asyncio.StreamWriter:
     return writer
 
 
-def test_output_that_the_client_never_reads_is_released_with_its_connection() -> None:
+async def test_output_that_the_client_never_reads_is_released_with_its_connection() -> None:
     """Over a real socket: bytes in the transport's buffer are not released before."""
     counter = Counter()
     held: list[Call] = []
@@ -260,22 +263,19 @@ def test_output_that_the_client_never_reads_is_released_with_its_connection() ->
         held.append(call)
         call.reply_in_parts([bytes(1 << 20)] * 30, counter.release)
 
-    async def main() -> None:
-        loop = asyncio.get_running_loop()
-        listener = Listener(loop, build_routes([Service("test.Echo").unary("Large", large)]))
-        sock, port = bound_socket()
-        await listener.start(sock)
-        writer = await ask_and_read_nothing(port)
-        await until(lambda: bool(held) and counter.released > 0)
-        before = -1
-        while before != counter.released:  # until the kernel takes no more
-            before = counter.released
-            await asyncio.sleep(0.2)
-        assert counter.released < 30 << 20
-        held[0].cut_off()
-        held[0].cut_off()
-        await until(lambda: counter.released == (30 << 20) + 5 and not listener.connections)
-        writer.close()
-        await listener.drain()
-
-    run(main)
+    loop = asyncio.get_running_loop()
+    listener = Listener(loop, build_routes([Service("test.Echo").unary("Large", large)]))
+    sock, port = bound_socket()
+    await listener.start(sock)
+    writer = await request_without_reading(port)
+    await until(lambda: bool(held) and counter.released > 0)
+    before = -1
+    while before != counter.released:  # until the kernel takes no more
+        before = counter.released
+        await asyncio.sleep(0.2)
+    assert counter.released < 30 << 20
+    held[0].cut_off()
+    held[0].cut_off()
+    await until(lambda: counter.released == (30 << 20) + 5 and not listener.connections)
+    writer.close()
+    await listener.drain()

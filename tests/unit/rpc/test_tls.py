@@ -33,16 +33,15 @@ from tests.support.permissions import UNPRIVILEGED
 from tests.unit.rpc.tls_kit import (
     LIMITS,
     WHO,
-    Serving,
-    authority_in,
+    TlsServer,
     caller,
     context_of,
     credentials_of,
-    run,
     serving,
     settings,
 )
 
+EVENT_LOOPS = ["uvloop"]
 UNARY = b"/test.Echo/Unary"
 EXPIRED = datetime.timedelta(days=-1)
 VERSION_2, VERSION_3 = bytes.fromhex("a003020101"), bytes.fromhex("a003020102")
@@ -50,7 +49,7 @@ VERSION_2, VERSION_3 = bytes.fromhex("a003020101"), bytes.fromhex("a003020102")
 ALL_SERVERS = pytest.mark.parametrize("kind", ["native", "grpcio"])
 
 
-async def rejection_of(server: Serving, *args: Any, **more: Any) -> str:
+async def rejection_of(server: TlsServer, *args: Any, **more: Any) -> str:
     """Why our channel cannot connect."""
     with pytest.raises(RpcError) as caught:
         await server.who(*args, **more)
@@ -62,45 +61,36 @@ async def rejection_of(server: Serving, *args: Any, **more: Any) -> str:
 
 
 @ALL_SERVERS
-def test_tls_03_a_client_certificate_is_required_and_verified(tmp_path: Path, kind: str) -> None:
+async def test_tls_03_a_client_certificate_is_required_and_verified(
+    authority: Authority, server_pair: Pair, tmp_path: Path, kind: str
+) -> None:
     """Handlers see its common name (AU-60)."""
-    authority, server_pair = authority_in(tmp_path)
     stranger = Authority(tmp_path / "other").client("mallory")
     expired = authority.client("old", valid=EXPIRED)
     for_servers = authority.issue("no-client", "no-client", usages=(SERVER_AUTH,))
 
-    async def main() -> None:
-        async with serving(settings(authority, server_pair), kind) as server:
-            assert await server.who(caller(authority, authority.client("alice"))) == "alice"
-            for pair in (None, stranger, expired, for_servers):
-                assert "TLS: " in await rejection_of(server, caller(authority, pair)) or kind == "grpcio"
-            assert await server.who(caller(authority, authority.client("bob"))) == "bob"
-
-    run(main)
+    async with serving(settings(authority, server_pair), kind) as server:
+        assert await server.who(caller(authority, authority.client("alice"))) == "alice"
+        for pair in (None, stranger, expired, for_servers):
+            assert "TLS: " in await rejection_of(server, caller(authority, pair)) or kind == "grpcio"
+        assert await server.who(caller(authority, authority.client("bob"))) == "bob"
 
 
 @ALL_SERVERS
-def test_without_verification_clients_have_no_name(tmp_path: Path, kind: str) -> None:
+async def test_without_verification_clients_have_no_name(authority: Authority, server_pair: Pair, kind: str) -> None:
     """Even if they send a certificate: it was not verified."""
-    authority, server_pair = authority_in(tmp_path)
-
-    async def main() -> None:
-        async with serving(settings(authority, server_pair, wants_client_cert=False, ca_file=""), kind) as server:
-            assert await server.who(caller(authority)) == "nobody"
-            assert await server.who(caller(authority, authority.client("alice"))) == "nobody"
-
-    run(main)
+    async with serving(settings(authority, server_pair, wants_client_cert=False, ca_file=""), kind) as server:
+        assert await server.who(caller(authority)) == "nobody"
+        assert await server.who(caller(authority, authority.client("alice"))) == "nobody"
 
 
-def test_au_60_of_several_common_names_the_last_one_counts() -> None:
+def test_au_60_last_common_name_is_used() -> None:
     """As in Go. Active Directory issues certificates for `CN=Users, CN=ann`."""
     subject = [("domainComponent", "example"), ("commonName", "Users"), ("commonName", "ann")]
     assert common_name_in({"subject": tuple((each,) for each in subject)}) == "ann"
 
 
-def test_au_60_the_grpcio_server_takes_the_last_common_name_too(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_au_60_grpcio_server_uses_the_last_common_name_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     authority = Authority(tmp_path)
     names = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, each) for each in ("Users", "ann")])
     monkeypatch.setattr("raftkv.system.certificates.subject", lambda _name: names)
@@ -109,27 +99,25 @@ def test_au_60_the_grpcio_server_takes_the_last_common_name_too(
 
 
 def test_a_certificate_that_cannot_be_read_names_no_user_with_grpcio(tmp_path: Path) -> None:
-    """An exception here would end each call of that client."""
+    """An exception here would fail every call of that client."""
     certificate = x509.load_pem_x509_certificate(Authority(tmp_path).issue("odd", "joerg").cert.read_bytes())
     der = certificate.public_bytes(Encoding.DER)
     for odd in (der.replace(b"joerg", b"j\xf6\xf6rg"), der.replace(VERSION_3, VERSION_2)):
         assert grpcio_tls.common_name_in({"x509_pem_cert": [ssl.DER_cert_to_PEM_cert(odd).encode()]}) is None
 
 
-def test_a_certificate_of_an_old_version_ends_only_its_connection(tmp_path: Path) -> None:
-    """OpenSSL accepts it, and the library that looks for its serial number does not."""
-    authority, server_pair = authority_in(tmp_path)
+async def test_unparsable_certificate_version_closes_only_its_connection(
+    authority: Authority, server_pair: Pair
+) -> None:
+    """OpenSSL accepts it, and the library that reads its serial number does not."""
     alice, bob = authority.client("alice"), authority.client("bob")
     _make_old(authority, alice)
 
-    async def main() -> None:
-        async with serving(settings(authority, server_pair, crl_file=str(authority.revoke(1)))) as server:
-            reader, writer = await server.open(context_of(authority, alice))
-            assert await reader.read() == b""
-            writer.close()
-            assert await server.who(caller(authority, bob)) == "bob"
-
-    run(main)
+    async with serving(settings(authority, server_pair, crl_file=str(authority.revoke(1)))) as server:
+        reader, writer = await server.open(context_of(authority, alice))
+        assert await reader.read() == b""
+        writer.close()
+        assert await server.who(caller(authority, bob)) == "bob"
 
 
 def _make_old(authority: Authority, pair: Pair) -> None:
@@ -144,80 +132,68 @@ def _make_old(authority: Authority, pair: Pair) -> None:
 
 @ALL_SERVERS
 @pytest.mark.parametrize("form", [Encoding.PEM, Encoding.DER])
-def test_tls_04_revoked_certificates_are_rejected(tmp_path: Path, kind: str, form: Encoding) -> None:
+async def test_tls_04_revoked_certificates_are_rejected(
+    authority: Authority, server_pair: Pair, kind: str, form: Encoding
+) -> None:
     """A changed revocation list is loaded, whether it revokes more certificates or fewer."""
-    authority, server_pair = authority_in(tmp_path)
     alice, bob = authority.client("alice"), authority.client("bob")
     crl = authority.revoke(alice.serial, form=form)
 
-    async def main() -> None:
-        async with serving(settings(authority, server_pair, crl_file=str(crl)), kind) as server:
-            assert await server.who(caller(authority, bob)) == "bob"
-            await rejection_of(server, caller(authority, alice))
-            authority.revoke(bob.serial, form=form)
-            await rejection_of(server, caller(authority, bob))
-            assert await server.who(caller(authority, alice)) == "alice"
-
-    run(main)
+    async with serving(settings(authority, server_pair, crl_file=str(crl)), kind) as server:
+        assert await server.who(caller(authority, bob)) == "bob"
+        await rejection_of(server, caller(authority, alice))
+        authority.revoke(bob.serial, form=form)
+        await rejection_of(server, caller(authority, bob))
+        assert await server.who(caller(authority, alice)) == "alice"
 
 
-def test_tls_04_a_revoked_intermediate_ca_invalidates_its_certificates(tmp_path: Path) -> None:
-    authority, server_pair = authority_in(tmp_path)
+async def test_tls_04_a_revoked_intermediate_ca_invalidates_its_certificates(
+    authority: Authority, server_pair: Pair
+) -> None:
     below = authority.subordinate("below")
     alice = below.client("alice")
     write(alice.cert, alice.cert.read_bytes() + below.ca.read_bytes())
     crl = authority.revoke(1)
 
-    async def main() -> None:
-        async with serving(settings(authority, server_pair, crl_file=str(crl))) as server:
-            assert await server.who(caller(authority, alice)) == "alice"
-            authority.revoke(below.serial)
-            await rejection_of(server, caller(authority, alice))
-
-    run(main)
+    async with serving(settings(authority, server_pair, crl_file=str(crl))) as server:
+        assert await server.who(caller(authority, alice)) == "alice"
+        authority.revoke(below.serial)
+        await rejection_of(server, caller(authority, alice))
 
 
 @ALL_SERVERS
-def test_tls_05_allowed_host_names(tmp_path: Path, kind: str) -> None:
+async def test_tls_05_allowed_host_names(authority: Authority, server_pair: Pair, kind: str) -> None:
     """They match the names in the certificate, including wildcards, but not its common name."""
-    authority, server_pair = authority_in(tmp_path)
-    fits = [
+    matching = [
         authority.issue(f"fit{number}", "x", names=[name], usages=(CLIENT_AUTH,))
         for number, name in enumerate(("one.example", "*.two.example", "10.0.0.9"))
     ]
-    misfits = [
+    others = [
         authority.issue("cn-only", "one.example", names=(), usages=(CLIENT_AUTH,)),
         authority.issue("deeper", "x", names=["*.b.two.example", "10.0.0.90"], usages=(CLIENT_AUTH,)),
     ]
     allowed = ("one.example", "a.two.example", "10.0.0.9")
 
-    async def main() -> None:
-        async with serving(settings(authority, server_pair, allowed_hostnames=allowed), kind) as server:
-            for pair in fits:
-                assert await server.who(caller(authority, pair)) == "x"
-            for pair in misfits:
-                await rejection_of(server, caller(authority, pair))
-
-    run(main)
+    async with serving(settings(authority, server_pair, allowed_hostnames=allowed), kind) as server:
+        for pair in matching:
+            assert await server.who(caller(authority, pair)) == "x"
+        for pair in others:
+            await rejection_of(server, caller(authority, pair))
 
 
-def test_tls_05_servers_and_clients_check_allowed_common_names(tmp_path: Path) -> None:
-    authority, server_pair = authority_in(tmp_path)
+async def test_tls_05_servers_and_clients_check_allowed_common_names(authority: Authority, server_pair: Pair) -> None:
     m2, m3 = authority.client("m2"), authority.client("m3")
 
-    async def main() -> None:
-        async with serving(settings(authority, server_pair, allowed_cns=("m1", "m2"))) as server:
-            assert await server.who(caller(authority, m2)) == "m2"
-            await rejection_of(server, caller(authority, m3))
-            assert await server.who(caller(authority, m2, allowed_cns=("server",))) == "m2"
-            text = await rejection_of(server, caller(authority, m2, allowed_cns=("m1",)))
-            assert text.endswith("TLS: the certificate's common name 'server' is not among those allowed")
-
-    run(main)
+    async with serving(settings(authority, server_pair, allowed_cns=("m1", "m2"))) as server:
+        assert await server.who(caller(authority, m2)) == "m2"
+        await rejection_of(server, caller(authority, m3))
+        assert await server.who(caller(authority, m2, allowed_cns=("server",))) == "m2"
+        text = await rejection_of(server, caller(authority, m2, allowed_cns=("m1",)))
+        assert text.endswith("TLS: the certificate's common name 'server' is not allowed")
 
 
 @pytest.mark.parametrize(
-    ("names", "let_in"),
+    ("names", "admitted"),
     [
         (["127.0.0.1"], True),
         (["::ffff:127.0.0.1"], True),
@@ -229,44 +205,36 @@ def test_tls_05_servers_and_clients_check_allowed_common_names(tmp_path: Path) -
         (["*.invalid"], False),
     ],
 )
-def test_tls_06_a_member_must_connect_from_an_address_in_its_certificate(
-    tmp_path: Path, names: list[str], let_in: bool
+async def test_tls_06_a_member_must_connect_from_an_address_in_its_certificate(
+    authority: Authority, server_pair: Pair, names: list[str], admitted: bool
 ) -> None:
-    authority, server_pair = authority_in(tmp_path)
     pair = authority.issue("member", "m2", names=names)
 
-    async def main() -> None:
-        async with serving(settings(authority, server_pair, checks_address=True)) as server:
-            if let_in:
-                assert await server.who(caller(authority, pair)) == "m2"
-            else:
-                await rejection_of(server, caller(authority, pair))
-            assert server.stats.tls_handshakes_failed == (not let_in)
-
-    run(main)
+    async with serving(settings(authority, server_pair, checks_address=True)) as server:
+        if admitted:
+            assert await server.who(caller(authority, pair)) == "m2"
+        else:
+            await rejection_of(server, caller(authority, pair))
+        assert server.stats.tls_handshakes_failed == (not admitted)
 
 
-def test_the_client_verifies_the_server(tmp_path: Path) -> None:
+async def test_the_client_verifies_the_server(authority: Authority, server_pair: Pair, tmp_path: Path) -> None:
     """Its CA and its name, unless the client skips the verification."""
-    authority, server_pair = authority_in(tmp_path)
     other = Authority(tmp_path / "other")
 
-    async def main() -> None:
-        async with serving(settings(authority, server_pair, wants_client_cert=False)) as server:
-            assert "unable to get local issuer" in await rejection_of(server, caller(other))
-            assert "Hostname mismatch" in await rejection_of(server, caller(authority), server_hostname="elsewhere")
-            assert "TLS: " in await rejection_of(server, caller(authority), server_hostname=".nowhere")
-            assert await server.who(caller(authority), server_hostname="localhost") == "nobody"
-            assert await server.who(client_tls(TlsSettings(skips_verification=True)), server_hostname="x") == "nobody"
-
-    run(main)
+    async with serving(settings(authority, server_pair, wants_client_cert=False)) as server:
+        assert "unable to get local issuer" in await rejection_of(server, caller(other))
+        assert "Hostname mismatch" in await rejection_of(server, caller(authority), server_hostname="elsewhere")
+        assert "TLS: " in await rejection_of(server, caller(authority), server_hostname=".nowhere")
+        assert await server.who(caller(authority), server_hostname="localhost") == "nobody"
+        assert await server.who(client_tls(TlsSettings(skips_verification=True)), server_hostname="x") == "nobody"
 
 
 # --- protocols, versions, cipher suites (H-03, H-05, TLS-07) ----------------------------------------------------------
 
 
-async def ask_page(server: Serving, context: ssl.SSLContext) -> tuple[str | None, bytes]:
-    """The protocol from ALPN, and the answer to an HTTP/1.1 request."""
+async def http_get(server: TlsServer, context: ssl.SSLContext) -> tuple[str | None, bytes]:
+    """The protocol from ALPN, and the response to an HTTP/1.1 request."""
     reader, writer = await server.open(context)
     writer.write(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
     response = await reader.read()
@@ -275,107 +243,83 @@ async def ask_page(server: Serving, context: ssl.SSLContext) -> tuple[str | None
     return chosen, response
 
 
-def test_h_03_alpn_chooses_the_protocol(tmp_path: Path) -> None:
-    authority, server_pair = authority_in(tmp_path)
+async def test_h_03_alpn_chooses_the_protocol(authority: Authority, server_pair: Pair) -> None:
     alice = authority.client("alice")
 
-    async def main() -> None:
-        async with serving(settings(authority, server_pair)) as server:
-            for alpn, expected in (((), None), (("http/1.1",), "http/1.1"), (("spdy",), None)):
-                chosen, response = await ask_page(server, context_of(authority, alice, alpn))
-                assert chosen == expected
-                assert response.startswith(b"HTTP/1.1 200")
-                assert response.endswith(b"page for alice")
-            for start in (PREFACE, PREFACE[:5]):
-                reader, writer = await server.open(context_of(authority, alice))
-                writer.write(start + b"\r\n\r\n")
-                assert not (await reader.read()).startswith(b"\x00")  # no SETTINGS: the client must ask for HTTP/2
-                writer.close()
-            reader, writer = await server.open(context_of(authority, alice, ("http/1.1", "h2")))
-            assert writer.get_extra_info("ssl_object").selected_alpn_protocol() == "h2"
-            writer.write(b"GET / HTTP/1.1\r\n\r\n")
-            # The negotiated protocol counts: no HTTP/1 answer, but GOAWAY for an invalid preface.
-            assert not (await reader.read()).startswith(b"HTTP/")
-            assert server.stats.protocol_errors == 3
+    async with serving(settings(authority, server_pair)) as server:
+        for alpn, expected in (((), None), (("http/1.1",), "http/1.1"), (("spdy",), None)):
+            chosen, response = await http_get(server, context_of(authority, alice, alpn))
+            assert chosen == expected
+            assert response.startswith(b"HTTP/1.1 200")
+            assert response.endswith(b"page for alice")
+        for start in (PREFACE, PREFACE[:5]):
+            reader, writer = await server.open(context_of(authority, alice))
+            writer.write(start + b"\r\n\r\n")
+            assert not (await reader.read()).startswith(b"\x00")  # no SETTINGS: the client must ask for HTTP/2
             writer.close()
-
-    run(main)
-
-
-def test_h_03_grpcio_clients(tmp_path: Path) -> None:
-    authority, server_pair = authority_in(tmp_path)
-
-    async def main() -> None:
-        async with serving(settings(authority, server_pair)) as server:
-            credentials = credentials_of(authority, authority.client("alice"))
-            async with grpc.aio.secure_channel(f"127.0.0.1:{server.port}", credentials) as channel:
-                assert await channel.unary_unary(WHO.decode())(b"") == b"alice"
-                body = bytes(range(256)) * 5000
-                assert await channel.unary_unary(UNARY.decode())(body) == body
-
-    run(main)
+        reader, writer = await server.open(context_of(authority, alice, ("http/1.1", "h2")))
+        assert writer.get_extra_info("ssl_object").selected_alpn_protocol() == "h2"
+        writer.write(b"GET / HTTP/1.1\r\n\r\n")
+        # The negotiated protocol counts: no HTTP/1 response, but GOAWAY for an invalid preface.
+        assert not (await reader.read()).startswith(b"HTTP/")
+        assert server.stats.protocol_errors == 3
+        writer.close()
 
 
-def test_h_05_the_first_byte_tells_tls_from_plain_text(tmp_path: Path) -> None:
-    authority, server_pair = authority_in(tmp_path)
-
-    async def main() -> None:
-        async with serving(settings(authority, server_pair), allow_plaintext=True) as server:
-            assert await server.who(caller(authority, authority.client("alice"))) == "alice"
-            async with server.channel(None) as channel:
-                assert await channel.unary_future(WHO, b"", 5.0) == b"nobody"
-            reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
-            writer.write(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
-            assert (await reader.read()).endswith(b"page for None")
-            writer.close()
-            await until(lambda: server.listener.connections == 0)
-
-    run(main)
+async def test_h_03_grpcio_clients(authority: Authority, server_pair: Pair) -> None:
+    async with serving(settings(authority, server_pair)) as server:
+        credentials = credentials_of(authority, authority.client("alice"))
+        async with grpc.aio.secure_channel(f"127.0.0.1:{server.port}", credentials) as channel:
+            assert await channel.unary_unary(WHO.decode())(b"") == b"alice"
+            body = bytes(range(256)) * 5000
+            assert await channel.unary_unary(UNARY.decode())(body) == body
 
 
-def test_h_06_tls_on_a_unix_socket(tmp_path: Path) -> None:
+async def test_h_05_first_byte_distinguishes_tls_from_plaintext(authority: Authority, server_pair: Pair) -> None:
+    async with serving(settings(authority, server_pair), allow_plaintext=True) as server:
+        assert await server.who(caller(authority, authority.client("alice"))) == "alice"
+        async with server.channel(None) as channel:
+            assert await channel.unary_future(WHO, b"", 5.0) == b"nobody"
+        reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+        assert (await reader.read()).endswith(b"page for None")
+        writer.close()
+        await until(lambda: server.listener.connections == 0)
+
+
+async def test_h_06_tls_on_a_unix_socket(authority: Authority, server_pair: Pair, tmp_path: Path) -> None:
     """It has no host name: the certificate must be for localhost, or for the name that the client expects."""
-    authority, server_pair = authority_in(tmp_path)
     path = str(tmp_path / "socket")
 
-    async def main() -> None:
-        loop = asyncio.get_running_loop()
-        async with serving(settings(authority, server_pair, checks_address=True)) as server:
-            sock = socket.socket(socket.AF_UNIX)
-            sock.bind(path)
-            await server.listener.start(sock, server.tls)
-            member = authority.issue("member", "m2", names=["10.9.8.7"])
-            channel = Channel(loop, "", 0, path=path, tls=caller(authority, member))
-            assert await channel.unary_future(WHO, b"", 5.0) == b"m2"  # no address to check (TLS-06)
-            channel.close()
-            other = Channel(loop, "", 0, path=path, tls=caller(authority, member), server_hostname="elsewhere")
-            with pytest.raises(RpcError, match=f"connecting to {path}: TLS: Hostname mismatch"):
-                await other.unary_future(WHO, b"", 5.0)
-            other.close()
-
-    run(main)
+    loop = asyncio.get_running_loop()
+    async with serving(settings(authority, server_pair, checks_address=True)) as server:
+        sock = socket.socket(socket.AF_UNIX)
+        sock.bind(path)
+        await server.listener.start(sock, server.tls)
+        member = authority.issue("member", "m2", names=["10.9.8.7"])
+        channel = Channel(loop, "", 0, path=path, tls=caller(authority, member))
+        assert await channel.unary_future(WHO, b"", 5.0) == b"m2"  # no address to check (TLS-06)
+        channel.close()
+        other = Channel(loop, "", 0, path=path, tls=caller(authority, member), server_hostname="elsewhere")
+        with pytest.raises(RpcError, match=f"connecting to {path}: TLS: Hostname mismatch"):
+            await other.unary_future(WHO, b"", 5.0)
+        other.close()
 
 
-def test_plain_text_gets_nothing_on_a_tls_port(tmp_path: Path) -> None:
-    authority, server_pair = authority_in(tmp_path)
-
-    async def main() -> None:
-        async with serving(settings(authority, server_pair)) as server:
-            for start in (b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", PREFACE, b"\x16", bytes(3000)):
-                reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
-                writer.write(start)
-                writer.write_eof()
-                response = await reader.read()
-                assert not response.startswith((b"HTTP/", b"\x00"))
-                writer.close()
-            await until(lambda: server.stats.tls_handshakes_failed == 4)
-            assert server.stats.connections_accepted == 0
-
-    run(main)
+async def test_plain_text_gets_nothing_on_a_tls_port(authority: Authority, server_pair: Pair) -> None:
+    async with serving(settings(authority, server_pair)) as server:
+        for start in (b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", PREFACE, b"\x16", bytes(3000)):
+            reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+            writer.write(start)
+            writer.write_eof()
+            response = await reader.read()
+            assert not response.startswith((b"HTTP/", b"\x00"))
+            writer.close()
+        await until(lambda: server.stats.tls_handshakes_failed == 4)
+        assert server.stats.connections_accepted == 0
 
 
-def test_tls_07_versions(tmp_path: Path) -> None:
-    authority, server_pair = authority_in(tmp_path)
+async def test_tls_07_versions(authority: Authority, server_pair: Pair) -> None:
     cases = [
         ({}, "TLS1.2", "TLS1.2", "TLSv1.2"),
         ({}, "TLS1.3", "TLS1.3", "TLSv1.3"),
@@ -385,142 +329,115 @@ def test_tls_07_versions(tmp_path: Path) -> None:
     ]
     versions = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
 
-    async def main() -> None:
-        for more, oldest, newest, expected in cases:
-            async with serving(settings(authority, server_pair, wants_client_cert=False, **more)) as server:
-                context = context_of(authority)
-                context.minimum_version, context.maximum_version = versions[oldest], versions[newest]
-                if expected is None:
-                    with pytest.raises(ssl.SSLError):
-                        await server.open(context)
-                    continue
-                _, writer = await server.open(context)
-                assert writer.get_extra_info("ssl_object").version() == expected
-                writer.close()
-
-    run(main)
+    for more, oldest, newest, expected in cases:
+        async with serving(settings(authority, server_pair, wants_client_cert=False, **more)) as server:
+            context = context_of(authority)
+            context.minimum_version, context.maximum_version = versions[oldest], versions[newest]
+            if expected is None:
+                with pytest.raises(ssl.SSLError):
+                    await server.open(context)
+                continue
+            _, writer = await server.open(context)
+            assert writer.get_extra_info("ssl_object").version() == expected
+            writer.close()
 
 
-def test_tls_07_nothing_older_than_1_2(tmp_path: Path) -> None:
-    authority, server_pair = authority_in(tmp_path)
+def test_tls_07_nothing_older_than_1_2(authority: Authority, server_pair: Pair) -> None:
     tls = server_tls(settings(authority, server_pair))
     assert tls.loaded.context.minimum_version is ssl.TLSVersion.TLSv1_2
 
 
-def test_tls_07_cipher_suites(tmp_path: Path) -> None:
-    authority, server_pair = authority_in(tmp_path)
+async def test_tls_07_cipher_suites(authority: Authority, server_pair: Pair) -> None:
     suite = "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305"
 
-    async def main() -> None:
-        more: dict[str, Any] = {"wants_client_cert": False, "cipher_suites": (suite, "TLS_AES_128_GCM_SHA256")}
-        async with serving(settings(authority, server_pair, **more)) as server:
-            context = context_of(authority)
-            context.maximum_version = ssl.TLSVersion.TLSv1_2
-            _, writer = await server.open(context)
-            assert writer.get_extra_info("ssl_object").cipher()[0] == "ECDHE-ECDSA-CHACHA20-POLY1305"
-            writer.close()
-            context.set_ciphers("ECDHE-ECDSA-AES256-GCM-SHA384")
-            with pytest.raises(ssl.SSLError):
-                await server.open(context)
-
-    run(main)
+    more: dict[str, Any] = {"wants_client_cert": False, "cipher_suites": (suite, "TLS_AES_128_GCM_SHA256")}
+    async with serving(settings(authority, server_pair, **more)) as server:
+        context = context_of(authority)
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
+        _, writer = await server.open(context)
+        assert writer.get_extra_info("ssl_object").cipher()[0] == "ECDHE-ECDSA-CHACHA20-POLY1305"
+        writer.close()
+        context.set_ciphers("ECDHE-ECDSA-AES256-GCM-SHA384")
+        with pytest.raises(ssl.SSLError):
+            await server.open(context)
 
 
 # --- files that change (TLS-02) ---------------------------------------------------------------------------------------
 
 
-async def serial_of(server: Serving, authority: Authority, pair: Pair | None) -> int:
+async def serial_of(server: TlsServer, authority: Authority, pair: Pair | None) -> int:
     _, writer = await server.open(context_of(authority, pair))
     certificate: dict[str, Any] = writer.get_extra_info("ssl_object").getpeercert()
     writer.close()
     return int(certificate["serialNumber"], 16)
 
 
-def test_tls_02_a_new_certificate_is_used_at_the_next_handshake(tmp_path: Path) -> None:
+async def test_tls_02_a_new_certificate_is_used_at_the_next_handshake(authority: Authority, server_pair: Pair) -> None:
     """Open connections keep the old one."""
-    authority, first = authority_in(tmp_path)
     alice = authority.client("alice")
 
-    async def main() -> None:
-        async with serving(settings(authority, first)) as server:
-            assert await serial_of(server, authority, alice) == first.serial
-            async with server.channel(caller(authority, alice)) as channel:
-                await channel.unary_future(WHO, b"", 5.0)
-                second = authority.server()
-                assert await serial_of(server, authority, alice) == second.serial
-                assert await channel.unary_future(WHO, b"", 5.0) == b"alice"
-            assert (server.tls.loaded.serial, server.tls.reloads, server.tls.reload_failures) == (second.serial, 1, 0)
-
-    run(main)
+    async with serving(settings(authority, server_pair)) as server:
+        assert await serial_of(server, authority, alice) == server_pair.serial
+        async with server.channel(caller(authority, alice)) as channel:
+            await channel.unary_future(WHO, b"", 5.0)
+            second = authority.server()
+            assert await serial_of(server, authority, alice) == second.serial
+            assert await channel.unary_future(WHO, b"", 5.0) == b"alice"
+        assert (server.tls.loaded.serial, server.tls.reloads, server.tls.reload_failures) == (second.serial, 1, 0)
 
 
-def test_tls_02_a_new_ca_replaces_the_old_one(tmp_path: Path) -> None:
-    authority, server_pair = authority_in(tmp_path)
+async def test_tls_02_a_new_ca_replaces_the_old_one(authority: Authority, server_pair: Pair, tmp_path: Path) -> None:
     other = Authority(tmp_path / "other")
     bundle = tmp_path / "bundle.pem"
     write(bundle, authority.ca.read_bytes())
 
-    async def main() -> None:
-        async with serving(settings(authority, server_pair, ca_file=str(bundle))) as server:
-            old, new = authority.client("old"), other.client("new")
-            await rejection_of(server, caller(authority, new))
-            write(bundle, authority.ca.read_bytes() + other.ca.read_bytes())
-            assert await server.who(caller(authority, new)) == "new"
-            assert await server.who(caller(authority, old)) == "old"
-            write(bundle, other.ca.read_bytes())
-            await rejection_of(server, caller(authority, old))
-            assert await server.who(caller(authority, new)) == "new"
-
-    run(main)
+    async with serving(settings(authority, server_pair, ca_file=str(bundle))) as server:
+        old, new = authority.client("old"), other.client("new")
+        await rejection_of(server, caller(authority, new))
+        write(bundle, authority.ca.read_bytes() + other.ca.read_bytes())
+        assert await server.who(caller(authority, new)) == "new"
+        assert await server.who(caller(authority, old)) == "old"
+        write(bundle, other.ca.read_bytes())
+        await rejection_of(server, caller(authority, old))
+        assert await server.who(caller(authority, new)) == "new"
 
 
-def test_tls_02_a_client_uses_its_new_certificate_too(tmp_path: Path) -> None:
-    authority, server_pair = authority_in(tmp_path)
-
-    async def main() -> None:
-        async with serving(settings(authority, server_pair)) as server:
-            tls = caller(authority, authority.issue("rotating", "before"))
-            assert await server.who(tls) == "before"
-            authority.issue("rotating", "after")
-            assert await server.who(tls) == "after"
-
-    run(main)
+async def test_tls_02_a_client_uses_its_new_certificate_too(authority: Authority, server_pair: Pair) -> None:
+    async with serving(settings(authority, server_pair)) as server:
+        tls = caller(authority, authority.issue("rotating", "before"))
+        assert await server.who(tls) == "before"
+        authority.issue("rotating", "after")
+        assert await server.who(tls) == "after"
 
 
 @ALL_SERVERS
-def test_tls_02_files_with_an_error_leave_the_old_ones_in_use(
-    tmp_path: Path, kind: str, caplog: pytest.LogCaptureFixture
+async def test_tls_02_invalid_files_leave_the_old_ones_in_use(
+    authority: Authority, server_pair: Pair, kind: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    authority, first = authority_in(tmp_path)
-    whole = first.cert.read_bytes()
+    whole = server_pair.cert.read_bytes()
 
-    async def main() -> None:
-        async with serving(settings(authority, first), kind) as server:
-            alice = caller(authority, authority.client("alice"))
-            write(first.cert, whole[: len(whole) // 2])
-            assert await server.who(alice) == "alice"
-            await until(lambda: server.tls.reload_failures == 1)
-            first.cert.unlink()
-            assert await server.who(alice) == "alice"
-            await until(lambda: server.tls.reload_failures == 2)
-            second = authority.server()
-            assert await server.who(alice) == "alice"
-            await until(lambda: server.tls.loaded.serial == second.serial)
-            assert server.tls.reloads == 1
-
-    with caplog.at_level(logging.ERROR):
-        run(main)
-    told = [record.__dict__["kv"] for record in caplog.records if record.levelno == logging.ERROR]
-    assert [each["problem"].partition(str(first.cert))[2] for each in told] == [
-        " holds no certificate in PEM form",
+    async with serving(settings(authority, server_pair), kind) as server:
+        alice = caller(authority, authority.client("alice"))
+        write(server_pair.cert, whole[: len(whole) // 2])
+        assert await server.who(alice) == "alice"
+        await until(lambda: server.tls.reload_failures == 1)
+        server_pair.cert.unlink()
+        assert await server.who(alice) == "alice"
+        await until(lambda: server.tls.reload_failures == 2)
+        second = authority.server()
+        assert await server.who(alice) == "alice"
+        await until(lambda: server.tls.loaded.serial == second.serial)
+        assert server.tls.reloads == 1
+    logged = [record.__dict__["kv"] for record in caplog.records if record.levelno == logging.ERROR]
+    assert [each["problem"].partition(str(server_pair.cert))[2] for each in logged] == [
+        " contains no PEM certificate",
         " cannot be read: No such file or directory",
     ]
-    assert all(each["hint"] for each in told)
+    assert all(each["hint"] for each in logged)
 
 
-def test_tls_02_files_are_used_once_they_may_be_read(tmp_path: Path) -> None:
+def test_tls_02_files_are_reloaded_once_they_become_readable(server_pair: Pair) -> None:
     """A new key that only its owner could read, until the operator corrected that."""
-    _, pair = authority_in(tmp_path)
     code = """
 import os, shutil, sys
 from raftkv.rpc.tls.contexts import TlsSettings, server_tls
@@ -534,24 +451,18 @@ os.chmod(key, 0o600)
 tls.current()
 print(tls.reload_failures, tls.reloads)
 """
-    argv = [*UNPRIVILEGED, sys.executable, "-c", code, str(pair.cert), str(pair.key)]
+    argv = [*UNPRIVILEGED, sys.executable, "-c", code, str(server_pair.cert), str(server_pair.key)]
     assert subprocess.run(argv, check=True, stdout=subprocess.PIPE, text=True).stdout.split() == ["1", "1"]
 
 
-def test_a_change_is_noticed_without_a_handshake(tmp_path: Path) -> None:
+async def test_a_change_is_noticed_without_a_handshake(authority: Authority, server_pair: Pair) -> None:
     """So that the log shows an error before the first client fails."""
-    authority, first = authority_in(tmp_path)
-
-    async def main() -> None:
-        async with serving(settings(authority, first)) as server:
-            write(first.key, b"nonsense")
-            await until(lambda: server.tls.reload_failures == 1)
-
-    run(main)
+    async with serving(settings(authority, server_pair)) as server:
+        write(server_pair.key, b"nonsense")
+        await until(lambda: server.tls.reload_failures == 1)
 
 
-def test_the_expiry_of_the_certificate_is_known(tmp_path: Path) -> None:
-    authority, server_pair = authority_in(tmp_path)
+def test_the_expiry_of_the_certificate_is_known(authority: Authority, server_pair: Pair) -> None:
     tls = server_tls(settings(authority, server_pair))
     assert tls.loaded.not_after_s is not None
     left_s = tls.loaded.not_after_s - datetime.datetime.now(datetime.UTC).timestamp()
@@ -559,9 +470,10 @@ def test_the_expiry_of_the_certificate_is_known(tmp_path: Path) -> None:
     assert client_tls(TlsSettings(ca_file=str(authority.ca))).loaded.not_after_s is None
 
 
-def test_the_expiry_of_the_ca_file_and_of_the_revocation_list_is_known(tmp_path: Path) -> None:
+def test_the_expiry_of_the_ca_file_and_of_the_revocation_list_is_known(
+    authority: Authority, server_pair: Pair, tmp_path: Path
+) -> None:
     """For a bundle, the expiry of its first certificate to expire."""
-    authority, server_pair = authority_in(tmp_path)
     tls = server_tls(settings(authority, server_pair, crl_file=str(authority.revoke())))
     ca = x509.load_pem_x509_certificate(authority.ca.read_bytes())
     list_ = x509.load_pem_x509_crl(authority.crl.read_bytes())
@@ -579,7 +491,7 @@ def test_the_expiry_of_the_ca_file_and_of_the_revocation_list_is_known(tmp_path:
 
 # --- files that cannot be used (TLS-01) -------------------------------------------------------------------------------
 
-Spoil = Callable[[Authority, Pair], dict[str, Any]]
+Breakage = Callable[[Authority, Pair], dict[str, Any]]
 
 
 def _without_key(authority: Authority, pair: Pair) -> dict[str, Any]:
@@ -621,37 +533,39 @@ def _crl_is_noise(authority: Authority, pair: Pair) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(
-    ("spoil", "problem"),
+    ("breakage", "problem"),
     [
         (_without_key, "--key-file {key} cannot be read: No such file or directory"),
-        (_with_other_key, "--key-file {other}/client-alice.key is not the key of --cert-file {cert}"),
+        (_with_other_key, "--key-file {other}/client-alice.key does not match --cert-file {cert}"),
         (_with_passphrase, "--key-file {other}/locked.key is encrypted with a passphrase"),
-        (_swapped, "--cert-file {key} holds no certificate in PEM form"),
-        (_key_is_certificate, "--key-file {cert} holds no private key in PEM form"),
+        (_swapped, "--cert-file {key} contains no PEM certificate"),
+        (_key_is_certificate, "--key-file {cert} contains no PEM private key"),
         (_ca_is_key, "--trusted-ca-file {key} cannot be used"),
         (_no_ca, "--trusted-ca-file /no/such/ca.pem cannot be read: No such file or directory"),
-        (_crl_is_ca, "--client-crl-file {ca} holds no revocation list"),
-        (_crl_is_noise, "--client-crl-file {crl} holds no revocation list"),
+        (_crl_is_ca, "--client-crl-file {ca} contains no revocation list"),
+        (_crl_is_noise, "--client-crl-file {crl} contains no revocation list"),
     ],
 )
-def test_tls_01_errors_name_the_file_and_the_problem(tmp_path: Path, spoil: Spoil, problem: str) -> None:
-    authority, pair = authority_in(tmp_path)
-    more = spoil(authority, pair)
+def test_tls_01_errors_name_the_file_and_the_problem(
+    authority: Authority, server_pair: Pair, breakage: Breakage, problem: str
+) -> None:
+    more = breakage(authority, server_pair)
     with pytest.raises(TlsFilesError) as caught:
-        server_tls(settings(authority, pair)._replace(**more))
-    places = {
-        "cert": pair.cert,
-        "key": pair.key,
+        server_tls(settings(authority, server_pair)._replace(**more))
+    paths = {
+        "cert": server_pair.cert,
+        "key": server_pair.key,
         "other": authority.directory,
         "ca": authority.ca,
         "crl": authority.crl,
     }
-    assert caught.value.text.startswith(problem.format(**places))
+    assert caught.value.text.startswith(problem.format(**paths))
     assert caught.value.hint
 
 
-def test_tls_11_a_certificate_for_another_use_is_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    authority, _ = authority_in(tmp_path)
+def test_tls_11_a_certificate_for_another_use_is_reported(
+    authority: Authority, caplog: pytest.LogCaptureFixture
+) -> None:
     server_only = authority.issue("server-only", usages=(SERVER_AUTH,))
     server_tls(settings(authority, server_only, usages=("serverAuth",)))
     assert not caplog.records
@@ -660,80 +574,64 @@ def test_tls_11_a_certificate_for_another_use_is_reported(tmp_path: Path, caplog
     assert record.__dict__["kv"]["missing"] == "clientAuth"
 
 
-def test_an_expired_certificate_causes_a_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    authority, _ = authority_in(tmp_path)
+def test_an_expired_certificate_causes_a_warning(authority: Authority, caplog: pytest.LogCaptureFixture) -> None:
     server_tls(settings(authority, authority.server("old", valid=EXPIRED)))
     (record,) = caplog.records
-    assert record.getMessage().startswith("the certificate has expired")
+    assert record.getMessage().startswith("certificate has expired")
 
 
 # --- failed handshakes and broken connections (TLS-10) ----------------------------------------------------------------
 
 
-def test_tls_10_slow_handshakes_time_out_and_others_are_served(tmp_path: Path) -> None:
-    authority, server_pair = authority_in(tmp_path)
-    limits = LIMITS._replace(handshake_timeout_s=0.5)
-
-    async def main() -> None:
-        async with serving(settings(authority, server_pair), limits=limits) as server:
-            slow = []
-            for start in (b"", b"\x16", b"\x16\x03\x01\x02\x00\x01"):
-                slow.append(await asyncio.open_connection("127.0.0.1", server.port))
-                slow[-1][1].write(start)
-            await until(lambda: server.listener.connections == 3)
-            assert await server.who(caller(authority, authority.client("alice"))) == "alice"
-            for reader, writer in slow:
-                assert await reader.read() == b""
-                writer.close()
-            assert server.stats.handshake_timeouts == 3
-            # A connection without a byte is no failed handshake: it may have been a check whether the port is open.
-            assert server.stats.tls_handshakes_failed == 2
-            await until(lambda: server.listener.connections == 0)
-
-    run(main)
-
-
-def test_connections_in_a_handshake_count(tmp_path: Path) -> None:
-    authority, server_pair = authority_in(tmp_path)
-
-    async def main() -> None:
-        async with serving(settings(authority, server_pair), limits=LIMITS._replace(max_connections=2)) as server:
-            waiting = [await asyncio.open_connection("127.0.0.1", server.port) for _ in range(2)]
-            await until(lambda: server.listener.connections == 2)
-            reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
-            with pytest.raises((ConnectionError, asyncio.IncompleteReadError)):
-                await reader.readexactly(1)
+async def test_tls_10_slow_handshakes_time_out_and_others_are_served(authority: Authority, server_pair: Pair) -> None:
+    async with serving(settings(authority, server_pair)) as server:
+        slow = []
+        for start in (b"", b"\x16", b"\x16\x03\x01\x02\x00\x01"):
+            slow.append(await asyncio.open_connection("127.0.0.1", server.port))
+            slow[-1][1].write(start)
+        await until(lambda: server.listener.connections == 3)
+        assert await server.who(caller(authority, authority.client("alice"))) == "alice"
+        server.listener._handshakes.on_tick(asyncio.get_running_loop().time() + LIMITS.handshake_timeout_s + 1)
+        for reader, writer in slow:
+            assert await reader.read() == b""
             writer.close()
-            assert server.stats.connections_refused == 1
-            for _, each in waiting:
-                each.close()
-            await until(lambda: server.listener.connections == 0)
-            assert await server.who(caller(authority, authority.client("alice"))) == "alice"
-
-    run(main)
+        assert server.stats.handshake_timeouts == 3
+        # A connection that sent nothing is not a failed handshake: it may have been a TCP health probe.
+        assert server.stats.tls_handshakes_failed == 2
+        await until(lambda: server.listener.connections == 0)
 
 
-def test_broken_records_end_only_their_connection(tmp_path: Path) -> None:
-    authority, server_pair = authority_in(tmp_path)
-
-    async def main() -> None:
-        async with serving(settings(authority, server_pair, wants_client_cert=False)) as server:
-            async with server.channel(caller(authority)) as channel:
-                await channel.unary_future(WHO, b"", 5.0)
-                reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
-                await _shake_hands_by_hand(reader, writer, context_of(authority))
-                writer.write(b"\x17\x03\x03\x00\x20" + bytes(32))
-                await reader.read()
-                writer.close()
-                assert await channel.unary_future(WHO, b"", 5.0) == b"nobody"
-            await until(lambda: server.listener.connections == 0)
-
-    run(main)
+async def test_connections_in_a_handshake_count_towards_the_limit(authority: Authority, server_pair: Pair) -> None:
+    async with serving(settings(authority, server_pair), limits=LIMITS._replace(max_connections=2)) as server:
+        waiting = [await asyncio.open_connection("127.0.0.1", server.port) for _ in range(2)]
+        await until(lambda: server.listener.connections == 2)
+        reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+        with pytest.raises((ConnectionError, asyncio.IncompleteReadError)):
+            await reader.readexactly(1)
+        writer.close()
+        assert server.stats.connections_refused == 1
+        for _, each in waiting:
+            each.close()
+        await until(lambda: server.listener.connections == 0)
+        assert await server.who(caller(authority, authority.client("alice"))) == "alice"
 
 
-async def _shake_hands_by_hand(
+async def test_corrupt_records_close_only_their_connection(authority: Authority, server_pair: Pair) -> None:
+    async with serving(settings(authority, server_pair, wants_client_cert=False)) as server:
+        async with server.channel(caller(authority)) as channel:
+            await channel.unary_future(WHO, b"", 5.0)
+            reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+            await _raw_handshake(reader, writer, context_of(authority))
+            writer.write(b"\x17\x03\x03\x00\x20" + bytes(32))
+            await reader.read()
+            writer.close()
+            assert await channel.unary_future(WHO, b"", 5.0) == b"nobody"
+        await until(lambda: server.listener.connections == 0)
+
+
+async def _raw_handshake(
     reader: asyncio.StreamReader, writer: asyncio.StreamWriter, context: ssl.SSLContext
-) -> None:
+) -> tuple[ssl.SSLObject, ssl.MemoryBIO, ssl.MemoryBIO]:
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     session = context.wrap_bio(incoming, outgoing, server_hostname="localhost")
     while True:
@@ -744,75 +642,51 @@ async def _shake_hands_by_hand(
             incoming.write(await reader.read(65536))
         else:
             writer.write(outgoing.read())
-            return
+            return session, incoming, outgoing
 
 
 # --- after the handshake ----------------------------------------------------------------------------------------------
 
 
-def test_large_messages_and_a_slow_reader(tmp_path: Path) -> None:
-    authority, server_pair = authority_in(tmp_path)
-
-    async def main() -> None:
-        tls = settings(authority, server_pair, wants_client_cert=False)
-        async with serving(tls) as server, server.channel(caller(authority)) as channel:
-            size = 20_000_000
-            responses = [channel.unary_future(b"/test.Echo/Size", b"%d" % size, 20.0) for _ in range(2)]
-            body = bytes(range(256)) * 6000
-            assert await channel.unary_future(UNARY, body, 20.0) == body
-            assert [len(each) for each in await asyncio.gather(*responses)] == [size, size]
-
-    run(main)
+async def test_large_messages_and_a_slow_reader(authority: Authority, server_pair: Pair) -> None:
+    tls = settings(authority, server_pair, wants_client_cert=False)
+    async with serving(tls) as server, server.channel(caller(authority)) as channel:
+        size = 20_000_000
+        responses = [channel.unary_future(b"/test.Echo/Size", b"%d" % size, 20.0) for _ in range(2)]
+        body = bytes(range(256)) * 6000
+        assert await channel.unary_future(UNARY, body, 20.0) == body
+        assert [len(each) for each in await asyncio.gather(*responses)] == [size, size]
 
 
-def test_draining_sends_goaway_answers_calls_and_ends_the_session(tmp_path: Path) -> None:
-    authority, server_pair = authority_in(tmp_path)
-
-    async def main() -> None:
-        async with serving(settings(authority, server_pair, wants_client_cert=False)) as server:
-            idle = await asyncio.open_connection("127.0.0.1", server.port)
-            async with server.channel(caller(authority)) as channel:
-                held = channel.unary_future(b"/test.Echo/Hold", b"x", 10.0)
-                await until(lambda: bool(server.service.held))
-                drained = server.listener.drain()
-                await until(lambda: channel.stats.goaways_received > 0)
-                assert not held.done()
-                call, message = server.service.held.pop()
-                call.reply(message)
-                assert await held == b"x"
-                await drained
-            assert await idle[0].read() == b""
-            idle[1].close()
-
-    run(main)
+async def test_draining_sends_goaway_finishes_calls_and_closes_the_session(
+    authority: Authority, server_pair: Pair
+) -> None:
+    async with serving(settings(authority, server_pair, wants_client_cert=False)) as server:
+        idle = await asyncio.open_connection("127.0.0.1", server.port)
+        async with server.channel(caller(authority)) as channel:
+            held = channel.unary_future(b"/test.Echo/Hold", b"x", 10.0)
+            await until(lambda: bool(server.service.held))
+            drained = server.listener.drain()
+            await until(lambda: channel.stats.goaways_received > 0)
+            assert not held.done()
+            call, message = server.service.held.pop()
+            call.reply(message)
+            assert await held == b"x"
+            await drained
+        assert await idle[0].read() == b""
+        idle[1].close()
 
 
-def test_the_server_sends_close_notify(tmp_path: Path) -> None:
-    """So that a client can tell the end of an answer from a connection that an attacker has cut."""
-    authority, server_pair = authority_in(tmp_path)
-
-    async def main() -> None:
-        async with serving(settings(authority, server_pair, wants_client_cert=False)) as server:
-            reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
-            incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-            session = context_of(authority).wrap_bio(incoming, outgoing, server_hostname="localhost")
-            with pytest.raises(ssl.SSLWantReadError):
-                session.do_handshake()
-            writer.write(outgoing.read())
-            while True:
-                incoming.write(await reader.read(65536))
-                try:
-                    session.do_handshake()
-                    break
-                except ssl.SSLWantReadError:
-                    continue
-            session.write(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
-            writer.write(outgoing.read())
-            incoming.write(await reader.read())
-            response = b""
-            while piece := session.read():  # empty at close_notify; without it this raises
-                response += piece
-            assert response.endswith(b"page for None")
-            writer.close()
-
-    run(main)
+async def test_the_server_sends_close_notify(authority: Authority, server_pair: Pair) -> None:
+    """So that a client can distinguish the end of a response from a truncation attack."""
+    async with serving(settings(authority, server_pair, wants_client_cert=False)) as server:
+        reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+        session, incoming, outgoing = await _raw_handshake(reader, writer, context_of(authority))
+        session.write(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+        writer.write(outgoing.read())
+        incoming.write(await reader.read())
+        response = b""
+        while chunk := session.read():  # empty at close_notify; without it this raises
+            response += chunk
+        assert response.endswith(b"page for None")
+        writer.close()

@@ -1,4 +1,4 @@
-"""Many TLS handshakes at once, and random input instead of a handshake. Uses TLS layers without sockets."""
+"""Many TLS handshakes concurrently, and random input instead of a handshake. Uses TLS layers without sockets."""
 
 from __future__ import annotations
 
@@ -21,8 +21,9 @@ from raftkv.rpc.tls import handshakes
 from raftkv.rpc.tls.contexts import Tls, server_tls
 from raftkv.rpc.tls.handshakes import Handshakes
 from raftkv.rpc.tls.layer import MAX_EARLY_BYTES, TlsLayer
-from tests.support.certificates import Authority
-from tests.unit.rpc.tls_kit import authority_in, context_of, run, settings
+from tests.support.async_waiting import until
+from tests.support.certificates import Authority, Pair
+from tests.unit.rpc.tls_kit import context_of, settings
 
 
 class FakeTransport:
@@ -65,60 +66,48 @@ def make_owner(loop: asyncio.AbstractEventLoop) -> tuple[Handshakes, Stats]:
     return Handshakes(loop, Limits(), stats, asyncio.Protocol, lambda: True), stats
 
 
-def test_a_storm_of_handshakes_leaves_time_for_others() -> None:
+async def test_a_storm_of_handshakes_leaves_time_for_others() -> None:
     """A leader that does nothing else for a second sends no heartbeat, and is replaced."""
-
-    async def main() -> None:
-        owner, _ = make_owner(asyncio.get_running_loop())
-        done: list[object] = []
-        for _ in range(40):
-            layer: Any = Slow(done)
-            owner.on_handshake_due(layer)
-        turns = 0
-        while len(done) < 40:
-            before = len(done)
-            await asyncio.sleep(0)
-            turns += 1
-            assert len(done) - before <= handshakes.STEP_S / 0.003 + 1
-        assert turns >= 20
-
-    run(main)
+    owner, _ = make_owner(asyncio.get_running_loop())
+    done: list[object] = []
+    for _ in range(40):
+        layer: Any = Slow(done)
+        owner.on_handshake_due(layer)
+    iterations = 0
+    while len(done) < 40:
+        before = len(done)
+        await asyncio.sleep(0)
+        iterations += 1
+        assert len(done) - before <= handshakes.STEP_S / 0.003 + 1
+    assert iterations >= 20
 
 
-def test_an_error_in_one_handshake_does_not_end_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def main() -> None:
-        loop = asyncio.get_running_loop()
-        errors: list[dict[str, Any]] = []
-        loop.set_exception_handler(lambda _loop, context: errors.append(context))
-        owner, _ = make_owner(loop)
-        done: list[object] = []
-        layers: list[Any] = [Slow(done) for _ in range(3)]
-        monkeypatch.setattr(layers[0], "do_handshake", lambda: 1 // 0)
-        for layer in layers[:2]:
-            owner.on_handshake_due(layer)
-        await asyncio.sleep(0.01)
-        owner.on_handshake_due(layers[2])
-        await asyncio.sleep(0.01)
-        assert done == layers[1:]
-        assert len(errors) == 1
-
-    run(main)
+async def test_error_in_one_handshake_does_not_stop_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    loop = asyncio.get_running_loop()
+    errors: list[dict[str, Any]] = []
+    loop.set_exception_handler(lambda _loop, context: errors.append(context))
+    owner, _ = make_owner(loop)
+    done: list[object] = []
+    layers: list[Any] = [Slow(done) for _ in range(3)]
+    monkeypatch.setattr(layers[0], "do_handshake", lambda: 1 // 0)
+    for layer in layers[:2]:
+        owner.on_handshake_due(layer)
+    await until(lambda: done == layers[1:2])
+    owner.on_handshake_due(layers[2])
+    await until(lambda: done == layers[1:])
+    assert len(errors) == 1
 
 
-def test_half_done_handshakes_go_first() -> None:
+async def test_half_done_handshakes_go_first() -> None:
     """If all handshakes of a storm advanced together, none would be done before the time limit."""
-
-    async def main() -> None:
-        owner, _ = make_owner(asyncio.get_running_loop())
-        done: list[object] = []
-        layers: list[Any] = [Slow(done, is_half_done=number == 9) for number in range(10)]
-        for layer in layers:
-            owner.on_handshake_due(layer)
-        while len(done) < 10:
-            await asyncio.sleep(0)
-        assert done == [layers[9], *layers[:9]]
-
-    run(main)
+    owner, _ = make_owner(asyncio.get_running_loop())
+    done: list[object] = []
+    layers: list[Any] = [Slow(done, is_half_done=number == 9) for number in range(10)]
+    for layer in layers:
+        owner.on_handshake_due(layer)
+    while len(done) < 10:
+        await asyncio.sleep(0)
+    assert done == [layers[9], *layers[:9]]
 
 
 def in_server_role(tls: Tls) -> tuple[TlsLayer, FakeTransport, Handshakes, Stats]:
@@ -133,28 +122,18 @@ def in_server_role(tls: Tls) -> tuple[TlsLayer, FakeTransport, Handshakes, Stats
         loop.close()
 
 
-_tls: list[Tls] = []
-
-
-def _shared_tls(directory: Path) -> Tls:
-    if not _tls:
-        authority, pair = authority_in(directory)
-        _tls.append(server_tls(settings(authority, pair)))
-    return _tls[0]
-
-
-def test_random_input_raises_nothing(tmp_path_factory: Any) -> None:
-    tls = _shared_tls(tmp_path_factory.mktemp("pki"))
+def test_random_input_raises_nothing(authority: Authority, server_pair: Pair) -> None:
+    tls = server_tls(settings(authority, server_pair))
 
     @hypothesis_settings(deadline=None)
     @given(st.lists(st.binary(min_size=1, max_size=200), min_size=1, max_size=6), st.booleans())
-    def check(pieces: list[bytes], looks_right: bool) -> None:
+    def check(chunks: list[bytes], has_tls_header: bool) -> None:
         layer, transport, owner, stats = in_server_role(tls)
         layer._owner = _Eager(owner)  # type: ignore[assignment]  # there is no running loop here
-        if looks_right:
-            pieces[0] = b"\x16\x03\x01\x00\x50\x01" + pieces[0]
-        for piece in pieces:
-            layer.data_received(piece)
+        if has_tls_header:
+            chunks[0] = b"\x16\x03\x01\x00\x50\x01" + chunks[0]
+        for chunk in chunks:
+            layer.data_received(chunk)
         layer.connection_lost(None)
         assert (len(owner), stats.tls_handshakes, stats.tls_handshakes_failed) == (0, 0, 1)
         assert transport.closed
@@ -163,7 +142,7 @@ def test_random_input_raises_nothing(tmp_path_factory: Any) -> None:
 
 
 class _Eager:
-    """Passes all calls to the real owner, but continues handshakes at once."""
+    """Passes all calls to the real owner, but continues handshakes immediately."""
 
     def __init__(self, owner: Handshakes) -> None:
         self._owner = owner
@@ -175,11 +154,10 @@ class _Eager:
         layer.do_handshake()
 
 
-def test_a_certificate_that_python_cannot_read_ends_only_its_connection(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_undecodable_certificate_closes_only_its_connection(
+    authority: Authority, server_pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An exception here would end all handshakes of the port, now and later."""
-    authority, server_pair = authority_in(tmp_path)
+    """An exception here would break all handshakes of the port, now and later."""
     latin1 = x509.OtherName(x509.ObjectIdentifier("1.3.6.1.4.1.311.20.2.3"), b"\x0c\x04j\xf6rg")
     monkeypatch.setattr("raftkv.system.certificates.alternative_name", lambda _name: latin1)
     client = context_of(authority, authority.issue("odd", "odd"))
@@ -198,7 +176,7 @@ def test_a_certificate_that_python_cannot_read_ends_only_its_connection(
 
 
 def test_input_before_the_end_of_the_handshake_is_bounded(tmp_path: Path) -> None:
-    """Even while the handshake waits for its turn."""
+    """Even while the handshake is still queued."""
     authority = Authority(tmp_path)
     tls = server_tls(settings(authority, authority.server()))
     layer, transport, owner, stats = in_server_role(tls)

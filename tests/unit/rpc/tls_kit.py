@@ -1,35 +1,26 @@
-"""A TLS server, our own or grpcio, in the running event loop, and several kinds of clients."""
+"""TLS settings, a TLS server, and several kinds of clients."""
 
 from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from pathlib import Path
+from dataclasses import dataclass
 from typing import Any
 
 import grpc
-import uvloop
 
 from raftkv.rpc.channel import Channel
-from raftkv.rpc.grpcio.server import GrpcioServer
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.limits import Limits
-from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Call, Routes, Service, build_routes
-from raftkv.rpc.stats import Stats
 from raftkv.rpc.tls.contexts import Tls, TlsSettings, client_tls, server_tls
 from tests.support.certificates import Authority, Pair
-from tests.unit.rpc.kit import EchoService, bound_socket, run_on
+from tests.unit.rpc.kit import EchoService, Server, listening
 
 WHO = b"/test.Who/AmI"
 LIMITS = Limits(drain_timeout_s=1.0)
-
-
-def run(main: Callable[[], Coroutine[Any, Any, None]], timeout_s: float = 30.0) -> None:
-    """Runs on uvloop, as members do. The other rpc tests use asyncio's own loop."""
-    run_on(uvloop.new_event_loop, main(), timeout_s)
 
 
 def settings(authority: Authority, pair: Pair, **more: Any) -> TlsSettings:
@@ -45,7 +36,7 @@ def caller(authority: Authority, pair: Pair | None = None, **more: Any) -> Tls:
 
 
 def context_of(authority: Authority, pair: Pair | None = None, alpn: tuple[str, ...] = ()) -> ssl.SSLContext:
-    """The same for the `ssl` module, without our code."""
+    """Like `caller`, for the `ssl` module."""
     context = ssl.create_default_context(cafile=str(authority.ca))
     if pair is not None:
         context.load_cert_chain(pair.cert, pair.key)
@@ -59,20 +50,12 @@ def credentials_of(authority: Authority, pair: Pair | None = None) -> grpc.Chann
     return grpc.ssl_channel_credentials(authority.ca.read_bytes(), *files)
 
 
-class Serving:
-    """A server, and ways to call it."""
+@dataclass
+class TlsServer(Server):
+    """A server, and clients for it."""
 
-    def __init__(self, port: int, service: EchoService, stats: Stats, tls: Tls, listener: Listener | None) -> None:
-        self.port = port
-        self.service = service
-        self.stats = stats
-        self.tls = tls
-        self._listener = listener
-
-    @property
-    def listener(self) -> Listener:
-        assert self._listener is not None, "the grpcio server has no listener"
-        return self._listener
+    service: EchoService
+    tls: Tls
 
     @asynccontextmanager
     async def channel(self, tls: Tls | None, **more: Any) -> AsyncIterator[Channel]:
@@ -108,27 +91,7 @@ def _page(exchange: HttpExchange) -> None:
 @asynccontextmanager
 async def serving(
     tls_settings: TlsSettings, kind: str = "native", limits: Limits = LIMITS, *, allow_plaintext: bool = False
-) -> AsyncIterator[Serving]:
+) -> AsyncIterator[TlsServer]:
     service, tls = EchoService(), server_tls(tls_settings)
-    if kind == "native":
-        listener = Listener(asyncio.get_running_loop(), routes_of(service), _page, limits)
-        sock, port = bound_socket()
-        await listener.start(sock, tls, allow_plaintext=allow_plaintext)
-        try:
-            yield Serving(port, service, listener.stats, tls, listener)
-        finally:
-            await listener.drain()
-    else:
-        server = GrpcioServer(routes_of(service), limits)
-        port = server.add_port("127.0.0.1:0", tls)
-        await server.start()
-        try:
-            yield Serving(port, service, server.stats, tls, None)
-        finally:
-            await server.close()
-
-
-def authority_in(directory: Path) -> tuple[Authority, Pair]:
-    """A CA, and a certificate and key that it issued for a server."""
-    authority = Authority(directory / "pki")
-    return authority, authority.server()
+    async with listening(routes_of(service), kind, limits, _page, tls, allow_plaintext=allow_plaintext) as server:
+        yield TlsServer(server.port, server.stats, server.listener, service, tls)

@@ -1,6 +1,6 @@
-"""A body takes as much memory as it has bytes, even if it comes in pieces of two.
+"""A body takes about as much memory as it has bytes, even if it arrives in two-byte fragments.
 
-As objects they would take 25 times as much, and the limits for bodies would not hold.
+As separate objects they would take 25 times as much, which would defeat the limits on bodies.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from raftkv.rpc.stats import Stats
 from tests.unit.rpc.kit import HTTP_REQUEST, Peer
 from tests.unit.rpc.test_http_streams import UPGRADE
 
-PIECES = 5000
-PIECE = b"ab"
+FRAGMENTS = 5000
+FRAGMENT = b"ab"
 
 
 def http1(opening: bytes) -> Callable[[bytes], None]:
@@ -40,27 +40,27 @@ def http2() -> Callable[[bytes], None]:
 
 def websocket(kind: type[BytesMessage | TextMessage]) -> tuple[Callable[[bytes], None], Iterable[bytes]]:
     client = Connection(ConnectionType.CLIENT)
-    data = PIECE if kind is BytesMessage else PIECE.decode()
-    return http1(UPGRADE), [client.send(kind(data=data, message_finished=False)) for _ in range(PIECES)]
+    data = FRAGMENT if kind is BytesMessage else FRAGMENT.decode()
+    return http1(UPGRADE), [client.send(kind(data=data, message_finished=False)) for _ in range(FRAGMENTS)]
 
 
 CHUNKED = b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
-WAYS: dict[str, Callable[[], tuple[Callable[[bytes], None], Iterable[bytes]]]] = {
-    "HTTP/1.1": lambda: (http1(CHUNKED), [b"2\r\n" + PIECE + b"\r\n"] * PIECES),
-    "HTTP/2": lambda: (http2(), [frame(DATA, 0, 1, PIECE)] * PIECES),
+PROTOCOLS: dict[str, Callable[[], tuple[Callable[[bytes], None], Iterable[bytes]]]] = {
+    "HTTP/1.1": lambda: (http1(CHUNKED), [b"2\r\n" + FRAGMENT + b"\r\n"] * FRAGMENTS),
+    "HTTP/2": lambda: (http2(), [frame(DATA, 0, 1, FRAGMENT)] * FRAGMENTS),
     "WebSocket, text": lambda: websocket(TextMessage),
     "WebSocket, binary": lambda: websocket(BytesMessage),
 }
 
 
-@pytest.mark.parametrize("way", WAYS)
-def test_a_body_in_tiny_pieces_takes_little_memory(way: str) -> None:
-    send, pieces = WAYS[way]()
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+def test_body_in_tiny_fragments_takes_little_memory(protocol: str) -> None:
+    send, fragments = PROTOCOLS[protocol]()
     tracemalloc.start()
     try:
-        for piece in pieces:
-            send(piece)
+        for fragment in fragments:
+            send(fragment)
         taken_bytes, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert taken_bytes < 3 * PIECES * len(PIECE)
+    assert taken_bytes < 3 * FRAGMENTS * len(FRAGMENT)
