@@ -1,1 +1,1 @@
-"""Helpers for the operating system and the Python runtime. They know nothing of raftkv."""
+"""Helpers for the operating system and the Python runtime: files, processes, ports and certificates."""

@@ -1,5 +1,6 @@
 """One member for all tests of raftkv's client, and an empty store for each."""
 
+import socket
 from collections.abc import Iterator
 
 import pytest
@@ -28,3 +29,11 @@ def endpoint(shared_server: Server) -> str:
 def client(endpoint: str) -> Iterator[Client]:
     with Client(endpoint, timeout=60) as client:
         yield client
+
+
+@pytest.fixture
+def closed_endpoint() -> Iterator[str]:
+    """A port that refuses connections. It stays bound, so that no other process can take it."""
+    with socket.socket() as sock:
+        sock.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{sock.getsockname()[1]}"

@@ -1,4 +1,4 @@
-"""The examples of docs/guide/client.md do what the page says."""
+"""The examples in docs/guide/client.md work as shown."""
 
 import re
 from pathlib import Path
@@ -14,7 +14,7 @@ def examples() -> list[str]:
     return re.findall(r"^```python\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE)
 
 
-def test_every_example_prints_what_its_comments_say(
+def test_every_example_prints_the_output_in_its_comments(
     client: Client, endpoint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     names = {"client": client}
@@ -23,3 +23,4 @@ def test_every_example_prints_what_its_comments_say(
         exec(compile(source, str(PAGE), "exec"), names)
         expected = re.findall(r"^ *print\(.*\)  # (.*)$", example, re.MULTILINE)
         assert capsys.readouterr().out.splitlines() == expected, example
+    names["client"].close()  # the first example created its own

@@ -20,7 +20,7 @@ from raftkv.rpc.codes import Code, RpcError
 DOWN = RpcError(Code.UNAVAILABLE, f"{TEXT_NOT_SENT}: connection refused")
 BEHIND = RpcError(Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision")
 NO_LEADER = RpcError(Code.UNAVAILABLE, "etcdserver: no leader")
-SILENCE = RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
+TIMEOUT = RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
 LEARNER = RpcError(Code.FAILED_PRECONDITION, "etcdserver: rpc not supported for learner")
 
 
@@ -37,7 +37,7 @@ LEARNER = RpcError(Code.FAILED_PRECONDITION, "etcdserver: rpc not supported for 
         (Code.UNIMPLEMENTED, "unknown method"),
     ],
 )
-def test_surely_without_effect(code: Code, text: str) -> None:
+def test_errors_that_guarantee_no_effect(code: Code, text: str) -> None:
     assert outcome_of(RpcError(code, text)) is not Outcome.UNKNOWN
 
 
@@ -54,12 +54,12 @@ def test_surely_without_effect(code: Code, text: str) -> None:
         (Code.INTERNAL, ""),
     ],
 )
-def test_perhaps_done(code: Code, text: str) -> None:
+def test_errors_with_an_unknown_outcome(code: Code, text: str) -> None:
     assert outcome_of(RpcError(code, text)) is Outcome.UNKNOWN
 
 
 def script(monkeypatch: pytest.MonkeyPatch, **outcomes: Iterable[RpcError | None]) -> None:
-    """What each member answers to one call after the other. None: an empty message."""
+    """Sets each member's outcomes for successive calls. None means an empty response."""
     left = {host: iter(each) for host, each in outcomes.items()}
 
     def unary(member: Member, *_call: object) -> bytes:
@@ -71,15 +71,15 @@ def script(monkeypatch: pytest.MonkeyPatch, **outcomes: Iterable[RpcError | None
     monkeypatch.setattr(Member, "unary", unary)
 
 
-def test_a_learner_does_not_speak_for_a_member_that_is_down(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_learner_rejection_does_not_end_retries_while_a_voter_is_down(monkeypatch: pytest.MonkeyPatch) -> None:
     script(monkeypatch, voter=[DOWN, None], learner=repeat(LEARNER))
     Client(["voter", "learner"]).put("a", "1")
     with pytest.raises(Refused, match="learner"):
         Client("learner").put("a", "1")
 
 
-def test_a_member_that_is_behind_does_not_end_a_scan(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It has not seen the revision yet that another member named on the page before."""
+def test_lagging_member_does_not_fail_a_scan(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It has not yet seen the revision that another member returned for the previous page."""
     script(monkeypatch, behind=[BEHIND, BEHIND], other=[None, BEHIND])
     client = Client(["behind", "other"])
     assert client.range(revision=5, serializable=True) == ()
@@ -92,45 +92,45 @@ def test_a_first_call_waits_for_a_leader_although_another_member_is_down(monkeyp
     Client(["up", "down"]).put("a", "1")
 
 
-def test_a_change_that_may_be_repeated_is_open_without_an_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    script(monkeypatch, host=chain([SILENCE], repeat(DOWN)))
+def test_idempotent_write_without_a_response_has_an_unknown_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
+    script(monkeypatch, host=chain([TIMEOUT], repeat(DOWN)))
     with pytest.raises(OutcomeUnknown):
         Client("host", timeout=0.1).maintenance.disarm(Alarm(1, "NOSPACE"))
-    script(monkeypatch, host=chain([SILENCE], repeat(DOWN)))
+    script(monkeypatch, host=chain([TIMEOUT], repeat(DOWN)))
     with pytest.raises(Unavailable):
         Client("host", timeout=0.1).get("a")
 
 
 def test_one_member_at_a_time_is_defragmented(monkeypatch: pytest.MonkeyPatch) -> None:
-    """etcd answers nothing else meanwhile: with two busy members a cluster would stand still."""
-    script(monkeypatch, slow=[SILENCE], other=[None])
+    """etcd blocks all other calls meanwhile, so two busy members would stall the cluster."""
+    script(monkeypatch, slow=[TIMEOUT], other=[None])
     with pytest.raises(OutcomeUnknown):
         Client(["slow", "other"]).maintenance.defragment()
 
 
-def test_a_call_waits_no_longer_than_it_may_while_another_one_logs_in(monkeypatch: pytest.MonkeyPatch) -> None:
-    has_begun, goes_on = threading.Event(), threading.Event()
+def test_call_times_out_while_another_call_logs_in(monkeypatch: pytest.MonkeyPatch) -> None:
+    has_started, may_continue = threading.Event(), threading.Event()
 
     def unary(*_call: object) -> bytes:
-        has_begun.set()
-        goes_on.wait(60)
+        has_started.set()
+        may_continue.wait(60)
         raise DOWN
 
     monkeypatch.setattr(Member, "unary", unary)
     client = Client("host", user="ann:secret", timeout=60)
     with ThreadPoolExecutor() as threads:
         threads.submit(client.get, "a")
-        has_begun.wait(60)
+        has_started.wait(60)
         hasty = threads.submit(client.with_timeout(0.05).get, "a")
         try:
             with pytest.raises(Unavailable):
                 hasty.result(20)
         finally:
-            goes_on.set()
+            may_continue.set()
 
 
-def test_many_calls_ask_only_once_whether_authentication_is_off(monkeypatch: pytest.MonkeyPatch) -> None:
-    """One after the other they would take longer than a call may."""
+async def test_concurrent_calls_share_one_login_attempt(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Sequential attempts would take longer than the timeout."""
     logins = []
 
     async def unary(_member: AsyncMember, path: bytes, *_call: object) -> bytes:
@@ -140,10 +140,7 @@ def test_many_calls_ask_only_once_whether_authentication_is_off(monkeypatch: pyt
             raise RpcError(Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
         return b""
 
-    async def use() -> None:
-        client = AsyncClient("host", user="ann:secret")
-        await asyncio.gather(*(client.get("a") for _ in range(10)))
-
     monkeypatch.setattr(AsyncMember, "unary", unary)
-    asyncio.run(use())
+    client = AsyncClient("host", user="ann:secret")
+    await asyncio.gather(*(client.get("a") for _ in range(10)))
     assert len(logins) == 1

@@ -1,5 +1,5 @@
-"""raftkv's client while members are killed and paused under load: nothing that was acknowledged is lost, a call that
-failed has the effect that its error says, and a watch gets every event once.
+"""raftkv's client while members are killed and paused under load: no acknowledged write is lost, a failed call has the
+effect that its error promises, and a watch gets every event exactly once.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from tests.support.waiting import wait_until
 
 WRITERS = 12
 PUTS = 50
-"""At least so many acknowledged puts between two faults."""
+"""Minimum number of acknowledged puts between two faults."""
 
 
 def _program(name: str, directory: Path) -> Program:
@@ -44,7 +44,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]
 
 
 class Writers:
-    """Threads that put new keys, and remember how each put ended."""
+    """Threads that put new keys, and record the outcome of each put."""
 
     def __init__(self, client: Client) -> None:
         self.done: list[bytes] = []
@@ -60,7 +60,7 @@ class Writers:
     def wait_for_puts(self, count: int = PUTS) -> None:
         with self._progress:
             wanted = len(self.done) + count
-            assert self._progress.wait_for(lambda: len(self.done) >= wanted, 120), "the writers do not get on"
+            assert self._progress.wait_for(lambda: len(self.done) >= wanted, 120), "the writers make no progress"
 
     def end(self) -> None:
         self._ends.set()
@@ -85,7 +85,7 @@ class Writers:
 
 
 @pytest.mark.slow
-def test_no_write_and_no_event_is_lost_or_comes_twice(cluster: Cluster) -> None:
+def test_no_write_or_event_is_lost_or_duplicated(cluster: Cluster) -> None:
     endpoints = [member.endpoint for member in cluster.members]
     seen: list[tuple[int, bytes]] = []
     with Client(endpoints, timeout=2) as client, client.watch(prefix="load/") as events:
@@ -108,7 +108,7 @@ def test_no_write_and_no_event_is_lost_or_comes_twice(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_the_same_with_asyncio(tmp_path: Path) -> None:
+def test_no_write_or_event_is_lost_or_duplicated_with_asyncio(tmp_path: Path) -> None:
     cluster = Cluster(RAFTKV, tmp_path)
     done: list[bytes] = []
     not_done: list[bytes] = []
@@ -130,7 +130,7 @@ def test_the_same_with_asyncio(tmp_path: Path) -> None:
             else:
                 done.append(key)
 
-    async def get_on() -> None:
+    async def wait_for_puts() -> None:
         wanted = len(done) + PUTS
         async with asyncio.timeout(120):
             while len(done) < wanted:
@@ -141,9 +141,9 @@ def test_the_same_with_asyncio(tmp_path: Path) -> None:
         async with AsyncClient(endpoints, timeout=2) as client, client.watch(prefix="load/") as events:
             writers = [asyncio.create_task(write(client, number)) for number in range(WRITERS)]
             for fault in _faults(cluster):
-                await get_on()
+                await wait_for_puts()
                 await asyncio.to_thread(fault)
-            await get_on()
+            await wait_for_puts()
             for writer in writers:
                 writer.cancel()
             await asyncio.wait(writers)
@@ -178,7 +178,7 @@ def _check(
 
 
 def _faults(cluster: Cluster) -> list[Callable[[], None]]:
-    """The member that the client uses first is the first one, so it is in most of them."""
+    """The client starts with the first member, so most faults hit that one."""
     first = cluster.members[0]
     leader = cluster.leader()
     return [first.pause, first.resume, leader.kill9, lambda: cluster.restart(leader), first.kill9, first.spawn]

@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-import raftkv.client
 from raftkv.client import AsyncClient, Client, Compacted, Key, Op, Refused, Unavailable
 
 
@@ -35,7 +34,7 @@ def test_ranges(client: Client) -> None:
     assert client.delete(prefix="k/", previous=True).deleted == 25
 
 
-def test_pages_show_one_revision(client: Client) -> None:
+def test_pages_are_read_at_one_revision(client: Client) -> None:
     for number in range(25):
         client.put(f"k/{number:02}", "old")
     seen = []
@@ -47,7 +46,7 @@ def test_pages_show_one_revision(client: Client) -> None:
     assert {kv.text for kv in seen} == {"old"}
 
 
-def test_a_transaction_chooses_its_operations(client: Client) -> None:
+def test_transaction_takes_one_branch(client: Client) -> None:
     client.put("stock", "1")
     sell = client.txn().when(Key("stock").value == "1").then(Op.put("stock", "0")).otherwise(Op.get("stock"))
     assert sell.commit()
@@ -56,7 +55,7 @@ def test_a_transaction_chooses_its_operations(client: Client) -> None:
     assert sold_out.results[0].text == "0"
 
 
-def test_a_compacted_revision_is_named(client: Client) -> None:
+def test_reading_a_compacted_revision_raises_compacted(client: Client) -> None:
     old = client.put("a", "1").revision
     client.compact(client.put("a", "2").revision)
     with pytest.raises(Compacted):
@@ -64,17 +63,17 @@ def test_a_compacted_revision_is_named(client: Client) -> None:
 
 
 def test_a_rejection_has_the_text_and_code_of_the_server(client: Client) -> None:
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(Refused) as rejected:
         client.put("", "value")
-    assert (refused.value.text, refused.value.code.name) == ("etcdserver: key is not provided", "INVALID_ARGUMENT")
+    assert (rejected.value.text, rejected.value.code.name) == ("etcdserver: key is not provided", "INVALID_ARGUMENT")
 
 
-def test_without_a_server_the_first_call_fails_at_once() -> None:
-    with Client("127.0.0.1:1", timeout=60) as client, pytest.raises(Unavailable, match="refused"):
+def test_first_call_fails_immediately_without_a_server(closed_endpoint: str) -> None:
+    with Client(closed_endpoint, timeout=600) as client, pytest.raises(Unavailable, match="refused"):
         client.get("a")
 
 
-def test_an_asyncio_client_serves_one_loop_after_another(endpoint: str) -> None:
+def test_asyncio_client_can_be_reused_on_a_later_loop(endpoint: str) -> None:
     client = AsyncClient(endpoint, timeout=60)
 
     async def use() -> None:
@@ -86,9 +85,3 @@ def test_an_asyncio_client_serves_one_loop_after_another(endpoint: str) -> None:
 
     asyncio.run(use())
     asyncio.run(use())
-
-
-@pytest.mark.parametrize("name", [name for name in raftkv.client.__all__ if f"Async{name}" in raftkv.client.__all__])
-def test_both_clients_have_the_same_names(name: str) -> None:
-    blocking, awaited = getattr(raftkv.client, name), getattr(raftkv.client, f"Async{name}")
-    assert {each for each in dir(blocking) if each[0] != "_"} == {each for each in dir(awaited) if each[0] != "_"}

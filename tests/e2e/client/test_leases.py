@@ -14,7 +14,7 @@ from raftkv.client._sync.leases import Leases
 from tests.support.waiting import wait_until
 
 
-def test_a_lease_is_renewed_and_ends_with_the_block(client: Client) -> None:
+def test_lease_is_renewed_and_revoked_on_exit(client: Client) -> None:
     with client.lease(9) as lease:
         client.put("eph", "1", lease=lease)
         wait_until("some time has passed", lambda: client.leases.info(lease).ttl < 7)
@@ -27,17 +27,8 @@ def test_a_lease_is_renewed_and_ends_with_the_block(client: Client) -> None:
         client.leases.keep_alive(lease.id)
 
 
-def test_a_lost_lease_is_noticed(client: Client) -> None:
-    lease = client.lease(2)
-    lease.grant()
-    client.leases.revoke(lease)
-    assert lease.wait_lost(60)
-    with pytest.raises(LeaseLost):
-        lease.check()
-
-
-def test_a_lease_outlives_a_member_that_stands_still_for_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a clock of its own, and without a thread."""
+def test_lease_survives_a_member_that_stalls_temporarily(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Uses a fake clock, and no thread."""
     now, renewals = 0.0, 0
 
     class Ended:
@@ -60,7 +51,7 @@ def test_a_lease_outlives_a_member_that_stands_still_for_a_while(monkeypatch: py
         needed_s = max(8.7 - now, 0) + 0.2
         now += min(needed_s, leases._calls.timeout_s)
         if needed_s > leases._calls.timeout_s:
-            raise Unavailable("no answer in time")
+            raise Unavailable("timed out")
         renewals += 1
         return 9
 
@@ -74,8 +65,8 @@ def test_a_lease_outlives_a_member_that_stands_still_for_a_while(monkeypatch: py
     assert not lease.is_lost
 
 
-def test_a_lease_that_ended_while_the_machine_was_suspended_is_lost_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Not only when it is to be renewed: somebody else may hold the lock by now."""
+def test_lease_that_expired_during_suspend_is_lost_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Not only at the next renewal: someone else may hold the lock by now."""
     clocks = {time.CLOCK_MONOTONIC: 5.0, time.CLOCK_BOOTTIME: 5.0}
     clock = SimpleNamespace(monotonic=lambda: clocks[time.CLOCK_MONOTONIC], clock_gettime=clocks.__getitem__)
     monkeypatch.setattr(sync_lease, "time", clock)
@@ -88,12 +79,14 @@ def test_a_lease_that_ended_while_the_machine_was_suspended_is_lost_at_once(monk
     assert lease.is_lost
 
 
-def test_the_end_of_the_block_tells_that_the_lease_was_lost(client: Client) -> None:
+def test_lost_lease_raises_in_check_and_on_exit(client: Client) -> None:
     def lose(lease: Lease) -> None:
         client.leases.revoke(lease)
-        lease.wait_lost(60)
+        assert lease.wait_lost(60)
+        with pytest.raises(LeaseLost):
+            lease.check()
 
-    with pytest.raises(LeaseLost), client.lease(2) as lease:
+    with pytest.raises(LeaseLost, match="inside the `with` block"), client.lease(2) as lease:
         lose(lease)
 
 
@@ -118,7 +111,7 @@ def test_one_thread_at_a_time_holds_the_lock(client: Client) -> None:
     assert tokens == sorted(tokens)
 
 
-def test_a_lock_that_another_client_holds(client: Client) -> None:
+def test_lock_excludes_others_and_its_guard_fails_once_it_is_lost(client: Client) -> None:
     with client.lock("l") as lock:
         assert not client.lock("l").acquire(timeout=0.05)
         assert client.txn().when(lock.guard).then(Op.put("a", "1")).commit()
@@ -143,14 +136,14 @@ def test_an_election(client: Client) -> None:
         assert next(observed).text == "three"
 
 
-def test_a_leader_that_stands_again_goes_on_leading(client: Client) -> None:
+def test_second_win_raises_and_keeps_leadership(client: Client) -> None:
     with client.election("e").campaign("one") as leadership:
         with pytest.raises(RuntimeError):
             leadership.win()
         leadership.proclaim("ONE")
 
 
-def test_an_observer_hears_nothing_twice_after_a_compaction(client: Client) -> None:
+def test_observer_sees_no_duplicate_after_a_compaction(client: Client) -> None:
     election = client.election("e")
     with election.campaign("one") as leadership, ThreadPoolExecutor() as threads:
         observed = election.observe()
@@ -166,8 +159,8 @@ def test_an_observer_hears_nothing_twice_after_a_compaction(client: Client) -> N
         assert following.result(60).text == "ONE"
 
 
-def test_who_waits_in_the_line_has_no_guard(client: Client) -> None:
-    """A guard that holds for the others too would let them write while another one leads, or has the lock."""
+def test_waiter_has_no_guard(client: Client) -> None:
+    """A guard that held for waiters would let them write while someone else leads or holds the lock."""
     next_lock, next_leadership = client.lock("l"), client.election("e").campaign("two")
     with ThreadPoolExecutor() as threads:
         with client.lock("l"), client.election("e").campaign("one"):
@@ -185,41 +178,34 @@ def test_who_waits_in_the_line_has_no_guard(client: Client) -> None:
     next_leadership.resign()
 
 
-def test_a_cancelled_task_leaves_the_line(endpoint: str) -> None:
-    async def use() -> None:
-        async with AsyncClient(endpoint, timeout=60) as client:
-            async with client.lock("l"):
-                waiting = asyncio.create_task(client.lock("l").acquire())
-                while await client.count(prefix="l/") < 2:
-                    await asyncio.sleep(0.01)
-                waiting.cancel()
-                await asyncio.wait([waiting])
-                assert await client.count(prefix="l/") == 1
-            async with client.lock("l"):
-                pass
-
-    asyncio.run(use())
+async def test_cancelled_task_leaves_the_queue(endpoint: str) -> None:
+    async with AsyncClient(endpoint, timeout=60) as client:
+        async with client.lock("l"):
+            waiting = asyncio.create_task(client.lock("l").acquire())
+            while await client.count(prefix="l/") < 2:
+                await asyncio.sleep(0.01)
+            waiting.cancel()
+            await asyncio.wait([waiting])
+            assert await client.count(prefix="l/") == 1
+        async with client.lock("l"):
+            pass
 
 
-@pytest.mark.parametrize("turns", range(4))
-def test_a_task_that_is_cancelled_while_it_releases_a_lock_still_does(endpoint: str, turns: int) -> None:
-    """`turns`: of the event loop, after the release has begun."""
-
-    async def use() -> None:
-        async with AsyncClient(endpoint, timeout=60) as client:
-            lock = client.lock("l", ttl=600)
-            await lock.acquire()
-            releasing = asyncio.create_task(lock.release())
-            for _ in range(1 + turns):
-                await asyncio.sleep(0)
-            releasing.cancel()
-            await asyncio.wait([releasing])
-            assert await client.lock("l").acquire(timeout=5)
-
-    asyncio.run(use())
+@pytest.mark.parametrize("iterations", range(4))
+async def test_cancellation_does_not_interrupt_a_release(endpoint: str, iterations: int) -> None:
+    """`iterations`: loop iterations between the start of the release and the cancellation."""
+    async with AsyncClient(endpoint, timeout=60) as client:
+        lock = client.lock("l", ttl=600)
+        await lock.acquire()
+        releasing = asyncio.create_task(lock.release())
+        for _ in range(1 + iterations):
+            await asyncio.sleep(0)
+        releasing.cancel()
+        await asyncio.wait([releasing])
+        assert await client.lock("l").acquire(timeout=5)
 
 
-def test_values_of_a_lease_can_be_compared(client: Client) -> None:
+def test_transaction_can_compare_a_lease(client: Client) -> None:
     with client.lease(10) as lease:
         client.put("a", "1", lease=lease)
         assert client.txn().when(Key("a").lease == lease).commit()

@@ -1,4 +1,4 @@
-"""raftkv's client after a fork, in many threads and beside a running event loop."""
+"""raftkv's client with forks, signals, threads, and a running event loop."""
 
 import asyncio
 import itertools
@@ -19,7 +19,7 @@ from raftkv.client._io.blocking import Connection
 from raftkv.rpc.http2.frames import settings
 
 
-def test_both_processes_go_on_after_a_fork(client: Client) -> None:
+def test_both_processes_can_use_the_client_after_a_fork(client: Client) -> None:
     client.put("a", "0")
     with client.lease(30) as lease:
         client.put("b", "kept", lease=lease)
@@ -39,7 +39,7 @@ def test_both_processes_go_on_after_a_fork(client: Client) -> None:
         assert client.get("b").text == "kept"
 
 
-def test_a_child_goes_on_with_a_watch_on_its_own(client: Client) -> None:
+def test_child_resumes_a_watch_independently(client: Client) -> None:
     with client.watch("a") as events:
         client.put("a", "1")
         client.put("a", "2")
@@ -94,7 +94,7 @@ print(calls, interrupted > 0)
 """
 
 
-def test_an_interrupted_call_holds_up_no_other_thread(client: Client) -> None:
+def test_interrupted_call_does_not_block_other_threads(client: Client) -> None:
     done = subprocess.run(
         [sys.executable, "-c", _INTERRUPTED, client.endpoints[0]],
         capture_output=True,
@@ -105,8 +105,9 @@ def test_an_interrupted_call_holds_up_no_other_thread(client: Client) -> None:
     assert (done.stdout, done.stderr) == ("9300 True\n", "")
 
 
-def test_a_signal_handler_can_end_a_call_at_any_moment(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also while the client looks at the answer."""
+def test_signal_handler_can_interrupt_the_handling_of_a_response(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
 
     class Interrupted(Exception): ...
 
@@ -122,8 +123,8 @@ def test_a_signal_handler_can_end_a_call_at_any_moment(client: Client, monkeypat
 
 
 @pytest.mark.parametrize("greeting", [b"", settings({})])
-def test_an_alarm_can_end_a_call(monkeypatch: pytest.MonkeyPatch, greeting: bytes) -> None:
-    """While it connects, and while it waits for an answer. The usual exception is also what a socket raises."""
+def test_alarm_interrupts_a_call(monkeypatch: pytest.MonkeyPatch, greeting: bytes) -> None:
+    """While it connects, and while it waits for the response. Sockets raise TimeoutError too."""
 
     def interrupt(*_: object) -> None:
         raise TimeoutError("time is up")
@@ -141,8 +142,8 @@ def test_an_alarm_can_end_a_call(monkeypatch: pytest.MonkeyPatch, greeting: byte
         signal.signal(signal.SIGALRM, before)
 
 
-def test_an_alarm_can_end_a_read_over_tls(monkeypatch: pytest.MonkeyPatch) -> None:
-    """There a timeout of the socket only means that a record is not complete."""
+def test_alarm_interrupts_a_read_over_tls(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With TLS, the socket's own timeout only means that a record is incomplete."""
 
     def interrupt(*_: object) -> None:
         raise TimeoutError("time is up")
@@ -155,8 +156,7 @@ def test_an_alarm_can_end_a_read_over_tls(monkeypatch: pytest.MonkeyPatch) -> No
         connection.read(1.0)
 
 
-def test_a_signal_handler_can_end_the_wait_for_a_change(client: Client) -> None:
-    """With any exception. The usual one is also what a socket raises."""
+def test_alarm_interrupts_a_waiting_watch(client: Client) -> None:
 
     def interrupt(*_: object) -> None:
         raise TimeoutError("time is up")
@@ -174,11 +174,9 @@ def test_a_signal_handler_can_end_the_wait_for_a_change(client: Client) -> None:
         signal.signal(signal.SIGALRM, before)
 
 
-@pytest.mark.parametrize("moment", ["_io.blocking.Stream.on_message", "_events._event", "_events.WatchAnswer"])
-def test_a_watch_misses_no_change_if_it_is_interrupted(
-    client: Client, monkeypatch: pytest.MonkeyPatch, moment: str
-) -> None:
-    """Here while the client looks at the change."""
+@pytest.mark.parametrize("target", ["_io.blocking.Stream.on_message", "_events._event", "_events.WatchAnswer"])
+def test_interrupted_watch_misses_no_event(client: Client, monkeypatch: pytest.MonkeyPatch, target: str) -> None:
+    """The interrupt arrives while the client processes the event."""
 
     def interrupt(*_: object) -> None:
         raise KeyboardInterrupt
@@ -186,20 +184,20 @@ def test_a_watch_misses_no_change_if_it_is_interrupted(
     with client.watch("a") as changes:
         client.put("a", "1")
         with monkeypatch.context() as patch:
-            patch.setattr(f"raftkv.client.{moment}", interrupt)
+            patch.setattr(f"raftkv.client.{target}", interrupt)
             with pytest.raises(KeyboardInterrupt):
                 next(changes)
         client.put("a", "2")
         assert [next(changes).text, next(changes).text] == ["1", "2"]
 
 
-def test_signals_do_not_keep_a_call_from_its_end() -> None:
-    """Python begins a read anew after each of them. A profiler may send them all the while."""
+def test_signals_do_not_extend_the_timeout_of_a_call() -> None:
+    """Python restarts a read after each signal, and a profiler may send them continuously."""
     signals, has_ended = itertools.count(), threading.Event()
 
     def on_signal(*_: object) -> None:
         if next(signals) == 500:
-            pytest.fail("the call does not end")
+            pytest.fail("the call does not time out")
 
     def send(target: int) -> None:
         while not has_ended.wait(0.02):
@@ -262,7 +260,7 @@ def test_a_call_that_outlives_the_close_leaves_no_connection(client: Client, mon
     assert client._calls.cluster.member._idle == []
 
 
-def test_a_program_may_end_without_closing_its_client(endpoint: str) -> None:
+def test_program_may_exit_without_closing_its_client(endpoint: str) -> None:
     program = f"""
 from concurrent.futures import ThreadPoolExecutor
 from raftkv.client import Client
@@ -275,7 +273,7 @@ print("end")
     assert (ended.returncode, ended.stdout, ended.stderr) == (0, "end\n", "")
 
 
-def test_the_client_for_threads_works_beside_a_running_loop(client: Client) -> None:
+def test_blocking_client_works_inside_a_running_loop(client: Client) -> None:
     """As in a notebook."""
 
     async def cell() -> None:
@@ -286,7 +284,7 @@ def test_the_client_for_threads_works_beside_a_running_loop(client: Client) -> N
     asyncio.run(cell())
 
 
-def test_the_import_loads_no_server() -> None:
+def test_importing_the_client_loads_no_server_code() -> None:
     loaded = subprocess.run(
         [sys.executable, "-c", "import sys, raftkv.client; print(*sys.modules)"],
         capture_output=True,

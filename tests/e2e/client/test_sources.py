@@ -1,4 +1,4 @@
-"""The client for threads is made of the one for asyncio."""
+"""The blocking client is generated from the asyncio client."""
 
 import runpy
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Reads the /metrics of a member, for tests."""
+"""Scrapes and parses a member's /metrics."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _LABEL = re.compile(r'(\w+)="((?:[^"\\]|\\.)*)"')
 
 
 class Listed(NamedTuple):
-    """A row of the list."""
+    """A row of etcd_metrics.toml."""
 
     kind: str
     labels: tuple[str, ...]
@@ -42,7 +42,7 @@ def _row(row: Any) -> Listed:
 
 
 class Page:
-    """One answer of /metrics."""
+    """One response of /metrics."""
 
     def __init__(self, status: int, content_type: str, text: str) -> None:
         self.status = status
@@ -57,14 +57,14 @@ class Page:
                 self._take(line)
 
     def _take(self, line: str) -> None:
-        # prometheus_client's parser would give a counter the suffix `_total` that etcd's has not.
+        # prometheus_client's parser would give a counter a `_total` suffix that etcd's lacks.
         sample = _SAMPLE.fullmatch(line)
         assert sample is not None, line
         name, labels, value = sample.groups()
         pairs = [(key, _unescaped(text)) for key, text in _LABEL.findall(labels or "")]
         series = self.samples.setdefault(name, {})
         key = tuple(sorted(pairs))
-        assert key not in series, f"twice: {line}"
+        assert key not in series, f"duplicate series: {line}"
         series[key] = float(value)
 
     def value(self, name: str, /, **labels: str) -> float:
@@ -73,12 +73,12 @@ class Page:
         return sum(value for key, value in self.samples.get(name, {}).items() if wanted <= set(key))
 
     def label_names(self, name: str) -> set[tuple[str, ...]]:
-        """Of the series of a family, without `le`."""
+        """The label names of a family's series, without `le`."""
         sample = f"{name}_count" if self.types[name] == "histogram" else name
         return {tuple(key for key, _ in labels) for labels in self.samples.get(sample, {})}
 
     def bucket_ends(self, name: str) -> list[str]:
-        """The texts of `le` of the first series, in the order of the page."""
+        """The `le` values of the first series, in page order."""
         ends: list[str] = re.findall(rf'^{name}_bucket{{.*?le="([^"]+)"', self.text, re.MULTILINE)
         return ends[: ends.index("+Inf") + 1]
 

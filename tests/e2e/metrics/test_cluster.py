@@ -1,4 +1,4 @@
-"""The /metrics of three members: peers, leaders, and copies of the store."""
+"""The /metrics of three members: peers, leaders, and snapshots."""
 
 from __future__ import annotations
 
@@ -49,12 +49,12 @@ def test_leadership(cluster: Cluster) -> None:
         assert page.value("etcd_server_has_leader") == 1
         assert page.value("etcd_server_is_leader") == (member_id == leader.id)
         assert page.value("etcd_server_is_learner") == 0
-        assert page.value("etcd_server_leader_changes_seen_total") >= 1, "the first one counts"
+        assert page.value("etcd_server_leader_changes_seen_total") >= 1, "the first leader counts"
     assert pages[leader.id].value("etcd_cluster_version", cluster_version="3.7") == 1
 
 
 def test_peers(cluster: Cluster) -> None:
-    """M-02, and the labels by which dashboards tell members apart."""
+    """M-02, and the labels by which dashboards distinguish members."""
     leader = cluster.leader()
     put(leader, 20)
     others = ids(cluster.others(leader))
@@ -81,7 +81,7 @@ def test_peers(cluster: Cluster) -> None:
             assert (page.types[name], page.label_names(name)) == (listed()[name].kind, {listed()[name].labels}), name
 
 
-def test_every_member_applies_and_counts(cluster: Cluster) -> None:
+def test_every_member_counts_what_it_applies(cluster: Cluster) -> None:
     before = {member.id: page_of(member) for member in cluster.members}
     put(cluster.leader(), 10)
     for member in cluster.members:
@@ -110,30 +110,33 @@ def test_promotions_are_counted_on_the_leader(cluster: Cluster) -> None:
     assert page.value("etcd_server_learner_promote_successes") == 0
 
 
-def test_a_lost_member_and_the_copy_it_gets(cluster: Cluster) -> None:
-    """Another leader, failures to send, and a copy of the store for who was away too long."""
+def test_member_loss_and_recovery_from_a_snapshot(cluster: Cluster) -> None:
+    """A leader change, send failures, and a snapshot for the member that fell too far behind."""
     lost = cluster.leader()
     rest = cluster.others(lost)
     changes = {each.id: page_of(each).value("etcd_server_leader_changes_seen_total") for each in rest}
     cluster.kill9(lost)
-    leader = wait_until("another leads", lambda: next((each for each in rest if _leads(each)), None))
+    leader = wait_until("a new leader is elected", lambda: next((each for each in rest if _leads(each)), None))
     assert page_of(leader).value("etcd_server_leader_changes_seen_total") > changes[leader.id]
     labels = {"Local": f"{leader.id:x}", "Remote": f"{lost.id:x}"}
     wait_until(
-        "the lost one is missed", lambda: page_of(leader).value("etcd_network_disconnected_peers_total", **labels) >= 1
+        "the disconnect is counted",
+        lambda: page_of(leader).value("etcd_network_disconnected_peers_total", **labels) >= 1,
     )
     assert page_of(leader).value("etcd_network_active_peers", **labels) == 0
     put(leader, 300)
     assert page_of(leader).value("etcd_network_peer_sent_failures_total", To=f"{lost.id:x}") > 0
     cluster.restart(lost)
     key = {"From": f"{leader.id:x}"}
-    wait_until("a copy is received", lambda: page_of(lost).value("etcd_network_snapshot_receive_success", **key) == 1)
+    wait_until(
+        "a snapshot is received", lambda: page_of(lost).value("etcd_network_snapshot_receive_success", **key) == 1
+    )
     page = page_of(lost)
     assert page.value("etcd_network_snapshot_receive_total_duration_seconds_count", **key) == 1
     assert page.value("etcd_snap_db_save_total_duration_seconds_count") == 1
     assert page.value("etcd_network_snapshot_receive_inflights_total", **key) == 0
     to = {"To": f"{lost.id:x}"}
-    wait_until("the giver knows", lambda: page_of(leader).value("etcd_network_snapshot_send_success", **to) == 1)
+    wait_until("the sender counts it", lambda: page_of(leader).value("etcd_network_snapshot_send_success", **to) == 1)
     page = page_of(leader)
     assert page.value("etcd_network_snapshot_send_total_duration_seconds_count", **to) == 1
     assert page.value("etcd_network_snapshot_send_inflights_total", **to) == 0
@@ -144,7 +147,7 @@ def _leads(member: Member) -> bool:
     return page_of(member).value("etcd_server_is_leader") == 1
 
 
-def test_a_member_that_cannot_join_yet(tmp_path: Path) -> None:
+def test_member_waiting_for_its_peers_serves_metrics(tmp_path: Path) -> None:
     """H-08, M-03: an alert on etcd_server_has_leader must see a member that waits for the others."""
     port = free_port()
     member = Member(RAFTKV, tmp_path, "alone", [f"--listen-metrics-urls=http://127.0.0.1:{port}"])
@@ -152,13 +155,13 @@ def test_a_member_that_cannot_join_yet(tmp_path: Path) -> None:
     try:
         member.spawn()
 
-        def answered() -> Page | None:
+        def scraped() -> Page | None:
             try:
                 return scrape(port)
             except OSError:
                 return None
 
-        page = wait_until("it shows itself", answered)
+        page = wait_until("/metrics responds", scraped)
         assert page.types["etcd_server_has_leader"] == "gauge"
         assert page.value("etcd_server_has_leader") == 0
         assert page.value("etcd_server_leader_changes_seen_total") == 0

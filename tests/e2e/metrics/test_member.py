@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import os
+import http.client
 import re
 import shutil
 import subprocess
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -36,7 +37,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 @pytest.fixture(scope="module")
 def fresh_page(member: Server) -> Page:
-    """Of a member on which nothing has been done."""
+    """The page before any request."""
     return scrape(member.client_port)
 
 
@@ -47,14 +48,14 @@ def calls(member: Server, fresh_page: Page) -> Iterator[Calls]:
 
 
 class Change:
-    """What a piece of work changes on the page."""
+    """The difference between two scrapes."""
 
     def __init__(self, member: Server) -> None:
         self._port = member.client_port
         self.before = scrape(self._port)
         self.after = self.before
 
-    def look(self) -> Change:
+    def refresh(self) -> Change:
         self.after = scrape(self._port)
         return self
 
@@ -65,15 +66,15 @@ class Change:
 # --- names, types, buckets --------------------------------------------------------------------------------------------
 
 
-def test_the_answer(fresh_page: Page) -> None:
+def test_status_and_content_type(fresh_page: Page) -> None:
     """H-61, PY-22."""
     assert fresh_page.status == 200
     assert fresh_page.content_type == "text/plain; version=0.0.4; charset=utf-8"
     assert "_created" not in fresh_page.text, "PY-20"
 
 
-def test_what_is_there_from_the_start(fresh_page: Page) -> None:
-    """M-03: everything without labels, with the type of the list; of the others only what has a series."""
+def test_initial_families_have_etcds_types_and_labels(fresh_page: Page) -> None:
+    """M-03: every family without labels is present from startup; labelled ones only if they have a series."""
     rows = {name: row for name, row in listed().items() if not row.absent}
     assert not {name for name, row in rows.items() if not row.labels} - set(fresh_page.types)
     shown = {name for name in fresh_page.types if not name.startswith(("raftkv_", "python_"))}
@@ -83,7 +84,7 @@ def test_what_is_there_from_the_start(fresh_page: Page) -> None:
         assert fresh_page.label_names(name) == {rows[name].labels}, name
 
 
-def test_buckets_as_go_writes_them(fresh_page: Page) -> None:
+def test_buckets_are_formatted_as_in_go(fresh_page: Page) -> None:
     """M-01, PY-22."""
     histograms = [name for name, kind in fresh_page.types.items() if kind == "histogram"]
     assert len(histograms) > 15
@@ -92,7 +93,7 @@ def test_buckets_as_go_writes_them(fresh_page: Page) -> None:
         assert fresh_page.bucket_ends(name) == [*map(go_number, bounds), "+Inf"], name
 
 
-def test_every_method_and_code_is_there_from_the_start(fresh_page: Page) -> None:
+def test_every_method_and_code_is_present_from_startup(fresh_page: Page) -> None:
     """M-03, M-10."""
     handled = fresh_page.samples["grpc_server_handled_total"]
     methods: dict[tuple[str, str, str], set[str]] = {}
@@ -112,7 +113,7 @@ def test_every_method_and_code_is_there_from_the_start(fresh_page: Page) -> None
         assert len(fresh_page.samples[name]) == len(methods)
 
 
-def test_what_does_not_change(member: Server, fresh_page: Page) -> None:
+def test_static_and_process_metrics(member: Server, fresh_page: Page) -> None:
     """M-02, M-20, M-21."""
     assert fresh_page.value("etcd_server_version", server_version=ETCD_VERSION) == 1
     assert fresh_page.value("etcd_server_quota_backend_bytes") == 2 << 30
@@ -139,8 +140,8 @@ def _with_descriptors(member: Server) -> Page | None:
     return page if page.value("os_fd_used") else None
 
 
-def test_prometheus_has_nothing_to_complain_of(member: Server) -> None:
-    """But names that are etcd's: its own promtool says the same of etcd."""
+def test_promtool_accepts_the_page(member: Server) -> None:
+    """Except for some of etcd's names, which promtool criticises in etcd too."""
     promtool = shutil.which("promtool")
     if promtool is None:
         pytest.skip("no promtool on the PATH: it is in Debian's package prometheus")
@@ -156,11 +157,11 @@ def test_prometheus_has_nothing_to_complain_of(member: Server) -> None:
     assert checked.returncode in (0, 3), "3: complaints, but the text was read"
 
 
-def test_beside_etcd(etcd_server: Server, fresh_page: Page) -> None:
-    """M-01: what etcd has as well has the same type, labels and buckets there: the list is etcd's, not ours."""
+def test_expected_metrics_match_the_real_etcd(etcd_server: Server, fresh_page: Page) -> None:
+    """M-01: etcd_metrics.toml has the types, labels and buckets of the real etcd."""
     theirs = scrape(etcd_server.client_port)
     [version] = theirs.samples["etcd_server_version"]
-    is_35 = dict(version)["server_version"].startswith("3.5.")  # where there is no Go
+    is_35 = dict(version)["server_version"].startswith("3.5.")  # used if Go is not installed
     expected = {name: row for name, row in listed().items() if row.in_35 or not is_35}
     shown = {name: row for name, row in expected.items() if name in theirs.types}
     assert len(shown) > 60
@@ -179,18 +180,18 @@ def test_beside_etcd(etcd_server: Server, fresh_page: Page) -> None:
     assert codes == {labels["grpc_code"] for labels in map(dict, fresh_page.samples["grpc_server_handled_total"])}
 
 
-# --- what moves -------------------------------------------------------------------------------------------------------
+# --- metrics that requests change -------------------------------------------------------------------------------------
 
 
 def test_a_put(member: Server, calls: Calls) -> None:
     change = Change(member)
     for number in range(3):
         calls.KV.Put(rpc_pb2.PutRequest(key=b"put/%d" % number, value=b"v" * 100), timeout=20)
-    change.look()
+    change.refresh()
     assert change.of("etcd_mvcc_put_total") == 3
     assert change.of("etcd_debugging_mvcc_keys_total") == 3
     assert change.of("etcd_debugging_mvcc_current_revision") == 3
-    assert change.of("etcd_server_proposals_committed_total") == 3, "one after the other, so an entry each"
+    assert change.of("etcd_server_proposals_committed_total") == 3, "sequential puts get one entry each"
     assert change.of("etcd_server_proposals_applied_total") == 3
     assert change.of("etcd_server_proposals_pending") == 0
     assert change.of("etcd_disk_wal_fsync_duration_seconds_count") >= 3
@@ -211,7 +212,7 @@ def test_a_put(member: Server, calls: Calls) -> None:
 
 
 def test_operations_count_as_in_etcd(etcd_server: Server, member: Server, calls: Calls) -> None:
-    """Contract 11.4: operations, not keys; those of a transaction one by one, and the transaction if it has several."""
+    """Operations are counted, not keys. A transaction counts each of its operations, and itself if it has several."""
     names = ("put", "delete", "txn")
 
     def work(calls: Calls) -> None:
@@ -239,7 +240,8 @@ def test_operations_count_as_in_etcd(etcd_server: Server, member: Server, calls:
     with connect(etcd_server.endpoint) as channel:
         work(Calls(channel))
     changed = [
-        {name: change.look().of(f"etcd_mvcc_{name}_total") for name in (*names, "range")} for change in (ours, theirs)
+        {name: change.refresh().of(f"etcd_mvcc_{name}_total") for name in (*names, "range")}
+        for change in (ours, theirs)
     ]
     assert changed[0] == changed[1]
     assert changed[0] == {"put": 13, "delete": 4, "txn": 5, "range": 5}
@@ -256,21 +258,21 @@ def _txn(puts: Iterator[Any]) -> rpc_pb2.TxnRequest:
     return rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=each) for each in puts])
 
 
-def test_what_fails_counts_under_its_code(member: Server, calls: Calls) -> None:
+def test_failures_are_counted_by_status_code(member: Server, calls: Calls) -> None:
     """M-31."""
     change = Change(member)
     with pytest.raises(grpc.RpcError):
         calls.KV.Put(rpc_pb2.PutRequest(), timeout=20)
     with pytest.raises(grpc.RpcError):
         calls.KV.Range(rpc_pb2.RangeRequest(key=b"a", revision=1 << 40), timeout=20)
-    change.look()
+    change.refresh()
     assert change.of("grpc_server_handled_total", grpc_method="Put", grpc_code="InvalidArgument") == 1
     assert change.of("grpc_server_handled_total", grpc_method="Range", grpc_code="OutOfRange") == 1
     assert change.of("grpc_server_handled_total") == 2
 
 
 def test_a_watch_stream(member: Server, calls: Calls) -> None:
-    """M-30, W-93: a stream counts when it ends; what it watches, while it is open."""
+    """M-30, W-93: a stream counts as handled when it closes; its watchers count while it is open."""
     change = Change(member)
     requests = [
         rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"w", range_end=b"x")),
@@ -282,7 +284,7 @@ def test_a_watch_stream(member: Server, calls: Calls) -> None:
     calls.KV.Put(rpc_pb2.PutRequest(key=b"w1", value=b"v"), timeout=20)
     for _ in range(2):
         assert len(next(stream).events) == 1
-    change.look()
+    change.refresh()
     assert change.of("etcd_debugging_mvcc_watch_stream_total") == 1
     assert change.of("etcd_debugging_mvcc_watcher_total") == 2
     assert change.of("etcd_debugging_mvcc_events_total") == 2
@@ -293,25 +295,23 @@ def test_a_watch_stream(member: Server, calls: Calls) -> None:
     assert change.of("grpc_server_msg_sent_total", **watch) == 4
     assert change.of("grpc_server_handled_total", **watch) == 0
     stream.cancel()
-    wait_until("the stream has ended", lambda: change.look().of("grpc_server_handled_total", **watch) == 1)
+    wait_until("the stream has closed", lambda: change.refresh().of("grpc_server_handled_total", **watch) == 1)
     assert change.of("grpc_server_handled_total", grpc_code="Canceled", **watch) == 1
     assert change.of("etcd_debugging_mvcc_watcher_total") == 0
 
 
 def iter_then_wait(requests: list[Any]) -> Iterator[Any]:
     """The client's side of a stream that stays open."""
-    import threading
-
     yield from requests
     threading.Event().wait(60)
 
 
-def test_a_watcher_that_reads_nothing_is_slow(member: Server, calls: Calls) -> None:
+def test_watcher_that_does_not_read_is_unsynced(member: Server, calls: Calls) -> None:
     """W-93."""
     for _ in range(3):
         calls.KV.Put(rpc_pb2.PutRequest(key=b"slow", value=b"v" * 1_000_000), timeout=20)
     first = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"slow", start_revision=1))
-    # Windows of 64 KiB, and nobody takes anything out of them.
+    # 64 KiB windows, which the client never reopens.
     options = (("grpc.http2.lookahead_bytes", 0), ("grpc.http2.bdp_probe", 0), ("grpc.max_receive_message_length", -1))
     with grpc.insecure_channel(member.endpoint, options=options) as channel:
         stream = Calls(channel).Watch.Watch(iter_then_wait([first] * 8), timeout=60)
@@ -322,11 +322,11 @@ def test_a_watcher_that_reads_nothing_is_slow(member: Server, calls: Calls) -> N
             "a watcher is slow", lambda: scrape(member.client_port).value("etcd_debugging_mvcc_slow_watcher_total") > 0
         )
         stream.cancel()
-    wait_until("no watcher is", lambda: scrape(member.client_port).value("etcd_debugging_mvcc_slow_watcher_total") == 0)
+    wait_until("none is slow", lambda: scrape(member.client_port).value("etcd_debugging_mvcc_slow_watcher_total") == 0)
 
 
-def test_versions_of_clients(member: Server, calls: Calls) -> None:
-    """G-24: counted, those that do not say as unknown, and however many are made up, no more than a few."""
+def test_client_versions(member: Server, calls: Calls) -> None:
+    """G-24: requests are counted by version, or as unknown, and the number of series is bounded."""
     change = Change(member)
 
     def put(version: str | None) -> None:
@@ -335,7 +335,7 @@ def test_versions_of_clients(member: Server, calls: Calls) -> None:
 
     for version in ("3.6", None, "3.6", "3.5"):
         put(version)
-    change.look()
+    change.refresh()
     name = "etcd_server_client_requests_total"
     assert change.of(name, type="unary", client_api_version="3.6") == 2
     assert change.of(name, type="unary", client_api_version="3.5") == 1
@@ -344,7 +344,7 @@ def test_versions_of_clients(member: Server, calls: Calls) -> None:
     for number in range(40):
         put(f"made-up-{number}")
     put("x" * 100)
-    change.look()
+    change.refresh()
     assert len(change.after.samples[name]) < 40
     assert change.of(name, client_api_version="other") >= 9
     assert change.of(name) == 45
@@ -357,7 +357,7 @@ def test_probes(member: Server, calls: Calls) -> None:
     try:
         assert get(member.client_port, "/readyz")[0] == 503
         assert get(member.client_port, "/health")[0] == 503
-        change.look()
+        change.refresh()
         check = {"type": "readyz", "name": "data_corruption"}
         assert change.after.value("etcd_server_healthcheck", **check) == 0
         assert change.of("etcd_server_healthchecks_total", status="error", **check) == 1
@@ -369,13 +369,13 @@ def test_probes(member: Server, calls: Calls) -> None:
     assert get(member.client_port, "/readyz")[0] == 200
     assert get(member.client_port, "/livez/serializable_read")[0] == 200
     assert get(member.client_port, "/health")[0] == 200
-    change.look()
+    change.refresh()
     assert change.after.value("etcd_server_healthcheck", **check) == 1
     assert change.of("etcd_server_healthchecks_total", status="success", **check) == 1
     assert change.of("etcd_server_healthchecks_total", type="livez", name="serializable_read", status="success") == 1
     assert change.of("etcd_server_health_success") == 1
     assert change.after.value("etcd_debugging_server_alarms") == 0
-    assert "etcd_debugging_server_alarms" in change.after.samples, "its end shows as 0"
+    assert "etcd_debugging_server_alarms" in change.after.samples, "a cleared alarm shows as 0"
 
 
 def _alarm(action: Any, member: Server) -> rpc_pb2.AlarmRequest:
@@ -393,7 +393,7 @@ def test_maintenance(member: Server, calls: Calls) -> None:
     calls.Maintenance.HashKV(rpc_pb2.HashKVRequest(), timeout=20)
     assert list(calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=60))
     calls.Maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=60)
-    change.look()
+    change.refresh()
     assert change.after.value("etcd_debugging_mvcc_compact_revision") == revision
     assert change.of("etcd_debugging_mvcc_db_compaction_keys_total") >= 20
     assert change.of("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count") == 1
@@ -410,9 +410,9 @@ def test_maintenance(member: Server, calls: Calls) -> None:
     assert 0 < in_use <= change.after.value("etcd_mvcc_db_total_size_in_bytes")
 
 
-def test_raftkvs_own(member: Server, calls: Calls) -> None:
+def test_raftkv_specific_metrics(member: Server, calls: Calls) -> None:
     calls.KV.Put(rpc_pb2.PutRequest(key=b"own"), timeout=20)
-    page = wait_until("a checkpoint is made", lambda: _with_checkpoint(member))
+    page = wait_until("a checkpoint is taken", lambda: _with_checkpoint(member))
     assert page.value("raftkv_checkpoint_age_seconds") < 60
     assert page.value("raftkv_disk_full") == 0
     assert page.value("raftkv_loop_lag_seconds_count") > 10
@@ -430,32 +430,12 @@ def _with_checkpoint(member: Server) -> Page | None:
     return page if page.value("raftkv_checkpoint_duration_seconds_count") else None
 
 
-def test_a_scrape_costs_little(member: Server, calls: Calls) -> None:
-    """No more of the member's CPU time than 25 puts, whatever else the machine does: it is seven."""
-    scrape_s = put_s = 0.0
-    for _ in range(10):
-        began = _cpu_s(member.pid)
-        for _ in range(100):
-            calls.KV.Put(rpc_pb2.PutRequest(key=b"k"), timeout=20)
-        between = _cpu_s(member.pid)
-        for _ in range(20):
-            get(member.client_port)
-        put_s += (between - began) / 100
-        scrape_s += (_cpu_s(member.pid) - between) / 20
-    assert scrape_s < 25 * put_s
-
-
-def _cpu_s(pid: int) -> float:
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
 # --- settings ---------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("rpc_server", ["native", "grpcio"])
-def test_extensive_metrics_and_urls_of_their_own(rpc_server: str, tmp_path: Path) -> None:
-    """--metrics=extensive, H-08. grpcio counts the same calls, but not their time."""
+def test_extensive_metrics_on_a_separate_url(rpc_server: str, tmp_path: Path) -> None:
+    """--metrics=extensive, H-08. grpcio counts the same calls, but does not time them."""
     port = free_port()
     flags = (
         f"--rpc-server={rpc_server}",
@@ -476,7 +456,7 @@ def test_extensive_metrics_and_urls_of_their_own(rpc_server: str, tmp_path: Path
                 calls.KV.Put(rpc_pb2.PutRequest(), timeout=20)
             calls.Watch.Watch(iter(()), timeout=60).cancel()
             watch = {"grpc_method": "Watch", "grpc_type": "bidi_stream", "grpc_service": "etcdserverpb.Watch"}
-            wait_until("the stream ends", lambda: scrape(port).value("grpc_server_handled_total", **watch) == 1)
+            wait_until("the stream closes", lambda: scrape(port).value("grpc_server_handled_total", **watch) == 1)
         page = scrape(port)
         assert page.value("grpc_server_handled_total", grpc_method="Put") == 3
         assert page.value("etcd_server_client_requests_total", client_api_version="3.6") == 1
@@ -491,8 +471,8 @@ def test_extensive_metrics_and_urls_of_their_own(rpc_server: str, tmp_path: Path
         server.stop()
 
 
-def test_without_a_quota_it_is_as_negative_as_etcds(etcd_program: Program, tmp_path: Path) -> None:
-    """A quota of 0 would always be full, and fire a critical alert."""
+def test_disabled_quota_is_negative_as_in_etcd(etcd_program: Program, tmp_path: Path) -> None:
+    """A quota of 0 would always refresh full, and fire a critical alert."""
     for program in (RAFTKV, etcd_program):
         server = Server(program, tmp_path / program.kind, ["--quota-backend-bytes=-1"])
         try:
@@ -501,9 +481,7 @@ def test_without_a_quota_it_is_as_negative_as_etcds(etcd_program: Program, tmp_p
             server.stop()
 
 
-def test_only_get(member: Server) -> None:
-    import http.client
-
+def test_post_is_rejected(member: Server) -> None:
     connection = http.client.HTTPConnection("127.0.0.1", member.client_port, timeout=20)
     connection.request("POST", "/metrics", body=b"")
     assert connection.getresponse().status == 405

@@ -1,11 +1,8 @@
 """GET /metrics does not block other work; file descriptors are counted."""
 
-import asyncio
-import logging
-import os
 import resource
-import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 
 import pytest
 
@@ -17,24 +14,24 @@ from raftkv.steps import Steps
 
 class Request:
     def __init__(self) -> None:
-        self.answers: list[tuple[int, str, bytes]] = []
+        self.responses: list[tuple[int, str, bytes]] = []
 
     def respond(self, status: int, headers: list[tuple[str, str]], body: bytes) -> None:
-        self.answers.append((status, dict(headers)["content-type"], body))
+        self.responses.append((status, dict(headers)["content-type"], body))
 
 
-def make(pieces: Iterator[str]) -> tuple[Steps[None], Request, list[float]]:
+def make(chunks: Iterator[str]) -> tuple[Steps[None], Request, list[float]]:
     request, took = Request(), list[float]()
-    return _scrape(request, pieces, took.append), request, took
+    return _scrape(request, chunks, took.append), request, took
 
 
 class Clock:
-    """Time goes by only where a piece takes some."""
+    """A fake clock that only advances while a chunk is produced."""
 
     def __init__(self) -> None:
         self.now_s = 100.0
 
-    def pieces(self, count: int, work_s: float) -> Iterator[str]:
+    def chunks(self, count: int, work_s: float) -> Iterator[str]:
         for number in range(count):
             self.now_s += work_s
             yield f"{number}\n"
@@ -47,39 +44,39 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     return clock
 
 
-def test_a_long_page_is_written_in_slices(clock: Clock) -> None:
-    """Other work can run after each slice."""
-    scrape, request, took = make(clock.pieces(5, STEP_S * 1.2))
+def test_long_page_is_written_in_steps(clock: Clock) -> None:
+    """Other work can run between the steps."""
+    scrape, request, took = make(clock.chunks(5, STEP_S * 1.2))
     steps = 1
     for _ in scrape:
-        assert not request.answers
+        assert not request.responses
         steps += 1
-    assert steps == 6, "one piece in each, and one to see that there are no more"
-    assert request.answers == [(200, "text/plain; version=0.0.4; charset=utf-8", b"0\n1\n2\n3\n4\n")]
+    assert steps == 6, "one per chunk, and one to detect the end"
+    assert request.responses == [(200, "text/plain; version=0.0.4; charset=utf-8", b"0\n1\n2\n3\n4\n")]
     assert took == [pytest.approx(5 * STEP_S * 1.2)]
 
 
-def test_a_short_page_needs_one() -> None:
+def test_short_page_takes_one_step() -> None:
     scrape, request, took = make(iter(["a 1\n", "", "b 2\n"]))
     assert list(scrape) == []
-    assert request.answers[0][2] == b"a 1\nb 2\n"
+    assert request.responses[0][2] == b"a 1\nb 2\n"
     assert len(took) == 1
 
 
-def test_a_figure_that_cannot_be_read_does_not_end_the_member(caplog: pytest.LogCaptureFixture) -> None:
+def test_failing_reader_does_not_crash_the_member(caplog: pytest.LogCaptureFixture) -> None:
     def broken() -> Iterator[str]:
         yield "a 1\n"
-        raise RuntimeError("our mistake")
+        raise RuntimeError("a bug")
 
     scrape, request, took = make(broken())
     assert list(scrape) == []
-    [(status, _, body)] = request.answers
+    [(status, _, body)] = request.responses
     assert (status, len(took)) == (500, 1)
     assert b"a 1" not in body
     assert "failed to collect metrics" in caplog.text
 
 
-def test_the_process_is_shown() -> None:
+def test_process_metrics() -> None:
     """M-20, M-22."""
     text = process_text()
     assert "\nprocess_resident_memory_bytes " in text
@@ -87,48 +84,24 @@ def test_the_process_is_shown() -> None:
     assert "_created" not in text, "PY-20"
 
 
-@pytest.fixture
-def limit(monkeypatch: pytest.MonkeyPatch) -> Callable[[int], None]:
-    return lambda limit: monkeypatch.setattr(resource, "getrlimit", lambda _kind: (limit, limit))
+class InlineLoop:
+    """Runs executor jobs and their callbacks immediately."""
+
+    def run_in_executor(self, _executor: None, job: Callable[[], int]) -> Future[int]:
+        done: Future[int] = Future()
+        done.set_result(job())
+        return done
 
 
-def test_descriptors_that_run_out_are_mentioned_once(
-    limit: Callable[[int], None], caplog: pytest.LogCaptureFixture
+def test_descriptors_are_counted_every_ten_seconds_with_one_warning_above_80_percent(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """M-21: counted every 10 s, with a warning above 80 %."""
-
-    async def count(*moments: float) -> Descriptors:
-        descriptors = Descriptors(asyncio.get_running_loop())
-        for now in moments:
-            descriptors.on_tick(now)
-            await asyncio.get_running_loop().run_in_executor(None, time.sleep, 0.05)
-        return descriptors
-
-    caplog.set_level(logging.WARNING)
-    limit(1_000_000)
-    found = asyncio.run(count(100.0))
-    assert 0 < found.used < 1000
-    assert (found.limit, caplog.text) == (1_000_000, "")
-    limit(found.used)
-    asyncio.run(count(100.0, 105.0, 110.0, 120.0))
-    assert caplog.text.count("few file descriptors are left") == 1
-
-
-def test_descriptors_are_counted_anew_after_ten_seconds() -> None:
-    async def count() -> tuple[int, int, int]:
-        loop = asyncio.get_running_loop()
-        descriptors = Descriptors(loop)
-        seen = []
-        opened: list[int] = []
-        for now in (100.0, 105.0, 110.0):
-            descriptors.on_tick(now)
-            await loop.run_in_executor(None, time.sleep, 0.05)
-            seen.append(descriptors.used)
-            opened += (os.open(os.devnull, os.O_RDONLY) for _ in range(5))
-        for each in opened:
-            os.close(each)
-        return seen[0], seen[1], seen[2]
-
-    first, second, third = asyncio.run(count())
-    assert first == second
-    assert third - first in range(9, 12), "ten more, and what the loop opens"
+    """M-21."""
+    counts = iter([80, 81, 90])
+    monkeypatch.setattr("raftkv.observability.metrics.process._count_open", lambda: next(counts))
+    monkeypatch.setattr(resource, "getrlimit", lambda _kind: (100, 100))
+    descriptors = Descriptors(InlineLoop())
+    for now, used, warnings in ((100.0, 80, 0), (105.0, 80, 0), (110.0, 81, 1), (120.0, 90, 1)):
+        descriptors.on_tick(now)
+        assert (descriptors.used, descriptors.limit) == (used, 100)
+        assert caplog.text.count("running out of file descriptors") == warnings

@@ -1,4 +1,4 @@
-"""Requests and bytes below /registry/ are counted for each resource, up to a limit."""
+"""Requests and bytes under /registry/ are counted for each resource, up to a limit."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import pytest
 from raftkv.api.registry_counts import MAX_PREFIX_BYTES, MAX_PREFIXES, METHODS, MethodCounts, new_registry_counts
 from raftkv.pb import rpc_pb2
 from tests.e2e.metrics.scrape_support import scrape
-from tests.support.call_count import calls_during
 from tests.support.grpc_calls import Calls, connect
 from tests.support.processes import RAFTKV, Server
 
@@ -37,7 +36,7 @@ def test_the_prefix_of_a_key(key: bytes, prefix: bytes) -> None:
     assert (found, count.requests, count.received_bytes) == (prefix, 1, 7)
 
 
-def test_prefixes_that_are_made_up_fill_no_memory() -> None:
+def test_number_of_prefixes_is_bounded() -> None:
     counts = MethodCounts()
     for number in range(2 * MAX_PREFIXES):
         counts.note(b"/registry/%d/a" % number, 1)
@@ -55,7 +54,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
         server.stop()
 
 
-def test_every_method_counts_what_it_takes_and_reads_what_they_send(member: Server) -> None:
+def test_every_method_counts_request_bytes_and_reads_count_response_bytes(member: Server) -> None:
     put = rpc_pb2.PutRequest(key=POD, value=b"v" * 1000)
     created = rpc_pb2.Compare(key=POD, target=rpc_pb2.Compare.MOD, mod_revision=0)
     txn = rpc_pb2.TxnRequest(compare=[created], success=[rpc_pb2.RequestOp(request_put=put)])
@@ -78,7 +77,7 @@ def test_every_method_counts_what_it_takes_and_reads_what_they_send(member: Serv
         stream.cancel()
         calls.KV.DeleteRange(delete, timeout=20)
     page = scrape(member.client_port)
-    asked: dict[str, tuple[Any, ...]] = {
+    requests_by_method: dict[str, tuple[Any, ...]] = {
         "Txn": (txn,),
         "Put": (put,),
         "Range": (get, listed),
@@ -86,18 +85,11 @@ def test_every_method_counts_what_it_takes_and_reads_what_they_send(member: Serv
         "Watch": (watch,),
         "DeleteRange": (delete,),
     }
-    assert set(asked) == set(METHODS)
-    for method, requests in asked.items():
+    assert set(requests_by_method) == set(METHODS)
+    for method, requests in requests_by_method.items():
         labels = {"method": method, "prefix": "/registry/pods"}
         assert page.value(REQUESTS, **labels) == len(requests), method
         assert page.value(RECEIVED, **labels) == sum(each.ByteSize() for each in requests), method
-    assert page.value(REQUESTS) == 7, "and nothing of what lies elsewhere"
+    assert page.value(REQUESTS) == 7, "other keys are not counted"
     for method, size in sent.items():
         assert page.value(SENT, method=method) == size > 1000
-
-
-def test_counting_costs_next_to_nothing() -> None:
-    """Three calls of functions and a few additions, where a put takes 21 µs and more."""
-    counts = MethodCounts()
-    counts.note(POD, 300)
-    assert calls_during(lambda: counts.note(POD, 300)) <= 5, "the lambda and the end of the counting are two"

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import socket
-import time
 from collections.abc import Iterator
+from datetime import timedelta
 
 import pytest
 from cryptography import x509
@@ -33,18 +33,17 @@ def expiry(port: int, of: str = "certificate") -> float:
     return scrape(port).value(f"raftkv_tls_{of}_expiry_timestamp_seconds", side="client")
 
 
-def test_when_the_certificate_ends(secured: tuple[SecureServer, int]) -> None:
+def test_certificate_expiry(secured: tuple[SecureServer, int]) -> None:
     """H-08, H-65: Prometheus needs no certificate there. A new certificate shows without a restart (TLS-02)."""
     server, port = secured
     old = x509.load_pem_x509_certificate(server.pair.cert.read_bytes())
     assert expiry(port) == old.not_valid_after_utc.timestamp()
     ca = x509.load_pem_x509_certificate(server.authority.ca.read_bytes())
     assert expiry(port, "ca") == ca.not_valid_after_utc.timestamp()
-    time.sleep(1.1)  # certificates know whole seconds
-    server.authority.server()
+    server.authority.server(valid=timedelta(days=400))
     new = x509.load_pem_x509_certificate(server.pair.cert.read_bytes())
     assert new.not_valid_after_utc > old.not_valid_after_utc
-    wait_until("it is noticed", lambda: expiry(port) == new.not_valid_after_utc.timestamp())
+    wait_until("the certificate is reloaded", lambda: expiry(port) == new.not_valid_after_utc.timestamp())
     assert scrape(port).value("raftkv_tls_reloads_total", side="client") >= 1
     assert scrape(port).value("raftkv_tls_reload_failures_total", side="client") == 0
 
@@ -58,10 +57,10 @@ def test_handshakes(secured: tuple[SecureServer, int]) -> None:
     name = "raftkv_tls_handshakes_total"
     assert after.value(name, port="client") > before.value(name, port="client")
     with socket.create_connection(("127.0.0.1", server.client_port), timeout=20) as stranger:
-        stranger.sendall(b"this is no handshake\n" * 10)
+        stranger.sendall(b"this is not a handshake\n" * 10)
         stranger.recv(100)
     failed = "raftkv_tls_handshakes_failed_total"
     wait_until(
-        "the failure counts",
+        "the failure is counted",
         lambda: scrape(port).value(failed, port="client") == before.value(failed, port="client") + 1,
     )

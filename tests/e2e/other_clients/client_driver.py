@@ -1,6 +1,6 @@
-"""What the programs that drive a Python etcd client share: the order of imports, and running one case.
+"""Shared by the programs that drive a Python etcd client: the import order, and running one case.
 
-A client library runs in a process of its own, because two of them cannot share one: both register the same
+A client library runs in its own process, because two of them cannot share one: both register the same
 message names in protobuf's process-wide pool. raftkv does share the process with each: it has its own pool.
 """
 

@@ -1,7 +1,7 @@
-"""Talking with a program that makes the calls of another language's client: go/ and node/ speak the same way.
+"""Runs the Go, Java and JavaScript client programs, which share one protocol.
 
-`PROGRAM SCENARIO ENDPOINTS` ends with one line of JSON: scenario, client, what was checked. Before that it may ask for
-something to be done to a server with a line {"step": ...}, and waits for a line. A failed check is its exit code 1.
+`PROGRAM SCENARIO ENDPOINTS` finally prints one line of JSON: scenario, client, and what was checked. Before that it may
+request an action on a server with a line {"step": ...}, and wait for a line. A failed check exits with code 1.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ from tests.support.processes import RAFTKV, Server, clean_environment
 
 _SCENARIO_LIMIT_S: Final = 120
 
-Play = Callable[..., None]
+RunScenario = Callable[..., None]
 
 
-def player(
-    request: pytest.FixtureRequest, record_client: RecordClient, fixture: str, name: str, said: str, version: str
-) -> Play:
-    """`play(scenario, what, endpoints, **steps)`: plays one scenario, and notes for the table of clients what it was.
+def scenario_runner(
+    request: pytest.FixtureRequest, record_client: RecordClient, fixture: str, name: str, own_name: str, version: str
+) -> RunScenario:
+    """`run_scenario(scenario, what, endpoints, **steps)` runs one scenario, and records it for the table of clients.
 
-    fixture: gives the command, or skips. name: of the client in the table; said: as the program calls it.
+    fixture: provides the command, or skips. name: the client's name in the table; own_name: as the program reports it.
     """
 
     def run(scenario: str, what: str, endpoints: list[str], **steps: Callable[[], object]) -> None:
@@ -36,38 +36,39 @@ def player(
         except pytest.skip.Exception as reason:
             record_client.note(str(reason))
             raise
-        asked = {step.replace("_", " "): action for step, action in steps.items()}
-        result = play(command, scenario, endpoints, asked)
-        assert (result["scenario"], result["client"]) == (scenario, f"{said} {version}")
+        actions = {step.replace("_", " "): action for step, action in steps.items()}
+        result = _run_program(command, scenario, endpoints, actions)
+        assert (result["scenario"], result["client"]) == (scenario, f"{own_name} {version}")
         assert result["checked"]
 
     return run
 
 
-def play_restart(play: Play, server: Server, scenario: str = "reconnect") -> None:
+def run_restart_scenario(run_scenario: RunScenario, server: Server, scenario: str = "reconnect") -> None:
     # etcd 3.5.1 may lose acknowledged writes when it is killed (fixed in 3.5.3, etcd pull request 13908).
     stop = server.kill9 if server.program == RAFTKV else server.terminate
-    play(scenario, "watch and lease over a restart", [server.endpoint], stop=stop, start=server.start)
+    run_scenario(scenario, "watch and lease across a restart", [server.endpoint], stop=stop, start=server.start)
 
 
 def check_it_can_fail(
-    command: Sequence[str], server: Server, scenario: str = "reconnect", complaint: str = "nobody did: stop"
+    command: Sequence[str], server: Server, scenario: str = "reconnect", error: str = "no reply to the step: stop"
 ) -> None:
-    """A scenario that does not exist, and one that waits for the test in vain, end the program with an error."""
+    """An unknown scenario, and a step that nobody performs, both make the program exit with an error."""
     nobody = subprocess.DEVNULL
-    for arguments, said in ((["nothing", "x"], "usage"), ([scenario, server.endpoint], complaint)):
+    for arguments, expected in ((["nothing", "x"], "usage"), ([scenario, server.endpoint], error)):
         done = subprocess.run(
             [*command, *arguments], stdin=nobody, capture_output=True, text=True, timeout=60, check=False
         )
         assert done.returncode != 0
-        assert said in done.stderr
+        assert expected in done.stderr
         assert "checked" not in done.stdout
 
 
-def play(
+def _run_program(
     command: Sequence[str], scenario: str, endpoints: Sequence[str], steps: Mapping[str, Callable[[], object]]
 ) -> dict[str, Any]:
-    """Play one scenario, doing what it asks for. Its result line. Raises AssertionError with the program's reason."""
+    """Run one scenario, perform the steps that it requests, and return its result. Raises AssertionError if it
+    fails."""
     with subprocess.Popen(
         [*command, scenario, ",".join(endpoints)],
         stdin=subprocess.PIPE,
@@ -81,12 +82,12 @@ def play(
         assert process.stderr is not None
         try:
             result = None
-            for line in process.stdout:  # the programs bound themselves, to 90 s
-                said = json.loads(line)
-                if "step" not in said:
-                    result = said
+            for line in process.stdout:  # the programs time out by themselves after 90 s
+                message = json.loads(line)
+                if "step" not in message:
+                    result = message
                     continue
-                steps[said["step"]]()
+                steps[message["step"]]()
                 process.stdin.write("done\n")
                 process.stdin.flush()
             reason = process.stderr.read()
@@ -94,5 +95,5 @@ def play(
         finally:
             process.kill()
     assert code == 0, reason
-    assert isinstance(result, dict), "the program ended without a result"
+    assert isinstance(result, dict), "the program exited without a result"
     return result

@@ -1,6 +1,6 @@
-"""What a client's test says about itself for the table of clients: name, version, what it used, why it was skipped.
+"""A test's entry in the table of clients: name, version, features used, and why it was skipped.
 
-The entries are record_property("client", {...}); pytest with a report of its properties makes the table.
+The entries are record_property("client", {...}); the table is built from pytest's report.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ class RecordClient:
         self._entry: dict[str, str] = {}
 
     def __call__(self, name: str, version: str, what: str) -> None:
-        """what: in a few words, what of the client the test uses."""
+        """what: the client features that the test uses, in a few words."""
         self._entry = {"name": name, "version": version, "what": what}
         self._record_property("client", self._entry)
 
     def package(self, package: str, name: str, what: str) -> None:
-        """A Python client, by the package that it comes in."""
+        """A Python client, by its package name."""
         try:
             version = importlib.metadata.version(package)
         except importlib.metadata.PackageNotFoundError:
@@ -36,7 +36,7 @@ class RecordClient:
         """Added to the result in the table: why the test is skipped."""
         self._entry["note"] = text
 
-    def give_up(self, why: str) -> NoReturn:
+    def skip(self, why: str) -> NoReturn:
         """Skip the test, and say why in the table too."""
         self.note(why)
         pytest.skip(f"{self._entry['name']}: {why}")

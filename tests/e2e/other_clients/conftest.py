@@ -24,7 +24,7 @@ def client_server(subject_program: Program, tmp_path_factory: pytest.TempPathFac
 
 @pytest.fixture(scope="session")
 def server_with_users(subject_program: Program, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    """Authentication is on. root has the password rootpw; alice, alicepw, may read and write below app/."""
+    """Authentication is on. root has the password rootpw; alice, alicepw, may read and write under app/."""
     server = Server(subject_program, tmp_path_factory.mktemp("client-users"))
     try:
         server.start()
@@ -37,7 +37,7 @@ def server_with_users(subject_program: Program, tmp_path_factory: pytest.TempPat
 
 @pytest.fixture
 def auth_server(subject_program: Program, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    """A server of the test's own, without users yet; its simple tokens run out after a second."""
+    """A dedicated server without users. Its simple tokens expire after a second."""
     server = Server(subject_program, tmp_path_factory.mktemp("client-auth"), ["--auth-token-ttl=1"])
     try:
         yield server.start()
@@ -59,5 +59,5 @@ def _make_users(calls: Calls) -> None:
 
 @pytest.fixture
 def record_client(record_property: Callable[[str, object], None]) -> RecordClient:
-    """`record_client(name, version, what)`: notes for the table of clients what this test tries."""
+    """`record_client(name, version, what)`: adds this test to the table of clients."""
     return RecordClient(record_property)

@@ -123,13 +123,13 @@ async def compacted_revision(aetcd: ModuleType, client: Any) -> None:
         last = await client.put(b"a/compact", value)
     await client.compact(last.header.revision, physical=True)
     watch = await client.watch(b"a/compact", start_revision=last.header.revision - 1)
-    with pytest.raises(aetcd.RevisionCompactedError) as refused:
+    with pytest.raises(aetcd.RevisionCompactedError) as caught:
         await asyncio.wait_for(anext(aiter(watch)), TIMEOUT_S)
-    assert refused.value.compacted_revision == last.header.revision
+    assert caught.value.compacted_revision == last.header.revision
 
 
 async def many_watches(_aetcd: ModuleType, client: Any) -> None:
-    """Thirty on one stream; each is told of its own key only."""
+    """Thirty watches on one stream; each gets only the events of its own key."""
     watches = [await client.watch(b"a/many/%02d" % number) for number in range(30)]
     for number in reversed(range(30)):
         await client.put(b"a/many/%02d" % number, b"%d" % number)
@@ -143,7 +143,7 @@ async def many_watches(_aetcd: ModuleType, client: Any) -> None:
     assert (await once).kv.key == b"a/many/late"
 
 
-async def keep_alive_beyond_its_time(_aetcd: ModuleType, client: Any) -> None:
+async def keep_alive_beyond_ttl(_aetcd: ModuleType, client: Any) -> None:
     lease = await client.lease(2)
     start = (await client.put(b"a/kept", b"v", lease=lease)).header.revision
     for _ in range(8):
@@ -155,12 +155,12 @@ async def keep_alive_beyond_its_time(_aetcd: ModuleType, client: Any) -> None:
     assert (gone.kind, gone.prev_kv.lease) == ("DELETE", lease.id)
 
 
-async def locks_of_many(_aetcd: ModuleType, client: Any) -> None:
-    """Five want it, four times each; and one that is never given back runs out."""
-    inside = turns = 0
+async def contended_locks(_aetcd: ModuleType, client: Any) -> None:
+    """Five contenders take the lock four times each. A lock that is never released expires."""
+    inside = acquisitions = 0
 
     async def work() -> None:
-        nonlocal inside, turns
+        nonlocal inside, acquisitions
         for _ in range(4):
             lock = client.lock(b"a/locks", ttl=30)
             assert await lock.acquire(timeout=30)
@@ -168,16 +168,16 @@ async def locks_of_many(_aetcd: ModuleType, client: Any) -> None:
             assert inside == 1
             await asyncio.sleep(0.002)
             inside -= 1
-            turns += 1
+            acquisitions += 1
             assert await lock.release()
 
     await asyncio.gather(*(work() for _ in range(5)))
-    assert turns == 20
-    dead, heir = client.lock(b"a/locks", ttl=2), client.lock(b"a/locks", ttl=30)
+    assert acquisitions == 20
+    dead, successor = client.lock(b"a/locks", ttl=2), client.lock(b"a/locks", ttl=30)
     assert await dead.acquire()
-    assert await heir.acquire(timeout=TIMEOUT_S)
+    assert await successor.acquire(timeout=TIMEOUT_S)
     assert not await dead.release()
-    assert await heir.release()
+    assert await successor.release()
 
 
 async def transactions_compete(_aetcd: ModuleType, client: Any) -> None:
@@ -258,8 +258,8 @@ CASES: Final = {
         status_and_members,
         compacted_revision,
         many_watches,
-        keep_alive_beyond_its_time,
-        locks_of_many,
+        keep_alive_beyond_ttl,
+        contended_locks,
         transactions_compete,
         maintenance,
         login,

@@ -1,6 +1,6 @@
 """The calls of a typical user, made with etcd3gw, which speaks JSON over HTTP to the gateway.
 
-Started by test_python_clients.py, and for the cases that only it has by test_gateway_clients.py.
+Started by test_python_clients.py.
 """
 
 import base64
@@ -110,7 +110,7 @@ def lease_keep_alive(_etcd3gw: ModuleType, client: Any) -> None:
     client.put("g/lease", "let go", lease=short)
     end = time.monotonic() + TIMEOUT_S
     while client.get("g/lease"):
-        assert time.monotonic() < end, "the lease did not run out"
+        assert time.monotonic() < end, "the lease did not expire"
         time.sleep(0.1)
 
 
@@ -122,8 +122,8 @@ def lock(_etcd3gw: ModuleType, client: Any) -> None:
     assert not held.is_acquired()
 
 
-def locks_of_many(etcd3gw: ModuleType, client: Any) -> None:
-    """A counter that only the holder of the lock touches loses no step."""
+def contended_locks(etcd3gw: ModuleType, client: Any) -> None:
+    """A counter that only the lock holder updates loses no increment."""
     workers, steps = 4, 5
     client.put("g/counter", "0")
 
@@ -157,17 +157,17 @@ def rejections(etcd3gw: ModuleType, client: Any) -> None:
     assert "etcdserver: request is too large" in raised.value.detail_text
 
 
-_CASES: Final[dict[str, Callable[[ModuleType, Any], None]]] = {
-    "put_get_delete": put_get_delete,
-    "transaction": transaction,
-    "watch_and_cancel": watch_and_cancel,
-    "many_watches": many_watches,
-    "lease_keep_alive": lease_keep_alive,
-    "lock": lock,
-    "locks_of_many": locks_of_many,
-    "status_and_members": status_and_members,
-    "refusals": rejections,
-}
+_CASES: Final = (
+    put_get_delete,
+    transaction,
+    watch_and_cancel,
+    many_watches,
+    lease_keep_alive,
+    lock,
+    contended_locks,
+    status_and_members,
+    rejections,
+)
 
 
 def _run(case: Callable[[ModuleType, Any], None]) -> Callable[[ModuleType, int], None]:
@@ -178,4 +178,4 @@ def _run(case: Callable[[ModuleType, Any], None]) -> Callable[[ModuleType, int],
 
 
 if __name__ == "__main__":
-    main("etcd3gw", {name: _run(case) for name, case in _CASES.items()})
+    main("etcd3gw", {case.__name__: _run(case) for case in _CASES})

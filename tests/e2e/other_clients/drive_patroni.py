@@ -1,6 +1,6 @@
-"""What Patroni does with its store, by the gateway: members, the race for the leader's key, and watching it.
+"""Patroni's use of etcd through the gateway: members, the race for the leader key, and watching it.
 
-Started by test_gateway_clients.py.
+Started by test_python_clients.py.
 """
 
 import threading
@@ -48,10 +48,10 @@ def another_takes_over(dcs: ModuleType, port: int) -> None:
     until(lambda: second.get_cluster().leader is not None)
     leader = second.get_cluster().leader
     while second.watch(leader.version, 0.1):
-        """What it had heard of until now."""
+        """pass  # skip the earlier changes"""
     resigning = threading.Timer(0.5, first.delete_leader, (first.get_cluster().leader,))
     resigning.start()
-    assert second.watch(leader.version, TIMEOUT_S), "it was not told that the leader has gone"
+    assert second.watch(leader.version, TIMEOUT_S), "the watch missed the deletion of the leader key"
     resigning.join()
     until(second.attempt_to_acquire_leader)
     until(lambda: (first.get_cluster().leader or leader).name == "second")
@@ -60,7 +60,7 @@ def another_takes_over(dcs: ModuleType, port: int) -> None:
 def until(condition: Callable[[], Any]) -> None:
     end = time.monotonic() + TIMEOUT_S
     while not condition():
-        assert time.monotonic() < end, "it took too long"
+        assert time.monotonic() < end, "timed out"
         time.sleep(0.1)
 
 

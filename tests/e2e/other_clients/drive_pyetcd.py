@@ -1,4 +1,4 @@
-"""The calls of a typical user, made with pyetcd, the living fork of python-etcd3.
+"""The calls of a typical user, made with pyetcd, the maintained fork of python-etcd3.
 
 Started by test_python_clients.py.
 
@@ -136,13 +136,13 @@ def compacted_revision(pyetcd: ModuleType, client: Any) -> None:
         last = client.put("p/compact", value).header.revision
     client.compact(last, physical=True)
     events, _cancel = client.watch("p/compact", start_revision=last - 1)
-    with pytest.raises(pyetcd.exceptions.RevisionCompactedError) as refused:
+    with pytest.raises(pyetcd.exceptions.RevisionCompactedError) as caught:
         next(events)
-    assert refused.value.compacted_revision == last
+    assert caught.value.compacted_revision == last
 
 
 def many_watches(_pyetcd: ModuleType, client: Any) -> None:
-    """Thirty on one stream; each is told of its own key only. Callbacks are told of whole responses."""
+    """Thirty watches on one stream; each gets only the events of its own key. Callbacks get whole responses."""
     watches = [client.watch(f"p/many/{number:02}") for number in range(30)]
     responses: queue.SimpleQueue[Any] = queue.SimpleQueue()
     callback = client.add_watch_prefix_callback("p/many/", responses.put)
@@ -151,12 +151,12 @@ def many_watches(_pyetcd: ModuleType, client: Any) -> None:
     for number, (events, cancel) in enumerate(watches):
         assert next(events).value == str(number).encode()
         cancel()
-    told = [event.key for _ in range(30) for event in responses.get(timeout=TIMEOUT_S).events]
-    assert told == [f"p/many/{number:02}".encode() for number in reversed(range(30))]
+    received = [event.key for _ in range(30) for event in responses.get(timeout=TIMEOUT_S).events]
+    assert received == [f"p/many/{number:02}".encode() for number in reversed(range(30))]
     client.cancel_watch(callback)
 
 
-def keep_alive_beyond_its_time(_pyetcd: ModuleType, client: Any) -> None:
+def keep_alive_beyond_ttl(_pyetcd: ModuleType, client: Any) -> None:
     lease = client.lease(2)
     start = client.put("p/kept", "v", lease=lease).header.revision
     for _ in range(8):
@@ -169,12 +169,12 @@ def keep_alive_beyond_its_time(_pyetcd: ModuleType, client: Any) -> None:
     assert (type(gone).__name__, gone.prev_value) == ("DeleteEvent", b"v")
 
 
-def locks_of_many(_pyetcd: ModuleType, client: Any) -> None:
-    """Four want it, three times each; and one that is never given back runs out."""
-    inside = turns = 0
+def contended_locks(_pyetcd: ModuleType, client: Any) -> None:
+    """Four contenders take the lock three times each. A lock that is never released expires."""
+    inside = acquisitions = 0
 
     def work() -> None:
-        nonlocal inside, turns
+        nonlocal inside, acquisitions
         for _ in range(3):
             lock = client.lock("p-locks", ttl=30)
             assert lock.acquire(timeout=30)
@@ -182,18 +182,18 @@ def locks_of_many(_pyetcd: ModuleType, client: Any) -> None:
             assert inside == 1
             time.sleep(0.002)
             inside -= 1
-            turns += 1
+            acquisitions += 1
             assert lock.release()
 
     with ThreadPoolExecutor(4) as pool:
         for worker in [pool.submit(work) for _ in range(4)]:
             worker.result()
-    assert turns == 12
-    dead, heir = client.lock("p-locks", ttl=2), client.lock("p-locks", ttl=30)
+    assert acquisitions == 12
+    dead, successor = client.lock("p-locks", ttl=2), client.lock("p-locks", ttl=30)
     assert dead.acquire()
-    assert heir.acquire(timeout=TIMEOUT_S)
+    assert successor.acquire(timeout=TIMEOUT_S)
     assert not dead.release()
-    assert heir.release()
+    assert successor.release()
 
 
 def transactions_compete(_pyetcd: ModuleType, client: Any) -> None:
@@ -207,8 +207,8 @@ def transactions_compete(_pyetcd: ModuleType, client: Any) -> None:
                 return
 
     with ThreadPoolExecutor(4) as pool:
-        for turn in [pool.submit(increment) for _ in range(40)]:
-            turn.result()
+        for future in [pool.submit(increment) for _ in range(40)]:
+            future.result()
     assert client.get("p/counter")[0] == b"40"
 
 
@@ -232,7 +232,7 @@ def login(pyetcd: ModuleType, nobody: Any) -> None:
     with pytest.raises(Exception, match="authentication failed, invalid user ID or password"):
         pyetcd.client(port=port, user="alice", password="wrong", timeout=TIMEOUT_S)
     with pyetcd.client(port=port, user="alice", password="alicepw", timeout=TIMEOUT_S) as alice:
-        # It would send its token a second time as call credentials, which grpcio refuses on a channel without TLS.
+        # It would send its token a second time as call credentials, which grpcio rejects on a channel without TLS.
         alice.call_credentials = None
         events, cancel = alice.watch_prefix("app/")
         alice.put("app/a", "1")
@@ -269,8 +269,8 @@ CASES: Final = {
         status_and_members,
         compacted_revision,
         many_watches,
-        keep_alive_beyond_its_time,
-        locks_of_many,
+        keep_alive_beyond_ttl,
+        contended_locks,
         transactions_compete,
         maintenance,
         login,

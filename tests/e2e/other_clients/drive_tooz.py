@@ -1,10 +1,9 @@
-"""What OpenStack's services do with tooz and etcd3gw, by the gateway: groups, locks, a leader.
+"""OpenStack's use of tooz and etcd3gw through the gateway: groups and locks.
 
-Started by test_gateway_clients.py.
+Started by test_python_clients.py.
 """
 
 import time
-from collections.abc import Callable
 from types import ModuleType
 from typing import Any, Final
 
@@ -57,8 +56,8 @@ def locks(coordination: ModuleType, port: int) -> None:
     second.stop()
 
 
-def a_lock_of_one_that_is_gone(coordination: ModuleType, port: int) -> None:
-    """Its lease runs out."""
+def abandoned_lock(coordination: ModuleType, port: int) -> None:
+    """Its lease expires."""
     url = f"etcd3+http://127.0.0.1:{port}"
     gone = coordination.get_coordinator(f"{url}?timeout=2&lock_timeout=2", b"gone")
     gone.start(start_heart=False)
@@ -68,16 +67,10 @@ def a_lock_of_one_that_is_gone(coordination: ModuleType, port: int) -> None:
     lock = other.get_lock(b"tooz-lease")
     end = time.monotonic() + TIMEOUT_S
     while not lock.acquire(blocking=False):
-        assert time.monotonic() < end, "the lock was not let go"
+        assert time.monotonic() < end, "the lock did not expire"
         time.sleep(0.1)
     other.stop()
 
 
-_CASES: Final[dict[str, Callable[[ModuleType, int], None]]] = {
-    "groups": groups,
-    "locks": locks,
-    "a_lock_of_one_that_is_gone": a_lock_of_one_that_is_gone,
-}
-
 if __name__ == "__main__":
-    main("tooz.coordination", _CASES)
+    main("tooz.coordination", {case.__name__: case for case in (groups, locks, abandoned_lock)})

@@ -1,4 +1,4 @@
-"""The Go program of this folder. What a scenario checks is written in go/*.go."""
+"""Builds the Go client program. The scenarios are in go/*.go."""
 
 from __future__ import annotations
 

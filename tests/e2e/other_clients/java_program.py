@@ -1,6 +1,6 @@
-"""The Java program of this folder, with its packages: compiled once per session where a JDK and Maven are.
+"""Builds the Java client program, once per session, if a JDK and Maven are installed.
 
-Owns the compilation and the reasons to skip. What a scenario checks is written in java/Clients.java.
+The scenarios are in java/Clients.java.
 """
 
 from __future__ import annotations
@@ -24,30 +24,31 @@ _MAVEN: Final = (
 )
 _FETCH_LIMIT_S: Final = 240
 _COMPILE_LIMIT_S: Final = 120
-_OLDEST_JAVA: Final = 17
+MIN_JAVA: Final = 17
 _COLOUR: Final = re.compile("\x1b\\[[0-9;]*m")
-_OUR_MISTAKES: Final = ("Non-parseable POM", "Malformed POM")
+_CONFIG_ERRORS: Final = ("Non-parseable POM", "Malformed POM")
 
 
 def client_version() -> str:
-    """As pom.xml pins it."""
+    """The version that pom.xml pins."""
     found = re.search(r"<artifactId>jetcd-core</artifactId>\s*<version>([^<]+)</version>", _pom().read_text())
     assert found, "pom.xml names no jetcd-core"
     return found[1]
 
 
 def build(directory: Path, lock: Path) -> list[str]:
-    """The command that runs the program. Skips the test in one line where it cannot be built; raises if it is wrong.
+    """The command that runs the program. Skips the test if tools or packages are missing; raises if it does not
+    compile.
 
-    lock: a file that all test processes of one run share: Maven's store of packages takes one writer at a time.
+    lock: a file shared by all test processes, because Maven's local repository allows only one writer.
     """
     missing = [name for name in ("java", "javac", "mvn") if shutil.which(name) is None]
     if missing:
         pytest.skip(f"the Java client needs a JDK and Maven: {', '.join(missing)} not installed")
     version = _run(["javac", "-version"], directory, 30)
     release = int(re.search(r"\d+", version.stdout + version.stderr)[0])  # type: ignore[index]
-    if release < _OLDEST_JAVA:
-        pytest.skip(f"the Java client needs Java {_OLDEST_JAVA} or newer, this is {release}")
+    if release < MIN_JAVA:
+        pytest.skip(f"the Java client needs Java {MIN_JAVA} or newer, this is {release}")
     shutil.copyfile(_pom(), directory / "pom.xml")
     found = directory / "class-path"
     with lock.open("w") as held:
@@ -55,11 +56,11 @@ def build(directory: Path, lock: Path) -> list[str]:
         try:
             fetched = _run([*_MAVEN, f"-Dmdep.outputFile={found}"], directory, _FETCH_LIMIT_S)
         except subprocess.TimeoutExpired:
-            pytest.skip(f"the Java client's packages did not come within {_FETCH_LIMIT_S} s")
+            pytest.skip(f"the Java client's packages were not downloaded within {_FETCH_LIMIT_S} s")
     if fetched.returncode != 0:
-        said = _COLOUR.sub("", fetched.stdout + fetched.stderr).strip()
-        assert not any(mistake in said for mistake in _OUR_MISTAKES), said
-        pytest.skip(f"the Java client's packages cannot be had: {said.removeprefix('[ERROR] ')[:160]}")
+        output = _COLOUR.sub("", fetched.stdout + fetched.stderr).strip()
+        assert not any(mistake in output for mistake in _CONFIG_ERRORS), output
+        pytest.skip(f"the Java client's packages cannot be downloaded: {output.removeprefix('[ERROR] ')[:160]}")
     class_path = found.read_text().strip()
     source = str(_SOURCES / "Clients.java")
     compiled = _run(["javac", "-d", str(directory), "-cp", class_path, source], directory, _COMPILE_LIMIT_S)

@@ -1,11 +1,11 @@
-"""Go's clientv3, the client of Kubernetes and etcdctl, against a running server: go/*.go check every answer."""
+"""Go's clientv3, the client of Kubernetes and etcdctl, against a running server: go/*.go check every response."""
 
 from __future__ import annotations
 
 import pytest
 
 from tests.e2e.other_clients import go_program
-from tests.e2e.other_clients.client_program import Play, check_it_can_fail, play_restart, player
+from tests.e2e.other_clients.client_program import RunScenario, check_it_can_fail, run_restart_scenario, scenario_runner
 from tests.e2e.other_clients.client_table import RecordClient
 from tests.support.cluster import Cluster
 from tests.support.processes import RAFTKV, Program, Server
@@ -24,10 +24,10 @@ _ON_ONE_SERVER = {
     "leasing": "leasing cache",
     "mirror": "mirror",
     "maintenance": "status, hash, snapshot, defragmentation",
-    "errors": "errors known by their texts",
+    "errors": "errors recognised by their texts",
     "kubernetes": "kubernetes.Client",
 }
-"""Scenario -> what of the client it uses."""
+"""Scenario -> the client features that it uses."""
 _RULES = {"errors": "ER-01: errors", "kubernetes": "K8-26: kubernetes", "watch": "W-98: watch"}
 
 
@@ -38,28 +38,28 @@ def go_command(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
 
 
 @pytest.fixture
-def play(request: pytest.FixtureRequest, record_client: RecordClient) -> Play:
-    return player(request, record_client, "go_command", "Go clientv3", "clientv3", _version())
+def run_scenario(request: pytest.FixtureRequest, record_client: RecordClient) -> RunScenario:
+    return scenario_runner(request, record_client, "go_command", "Go clientv3", "clientv3", _version())
 
 
 def _version() -> str:
-    """As go.mod pins it."""
+    """The version that go.mod pins."""
     (line,) = (line for line in go_program.MODULE.read_text().splitlines() if "go.etcd.io/etcd/client/v3 v" in line)
     return line.split()[1].removeprefix("v")
 
 
 @pytest.mark.parametrize("scenario", [pytest.param(name, id=_RULES.get(name, name)) for name in _ON_ONE_SERVER])
-def test_go_client(play: Play, client_server: Server, scenario: str) -> None:
-    play(scenario, _ON_ONE_SERVER[scenario], [client_server.endpoint])
+def test_go_client(run_scenario: RunScenario, client_server: Server, scenario: str) -> None:
+    run_scenario(scenario, _ON_ONE_SERVER[scenario], [client_server.endpoint])
 
 
-def test_go_client_lives_through_a_restart(play: Play, raftkv_server: Server) -> None:
-    """W-97, L-29, L-53: the server is killed and comes back; watches go on where they were, leases are kept."""
-    play_restart(play, raftkv_server, "watch-reconnect")
+def test_go_client_survives_a_restart(run_scenario: RunScenario, raftkv_server: Server) -> None:
+    """W-97, L-29, L-53: the server is killed and comes back; watches resume, and leases are kept."""
+    run_restart_scenario(run_scenario, raftkv_server, "watch-reconnect")
 
 
-def test_go_client_goes_to_the_members_that_live(
-    play: Play, subject_program: Program, tmp_path_factory: pytest.TempPathFactory
+def test_go_client_fails_over(
+    run_scenario: RunScenario, subject_program: Program, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     """RF-71, W-60, W-97, L-50: the leader of three members dies; nothing that was acknowledged is missing."""
     cluster = Cluster(subject_program, tmp_path_factory.mktemp("go-failover"))
@@ -68,9 +68,9 @@ def test_go_client_goes_to_the_members_that_live(
         victim = cluster.leader()
         how = victim.kill9 if subject_program == RAFTKV else victim.terminate
         endpoints = [member.endpoint for member in cluster.members]
-        play(
+        run_scenario(
             "failover",
-            "fail-over among three members",
+            "failover among three members",
             endpoints,
             kill_the_leader=how,
             start_it_again=lambda: cluster.restart(victim),
@@ -82,11 +82,10 @@ def test_go_client_goes_to_the_members_that_live(
         cluster.discard()
 
 
-def test_go_client_with_users_and_roles(play: Play, auth_server: Server) -> None:
-    """AU-10, AU-40 to AU-44, AU-70, W-23, W-24: enabling, permissions, tokens that the client renews unasked."""
-    play("auth", "users, roles, tokens", [auth_server.endpoint])
+def test_go_client_with_users_and_roles(run_scenario: RunScenario, auth_server: Server) -> None:
+    """AU-10, AU-40 to AU-44, AU-70, W-23, W-24: enabling, permissions, tokens that the client renews automatically."""
+    run_scenario("auth", "users, roles, tokens", [auth_server.endpoint])
 
 
-def test_a_check_that_fails_ends_the_program(go_command: list[str], client_server: Server) -> None:
-    """The program itself is tried: a scenario that does not exist, and one that waits for the test in vain."""
-    check_it_can_fail(go_command, client_server, "failover", "nobody answered")
+def test_failed_check_fails_the_go_program(go_command: list[str], client_server: Server) -> None:
+    check_it_can_fail(go_command, client_server, "failover", "no reply to the step")

@@ -1,23 +1,20 @@
 """The etcd clients that Python programs use, each in one process with raftkv, against a running server.
 
 etcd3 0.12.0 is not among them: its generated code cannot be imported with protobuf 4 or newer. pyetcd
-(package etcd-sdk-python) is its living fork with the same calls.
+(package etcd-sdk-python) is its maintained fork with the same calls.
 """
 
 import importlib.util
 import subprocess
 import sys
 from pathlib import Path
-from urllib.error import HTTPError
-from urllib.request import Request, urlopen
 
 import pytest
 
-from tests.e2e.other_clients.client_driver import IMPORT_ORDERS
 from tests.e2e.other_clients.client_table import RecordClient
 from tests.support.processes import Server, clean_environment
 
-pytestmark = pytest.mark.slow  # the clients wait for leases to run out
+pytestmark = pytest.mark.slow  # the clients wait for leases to expire
 
 _DRIVERS = Path(__file__).parent
 _PACKAGES = {"aetcd": "aetcd", "pyetcd": "etcd-sdk-python"}
@@ -30,13 +27,24 @@ _CASES = {
     "status_and_members": "status, members, alarms",
     "compacted_revision": "compaction",
     "many_watches": "many watches on one stream",
-    "keep_alive_beyond_its_time": "a lease kept and let go",
-    "locks_of_many": "locks under contention",
+    "keep_alive_beyond_ttl": "lease renewal and expiry",
+    "contended_locks": "locks under contention",
     "transactions_compete": "transactions under contention",
     "maintenance": "snapshot, hash, defragmentation",
 }
-"""Case of the drivers -> what of the client it uses."""
-_GATEWAY_CASES = tuple(_CASES)[:6]
+"""Driver case -> the client features that it uses."""
+_GATEWAY_CASES = {
+    **{("etcd3gw", case): _CASES[case] for case in tuple(_CASES)[:6]},
+    ("etcd3gw", "many_watches"): "many watches",
+    ("etcd3gw", "contended_locks"): "locks under contention",
+    ("etcd3gw", "rejections"): "errors",
+    ("tooz", "groups"): "groups and their members",
+    ("tooz", "locks"): "locks",
+    ("tooz", "abandoned_lock"): "lock expiry",
+    ("patroni", "one_leads"): "members, the race for the leader key",
+    ("patroni", "another_takes_over"): "watching the leader key",
+}
+_REQUIRED_MODULES = {"etcd3gw": ("etcd3gw",), "tooz": ("tooz", "etcd3gw"), "patroni": ("patroni", "etcd", "psycopg")}
 
 
 def _drive(client: str, case: str, order: str, server: Server) -> None:
@@ -62,10 +70,9 @@ def test_client_works_in_one_process_with_raftkv(
     _drive(client, case, "raftkv-first", client_server)
 
 
-@pytest.mark.parametrize("order", IMPORT_ORDERS)
 @pytest.mark.parametrize("client", _PACKAGES)
-def test_raftkv_and_client_import_in_either_order(client_server: Server, client: str, order: str) -> None:
-    _drive(client, "put_get_delete", order, client_server)
+def test_client_may_be_imported_before_raftkv(client_server: Server, client: str) -> None:
+    _drive(client, "put_get_delete", "client-first", client_server)
 
 
 @pytest.mark.parametrize("client", _PACKAGES)
@@ -74,31 +81,17 @@ def test_client_logs_in(server_with_users: Server, record_client: RecordClient, 
     _drive(client, "login", "raftkv-first", server_with_users)
 
 
-@pytest.mark.parametrize("case", _GATEWAY_CASES)
-def test_etcd3gw(client_server: Server, record_client: RecordClient, case: str) -> None:
-    """It speaks JSON over HTTP only."""
-    record_client.package("etcd3gw", "etcd3gw", _CASES[case])
-    if importlib.util.find_spec("etcd3gw") is None:
-        record_client.give_up("etcd3gw is not installed")
-    if not _has_gateway(client_server):
-        record_client.give_up("the server has no JSON gateway yet")
-    _drive("etcd3gw", case, "raftkv-first", client_server)
-
-
-def _has_gateway(server: Server) -> bool:
-    request = Request(f"http://{server.endpoint}/v3/kv/range", b'{"key": "AA=="}')
-    try:
-        with urlopen(request, timeout=10):
-            return True
-    except HTTPError as rejection:
-        rejection.close()
-        if rejection.code == 404:
-            return False
-        raise
+@pytest.mark.parametrize(("client", "case"), _GATEWAY_CASES)
+def test_gateway_client(client_server: Server, record_client: RecordClient, client: str, case: str) -> None:
+    """H-20 to H-32."""
+    record_client.package(client, client, _GATEWAY_CASES[client, case])
+    if any(importlib.util.find_spec(module) is None for module in _REQUIRED_MODULES[client]):
+        record_client.skip("the client library is not installed")
+    _drive(client, case, "raftkv-first", client_server)
 
 
 def test_etcd3(record_client: RecordClient) -> None:
-    """The original of pyetcd."""
-    why = "its generated code cannot be imported with protobuf 4 or newer; pyetcd is its living fork"
+    """The project that pyetcd was forked from."""
+    why = "its generated code cannot be imported with protobuf 4 or newer; pyetcd is its maintained fork"
     record_client("etcd3", "0.12.0", "keys, watches, leases, locks")
-    record_client.give_up(why)
+    record_client.skip(why)

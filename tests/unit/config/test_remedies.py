@@ -30,6 +30,6 @@ def test_each_errno_has_a_remedy(code: int, word: str) -> None:
 
 
 def test_remedies_for_other_exceptions() -> None:
-    assert remedy_for(ValueError("damaged")) == ""
+    assert remedy_for(ValueError("corrupt")) == ""
     assert remedy_for(FileNotFoundError(errno.ENOENT, "no such file")) == ""
     assert "ulimit -v" in remedy_for(MemoryError())

@@ -206,8 +206,10 @@ async def test_tls_05_servers_and_clients_check_allowed_common_names(authority: 
     ],
 )
 async def test_tls_06_a_member_must_connect_from_an_address_in_its_certificate(
-    authority: Authority, server_pair: Pair, names: list[str], admitted: bool
+    authority: Authority, server_pair: Pair, monkeypatch: pytest.MonkeyPatch, names: list[str], admitted: bool
 ) -> None:
+    monkeypatch.setattr("raftkv.rpc.tls.checks.addresses_of", lambda name: ["127.0.0.1"] if name == "localhost" else [])
+    monkeypatch.setattr("raftkv.rpc.tls.checks.names_of", lambda _address: ["localhost"])
     pair = authority.issue("member", "m2", names=names)
 
     async with serving(settings(authority, server_pair, checks_address=True)) as server:

@@ -17,7 +17,7 @@ func kv(r *run) {
 	r.check("a put gives the next revision and the value before",
 		again.Header.Revision == first+1 && string(again.PrevKv.Value) == "1", again)
 	got := r.get(prefix + "a").Kvs[0]
-	r.check("a get tells versions and revisions",
+	r.check("a get reports versions and revisions",
 		got.CreateRevision == first && got.ModRevision == first+1 && got.Version == 2 && got.Lease == 0, got)
 	for _, name := range []string{"c", "b", "d"} {
 		r.put(prefix+name, name)
@@ -45,7 +45,7 @@ func kv(r *run) {
 	r.check("a put that keeps the value", r.value(prefix+"a") == "2" && kept.PrevKv == nil, kept)
 	gone, err := r.client.Delete(r.ctx, prefix, clientv3.WithPrefix(), clientv3.WithPrevKV())
 	r.must("delete", err)
-	r.check("a deletion tells what it deleted", gone.Deleted == 4 && len(gone.PrevKvs) == 4, gone)
+	r.check("a deletion reports what it deleted", gone.Deleted == 4 && len(gone.PrevKvs) == 4, gone)
 	none, err := r.client.Delete(r.ctx, prefix+"a")
 	r.must("delete of nothing", err)
 	r.check("a deletion of nothing takes no revision", none.Deleted == 0 && none.Header.Revision == gone.Header.Revision)
@@ -97,7 +97,7 @@ func txn(r *run) {
 	r.check("an operation by itself", string(done.Get().Kvs[0].Value) == "y")
 }
 
-// namespaces: a prefix that the client puts before every key and takes off again; the server knows nothing of it.
+// namespaces: the client adds a prefix to every key and strips it again; the server is unaware of it.
 func namespaces(r *run) {
 	const space = "go/ns/space/"
 	inside := namespace.NewKV(r.client, space)
@@ -125,15 +125,15 @@ func namespaces(r *run) {
 	put, err := inside.Put(r.ctx, "a", "3", clientv3.WithPrevKV(), clientv3.WithIgnoreLease())
 	r.must("put", err)
 	r.check("a value before has the key without it", string(put.PrevKv.Key) == "a", put)
-	answer, err := inside.Txn(r.ctx).
+	response, err := inside.Txn(r.ctx).
 		If(clientv3.Compare(clientv3.Value("a"), "=", "3"), clientv3.Compare(clientv3.Version("").WithPrefix(), ">", 0)).
 		Then(clientv3.OpGet("a"), clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpPut("c", "4"), clientv3.OpGet("c")}, nil)).
 		Commit()
 	r.must("txn", err)
-	inner := answer.Responses[1].GetResponseTxn()
-	r.check("transactions too, also nested ones", answer.Succeeded &&
-		string(answer.Responses[0].GetResponseRange().Kvs[0].Key) == "a" &&
-		string(inner.Responses[1].GetResponseRange().Kvs[0].Key) == "c" && r.value(space+"c") == "4", answer)
+	inner := response.Responses[1].GetResponseTxn()
+	r.check("transactions too, also nested ones", response.Succeeded &&
+		string(response.Responses[0].GetResponseRange().Kvs[0].Key) == "a" &&
+		string(inner.Responses[1].GetResponseRange().Kvs[0].Key) == "c" && r.value(space+"c") == "4", response)
 	held, err := leases.TimeToLive(r.ctx, granted.ID, clientv3.WithAttachedKeys())
 	r.must("time to live", err)
 	r.check("a lease's keys come without it", len(held.Keys) == 1 && string(held.Keys[0]) == "a", held)
@@ -141,18 +141,18 @@ func namespaces(r *run) {
 	r.must("delete", err)
 	r.check("a deletion of all spares the neighbours", gone.Deleted == 3 && string(gone.PrevKvs[2].Key) == "c" &&
 		r.value("go/ns/space") == "neighbour before" && r.value("go/ns/space0") == "neighbour behind", gone)
-	var told []string
-	for len(told) < 7 {
+	var received []string
+	for len(received) < 7 {
 		response, ok := within(events)
-		r.check("events of the namespace come", ok && response.Err() == nil, told, response)
+		r.check("events of the namespace come", ok && response.Err() == nil, received, response)
 		for _, event := range response.Events {
-			told = append(told, event.Type.String()[:1]+string(event.Kv.Key))
+			received = append(received, event.Type.String()[:1]+string(event.Kv.Key))
 		}
 	}
-	r.check("each event once, without the prefix", strings.Join(told, " ") == "Pa Pb Pa Pc Da Db Dc", told)
+	r.check("each event once, without the prefix", strings.Join(received, " ") == "Pa Pb Pa Pc Da Db Dc", received)
 }
 
-// leasingCache: the client keeps what it read for as long as it holds a key's lease, and gives it back when asked to.
+// leasingCache: the client caches a key while it holds its lease, and releases the key on request.
 func leasingCache(r *run) {
 	one, closeOne, err := leasing.NewKV(r.client, "go/leasing/")
 	r.must("leasing", err)

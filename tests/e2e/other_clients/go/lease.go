@@ -28,7 +28,7 @@ func lease(r *run) {
 		names = append(names, string(key))
 	}
 	slices.Sort(names)
-	r.check("its keys and times are told", held.GrantedTTL == 60 && held.TTL > 50 && held.TTL <= 60 &&
+	r.check("its keys and times are reported", held.GrantedTTL == 60 && held.TTL > 50 && held.TTL <= 60 &&
 		slices.Equal(names, []string{prefix + "a", prefix + "b"}), held)
 	listed, err := r.client.Leases(r.ctx)
 	r.must("leases", err)
@@ -47,7 +47,7 @@ func lease(r *run) {
 	r.check("its time is -1", ended.TTL == -1, ended)
 }
 
-// keepAliveOfAShortLease: kept well beyond its time, and gone when nobody keeps it.
+// keepAliveOfAShortLease: it is renewed well beyond its TTL, and expires once renewal stops.
 func (r *run) keepAliveOfAShortLease(prefix string) {
 	short, err := r.client.Grant(r.ctx, 2)
 	r.must("grant", err)
@@ -64,11 +64,11 @@ func (r *run) keepAliveOfAShortLease(prefix string) {
 	expiry := r.client.Watch(r.ctx, prefix+"short", clientv3.WithPrevKV())
 	stop()
 	gone := r.events(expiry, 1)[0]
-	r.check("it runs out when nobody keeps it", gone.Type == clientv3.EventTypeDelete &&
+	r.check("it expires without renewal", gone.Type == clientv3.EventTypeDelete &&
 		clientv3.LeaseID(gone.PrevKv.Lease) == short.ID, gone)
 }
 
-// session of a client of its own, as another process would have it.
+// session of a separate client, as another process would have it.
 func (r *run) session(ttl int) *concurrency.Session {
 	session, err := concurrency.NewSession(r.connect("", ""), concurrency.WithTTL(ttl))
 	r.must("session", err)
@@ -118,13 +118,13 @@ func mutex(r *run) {
 	r.lockOfTheDead(name)
 }
 
-// lockOfTheDead: TryLock is refused while another holds the lock; a session that ends gives it up.
+// lockOfTheDead: TryLock fails while the lock is held; closing a session releases it.
 func (r *run) lockOfTheDead(name string) {
 	first, second := r.session(30), r.session(30)
 	defer second.Close()
 	held, wanted := concurrency.NewMutex(first, name), concurrency.NewMutex(second, name)
 	r.must("lock", held.Lock(r.ctx))
-	r.check("a try is refused", errors.Is(wanted.TryLock(r.ctx), concurrency.ErrLocked))
+	r.check("a try is rejected", errors.Is(wanted.TryLock(r.ctx), concurrency.ErrLocked))
 	guarded, err := r.client.Txn(r.ctx).If(held.IsOwner()).Then(clientv3.OpPut(name+"-guarded", "v")).Commit()
 	r.must("txn", err)
 	r.check("a write can ask for ownership", guarded.Succeeded)
@@ -148,7 +148,7 @@ func election(r *run) {
 	defer other.Close()
 	ours, theirs := concurrency.NewElection(one, name), concurrency.NewElection(other, name)
 	_, err := ours.Leader(r.ctx)
-	r.check("nobody leads at first", errors.Is(err, concurrency.ErrElectionNoLeader), err)
+	r.check("there is no leader at first", errors.Is(err, concurrency.ErrElectionNoLeader), err)
 	observed := theirs.Observe(r.ctx)
 	r.must("campaign", ours.Campaign(r.ctx, "one"))
 	r.observes(observed, "one")
@@ -182,7 +182,7 @@ func (r *run) observes(observed <-chan clientv3.GetResponse, value string) {
 	r.check("the observer sees "+value, ok && string(response.Kvs[0].Value) == value, response)
 }
 
-// softwareTransactions: money moves between accounts at once; none is made or lost, at either strict isolation level.
+// softwareTransactions: money moves between accounts concurrently; none is created or lost, at either strict isolation level.
 func softwareTransactions(r *run) {
 	const prefix, accounts, workers, transfers, each = "go/stm/", 5, 4, 25, 100
 	for number := range accounts {
@@ -205,12 +205,12 @@ func softwareTransactions(r *run) {
 		}
 		r.check(fmt.Sprintf("nothing is lost at level %d", level), total == accounts*each, total)
 	}
-	refused := errors.New("no")
+	rejected := errors.New("no")
 	_, err := concurrency.NewSTM(r.client, func(stm concurrency.STM) error {
 		stm.Put(prefix+"0", "-1")
-		return refused
+		return rejected
 	})
-	r.check("a transaction that says no changes nothing", errors.Is(err, refused) && r.value(prefix+"0") != "-1", err)
+	r.check("a transaction that says no changes nothing", errors.Is(err, rejected) && r.value(prefix+"0") != "-1", err)
 }
 
 func (r *run) transfer(prefix string, accounts, transfers, seed int, level concurrency.Isolation) error {

@@ -1,10 +1,10 @@
-// Program clients makes the calls of Go programs with the stock etcd client, clientv3, and checks every answer.
+// Program clients makes the calls of Go programs with the stock etcd client, clientv3, and checks every response.
 //
 //	clients SCENARIO ENDPOINT[,ENDPOINT...]
 //
-// It ends with one line of JSON on standard output: the scenario, the client's version, and what was checked. The first
-// check that fails ends it with exit code 1 and the reason on standard error. A scenario that needs something done to a
-// server asks for it with a line {"step": ...} and goes on when a line comes back. Nothing here starts a server.
+// It finally prints one line of JSON on standard output: the scenario, the client's version, and what was checked. The first
+// check that fails exits with code 1 and the reason on standard error. A scenario that needs something done to a
+// server asks for it with a line {"step": ...} and continues when a line comes back. Nothing here starts a server.
 package main
 
 import (
@@ -24,7 +24,7 @@ import (
 
 const (
 	clientModule = "go.etcd.io/etcd/client/v3"
-	// scenarioLimit bounds a whole scenario; patience bounds the wait for one thing.
+	// scenarioLimit bounds a whole scenario; patience bounds a single wait.
 	scenarioLimit = 90 * time.Second
 	patience      = 20 * time.Second
 )
@@ -48,7 +48,7 @@ var scenarios = map[string]func(*run){
 	"watch-reconnect": watchReconnect,
 }
 
-// run is one scenario under way. Failed checks panic with a failure.
+// run is one scenario in progress. Failed checks panic with a failure.
 type run struct {
 	ctx       context.Context
 	client    *clientv3.Client
@@ -64,10 +64,10 @@ func main() {
 		fmt.Fprintf(os.Stderr, "usage: clients SCENARIO ENDPOINTS; scenarios: %s\n", strings.Join(names(), " "))
 		os.Exit(2)
 	}
-	os.Exit(play(os.Args[1], strings.Split(os.Args[2], ",")))
+	os.Exit(runScenario(os.Args[1], strings.Split(os.Args[2], ",")))
 }
 
-func play(name string, endpoints []string) (code int) {
+func runScenario(name string, endpoints []string) (code int) {
 	ctx, cancel := context.WithTimeout(context.Background(), scenarioLimit)
 	defer cancel()
 	r := &run{ctx: ctx, endpoints: endpoints, input: bufio.NewReader(os.Stdin)}
@@ -84,7 +84,7 @@ func play(name string, endpoints []string) (code int) {
 	return 0
 }
 
-// connect opens a client of its own; with a name it logs in.
+// connect opens a separate client; with a name it logs in.
 func (r *run) connect(user, password string) *clientv3.Client {
 	client, err := r.dial(user, password)
 	r.must("connect", err)
@@ -108,14 +108,14 @@ func (r *run) fail(format string, arguments ...any) {
 	panic(failure{fmt.Sprintf(format, arguments...)})
 }
 
-// must ends the scenario if a call failed.
+// must fails the scenario if a call failed.
 func (r *run) must(what string, err error) {
 	if err != nil {
 		r.fail("%s: %v", what, err)
 	}
 }
 
-// check notes what was found true, or ends the scenario.
+// check records a passed check, or fails the scenario.
 func (r *run) check(what string, ok bool, seen ...any) {
 	if !ok {
 		r.fail("not so: %s; seen: %v", what, seen)
@@ -127,7 +127,7 @@ func (r *run) check(what string, ok bool, seen ...any) {
 func (r *run) step(what string) {
 	say(map[string]any{"step": what})
 	if _, err := r.input.ReadString('\n'); err != nil {
-		r.fail("nobody answered the step %s: %v", what, err)
+		r.fail("no reply to the step %s: %v", what, err)
 	}
 }
 
@@ -136,32 +136,32 @@ func (r *run) bounded() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(r.ctx, patience)
 }
 
-// put is for where the put is not what is tested. Its revision.
+// put is for test setup. It returns the revision.
 func (r *run) put(key, value string, options ...clientv3.OpOption) int64 {
-	answer, err := r.client.Put(r.ctx, key, value, options...)
+	response, err := r.client.Put(r.ctx, key, value, options...)
 	r.must("put "+key, err)
-	return answer.Header.Revision
+	return response.Header.Revision
 }
 
 func (r *run) get(key string, options ...clientv3.OpOption) *clientv3.GetResponse {
-	answer, err := r.client.Get(r.ctx, key, options...)
+	response, err := r.client.Get(r.ctx, key, options...)
 	r.must("get "+key, err)
-	return answer
+	return response
 }
 
 // value is the value of one key, or "(none)".
 func (r *run) value(key string) string {
-	answer := r.get(key)
-	if len(answer.Kvs) == 0 {
+	response := r.get(key)
+	if len(response.Kvs) == 0 {
 		return "(none)"
 	}
-	return string(answer.Kvs[0].Value)
+	return string(response.Kvs[0].Value)
 }
 
-// keys are the keys of an answer, joined, without a prefix.
-func keys(answer *clientv3.GetResponse, prefix string) string {
-	found := make([]string, len(answer.Kvs))
-	for place, kv := range answer.Kvs {
+// keys are the keys of a response, joined, without a prefix.
+func keys(response *clientv3.GetResponse, prefix string) string {
+	found := make([]string, len(response.Kvs))
+	for place, kv := range response.Kvs {
 		found[place] = strings.TrimPrefix(string(kv.Key), prefix)
 	}
 	return strings.Join(found, " ")

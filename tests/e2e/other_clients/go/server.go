@@ -24,7 +24,7 @@ func maintenance(r *run) {
 	members, err := r.client.MemberList(r.ctx)
 	r.must("members", err)
 	r.check("status and members agree", status.Leader == members.Members[0].ID && len(members.Members) == 1, status)
-	r.check("sizes and version are told", status.DbSize > 0 && status.DbSizeInUse > 0 && strings.HasPrefix(status.Version, "3."))
+	r.check("sizes and version are reported", status.DbSize > 0 && status.DbSizeInUse > 0 && strings.HasPrefix(status.Version, "3."))
 	hash, err := r.client.HashKV(r.ctx, endpoint, 0)
 	r.must("hash", err)
 	again, err := r.client.HashKV(r.ctx, endpoint, hash.Header.Revision)
@@ -48,7 +48,7 @@ func maintenance(r *run) {
 	r.check("nobody to move the leadership to", errors.Is(err, rpctypes.ErrBadLeaderTransferee), err)
 }
 
-// errorTexts: clientv3 knows a refusal by its text alone, and turns it into a value that programs compare with.
+// errorTexts: clientv3 recognises an error by its text alone, and turns it into a value that programs compare with.
 func errorTexts(r *run) {
 	const prefix = "go/errors/"
 	key := prefix + "key"
@@ -104,7 +104,7 @@ func errorTexts(r *run) {
 		err := row.call(r.ctx)
 		r.check(row.expected.Error(), err == row.expected, err)
 	}
-	r.check("the refused changed nothing", r.value(key) == "2" && r.get(key).Kvs[0].ModRevision == now, granted)
+	r.check("the rejected requests changed nothing", r.value(key) == "2" && r.get(key).Kvs[0].ModRevision == now, granted)
 }
 
 // kubernetesClient: the typed client of newer apiservers.
@@ -149,7 +149,7 @@ func kubernetesClient(r *run) {
 	r.check("a deletion", deleted.Succeeded && deleted.Revision > updated.Revision && count == 2, deleted, count)
 }
 
-// auth: users with roles, on a server of its own. Its simple tokens live for about a second.
+// auth: users with roles, on a dedicated server. Its simple tokens live for about a second.
 func auth(r *run) {
 	_, err := r.client.AuthEnable(r.ctx)
 	r.check("no authentication without root", errors.Is(err, rpctypes.ErrRootUserNotExist), err)
@@ -169,7 +169,7 @@ func auth(r *run) {
 	_, err = r.client.AuthEnable(r.ctx)
 	r.must("enable", err)
 	_, err = r.client.Get(r.ctx, "app/a")
-	r.check("nobody reads without a name", errors.Is(err, rpctypes.ErrUserEmpty), err)
+	r.check("anonymous reads are rejected", errors.Is(err, rpctypes.ErrUserEmpty), err)
 	_, err = r.dial("alice", "wrong")
 	r.check("a wrong password", err != nil && errors.Is(rpctypes.Error(err), rpctypes.ErrAuthFailed), err)
 	root, alice := r.connect("root", "rootpw"), r.connect("alice", "alicepw")
@@ -193,20 +193,20 @@ func auth(r *run) {
 		err := call()
 		r.check(what+" is not allowed", errors.Is(err, rpctypes.ErrPermissionDenied), err)
 	}
-	refused, ok := within(alice.Watch(r.ctx, "other/", clientv3.WithPrefix()))
-	r.check("a watch elsewhere is not allowed", ok && refused.Canceled, refused)
+	rejected, ok := within(alice.Watch(r.ctx, "other/", clientv3.WithPrefix()))
+	r.check("a watch elsewhere is not allowed", ok && rejected.Canceled, rejected)
 	r.tokens(root, alice)
 	_, err = root.AuthDisable(r.ctx)
 	r.must("disable", err)
 	r.check("without authentication everybody reads", r.value("other/a") == "v")
 }
 
-// tokens: one that has run out, or is of an older state of the users, is replaced by the client without anybody noticing.
+// tokens: the client transparently replaces a token that has expired, or that predates a change to the users.
 func (r *run) tokens(root, alice *clientv3.Client) {
 	events := alice.Watch(r.ctx, "app/", clientv3.WithPrefix())
 	time.Sleep(4 * time.Second)
 	_, err := alice.Put(r.ctx, "app/a", "after the token ran out")
-	r.must("put with a token that has run out", err)
+	r.must("put with a token that has expired", err)
 	r.check("a token that ran out is replaced", len(r.events(events, 1)) == 1)
 	_, err = root.UserAdd(r.ctx, "bob", "bobpw")
 	r.must("user add", err)

@@ -20,7 +20,7 @@ func watch(r *run) {
 	start := r.put(prefix+"before", "0")
 	live := r.client.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
 	created, ok := within(live)
-	r.check("the creation is told", ok && created.Created && created.Header.Revision >= start, created)
+	r.check("the creation is reported", ok && created.Created && created.Header.Revision >= start, created)
 	history := r.client.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(start))
 	deletes := r.client.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithFilterPut())
 	puts := r.client.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithFilterDelete(), clientv3.WithFragment())
@@ -30,13 +30,13 @@ func watch(r *run) {
 	_, err := r.client.Delete(r.ctx, prefix+"a")
 	r.must("delete", err)
 	seen := r.events(live, 3)
-	r.check("events come in order", told(seen) == "P1 P2 D", told(seen))
+	r.check("events come in order", summary(seen) == "P1 P2 D", summary(seen))
 	r.check("with the values before", seen[0].PrevKv == nil && string(seen[1].PrevKv.Value) == "1" &&
 		string(seen[2].PrevKv.Value) == "2", seen)
 	r.check("an event knows whether it creates", seen[0].IsCreate() && seen[1].IsModify() && !seen[2].IsCreate())
-	r.check("history, then what is new", told(r.events(history, 4)) == "P0 P1 P2 D")
-	r.check("deletions only", told(r.events(deletes, 1)) == "D")
-	r.check("puts only", told(r.events(puts, 2)) == "P1 P2")
+	r.check("history, then what is new", summary(r.events(history, 4)) == "P0 P1 P2 D")
+	r.check("deletions only", summary(r.events(deletes, 1)) == "D")
+	r.check("puts only", summary(r.events(puts, 2)) == "P1 P2")
 	r.progress(ctx, live)
 	r.compactedWatch(prefix)
 	own, stop := context.WithCancel(ctx)
@@ -46,7 +46,7 @@ func watch(r *run) {
 	r.check("a cancelled watch is closed", !open)
 }
 
-// progress: the client asks, and the answer comes to every watch of the stream.
+// progress: the response to a progress request reaches every watch of the stream.
 func (r *run) progress(ctx context.Context, live clientv3.WatchChan) {
 	written := r.put("go/elsewhere", "again")
 	deadline := time.Now().Add(patience)
@@ -55,13 +55,13 @@ func (r *run) progress(ctx context.Context, live clientv3.WatchChan) {
 		select {
 		case response := <-live:
 			if response.IsProgressNotify() && response.Header.Revision >= written {
-				r.check("progress is told when asked for", true)
+				r.check("progress is reported when asked for", true)
 				return
 			}
 		case <-time.After(100 * time.Millisecond):
 		}
 	}
-	r.fail("progress was not told within %s", patience)
+	r.fail("progress was not reported within %s", patience)
 }
 
 func (r *run) compactedWatch(prefix string) {
@@ -70,11 +70,11 @@ func (r *run) compactedWatch(prefix string) {
 	_, err := r.client.Compact(r.ctx, now, clientv3.WithCompactPhysical())
 	r.must("compact", err)
 	response, ok := within(r.client.Watch(r.ctx, prefix+"compact", clientv3.WithRev(old)))
-	r.check("a watch of compacted history ends and says from where there is some", ok && response.Canceled &&
+	r.check("a watch of compacted history is cancelled with the compact revision", ok && response.Canceled &&
 		response.CompactRevision == now && response.Err() == rpctypes.ErrCompacted, response)
 }
 
-// events waits for so many events of a watch.
+// events waits for a number of events of a watch.
 func (r *run) events(channel clientv3.WatchChan, count int) []*clientv3.Event {
 	var found []*clientv3.Event
 	for len(found) < count {
@@ -87,7 +87,7 @@ func (r *run) events(channel clientv3.WatchChan, count int) []*clientv3.Event {
 	return found
 }
 
-func told(events []*clientv3.Event) string {
+func summary(events []*clientv3.Event) string {
 	words := make([]string, len(events))
 	for place, event := range events {
 		words[place] = event.Type.String()[:1] + string(event.Kv.Value)
@@ -95,7 +95,7 @@ func told(events []*clientv3.Event) string {
 	return strings.Join(words, " ")
 }
 
-// watchReconnect: the server goes away and comes back. Watches and leases of the client live through it.
+// watchReconnect: the server goes away and comes back. Watches and leases of the client survive it.
 func watchReconnect(r *run) {
 	const prefix = "go/reconnect/"
 	granted, err := r.client.Grant(r.ctx, 60)
@@ -148,7 +148,7 @@ func inOrder(events []*clientv3.Event, prefix string, count int) bool {
 	return len(events) == count
 }
 
-// putAgain creates a key, and tries again while the outcome is not known. A create is done once, however often it is tried.
+// putAgain creates a key, and retries while the outcome is unknown. A create is idempotent.
 func (r *run) putAgain(key string) {
 	for deadline := time.Now().Add(2 * patience); ; time.Sleep(20 * time.Millisecond) {
 		ctx, cancel := context.WithTimeout(r.ctx, 5*time.Second)
@@ -176,7 +176,7 @@ func passing(err error) bool {
 	return code == codes.Unavailable || code == codes.DeadlineExceeded
 }
 
-// failover: three members, the leader dies; the client goes to those that live, and misses nothing.
+// failover: three members, the leader dies; the client fails over, and misses nothing.
 func failover(r *run) {
 	const prefix = "go/failover/"
 	synced := r.client.Watch(clientv3.WithRequireLeader(r.ctx), prefix+"n", clientv3.WithPrefix())
@@ -192,7 +192,7 @@ func failover(r *run) {
 	for number := 20; number < 40; number++ {
 		r.putAgain(fmt.Sprintf("%sn%03d", prefix, number))
 	}
-	// A watch that requires a leader may have ended for want of one (G-21); as any program does, watch again from there.
+	// A watch that requires a leader may have been cancelled without one (G-21); as any program does, watch again from there.
 	again := r.client.Watch(r.ctx, prefix+"n", clientv3.WithPrefix(), clientv3.WithRev(1))
 	r.check("all events once and in order, from another member", inOrder(r.events(again, 40), prefix, 40))
 	for number := range 40 {

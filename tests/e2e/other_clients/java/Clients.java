@@ -38,11 +38,11 @@ import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.Collectors;
 
 /**
- * The calls of Java programs, made with jetcd; every answer is checked.
+ * The calls of Java programs, made with jetcd; every response is checked.
  *
- * <p>java Clients SCENARIO HOST:PORT. It ends with one line of JSON on standard output: the scenario, the client's version,
- * what was checked. The first check that fails ends it with exit code 1 and the reason on standard error. A scenario that
- * needs something done to the server asks for it with a line {"step": ...} and goes on when a line comes back.
+ * <p>java Clients SCENARIO HOST:PORT. It finally prints one line of JSON on standard output: the scenario, the client's version,
+ * what was checked. The first check that fails exits with code 1 and the reason on standard error. A scenario that
+ * needs something done to the server asks for it with a line {"step": ...} and continues when a line comes back.
  */
 public final class Clients {
   private static final long PATIENCE_S = 20;
@@ -110,7 +110,7 @@ public final class Clients {
     limit.start();
   }
 
-  // what every scenario needs
+  // shared helpers
 
   private Client connect(String user) {
     var builder = Client.builder().endpoints(endpoint);
@@ -132,21 +132,21 @@ public final class Clients {
     checked.add(what);
   }
 
-  private void refused(String what, CompletableFuture<?> call, String text) throws Exception {
+  private void rejected(String what, CompletableFuture<?> call, String text) throws Exception {
     try {
       get(call);
-    } catch (ExecutionException refusal) {
-      check(what, String.valueOf(refusal.getMessage()).contains(text) ? text : refusal.getMessage(), text);
+    } catch (ExecutionException rejection) {
+      check(what, String.valueOf(rejection.getMessage()).contains(text) ? text : rejection.getMessage(), text);
       return;
     }
-    throw new AssertionError(what + ": it was not refused");
+    throw new AssertionError(what + ": it was not rejected");
   }
 
   private void step(String what) throws Exception {
     System.out.printf("{\"step\": \"%s\"}%n", what);
     System.out.flush();
     if (input.readLine() == null) {
-      throw new AssertionError("nobody did: " + what);
+      throw new AssertionError("no reply to the step: " + what);
     }
   }
 
@@ -155,16 +155,16 @@ public final class Clients {
   }
 
   private String value(String key) throws Exception {
-    GetResponse answer = get(client.getKVClient().get(bytes(key)));
-    return answer.getKvs().isEmpty() ? "(none)" : answer.getKvs().get(0).getValue().toString();
+    GetResponse response = get(client.getKVClient().get(bytes(key)));
+    return response.getKvs().isEmpty() ? "(none)" : response.getKvs().get(0).getValue().toString();
   }
 
-  private static String keys(GetResponse answer) {
-    return answer.getKvs().stream().map(kv -> kv.getKey().toString()).collect(Collectors.joining(" "));
+  private static String keys(GetResponse response) {
+    return response.getKvs().stream().map(kv -> kv.getKey().toString()).collect(Collectors.joining(" "));
   }
 
-  /** The next events, as words: P or D, and the value or the value before. */
-  private static String told(BlockingQueue<WatchEvent> events, int count) throws Exception {
+  /** The next events, as words: P or D, and the value or the previous value. */
+  private static String received(BlockingQueue<WatchEvent> events, int count) throws Exception {
     List<String> words = new ArrayList<>();
     while (words.size() < count) {
       WatchEvent event = events.poll(PATIENCE_S, TimeUnit.SECONDS);
@@ -223,13 +223,13 @@ public final class Clients {
     check("how many there are", List.of(page.getCount(), page.isMore()), List.of(3L, true));
     var gone = DeleteOption.builder().isPrefix(true).withPrevKV(true).build();
     check("what a deletion deletes", get(kv.delete(bytes("java/kv/"), gone)).getPrevKvs().size(), 3);
-    refused("an empty key", kv.put(bytes(""), bytes("v")), "etcdserver: key is not provided");
-    refused(
+    rejected("an empty key", kv.put(bytes(""), bytes("v")), "etcdserver: key is not provided");
+    rejected(
         "a future revision",
         kv.get(bytes("java/kv/a"), GetOption.builder().withRevision(1_000_000_000).build()),
         "etcdserver: mvcc: required revision is a future revision");
     get(kv.compact(put("java/kv/a", "3")));
-    refused(
+    rejected(
         "a compacted revision",
         kv.get(bytes("java/kv/a"), GetOption.builder().withRevision(first).build()),
         "etcdserver: mvcc: required revision has been compacted");
@@ -271,12 +271,12 @@ public final class Clients {
     put("java/watch/a", "2");
     get(client.getKVClient().delete(bytes("java/watch/a")));
     put("java/watch/a", "3");
-    check("live, with the values before", told(live, 4), "P1 P2 D2 P3");
-    check("from history", told(history, 5), "P0 P1 P2 D2 P3");
-    check("puts only", told(puts, 3), "P1 P2 P3");
+    check("live, with the values before", received(live, 4), "P1 P2 D2 P3");
+    check("from history", received(history, 5), "P0 P1 P2 D2 P3");
+    check("puts only", received(puts, 3), "P1 P2 P3");
     first.close();
     put("java/watch/a", "4");
-    check("the others are told", told(history, 1), "P4");
+    check("the others are reported", received(history, 1), "P4");
     check("a watch that was closed is not", live.isEmpty(), true);
   }
 
@@ -285,11 +285,11 @@ public final class Clients {
     long id = get(leases.grant(60)).getID();
     get(client.getKVClient().put(bytes("java/lease/a"), bytes("v"), PutOption.builder().withLeaseId(id).build()));
     var held = get(leases.timeToLive(id, LeaseOption.builder().withAttachedKeys().build()));
-    check("its key is told", held.getKeys(), List.of(bytes("java/lease/a")));
+    check("its key is reported", held.getKeys(), List.of(bytes("java/lease/a")));
     check("a renewal", get(leases.keepAliveOnce(id)).getTTL(), 60L);
     get(leases.revoke(id));
     check("its key goes with it", value("java/lease/a"), "(none)");
-    refused("a second revocation", leases.revoke(id), "etcdserver: requested lease not found");
+    rejected("a second revocation", leases.revoke(id), "etcdserver: requested lease not found");
     long brief = get(leases.grant(2)).getID();
     get(client.getKVClient().put(bytes("java/lease/b"), bytes("v"), PutOption.builder().withLeaseId(brief).build()));
     AtomicInteger renewals = new AtomicInteger();
@@ -300,7 +300,7 @@ public final class Clients {
     BlockingQueue<WatchEvent> events = new LinkedBlockingQueue<>();
     watch(client, "java/lease/b", prefix().build(), events);
     keeping.close();
-    check("it runs out when nobody keeps it", told(events, 1), "Dv");
+    check("it expires without renewal", received(events, 1), "Dv");
   }
 
   private static StreamObserver<LeaseKeepAliveResponse> counting(AtomicInteger renewals) {
@@ -347,8 +347,8 @@ public final class Clients {
     try {
       get(election.leader(seat));
       throw new AssertionError("somebody led at first");
-    } catch (ExecutionException refusal) {
-      check("nobody leads at first", refusal.getCause() instanceof NoLeaderException, true);
+    } catch (ExecutionException rejection) {
+      check("there is no leader at first", rejection.getCause() instanceof NoLeaderException, true);
     }
     BlockingQueue<String> seen = new LinkedBlockingQueue<>();
     election.observe(seat, observer(seen));
@@ -359,7 +359,7 @@ public final class Clients {
     var waiting = election.campaign(seat, two, bytes("two"));
     get(election.proclaim(won.getLeader(), bytes("one again")));
     check("the observer sees what is proclaimed", seen.poll(PATIENCE_S, TimeUnit.SECONDS), "one again");
-    check("the leader is told", get(election.leader(seat)).getKv().getValue().toString(), "one again");
+    check("the leader is reported", get(election.leader(seat)).getKv().getValue().toString(), "one again");
     check("the other waits", waiting.isDone(), false);
     get(election.resign(won.getLeader()));
     get(waiting);
@@ -404,24 +404,24 @@ public final class Clients {
     var auth = client.getAuthClient();
     get(auth.roleAdd(bytes("apps")));
     get(auth.roleGrantPermission(bytes("apps"), bytes("app/"), bytes("app0"), Permission.Type.READWRITE));
-    check("the permission is told", get(auth.roleGet(bytes("apps"))).getPermissions().size(), 1);
+    check("the permission is reported", get(auth.roleGet(bytes("apps"))).getPermissions().size(), 1);
     for (var each : Map.of("root", "root", "alice", "apps").entrySet()) {
       get(auth.userAdd(bytes(each.getKey()), bytes(each.getKey() + "pw")));
       get(auth.userGrantRole(bytes(each.getKey()), bytes(each.getValue())));
     }
-    refused("a user twice", auth.userAdd(bytes("alice"), bytes("x")), "etcdserver: user name already exists");
+    rejected("a user twice", auth.userAdd(bytes("alice"), bytes("x")), "etcdserver: user name already exists");
     get(auth.authEnable());
-    refused("nobody reads without a name", client.getKVClient().get(bytes("app/a")), "etcdserver: user name is empty");
+    rejected("anonymous reads are rejected", client.getKVClient().get(bytes("app/a")), "etcdserver: user name is empty");
     Client alice = connect("alice");
     BlockingQueue<WatchEvent> events = new LinkedBlockingQueue<>();
     watch(alice, "app/", prefix().build(), events);
     get(alice.getKVClient().put(bytes("app/a"), bytes("1")));
-    check("a watch of what is allowed", told(events, 1), "P1");
-    refused("a read elsewhere", alice.getKVClient().get(bytes("other")), "etcdserver: permission denied");
-    refused("a write elsewhere", alice.getKVClient().put(bytes("other"), bytes("v")), "etcdserver: permission denied");
-    TimeUnit.SECONDS.sleep(4); // its token runs out after one
+    check("a watch of what is allowed", received(events, 1), "P1");
+    rejected("a read elsewhere", alice.getKVClient().get(bytes("other")), "etcdserver: permission denied");
+    rejected("a write elsewhere", alice.getKVClient().put(bytes("other"), bytes("v")), "etcdserver: permission denied");
+    TimeUnit.SECONDS.sleep(4); // its token expires after a second
     get(alice.getKVClient().put(bytes("app/a"), bytes("2")));
-    check("a token that ran out is replaced", told(events, 1), "P2");
+    check("a token that ran out is replaced", received(events, 1), "P2");
     get(connect("root").getAuthClient().authDisable());
     check("without authentication everybody reads", value("app/a"), "2");
   }
@@ -435,7 +435,7 @@ public final class Clients {
     List<String> expected = new ArrayList<>();
     for (int number = 0; number < 20; number++) {
       if (number == 10) {
-        check("ten before", told(events, 10), String.join(" ", expected));
+        check("ten before", received(events, 10), String.join(" ", expected));
         expected.clear();
         step("stop");
         step("start");
@@ -443,12 +443,12 @@ public final class Clients {
       create("java/reconnect/n" + number, String.valueOf(number));
       expected.add("P" + number);
     }
-    check("ten after the restart, once and in order", told(events, 10), String.join(" ", expected));
+    check("ten after the restart, once and in order", received(events, 10), String.join(" ", expected));
     check("the lease is there", get(client.getLeaseClient().keepAliveOnce(id)).getTTL(), 30L);
     check("and its key", value("java/reconnect/held"), "v");
   }
 
-  /** A create is done once, however often it is tried. */
+  /** A create is idempotent, so it is safe to retry. */
   private void create(String key, String value) throws Exception {
     for (long end = System.nanoTime() + TimeUnit.SECONDS.toNanos(PATIENCE_S); ; TimeUnit.MILLISECONDS.sleep(20)) {
       try {

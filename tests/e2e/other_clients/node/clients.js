@@ -1,10 +1,10 @@
-// The calls of JavaScript programs, made with the npm client etcd3; every answer is checked.
+// The calls of JavaScript programs, made with the npm client etcd3; every response is checked.
 //
 //   node clients.js SCENARIO HOST:PORT
 //
-// It ends with one line of JSON on standard output: the scenario, the client's version, what was checked. The first check
-// that fails ends it with exit code 1 and the reason on standard error. A scenario that needs something done to the server
-// asks for it with a line {"step": ...} and goes on when a line comes back.
+// It finally prints one line of JSON on standard output: the scenario, the client's version, what was checked. The first check
+// that fails exits with code 1 and the reason on standard error. A scenario that needs something done to the server
+// asks for it with a line {"step": ...} and continues when a line comes back.
 
 'use strict';
 
@@ -36,7 +36,7 @@ function check(what, seen, expected) {
   checked.push(what);
 }
 
-async function refused(what, call, kind, text = /(?:)/) {
+async function rejected(what, call, kind, text = /(?:)/) {
   const error = await Promise.resolve().then(call).then(() => undefined, (reason) => reason);
   assert.ok(error instanceof kind && text.test(error.message), `${what}: ${error}`);
   checked.push(what);
@@ -49,7 +49,7 @@ function say(line) {
 async function step(what) {
   lines ??= readline.createInterface({ input: process.stdin });
   say({ step: what });
-  await Promise.race([once(lines, 'line'), once(lines, 'close').then(() => assert.fail(`nobody did: ${what}`))]);
+  await Promise.race([once(lines, 'line'), once(lines, 'close').then(() => assert.fail(`no reply to the step: ${what}`))]);
 }
 
 const pause = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
@@ -62,7 +62,7 @@ async function until(what, look) {
   }
 }
 
-/** Starts a watch and collects what it tells, as words: P or D, and the value. [watcher, words] */
+/** Starts a watch and collects its events, as words: P or D, and the value. [watcher, words] */
 async function watch(builder) {
   const words = [];
   const watcher = builder.watcher();
@@ -97,8 +97,8 @@ async function kv(client) {
   const space = client.namespace('js/kv/');
   check('a namespace', await space.getAll().keys(), ['a', 'b', 'c', 'x']);
   check('what a deletion deletes', (await client.delete().prefix('js/kv/').getPrevious()).length, 4);
-  await refused('an empty key', () => client.put('').value('v').exec(), etcd3.GRPCInvalidArgumentError, /key is not provided/);
-  await refused('a future revision', () => client.get('js/kv/a').revision(1e9).string(), etcd3.GRPCOutOfRangeError,
+  await rejected('an empty key', () => client.put('').value('v').exec(), etcd3.GRPCInvalidArgumentError, /key is not provided/);
+  await rejected('a future revision', () => client.get('js/kv/a').revision(1e9).string(), etcd3.GRPCOutOfRangeError,
     /required revision is a future revision/);
 }
 
@@ -136,14 +136,14 @@ async function watches(client) {
   await client.put('js/watch/a').value('2');
   await client.delete().key('js/watch/a');
   await client.put('js/watch/a').value('3');
-  await until('all is told', () => seen[0].length >= 4 && seen[1].length >= 5 && seen[2].length >= 3);
+  await until('all events arrive', () => seen[0].length >= 4 && seen[1].length >= 5 && seen[2].length >= 3);
   check('live, with the values before', seen[0], ['P1', 'P2', 'D2', 'P3']);
   check('from history', seen[1], ['P0', 'P1', 'P2', 'D', 'P3']);
   check('puts only', seen[2], ['P1', 'P2', 'P3']);
   await live.cancel();
   await client.put('js/watch/a').value('4');
-  await until('the others are told', () => seen[1].length === 6);
-  check('a cancelled watch is told nothing more', seen[0].length, 4);
+  await until('the others are reported', () => seen[1].length === 6);
+  check('a cancelled watch gets no more events', seen[0].length, 4);
 }
 
 async function leases(client) {
@@ -161,13 +161,13 @@ async function leases(client) {
   check('a lease of two seconds is kept for five', await client.get('js/lease/short').exists(), true);
   const [, gone] = await watch(client.watch().key('js/lease/short'));
   short.release();
-  await until('it runs out when nobody keeps it', () => gone.length === 1);
+  await until('it expires without renewal', () => gone.length === 1);
   check('by a deletion', gone, ['D']);
   const lost = client.lease(60);
   const why = once(lost, 'lost');
   await lost.grant();
   await client.leaseClient.leaseRevoke({ ID: await lost.grant() });
-  await refused('a renewal then finds no lease', () => lost.keepaliveOnce(), etcd3.EtcdLeaseInvalidError);
+  await rejected('a renewal then finds no lease', () => lost.keepaliveOnce(), etcd3.EtcdLeaseInvalidError);
   await why;
 }
 
@@ -194,7 +194,7 @@ async function locks(client) {
   await Promise.all(Array.from({ length: 4 }, work));
   check('never two hold the lock, and all have their turns', turns, 20);
   const held = await client.lock('js/lock').ttl(30).acquire();
-  await refused('a held lock', () => client.lock('js/lock').acquire(), etcd3.EtcdLockFailedError);
+  await rejected('a held lock', () => client.lock('js/lock').acquire(), etcd3.EtcdLockFailedError);
   await held.release();
   check('a lock is given back', await client.get('js/lock').exists(), false);
 }
@@ -202,7 +202,7 @@ async function locks(client) {
 async function elections(client) {
   const election = client.election('js-seat', 30);
   const observer = await election.observe();
-  check('nobody leads at first', observer.leader(), undefined);
+  check('there is no leader at first', observer.leader(), undefined);
   const one = election.campaign('one');
   await one.wait();
   await until('the observer sees who leads', () => observer.leader() === 'one');
@@ -213,8 +213,8 @@ async function elections(client) {
   await one.resign();
   await elected;
   await until('who waited leads', () => observer.leader() === 'two');
-  check('everybody is told', await election.leader(), 'two');
-  await refused('who resigned cannot proclaim', () => one.proclaim('late'), etcd3.NotCampaigningError);
+  check('every observer sees the new leader', await election.leader(), 'two');
+  await rejected('who resigned cannot proclaim', () => one.proclaim('late'), etcd3.NotCampaigningError);
   await two.resign();
   await observer.cancel();
 }
@@ -226,10 +226,10 @@ async function maintenance(client) {
   check('status and members agree', status.leader, members.members[0].ID);
   check('no alarms', (await client.maintenance.alarm({ action: 'Get' })).alarms, []);
   const stream = await client.maintenance.snapshot();
-  const pieces = [];
-  stream.on('data', (piece) => pieces.push(piece.blob));
+  const chunks = [];
+  stream.on('data', (chunk) => chunks.push(chunk.blob));
   await new Promise((resolve, reject) => stream.on('end', resolve).on('error', reject));
-  const content = Buffer.concat(pieces);
+  const content = Buffer.concat(chunks);
   const data = content.subarray(0, -32);
   check('a snapshot ends with its checksum', createHash('sha256').update(data).digest(), content.subarray(-32));
   await client.maintenance.defragment();
@@ -241,20 +241,20 @@ async function users(client) {
   await role.grant({ permission: 'Readwrite', range: client.range({ prefix: 'app/' }) });
   await (await client.user('root').create('rootpw')).addRole('root');
   await (await client.user('alice').create('alicepw')).addRole(role);
-  check('the permission is told', (await role.permissions()).length, 1);
-  await refused('a user twice', () => client.user('alice').create('x'), etcd3.EtcdUserExistsError);
+  check('the permission is reported', (await role.permissions()).length, 1);
+  await rejected('a user twice', () => client.user('alice').create('x'), etcd3.EtcdUserExistsError);
   await client.auth.authEnable();
-  await refused('nobody reads without a name', () => client.get('app/a').string(), etcd3.GRPCInvalidArgumentError, /user name is empty/);
+  await rejected('anonymous reads are rejected', () => client.get('app/a').string(), etcd3.GRPCInvalidArgumentError, /user name is empty/);
   const wrong = connect({ username: 'alice', password: 'wrong' });
-  await refused('a wrong password', () => wrong.get('app/a').string(), etcd3.EtcdAuthenticationFailedError);
+  await rejected('a wrong password', () => wrong.get('app/a').string(), etcd3.EtcdAuthenticationFailedError);
   const alice = connect({ username: 'alice', password: 'alicepw' });
   const [, seen] = await watch(alice.watch().prefix('app/'));
   await alice.put('app/a').value('1');
   await until('a watch of what is allowed', () => seen.length === 1);
   check('a read of what is allowed', await alice.get('app/a').string(), '1');
-  await refused('a read elsewhere', () => alice.get('other').string(), etcd3.EtcdPermissionDeniedError);
-  await refused('a write elsewhere', () => alice.put('other').value('v').exec(), etcd3.EtcdPermissionDeniedError);
-  await pause(4_000); // its token runs out after one
+  await rejected('a read elsewhere', () => alice.get('other').string(), etcd3.EtcdPermissionDeniedError);
+  await rejected('a write elsewhere', () => alice.put('other').value('v').exec(), etcd3.EtcdPermissionDeniedError);
+  await pause(4_000); // its token expires after a second
   await alice.put('app/a').value('2');
   check('a token that ran out is replaced', await alice.get('app/a').string(), '2');
   await connect({ username: 'root', password: 'rootpw' }).auth.authDisable();
@@ -269,7 +269,7 @@ async function reconnect(client) {
     const key = `js/reconnect/n${number}`;
     for (const deadline = Date.now() + PATIENCE_MS; ; await pause(20)) {
       try {
-        // A create is done once, however often it is tried.
+        // A create is idempotent, so it is safe to retry.
         await client.if(key, 'Create', '==', 0).then(client.put(key).value(number)).commit();
         return;
       } catch (error) {
@@ -278,11 +278,11 @@ async function reconnect(client) {
     }
   };
   for (let number = 0; number < 10; number += 1) await put(number);
-  await until('ten are told', () => seen.length === 10);
+  await until('ten are reported', () => seen.length === 10);
   await step('stop');
   await step('start');
   for (let number = 10; number < 20; number += 1) await put(number);
-  await until('all are told', () => seen.length >= 20);
+  await until('all are reported', () => seen.length >= 20);
   check('every event once and in order, over the restart', seen, Array.from({ length: 20 }, (_, number) => `P${number}`));
   check('the lease is there', Number((await lease.keepaliveOnce()).TTL), 30);
   check('and its key', await client.get('js/reconnect/held').string(), 'v');

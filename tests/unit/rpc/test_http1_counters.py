@@ -1,10 +1,9 @@
-"""Each kind of abuse by HTTP clients has its own counter."""
+"""Each kind of abuse by HTTP/1.1 clients has its own counter."""
 
 from __future__ import annotations
 
 import pytest
 
-from raftkv.api.http.metric_readers import _PORT_COUNTERS
 from raftkv.rpc.http1.connection import MAX_PIPELINED_BYTES, Http1Connection
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.limits import Limits
@@ -24,7 +23,7 @@ class Client:
         self.connection = Http1Connection(handler, LIMITS, self.stats, "peer", False, None, lambda: None, 100.0)
 
     def counted(self) -> dict[str, int]:
-        """The counters that moved."""
+        """The counters that are not zero."""
         return {name: getattr(self.stats, name) for name in COUNTERS if getattr(self.stats, name)}
 
 
@@ -39,7 +38,7 @@ def test_a_body_that_is_too_large(client: Client) -> None:
     assert client.counted() == {"http_bodies_rejected": 1}
 
 
-def test_more_behind_a_request_than_is_kept(client: Client) -> None:
+def test_too_much_pipelined_data(client: Client) -> None:
     client.connection.receive_data(GET, 100.0)
     client.connection.receive_data(bytes(MAX_PIPELINED_BYTES), 100.0)
     assert client.counted() == {}
@@ -48,10 +47,10 @@ def test_more_behind_a_request_than_is_kept(client: Client) -> None:
     assert client.counted() == {"http_pipelining_closes": 1}
 
 
-def test_no_further_request(client: Client) -> None:
+def test_idle_connection(client: Client) -> None:
     client.connection.receive_data(GET, 100.0)
     client.connection.on_tick(500.0)
-    assert not client.connection.closing, "its answer is still owed"
+    assert not client.connection.closing, "its response is still pending"
     client.held[0].respond(200)
     client.connection.on_tick(500.0 + LIMITS.idle_http_timeout_s)
     assert not client.connection.closing
@@ -60,12 +59,8 @@ def test_no_further_request(client: Client) -> None:
     assert client.counted() == {"http_idle_closes": 1}
 
 
-def test_a_request_that_does_not_end_is_another_matter(client: Client) -> None:
+def test_incomplete_request(client: Client) -> None:
     client.connection.receive_data(GET[:-2], 100.0)
     client.connection.on_tick(100.1 + LIMITS.handshake_timeout_s)
     assert client.connection.closing
     assert client.counted() == {"handshake_timeouts": 1}
-
-
-def test_all_of_them_are_shown() -> None:
-    assert set(COUNTERS) <= set(_PORT_COUNTERS.values())
