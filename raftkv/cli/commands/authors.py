@@ -1,4 +1,4 @@
-"""Finds the clients that changed a key, in audit logs that the user names or else in those of the members."""
+"""Finds the clients that changed a key, in the files of --audit-log or else in the members' audit logs."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
 
 MAX_REVISIONS: Final = 1000
-"""That members search for at once."""
-LONGEST_S: Final = 30.0
+"""The most revisions that members look up in one request."""
+TIMEOUT_S: Final = 30.0
 
 
 def authors(session: Session, key: bytes, deleted: Mapping[int, bool]) -> dict[int, Author]:
@@ -28,7 +28,7 @@ def authors(session: Session, key: bytes, deleted: Mapping[int, bool]) -> dict[i
 
 
 def in_files(files: Iterable[str], key: bytes, deleted: Mapping[int, bool]) -> dict[int, Author]:
-    """A member logs only its own clients, so there may be a log of each member."""
+    """A member logs only its own clients, so there may be one file per member."""
     search = Search(key, deleted)
     for name in files:
         search.bad_lines = 0
@@ -39,12 +39,12 @@ def in_files(files: Iterable[str], key: bytes, deleted: Mapping[int, bool]) -> d
             hint = "Name a file that a member writes with --audit-log=FILE"
             raise CommandError(f"--audit-log: cannot read {name}: {why}", hint, EXIT_BAD_ARGUMENTS) from None
         if search.bad_lines:
-            sys.stderr.write(f"raftkv: {name} has {search.bad_lines} lines that are no records of an audit log\n")
+            sys.stderr.write(f"raftkv: {name} has {search.bad_lines} lines that are not audit records\n")
     return search.found
 
 
 def _of_members(session: Session, key: bytes, deleted: Mapping[int, bool]) -> dict[int, Author]:
-    """Empty for a server that does not know, or does not tell this user: the history is complete without it."""
+    """Empty if the server has no audit log or denies this user: the history is still useful without authors."""
     revisions = list(deleted)[-MAX_REVISIONS:]
     if not revisions:
         return {}
@@ -52,11 +52,11 @@ def _of_members(session: Session, key: bytes, deleted: Mapping[int, bool]) -> di
         key=key, revisions=revisions, deletions=[revision for revision in revisions if deleted[revision]]
     )
     try:
-        found = call(session.client.with_timeout(LONGEST_S), AUTHORS, request)
+        found = call(session.client.with_timeout(TIMEOUT_S), AUTHORS, request)
     except EtcdError:
         return {}
     for error in found.errors:
-        sys.stderr.write(f"raftkv: the audit log of a member is missing here. {error}\n")
+        sys.stderr.write(f"raftkv: a member's audit log is unavailable. {error}\n")
     return {
         each.revision: Author(each.time, each.method, each.user, each.certificate, each.address)
         for each in found.authors

@@ -19,7 +19,7 @@ from raftkv.cli.commands.tables.backups import RESTORE_FLAGS
 from raftkv.cli.framework.connection import Login, client_arguments, endpoints_of, read_password_file, with_environment
 from raftkv.cli.framework.failures import translating_storage_errors
 from raftkv.cli.output.progress import progress_bar
-from raftkv.cli.output.timestamps import moment, shown
+from raftkv.cli.output.timestamps import format_time, parse_time
 from raftkv.errors import StartError, UsageError
 from raftkv.storage.encryption import Recipients
 from raftkv.system.paths import is_directory, is_file
@@ -88,7 +88,7 @@ def run(session: Session) -> None:
 def _check_drill_keys(args: ParsedArgs, recipients: Recipients) -> None:
     """Fail now rather than at the first scheduled verification. Raises StartError."""
     if args["identity"] and not args["verify-every"]:
-        raise UsageError("--identity is only for --verify-every", "Leave it out: the service needs no private key")
+        raise UsageError("--identity is only for --verify-every", "Omit it: the service needs no private key")
     if recipients and args["verify-every"] and not args["identity"]:
         raise UsageError(
             "--verify-every restores the backup, so with --encrypt-to it needs --identity",
@@ -146,7 +146,7 @@ def _catalog(args: ParsedArgs) -> tuple[Any, list[Generation]]:
 
 
 def _time(seconds: int) -> str:
-    return shown(datetime.fromtimestamp(seconds, UTC)) if seconds else "unknown"
+    return format_time(datetime.fromtimestamp(seconds, UTC)) if seconds else "unknown"
 
 
 def list_ranges(session: Session) -> None:
@@ -162,7 +162,7 @@ def list_ranges(session: Session) -> None:
             )
         if generation.is_format_1:
             sys.stderr.write(
-                f"raftkv: an earlier release wrote {generation.name}: check that it restores with `backup verify`\n"
+                f"raftkv: an older release wrote {generation.name}: check that it restores with `backup verify`\n"
             )
     spans = [(each, span) for each in generations for span in each.spans()]
     if args["output"] == "json":
@@ -194,7 +194,7 @@ def verify(session: Session) -> None:
 
     args = session.args
     if args["identity"] and not args["full"]:
-        raise UsageError("--identity is only for --full", "Add --full, or leave it out: checksums need no private key")
+        raise UsageError("--identity is only for --full", "Add --full, or omit it: checksums need no private key")
     identities = identities_of(args)
     target, generations = _catalog(args)
     if not generations:
@@ -210,9 +210,9 @@ def verify(session: Session) -> None:
         )
     if args["full"] and not verified.restored:
         raise StartError("every snapshot expired before it was restored", "Try again, or raise --keep of the service")
-    _say(f"{verified.files} files with {verified.size_bytes:,} bytes are as they were written, and fit together.")
+    _say(f"{verified.files} files with {verified.size_bytes:,} bytes are intact and form an unbroken chain.")
     if verified.restored:
-        _say(f"Restored {verified.restored} of the snapshots with the log behind them: the state hashes match.")
+        _say(f"Restored {verified.restored} of the snapshots and replayed the log after them: the state hashes match.")
     if args["max-age"] is not None and age_s > args["max-age"]:
         raise StartError(f"the backup is {age_s:.0f} s old", "Check the logs of `raftkv backup run`")
     if args["max-age"] is not None and age_s < -args["max-age"]:
@@ -225,7 +225,7 @@ def verify(session: Session) -> None:
 # --- restore ----------------------------------------------------------------------------------------------------------
 
 
-def _moment(text: str | None) -> RestorePoint:
+def _restore_point(text: str | None) -> RestorePoint:
     from raftkv.tools.backup.replay import RestorePoint
 
     if text is None:
@@ -233,7 +233,7 @@ def _moment(text: str | None) -> RestorePoint:
     try:
         if text.isascii() and text.isdigit():
             return RestorePoint(revision=int(text))
-        return RestorePoint(time_s=int(moment(text, datetime.now(UTC)).timestamp()))
+        return RestorePoint(time_s=int(parse_time(text, datetime.now(UTC)).timestamp()))
     except ValueError as why:
         raise UsageError(f"--to: {why}") from None
 
@@ -243,7 +243,7 @@ def restore(session: Session) -> None:
     from raftkv.tools.backup.scratch import remove_on_signal, scratch_directory
 
     args = session.args
-    wanted = _moment(args.values.get("to"))
+    wanted = _restore_point(args.values.get("to"))
     # Reject invalid flags before the slow work starts.
     identities, recipients = identities_of(args), recipients_of(args)
     if recipients and not args.has("snapshot"):
@@ -309,8 +309,8 @@ def _warn_of_member_flags(args: ParsedArgs) -> None:
     unused = [f"--{flag.name}" for flag in RESTORE_FLAGS if args[flag.name]]
     if unused:
         sys.stderr.write(
-            f"raftkv: --snapshot only writes the file. When you restore members from it, give {' and '.join(unused)} to "
-            "`raftkv snapshot restore`\n"
+            f"raftkv: --snapshot only writes the file. When you restore members from it, give {' and '.join(unused)} "
+            "to `raftkv snapshot restore`\n"
         )
 
 
@@ -332,7 +332,7 @@ def _absolute(wanted: RestorePoint) -> str:
 
 
 def _scratch_parent(path: Path) -> Path | None:
-    """Its nearest existing parent, which should fit a whole store. None, meaning the temporary directory, if
-    that is not writable."""
+    """The nearest existing parent, which should have space for a whole store. None, which means the temporary
+    directory, if that is not writable."""
     directory = next(each for each in path.absolute().parents if is_directory(each))
     return directory if os.access(directory, os.W_OK | os.X_OK) else None

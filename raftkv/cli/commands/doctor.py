@@ -97,7 +97,7 @@ def _reject_unusable(directory: Path) -> None:
 def _reject_full(directory: Path, volume: Volume) -> None:
     from raftkv.tools.doctor.disk import TAKEN_BYTES
 
-    # Twice as much as needed: a member on this volume needs space meanwhile.
+    # Twice as much as needed: a member on this volume needs space during the test.
     if volume.free_bytes < 2 * TAKEN_BYTES:
         free = units.size(volume.free_bytes)
         raise StartError(
@@ -123,7 +123,7 @@ _DRIVES: Final[Mapping[bool | None, str]] = {
     False: ", reported as an SSD",
     None: "",
 }
-"""What the kernel says about the drive -> how it is shown."""
+"""The kernel's rotational flag -> how it is shown."""
 
 
 def _volume_text(volume: Volume) -> str:
@@ -200,7 +200,7 @@ def _endpoint_text(measured: RoundTrips | NoResponse) -> str:
     from raftkv.tools.doctor.network import NoResponse
 
     if isinstance(measured, NoResponse):
-        return "no answer"
+        return "no response"
     connecting = milliseconds(measured.connect_s)
     return f"connected in {connecting}; {measured.round_trip.samples} round trips: {_latency_text(measured.round_trip)}"
 

@@ -1,4 +1,4 @@
-"""`raftkv du`: which prefixes fill the store."""
+"""`raftkv du`: storage usage by key prefix."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
     from raftkv.client import Client, KeyValue
 
-NOT_ALL: Final = "The numbers are those of the keys as they are now: {why}."
-ETCD: Final = "etcd and earlier raftkv do not say what older revisions take"
-NOT_ROOT: Final = "only the user root sees what older revisions take"
-DEEPEST: Final = 1000
-LONGEST_S: Final = 600.0
-"""For a large store, if --command-timeout is shorter. A million keys take some seconds."""
-FIRST_PAGE: Final = 500
-LARGEST_PAGE: Final = 10_000
+NOT_ALL: Final = "Only current values are counted: {why}."
+ETCD: Final = "etcd and older raftkv do not report the size of old revisions"
+NOT_ROOT: Final = "only the user root can see the size of old revisions"
+MAX_DEPTH: Final = 1000
+TIMEOUT_S: Final = 600.0
+"""Overrides a shorter --command-timeout, because a million keys take several seconds."""
+FIRST_PAGE_KEYS: Final = 500
+MAX_PAGE_KEYS: Final = 10_000
 PAGE_BYTES: Final = 4 << 20
-"""How much is read at once from etcd."""
+"""The target size of a page when all keys must be read."""
 
 
 class Row(NamedTuple):
@@ -56,18 +56,18 @@ def du(session: Session) -> None:
         raise CommandError("du takes one prefix at most", code=EXIT_BAD_ARGUMENTS)
     prefix = os.fsencode(session.arguments[0]) if session.arguments else b""
     depth, order = session.flag("depth"), session.flag("sort")
-    if not 1 <= depth <= DEEPEST:
-        raise CommandError(f"--depth={depth} must be between 1 and {DEEPEST}", code=EXIT_BAD_VALUE)
+    if not 1 <= depth <= MAX_DEPTH:
+        raise CommandError(f"--depth={depth} must be between 1 and {MAX_DEPTH}", code=EXIT_BAD_VALUE)
     if order not in _ORDERS:
-        raise CommandError(f"--sort={order}: there is no such order", f"Choose {', '.join(_ORDERS)}", EXIT_BAD_VALUE)
-    rows, why_less = _usage(session, prefix, depth)
+        raise CommandError(f"--sort={order}: unknown order", f"Choose {', '.join(_ORDERS)}", EXIT_BAD_VALUE)
+    rows, limitation = _usage(session, prefix, depth)
     rows.sort(key=_ORDERS[order])
     out, total = session.out, _total(prefix, rows)
     if out.form is Format.NATIVE_JSON:
         out.json({"total": _as_json(total), "prefixes": [_as_json(row) for row in rows]})
         return
-    if why_less:
-        sys.stderr.write(f"{NOT_ALL.format(why=why_less)}\n")
+    if limitation:
+        sys.stderr.write(f"{NOT_ALL.format(why=limitation)}\n")
     if out.is_pretty:
         _show(rows, total)
     else:
@@ -75,8 +75,8 @@ def du(session: Session) -> None:
 
 
 def _usage(session: Session, prefix: bytes, depth: int) -> tuple[list[Row], str]:
-    """And why revisions are missing, if they are."""
-    client = session.client.with_timeout(max(session.flag("command-timeout"), LONGEST_S))
+    """The rows, and the reason if they lack old revisions."""
+    client = session.client.with_timeout(max(session.flag("command-timeout"), TIMEOUT_S))
     request = inspect_pb2.UsageRequest(prefix=prefix, depth=depth)
     try:
         with busy("counting keys and revisions"):
@@ -93,7 +93,7 @@ def _usage(session: Session, prefix: bytes, depth: int) -> tuple[list[Row], str]
 
 
 def _counted(client: Client, prefix: bytes, depth: int) -> list[Row]:
-    """By reading all keys."""
+    """The fallback: reads all keys."""
     # Imported here, because it loads the store.
     from raftkv.state.mvcc.usage import prefix_of
 
@@ -108,10 +108,10 @@ def _counted(client: Client, prefix: bytes, depth: int) -> list[Row]:
 
 
 def _all(client: Client, prefix: bytes) -> Iterator[KeyValue]:
-    """In pages whose size follows from that of the values."""
+    """Reads in pages whose length adapts to the size of the values."""
     total, done = client.count(prefix=prefix), 0
     start: bytes | None = prefix or None
-    revision, limit = 0, FIRST_PAGE
+    revision, limit = 0, FIRST_PAGE_KEYS
     with progress_bar("reading keys", of_bytes=False) as progress:
         while True:
             page = client.range(start=start, end=after_prefix(prefix), limit=limit, revision=revision)
@@ -124,7 +124,7 @@ def _all(client: Client, prefix: bytes) -> Iterator[KeyValue]:
             revision = revision or page.revision
             start = page[-1].key + b"\0"
             mean_bytes = max(1, sum(len(kv.value) + len(kv.key) for kv in page) // len(page))
-            limit = max(1, min(PAGE_BYTES // mean_bytes, LARGEST_PAGE))
+            limit = max(1, min(PAGE_BYTES // mean_bytes, MAX_PAGE_KEYS))
 
 
 def _total(prefix: bytes, rows: list[Row]) -> Row:

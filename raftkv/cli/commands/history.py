@@ -15,7 +15,7 @@ from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, Co
 from raftkv.cli.output.native_json import hex_id, text
 from raftkv.cli.output.progress import busy
 from raftkv.cli.output.stream import Format
-from raftkv.cli.output.timestamps import shown
+from raftkv.cli.output.timestamps import format_time
 from raftkv.display.escape import visible
 from raftkv.display.kube.objects import last_manager
 from raftkv.display.kube.secrets import Mask
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
     from raftkv.client import Event, KeyValue
 
-NO_TIMES: Final = "Only raftkv knows when revisions were written, and this server is etcd or an earlier raftkv."
+NO_TIMES: Final = "Times are unavailable: this server is etcd or an older raftkv, which does not record them."
 _SPAN: Final = re.compile(r"(\d{1,19})\.\.(\d{0,19})")
 
 
@@ -39,7 +39,7 @@ class Change(NamedTuple):
     time: datetime | None
     author: Author | None
     manager: str
-    """The program that wrote an object of Kubernetes, in its own words."""
+    """The field manager that last wrote a Kubernetes object."""
 
     @property
     def by(self) -> str:
@@ -50,7 +50,7 @@ def history(session: Session) -> None:
     key = os.fsencode(session.one_argument("the key"))
     limit = session.flag("limit")
     if limit < 0:
-        raise CommandError(f"--limit={limit} is less than 0", code=EXIT_BAD_VALUE)
+        raise CommandError(f"--limit={limit} is negative", code=EXIT_BAD_VALUE)
     with busy("searching the history"):
         events = changes_of(session.client, key, session.flag("command-timeout"))
     total = len(events)
@@ -70,7 +70,7 @@ def history(session: Session) -> None:
     if times is None:
         sys.stderr.write(f"{NO_TIMES}\n")
     if not changes:
-        sys.stderr.write("There is no such key, and no revision of it is left.\n")
+        sys.stderr.write("There is no such key, and it has no history.\n")
     elif out.is_pretty:
         _show(changes)
     else:
@@ -98,7 +98,7 @@ def _row(change: Change) -> tuple[str, ...]:
     is_put = change.event.kind == "put"
     return (
         str(kv.mod_revision),
-        shown(change.time) if change.time is not None else "-",
+        format_time(change.time) if change.time is not None else "-",
         change.event.kind,
         str(kv.version) if is_put else "-",
         str(len(kv.value)) if is_put else "-",
@@ -112,12 +112,12 @@ def _show(changes: Sequence[Change]) -> None:
 
     columns = (
         Column("REVISION", "bold", is_number=True),
-        Column("TIME", goes_if_empty=True),
+        Column("TIME", hides_if_empty=True),
         Column("CHANGE"),
-        Column("VERSION", is_number=True, may_go=True, goes_if_empty=True),
-        Column("SIZE", is_number=True, may_go=True, goes_if_empty=True),
-        Column("LEASE", "cyan", may_go=True, goes_if_empty=True),
-        Column("BY", goes_if_empty=True),
+        Column("VERSION", is_number=True, is_optional=True, hides_if_empty=True),
+        Column("SIZE", is_number=True, is_optional=True, hides_if_empty=True),
+        Column("LEASE", "cyan", is_optional=True, hides_if_empty=True),
+        Column("BY", hides_if_empty=True),
     )
     rows = [list(_row(change)) for change in changes]
     for row, change in zip(rows, changes, strict=True):
@@ -132,7 +132,7 @@ def diff(session: Session) -> None:
     words = session.arguments
     if len(words) not in (1, 2):
         hint = "For example: raftkv diff greeting 5..9"
-        raise CommandError("diff needs a key, and perhaps two revisions", hint, EXIT_BAD_ARGUMENTS)
+        raise CommandError("diff needs a key, and optionally a revision range", hint, EXIT_BAD_ARGUMENTS)
     key = os.fsencode(words[0])
     first, last = _span(words[1]) if len(words) == 2 else _last_change(session, key)
     mask = Mask(session.flag("show-secrets"))
@@ -150,12 +150,12 @@ def diff(session: Session) -> None:
 
 
 def _span(words: str) -> tuple[int, int]:
-    """`5..9`, or `5..` up to the newest revision, which is 0. Raises CommandError."""
+    """`5..9`, or `5..` for everything up to the latest revision, which is returned as 0. Raises CommandError."""
     match = _SPAN.fullmatch(words)
     first, last = (int(match[1]), int(match[2] or 0)) if match else (0, 0)
     if match is None or first == 0 or max(first, last) >= 2**63:
-        hint = "Write for example 5..9, or 5.. for all since then. `raftkv history KEY` shows the revisions"
-        raise CommandError(f"{words!r} are not two revisions", hint, EXIT_BAD_VALUE)
+        hint = "Write for example 5..9, or 5.. for everything since then. `raftkv history KEY` shows the revisions"
+        raise CommandError(f"{words!r} is not a revision range", hint, EXIT_BAD_VALUE)
     return first, last
 
 
@@ -164,7 +164,7 @@ def _last_change(session: Session, key: bytes) -> tuple[int, int]:
     if kv is None:
         changes = changes_of(session.client, key, session.flag("command-timeout"))
         if not changes:
-            raise CommandError("there is no such key, and no revision of it is left")
+            raise CommandError("there is no such key, and it has no history")
         kv = changes[-1].kv
     return max(kv.mod_revision - 1, 1), kv.mod_revision
 

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.commands.requests import delete_request, get_request, put_request
 from raftkv.cli.commands.revision_times import revision_at
-from raftkv.cli.commands.tables.keys import MAX_WITHOUT_QUESTION
+from raftkv.cli.commands.tables.keys import MAX_WITHOUT_PROMPT
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError
 from raftkv.cli.framework.flags import NUMBER
 from raftkv.cli.framework.program import program_name
-from raftkv.cli.framework.stdin import can_ask, is_agreed
+from raftkv.cli.framework.stdin import can_prompt, confirm
 from raftkv.cli.output.stream import Format
 from raftkv.client._methods import COMPACT, DELETE, LOCAL_RANGE, PUT, RANGE
 from raftkv.display.escape import visible
@@ -26,14 +26,14 @@ if TYPE_CHECKING:
     from raftkv.pb import kv_pb2
 
 PAUSE_S: Final = 2.0
-"""Before an interval is deleted by a script, as in etcdctl."""
+"""The delay before a script deletes a range, as in etcdctl."""
 
 
 def get(session: Session) -> None:
     out, args = session.out, session.args
     if args["print-value-only"]:
         if out.form not in (Format.SIMPLE, Format.PRETTY):
-            raise CommandError("--print-value-only is for plain text", "Leave out -o and -w", EXIT_BAD_ARGUMENTS)
+            raise CommandError("--print-value-only needs plain text output", "Omit -o and -w", EXIT_BAD_ARGUMENTS)
         out.shows_values_only = True
     request = get_request(args)
     if args.has("at"):
@@ -50,7 +50,7 @@ def get(session: Session) -> None:
 
 
 def _print_decoded(session: Session, request: rpc_pb2.RangeRequest, response: rpc_pb2.RangeResponse) -> None:
-    """Objects of Kubernetes as text. Other values stay as they are, but for what could control a terminal."""
+    """Print Kubernetes objects as text. Other values are unchanged, except that control characters are escaped."""
     from raftkv.display.kube.objects import stored_object
     from raftkv.display.kube.secrets import Mask
     from raftkv.display.text import readable
@@ -68,7 +68,7 @@ def _print_decoded(session: Session, request: rpc_pb2.RangeRequest, response: rp
         out.json(found)
         return
     if out.form not in (Format.SIMPLE, Format.PRETTY):
-        raise CommandError("--decode is for plain text and -o json", "Leave out -w", EXIT_BAD_ARGUMENTS)
+        raise CommandError("--decode needs plain text or -o json", "Omit -w", EXIT_BAD_ARGUMENTS)
     for kv in response.kvs:
         if not out.shows_values_only:
             out.line(out.data(kv.key))
@@ -120,7 +120,7 @@ def delete(session: Session) -> int:
     out, args = session.out, session.args
     request = delete_request(args)
     if request.range_end and not args["yes"]:
-        if can_ask() and program_name() == "raftkv":  # etcdctl never asks
+        if can_prompt() and program_name() == "raftkv":  # etcdctl never asks
             if not _confirmed(session, request):
                 out.note("Nothing was deleted.")
                 return EXIT_FAILED
@@ -128,7 +128,7 @@ def delete(session: Session) -> int:
             first, last = (visible(each) for each in args.positional)
             sys.stderr.write(
                 f"raftkv: keys from {first!r} to {last!r} will be deleted in {PAUSE_S:g} seconds. "
-                "Interrupt the command to keep them; --range leaves out the pause\n"
+                "Interrupt the command to keep them; --range skips the delay\n"
             )
             time.sleep(PAUSE_S)
     response = session.call(DELETE, request)
@@ -148,11 +148,11 @@ def delete(session: Session) -> int:
 
 def _confirmed(session: Session, request: rpc_pb2.DeleteRangeRequest) -> bool:
     found = session.call(RANGE, rpc_pb2.RangeRequest(key=request.key, range_end=request.range_end, count_only=True))
-    return found.count <= MAX_WITHOUT_QUESTION or is_agreed(f"This deletes {found.count:,} keys. Go on?")
+    return found.count <= MAX_WITHOUT_PROMPT or confirm(f"This deletes {found.count:,} keys. Continue?")
 
 
 def compact(session: Session) -> None:
-    text = session.one_argument("the revision before which history is forgotten")
+    text = session.one_argument("the revision to compact at")
     try:
         revision = NUMBER.parse(text)
     except ValueError:

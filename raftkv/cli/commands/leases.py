@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.cli.commands.requests import lease_id
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, CommandError
 from raftkv.cli.framework.flags import NUMBER
-from raftkv.cli.framework.signals import end_at_interrupt
+from raftkv.cli.framework.signals import exit_on_interrupt
 from raftkv.cli.output.stream import Format
 from raftkv.client import Unavailable
 from raftkv.client._methods import GRANT, KEEP_ALIVE, LEASES, REVOKE, TIME_TO_LIVE
@@ -18,12 +18,12 @@ if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
 
 _RENEWALS: Final = 3
-"""In the time after which a lease would expire."""
-_ID: Final = "the id of the lease"
+"""Renewals per TTL."""
+_ID: Final = "the lease id"
 
 
 def grant(session: Session) -> None:
-    text = session.one_argument("the seconds after which the lease expires")
+    text = session.one_argument("the TTL in seconds")
     try:
         ttl = NUMBER.parse(text)
     except ValueError:
@@ -72,7 +72,7 @@ def list_leases(session: Session) -> None:
 def keep_alive(session: Session) -> None:
     lease = lease_id(session.one_argument(_ID))
     out = session.out
-    end_at_interrupt()
+    exit_on_interrupt()
     expires_at = time.monotonic()
     while True:
         try:

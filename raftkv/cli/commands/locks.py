@@ -20,32 +20,32 @@ if TYPE_CHECKING:
     from raftkv.client import Leadership, Lock
 
 ELECTION_TTL_S: Final = 60
-LOOK_S: Final = 0.2
-"""How often to look whether the lock or the leadership is lost."""
+POLL_S: Final = 0.2
+"""How often to check whether the lock or the leadership was lost."""
 
 
 def lock(session: Session) -> int:
     if not session.arguments:
-        raise CommandError("lock needs a name, and perhaps a command to run", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("lock needs a name, and optionally a command to run", code=EXIT_BAD_ARGUMENTS)
     name, *command = session.arguments
     held = session.client.lock(os.fsencode(name), ttl=session.flag("ttl"))
-    has_it = False
+    is_acquired = False
     try:
         with stoppable():
-            has_it = held.acquire()
+            is_acquired = held.acquire()
             if not command:
                 _print_key(session, held.key)
                 _wait_until_lost(held)
-                raise CommandError("the lock is lost: its lease could not be renewed in time")
+                raise CommandError("the lock was lost: its lease could not be renewed in time")
         return _run(command, held)
     except Stopped:
-        return 0 if has_it else EXIT_FAILED
+        return 0 if is_acquired else EXIT_FAILED
     finally:
         held.release()
 
 
 def _run(command: Sequence[str], held: Lock) -> int:
-    """The exit code of the command. It gets the signals that this process gets."""
+    """The exit code of the command. SIGINT and SIGTERM reach the command instead of stopping this process."""
     variables = {"ETCD_LOCK_KEY": os.fsdecode(held.key), "ETCD_LOCK_REV": str(held.token)}
     try:
         process = subprocess.Popen(command, env=os.environ | variables)
@@ -75,16 +75,16 @@ def _print_key(session: Session, key: bytes) -> None:
 
 def _wait_until_lost(held: Lock | Leadership) -> None:
     while not held.is_lost:
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
 
 
 def elect(session: Session) -> int:
     if len(session.arguments) not in (1, 2):
-        raise CommandError("elect needs the name of an election, and perhaps a value", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("elect needs the name of an election, and optionally a value", code=EXIT_BAD_ARGUMENTS)
     listens = session.flag("listen")
     if listens == (len(session.arguments) == 2):
-        text = "a candidate has a value, and --listen is for watching" if listens else "the value is missing"
-        raise CommandError(text, "Give either a value, to stand for election, or --listen", EXIT_BAD_ARGUMENTS)
+        text = "a value and --listen exclude each other" if listens else "the value is missing"
+        raise CommandError(text, "Give a value to campaign, or --listen to observe", EXIT_BAD_ARGUMENTS)
     election = session.client.election(os.fsencode(session.arguments[0]), ttl=ELECTION_TTL_S)
     if listens:
         try:
@@ -101,7 +101,7 @@ def elect(session: Session) -> int:
             leads = candidate.win()
             _print_key(session, candidate.key)
             _wait_until_lost(candidate)
-            raise CommandError("the leadership is lost: its lease could not be renewed in time")
+            raise CommandError("leadership was lost: its lease could not be renewed in time")
     except Stopped:
         return 0 if leads else EXIT_FAILED
     finally:

@@ -12,7 +12,7 @@ from raftkv.cli.commands.members import member_id
 from raftkv.cli.framework.connection import endpoints_of_member
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError, exit_code, print_error
 from raftkv.cli.framework.session import call
-from raftkv.cli.output.gotext import duration, quoted, yes_or_no
+from raftkv.cli.output.gotext import duration, go_bool, quoted
 from raftkv.cli.output.stream import Format
 from raftkv.client import EtcdError, PermissionDenied
 from raftkv.client._methods import (
@@ -40,19 +40,19 @@ DOWNGRADE: Final = Method(b"/etcdserverpb.Maintenance/Downgrade", rpc_pb2.Downgr
 
 
 def _chosen(session: Session) -> tuple[str, ...]:
-    """The endpoints to ask one by one."""
+    """The endpoints to query individually."""
     if not session.flag("cluster"):
         return session.endpoints
     response = session.call(MEMBER_LIST, rpc_pb2.MemberListRequest(linearizable=True))
     return tuple(url for member in response.members for url in endpoints_of_member(member))
 
 
-def _ask_each(session: Session, what: str, ask: Callable[[str], T]) -> tuple[list[tuple[str, T]], int]:
-    """The answers with their endpoints, and the exit code. Failures are told on stderr."""
+def _query_each(session: Session, what: str, query: Callable[[str], T]) -> tuple[list[tuple[str, T]], int]:
+    """The responses with their endpoints, and the exit code. Failures are reported on stderr."""
     found, code = [], 0
     for endpoint in _chosen(session):
         try:
-            found.append((endpoint, ask(endpoint)))
+            found.append((endpoint, query(endpoint)))
         except EtcdError as failure:
             code = max(code, exit_code(str(failure), EXIT_FAILED))
             print_error(f"{endpoint}: cannot {what}: {described(failure)}", remedy(str(failure)))
@@ -87,21 +87,21 @@ def health(session: Session) -> int:
     from concurrent.futures import ThreadPoolExecutor
 
     endpoints = _chosen(session)
-    clients = [session.client_of(endpoint) for endpoint in endpoints]  # may ask for a password
+    clients = [session.client_of(endpoint) for endpoint in endpoints]  # may prompt for a password
     with ThreadPoolExecutor(max_workers=min(len(endpoints), 16) or 1) as pool:
         found = list(pool.map(_health_of, endpoints, clients))
     _print_health(session, found)
-    sick = [each for each in found if each.error]
-    if not sick:
+    unhealthy = [each for each in found if each.error]
+    if not unhealthy:
         return 0
     session.out.flush()
-    print_error("unhealthy cluster", remedy(sick[0].error))
+    print_error("unhealthy cluster", remedy(unhealthy[0].error))
     return EXIT_FAILED
 
 
 def _health_of(endpoint: str, client: Any) -> Health:
-    """A member is healthy if it can get a key by consensus, and no alarm is raised."""
-    began = time.monotonic()
+    """A member is healthy if it can serve a linearizable read and no alarm is active."""
+    started = time.monotonic()
     error = ""
     try:
         call(client, RANGE, rpc_pb2.RangeRequest(key=b"health"))
@@ -110,7 +110,7 @@ def _health_of(endpoint: str, client: Any) -> Health:
             error = described(rejection)
     except EtcdError as failure:
         error = described(failure)
-    took_s = time.monotonic() - began
+    took_s = time.monotonic() - started
     if not error:
         try:
             alarms = call(client, GET_ALARMS, rpc_pb2.AlarmRequest()).alarms
@@ -130,12 +130,12 @@ def _print_health(session: Session, found: Sequence[Health]) -> None:
     elif out.form is Format.FIELDS:
         for each in found:
             out.line(f'"Endpoint" : {quoted(each.endpoint)}')
-            out.line(f'"Health" : {yes_or_no(not each.error)}')
+            out.line(f'"Health" : {go_bool(not each.error)}')
             out.line(f'"Took" : {duration(each.took_s)}')
             out.line(f'"Error" : {each.error}')
             out.line()
     elif out.form is Format.TABLE:
-        rows = [(each.endpoint, yes_or_no(not each.error), duration(each.took_s), each.error) for each in found]
+        rows = [(each.endpoint, go_bool(not each.error), duration(each.took_s), each.error) for each in found]
         _print_rows(session, ("endpoint", "health", "took", "error"), rows)
     elif out.is_pretty:
         from raftkv.cli.output.pretty import Column, table
@@ -175,10 +175,10 @@ _STATUS_HEADINGS: Final = (
 
 
 def status(session: Session) -> int:
-    def ask(endpoint: str) -> rpc_pb2.StatusResponse:
+    def query(endpoint: str) -> rpc_pb2.StatusResponse:
         return call(session.client_of(endpoint), STATUS, rpc_pb2.StatusRequest())
 
-    found, code = _ask_each(session, "get the status", ask)
+    found, code = _query_each(session, "get the status", query)
     out = session.out
     if out.is_pretty:
         _show_status(found)
@@ -205,14 +205,14 @@ def _status_row(endpoint: str, response: rpc_pb2.StatusResponse) -> tuple[str, .
         size(response.dbSizeInUse),
         f"{unused}%",
         size(response.dbSizeQuota),
-        yes_or_no(response.leader == response.header.member_id),
-        yes_or_no(response.isLearner),
+        go_bool(response.leader == response.header.member_id),
+        go_bool(response.isLearner),
         str(response.raftTerm),
         str(response.raftIndex),
         str(response.raftAppliedIndex),
         ", ".join(response.errors),
         response.downgradeInfo.targetVersion,
-        yes_or_no(response.downgradeInfo.enabled),
+        go_bool(response.downgradeInfo.enabled),
     )
 
 
@@ -225,10 +225,10 @@ def _show_status(found: Iterable[tuple[str, rpc_pb2.StatusResponse]]) -> None:
         Column("TERM", is_number=True),
         Column("INDEX", is_number=True),
         Column("SIZE", is_number=True),
-        Column("ERRORS", "red", may_go=True),
-        Column("VERSION", may_go=True),
-        Column("IN USE", is_number=True, may_go=True),
-        Column("ID", "cyan", may_go=True),
+        Column("ERRORS", "red", is_optional=True),
+        Column("VERSION", is_optional=True),
+        Column("IN USE", is_number=True, is_optional=True),
+        Column("ID", "cyan", is_optional=True),
     )
     rows: list[tuple[str, ...]] = []
     for endpoint, response in found:
@@ -270,10 +270,10 @@ def _print_json(session: Session, name: str, found: Sequence[tuple[str, Any]]) -
 
 
 def hash_kv(session: Session) -> int:
-    def ask(endpoint: str) -> rpc_pb2.HashKVResponse:
+    def query(endpoint: str) -> rpc_pb2.HashKVResponse:
         return call(session.client_of(endpoint), HASH_KV, rpc_pb2.HashKVRequest(revision=session.flag("rev")))
 
-    found, code = _ask_each(session, "get the hash", ask)
+    found, code = _query_each(session, "get the hash", query)
     out = session.out
     if out.form in (Format.JSON, Format.NATIVE_JSON):
         _print_json(session, "HashKV", found)
@@ -322,7 +322,7 @@ def _print_alarms(session: Session, response: rpc_pb2.AlarmResponse) -> None:
 
     def pretty() -> None:
         if not response.alarms:
-            out.note("No alarm is raised.")
+            out.note("There are no active alarms.")
             return
         from raftkv.cli.output.pretty import Column, table
 
@@ -345,17 +345,17 @@ def defragment(session: Session) -> int:
         _defragment_stopped(session)
         return 0
 
-    def ask(endpoint: str) -> float:
-        began = time.monotonic()
+    def query(endpoint: str) -> float:
+        started = time.monotonic()
         call(session.client_of(endpoint), DEFRAGMENT, rpc_pb2.DefragmentRequest())
-        took_s = time.monotonic() - began
+        took_s = time.monotonic() - started
         if session.out.form is not Format.NATIVE_JSON:
             session.out.line(f"Finished defragmenting etcd member[{endpoint}]. took {duration(took_s)}")
-            with suppress(BrokenPipeError):  # the other members need it, too
+            with suppress(BrokenPipeError):  # the remaining members must still be defragmented
                 session.out.flush()
         return took_s
 
-    found, code = _ask_each(session, "defragment", ask)
+    found, code = _query_each(session, "defragment", query)
     if session.out.form is Format.NATIVE_JSON:
         session.out.json([{"endpoint": endpoint, "took_s": took_s} for endpoint, took_s in found])
     return code
@@ -365,20 +365,20 @@ def defragment(session: Session) -> int:
 
 
 def move_leader(session: Session) -> None:
-    target = member_id(session.one_argument("the id of the member that shall lead"))
-    silent: EtcdError | None = None
+    target = member_id(session.one_argument("the id of the new leader"))
+    last_failure: EtcdError | None = None
     for endpoint in session.endpoints:
         client = session.client_of(endpoint)
         try:
             response = call(client, STATUS, rpc_pb2.StatusRequest())
         except EtcdError as failure:
-            silent = failure
+            last_failure = failure
             continue
         if response.leader == response.header.member_id:
             break
     else:
-        if silent is not None:
-            raise silent
+        if last_failure is not None:
+            raise last_failure
         hint = "Name all members in --endpoints"
         raise CommandError("none of these members is the leader", hint, EXIT_BAD_ARGUMENTS)
     moved = call(client, MOVE_LEADER, rpc_pb2.MoveLeaderRequest(targetID=target))
@@ -400,7 +400,7 @@ def cancel_downgrade(session: Session) -> None:
 
 
 def _version(session: Session) -> str:
-    version = session.one_argument("the version to go back to, such as 3.6")
+    version = session.one_argument("the target version, such as 3.6")
     if not version:
         raise CommandError("the version is empty", "Write for example 3.6", EXIT_BAD_ARGUMENTS)
     return version

@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError, failing_on_closed_output
-from raftkv.cli.framework.stdin import can_ask, is_agreed
+from raftkv.cli.framework.stdin import can_prompt, confirm
 from raftkv.cli.output.native_json import hex_id
 from raftkv.cli.output.stream import Format
 from raftkv.cli.status.caller import caller_of
@@ -93,10 +93,10 @@ def _is_confirmed(session: Session, plan: Plan) -> bool:
     """Replacing a member that is up needs confirmation. Raises CommandError if there is no terminal to prompt on."""
     if plan.old is None or not is_up(plan.old) or session.flag("yes"):
         return True
-    if not can_ask():
+    if not can_prompt():
         hint = "Add --yes to replace it anyway. Until the new member votes, the cluster tolerates fewer failures"
         raise CommandError(f"{plan.old.name} is not lost: it is up", hint)
-    return is_agreed(f"{plan.old.name} is not lost: it is up. Replace it anyway?")
+    return confirm(f"{plan.old.name} is not lost: it is up. Replace it anyway?")
 
 
 def _explain(plan: Plan, how_to_start: str, notify: Callable[[str], None]) -> None:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.cli.commands.requests import is_serializable
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError
-from raftkv.cli.output.gotext import quoted, yes_or_no
+from raftkv.cli.output.gotext import go_bool, quoted
 from raftkv.cli.output.stream import Format
 from raftkv.client._methods import (
     LOCAL_MEMBER_LIST,
@@ -27,9 +27,9 @@ HEADINGS: Final = ("ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Lea
 def list_members(session: Session) -> None:
     session.no_arguments()
     out = session.out
-    alone = is_serializable(session.args)
-    request = rpc_pb2.MemberListRequest(linearizable=not alone)
-    response = session.call(LOCAL_MEMBER_LIST if alone else MEMBER_LIST, request)
+    is_local = is_serializable(session.args)
+    request = rpc_pb2.MemberListRequest(linearizable=not is_local)
+    response = session.call(LOCAL_MEMBER_LIST if is_local else MEMBER_LIST, request)
     rows = [_row(member) for member in response.members]
     if out.form is Format.TABLE:
         from raftkv.cli.output.gotable import table_lines
@@ -46,7 +46,7 @@ def _row(member: rpc_pb2.Member) -> tuple[str, ...]:
         member.name,
         ",".join(member.peerURLs),
         ",".join(member.clientURLs),
-        yes_or_no(member.isLearner),
+        go_bool(member.isLearner),
     )
 
 
@@ -69,7 +69,7 @@ def _show(response: Any) -> None:
         Column("NAME", "bold"),
         Column("ROLE"),
         Column("CLIENTS"),
-        Column("PEERS", may_go=True),
+        Column("PEERS", is_optional=True),
     )
     rows = []
     for member in response.members:
@@ -127,7 +127,7 @@ def _say(session: Session, response: Any, *lines: str) -> None:
 
 
 def _id(session: Session) -> int:
-    return member_id(session.one_argument("the id of the member"))
+    return member_id(session.one_argument("the member id"))
 
 
 def member_id(text: str) -> int:
@@ -138,7 +138,7 @@ def member_id(text: str) -> int:
         number = -1
     if not 0 <= number < 2**64:
         hint = "Ids are hexadecimal, as in `raftkv member list`"
-        raise CommandError(f"{text!r} is not the id of a member", hint, EXIT_BAD_ARGUMENTS)
+        raise CommandError(f"{text!r} is not a member id", hint, EXIT_BAD_ARGUMENTS)
     return number
 
 

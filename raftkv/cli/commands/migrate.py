@@ -1,4 +1,4 @@
-"""`raftkv import`: its command line. `raftkv.tools.migrate` does the work."""
+"""`raftkv import`. `raftkv.tools.migrate` does the work."""
 
 from __future__ import annotations
 

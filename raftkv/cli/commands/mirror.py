@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.commands.other_cluster import new_prefix_of, other_client_arguments
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError, failing_on_closed_output
-from raftkv.cli.framework.signals import end_at_interrupt, failing_together, start_beside
+from raftkv.cli.framework.signals import exit_on_interrupt, propagating_thread_errors, start_thread
 from raftkv.client import Client, Op
 
 if TYPE_CHECKING:
@@ -18,29 +18,28 @@ if TYPE_CHECKING:
     from raftkv.client import Event
 
 REPORT_S: Final = 30.0
-"""How often the number of copied changes is printed, as by etcdctl."""
+"""How often the number of copied changes is printed, as in etcdctl."""
 MAX_BYTES: Final = 1 << 20
-"""Keys and values in a transaction of the first copy. Members take 1.5 MiB by default. A larger value goes alone."""
+"""Keys and values per transaction of the initial copy; members accept 1.5 MiB by default. A larger value is sent
+alone."""
 
 
 def make_mirror(session: Session) -> None:
-    """Goes on until it fails or is interrupted."""
+    """Runs until it fails or is interrupted."""
     target = session.one_argument("the address of the cluster to copy to")
     prefix = os.fsencode(session.flag("prefix"))
     new_prefix = new_prefix_of(session)
-    end_at_interrupt()
+    exit_on_interrupt()
     with (
-        failing_on_closed_output(
-            "Start it again: it copies all keys anew. A key that is deleted meanwhile stays in the copy"
-        ),
-        failing_together(),
+        failing_on_closed_output("A restart copies all keys again. A key that is deleted meanwhile stays in the copy"),
+        propagating_thread_errors(),
         _destination(session, target) as destination,
     ):
         copy = _Copy(destination, prefix, new_prefix, max(session.flag("max-txn-ops"), 1))
-        start_beside(copy.report, session)
+        start_thread(copy.report, session)
         revision = session.flag("rev")
         if revision <= 1:
-            revision = copy.store(session.client) + 1
+            revision = copy.copy_existing(session.client) + 1
         copy.follow(session.client, revision)
 
 
@@ -58,8 +57,8 @@ class _Copy:
             session.out.line(str(self._copied))
             session.out.flush()
 
-    def store(self, source: Client) -> int:
-        """Copy what is there now. Returns the revision of it."""
+    def copy_existing(self, source: Client) -> int:
+        """Copy the current keys, and return their revision."""
         revision = size_bytes = 0
         puts: list[Op] = []
         for page in source.pages(prefix=self._prefix):
@@ -67,18 +66,18 @@ class _Copy:
             for kv in page:
                 size_bytes += len(kv.key) + len(kv.value)
                 if size_bytes > MAX_BYTES:
-                    self._do(puts)
+                    self._commit(puts)
                     puts, size_bytes = [], len(kv.key) + len(kv.value)
                 puts.append(Op.put(self._new_key(kv.key), kv.value))
-        self._do(puts)
+        self._commit(puts)
         return revision
 
     def follow(self, source: Client, revision: int) -> None:
-        """Copy all changes from this revision on. What changed together there changes together here."""
+        """Copy all changes from this revision on. Each revision becomes one transaction, unless it is too large."""
         with source.watch(prefix=self._prefix, revision=revision) as changes:
             while (response := changes.next_answer()) is not None:
                 for _revision, events in groupby(response.events, key=lambda event: event.revision):
-                    self._do([self._operation(event) for event in events])
+                    self._commit([self._operation(event) for event in events])
 
     def _operation(self, event: Event) -> Op:
         key = self._new_key(event.key)
@@ -87,7 +86,7 @@ class _Copy:
     def _new_key(self, key: bytes) -> bytes:
         return self._new_prefix + key[len(self._prefix) :]
 
-    def _do(self, operations: Sequence[Op]) -> None:
+    def _commit(self, operations: Sequence[Op]) -> None:
         for start in range(0, len(operations), self._max_operations):
             part = operations[start : start + self._max_operations]
             self._destination.txn().then(*part).commit()

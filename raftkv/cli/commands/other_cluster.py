@@ -1,4 +1,4 @@
-"""The flags of commands that work with two clusters, and the way from them to a client of the second one."""
+"""Builds the client for the second cluster of `import` and `make-mirror` from their flags."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 def other_client_arguments(
     session: Session, side: str, addresses: Sequence[str], password: str | None, *, verify: bool = True
 ) -> dict[str, Any]:
-    """What Client and AsyncClient take. `side`: how the flags of the cluster begin. Raises CommandError."""
+    """The keyword arguments of Client and AsyncClient. `side`: the prefix of the flags. Raises CommandError."""
     user = session.flag(f"{side}-user") or None
     if user and password is None:
         user, colon, password = user.partition(":")
@@ -35,7 +35,7 @@ def other_client_arguments(
 
 
 def new_prefix_of(session: Session) -> bytes:
-    """What --prefix becomes in the copy. Raises CommandError."""
+    """The prefix that replaces --prefix at the destination. Raises CommandError."""
     new_prefix = os.fsencode(session.flag("dest-prefix"))
     if not session.flag("no-dest-prefix"):
         return new_prefix or os.fsencode(session.flag("prefix"))

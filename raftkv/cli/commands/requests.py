@@ -1,4 +1,4 @@
-"""Requests of `get`, `put` and `del`, made of their flags and arguments. `txn` reads the same words from its input."""
+"""Builds the requests of `get`, `put` and `del` from their arguments. `txn` reads the same syntax from stdin."""
 
 from __future__ import annotations
 
@@ -87,10 +87,10 @@ def put_request(args: ParsedArgs, reads_stdin: bool = False) -> rpc_pb2.PutReque
 
 def _from_stdin() -> bytes:
     if sys.stdin.isatty():
-        sys.stderr.write("Type the value; end it with Ctrl-D at the beginning of a line.\n")
+        sys.stderr.write("Type the value; finish with Ctrl-D at the start of a line.\n")
     value = read_all()
     if not value:
-        raise CommandError("put needs a value", "Write it behind the key, or send it to stdin", EXIT_BAD_ARGUMENTS)
+        raise CommandError("put needs a value", "Write it after the key, or send it to stdin", EXIT_BAD_ARGUMENTS)
     return value
 
 
@@ -104,7 +104,7 @@ def interval(args: ParsedArgs, command: str) -> tuple[bytes, bytes]:
     """`key` and `range_end` of a request. Raises CommandError."""
     words = [os.fsencode(each) for each in args.positional]
     if not words or len(words) > 2:
-        raise CommandError(f"{command} needs a key, or the two ends of an interval", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError(f"{command} needs a key, or the start and end of a range", code=EXIT_BAD_ARGUMENTS)
     is_prefix, is_open = args["prefix"], args["from-key"]
     if is_prefix and is_open:
         raise _contradiction("--prefix", "--from-key")
@@ -127,7 +127,9 @@ def lease_id(text: str) -> int:
     except ValueError:
         number = None
     if number is None or not -(2**63) <= number < 2**63:
-        raise CommandError(f"{text!r} is not the id of a lease", "Ids are hexadecimal, as in `raftkv lease list`", 128)
+        raise CommandError(
+            f"{text!r} is not a lease id", "Ids are hexadecimal, as in `raftkv lease list`", EXIT_BAD_ARGUMENTS
+        )
     return number
 
 
@@ -136,4 +138,4 @@ def _contradiction(one: str, other: str) -> CommandError:
 
 
 def _no_such_value(flag: str, value: str, known: str) -> CommandError:
-    return CommandError(f"--{flag}={value}: there is no such value", f"Choose {known}", EXIT_BAD_VALUE)
+    return CommandError(f"--{flag}={value}: unknown value", f"Choose {known}", EXIT_BAD_VALUE)

@@ -1,4 +1,4 @@
-"""`raftkv top`: what clients ask of the cluster now, by prefix and by client."""
+"""`raftkv top`: current request rates, by prefix and by client."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ from raftkv.tools.remedies import described
 if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
 
-ETCD: Final = "Only changes are shown: etcd and earlier raftkv do not say who asks, and for what."
-LONGEST_S: Final = 60.0
-SHORTEST_S: Final = 0.1
-DEEPEST: Final = 1000
-SPARE_S: Final = 5.0
-"""An answer may come so much later than the end of its interval."""
+ETCD: Final = "Only changes are shown: etcd and older raftkv do not report requests."
+MAX_INTERVAL_S: Final = 60.0
+MIN_INTERVAL_S: Final = 0.1
+MAX_DEPTH: Final = 1000
+GRACE_S: Final = 5.0
+"""How long after the end of its interval a response may arrive."""
 _REQUESTS: Final = REQUESTS._replace(repeatable=False)
-"""One attempt with all the time. An interval may be longer than the part of one endpoint, and a member that is down
-would be asked for until the time is over."""
+"""One attempt with the full timeout. The interval may be longer than one endpoint's share of it, and a request for a
+member that is down would be retried until the timeout."""
 
 
 class Row(NamedTuple):
@@ -58,10 +58,12 @@ class Measured(NamedTuple):
 def top(session: Session) -> None:
     session.no_arguments()
     seconds, depth, limit, count = (session.flag(name) for name in ("interval", "depth", "limit", "count"))
-    if not SHORTEST_S <= seconds <= LONGEST_S:
-        raise CommandError(f"--interval must be between {SHORTEST_S:g}s and {LONGEST_S:g}s", code=EXIT_BAD_VALUE)
-    if not 1 <= depth <= DEEPEST:
-        raise CommandError(f"--depth={depth} must be between 1 and {DEEPEST}", code=EXIT_BAD_VALUE)
+    if not MIN_INTERVAL_S <= seconds <= MAX_INTERVAL_S:
+        raise CommandError(
+            f"--interval must be between {MIN_INTERVAL_S:g}s and {MAX_INTERVAL_S:g}s", code=EXIT_BAD_VALUE
+        )
+    if not 1 <= depth <= MAX_DEPTH:
+        raise CommandError(f"--depth={depth} must be between 1 and {MAX_DEPTH}", code=EXIT_BAD_VALUE)
     if limit < 1 or count < 0:
         raise CommandError("--limit must be at least 1, and --count at least 0", code=EXIT_BAD_VALUE)
     out = session.out
@@ -81,14 +83,14 @@ def top(session: Session) -> None:
             pass
 
 
-# --- asking -----------------------------------------------------------------------------------------------------------
+# --- measuring --------------------------------------------------------------------------------------------------------
 
 
 def _measure(session: Session, seconds: float, depth: int) -> Iterator[Measured]:
-    """For ever. Raises EtcdError."""
+    """Yields measurements indefinitely. Raises EtcdError."""
     try:
         while True:
-            yield _ask_members(session, seconds, depth)
+            yield _query_members(session, seconds, depth)
     except EtcdError as failure:
         if failure.code is not Code.UNIMPLEMENTED:
             raise
@@ -96,25 +98,25 @@ def _measure(session: Session, seconds: float, depth: int) -> Iterator[Measured]
     yield from _watch_changes(session, seconds, depth)
 
 
-def _ask_members(session: Session, seconds: float, depth: int, *, is_last: bool = False) -> Measured:
-    """A member counts only its own clients. Those that do not answer are named on stderr. `is_last`: no further try."""
-    client = session.client.with_timeout(seconds + SPARE_S)
+def _query_members(session: Session, seconds: float, depth: int, *, is_last: bool = False) -> Measured:
+    """A member counts only its own clients. Failures go to stderr. `is_last`: do not retry."""
+    client = session.client.with_timeout(seconds + GRACE_S)
     members = call(client, MEMBER_LIST, rpc_pb2.MemberListRequest()).members
 
-    come: SimpleQueue[tuple[int, inspect_pb2.RequestsResponse | Exception]] = SimpleQueue()
+    results: SimpleQueue[tuple[int, inspect_pb2.RequestsResponse | Exception]] = SimpleQueue()
 
-    def ask(member_id: int) -> None:
+    def query(member_id: int) -> None:
         request = inspect_pb2.RequestsRequest(seconds=seconds, depth=depth, member_id=member_id)
         try:
-            come.put((member_id, call(client, _REQUESTS, request)))
+            results.put((member_id, call(client, _REQUESTS, request)))
         except OutcomeUnknown as failure:
-            come.put((member_id, Unavailable(failure.text, failure.code)))  # nothing was to be written
-        except Exception as failure:  # whatever it is: the main thread waits for each answer
-            come.put((member_id, failure))
+            results.put((member_id, Unavailable(failure.text, failure.code)))  # the request changes nothing
+        except Exception as failure:  # any exception: the main thread waits for one result per member
+            results.put((member_id, failure))
 
-    for member in members:  # without a pool, which would wait for all answers after Ctrl-C too
-        Thread(target=ask, args=(member.ID,), daemon=True).start()
-    by_id = dict(come.get() for _ in members)
+    for member in members:  # not a pool, which would wait for all responses even after Ctrl-C
+        Thread(target=query, args=(member.ID,), daemon=True).start()
+    by_id = dict(results.get() for _ in members)
     found = [(member, by_id[member.ID]) for member in members]
     for _, response in found:
         if isinstance(response, PermissionDenied) or not isinstance(response, EtcdError | inspect_pb2.RequestsResponse):
@@ -123,19 +125,19 @@ def _ask_members(session: Session, seconds: float, depth: int, *, is_last: bool 
     failures = [(member, response) for member, response in found if isinstance(response, EtcdError)]
     if not responses:
         if isinstance(failures[0][1], Unavailable) and not is_last:
-            return _ask_members(session, seconds, depth, is_last=True)  # the member that passed it on has ended
+            return _query_members(session, seconds, depth, is_last=True)  # the relaying member has stopped
         raise failures[0][1]
     for member, failure in failures:
         sys.stderr.write(
             f"raftkv: the clients of {member.name or f'{member.ID:x}'} are missing: {described(failure)}\n"
         )
     prefixes = _summed((each.prefix, each, 0) for response in responses for each in response.prefixes)
-    clients = _summed((_who(each), each, each.others) for response in responses for each in response.clients)
+    clients = _summed((_client_name(each), each, each.others) for response in responses for each in response.clients)
     return Measured(max(each.seconds for each in responses), prefixes, clients)
 
 
 def _summed(rows: Iterator[tuple[bytes, Any, int]]) -> list[Row]:
-    """Those with most requests first."""
+    """Sums by name, busiest first."""
     sums: dict[bytes, list[int]] = {}
     for name, each, others in rows:
         counts = sums.setdefault(name, [0] * 5)
@@ -148,7 +150,7 @@ def _total(row: Row) -> int:
     return row.writes + (row.reads or 0) + row.others
 
 
-def _who(client: inspect_pb2.ClientRequests) -> bytes:
+def _client_name(client: inspect_pb2.ClientRequests) -> bytes:
     name, address = client.user or client.certificate, client.address or "unix"
     more = f", {client.connections} connections" if client.connections > 1 else ""
     return (f"{name} ({address}{more})" if name else f"{address}{more}").encode()
@@ -162,15 +164,15 @@ def _watch_changes(session: Session, seconds: float, depth: int) -> Iterator[Mea
     with session.client.watch(prefix="") as changes:
         while True:
             counts: dict[bytes, list[int]] = {}
-            began = time.monotonic()
-            while (left_s := began + seconds - time.monotonic()) > 0:
+            started = time.monotonic()
+            while (left_s := started + seconds - time.monotonic()) > 0:
                 response = changes.next_answer(left_s)
                 for event in response.events if response is not None else ():
                     count = counts.setdefault(prefix_of(event.key, 0, depth), [0, 0])
                     count[0] += 1
                     count[1] += len(event.key) + len(event.value)
             rows = [Row(name, writes, None, written, None) for name, (writes, written) in counts.items()]
-            yield Measured(time.monotonic() - began, sorted(rows, key=lambda row: (-row.writes, row.name)), None)
+            yield Measured(time.monotonic() - started, sorted(rows, key=lambda row: (-row.writes, row.name)), None)
 
 
 # --- output -----------------------------------------------------------------------------------------------------------
@@ -198,7 +200,7 @@ def _lines(measured: Measured, limit: int) -> Iterator[str]:
 
 
 def _cells(row: Row, seconds: float, separator: str, show_bytes: Callable[[float], str]) -> tuple[str, ...]:
-    """A second. `separator`: of thousands."""
+    """Rates per second. `separator`: the thousands separator."""
 
     def show_count(value: float) -> str:
         return f"{value:{separator}.0f}" if value >= 10 or not value else f"{value:.1f}"
@@ -220,17 +222,18 @@ def _show(measured: Iterator[Measured], limit: int) -> None:
 
     from raftkv.cli.output.pretty import Column, console, table
 
-    sheet = console()  # that of Live adds its own control sequences
+    offscreen = console()  # Live's console would add its own control sequences
     numbers = [
-        Column(name, is_number=True, may_go=at > 1) for at, name in enumerate(("WRITES/S", "READS/S", "IN/S", "OUT/S"))
+        Column(name, is_number=True, is_optional=at > 1)
+        for at, name in enumerate(("WRITES/S", "READS/S", "IN/S", "OUT/S"))
     ]
 
     def tables(each: Measured) -> str:
-        with sheet.capture() as captured:
+        with offscreen.capture() as captured:
             for title, rows in (("PREFIX", each.prefixes), ("CLIENT", each.clients)):
                 if rows is not None:
-                    table([*numbers, Column(title, "bold")], _pretty_rows(rows, limit, each.seconds), sheet)
-                    sheet.print()
+                    table([*numbers, Column(title, "bold")], _pretty_rows(rows, limit, each.seconds), offscreen)
+                    offscreen.print()
         return captured.get()
 
     with Live(Text("counting ..."), console=console(), auto_refresh=False, vertical_overflow="crop") as live:

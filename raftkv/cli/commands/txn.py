@@ -21,7 +21,7 @@ T = TypeVar("T")
 def txn(session: Session) -> None:
     session.no_arguments()
     out = session.out
-    # On a terminal the same lines say what is expected, but they must not become a part of the output.
+    # A terminal gets the same prompts without -i, but on stderr.
     say = out.line if session.flag("interactive") else out.note
     say("compares:")
     compare = _read(comparison)
@@ -42,9 +42,7 @@ def _read(parse: Callable[[str], T]) -> list[T]:
         line = read_line()
         if not line.endswith(b"\n"):
             text = "the input ends too early"
-            hint = (
-                "Write three lists: comparisons, operations if all hold, operations otherwise. An empty line ends each"
-            )
+            hint = "Write three lists: comparisons, success operations, failure operations. End each with an empty line"
             raise CommandError(text, hint, EXIT_BAD_INPUT)
         stripped = line.decode(errors="surrogateescape").strip()
         if not stripped:

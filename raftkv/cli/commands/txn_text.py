@@ -16,7 +16,7 @@ from raftkv.pb import rpc_pb2
 
 _QUOTED: Final = r'"(?:[^"\\]|\\.)*"'
 _SPACE: Final = r"\t\n\f\r "
-"""What ends a word. For Python \\s has more, such as the no-break space."""
+"""Go's word separators. Python's \\s matches more, such as the no-break space."""
 _WORDS: Final = re.compile(rf"""{_QUOTED}|'[^']*'|[^'"{_SPACE}][^{_SPACE}]*[^'"{_SPACE}]?""")
 _TEXT: Final = rf"{_QUOTED}|`[^`]*`"
 _COMPARISON: Final = re.compile(rf"(\w+)\(\s*({_TEXT})\s*\)\s*(\S+?)\s*({_TEXT}|\d+)")
@@ -48,7 +48,7 @@ def comparison(line: str) -> rpc_pb2.Compare:
     """Raises CommandError."""
     match = _COMPARISON.fullmatch(line)
     if match is None or match[3] not in _RESULTS:
-        raise CommandError(f"this is no comparison: {line}", _EXAMPLE, EXIT_BAD_INPUT)
+        raise CommandError(f"invalid comparison: {line}", _EXAMPLE, EXIT_BAD_INPUT)
     target, operand = match[1], unquoted(match[4])
     result = rpc_pb2.Compare(key=unquoted(match[2]), result=_RESULTS[match[3]])
     if target in ("val", "value"):
@@ -56,7 +56,7 @@ def comparison(line: str) -> rpc_pb2.Compare:
         result.value = operand
     elif target == "lease":
         result.target = rpc_pb2.Compare.LEASE
-        with _explained(line):
+        with _in_line(line):
             result.lease = lease_id(operand.decode(errors="replace"))
     elif target in _NUMBERS:
         name, result.target = _NUMBERS[target]
@@ -73,8 +73,8 @@ def operation(line: str) -> rpc_pb2.RequestOp:
     """Raises CommandError."""
     name, *argv = words_of(line) or [line]
     if name not in _FLAGS:
-        raise CommandError(f"{name!r} is no operation of a transaction", "Write get, put or del", EXIT_BAD_INPUT)
-    with _explained(line):
+        raise CommandError(f"{name!r} is not a transaction operation", "Write get, put or del", EXIT_BAD_INPUT)
+    with _in_line(line):
         args = read(argv, _FLAGS[name], name)
         if name == "get":
             return rpc_pb2.RequestOp(request_range=get_request(args))
@@ -84,8 +84,8 @@ def operation(line: str) -> rpc_pb2.RequestOp:
 
 
 @contextmanager
-def _explained(line: str) -> Iterator[None]:
-    """The same flags and values may stand in a command. There they end it with another exit code."""
+def _in_line(line: str) -> Iterator[None]:
+    """Add the line to an error. The same error has a different exit code here than on the command line."""
     try:
         yield
     except CommandError as error:
@@ -125,4 +125,4 @@ def _unescaped(match: re.Match[bytes]) -> bytes:
             return bytes((int(code, 8),))
     except (ValueError, OverflowError):  # digits are missing, or there is no such character or byte
         pass
-    raise CommandError(f"\\{code.decode(errors='replace')} means nothing in double quotes", code=EXIT_BAD_INPUT)
+    raise CommandError(f"\\{code.decode(errors='replace')} is not a valid escape sequence", code=EXIT_BAD_INPUT)

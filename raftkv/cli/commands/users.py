@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from raftkv.cli.framework.connection import ask_password
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError
 from raftkv.cli.framework.stdin import read_line
-from raftkv.cli.output.gotext import yes_or_no
+from raftkv.cli.output.gotext import go_bool
 from raftkv.cli.output.stream import Format
 from raftkv.client import EtcdError
 from raftkv.client._interval import TO_THE_END, after_prefix
@@ -47,7 +47,7 @@ _ROOT_HAS_NO_ROLE: Final = "etcdserver: root user does not have root role"
 
 
 def enable(session: Session) -> None:
-    """The user root gets the role root if it does not have it."""
+    """Grants the root role to the user root if necessary."""
     session.no_arguments()
     try:
         response = session.call(AUTH_ENABLE, rpc_pb2.AuthEnableRequest())
@@ -77,7 +77,7 @@ def auth_status(session: Session) -> None:
     session.no_arguments()
     out = session.out
     response = session.call(AUTH_STATUS, rpc_pb2.AuthStatusRequest())
-    lines = (f"Authentication Status: {yes_or_no(response.enabled)}", f"AuthRevision: {response.authRevision}")
+    lines = (f"Authentication Status: {go_bool(response.enabled)}", f"AuthRevision: {response.authRevision}")
     out.response(response, lambda: out.lines(lines))
 
 
@@ -107,7 +107,7 @@ def change_password(session: Session) -> None:
 
 
 def _new_password(session: Session, name: str) -> str:
-    """Asked for twice on a terminal; with --interactive=false the first word of stdin."""
+    """Prompts twice on a terminal. With --interactive=false, reads the first word of stdin."""
     if not session.flag("interactive"):
         return (os.fsdecode(read_line()).split() or [""])[0]
     password = ask_password(f"Password of {name}: ", _FROM_STDIN)
@@ -149,20 +149,20 @@ def list_users(session: Session) -> None:
 
 
 def grant_role(session: Session) -> None:
-    user, role = _two(session)
+    user, role = _user_and_role(session)
     response = session.call(USER_GRANT_ROLE, rpc_pb2.AuthUserGrantRoleRequest(user=user, role=role))
     _say(session, response, f"Role {role} is granted to user {user}")
 
 
 def revoke_role(session: Session) -> None:
-    user, role = _two(session)
+    user, role = _user_and_role(session)
     response = session.call(USER_REVOKE_ROLE, rpc_pb2.AuthUserRevokeRoleRequest(name=user, role=role))
     _say(session, response, f"Role {role} is revoked from user {user}")
 
 
-def _two(session: Session) -> tuple[str, str]:
+def _user_and_role(session: Session) -> tuple[str, str]:
     if len(session.arguments) != 2:
-        raise CommandError("the name of a user and of a role are needed", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("expected a user name and a role name", code=EXIT_BAD_ARGUMENTS)
     return session.arguments[0], session.arguments[1]
 
 
@@ -218,11 +218,11 @@ def _interval(key: bytes, end: bytes) -> bytes:
 
 def grant_permission(session: Session) -> None:
     if len(session.arguments) not in (3, 4):
-        text = "a role, a kind of permission and a key are needed"
+        text = "expected a role, a permission type and a key"
         raise CommandError(text, "Write for example: role grant-permission NAME read KEY", EXIT_BAD_ARGUMENTS)
     role, kind = session.arguments[:2]
     if kind.upper() not in _PERMISSIONS:
-        raise CommandError(f"{kind!r} is no permission", "Choose read, write or readwrite", EXIT_BAD_ARGUMENTS)
+        raise CommandError(f"{kind!r} is not a permission type", "Choose read, write or readwrite", EXIT_BAD_ARGUMENTS)
     key, end = _permission_interval(session, session.arguments[2:])
     permission = auth_pb2.Permission(permType=auth_pb2.Permission.Type.Value(kind.upper()), key=key, range_end=end)
     response = session.call(ROLE_GRANT, rpc_pb2.AuthRoleGrantPermissionRequest(name=role, perm=permission))
@@ -231,7 +231,7 @@ def grant_permission(session: Session) -> None:
 
 def revoke_permission(session: Session) -> None:
     if len(session.arguments) not in (2, 3):
-        raise CommandError("a role and a key are needed", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("expected a role and a key", code=EXIT_BAD_ARGUMENTS)
     role = session.arguments[0]
     key, end = _permission_interval(session, session.arguments[1:])
     response = session.call(ROLE_REVOKE, rpc_pb2.AuthRoleRevokePermissionRequest(role=role, key=key, range_end=end))

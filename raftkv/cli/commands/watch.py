@@ -19,7 +19,7 @@ from raftkv.cli.framework.failures import (
     print_error,
 )
 from raftkv.cli.framework.flags import ParsedArgs, by_name, read
-from raftkv.cli.framework.signals import end_at_interrupt, failing_together, start_beside
+from raftkv.cli.framework.signals import exit_on_interrupt, propagating_thread_errors, start_thread
 from raftkv.cli.framework.stdin import read_line
 from raftkv.cli.output.gotext import quoted
 from raftkv.cli.output.stream import Format
@@ -32,28 +32,28 @@ if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
     from raftkv.client import Event, Watch, WatchAnswer
 
-LOOK_S: Final = 0.2
-"""How soon a watch notices that `progress` was typed."""
-_NO_KEY: Final = "watch needs a key, or the two ends of an interval"
+POLL_S: Final = 0.2
+"""The polling interval of an interactive watch, so that it notices a `progress` request."""
+_NO_KEY: Final = "watch needs a key, or the start and end of a range"
 
 
-class Wanted(NamedTuple):
+class WatchSpec(NamedTuple):
     key: bytes
     range_end: bytes
     command: tuple[str, ...]
-    """To run for each change."""
+    """The command to run for each event."""
 
 
 def watch(session: Session) -> None:
-    end_at_interrupt()
+    exit_on_interrupt()
     if session.flag("interactive"):
-        with failing_together():
+        with propagating_thread_errors():
             _interactive(session)
-    wanted = _wanted(session.args)
-    _follow(session, session.args, wanted, _begun(session, session.args, wanted))
+    spec = _spec_of(session.args)
+    _follow(session, session.args, spec, _start_watch(session, session.args, spec))
 
 
-def _wanted(args: ParsedArgs) -> Wanted:
+def _spec_of(args: ParsedArgs) -> WatchSpec:
     """Raises CommandError. ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END may name what to watch."""
     words, command = args.positional, args.positional[:0]
     if args.dashes_at is not None:
@@ -65,7 +65,7 @@ def _wanted(args: ParsedArgs) -> Wanted:
         raise CommandError("ETCDCTL_WATCH_RANGE_END is set without ETCDCTL_WATCH_KEY", code=EXIT_BAD_ARGUMENTS)
     if key and words:
         text = f"the key {words[0]!r} is given, and ETCDCTL_WATCH_KEY names another one"
-        raise CommandError(text, "Leave one of them out", EXIT_BAD_ARGUMENTS)
+        raise CommandError(text, "Omit one of them", EXIT_BAD_ARGUMENTS)
     words = words or ((key, end) if end else (key,) if key else ())
     if not words or len(words) > 2:
         raise CommandError(_NO_KEY, code=EXIT_BAD_ARGUMENTS)
@@ -73,44 +73,43 @@ def _wanted(args: ParsedArgs) -> Wanted:
     if len(words) == 2:
         if args["prefix"]:
             raise CommandError("--prefix takes one key, and two are given", code=EXIT_BAD_ARGUMENTS)
-        return Wanted(first, os.fsencode(words[1]), command)
+        return WatchSpec(first, os.fsencode(words[1]), command)
     if args["prefix"]:
-        return Wanted(first or TO_THE_END, after_prefix(first), command)
-    return Wanted(first, b"", command)
+        return WatchSpec(first or TO_THE_END, after_prefix(first), command)
+    return WatchSpec(first, b"", command)
 
 
-def _begun(session: Session, args: ParsedArgs, wanted: Wanted) -> Watch:
-    """Raises CommandError if the server refuses the watch, and Unavailable."""
+def _start_watch(session: Session, args: ParsedArgs, spec: WatchSpec) -> Watch:
+    """Raises CommandError if the server rejects the watch, and Unavailable."""
     revision, previous = args["rev"], args["prev-kv"]
-    if wanted.range_end:
-        changes = session.client.watch(start=wanted.key, end=wanted.range_end, revision=revision, previous=previous)
+    if spec.range_end:
+        changes = session.client.watch(start=spec.key, end=spec.range_end, revision=revision, previous=previous)
     else:
-        changes = session.client.watch(wanted.key, revision=revision, previous=previous)
+        changes = session.client.watch(spec.key, revision=revision, previous=previous)
     try:
         return changes.__enter__()
     except Refused as rejection:
-        raise _ended(rejection) from rejection
+        raise _canceled(rejection) from rejection
 
 
-def _ended(failure: EtcdError) -> CommandError:
+def _canceled(failure: EtcdError) -> CommandError:
     text = described(failure)
-    return CommandError(f"the server has ended the watch: {text}", remedy(text), exit_code(text, EXIT_WATCH_CANCELED))
+    return CommandError(f"the server canceled the watch: {text}", remedy(text), exit_code(text, EXIT_WATCH_CANCELED))
 
 
-def _follow(session: Session, args: ParsedArgs, wanted: Wanted, changes: Watch, is_asked: bool = False) -> None:
-    """Print changes for ever. `is_asked`: progress may be asked for meanwhile. Raises CommandError if the server has
-    ended the watch."""
+def _follow(session: Session, args: ParsedArgs, spec: WatchSpec, changes: Watch, is_interactive: bool = False) -> None:
+    """Print events until the server cancels the watch, which raises CommandError."""
     try:
         while True:
-            response = changes.next_answer(LOOK_S if is_asked else None)
+            response = changes.next_answer(POLL_S if is_interactive else None)
             if response is None:
                 continue
-            if response.events or is_asked or args["progress-notify"]:
+            if response.events or is_interactive or args["progress-notify"]:
                 _print(session, response)
             for event in response.events:
-                _run(wanted.command, event, response.revision)
+                _run(spec.command, event, response.revision)
     except EtcdError as failure:
-        raise _ended(failure) from failure
+        raise _canceled(failure) from failure
     finally:
         changes.close()
 
@@ -157,19 +156,19 @@ def _run(command: Sequence[str], event: Event, revision: int) -> None:
         "ETCD_WATCH_VALUE": quoted(event.value),
     }
     try:
-        # Without stdin: the first change's command would take what is meant for the others, or for `watch -i`.
+        # No stdin: the first event's command would consume the input of later ones, or of `watch -i`.
         code = subprocess.run(command, stdin=subprocess.DEVNULL, env=os.environ | variables, check=False).returncode
     except OSError as failure:
         raise CommandError(f"cannot run {command[0]}: {failure.strerror}") from None
     if code:
-        raise CommandError(f"{command[0]} has failed with exit code {code}", "The watch has ended")
+        raise CommandError(f"{command[0]} failed with exit code {code}", "The watch was stopped")
 
 
 # --- interactive ------------------------------------------------------------------------------------------------------
 
 
 def _interactive(session: Session) -> None:
-    """Lines of stdin say what to watch. All watches go on until stdin ends."""
+    """Reads watch commands from stdin. All watches run until stdin is closed."""
     watches: list[Watch] = []
     while data := read_line():
         line = os.fsdecode(data.rstrip(b"\n"))
@@ -181,25 +180,25 @@ def _interactive(session: Session) -> None:
                 args = read(words[1:], by_name(WATCH.flags), "watch")
             except CommandError as why:
                 raise CommandError(why.text, why.hint, EXIT_BAD_ARGUMENTS) from None
-            wanted = _wanted(args)
+            spec = _spec_of(args)
             try:
-                changes = _begun(session, args, wanted)
+                changes = _start_watch(session, args, spec)
             except CommandError as why:
                 print_error(why.text, why.hint)
                 continue
             watches.append(changes)
-            start_beside(_follow_typed, session, args, wanted, changes)
+            start_thread(_follow_interactive, session, args, spec, changes)
         elif words[:1] == ["progress"]:
             for changes in watches:
                 changes.request_progress()
         else:
-            print_error(f"{line.strip()!r} is no command. Write watch or progress")
-    raise CommandError("stdin has ended", code=EXIT_BAD_INPUT)
+            print_error(f"{line.strip()!r} is not a command. Write watch or progress")
+    raise CommandError("stdin was closed", code=EXIT_BAD_INPUT)
 
 
-def _follow_typed(session: Session, args: ParsedArgs, wanted: Wanted, changes: Watch) -> None:
-    """The other watches go on when this one ends."""
+def _follow_interactive(session: Session, args: ParsedArgs, spec: WatchSpec, changes: Watch) -> None:
+    """The other watches continue if this one fails."""
     try:
-        _follow(session, args, wanted, changes, is_asked=True)
+        _follow(session, args, spec, changes, is_interactive=True)
     except CommandError as why:
         print_error(why.text, why.hint)

@@ -1,4 +1,4 @@
-"""`raftkv watchers`: who watches, and how far behind they are."""
+"""`raftkv watchers`: lists the watchers and their lag."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ from raftkv.tools.remedies import described, remedy
 if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
 
-NOT_ETCD: Final = "only raftkv says who watches, and this server is etcd or an earlier raftkv"
-MAX_ASKED: Final = 2**31 - 1
-"""The field of the request has room for no more, and no member has so many watchers."""
-HINT: Final = "Its /metrics have the number of watchers: etcd_debugging_mvcc_watcher_total"
+NOT_ETCD: Final = "this server is etcd or an older raftkv, which cannot list its watchers"
+MAX_LIMIT: Final = 2**31 - 1
+"""The maximum of the request field. No member has that many watchers."""
+HINT: Final = "Its /metrics page has the number of watchers: etcd_debugging_mvcc_watcher_total"
 
 Found = tuple[str, inspect_pb2.Watcher]
 """Name of the member, and one of its watchers."""
@@ -34,10 +34,10 @@ def watchers(session: Session) -> int:
     session.no_arguments()
     limit = session.flag("limit")
     if limit < 0:
-        raise CommandError(f"--limit={limit} is less than 0", code=EXIT_BAD_VALUE)
+        raise CommandError(f"--limit={limit} is negative", code=EXIT_BAD_VALUE)
     found: list[Found] = []
     total = code = 0
-    for name, response in _ask_members(session, limit):
+    for name, response in _query_members(session, limit):
         if response is None:
             code = EXIT_FAILED
         else:
@@ -59,16 +59,16 @@ def watchers(session: Session) -> int:
     return code
 
 
-def _ask_members(session: Session, limit: int) -> list[tuple[str, inspect_pb2.WatchersResponse | None]]:
-    """A member knows only its own clients. What fails is told on stderr. Raises CommandError, PermissionDenied."""
+def _query_members(session: Session, limit: int) -> list[tuple[str, inspect_pb2.WatchersResponse | None]]:
+    """A member knows only its own clients. Failures are reported on stderr. Raises CommandError, PermissionDenied."""
     members = session.call(MEMBER_LIST, rpc_pb2.MemberListRequest(linearizable=True)).members
-    request = inspect_pb2.WatchersRequest(limit=min(limit, MAX_ASKED))
+    request = inspect_pb2.WatchersRequest(limit=min(limit, MAX_LIMIT))
     found: list[tuple[str, inspect_pb2.WatchersResponse | None]] = []
     for member in members:
         if not member.name:
             continue  # it has never started
         try:
-            # A single member may be reachable only as --endpoints says, such as through a tunnel.
+            # A single member may be reachable only through --endpoints, for example through a tunnel.
             client = session.client if len(members) == 1 else session.client_of(*endpoints_of_member(member))
             found.append((member.name, call(client, WATCHERS, request)))
         except PermissionDenied:
@@ -77,13 +77,13 @@ def _ask_members(session: Session, limit: int) -> list[tuple[str, inspect_pb2.Wa
             if failure.code is Code.UNIMPLEMENTED:
                 raise CommandError(NOT_ETCD, HINT) from None
             why = described(failure)
-            sys.stderr.write(f"raftkv: {member.name} does not say who watches there: {why}\n        {remedy(why)}\n")
+            sys.stderr.write(f"raftkv: cannot list the watchers of {member.name}: {why}\n        {remedy(why)}\n")
             found.append((member.name, None))
     return found
 
 
-def _what(watcher: inspect_pb2.Watcher) -> str:
-    """A prefix with a star behind it, as people write it."""
+def _watched_keys(watcher: inspect_pb2.Watcher) -> str:
+    """The watched key or range. A prefix is shown with a trailing star."""
     key, end = watcher.key, watcher.range_end
     if not end:
         return visible(key)
@@ -92,13 +92,19 @@ def _what(watcher: inspect_pb2.Watcher) -> str:
     return f"{visible(key)}*" if end == after_prefix(key) else f"{visible(key)} to {visible(end)}"
 
 
-def _who(watcher: inspect_pb2.Watcher) -> str:
+def _client_name(watcher: inspect_pb2.Watcher) -> str:
     name, address = watcher.user or watcher.certificate, watcher.address or "unix"
     return f"{visible(name)} ({address})" if name else address
 
 
 def _cells(member: str, watcher: inspect_pb2.Watcher) -> tuple[str, ...]:
-    return member, _who(watcher), _what(watcher), str(watcher.revisions_behind), str(watcher.queued_bytes)
+    return (
+        member,
+        _client_name(watcher),
+        _watched_keys(watcher),
+        str(watcher.revisions_behind),
+        str(watcher.queued_bytes),
+    )
 
 
 def _as_json(member: str, watcher: inspect_pb2.Watcher) -> dict[str, Any]:
@@ -123,11 +129,17 @@ def _show(found: list[Found]) -> None:
         Column("CLIENT"),
         Column("WATCHES", "bold"),
         Column("BEHIND", is_number=True),
-        Column("QUEUED", is_number=True, may_go=True),
-        Column("MEMBER", may_go=True),
+        Column("QUEUED", is_number=True, is_optional=True),
+        Column("MEMBER", is_optional=True),
     )
     rows = [
-        (_who(watcher), _what(watcher), f"{watcher.revisions_behind:,}", size(watcher.queued_bytes), member)
+        (
+            _client_name(watcher),
+            _watched_keys(watcher),
+            f"{watcher.revisions_behind:,}",
+            size(watcher.queued_bytes),
+            member,
+        )
         for member, watcher in found
     ]
     table(columns, rows)

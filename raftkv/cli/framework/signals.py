@@ -1,4 +1,4 @@
-"""How commands end that run until they are interrupted."""
+"""Signal handling for commands that run until they are interrupted."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from typing import Final
 
 
 class Stopped(BaseException):
-    """SIGINT or SIGTERM came. Not an Exception, so that nothing on the way takes it for a failure."""
+    """SIGINT or SIGTERM was received. Not an Exception, so that no handler mistakes it for a failure."""
 
 
 @contextmanager
 def stoppable() -> Iterator[None]:
-    """Raises Stopped inside the block at SIGINT and SIGTERM. Later ones are ignored until the block has ended."""
+    """Raises Stopped inside the block on SIGINT or SIGTERM. Further signals are ignored until the block exits."""
 
     def stop(_number: int, _frame: object) -> None:
         for number in handlers:
@@ -30,36 +30,36 @@ def stoppable() -> Iterator[None]:
             signal.signal(number, handler)
 
 
-def end_at_interrupt() -> None:
-    """Let SIGINT end this process at once, for a command that holds nothing. Shells see that it was interrupted."""
+def exit_on_interrupt() -> None:
+    """Let SIGINT kill this process, for a command that needs no cleanup. The shell then sees the interruption."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
 _failures: Final[list[OSError]] = []
-_is_told: Final = threading.Event()
-"""The main thread has begun to raise one of these."""
-AGAIN_S: Final = 0.1
+_is_raising: Final = threading.Event()
+"""The main thread has started to raise one of the failures."""
+RESEND_S: Final = 0.1
 
 
-class _FailedBeside(BaseException):
-    """An OSError of another thread. Not an Exception: the client would take it for a failure of its connection."""
+class _ThreadFailed(BaseException):
+    """Another thread raised an OSError. Not an Exception, which the client would treat as a connection failure."""
 
 
 @contextmanager
-def failing_together() -> Iterator[None]:
-    """Within it, an OSError of a thread of `start_beside` is raised here too: without a reader of its output the whole
-    command ends. For the main thread."""
+def propagating_thread_errors() -> Iterator[None]:
+    """Re-raises in the main thread an OSError from a `start_thread` thread, so that a closed output stops the whole
+    command."""
     signal.signal(signal.SIGUSR1, _fail)
     try:
         yield
-    except _FailedBeside:
+    except _ThreadFailed:
         raise _failures[0] from None
     finally:
-        signal.signal(signal.SIGUSR1, signal.SIG_IGN)  # the command is ending, perhaps with a failure of its own
+        signal.signal(signal.SIGUSR1, signal.SIG_IGN)  # the command is exiting, perhaps with its own error
 
 
-def start_beside(work: Callable[..., None], *arguments: object) -> None:
-    """Run it in a thread, within `failing_together`."""
+def start_thread(work: Callable[..., None], *arguments: object) -> None:
+    """Run `work` in a thread. Call it inside `propagating_thread_errors`."""
     main = threading.get_ident()
 
     def run() -> None:
@@ -67,15 +67,15 @@ def start_beside(work: Callable[..., None], *arguments: object) -> None:
             work(*arguments)
         except OSError as failure:
             _failures.append(failure)
-            # A signal that comes just before the main thread begins to read is only looked at after that.
-            while not _is_told.is_set():
+            # Repeated, because a signal that arrives just before a blocking read is not handled until it returns.
+            while not _is_raising.is_set():
                 signal.pthread_kill(main, signal.SIGUSR1)
-                _is_told.wait(AGAIN_S)
+                _is_raising.wait(RESEND_S)
 
     threading.Thread(target=run, daemon=True).start()
 
 
 def _fail(_number: int, _frame: object) -> None:
-    _is_told.set()
+    _is_raising.set()
     signal.signal(signal.SIGUSR1, signal.SIG_IGN)  # the other threads fail for the same reason
-    raise _FailedBeside
+    raise _ThreadFailed

@@ -1,4 +1,4 @@
-"""What the verbs print: the formats of etcdctl, byte for byte, and raftkv's own for people and for programs.
+"""Output formats: etcdctl's, byte for byte, and raftkv's own tables and JSON.
 
-`stream` owns stdout and decides which format it is. The other modules turn an answer of the server into text.
+`stream` owns stdout and selects the format. Most other modules turn a response into text.
 """

@@ -1,11 +1,11 @@
-"""`-w fields`: one field in each line, as etcdctl prints them."""
+"""`-w fields`: one field per line, as etcdctl prints them."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.cli.output.gotext import quoted, yes_or_no
+from raftkv.cli.output.gotext import go_bool, quoted
 from raftkv.pb import auth_pb2, kv_pb2, rpc_pb2
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ def _nothing(_response: Any, _is_hex: bool) -> Lines:
 
 def _get(response: rpc_pb2.RangeResponse, is_hex: bool) -> Lines:
     yield from _kvs(response.kvs, is_hex)
-    yield f'"More" : {yes_or_no(response.more)}'
+    yield f'"More" : {go_bool(response.more)}'
     yield f'"Count" : {response.count}'
 
 
@@ -70,7 +70,7 @@ def _delete(response: rpc_pb2.DeleteRangeResponse, is_hex: bool) -> Lines:
 
 
 def _txn(response: rpc_pb2.TxnResponse, is_hex: bool) -> Lines:
-    yield f'"Succeeded" : {yes_or_no(response.succeeded)}'
+    yield f'"Succeeded" : {go_bool(response.succeeded)}'
     for result in response.responses:
         name = result.WhichOneof("response")
         if name:
@@ -111,7 +111,7 @@ def _members(response: rpc_pb2.MemberListResponse, is_hex: bool) -> Lines:
             yield f'"PeerURL" : {quoted(url)}'
         for url in member.clientURLs:
             yield f'"ClientURL" : {quoted(url)}'
-        yield f'"IsLearner" : {yes_or_no(member.isLearner)}'
+        yield f'"IsLearner" : {go_bool(member.isLearner)}'
         yield ""
 
 
@@ -141,13 +141,13 @@ def status_lines(endpoint: str, response: rpc_pb2.StatusResponse, is_hex: bool) 
     yield f'"DBSizeInUse" : {response.dbSizeInUse}'
     yield f'"DBSizeQuota" : {response.dbSizeQuota}'
     yield f'"Leader" : {response.leader}'
-    yield f'"IsLearner" : {yes_or_no(response.isLearner)}'
+    yield f'"IsLearner" : {go_bool(response.isLearner)}'
     yield f'"RaftIndex" : {response.raftIndex}'
     yield f'"RaftAppliedIndex" : {response.raftAppliedIndex}'
     yield f'"Errors" : [{" ".join(response.errors)}]'
     yield f'"Endpoint" : {quoted(endpoint)}'
     yield f'"DowngradeTargetVersion" : {quoted(response.downgradeInfo.targetVersion)}'
-    yield f'"DowngradeEnabled" : {yes_or_no(response.downgradeInfo.enabled)}'
+    yield f'"DowngradeEnabled" : {go_bool(response.downgradeInfo.enabled)}'
     yield ""
 
 
@@ -174,4 +174,4 @@ _BODIES: Final[Mapping[type, Callable[[Any, bool], Lines]]] = {
     rpc_pb2.AuthRoleGetResponse: _role,
     rpc_pb2.AuthRoleListResponse: _roles,
 }
-"""What follows the header. All other answers have nothing but that."""
+"""Response type -> the lines after the header. Other responses have only the header."""

@@ -1,4 +1,4 @@
-"""`-w json`: messages as etcdctl prints them. Bytes are in base64, ids are numbers, and empty fields are left out."""
+"""`-w json`: messages as etcdctl prints them. Bytes are in base64, ids are numbers, and empty fields are omitted."""
 
 from __future__ import annotations
 
@@ -96,11 +96,11 @@ _SPECIAL: Final[Mapping[type, Callable[[Any], Object]]] = {
     rpc_pb2.TxnResponse: _txn,
     rpc_pb2.WatchResponse: _watch,
 }
-"""etcdctl prints these from types of its own."""
+"""etcdctl prints these from its own Go types, not from the protobuf messages."""
 
 
 def with_hex_ids(response: Any) -> Object:
-    """The answer of a `member` command with --hex."""
+    """The response of a `member` command with --hex."""
     result: Object = {"header": _hex_ids(fields_of(response.header), "cluster_id", "member_id")}
     if isinstance(response, rpc_pb2.MemberAddResponse):
         result["member"] = _hex_ids(fields_of(response.member), "ID")

@@ -29,7 +29,7 @@ def _quoted(character: str) -> str:
     if character.isprintable():
         return character
     number = ord(character)
-    if 0xDC80 <= number <= 0xDCFF:  # a byte that is no UTF-8
+    if 0xDC80 <= number <= 0xDCFF:  # a byte that is not UTF-8
         return f"\\x{number - 0xDC00:02x}"
     if number < 0x80:
         return f"\\x{number:02x}"
@@ -41,7 +41,7 @@ def hex_bytes(data: bytes) -> str:
     return "".join(f"\\x{byte:02x}" for byte in data)
 
 
-def yes_or_no(value: bool) -> str:
+def go_bool(value: bool) -> str:
     return "true" if value else "false"
 
 

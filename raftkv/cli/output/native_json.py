@@ -1,7 +1,7 @@
-"""`-o json`: messages for programs. Every field is there, also if it is empty or zero.
+"""`-o json`: raftkv's own JSON. Every field is present, even if it is empty or zero.
 
-Keys and values are text. Bytes that are no UTF-8 are under the same name with `_base64` behind it. Ids of members and
-leases are hexadecimal, as other commands take them: 64-bit numbers would be rounded by many readers of JSON.
+Keys and values are text. Bytes that are not UTF-8 are base64-encoded, under a name with the suffix `_base64`. Member
+and lease ids are hexadecimal, as other commands take them: many JSON parsers would round 64-bit numbers.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ if TYPE_CHECKING:
     from google.protobuf.descriptor import FieldDescriptor
     from google.protobuf.message import Message
 
-_WORD_BEGINS: Final = re.compile(r"(?<=[a-z])(?=[A-Z])")
+_WORD_START: Final = re.compile(r"(?<=[a-z])(?=[A-Z])")
 _IDS: Final = frozenset({"id", "cluster_id", "member_id", "leader"})
 
 
 def of_response(response: Any) -> dict[str, Any]:
-    """An answer of the server, with the newest revision."""
+    """A response, with the revision from its header."""
     revision = response.header.revision
     return ({"revision": revision} if revision else {}) | of_message(response)
 
@@ -43,7 +43,7 @@ def of_message(message: Message) -> dict[str, Any]:
 
 
 def _name(field: FieldDescriptor) -> str:
-    return _WORD_BEGINS.sub("_", field.name).lower()
+    return _WORD_START.sub("_", field.name).lower()
 
 
 def _member(name: str, field: FieldDescriptor, value: Any) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Tables and colours for people at a terminal. Nothing here is for scripts: they get the lines of etcdctl."""
+"""Tables and colours for terminals. Scripts get etcdctl's output instead."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from raftkv.display.escape import visible
 if TYPE_CHECKING:
     from rich.console import JustifyMethod
 
-_ROWS_AT_ONCE: Final = 500
+_ROWS_PER_CHUNK: Final = 500
 _GAP: Final = 2
 EMPTY: Final = "-"
 
@@ -26,17 +26,17 @@ class Column(NamedTuple):
     title: str
     style: str = ""
     is_number: bool = False
-    may_go: bool = False
-    """On a narrow terminal it is left out."""
-    goes_if_empty: bool = False
-    """Without a value in any row, where each cell is EMPTY, it is left out."""
+    is_optional: bool = False
+    """Omitted on a narrow terminal."""
+    hides_if_empty: bool = False
+    """Omitted if every cell is EMPTY."""
 
 
 class Screen(Console):
-    """stdout. If it has no reader, `raftkv.cli.main` notices that, and keeps the exit code."""
+    """A console on stdout that leaves a broken pipe to `raftkv.cli.main`, which keeps the exit code."""
 
     def on_broken_pipe(self) -> None:
-        """Rich would end the process with 1."""
+        """Rich would exit with 1."""
 
 
 def console() -> Screen:
@@ -44,20 +44,20 @@ def console() -> Screen:
 
 
 def table(columns: Sequence[Column], rows: Iterable[Sequence[str | bytes]], screen: Console | None = None) -> None:
-    """Long text is folded. What `visible` escapes cannot control the terminal."""
+    """Long text is wrapped, and control characters are escaped."""
     screen = screen or console()
     cells = [[visible(cell) for cell in row] for row in rows]
     widths = [
         max(cell_len(column.title), *(_widest_line(row[at]) for row in cells), 1) for at, column in enumerate(columns)
     ]
     used = [
-        at for at, column in enumerate(columns) if not column.goes_if_empty or any(row[at] != EMPTY for row in cells)
+        at for at, column in enumerate(columns) if not column.hides_if_empty or any(row[at] != EMPTY for row in cells)
     ]
     shown = _fitting(columns, widths, used, screen.width)
     widths = _shares([widths[at] for at in shown], screen.width - _GAP * len(shown))
     left = iter(cells)
     has_header = True
-    while part := list(islice(left, _ROWS_AT_ONCE)):
+    while part := list(islice(left, _ROWS_PER_CHUNK)):
         grid = Table(box=SIMPLE_HEAD if has_header else None, show_header=has_header, show_edge=False, pad_edge=False)
         for at, width in zip(shown, widths, strict=True):
             justify: JustifyMethod = "right" if columns[at].is_number else "left"
@@ -72,27 +72,27 @@ def _widest_line(text: str) -> int:
     return max(map(cell_len, text.expandtabs().split("\n")))
 
 
-def _fitting(columns: Sequence[Column], widths: Sequence[int], used: Sequence[int], room: int) -> list[int]:
-    """Which of the used columns to show."""
+def _fitting(columns: Sequence[Column], widths: Sequence[int], used: Sequence[int], available: int) -> list[int]:
+    """The indexes of the columns to show."""
     shown = list(used)
     for at in reversed(used):
-        if sum(widths[each] + _GAP for each in shown) <= room:
+        if sum(widths[each] + _GAP for each in shown) <= available:
             break
-        if columns[at].may_go:
+        if columns[at].is_optional:
             shown.remove(at)
     return shown
 
 
-def _shares(widths: Sequence[int], room: int) -> list[int]:
+def _shares(widths: Sequence[int], available: int) -> list[int]:
     """Narrow columns keep their width. The wide ones share what is left."""
     shares = list(widths)
-    while sum(shares) > room:
+    while sum(shares) > available:
         widest = max(shares)
         if widest <= 4:
             break
         next_widest = max((share for share in shares if share < widest), default=4)
         count = shares.count(widest)
-        excess = sum(shares) - room
+        excess = sum(shares) - available
         smaller = max(next_widest, widest - -(-excess // count), 4)
         shares = [smaller if share == widest else share for share in shares]
     return shares

@@ -1,4 +1,4 @@
-"""What slow commands show meanwhile. On a terminal only, on stderr, so that stdout can be piped."""
+"""Progress indicators. They go to stderr, so that stdout can be piped, and only if that is a terminal."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def progress_bar(text: str, *, of_bytes: bool = True) -> Iterator[Callable[[int, int], None] | None]:
-    """A function to call with (done, total), or None if stderr is no terminal. `of_bytes`: they count bytes."""
+    """A function to call with (done, total), or None if stderr is not a terminal. `of_bytes`: the unit is bytes."""
     if not sys.stderr.isatty():
         yield None
         return
@@ -24,7 +24,7 @@ def progress_bar(text: str, *, of_bytes: bool = True) -> Iterator[Callable[[int,
 
 @contextmanager
 def busy(text: str) -> Iterator[None]:
-    """For work whose length is not known."""
+    """A spinner, for work of unknown length."""
     if not sys.stderr.isatty():
         yield
         return

@@ -1,4 +1,4 @@
-"""stdout: which format it has, and what may go to a terminal."""
+"""Writes to stdout in the selected format, and escapes what goes to a terminal."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ if TYPE_CHECKING:
 
 class Format(Enum):
     PRETTY = "pretty"
-    """For people: tables and colours. Chosen on a terminal."""
+    """Tables and colours. The default on a terminal."""
     SIMPLE = "simple"
-    """The lines of etcdctl. Chosen in a pipe."""
+    """etcdctl's plain output. The default in a pipe."""
     NATIVE_JSON = "native-json"
     """-o json"""
     JSON = "json"
-    """-w json, as all that follow."""
+    """This and the following are values of -w."""
     FIELDS = "fields"
     TABLE = "table"
     PROTOBUF = "protobuf"
@@ -44,7 +44,7 @@ class Output:
         return self.form is Format.PRETTY
 
     def response(self, message: Message, simple: Callable[[], None], pretty: Callable[[], None] | None = None) -> None:
-        """Print an answer of the server in the format that was asked for."""
+        """Print a response in the selected format."""
         if self.is_pretty:
             (pretty or simple)()
         elif self.form is Format.SIMPLE:
@@ -53,14 +53,14 @@ class Output:
             self._print(message)
 
     def confirm(self, message: Message, text: str) -> None:
-        """Say that something was done. etcdctl does so in the same words in every format."""
+        """Print a confirmation. etcdctl prints the same text in every format."""
         if self.form is Format.NATIVE_JSON:
             self._print(message)
         else:
             self.line(text)
 
     def note(self, text: str) -> None:
-        """For people only, so it does not go to stdout."""
+        """A remark on stderr, only in the terminal format."""
         if self.is_pretty:
             self.flush()
             sys.stderr.write(f"{text}\n")
@@ -87,7 +87,7 @@ class Output:
         self.line(as_line(value))
 
     def line(self, text: bytes | str = b"") -> None:
-        """Bytes go into a pipe as they are."""
+        """Bytes are written to a pipe unchanged."""
         if self._is_terminal:
             text = visible(text)
         self._write((text.encode(errors="surrogateescape") if isinstance(text, str) else text) + b"\n")
@@ -103,7 +103,7 @@ class Output:
         self.line(self.data(kv.value))
 
     def change(self, event: kv_pb2.Event) -> None:
-        """One line for a person: revision, what happened, key and value."""
+        """One line for a terminal: revision, event type, key and value."""
         is_put = event.type == event.PUT
         kind = self._painted("PUT   ", "32") if is_put else self._painted("DELETE", "31")
         words = [self._painted(str(event.kv.mod_revision), "2"), kind, self._painted(self._shown(event.kv.key), "1")]

@@ -1,6 +1,6 @@
-"""Times that people write for a moment in the past, and times as they are shown.
+"""Parses and formats points in time.
 
-A time without a zone counts in the time zone of this machine. Each time that is shown has its offset from UTC.
+A time without a zone is in the local time zone. Formatted times always include their UTC offset.
 """
 
 from __future__ import annotations
@@ -9,27 +9,14 @@ import re
 from datetime import date, datetime, time, timedelta
 from typing import Final
 
-_UNITS: Final = {
-    "s": 1,
-    "sec": 1,
-    "second": 1,
-    "m": 60,
-    "min": 60,
-    "minute": 60,
-    "h": 3600,
-    "hour": 3600,
-    "d": 86400,
-    "day": 86400,
-    "w": 604800,
-    "week": 604800,
-}
-_PART: Final = re.compile(r"(\d{1,9})\s*([a-z]+)\s*")
+from raftkv.config.durations import parse_duration
+
 _CLOCK: Final = re.compile(r"(?:(today|yesterday)\s+)?(\d{1,2}):(\d{2})(?::(\d{2}))?")
 EXAMPLES: Final = "Write for example '10 minutes ago', 'yesterday 14:00' or 2026-12-21T14:00:00+01:00"
 
 
-def moment(text: str, now: datetime) -> datetime:
-    """What `text` means, with a time zone. `now` must have one. Raises ValueError, which says what is wrong."""
+def parse_time(text: str, now: datetime) -> datetime:
+    """A time in the past, with a time zone. `now` must have one too. Raises ValueError with a message for the user."""
     words = " ".join(text.lower().split())
     if words == "now":
         return now
@@ -41,24 +28,15 @@ def moment(text: str, now: datetime) -> datetime:
     else:
         found = _iso(text.strip())
     if found > now:
-        raise ValueError(f"{text!r} is {shown(found)}, which is in the future")
+        raise ValueError(f"{text!r} is {format_time(found)}, which is in the future")
     return found
 
 
 def _before(words: str, now: datetime) -> datetime:
-    seconds = at = 0
-    while match := _PART.match(words, at):
-        unit = match[2].removesuffix("s") if len(match[2]) > 2 else match[2]  # ms are not minutes
-        if unit not in _UNITS:
-            raise ValueError(f"{match[2]!r} is no unit of time. {EXAMPLES}")
-        seconds += int(match[1]) * _UNITS[unit]
-        at = match.end()
-    if at != len(words) or not words:
-        raise ValueError(f"'{words} ago' is not a time. {EXAMPLES}")
     try:
-        return now - timedelta(seconds=seconds)
-    except OverflowError:
-        raise ValueError(f"'{words} ago' is too long ago") from None
+        return now - timedelta(microseconds=parse_duration(words) // 1000)
+    except ValueError as why:
+        raise ValueError(f"'{words} ago' is not a time: {why}") from None
 
 
 def _at_clock(day: date, hour: int, minute: int, second: int, text: str) -> datetime:
@@ -81,17 +59,17 @@ def _iso(text: str) -> datetime:
 
 
 def _in_local_zone(found: datetime, text: str) -> datetime:
-    """Twice a year an hour is missing or comes twice. Then nothing is guessed, unless the time has an offset."""
+    """Rejects a time without an offset in the hour that a daylight saving change skips or repeats."""
     try:
         first, second = found.replace(fold=0).astimezone(), found.replace(fold=1).astimezone()
     except (OverflowError, OSError):
-        raise ValueError(f"{text!r} is outside of the calendar of this machine") from None
+        raise ValueError(f"{text!r} is out of range") from None
     if first.utcoffset() != second.utcoffset():
-        raise ValueError(f"{text!r} is not clear, because clocks were changed then. Add the offset, such as +01:00")
+        raise ValueError(f"{text!r} is ambiguous, because clocks were changed then. Add the offset, such as +01:00")
     return first
 
 
-def shown(instant: datetime) -> str:
+def format_time(instant: datetime) -> str:
     """Such as 2026-12-21 14:00:05 +01:00."""
     text = instant.astimezone().isoformat(" ", "seconds")
     return f"{text[:19]} {text[19:]}"

@@ -69,10 +69,10 @@ def print_table(view: ClusterView, now_s: float) -> None:
         Column("STATE"),
         Column("STORE", is_number=True),
         Column("BEHIND", is_number=True),
-        Column("SYNC", is_number=True, may_go=True, goes_if_empty=True),
-        Column("TRIP", is_number=True, may_go=True, goes_if_empty=True),
-        Column("CERTIFICATE", is_number=True, may_go=True, goes_if_empty=True),
-        Column("VERSION", may_go=True, goes_if_empty=True),
+        Column("SYNC", is_number=True, is_optional=True, hides_if_empty=True),
+        Column("TRIP", is_number=True, is_optional=True, hides_if_empty=True),
+        Column("CERTIFICATE", is_number=True, is_optional=True, hides_if_empty=True),
+        Column("VERSION", is_optional=True, hides_if_empty=True),
     )
     screen = console() if sys.stdout.isatty() else Screen(highlight=False, width=_PIPE_COLUMNS)
     table(columns, [_row(view, each, now_s) for each in view.members], screen)

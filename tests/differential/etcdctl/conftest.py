@@ -14,7 +14,7 @@ from tests.support.processes import Program
 def shared_pair(
     subject_program: Program, etcd_program: Program, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Pair]:
-    """Two servers for all scenarios that need no history of their own."""
+    """Two servers for all scenarios that do not need a fresh store."""
     with running_pair(subject_program, etcd_program, tmp_path_factory) as pair:
         yield pair
 

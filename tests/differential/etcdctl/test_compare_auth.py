@@ -1,4 +1,4 @@
-"""auth, user and role commands, and others as a user, beside the real etcd (AU rules, CT-03)."""
+"""auth, user and role commands, and others as a user, compared with the real etcd (AU rules, CT-03)."""
 
 import pytest
 

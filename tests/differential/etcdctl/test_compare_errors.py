@@ -1,4 +1,4 @@
-"""Requests that must be refused: message, status code and exit code beside the real etcd (section 9)."""
+"""Requests that must be rejected: message, status code and exit code, compared with the real etcd (section 9)."""
 
 import pytest
 

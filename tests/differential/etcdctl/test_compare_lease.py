@@ -1,4 +1,4 @@
-"""lease commands, and lock and elect which are built on them, beside the real etcd (L, LK, EL rules)."""
+"""lease commands, and lock and elect which are built on them, compared with the real etcd (L, LK, EL rules)."""
 
 import pytest
 

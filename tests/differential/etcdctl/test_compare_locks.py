@@ -1,7 +1,7 @@
-"""etcdctl's lock and elect against clients of the Lock and Election services, beside the real etcd (EL-09).
+"""etcdctl's lock and elect against clients of the Lock and Election services, compared with the real etcd (EL-09).
 
-etcdctl makes its claims by its own transactions. What a service's call waits for is a lock that etcdctl holds for as
-long as its command runs.
+etcdctl implements both with its own transactions. To make a service call wait, etcdctl holds the lock while it runs a
+command.
 """
 
 import pytest

@@ -22,7 +22,7 @@ def _raise_alarm(kind: rpc_pb2.AlarmType.ValueType) -> Rpc:
     return Rpc("Maintenance.Alarm", request)
 
 
-# A history with every kind of change: overwrites, an ended lifetime, several changes in one revision, leases.
+# A history with every kind of change: overwrites, a deletion, several changes in one revision, leases.
 _HISTORY = (
     Rpc("Lease.LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=0x1234, TTL=6000)),
     Ctl("put a 1"),
@@ -63,7 +63,7 @@ SCENARIOS = (
             Ctl("compaction --physical {+3}"),
             Ctl("endpoint hashkv -w json"),
             Ctl("endpoint hashkv --rev={+2}"),
-            # Not at the compacted revision itself: 3.5 refuses it, 3.6 answers (MT-20).
+            # Not at the compacted revision itself: 3.5 rejects it, 3.6 accepts it (MT-20).
             *(Ctl(f"endpoint hashkv --rev={{+{n}}}") for n in range(4, 10)),
             Ctl("compaction --physical {+8}"),
             Ctl("endpoint hashkv -w json"),
@@ -101,8 +101,8 @@ SCENARIOS = (
             _raise_alarm(rpc_pb2.NOSPACE),
             Ctl("alarm list"),
             Ctl("alarm list -w json"),
-            Ctl("put k refused"),
-            Ctl("txn", stdin=b"\nput k refused\n\n\n"),
+            Ctl("put k rejected"),
+            Ctl("txn", stdin=b"\nput k rejected\n\n\n"),
             Ctl("txn", stdin=b"\nget k\n\n\n"),
             Ctl("lease grant 60"),
             Ctl("get k"),
@@ -123,7 +123,7 @@ SCENARIOS = (
             Ctl("put k v"),
             _raise_alarm(rpc_pb2.CORRUPT),
             Ctl("alarm list"),
-            Ctl("put k refused"),
+            Ctl("put k rejected"),
             Ctl("del k"),
             Ctl("txn", stdin=b"\ndel k\n\n\n"),
             Ctl("compaction {+1}"),

@@ -1,4 +1,4 @@
-"""Transactions typed into etcdctl, beside the real etcd (TXN rules); etcdctl cannot nest, so gRPC does."""
+"""Transactions typed into etcdctl, compared with the real etcd (TXN rules); etcdctl cannot nest, so gRPC does."""
 
 from collections.abc import Sequence
 

@@ -1,6 +1,6 @@
 """watch in all its forms, with a scripted writer, compared with the real etcd (W rules).
 
-A fresh watch is known to be registered when its stream answers a progress request (W-70), which interactive
+A fresh watch is known to be registered when its stream responds to a progress request (W-70), which interactive
 mode can send; the other scenarios name a start revision, so it does not matter when they register.
 """
 
@@ -51,7 +51,7 @@ SCENARIOS = (
         "watch-several-on-one-stream-and-progress",  # W-13, W-70, W-72
         (
             Start("watch -i"),
-            # etcdctl prints an answer once for each of the three watchers.
+            # etcdctl prints the response once for each of the three watchers.
             Type("watch w/ --prefix\nwatch x\nwatch w/a --prev-kv\nprogress\n"),
             Until("^progress notify", 3),
             Ctl("put x 1"),

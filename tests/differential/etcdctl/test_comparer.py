@@ -1,4 +1,4 @@
-"""The comparison itself: what it forgives and what it must never forgive."""
+"""The comparison itself: which differences it ignores, and which it must report."""
 
 from pathlib import Path
 
@@ -42,13 +42,13 @@ def _one_side(template: str, **values: object) -> str:
         "building/12c8a20747f4341{small}",
     ],
 )
-def test_forgives_what_two_servers_cannot_share(template: str) -> None:
+def test_ignores_values_that_must_differ_between_servers(template: str) -> None:
     one = _one_side(template, member=0x667880157B8812C8, port=_PORT, small=8)
     other = _one_side(template, member=0x8E9E05C52164694D, port=_OTHER_PORT, small=9)
     assert one == other
 
 
-def test_forgives_the_spaces_that_a_build_of_etcd_chooses() -> None:
+def test_ignores_spacing_that_varies_between_etcd_builds() -> None:
     one, other = (_one_side(f"memberID:{{member}}{gap}alarm:NOSPACE ", member=7, port=_PORT) for gap in (" ", "  "))
     assert one == other
 
@@ -69,7 +69,7 @@ def test_forgives_the_spaces_that_a_build_of_etcd_chooses() -> None:
         ("lease 12c8a20747f43411 revoked", "lease 12c8a20747f43412 revoked"),
     ],
 )
-def test_never_forgives_a_difference_that_a_user_sees(one: str, other: str) -> None:
+def test_reports_differences_that_a_user_sees(one: str, other: str) -> None:
     assert _normaliser(1, _PORT).text(one) != _normaliser(1, _PORT).text(other)
 
 
@@ -91,7 +91,7 @@ def test_two_scenarios_may_not_share_a_name() -> None:
 
 
 @pytest.mark.differential
-def test_servers_that_drifted_apart_are_made_level(shared_pair: Pair) -> None:
+def test_revisions_of_both_servers_are_aligned(shared_pair: Pair) -> None:
     for _ in range(3):
         shared_pair.subject.put(b"drift")
     align_revisions(shared_pair)
@@ -99,7 +99,7 @@ def test_servers_that_drifted_apart_are_made_level(shared_pair: Pair) -> None:
 
 
 @pytest.mark.differential
-def test_a_different_answer_fails_the_comparison(shared_pair: Pair, tmp_path: Path) -> None:
+def test_different_output_fails_the_comparison(shared_pair: Pair, tmp_path: Path) -> None:
     align_revisions(shared_pair)
     shared_pair.subject.put(b"only-here")
     tool = Tool("echo", Path("/bin/echo"))

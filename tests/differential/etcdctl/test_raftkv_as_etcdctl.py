@@ -1,6 +1,6 @@
 """raftkv's own commands print the same as etcdctl, and have the same exit codes.
 
-Two raftkv members begin with the same state. One is called with the real etcdctl, the other with raftkv. The scenarios
+Two raftkv members start with the same state. One is called with the real etcdctl, the other with raftkv. The scenarios
 are those that compare the servers. Messages on stderr may differ.
 """
 
@@ -34,7 +34,7 @@ from tests.support.processes import RAFTKV
 pytestmark = [pytest.mark.differential, pytest.mark.slow]
 
 LEFT_OUT = {
-    "watch-from-a-compacted-revision",  # etcdctl also prints the answer that ends a watch
+    "watch-from-a-compacted-revision",  # etcdctl also prints the response that cancels a watch
     "snapshot-save",  # raftkv had this command before it had those of etcdctl
     "lease-keep-alive-outlives-the-ttl",  # on a busy machine Python starts too slowly for leases of 2 seconds
     "lease-keep-alive-ends-with-the-lease",
@@ -95,7 +95,7 @@ def tool(tmp_path_factory: pytest.TempPathFactory) -> Tool:
 
 @pytest.fixture(scope="module")
 def raftkv_tool(tmp_path_factory: pytest.TempPathFactory) -> Tool:
-    """For jobs that go on in the background."""
+    """For jobs that run in the background."""
     return Tool("raftkv", raftkv_script(tmp_path_factory.mktemp("tool")))
 
 
@@ -138,6 +138,6 @@ _POSITIONS = re.compile(r"(3\.7\.0)(.*)(2\.1 GB)(.*?)(true|false)(.*?)(true|fals
 
 
 def _without_stderr(transcript: list[str]) -> list[str]:
-    """Without what may differ between two members."""
+    """Also without the values that may differ between two members."""
     lines = [line for line in transcript if not line.startswith("  ! ")]
     return [_POSITIONS.sub(r"\1 \3\4\5\6\7 ", line) for line in lines]

@@ -39,4 +39,4 @@ def test_history_shows_authors_from_all_members(cluster: Cluster) -> None:
         cluster.kill9(third)
         less = cli.run(argv)
         assert [line.rpartition(" ")[2] for line in less.stdout.decode().splitlines()] == ["Put", "-"]
-        assert b"the audit log of a member is missing here. m2: " in less.stderr
+        assert b"a member's audit log is unavailable. m2: " in less.stderr

@@ -1,4 +1,4 @@
-"""A member to call, and a fast way to call it."""
+"""A member for each test module, and a fast way to run commands against it."""
 
 import subprocess
 from collections.abc import Iterator

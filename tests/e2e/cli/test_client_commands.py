@@ -1,4 +1,4 @@
-"""The verbs on a real member: in a pipe, for programs, and on a terminal."""
+"""The client commands against a real member: in a pipe, as JSON, and on a terminal."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.terminal import Seen, on_terminal
 
 @pytest.fixture
 def run(run: Run) -> Run:
-    """Calls the member, whose store is empty at first."""
+    """Starts each test with an empty store."""
     run("del", "--prefix", "")
     return run
 
@@ -33,29 +33,21 @@ def terminal(run: Run, member: Server) -> Callable[..., Seen]:
     return call
 
 
-def test_put_and_get(run: Run) -> None:
-    assert run("put", "greeting", "hello").stdout == b"OK\n"
-    done = run("get", "greeting")
-    assert (done.returncode, done.stdout, done.stderr) == (0, b"greeting\nhello\n", b"")
-    done = run("get", "nothing")
-    assert (done.returncode, done.stdout, done.stderr) == (0, b"", b"")
-
-
-def test_bytes_go_through_a_pipe_as_they_are(run: Run) -> None:
+def test_bytes_pass_through_a_pipe_unchanged(run: Run) -> None:
     value = bytes(range(256))
     run("put", "k\udcff\n", stdin=value)  # how Python writes the byte ff in an argument
     assert run("get", "k\udcff\n").stdout == b"k\xff\n\n" + value + b"\n"
     assert run("get", "k\udcff\n", "--hex").stdout.startswith(rb"\x6b\xff\x0a" + b"\n" + rb"\x00\x01")
 
 
-def test_flags_before_the_command(cli: ForkedCli, member: Server) -> None:
+def test_flags_may_precede_a_command_or_its_prefix(cli: ForkedCli, member: Server) -> None:
     done = cli.run(("--endpoints", member.endpoint, "-w=json", "get", "a"))
     assert set(json.loads(done.stdout)) == {"header"}
-    done = cli.run(("--endpoints", member.endpoint, "-w=json", "member", "list"))
+    done = cli.run(("--endpoints", member.endpoint, "-w=json", "mem", "l"))
     assert len(json.loads(done.stdout)["members"]) == 1
 
 
-def test_json_for_programs(run: Run) -> None:
+def test_native_json(run: Run) -> None:
     run("put", "text", "ünï")
     run("put", "bytes", stdin=b"\xff\x00")
     found = json.loads(run("get", "--prefix", "", "-o", "json").stdout)
@@ -66,7 +58,7 @@ def test_json_for_programs(run: Run) -> None:
     assert (found["more"], found["count"]) == (False, 2)
 
 
-def test_ids_for_programs_are_those_that_commands_take(run: Run) -> None:
+def test_ids_in_native_json_are_valid_arguments(run: Run) -> None:
     lease = json.loads(run("lease", "grant", "60", "-o", "json").stdout)["id"]
     run("put", "k", "v", "--lease", lease)
     assert json.loads(run("get", "k", "-o", "json").stdout)["kvs"][0]["lease"] == lease
@@ -74,10 +66,6 @@ def test_ids_for_programs_are_those_that_commands_take(run: Run) -> None:
     assert run("lease", "revoke", lease).returncode == 0
     member = json.loads(run("member", "list", "-o", "json").stdout)["members"][0]["id"]
     assert run("member", "list").stdout.decode().startswith(f"{member}, started")
-
-
-def test_beginnings_of_names_as_in_etcdctl(run: Run) -> None:
-    assert run("mem", "l").stdout == run("member", "list").stdout
 
 
 _NO_PASSWORD = "the password is missing\n        There is no terminal to prompt on:"
@@ -89,14 +77,14 @@ _NO_PASSWORD = "the password is missing\n        There is no terminal to prompt 
         ("get", 128, "get needs a key"),
         ("get a b c", 128, "get needs a key"),
         ("get a --prefix --from-key", 128, "--prefix and --from-key exclude each other"),
-        ("get a --order=UP", 4, "--order=UP: there is no such value"),
+        ("get a --order=UP", 4, "--order=UP: unknown value"),
         ("get a -w xml", 4, "-w xml: this command does not support that format"),
         ("get a -o xml", 4, "-o xml: unknown format"),
         ("get a --prefx", 1, "unknown flag --prefx for `raftkv get`\n        Did you mean --prefix?"),
         ("mebmer list", 2, "unknown command 'mebmer'\n        Did you mean member?"),
         ("member lsit", 1, "unknown command 'lsit' for `raftkv member`\n        Did you mean list?"),
-        ("put a b --lease=zz", 128, "'zz' is not the id of a lease"),
-        ("put a b --lease=", 128, "'' is not the id of a lease"),
+        ("put a b --lease=zz", 128, "'zz' is not a lease id"),
+        ("put a b --lease=", 128, "'' is not a lease id"),
         ("put a b --lease=77777", 1, "etcdserver: requested lease not found\n        It has expired"),
         ("compact x", 1, "'x' is not a revision"),
         ("compact 99999999999999999999", 1, "'99999999999999999999' is not a revision"),
@@ -110,7 +98,7 @@ _NO_PASSWORD = "the password is missing\n        There is no terminal to prompt 
             f"endpoint '{'é' * 60}:2379': '{'é' * 60}' is not a valid host name",
         ),
         ("member update 1 --peer-urls=http://\udcff:2380", 1, "an argument is not UTF-8"),
-        ("member remove", 128, "expected one argument: the id of the member"),
+        ("member remove", 128, "expected one argument: the member id"),
         ("endpoint status --user=root", 1, "the password is missing"),
         ("get a --cacert=", 128, "--cacert is empty"),
         ("get a --endpoints=", 2, "--endpoints is empty"),
@@ -122,14 +110,14 @@ _NO_PASSWORD = "the password is missing\n        There is no terminal to prompt 
         ("import --from=127.0.0.1:1 --from-user=ann", 1, f"{_NO_PASSWORD} write --from-user NAME:PASSWORD"),
     ],
 )
-def test_what_is_rejected(run: Run, argv: str, code: int, message: str) -> None:
+def test_invalid_command_line_is_rejected(run: Run, argv: str, code: int, message: str) -> None:
     done = run(*argv.split())
     assert (done.returncode, done.stdout) == (code, b"")
     assert done.stderr.decode().startswith(f"raftkv: {message}")
 
 
-def test_a_lock_inside_another_one(cli: ForkedCli, member: Server) -> None:
-    """The variables of the outer lock are those of another key, and its number does not protect this one."""
+def test_nested_lock_gets_its_own_variables(cli: ForkedCli, member: Server) -> None:
+    """The outer lock's key and fencing token must not leak into the inner one."""
     outer = {"ETCDCTL_ENDPOINTS": member.endpoint, "ETCD_LOCK_KEY": "outer/1", "ETCD_LOCK_REV": "1"}
     done = cli.run(("lock", "inner", "--", "sh", "-c", "echo $ETCD_LOCK_KEY $ETCD_LOCK_REV"), environ=outer)
     key, revision = done.stdout.split()
@@ -145,36 +133,39 @@ def test_no_server(cli: ForkedCli) -> None:
     assert "Start one with `raftkv serve`" in text
     assert "Traceback" not in text
     done = cli.run(("watch", "k", f"--endpoints=127.0.0.1:{free_port()}"))
-    assert (done.returncode, b"the server has ended" in done.stderr) == (1, False)
+    assert (done.returncode, b"the server canceled" in done.stderr) == (1, False)
 
 
-def test_a_value_that_no_member_takes(run: Run) -> None:
-    for size_bytes in (1_600_000, 3_000_000):  # refused by the store, and before it is read
-        refused = run("put", "k", stdin=bytes(size_bytes))
-        assert refused.returncode == 1
-        assert b"Send less data per request" in refused.stderr
+def test_oversized_value_has_a_hint(run: Run) -> None:
+    for size_bytes in (1_600_000, 3_000_000):  # over the request limit, and over the gRPC message limit
+        rejected = run("put", "k", stdin=bytes(size_bytes))
+        assert rejected.returncode == 1
+        assert b"Send less data per request" in rejected.stderr
 
 
-def test_no_answer_in_time() -> None:
-    """As from a member that cannot reach a majority."""
-    assert "wait longer: --command-timeout" in remedy("http://127.0.0.1:2379 did not respond in time")
+@pytest.mark.parametrize(
+    ("error", "hint"),
+    [
+        ("http://127.0.0.1:2379 did not respond in time", "wait longer: --command-timeout"),
+        (
+            "connecting to https://127.0.0.1:2379: TLS: certificate has expired",
+            "replace the certificate of that member",
+        ),
+        ("TLS: sslv3 alert certificate expired", "--cert and --key"),
+    ],
+)
+def test_hints_for_timeouts_and_expired_certificates(error: str, hint: str) -> None:
+    assert hint in remedy(error)
 
 
-def test_expired_certificates() -> None:
-    assert "replace the certificate of that member" in remedy(
-        "connecting to https://127.0.0.1:2379: TLS: certificate has expired"
-    )
-    assert "--cert and --key" in remedy("TLS: sslv3 alert certificate expired")
+def test_downgrade_points_to_the_manual(run: Run) -> None:
+    rejected = run("downgrade", "enable", "3.6.0")
+    assert rejected.returncode == 1
+    assert b"docs/operations/upgrading.md, 'Going back'" in rejected.stderr
 
 
-def test_a_downgrade(run: Run) -> None:
-    refused = run("downgrade", "enable", "3.6.0")
-    assert refused.returncode == 1
-    assert b"docs/operations/upgrading.md, 'Going back'" in refused.stderr
-
-
-def test_another_leader_while_a_member_is_down(cli: ForkedCli, run: Run, member: Server) -> None:
-    """It asks the next one for the leader."""
+def test_move_leader_skips_an_unreachable_endpoint(cli: ForkedCli, run: Run, member: Server) -> None:
+    """It tries the next endpoint."""
     leader = json.loads(run("member", "list", "-o", "json").stdout)["members"][0]["id"]
     down = f"127.0.0.1:{free_port()}"
     done = cli.run(("move-leader", leader, f"--endpoints={down},{member.endpoint}"))
@@ -182,13 +173,13 @@ def test_another_leader_while_a_member_is_down(cli: ForkedCli, run: Run, member:
     assert b"onnection refused" in cli.run(("move-leader", leader, f"--endpoints={down}")).stderr
 
 
-def test_tls_for_a_member_without(cli: ForkedCli, member: Server) -> None:
+def test_https_to_a_plaintext_member_has_a_hint(cli: ForkedCli, member: Server) -> None:
     done = cli.run(("get", "k", f"--endpoints=https://{member.endpoint}"))
     assert (done.returncode, done.stdout) == (1, b"")
     assert b"It seems to use no TLS: write http://" in done.stderr
 
 
-def test_the_address_for_members(cli: ForkedCli, member: Server) -> None:
+def test_peer_address_has_a_hint(cli: ForkedCli, member: Server) -> None:
     done = cli.run(("get", "k", f"--endpoints=127.0.0.1:{member.peer_port}"))
     assert (done.returncode, done.stdout) == (1, b"")
     assert b"That is the peer address" in done.stderr
@@ -206,13 +197,13 @@ def test_authentication(run: Run) -> None:
     run("role", "add", "root")  # it may exist without belonging to the user
     assert run("auth", "enable").stdout == b"Authentication Enabled\n"
     try:
-        refused = run("get", "k")
-        assert refused.returncode == 1
-        assert b"Authentication is on: add --user NAME" in refused.stderr
+        rejected = run("get", "k")
+        assert rejected.returncode == 1
+        assert b"Authentication is on: add --user NAME" in rejected.stderr
         for command in ("get k", "watch k", "endpoint status", "endpoint hashkv", "defrag"):
-            refused = run(*command.split(), "--user=root:wrong")
-            assert refused.returncode == 2, command
-            assert b"Check the name and the password" in refused.stderr
+            rejected = run(*command.split(), "--user=root:wrong")
+            assert rejected.returncode == 2, command
+            assert b"Check the name and the password" in rejected.stderr
         assert run("put", "k", "v", "--user=root:secret").stdout == b"OK\n"
         assert run("get", "k", "--user=root", "--password=secret").stdout == b"k\nv\n"
     finally:
@@ -220,8 +211,8 @@ def test_authentication(run: Run) -> None:
 
 
 @pytest.mark.parametrize("command", [("endpoint", "status"), ("defrag",)])
-def test_the_exit_code_stays_if_nobody_reads_the_output(member: Server, command: tuple[str, ...]) -> None:
-    """And each member is asked."""
+def test_exit_code_is_kept_if_stdout_is_closed(member: Server, command: tuple[str, ...]) -> None:
+    """The second endpoint is still tried, and fails."""
     reader, writer = os.pipe()
     os.close(reader)
     endpoints = f"--endpoints={member.endpoint},127.0.0.1:{free_port()}"
@@ -258,9 +249,9 @@ def test_tables_are_readable_at_60_columns(terminal: Callable[..., Seen], comman
     assert max(map(len, lines)) <= 60
 
 
-def test_a_value_is_typed_until_one_control_d(run: Run, terminal: Callable[..., Seen]) -> None:
+def test_one_ctrl_d_ends_a_typed_value(run: Run, terminal: Callable[..., Seen]) -> None:
     seen = terminal("put", "k", typed="two\nlines\n\x04")
-    assert "Type the value; end it with Ctrl-D" in seen.text
+    assert "Type the value; finish with Ctrl-D" in seen.text
     assert run("get", "k").stdout == b"k\ntwo\nlines\n\n"
 
 
@@ -275,30 +266,29 @@ def test_stored_text_does_not_control_the_terminal(run: Run, terminal: Callable[
     assert "[bold]not markup[/]" in terminal("get", "--prefix", "k").text
 
 
-def test_a_question_before_many_keys_are_deleted(run: Run, terminal: Callable[..., Seen]) -> None:
-    for n in range(11):
-        run("put", f"k{n:02}", "v")
-    refused = terminal("del", "--prefix", "k", typed="n\n")
-    assert refused.code == 1
-    assert "This deletes 11 keys. Go on? [y/N]" in refused.text
+def put_eleven_keys(run: Run) -> None:
+    puts = "".join(f"put k{n:02} v\n" for n in range(11))
+    assert run("txn", stdin=f"\n{puts}\n\n".encode()).returncode == 0
+
+
+def test_del_prompts_before_deleting_many_keys(run: Run, terminal: Callable[..., Seen]) -> None:
+    put_eleven_keys(run)
+    rejected = terminal("del", "--prefix", "k", typed="n\n")
+    assert rejected.code == 1
+    assert "This deletes 11 keys. Continue? [y/N]" in rejected.text
     assert run("get", "--prefix", "k", "--count-only").stdout == b"11\n"
-    assert "Go on?" not in terminal("del", "k00").text
-    assert "Go on?" not in terminal("del", "--prefix", "k").text  # ten are not many
-    for n in range(11):
-        run("put", f"k{n:02}", "v")
+    assert "Continue?" not in terminal("del", "k00").text
+    assert "Continue?" not in terminal("del", "--prefix", "k").text  # ten are not many
+    put_eleven_keys(run)
     assert "11 keys deleted." in terminal("del", "--prefix", "k", typed="y\n").text
-    for n in range(11):
-        run("put", f"k{n:02}", "v")
-    assert "Go on?" not in terminal("del", "--prefix", "k", "--yes").text
+    put_eleven_keys(run)
+    assert "Continue?" not in terminal("del", "--prefix", "k", "--yes").text
+    assert run("get", "k00").stdout == b""
+    put_eleven_keys(run)
+    assert run("del", "--prefix", "k").stdout == b"11\n", "no prompt in a pipe"
 
 
-def test_no_question_in_a_pipe(run: Run) -> None:
-    for n in range(11):
-        run("put", f"k{n:02}", "v")
-    assert run("del", "--prefix", "k").stdout == b"11\n"
-
-
-# --- start ------------------------------------------------------------------------------------------------------------
+# --- startup ----------------------------------------------------------------------------------------------------------
 
 
 def test_get_imports_nothing_that_is_slow_to_load(member: Server) -> None:

@@ -1,7 +1,8 @@
-"""The command line, called in this process: which command runs, and what it prints."""
+"""Dispatch, `version` and `serve`, run in this process."""
 
 import errno
 import json
+import os
 import platform
 import resource
 import subprocess
@@ -21,8 +22,6 @@ Capture = pytest.CaptureFixture[str]
 
 @pytest.fixture(autouse=True)
 def _no_settings_from_outside(monkeypatch: pytest.MonkeyPatch) -> None:
-    import os
-
     for variable in [name for name in os.environ if name.startswith("ETCD_")]:
         monkeypatch.delenv(variable)
 
@@ -60,12 +59,12 @@ def test_version_json(argv: list[str], capsys: Capture) -> None:
     ],
 )
 def test_version_with_flags_for_a_server(argv: list[str], capsys: Capture) -> None:
-    """Scripts give these to every command of etcdctl, which ignores them here."""
+    """Scripts pass these to every etcdctl command."""
     assert run(argv) == 0
     assert capsys.readouterr().out.startswith("etcd Version: ")
 
 
-def test_version_of_the_package_is_the_same() -> None:
+def test_package_metadata_has_the_same_version() -> None:
     from importlib.metadata import version
 
     from raftkv.version import RAFTKV_VERSION
@@ -80,10 +79,10 @@ def test_no_command_is_a_usage_error(capsys: Capture) -> None:
     assert "Run members:" in captured.err
 
 
-def test_a_server_does_not_import_the_other_commands() -> None:
-    """Nor the libraries for terminals."""
-    look = "import sys, raftkv.cli.main; print([name for name in sys.modules if name.startswith(('rich', 'http'))])"
-    done = subprocess.run([sys.executable, "-c", look], capture_output=True, text=True, check=True)
+def test_main_does_not_import_terminal_libraries() -> None:
+    """A server does not need them."""
+    program = "import sys, raftkv.cli.main; print([name for name in sys.modules if name.startswith(('rich', 'http'))])"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert done.stdout == "[]\n"
 
 
@@ -109,7 +108,7 @@ def test_usage_errors(argv: list[str], message: str, capsys: Capture) -> None:
     assert captured.out == ""
 
 
-def test_serve_hands_the_configuration_to_the_node(monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
+def test_serve_passes_the_configuration_to_the_node(monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
     seen: list[Config] = []
 
     def node(config: Config) -> int:
@@ -144,7 +143,7 @@ def test_serve_hands_the_configuration_to_the_node(monkeypatch: pytest.MonkeyPat
         ),
     ],
 )
-def test_what_stops_a_start(
+def test_startup_errors_have_a_message_and_an_exit_code(
     error: BaseException, code: int, message: str, monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
     """F-07."""
@@ -158,10 +157,10 @@ def test_what_stops_a_start(
 
 
 @pytest.mark.parametrize("error", [StartError("port taken", "Free it."), RuntimeError("port taken. Free it.")])
-def test_a_log_file_says_what_stopped_a_start(
+def test_startup_error_is_written_to_the_log_file(
     error: Exception, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """What a service writes to stderr may be lost."""
+    """A service's stderr may be discarded."""
 
     def node(config: Config) -> int:
         raise error
@@ -174,8 +173,8 @@ def test_a_log_file_says_what_stopped_a_start(
     assert (last["level"], last["reason"]) == ("fatal", "port taken. Free it.")
 
 
-def test_a_member_may_open_as_many_files_as_the_system_allows(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise some hundred clients leave none for the log."""
+def test_serve_raises_the_open_file_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a few hundred clients leave no descriptor for the next WAL segment."""
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     seen = []
 

@@ -1,4 +1,4 @@
-"""Completion: what may come next, and that bash, zsh and fish show it."""
+"""Shell completion: the candidates, and the scripts for bash, zsh and fish."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_commands_and_flags(cli: ForkedCli, member: Server, words: tuple[str, ..
 
 
 @pytest.mark.usefixtures("keys")
-def test_keys_are_walked_like_files(cli: ForkedCli, member: Server) -> None:
+def test_keys_complete_one_path_segment_at_a_time(cli: ForkedCli, member: Server) -> None:
     assert completed(cli, member, "get", "") == ["greeting", "host:2379/", "jobs/", "with space"]
     assert completed(cli, member, "get", "jobs/") == ["jobs/a/", "jobs/b"]
     assert completed(cli, member, "watch", "--prefix", "jobs/a/") == ["jobs/a/1", "jobs/a/2"]
@@ -75,7 +75,7 @@ def test_keys_are_walked_like_files(cli: ForkedCli, member: Server) -> None:
     assert completed(cli, member, "put", "greeting", "gr") == []
 
 
-def test_ids_of_the_cluster(cli: ForkedCli, member: Server) -> None:
+def test_lease_and_member_ids(cli: ForkedCli, member: Server) -> None:
     endpoint = {"ETCDCTL_ENDPOINTS": member.endpoint}
     lease = cli.run(("lease", "grant", "60"), environ=endpoint).stdout.decode().split()[1]
     assert completed(cli, member, "put", "k", "v", "--lease", "") == [lease]
@@ -106,13 +106,13 @@ def test_without_a_server_there_are_no_keys_and_no_errors(cli: ForkedCli) -> Non
         (r'raftkv "" "x\"y"', ["raftkv", "", 'x"y'], "", 0),
     ],
 )
-def test_a_line_that_is_being_typed(line: str, words: list[str], quote: str, before: int) -> None:
+def test_unfinished_line_is_split_into_words(line: str, words: list[str], quote: str, before: int) -> None:
     assert split(line) == (words, quote, before)
 
 
 @pytest.mark.parametrize(("quote", "left_out"), [("", ""), ("'", "a'b"), ('"', "a!b")])
-def test_bash_runs_nothing_that_a_key_holds(quote: str, left_out: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It inserts what it gets as it is, and Enter would run what is in $(...)."""
+def test_bash_never_executes_a_completed_key(quote: str, left_out: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """bash inserts a candidate verbatim, and Enter would then execute any $(...) in it."""
     names = ["a$(echo x)", "a`echo x`", "a$HOME", 'a"b', r"a\b", "a'b", "a!b"]
     monkeypatch.setattr(
         "raftkv.cli.commands.completion.shells.candidates", lambda _words: [(name, "") for name in names]
@@ -157,7 +157,7 @@ def test_bash(environ: Mapping[str, str], line: str, found: str) -> None:
 def test_fish(environ: Mapping[str, str]) -> None:
     script = "raftkv completion fish | source; complete -C 'raftkv mem'; complete -C 'raftkv get gree'"
     done = subprocess.run(("fish", "-c", script), capture_output=True, text=True, env=environ, check=True)
-    assert done.stdout == "member\tSee and change which members a cluster has\ngreeting\n"
+    assert done.stdout == "member\tList, add, remove and replace members\ngreeting\n"
 
 
 @pytest.mark.slow

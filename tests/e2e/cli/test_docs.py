@@ -1,4 +1,4 @@
-"""The examples of docs/guide/cli.md, run word for word on a new member."""
+"""The examples of docs/guide/cli.md, run verbatim against a new member."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ PAGE: Final = Path(__file__).parents[3] / "docs" / "guide" / "cli.md"
 
 class Example(NamedTuple):
     command: str
-    """With the lines after `>`, as a shell shows that it expects more."""
+    """Including its continuation lines, which start with `>`."""
     output: str
 
 
@@ -31,7 +31,7 @@ def examples() -> Iterator[Example]:
 
 
 def _run(command: str, is_interrupted: bool, length: int, environ: Mapping[str, str]) -> str:
-    """What is shown. A command that must be interrupted has printed `length` characters before."""
+    """The output. If `is_interrupted`, it sends SIGINT after `length` characters."""
     argv = ("bash", "-c", f"exec {command}" if is_interrupted else command)
     with subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=environ) as process:
         assert process.stdout is not None

@@ -74,7 +74,7 @@ def test_durations(text: str, seconds: float) -> None:
 
 
 def judge(monkeypatch: pytest.MonkeyPatch, directory: Path, timing: Timing, *argv: str) -> int:
-    """`doctor disk` on a volume with these figures."""
+    """`doctor disk` on a volume with these measurements."""
     monkeypatch.setattr("raftkv.storage.backend.space.volume.volume_of", lambda _directory: DISK)
     monkeypatch.setattr("raftkv.tools.doctor.disk.measure", lambda *_arguments: timing)
     return run(["doctor", "disk", f"--dir={directory}", *argv])
@@ -112,23 +112,23 @@ def test_a_slow_disk(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: Ca
 
 def test_json(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: Capture) -> None:
     assert judge(monkeypatch, tmp_path, SLOW, "-ojson") == 1
-    said = json.loads(capsys.readouterr().out)
-    assert (said["filesystem"], said["rotational"], said["free_bytes"]) == ("ext4", False, 80_000_000_000)
-    assert said["fsync"] == {"samples": 400, "p50_s": 0.008, "p90_s": 0.012, "p99_s": 0.024, "max_s": 0.118}
-    assert (said["ok"], said["syncs_per_s"], len(said["findings"])) == (False, 40.0, 1)
-    assert set(said["findings"][0]) == {"problem", "text", "advice"}
+    report = json.loads(capsys.readouterr().out)
+    assert (report["filesystem"], report["rotational"], report["free_bytes"]) == ("ext4", False, 80_000_000_000)
+    assert report["fsync"] == {"samples": 400, "p50_s": 0.008, "p90_s": 0.012, "p99_s": 0.024, "max_s": 0.118}
+    assert (report["ok"], report["syncs_per_s"], len(report["findings"])) == (False, 40.0, 1)
+    assert set(report["findings"][0]) == {"problem", "text", "advice"}
 
 
 def test_a_real_directory(tmp_path: Path, capsys: Capture) -> None:
-    """On any disk the figures and the exit code are consistent, and no file is left."""
+    """On any disk the measurements and the exit code are consistent, and no file is left."""
     code = run(["doctor", "disk", f"--dir={tmp_path}", "--duration=0.3", "--size=20000", "-o", "json"])
-    said = json.loads(capsys.readouterr().out)
-    fsync = said["fsync"]
+    report = json.loads(capsys.readouterr().out)
+    fsync = report["fsync"]
     assert 0 < fsync["p50_s"] <= fsync["p90_s"] <= fsync["p99_s"] <= fsync["max_s"]
-    assert said["elapsed_s"] >= 0.3
-    assert said["syncs_per_s"] == pytest.approx(fsync["samples"] / said["elapsed_s"])
-    assert code == (0 if said["ok"] else 1)
-    assert said["ok"] is not any(finding["problem"] for finding in said["findings"])
+    assert report["elapsed_s"] >= 0.3
+    assert report["syncs_per_s"] == pytest.approx(fsync["samples"] / report["elapsed_s"])
+    assert code == (0 if report["ok"] else 1)
+    assert report["ok"] is not any(finding["problem"] for finding in report["findings"])
     assert list(tmp_path.iterdir()) == []
 
 
@@ -159,7 +159,7 @@ def test_a_path_that_cannot_be_read(tmp_path: Path, capsys: Capture) -> None:
 
 
 def test_no_permission(tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    if os.geteuid() == 0:  # root may always: what the kernel says to others
+    if os.geteuid() == 0:  # root can write anywhere, so simulate another user
         monkeypatch.setattr(os, "access", lambda *_arguments: False)
     else:
         tmp_path.chmod(0o500)
@@ -205,12 +205,12 @@ def test_interrupted(number: signal.Signals, tmp_path: Path) -> None:
 
 
 def read_terminal(descriptor: int) -> str:
-    """All that a terminal was sent, once no process has it open any more."""
-    pieces = []
+    """Everything written to a terminal, once no process has it open any more."""
+    chunks = []
     with suppress(OSError):  # how Linux reports the end
-        while piece := os.read(descriptor, 4096):
-            pieces.append(piece)
-    return b"".join(pieces).decode()
+        while chunk := os.read(descriptor, 4096):
+            chunks.append(chunk)
+    return b"".join(chunks).decode()
 
 
 def test_progress_on_a_terminal(tmp_path: Path) -> None:
@@ -237,18 +237,18 @@ def network(*argv: str) -> list[str]:
     return ["doctor", "network", *argv]
 
 
-def test_a_member(raftkv_server: Server, capsys: Capture) -> None:
+def test_a_member(member: Server, capsys: Capture) -> None:
     """H-60: GET /version."""
-    code = run(network(raftkv_server.endpoint, "--duration=0.3", "-o", "json"))
-    said = json.loads(capsys.readouterr().out)
-    (endpoint,) = said["endpoints"]
-    assert endpoint["url"] == f"http://{raftkv_server.endpoint}"
+    code = run(network(member.endpoint, "--duration=0.3", "-o", "json"))
+    report = json.loads(capsys.readouterr().out)
+    (endpoint,) = report["endpoints"]
+    assert endpoint["url"] == f"http://{member.endpoint}"
     assert endpoint["connect_s"] > 0
     assert endpoint["round_trip"]["samples"] >= 2
-    assert code == (0 if said["ok"] else 1)
+    assert code == (0 if report["ok"] else 1)
 
 
-def test_answers(monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
+def test_network_report(monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
     def measure(url: Url, *_arguments: Any) -> RoundTrips | NoResponse:
         if url.host == "far":
             return NoResponse(url, "Connection refused")
@@ -262,7 +262,7 @@ def test_answers(monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
     )
     assert run(network("near:2380", "far:2380")) == 1
     lines = capsys.readouterr().out.splitlines()
-    assert lines[1:4] == ["http://far:2380   no answer", "", "PROBLEM: http://far:2380: Connection refused."]
+    assert lines[1:4] == ["http://far:2380   no response", "", "PROBLEM: http://far:2380: Connection refused."]
     assert run(network("far:2380", "-o", "json")) == 1
     (endpoint,) = json.loads(capsys.readouterr().out)["endpoints"]
     assert endpoint == {"url": "http://far:2380", "error": "Connection refused"}
@@ -279,7 +279,7 @@ def test_a_host_name_with_an_empty_part(capsys: Capture) -> None:
 def test_schemes(
     flags: Sequence[str], scheme: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
-    """An address without one follows the TLS flags."""
+    """Without a scheme, the TLS flags decide."""
     from tests.support.certificates import Authority
 
     ca = Authority(tmp_path).ca
@@ -294,20 +294,20 @@ def test_schemes(
     assert asked == [(Url(scheme, "h", 1), scheme == "https")]
 
 
-def test_the_sizes_are_enough(tmp_path: Path) -> None:
+def test_disk_check_stays_within_its_announced_space(tmp_path: Path) -> None:
     """It needs exactly the disk space that it announces."""
     largest = 0
 
-    def look(_done: int, _all: int) -> None:
+    def on_progress(_done: int, _all: int) -> None:
         nonlocal largest
         files = list(tmp_path.glob("*/*"))
         largest = max(largest, sum(file.stat().st_blocks * 512 for file in files))
 
-    doctor_disk.measure(tmp_path, 1 << 20, 1.0, look)
+    doctor_disk.measure(tmp_path, 1 << 20, 1.0, on_progress)
     assert 0 < largest <= doctor_disk.TAKEN_BYTES + (1 << 20)
 
 
-def test_a_tls_failure_is_not_blamed_on_the_firewall(raftkv_server: Server, tmp_path: Path, capsys: Capture) -> None:
+def test_a_tls_failure_is_not_blamed_on_the_firewall(member: Server, tmp_path: Path, capsys: Capture) -> None:
     server = SecureServer(RAFTKV, tmp_path)
     trusting = ctl_flags(server.authority)
     server.start()
@@ -316,7 +316,7 @@ def test_a_tls_failure_is_not_blamed_on_the_firewall(raftkv_server: Server, tmp_
             ([server.client_url], "Name the CA that signed it with --cacert"),
             ([server.client_url, *trusting], "with --cert and --key"),
             ([f"http://{server.endpoint}"], "write https://"),
-            ([raftkv_server.endpoint, *trusting], "TLS"),
+            ([member.endpoint, *trusting], "TLS"),
         ):
             assert run(["doctor", "network", "--duration=0.1", *argv]) == 1
             out = capsys.readouterr().out

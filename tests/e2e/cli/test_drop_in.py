@@ -25,8 +25,8 @@ def names(tmp_path):
 @pytest.fixture(scope="module")
 def snapshot(member, tmp_path_factory):
     names = EtcdNames(tmp_path_factory.mktemp("snapshot"))
-    said = names.output("etcdctl put k v; etcdctl snapshot save s.db", ETCDCTL_ENDPOINTS=member.endpoint)
-    assert said == "OK\nSnapshot saved at s.db\n"
+    output = names.output("etcdctl put k v; etcdctl snapshot save s.db", ETCDCTL_ENDPOINTS=member.endpoint)
+    assert output == "OK\nSnapshot saved at s.db\n"
     return names.directory / "s.db"
 
 
@@ -62,9 +62,9 @@ def test_versions(names):
     ],
 )
 def test_help_fits_the_name(names, command, has, lacks):
-    said = names.output(command)
-    assert has in said
-    assert lacks not in said
+    output = names.output(command)
+    assert has in output
+    assert lacks not in output
 
 
 @pytest.mark.parametrize(
@@ -115,7 +115,7 @@ def test_status_ignores_connection_flags(cli, snapshot):
     assert b'"Keys" : 1\n' in done.stdout
 
 
-def test_flags_of_a_verb_may_come_before_it(run, snapshot):
+def test_flags_of_a_command_may_precede_it(run, snapshot):
     assert run("--limit", "1", "--print-value-only", "get", "k").stdout == b"v\n"
     assert b"is healthy" in run("--cluster", "endpoint", "health").stdout
 
@@ -133,7 +133,7 @@ def test_etcdutl_prints_what_the_real_one_does(names, snapshot):
         assert names.output(f"etcdutl {line}", D="ours") == names.output(f"{etcdutl} {line}", D="theirs")
 
 
-def test_etcdctl_is_plain_on_a_terminal_and_asks_nothing(names, member):
+def test_etcdctl_is_plain_on_a_terminal_and_never_prompts(names, member):
     """`kubectl exec -it` gives scripts a terminal."""
     with Client(member.endpoint) as client:
         for number in range(11):

@@ -1,4 +1,4 @@
-"""Input that never ends: `raftkv put key < /dev/zero` must not take all memory."""
+"""Input that never ends: `raftkv put key < /dev/zero` must not exhaust memory."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Endless(io.RawIOBase):
 
     def readinto(self, buffer: bytearray) -> int:  # type: ignore[override]
         self.given += len(buffer)
-        assert self.given < 10 << 20, "it reads for ever"
+        assert self.given < 10 << 20, "it never stops reading"
         buffer[:] = bytes(len(buffer))
         return len(buffer)
 
@@ -33,7 +33,7 @@ def test_endless_input_is_rejected(monkeypatch: pytest.MonkeyPatch, read: Callab
         read()
 
 
-def test_other_input_is_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_finite_input_is_read_completely(monkeypatch: pytest.MonkeyPatch) -> None:
     data = bytes(range(256)) * 9000
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(data)))
     assert stdin.read_line() + stdin.read_all() == data

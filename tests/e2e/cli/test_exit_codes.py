@@ -50,7 +50,7 @@ def test_exit_code(argv: list[str], environ: dict[str, str], code: int, tmp_path
     assert list(tmp_path.iterdir()) == []  # Nothing is created before the configuration is known to be good.
 
 
-def test_reader_of_the_help_may_leave(tmp_path: Path) -> None:
+def test_closed_stdout_does_not_fail_help(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "raftkv", "serve", "--help"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, cwd=tmp_path) as process:
         assert process.stdout is not None
@@ -61,7 +61,7 @@ def test_reader_of_the_help_may_leave(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("argv", "code"), [(["get"], 128), (["serve", "--no-such-flag"], 2)])
-def test_reader_of_the_errors_may_leave(argv: list[str], code: int, tmp_path: Path) -> None:
+def test_closed_stderr_keeps_the_exit_code(argv: list[str], code: int, tmp_path: Path) -> None:
     """As with `2>&1 | true`."""
     reader, writer = os.pipe()
     os.close(reader)
@@ -73,28 +73,28 @@ def test_reader_of_the_errors_may_leave(argv: list[str], code: int, tmp_path: Pa
     assert done.returncode == code
 
 
-def test_a_complaint_without_a_reader_ends_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    """`raftkv defrag 2>&1 | head -n 1` goes on with the next member."""
+def test_print_error_tolerates_closed_stderr(monkeypatch: pytest.MonkeyPatch) -> None:
+    """`raftkv defrag 2>&1 | head -n 1` continues with the next member."""
     reader, writer = os.pipe()
     os.close(reader)
     with open(writer, "w", buffering=1) as stderr:
         monkeypatch.setattr("sys.stderr", stderr)
         print_error("cannot defragment")
-        os.dup2(os.open(os.devnull, os.O_WRONLY), writer)  # closing writes what is left
+        os.dup2(os.open(os.devnull, os.O_WRONLY), writer)  # closing flushes the buffer
 
 
 @pytest.mark.parametrize(
     ("arguments", "code"), [("version", 0), ("serve --initial-cluster=other=http://127.0.0.1:2380", 1)]
 )
 def test_a_process_without_streams(arguments: str, code: int, tmp_path: Path) -> None:
-    """A member wrote its log to a file called `stderr`, and its files got the numbers of the streams."""
+    """A member wrote its log to a file called `stderr`, and its files got the descriptors of the standard streams."""
     command = f"exec {sys.executable} -m raftkv {arguments} <&- >&- 2>&-"
     assert subprocess.run(["sh", "-c", command], cwd=tmp_path, timeout=30, check=False).returncode == code
     assert list(tmp_path.iterdir()) == []
 
 
-def test_names_of_files_go_out_as_they_came_in(tmp_path: Path) -> None:
-    """They may be no UTF-8. The output is as strict as where the language of the system is English."""
+def test_file_names_are_printed_unchanged(tmp_path: Path) -> None:
+    """They may not be UTF-8. The encoding is strict, as in a locale like en_US.UTF-8."""
     name = os.fsencode(tmp_path) + b"/\xff"
     os.mkdir(name)
     command = [sys.executable, "-m", "raftkv", "backup", "list", name]

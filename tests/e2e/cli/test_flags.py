@@ -21,43 +21,43 @@ TABLE = by_name(
 )
 
 
-def given(*words: str) -> ParsedArgs:
+def parsed(*words: str) -> ParsedArgs:
     return read(words, TABLE, "cmd")
 
 
-def test_flags_may_stand_anywhere() -> None:
-    read_ = given("a", "--prefix", "b", "--rev", "7", "-w", "json", "c")
-    assert read_.positional == ("a", "b", "c")
-    assert (read_["prefix"], read_["rev"], read_["write-out"], read_["wait"]) == (True, 7, "json", 5.0)
+def test_flags_may_appear_anywhere() -> None:
+    args = parsed("a", "--prefix", "b", "--rev", "7", "-w", "json", "c")
+    assert args.positional == ("a", "b", "c")
+    assert (args["prefix"], args["rev"], args["write-out"], args["wait"]) == (True, 7, "json", 5.0)
 
 
 @pytest.mark.parametrize(
     "words", [("-w", "json"), ("-wjson",), ("-w=json",), ("--write-out", "json"), ("--write-out=json",)]
 )
 def test_spellings_of_a_value(words: tuple[str, ...]) -> None:
-    assert given(*words)["write-out"] == "json"
+    assert parsed(*words)["write-out"] == "json"
 
 
 def test_several_switches_in_one_word() -> None:
-    read_ = given("-il")
-    assert read_["interactive"]
-    assert read_["listen"]
-    assert given("-liwjson")["write-out"] == "json"
+    args = parsed("-il")
+    assert args["interactive"]
+    assert args["listen"]
+    assert parsed("-liwjson")["write-out"] == "json"
 
 
 def test_the_value_of_a_switch_needs_an_equals_sign() -> None:
-    assert not given("--prefix=false")["prefix"]
-    assert given("--prefix", "false").positional == ("false",)
+    assert not parsed("--prefix=false")["prefix"]
+    assert parsed("--prefix", "false").positional == ("false",)
 
 
 def test_after_two_dashes_nothing_is_a_flag() -> None:
-    read_ = given("a", "--", "--prefix", "-x")
-    assert (read_.positional, read_.dashes_at) == (("a", "--prefix", "-x"), 1)
-    assert not read_["prefix"]
+    args = parsed("a", "--", "--prefix", "-x")
+    assert (args.positional, args.dashes_at) == (("a", "--prefix", "-x"), 1)
+    assert not args["prefix"]
 
 
-def test_lists_grow() -> None:
-    assert given("--endpoints=a:1, b:2", "--endpoints", "c:3")["endpoints"] == ("a:1", "b:2", "c:3")
+def test_repeated_list_flag_accumulates() -> None:
+    assert parsed("--endpoints=a:1, b:2", "--endpoints", "c:3")["endpoints"] == ("a:1", "b:2", "c:3")
 
 
 @pytest.mark.parametrize(
@@ -78,7 +78,7 @@ def test_lists_grow() -> None:
     ],
 )
 def test_durations(text: str, seconds: float) -> None:
-    assert given(f"--wait={text}")["wait"] == pytest.approx(seconds)
+    assert parsed(f"--wait={text}")["wait"] == pytest.approx(seconds)
 
 
 @pytest.mark.parametrize(
@@ -99,11 +99,11 @@ def test_durations(text: str, seconds: float) -> None:
         (("--wait=-5s",), "--wait: '-5s' is negative"),
     ],
 )
-def test_what_is_wrong(words: tuple[str, ...], message: str) -> None:
-    with pytest.raises(CommandError) as refused:
-        given(*words)
-    assert str(refused.value) == message
-    assert refused.value.exit_code == 1
+def test_invalid_flag_is_rejected(words: tuple[str, ...], message: str) -> None:
+    with pytest.raises(CommandError) as rejected:
+        parsed(*words)
+    assert str(rejected.value) == message
+    assert rejected.value.exit_code == 1
 
 
 @pytest.mark.parametrize(
@@ -121,7 +121,7 @@ def test_a_password_in_a_flag_wins_over_the_variables(
     assert login_of(with_environment(read(words, GLOBAL, "get"), environ)) == login
 
 
-def test_control_d_instead_of_a_password(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ctrl_d_at_the_password_prompt(monkeypatch: pytest.MonkeyPatch) -> None:
     def end(_prompt: str) -> str:
         raise EOFError
 
@@ -131,7 +131,7 @@ def test_control_d_instead_of_a_password(monkeypatch: pytest.MonkeyPatch) -> Non
         login_of(read(["--user=ann"], GLOBAL, "get"))
 
 
-def test_a_password_file_of_a_windows_editor(tmp_path: Path) -> None:
+def test_password_file_with_bom_and_crlf(tmp_path: Path) -> None:
     file = tmp_path / "password"
     file.write_bytes("\ufeffpässword\r\n".encode())
     assert read_password_file(str(file)) == "pässword"

@@ -60,7 +60,7 @@ def test_stored_text_cannot_control_a_terminal(data: bytes, text: str) -> None:
 
 
 def test_a_table() -> None:
-    """Characters of Asian scripts are as wide as two others. Without rows there is no line below the titles."""
+    """East Asian characters are two cells wide. Without rows there is no rule below the headings."""
     assert list(table_lines(("ID", "Is Learner"), (("名前é", "true"), ("a", "false")))) == [
         "┌───────┬────────────┐",
         "│  ID   │ IS LEARNER │",

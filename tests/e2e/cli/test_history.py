@@ -1,4 +1,4 @@
-"""`raftkv history`, `raftkv diff` and `raftkv get --at` on a real member, and who did it according to audit logs."""
+"""`raftkv history`, `raftkv diff` and `raftkv get --at` on a real member, and the authors from audit logs."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def test_every_change_of_a_key(run: Run, member: Server) -> None:
     assert lines[1].endswith(" +00:00, put, 2, 2, -, -")
 
 
-def test_what_a_compaction_leaves(run: Run, member: Server) -> None:
+def test_history_after_compaction(run: Run, member: Server) -> None:
     first = write_four(member.endpoint, "c")
     with Client(member.endpoint) as client:
         client.compact(first + 2)
@@ -63,13 +63,13 @@ def test_what_a_compaction_leaves(run: Run, member: Server) -> None:
     assert changes(run, "c") == [(first + 4, "put", 1)]
 
 
-def test_a_key_that_never_was(run: Run) -> None:
+def test_history_of_an_unknown_key(run: Run) -> None:
     done = run("history", "never")
     assert (done.returncode, done.stdout) == (0, b"")
-    assert done.stderr == b"There is no such key, and no revision of it is left.\n"
+    assert done.stderr == b"There is no such key, and it has no history.\n"
 
 
-def test_what_has_changed(run: Run, member: Server) -> None:
+def test_diff(run: Run, member: Server) -> None:
     first = write_four(member.endpoint, "d")
     lines = run("diff", "d", f"{first}..{first + 2}").stdout.decode().splitlines()
     assert lines[0] == f"--- revision {first}: version 1, written at revision {first}"
@@ -82,17 +82,17 @@ def test_what_has_changed(run: Run, member: Server) -> None:
     ("argv", "code", "message"),
     [
         ("history", 128, "expected one argument: the key"),
-        ("history a --limit=-1", 4, "--limit=-1 is less than 0"),
+        ("history a --limit=-1", 4, "--limit=-1 is negative"),
         ("history a --audit-log=/nowhere", 128, "--audit-log: cannot read /nowhere: No such file or directory"),
         ("diff", 128, "diff needs a key"),
-        ("diff a 5", 4, "'5' are not two revisions"),
-        ("diff a 0..5", 4, "'0..5' are not two revisions"),
-        ("diff a 1..99999999999999999999", 4, "'1..99999999999999999999' are not two revisions"),
+        ("diff a 5", 4, "'5' is not a revision range"),
+        ("diff a 0..5", 4, "'0..5' is not a revision range"),
+        ("diff a 1..99999999999999999999", 4, "'1..99999999999999999999' is not a revision range"),
         ("diff a 1..999999999", 1, "etcdserver: mvcc: required revision"),
-        ("diff never-was", 1, "there is no such key, and no revision of it is left"),
+        ("diff never-was", 1, "there is no such key, and it has no history"),
     ],
 )
-def test_what_is_rejected(run: Run, argv: str, code: int, message: str) -> None:
+def test_invalid_command_line_is_rejected(run: Run, argv: str, code: int, message: str) -> None:
     done = run(*argv.split())
     assert (done.returncode, done.stdout) == (code, b"")
     assert done.stderr.decode().startswith(f"raftkv: {message}")
@@ -120,14 +120,14 @@ def test_the_history_of_a_key_in_etcd(cli: ForkedCli, etcd_server: Server) -> No
     done = cli.run(("history", "e", f"--endpoints={etcd_server.endpoint}"))
     assert done.stdout.decode().splitlines()[0] == f"{first}, -, put, 1, 1, -, -"
     assert len(done.stdout.splitlines()) == 5
-    assert done.stderr.startswith(b"Only raftkv knows when revisions were written")
+    assert done.stderr.startswith(b"Times are unavailable")
     done = cli.run(("get", "e", "--at=now", f"--endpoints={etcd_server.endpoint}"))
     assert done.returncode == 1
-    assert b"do not know when revisions were written" in done.stderr
+    assert b"does not record when revisions were written" in done.stderr
 
 
 def test_the_history_of_a_deleted_key_in_an_older_etcd(cli: ForkedCli, tmp_path: Path) -> None:
-    """It may say that it has sent all changes before it has sent the first one."""
+    """Its progress notification may overtake the first event."""
     try:
         program = older_etcd_program(tmp_path)
     except ToolMissingError as reason:
@@ -144,10 +144,10 @@ def test_the_history_of_a_deleted_key_in_an_older_etcd(cli: ForkedCli, tmp_path:
         server.stop()
 
 
-# --- who did it -------------------------------------------------------------------------------------------------------
+# --- authors ----------------------------------------------------------------------------------------------------------
 
 
-def test_who_deleted_a_key(cli: ForkedCli, tmp_path: Path) -> None:
+def test_history_shows_authors_from_the_audit_log(cli: ForkedCli, tmp_path: Path) -> None:
     log = tmp_path / "audit.log"
     server = Server(RAFTKV, tmp_path, (f"--audit-log={log}",))
     server.start()
@@ -185,7 +185,7 @@ def test_records_of_an_audit_log(tmp_path: Path, capsys: pytest.CaptureFixture[s
     found = in_files([str(plain), str(packed)], b"k", {revision: revision == 6 for revision in range(1, 9)})
     assert [found[each].user for each in sorted(found)] == ["u1", "u3", "u4", "u5", "u6"]
     assert str(found[1]) == "u1 (a:1) Put"
-    assert capsys.readouterr().err == f"raftkv: {packed} has 1 lines that are no records of an audit log\n"
+    assert capsys.readouterr().err == f"raftkv: {packed} has 1 lines that are not audit records\n"
     packed.write_bytes(packed.read_bytes()[:-9])
     with pytest.raises(CommandError, match="cannot read"):
         in_files([str(packed)], b"k", {1: False})
@@ -208,8 +208,8 @@ def test_a_call_that_changed_nothing_has_no_author(tmp_path: Path) -> None:
         assert in_files(files, b"k", {7: True})[7].user == "ann"
 
 
-def test_what_was_deleted_comes_back(run: Run, member: Server) -> None:
-    """In several transactions. What was written since stays, and so does what has gone with its lease."""
+def test_undelete_restores_deleted_keys(run: Run, member: Server) -> None:
+    """Needs several transactions. Keys written since then are kept, and keys of expired leases stay deleted."""
     with Client(member.endpoint) as client:
         live, ended = client.leases.grant(600).id, client.leases.grant(600).id
         for number in range(150):
@@ -221,28 +221,28 @@ def test_what_was_deleted_comes_back(run: Run, member: Server) -> None:
         client.leases.revoke(ended)
         client.put("u/007", "new")
         argv = ("undelete", "--prefix", "u/", f"--rev={before}")
-        told = (
-            f"150 keys {{}}, as stored at revision {before}.\nKeys that exist, and were not changed: 1\n"
-            "Keys left out, because their leases have ended: 1\n"
+        expected = (
+            f"150 keys {{}}, as stored at revision {before}.\nKeys that exist and were not changed: 1\n"
+            "Keys skipped because their leases have expired: 1\n"
         )
-        assert run(*argv, "--dry-run").stdout.decode() == told.format("would be put back")
+        assert run(*argv, "--dry-run").stdout.decode() == expected.format("would be restored")
         assert client.count(prefix="u/") == 1
-        assert run(*argv).stdout.decode() == told.format("put back")
+        assert run(*argv).stdout.decode() == expected.format("restored")
         found = {kv.key.decode(): (kv.text, kv.lease) for kv in client.range(prefix="u/")}
         assert len(found) == 151
         assert (found["u/007"], found["u/149"], found["u/live"]) == (("new", 0), ("149", 0), ("x", live))
         client.delete("u/000")
-        assert run("undelete", "u/000", f"--rev={before}").stdout.startswith(b"1 key put back")
+        assert run("undelete", "u/000", f"--rev={before}").stdout.startswith(b"1 key restored")
         client.delete("u/000")
         client.compact(client.put("other", "y").header.revision)
-    refused = run("undelete", "u/000", f"--rev={before}")
-    assert refused.returncode == 1
-    assert b"from a backup" in refused.stderr
+    rejected = run("undelete", "u/000", f"--rev={before}")
+    assert rejected.returncode == 1
+    assert b"from a backup" in rejected.stderr
     assert b"history KEY" in run("undelete", "u/000").stderr
 
 
-def test_a_lease_may_end_while_its_keys_come_back(member: Server) -> None:
-    """The others of the same transaction come back all the same."""
+def test_undelete_skips_a_lease_that_expires_meanwhile(member: Server) -> None:
+    """The other keys of the same transaction are still restored."""
     with Client(member.endpoint) as client:
         lease = client.leases.grant(600).id
         for name, owner in (("v/1", 0), ("v/2", lease), ("v/3", 0)):
@@ -252,12 +252,12 @@ def test_a_lease_may_end_while_its_keys_come_back(member: Server) -> None:
         client.leases.revoke(lease)
         client.put("v/3", "new")
         tally = undelete._Tally()
-        undelete._put_back(client, old, tally)
-        assert (tally.back, tally.there, tally.ended) == (1, 1, 1)
+        undelete._restore(client, old, tally)
+        assert (tally.restored, tally.existing, tally.expired) == (1, 1, 1)
         assert [kv.text for kv in client.range(prefix="v/")] == ["x", "new"]
 
 
-def test_what_to_do_if_keys_do_not_come_back(
+def test_undelete_failures_have_hints(
     member: Server, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def failing(failure: EtcdError) -> Callable[..., int]:
@@ -270,10 +270,10 @@ def test_what_to_do_if_keys_do_not_come_back(
         revision = client.put("w", "x").header.revision
         client.delete("w")
     argv = ("undelete", "w", f"--endpoints={member.endpoint}")
-    monkeypatch.setattr(undelete, "_put_back", failing(OutcomeUnknown("the connection is lost")))
+    monkeypatch.setattr(undelete, "_restore", failing(OutcomeUnknown("the connection is lost")))
     assert run_command([*argv, f"--rev={revision}"]) == 1
     assert f"Run it again with --rev={revision}" in capsys.readouterr().err
-    # A member refuses the time of --at before any key is read.
+    # A member rejects the time of --at before any key is read.
     monkeypatch.setattr(undelete, "revision_at", failing(Compacted("compacted")))
     assert run_command([*argv, "--at=1 minute ago"]) == 1
     assert "Take the keys from a backup" in capsys.readouterr().err

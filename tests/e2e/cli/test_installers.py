@@ -1,4 +1,4 @@
-"""What the scripts of common installers ask of etcd's programs: docs/guide/drop-in.md has the list."""
+"""The commands that common installers run, as listed in docs/guide/drop-in.md."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""What Kubernetes stores is readable, Secrets are hidden, and nothing else breaks it."""
+"""Decoding of Kubernetes objects: they are readable, Secrets are hidden, and no value crashes the decoder."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def test_known_kinds(version: str, kind: str) -> None:
 
 @pytest.mark.parametrize(("version", "kind"), [("apps/v9", "Deployment"), ("apps/v1", "Deployment")])
 def test_fields_without_a_known_name_have_numbers(version: str, kind: str) -> None:
-    """Of another release of Kubernetes: a new version of the API, or fields that do not parse as the known ones."""
+    """As from another Kubernetes release: a new API version, or fields that do not parse as the known ones."""
     found = yaml.safe_load(readable(KEY, with_fields(kind, version, b"\x12\x07\x08\x03\x12\x03web"), Mask(False)))
     assert found["field 2"] == {"field 1": 3, "field 2": "web"}
 
@@ -147,7 +147,7 @@ def test_a_config_map() -> None:
     assert yaml.safe_load(text)["binaryData"] == {"b": "1 bytes: 00"}
 
 
-def test_an_encrypted_value_is_said_to_be_so() -> None:
+def test_encrypted_value_is_labelled() -> None:
     found = stored_object(KEY, b"k8s:enc:aescbc:v1:key1:\x00\x1b[2J", Mask(False))
     assert found is not None
     assert (found["provider"], found["key"]) == ("aescbc", "key1")
@@ -172,7 +172,7 @@ def test_deeply_nested_json_does_not_become_far_longer(inner: bytes) -> None:
     st.sampled_from([b"", b"k8s\0", b"k8s\0\x0a\x04\x12\x02Xx\x12", b"k8s:enc:", b'{"kind":1,"apiVersion":']),
     st.binary(),
 )
-def test_no_value_breaks_it_or_controls_the_terminal(start: bytes, rest: bytes) -> None:
+def test_no_value_raises_or_controls_the_terminal(start: bytes, rest: bytes) -> None:
     text = readable(KEY, start + rest, Mask(False))
     assert all(each.isprintable() or each in "\n\t" or each > "\x9f" for each in text)
     text.encode()
@@ -180,8 +180,8 @@ def test_no_value_breaks_it_or_controls_the_terminal(start: bytes, rest: bytes) 
 
 
 @pytest.mark.parametrize("half", [rb"\ud800", rb"\uDFFF", b"\xed\xa0\x80"])
-def test_half_a_character_in_json_can_be_printed(half: bytes) -> None:
-    """JSON can name one half of a pair of surrogates, which no encoding can hold."""
+def test_lone_surrogate_in_json_can_be_printed(half: bytes) -> None:
+    """JSON can contain a lone surrogate, which no encoding can represent."""
     head = b'{"apiVersion": "v1", "kind": "Shop", '
     text = head + b'"metadata": {"managedFields": [{"manager": "' + half + b'"}]}, "' + half + b'": "\\ud83d\\ude00"}'
     found = stored_object(KEY, text, Mask(False))

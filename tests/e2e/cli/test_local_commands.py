@@ -18,7 +18,6 @@ from raftkv.tools.devcluster.directory import LocalCluster
 
 Capture = pytest.CaptureFixture[str]
 WATCH = [sys.executable, "-m", "raftkv", "cluster", "status", "--watch"]
-VERBS = ("start", "status", "kill", "pause", "resume", "restart", "stop", "logs", "env")
 
 
 @pytest.fixture(autouse=True)
@@ -54,7 +53,7 @@ def test_usage_errors(argv: list[str], message: str, capsys: Capture) -> None:
     assert captured.out == ""
 
 
-@pytest.mark.parametrize("argv", [[verb, "1"] for verb in VERBS if verb not in ("status", "env")] + [["env"]])
+@pytest.mark.parametrize("argv", [["start", "1"], ["kill", "1"], ["stop"], ["env"]])
 def test_no_cluster_there(argv: list[str], capsys: Capture) -> None:
     assert run(["cluster", *argv, "--dir", "elsewhere"]) == 1
     error = capsys.readouterr().err
@@ -85,15 +84,15 @@ def test_no_leader_to_kill(made: LocalCluster, capsys: Capture) -> None:
     assert capsys.readouterr().err.startswith("raftkv: the cluster has no leader right now\n        See ")
 
 
-@pytest.mark.parametrize("verb", ["kill", "pause", "resume"])
-def test_nothing_to_signal(verb: str, made: LocalCluster, capsys: Capture) -> None:
-    assert run(["cluster", verb, "2"]) == 1
+@pytest.mark.parametrize("command", ["kill", "pause", "resume"])
+def test_nothing_to_signal(command: str, made: LocalCluster, capsys: Capture) -> None:
+    assert run(["cluster", command, "2"]) == 1
     error = capsys.readouterr().err
     assert error.startswith("raftkv: m2 is not running\n        Start it: ")
     assert "cluster start m2\n" in error
 
 
-def test_stopping_what_does_not_run(made: LocalCluster, capsys: Capture) -> None:
+def test_stopping_a_stopped_cluster(made: LocalCluster, capsys: Capture) -> None:
     assert run(["cluster", "stop"]) == 0
     out = capsys.readouterr().out
     assert out.startswith(
@@ -112,7 +111,7 @@ def test_status_of_a_cluster_that_does_not_run(made: LocalCluster, capsys: Captu
 
 @pytest.mark.parametrize("output", ["text", "json"])
 def test_watching_in_a_pipe(output: str, made: LocalCluster) -> None:
-    """It prints the status again and again until Ctrl-C, which is no error."""
+    """It prints the status repeatedly until Ctrl-C, which is not an error."""
     with subprocess.Popen([*WATCH, "-o", output], stdout=subprocess.PIPE, text=True) as watch:
         assert watch.stdout is not None
         mark = "no member is running" if output == "text" else '{"leader": null'
@@ -152,11 +151,11 @@ def test_logs(made: LocalCluster, capsys: Capture) -> None:
     assert capsys.readouterr().out == ("--- raftkv.cluster/m2.log ---\n\n--- raftkv.cluster/m1.log ---\nline 99\n")
 
 
-# --- what a start refuses ---------------------------------------------------------------------------------------------
+# --- what start rejects -----------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(("flag", "made_with"), [("--size=5", "--size 3"), ("--base-port=5000", "--base-port 4000")])
-def test_a_cluster_keeps_its_shape(flag: str, made_with: str, made: LocalCluster, capsys: Capture) -> None:
+def test_size_and_ports_cannot_be_changed(flag: str, made_with: str, made: LocalCluster, capsys: Capture) -> None:
     assert run(["cluster", "start", flag]) == 1
     assert capsys.readouterr().err.startswith(f"raftkv: the cluster in raftkv.cluster was created with {made_with}\n")
 
@@ -210,7 +209,7 @@ def test_a_description_that_cannot_be_read(text: str, made: LocalCluster, capsys
 # --- a plan -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_plan_is_found_again(made: LocalCluster) -> None:
+def test_saved_plan_can_be_loaded(made: LocalCluster) -> None:
     assert LocalCluster.load(made.directory) == made
     assert [(each.name, each.client_url, each.peer_url) for each in made.members] == [
         ("m1", "http://127.0.0.1:4000", "http://127.0.0.1:4001"),

@@ -21,14 +21,14 @@ pytestmark = pytest.mark.crash
 PORTS = 6
 
 
-class Person:
-    """A user who types commands in an empty directory."""
+class Shell:
+    """Runs `raftkv cluster` in an empty directory."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
 
-    def types(self, *argv: str, code: int = 0) -> str:
-        """What the command prints. It must end: the members that it started go on without it."""
+    def cluster(self, *argv: str, code: int = 0) -> str:
+        """The output. The command must exit even though the members that it started keep running."""
         command = [sys.executable, "-m", "raftkv", "cluster", *argv]
         done = subprocess.run(
             command,
@@ -43,7 +43,7 @@ class Person:
         return done.stdout + done.stderr
 
     def status(self) -> dict[str, Any]:
-        whole: dict[str, Any] = json.loads(self.types("status", "-o", "json"))
+        whole: dict[str, Any] = json.loads(self.cluster("status", "-o", "json"))
         return whole
 
     def member(self, name: str) -> dict[str, Any]:
@@ -54,9 +54,9 @@ class Person:
 
 
 @pytest.fixture
-def person(tmp_path: Path) -> Iterator[Person]:
-    person = Person(tmp_path)
-    yield person
+def shell(tmp_path: Path) -> Iterator[Shell]:
+    shell = Shell(tmp_path)
+    yield shell
     for path in tmp_path.glob("raftkv.cluster/*.pid"):
         pid = json.loads(path.read_text())["pid"]
         if Path(f"/proc/{pid}").exists():
@@ -77,79 +77,79 @@ def free_ports() -> int:
 
 
 @pytest.mark.slow
-def test_failover_on_a_laptop(person: Person) -> None:
-    said = person.types("start", "--base-port", str(free_ports()))
-    assert said.count("clients http://127.0.0.1:") == 3
-    assert "3 of 3 members serve." in said
-    assert "cluster kill leader" in said
+def test_failover_on_a_laptop(shell: Shell) -> None:
+    output = shell.cluster("start", "--base-port", str(free_ports()))
+    assert output.count("clients http://127.0.0.1:") == 3
+    assert "3 of 3 members serve." in output
+    assert "cluster kill leader" in output
 
-    status = person.status()
+    status = shell.status()
     first, rows = status["leader"], {each["name"]: each for each in status["members"]}
     assert {row["state"] for row in rows.values()} == {"running"}
     assert sorted(row["role"] for row in rows.values()) == ["follower", "follower", "leader"]
-    assert "is already running" in person.types("start")
-    assert {each["name"]: each["pid"] for each in person.status()["members"]} == {
+    assert "is already running" in shell.cluster("start")
+    assert {each["name"]: each["pid"] for each in shell.status()["members"]} == {
         name: row["pid"] for name, row in rows.items()
     }
 
-    person.types("kill", "leader")
-    assert person.member(first)["state"] == "dead"
-    second = wait_until("the others have a leader", lambda: person.status()["leader"])
+    shell.cluster("kill", "leader")
+    assert shell.member(first)["state"] == "dead"
+    second = wait_until("the others have a leader", lambda: shell.status()["leader"])
     assert second != first
-    assert f"{first}  pid" in person.types("start", first)
-    wait_until("it has caught up", lambda: person.member(first)["lag"] == 0)
+    assert f"{first}  pid" in shell.cluster("start", first)
+    wait_until("it has caught up", lambda: shell.member(first)["lag"] == 0)
 
-    person.types("pause", second)
-    assert person.member(second)["state"] == "paused"
-    third = wait_until("the others have a leader", lambda: person.status()["leader"])
+    shell.cluster("pause", second)
+    assert shell.member(second)["state"] == "paused"
+    third = wait_until("the others have a leader", lambda: shell.status()["leader"])
     assert third != second
-    person.types("resume", second)
-    wait_until("it follows", lambda: person.member(second)["role"] == "follower")
-    wait_until("it measures the way to the leader", lambda: person.member(second)["rtt_s"] is not None)
+    shell.cluster("resume", second)
+    wait_until("it follows", lambda: shell.member(second)["role"] == "follower")
+    wait_until("it reports its round-trip time to the leader", lambda: shell.member(second)["rtt_s"] is not None)
 
-    old_pid = person.member("m1")["pid"]
-    person.types("restart", "1")
-    assert person.member("m1")["pid"] != old_pid
-    assert person.types("stop").count(" stopped\n") == 3
-    assert {each["state"] for each in person.status()["members"]} == {"dead"}
+    old_pid = shell.member("m1")["pid"]
+    shell.cluster("restart", "1")
+    assert shell.member("m1")["pid"] != old_pid
+    assert shell.cluster("stop").count(" stopped\n") == 3
+    assert {each["state"] for each in shell.status()["members"]} == {"dead"}
 
 
-def test_a_member_that_cannot_start_shows_the_reason(person: Person) -> None:
+def test_a_member_that_cannot_start_shows_the_reason(shell: Shell) -> None:
     """Its data belongs to another cluster. The end of its log is shown."""
     base_port = str(free_ports())
-    person.types("start", "--base-port", base_port)
-    person.types("kill", "1")
-    wal = person.directory / "raftkv.cluster" / "m1" / "member" / "wal"
+    shell.cluster("start", "--base-port", base_port)
+    shell.cluster("kill", "1")
+    wal = shell.directory / "raftkv.cluster" / "m1" / "member" / "wal"
     for path in wal.iterdir():
         path.unlink()
-    said = person.types("start", "1", code=1)
-    assert "raftkv: m1 stopped while starting. Its last log lines:\n" in said
-    assert "has already been bootstrapped" in said
-    person.types("stop")
+    output = shell.cluster("start", "1", code=1)
+    assert "raftkv: m1 stopped while starting. Its last log lines:\n" in output
+    assert "has already been bootstrapped" in output
+    shell.cluster("stop")
 
 
 @pytest.mark.slow
-def test_the_suggested_commands_repair_a_local_cluster(person: Person) -> None:
+def test_the_suggested_commands_repair_a_local_cluster(shell: Shell) -> None:
     port = free_ports()
-    person.types("start", "--base-port", str(port))
+    shell.cluster("start", "--base-port", str(port))
     environment = clean_environment() | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
 
-    def shell(line: str) -> subprocess.CompletedProcess[str]:
-        options = {"capture_output": True, "text": True, "timeout": 90, "cwd": person.directory, "env": environment}
+    def run_line(line: str) -> subprocess.CompletedProcess[str]:
+        options = {"capture_output": True, "text": True, "timeout": 90, "cwd": shell.directory, "env": environment}
         return subprocess.run(shlex.split(line), check=False, **options)
 
     status = f"raftkv status --endpoints=127.0.0.1:{port} -o json"
-    person.types("kill", "m2", "m3")
-    worst = json.loads(shell(status).stdout)["findings"][0]
+    shell.cluster("kill", "m2", "m3")
+    worst = json.loads(run_line(status).stdout)["findings"][0]
     assert worst["command"] == "raftkv cluster start m2 m3 --dir=raftkv.cluster"
-    assert shell(worst["command"]).returncode == 0
+    assert run_line(worst["command"]).returncode == 0
 
-    person.types("kill", "m3")
-    wait_until("the others have a leader", lambda: person.status()["leader"])
+    shell.cluster("kill", "m3")
+    wait_until("the others have a leader", lambda: shell.status()["leader"])
     replace = wait_until(
         "status suggests a replacement",
-        lambda: json.loads(shell(status).stdout)["findings"][0]["remedy"].split("`")[1:],
+        lambda: json.loads(run_line(status).stdout)["findings"][0]["remedy"].split("`")[1:],
     )[0]
-    steps = shell(f"{replace} --wait=0s").stdout.split("\n\n")[2].splitlines()
-    assert [shell(step).returncode for step in steps] == [0, 0, 0]
-    assert shell(replace).stdout.endswith("m3 has caught up, and votes.\n")
+    steps = run_line(f"{replace} --wait=0s").stdout.split("\n\n")[2].splitlines()
+    assert [run_line(step).returncode for step in steps] == [0, 0, 0]
+    assert run_line(replace).stdout.endswith("m3 has caught up, and votes.\n")

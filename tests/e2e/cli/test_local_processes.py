@@ -25,18 +25,18 @@ def process(tmp_path: Path) -> Iterator[DetachedProcess]:
     try:
         yield process
     finally:
-        os.kill(pid, signal.SIGKILL)  # not yet waited for, so the number is still its own
+        os.kill(pid, signal.SIGKILL)  # not reaped yet, so the pid cannot have been reused
         os.waitpid(pid, 0)
 
 
 @pytest.fixture
-def stranger() -> Iterator[subprocess.Popen[bytes]]:
+def unrelated() -> Iterator[subprocess.Popen[bytes]]:
     """A process that was not started through a pid file."""
-    with subprocess.Popen(SLEEP, stdout=subprocess.DEVNULL) as stranger:
+    with subprocess.Popen(SLEEP, stdout=subprocess.DEVNULL) as unrelated:
         try:
-            yield stranger
+            yield unrelated
         finally:
-            stranger.kill()
+            unrelated.kill()
 
 
 def written(tmp_path: Path) -> dict[str, Any]:
@@ -67,10 +67,10 @@ def test_it_runs_in_its_own_session(process: DetachedProcess, tmp_path: Path) ->
     pid = process.pid
     assert pid is not None
     assert os.getsid(pid) == pid
-    wait_until("it has said something", lambda: (tmp_path / "p.log").read_text() == "up\n")
+    wait_until("it has written its output", lambda: (tmp_path / "p.log").read_text() == "up\n")
 
 
-def test_settings_do_not_reach_it_by_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_etcd_variables_are_not_inherited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """F-02: a setting may not come from a flag and a variable, so an ETCD_NAME in the shell would stop all members."""
     monkeypatch.setenv("ETCD_NAME", "x")
     monkeypatch.setenv("ETCDCTL_API", "3")
@@ -81,7 +81,7 @@ def test_settings_do_not_reach_it_by_the_environment(tmp_path: Path, monkeypatch
     assert (tmp_path / "p.log").read_text() == "False True\n"
 
 
-def test_one_that_ended_and_was_not_waited_for_is_dead(tmp_path: Path) -> None:
+def test_zombie_counts_as_dead(tmp_path: Path) -> None:
     process = DetachedProcess(tmp_path / "p.pid")
     pid = process.start([sys.executable, "-c", ""], tmp_path / "p.log")
     assert process.wait_for(State.DEAD, 10)
@@ -92,28 +92,28 @@ def test_one_that_ended_and_was_not_waited_for_is_dead(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "change",
     [
-        lambda own, stranger: own | {"pid": stranger},  # the number was given to another process
-        lambda own, stranger: own | {"pid": stranger, "start_ticks": own["start_ticks"] - 1},
-        lambda own, stranger: own | {"start_ticks": own["start_ticks"] + 1},
-        lambda own, stranger: own | {"boot_id": "0"},  # the machine was started anew, and so were the numbers
+        lambda own, unrelated: own | {"pid": unrelated},  # the pid was reused
+        lambda own, unrelated: own | {"pid": unrelated, "start_ticks": own["start_ticks"] - 1},
+        lambda own, unrelated: own | {"start_ticks": own["start_ticks"] + 1},
+        lambda own, unrelated: own | {"boot_id": "0"},  # the machine was rebooted, so pids start over
     ],
 )
-def test_another_process_under_the_number_is_not_touched(
+def test_reused_pid_is_not_signalled(
     change: Callable[[dict[str, Any], int], dict[str, Any]],
     process: DetachedProcess,
-    stranger: subprocess.Popen[bytes],
+    unrelated: subprocess.Popen[bytes],
     tmp_path: Path,
 ) -> None:
     own_pid, own = process.pid, written(tmp_path)
     assert own_pid is not None
-    # Two processes of this test may have begun in the same clock tick; the stranger is told apart all the same.
-    changed = change(own, stranger.pid)
-    if changed["pid"] == stranger.pid and _start_ticks(stranger.pid) == changed["start_ticks"]:
+    # Two processes of this test may have started in the same clock tick.
+    changed = change(own, unrelated.pid)
+    if changed["pid"] == unrelated.pid and _start_ticks(unrelated.pid) == changed["start_ticks"]:
         changed["start_ticks"] -= 1
     (tmp_path / "p.pid").write_text(json.dumps(changed))
     assert (process.state, process.pid) == (State.DEAD, None)
     assert not process.send(signal.SIGKILL)
-    assert stranger.poll() is None
+    assert unrelated.poll() is None
     assert os.waitpid(own_pid, os.WNOHANG) == (0, 0)
 
 

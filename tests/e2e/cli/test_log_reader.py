@@ -16,7 +16,7 @@ from tests.support.waiting import wait_until
 PATIENCE_S = 30.0
 
 
-def test_a_member_whose_log_is_not_read_serves_and_ends(tmp_path: Path) -> None:
+def test_member_serves_and_stops_while_its_log_pipe_is_full(tmp_path: Path) -> None:
     server = Server(RAFTKV, tmp_path)
     reader, writer = os.pipe()
     with subprocess.Popen(server.command(), stderr=writer, stdout=writer, env=clean_environment()) as process:

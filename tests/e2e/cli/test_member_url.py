@@ -1,11 +1,8 @@
 """RAFTKV_MEMBER_URL: commands that call every member, from where the advertised client URLs do not work."""
 
-import subprocess
-import sys
-
 import pytest
 
-from tests.support.processes import RAFTKV, Server, clean_environment, free_port
+from tests.support.processes import RAFTKV, Server, free_port
 
 
 @pytest.fixture(scope="module")
@@ -22,21 +19,19 @@ def member(tmp_path_factory):
     server.stop()
 
 
-def raftkv(member, template, *words):
-    command = (sys.executable, "-m", "raftkv", *words, "--cluster", f"--endpoints={member.endpoint}")
-    environment = clean_environment() | {"RAFTKV_MEMBER_URL": template}
-    return subprocess.run(command, env=environment, capture_output=True, text=True)
+def raftkv(cli, member, template, *words):
+    return cli.run((*words, "--cluster", f"--endpoints={member.endpoint}"), environ={"RAFTKV_MEMBER_URL": template})
 
 
 @pytest.mark.parametrize("command", ["endpoint health", "endpoint status", "endpoint hashkv", "defrag"])
-def test_it_replaces_the_advertised_urls(member, command):
+def test_it_replaces_the_advertised_urls(cli, member, command):
     port = member.endpoint.rpartition(":")[2]
-    done = raftkv(member, f"http://{{name}}:{port}", *command.split())
+    done = raftkv(cli, member, f"http://{{name}}:{port}", *command.split())
     assert done.returncode == 0, done.stderr
-    assert f"http://localhost:{port}" in done.stdout + done.stderr
+    assert f"http://localhost:{port}" in (done.stdout + done.stderr).decode()
 
 
-def test_one_url_for_all_members_is_rejected(member):
-    done = raftkv(member, f"http://{member.endpoint}", "endpoint", "health")
+def test_one_url_for_all_members_is_rejected(cli, member):
+    done = raftkv(cli, member, f"http://{member.endpoint}", "endpoint", "health")
     assert done.returncode == 128
-    assert "RAFTKV_MEMBER_URL lacks {name}" in done.stderr
+    assert b"RAFTKV_MEMBER_URL lacks {name}" in done.stderr

@@ -15,22 +15,22 @@ from raftkv.client import Client
 from tests.support.processes import Server
 
 
-def test_large_values_are_copied_in_requests_that_a_member_takes(member: Server) -> None:
+def test_initial_copy_stays_under_the_request_limit(member: Server) -> None:
     with Client(member.endpoint, timeout=30) as client:
         for number in range(50):
             client.put(f"from/{number}", bytes(100_000))
-        _Copy(client, b"from/", b"to/", 128).store(client)
+        _Copy(client, b"from/", b"to/", 128).copy_existing(client)
         assert client.count(prefix="to/") == 50
 
 
-def test_a_mirror_without_a_reader_promises_no_more_than_it_does(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A new start does not know which keys were deleted since the last one."""
+def test_closed_output_warns_that_a_restart_misses_deletions(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A restart does not know which keys were deleted in between."""
 
     def find_no_reader(*_: object) -> None:
         raise BrokenPipeError
 
-    monkeypatch.setattr(mirror, "end_at_interrupt", lambda: None)
-    monkeypatch.setattr(mirror, "failing_together", nullcontext)
+    monkeypatch.setattr(mirror, "exit_on_interrupt", lambda: None)
+    monkeypatch.setattr(mirror, "propagating_thread_errors", nullcontext)
     monkeypatch.setattr(mirror, "new_prefix_of", lambda _session: b"")
     monkeypatch.setattr(mirror, "_destination", find_no_reader)
     session: Any = SimpleNamespace(one_argument=lambda _what: "unused", flag=lambda _name: "")

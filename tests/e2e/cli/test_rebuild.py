@@ -1,4 +1,4 @@
-"""The command `raftkv rebuild`: arguments and output. tests/unit/server tests the work."""
+"""The command `raftkv rebuild`: arguments and output. tests/unit/tools tests the rebuild itself."""
 
 from pathlib import Path
 from typing import Any
@@ -29,7 +29,7 @@ def test_usage_errors(argv: list[str], message: str, capsys: Capture) -> None:
     assert capsys.readouterr().err.startswith(message)
 
 
-def test_no_member_there(tmp_path: Path, capsys: Capture) -> None:
+def test_missing_member_is_reported(tmp_path: Path, capsys: Capture) -> None:
     assert run(["rebuild", f"--data-dir={tmp_path}", "--from=http://127.0.0.1:1"]) == 1
     assert capsys.readouterr().err.startswith(
         f"raftkv: there is no WAL in {tmp_path}/member/wal, so there is no member"
@@ -50,27 +50,17 @@ KEPT = Rebuilt(0xABC, "m2", 81_920, LogPosition(40, 2), LogPosition(41, 2), log_
     ],
 )
 def test_report(rebuilt: Rebuilt, log: str, monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
-    asked: list[Any] = []
+    calls: list[Any] = []
 
     async def rebuild(*args: Any) -> Rebuilt:
-        asked.append(args)
+        calls.append(args)
         return rebuilt
 
     monkeypatch.setattr("raftkv.cli.commands.rebuild.rebuild", rebuild)
     assert run(["rebuild", "--data-dir=/d", "--from=http://Peer:2380/"]) == 0
-    assert asked == [(Path("/d"), Path("/d/member/wal"), "http://Peer:2380", None, None)]
+    assert calls == [(Path("/d"), Path("/d/member/wal"), "http://Peer:2380", None, None)]
     out = capsys.readouterr().out
     assert out.startswith(f"Member abc has the store of m2 as of entry 40, 81,920 bytes. {log}\nStart it now.")
     assert "raftkv alarm disarm" in out
-
-
-def test_a_log_elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:
-    asked: list[Any] = []
-
-    async def rebuild(*args: Any) -> Rebuilt:
-        asked.append(args)
-        return KEPT
-
-    monkeypatch.setattr("raftkv.cli.commands.rebuild.rebuild", rebuild)
     assert run(["rebuild", "--data-dir=/d", "--wal-dir=/w", "--from=http://p:2380"]) == 0
-    assert asked[0][:2] == (Path("/d"), Path("/w"))
+    assert calls[1][:2] == (Path("/d"), Path("/w"))

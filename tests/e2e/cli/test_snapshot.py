@@ -1,14 +1,15 @@
-"""The command `raftkv snapshot`: arguments and output, also compared with etcd's tools. tests/unit/server tests the
-work."""
+"""`raftkv snapshot` and `raftkv backup`: arguments and output. tests/unit/tools and tests/e2e/backup test the rest."""
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import re
 import subprocess
 import sys
 from collections.abc import Sequence
+from contextlib import redirect_stderr, redirect_stdout
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING
@@ -47,8 +48,9 @@ def target_of(flags: Sequence[str], **variables: str) -> Target:
 
 
 def snapshot_command(*argv: str | Path) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "raftkv", "snapshot", *map(str, argv)]
-    return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    with redirect_stdout(io.StringIO()) as out, redirect_stderr(io.StringIO()) as err:
+        code = run(["snapshot", *map(str, argv)])
+    return subprocess.CompletedProcess(argv, code, out.getvalue(), err.getvalue())
 
 
 @pytest.mark.parametrize(
@@ -158,7 +160,7 @@ def test_a_snapshot_while_the_first_member_is_down(
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_flags_before_the_verb(capsys: Capture) -> None:
+def test_flags_may_precede_a_command_or_its_prefix(capsys: Capture) -> None:
     assert run(["snapshot", "--endpoints", "a:1,b", "--debug", "save", "f"]) == 2
     assert "URL 'http://b' must have the form" in capsys.readouterr().err
 
@@ -176,7 +178,7 @@ def test_timeouts_that_earlier_releases_accepted_still_save(member, tmp_path, ca
     assert ("has no unit and is ignored" in capsys.readouterr().err) is warns
 
 
-def test_flags_without_effect_say_so(member: Server, tmp_path: Path, capsys: Capture) -> None:
+def test_flags_without_effect_cause_a_warning(member: Server, tmp_path: Path, capsys: Capture) -> None:
     file = str(tmp_path / "f")
     assert run(["snapshot", "save", file, f"--endpoints={member.endpoint}", "--command-timeout=7d", "-w", "json"]) == 0
     assert run(["snapshot", "--command-timeout=1s", "status", file, "--hex"]) == 0
@@ -205,8 +207,8 @@ def test_standard_output_and_input(form: str, member: Server, cli: ForkedCli, tm
     assert cut.stderr.startswith(b"raftkv: standard input")
     assert list(tmp_path.iterdir()) == []
     (tmp_path / "-").write_bytes(saved.stdout)
-    for verb in ("status", "hashkv"):
-        assert snapshot(verb, "-", stdin=saved.stdout).stdout == snapshot(verb, "./-").stdout != b""
+    for command in ("status", "hashkv"):
+        assert snapshot(command, "-", stdin=saved.stdout).stdout == snapshot(command, "./-").stdout != b""
     assert snapshot("status", "-", stdin=saved.stdout[:-32]).returncode == 0, "without a checksum"
     assert snapshot("restore", "-", "--data-dir=new", stdin=saved.stdout).returncode == 0
     again = snapshot("save", "-", "--data-dir=new", f"--format={form}")
@@ -251,7 +253,7 @@ def test_a_backup_in_plain_text_needs_no_files_for_tls(tmp_path: Path, monkeypat
     assert backup._client(arguments).endpoints == ("http://127.0.0.1:1", "http://127.0.0.1:2")
 
 
-def test_a_backup_is_as_old_as_it_was_when_verify_began(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backup_age_is_measured_before_verification(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Reading a large one can take longer than --max-age."""
     name = tmp_path / "20261221T000000Z-00000000" / "base-00000000000000000007-00000000"
     name.parent.mkdir()
@@ -271,7 +273,7 @@ def test_a_backup_is_as_old_as_it_was_when_verify_began(tmp_path: Path, monkeypa
     assert run(["backup", "verify", str(tmp_path), "--max-age=5m"]) == 1
 
 
-def test_a_backup_is_replayed_beside_the_new_member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backup_is_replayed_next_to_the_new_member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The user may not write to the directory above."""
     for name in ("target", "here"):
         (tmp_path / name).mkdir()
@@ -288,10 +290,10 @@ def test_a_backup_is_replayed_beside_the_new_member(tmp_path: Path, monkeypatch:
         assert places.pop().absolute() == tmp_path / "here"
 
 
-def test_a_file_of_a_moment_says_that_it_has_its_own_revisions(
+def test_restore_to_a_snapshot_file_warns_about_member_flags(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
-    """Otherwise clients of the new cluster would go on with outdated data, although both flags were given."""
+    """Otherwise clients of the new cluster would keep using stale data, although both flags were given."""
     made = Replayed(revision=7, time_s=0, entries=1, is_final=True)
     monkeypatch.setattr("raftkv.tools.backup.replay.make_snapshot", lambda *_arguments: made)
     command = ["backup", "restore", str(tmp_path), f"--snapshot={tmp_path / 'moment.db'}"]
@@ -316,23 +318,13 @@ def test_a_file_of_a_moment_says_that_it_has_its_own_revisions(
 def test_status_as_etcdutl_prints_it(
     flags: Sequence[str], expected: str, monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
-    """CT-21. The expected lines are those of etcdutl 3.6 for these figures."""
+    """CT-21. The expected lines are those of etcdutl 3.6 for these values."""
     monkeypatch.setattr("raftkv.tools.snapshot.save.snapshot_status", lambda _path, _progress: STATUS)
     assert run(["snapshot", "status", "f", *flags]) == 0
     assert capsys.readouterr() == (expected, "")
 
 
-def test_status_as_a_table(monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
-    monkeypatch.setattr("raftkv.tools.snapshot.save.snapshot_status", lambda _path, _progress: STATUS)
-    assert run(["snapshot", "status", "f", "-w", "table"]) == 0
-    headings, _, row = capsys.readouterr().out.splitlines()[:3]
-    assert [each.strip() for each in headings.split("|")] == [
-        *("HASH", "REVISION", "COMPACTED", "TOTAL KEYS", "TOTAL SIZE", "VERSION", "SHA-256"),
-    ]
-    assert [each.strip() for each in row.split("|")] == ["faf7b940", "8", "never", "4", "20 kB", "3.6.0", "matches"]
-
-
-def test_a_table_without_a_reader_is_no_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closed_stdout_does_not_fail_a_table(monkeypatch: pytest.MonkeyPatch) -> None:
     """As `raftkv snapshot status FILE -w table | true`."""
     monkeypatch.setattr("raftkv.tools.snapshot.save.snapshot_status", lambda _path, _progress: STATUS)
     reader, writer = os.pipe()
@@ -343,14 +335,14 @@ def test_a_table_without_a_reader_is_no_failure(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_numbers_in_a_table_are_complete(monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
-    """Also in a pipe or a narrow window."""
+    """Even in a narrow window."""
     monkeypatch.setenv("COLUMNS", "60")
     status = SnapshotStatus(7, 123_456_789_012, 123_456_789_001, 1, 2000, "3.7.0", True)
     monkeypatch.setattr("raftkv.tools.snapshot.save.snapshot_status", lambda *_: status)
     assert run(["snapshot", "status", "f", "-w", "table"]) == 0
-    shown = capsys.readouterr().out
-    assert "123456789012" in shown
-    assert "123456789001" in shown
+    headings, _, row = ([cell.strip() for cell in line.split("|")] for line in capsys.readouterr().out.splitlines()[:3])
+    assert headings == ["HASH", "REVISION", "COMPACTED", "TOTAL KEYS", "TOTAL SIZE", "VERSION", "SHA-256"]
+    assert row == ["7", "123456789012", "123456789001", "1", "2.0 kB", "3.7.0", "matches"]
 
 
 def test_status_warns_about_a_missing_checksum(monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
@@ -370,7 +362,7 @@ def test_status_of_a_missing_file(tmp_path: Path, capsys: Capture) -> None:
     assert "this is not a raftkv or etcd snapshot" in capsys.readouterr().err
 
 
-# --- what is said afterwards ------------------------------------------------------------------------------------------
+# --- reports ----------------------------------------------------------------------------------------------------------
 
 
 _LEFT_OUT = (
@@ -411,7 +403,7 @@ _MISS_CHANGES = (
 )
 
 
-def test_what_a_restore_says() -> None:
+def test_restore_report() -> None:
     alone = Restored(0xA, 0xC, (Member(0xA, ("http://a:1",)),), 8, -1, same_cluster=False)
     assert _describe_restored(Path("d"), "m1", alone, "from the same file").splitlines() == [
         "d is now member a (m1) of cluster c, its only member, at revision 8.",
@@ -427,7 +419,7 @@ def test_what_a_restore_says() -> None:
     assert "Restore the others from the same file, then start them all." in text
 
 
-# --- beside real servers and tools ------------------------------------------------------------------------------------
+# --- with real servers and tools --------------------------------------------------------------------------------------
 
 
 def _ctl(server: Server, version: str, directory: Path, *argv: str) -> subprocess.CompletedProcess[str]:
@@ -501,17 +493,17 @@ def test_what_stock_etcdctl_saves(version: str, raftkv_server: Server, tmp_path:
     assert "its only member, at revision 2." in restored.stdout
 
 
-def test_save_in_the_format_of_etcd(raftkv_server: Server, tmp_path: Path) -> None:
+def test_save_in_the_format_of_etcd(member: Server, tmp_path: Path) -> None:
     """What etcd does with such a file is in tests/e2e/etcdfiles."""
     own, of_etcd = tmp_path / "own.db", tmp_path / "etcd.db"
     for path, flags in ((own, ()), (of_etcd, ("--format=etcd",))):
-        saved = snapshot_command("save", path, f"--endpoints={raftkv_server.endpoint}", *flags)
+        saved = snapshot_command("save", path, f"--endpoints={member.endpoint}", *flags)
         assert saved.returncode == 0, saved.stderr
     assert own.read_bytes()[:32] != of_etcd.read_bytes()[:32] == file_start()
     assert snapshot_command("hashkv", own).stdout == snapshot_command("hashkv", of_etcd).stdout
 
 
-def test_nobody_listens(tmp_path: Path) -> None:
+def test_save_without_a_server(tmp_path: Path) -> None:
     done = snapshot_command("save", tmp_path / "backup.db", "--endpoints=127.0.0.1:1")
     assert done.returncode == 1
     assert done.stderr.startswith("raftkv: cannot save a snapshot from 127.0.0.1:1: ")
@@ -519,14 +511,14 @@ def test_nobody_listens(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_place_that_cannot_be_written_to(raftkv_server: Server, tmp_path: Path) -> None:
-    done = snapshot_command("save", tmp_path / "none" / "backup.db", f"--endpoints={raftkv_server.endpoint}")
+def test_unwritable_destination(member: Server, tmp_path: Path) -> None:
+    done = snapshot_command("save", tmp_path / "none" / "backup.db", f"--endpoints={member.endpoint}")
     assert done.returncode == 1
     assert "the snapshot could not be written to" in done.stderr
     assert "No such file or directory" in done.stderr
 
 
-def test_of_the_real_etcd(etcd_server: Server, tmp_path: Path) -> None:
+def test_snapshot_of_the_real_etcd(etcd_server: Server, tmp_path: Path) -> None:
     """CT-20: it can be saved, inspected and restored as one of raftkv."""
     backup = tmp_path / "backup.db"
     for key in ("a", "b", "a"):
@@ -561,7 +553,7 @@ def test_with_authentication(which: str, request: pytest.FixtureRequest, tmp_pat
         backup.unlink()
 
 
-def test_of_a_member_that_was_killed(subject_program: Program, raftkv_server: Server, tmp_path: Path) -> None:
+def test_offline_save_of_a_killed_member(subject_program: Program, raftkv_server: Server, tmp_path: Path) -> None:
     """RF-41: the snapshot has the latest acknowledged writes, even if the store does not have them yet."""
     from raftkv.pb import rpc_pb2
     from tests.support.grpc_calls import Calls, connect
@@ -576,7 +568,9 @@ def test_of_a_member_that_was_killed(subject_program: Program, raftkv_server: Se
         for number in range(50):
             Calls(channel).KV.Put(rpc_pb2.PutRequest(key=b"k%d" % number, value=b"v"), wait_for_ready=True)
     raftkv_server.kill9()
-    saved = snapshot_command("save", tmp_path / "backup.db", f"--data-dir={raftkv_server.data_dir}")
+    # In its own process, where log lines would reach stderr.
+    argv = [sys.executable, "-m", "raftkv", "snapshot", "save", "backup.db", f"--data-dir={raftkv_server.data_dir}"]
+    saved = subprocess.run(argv, capture_output=True, text=True, timeout=60, check=False, cwd=tmp_path)
     assert saved.returncode == 0, saved.stderr
     assert "from the log that the store did not have yet." in saved.stdout
     assert saved.stderr == "", "lines of a member's log"

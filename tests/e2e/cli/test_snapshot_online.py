@@ -281,13 +281,13 @@ def test_a_closed_pipe_is_a_failure(serve, monkeypatch, capsys):
     assert "The snapshot is incomplete" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize(("subcommand", "stream"), [("save", "stdout"), ("status", "stdin"), ("restore", "stdin")])
-def test_a_terminal_is_rejected(subcommand, stream, tmp_path, monkeypatch, capsys):
+@pytest.mark.parametrize(("command", "stream"), [("save", "stdout"), ("status", "stdin"), ("restore", "stdin")])
+def test_a_terminal_is_rejected(command, stream, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     with ExitStack() as stack:
         _, terminal = (stack.enter_context(open(fd, "w")) for fd in os.openpty())
         monkeypatch.setattr(f"sys.{stream}", terminal)
-        assert run(["snapshot", subcommand, "-"]) == 2
+        assert run(["snapshot", command, "-"]) == 2
         monkeypatch.undo()
     assert "standard" in capsys.readouterr().err
     assert list(tmp_path.iterdir()) == []

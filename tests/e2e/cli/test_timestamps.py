@@ -1,4 +1,4 @@
-"""The times that people write, and what is not clear enough to guess."""
+"""Parsing of --at and --to. Ambiguous times are rejected."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from raftkv.cli.commands.backup import _moment
-from raftkv.cli.output.timestamps import moment, shown
+from raftkv.cli.commands.backup import _restore_point
+from raftkv.cli.output.timestamps import format_time, parse_time
 from raftkv.errors import UsageError
 
 NOW = datetime(2026, 12, 21, 15, 30, 5, tzinfo=UTC)
@@ -29,6 +29,8 @@ def _in_berlin(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     [
         ("now", "2026-12-21 16:30:05 +01:00"),
         ("10 minutes ago", "2026-12-21 16:20:05 +01:00"),
+        ("1 week ago", "2026-12-14 16:30:05 +01:00"),
+        ("500 ms ago", "2026-12-21 16:30:04 +01:00"),
         ("1 minute ago", "2026-12-21 16:29:05 +01:00"),
         ("1h30m ago", "2026-12-21 15:00:05 +01:00"),
         ("2 days 3 hours ago", "2026-12-19 13:30:05 +01:00"),
@@ -43,13 +45,13 @@ def _in_berlin(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     ],
 )
 def test_times_are_understood_and_shown_with_their_offset(text: str, expected: str) -> None:
-    assert shown(moment(text, NOW)) == expected
+    assert format_time(parse_time(text, NOW)) == expected
 
 
 @pytest.mark.parametrize(("text", "expected"), [("yesterday 14:00", "2026-12-21"), ("today 0:10", "2026-12-22")])
 def test_a_day_is_that_of_this_machine_and_not_of_utc(text: str, expected: str) -> None:
     late = datetime(2026, 12, 21, 23, 30, tzinfo=UTC)  # 0:30 of the next day in Berlin
-    assert shown(moment(text, late)).startswith(expected)
+    assert format_time(parse_time(text, late)).startswith(expected)
 
 
 @pytest.mark.parametrize(
@@ -60,25 +62,25 @@ def test_a_day_is_that_of_this_machine_and_not_of_utc(text: str, expected: str) 
         (" ago", "is not a time"),
         ("ten minutes ago", "is not a time"),
         ("10 ago", "is not a time"),
-        ("10 fortnights ago", "'fortnights' is no unit"),
-        ("500 ms ago", "'ms' is no unit"),
-        ("999999999 weeks ago", "too long ago"),
+        ("10 fortnights ago", "is not a duration"),
+        ("-5m ago", "in the future"),
+        ("999999999 weeks ago", "longer than the maximum"),
         ("yesterday", "is not a time"),
         ("yesterday 25:00", "not a time of day"),
         ("2026-12-20", "a whole day"),
         ("2026-13-20T10:00", "is not a time"),
-        ("0001-01-01T00:00+01:00", "outside of the calendar"),
-        ("9999-12-31T23:59-01:00", "outside of the calendar"),
+        ("0001-01-01T00:00+01:00", "out of range"),
+        ("9999-12-31T23:59-01:00", "out of range"),
         ("23:59", "in the future"),
         ("2026-10-25T02:30", "clocks were changed"),
         ("2026-03-29T02:30", "clocks were changed"),
     ],
 )
-def test_what_is_not_clear_is_rejected(text: str, why: str) -> None:
+def test_invalid_or_ambiguous_time_is_rejected(text: str, why: str) -> None:
     with pytest.raises(ValueError, match=why):
-        moment(text, NOW)
+        parse_time(text, NOW)
 
 
 def test_a_revision_with_thousands_of_digits_is_rejected() -> None:
     with pytest.raises(UsageError, match=r"^--to: .*\(4300 digits\)"):
-        _moment(5000 * "1")
+        _restore_point(5000 * "1")

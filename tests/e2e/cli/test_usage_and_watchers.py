@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.cli.commands.top import Measured, Row, _ask_members, _lines, top
+from raftkv.cli.commands.top import Measured, Row, _lines, _query_members, top
 from raftkv.cli.output.stream import Format, Output
 from raftkv.client import Client, Op, OutcomeUnknown
 from raftkv.pb import rpc_pb2
@@ -40,14 +40,14 @@ def lines(done: subprocess.CompletedProcess[bytes]) -> list[list[str]]:
     return [line.split(", ")[1:] for line in done.stdout.decode().splitlines()]
 
 
-def test_what_fills_the_store(run: Run) -> None:
+def test_du_sums_by_prefix(run: Run) -> None:
     assert lines(run("du")) == [["1", "2", "jobs/a/"], ["1", "1", "jobs/"], ["1", "1", ""], ["3", "4", ""]]
     assert lines(run("du", "--depth=1", "--sort=keys")) == [["2", "3", "jobs/"], ["1", "1", ""], ["3", "4", ""]]
     found = json.loads(run("du", "jobs/", "-o", "json").stdout)
     assert (found["total"]["keys"], found["total"]["revisions"]) == (2, 3)
 
 
-def test_who_watches(run: Run, member: Server) -> None:
+def test_watchers_lists_clients_and_keys(run: Run, member: Server) -> None:
     with Client(member.endpoint) as client, client.watch(prefix="jobs/") as jobs, client.watch("top") as top:
         client.put("top", "new")
         client.put("jobs/b", "new")
@@ -64,7 +64,7 @@ def test_who_watches(run: Run, member: Server) -> None:
 
 @contextmanager
 def busy_client(endpoint: str) -> Iterator[str]:
-    """Writes two keys and reads one, again and again. Its address."""
+    """Writes two keys and reads one, in a loop. Yields its address."""
     done = threading.Event()
 
     def work() -> None:
@@ -83,7 +83,7 @@ def busy_client(endpoint: str) -> Iterator[str]:
             thread.join()
 
 
-def test_what_clients_ask_now(run: Run, member: Server) -> None:
+def test_top_counts_requests_by_prefix_and_client(run: Run, member: Server) -> None:
     with busy_client(member.endpoint) as host:
         found = json.loads(run("top", "--interval=500ms", "--depth=1", "-o", "json").stdout)
         shown = run("top", "--interval=200ms", "--limit=1").stdout.decode().splitlines()
@@ -102,7 +102,7 @@ def test_numbers_for_scripts_have_no_separators() -> None:
     assert list(_lines(Measured(2.0, [row], None), limit=1)) == ["prefix, 12345, 1234, 500000, -, jobs/"]
 
 
-def test_on_a_terminal_it_goes_on(member: Server) -> None:
+def test_top_refreshes_on_a_terminal(member: Server) -> None:
     argv = [sys.executable, "-m", "raftkv", "top", "--interval=200ms", "--count=2", f"--endpoints={member.endpoint}"]
     with busy_client(member.endpoint):
         seen = on_terminal(argv, environ=clean_environment())
@@ -112,23 +112,23 @@ def test_on_a_terminal_it_goes_on(member: Server) -> None:
 
 
 def test_an_interval_is_not_shared_among_the_endpoints(run: Run, member: Server) -> None:
-    """Other calls give each endpoint a part of their time."""
+    """Other requests split their timeout among the endpoints."""
     endpoints = ",".join((member.endpoint, *(f"127.0.0.1:{free_port()}" for _ in range(4))))
     done = run("top", "-o", "json", f"--endpoints={endpoints}")
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout)["seconds"] >= 2
 
 
-def test_an_interrupt_ends_top_before_its_interval() -> None:
+def test_interrupt_stops_top_before_the_interval_is_over() -> None:
     has_ended = threading.Event()
 
-    def call(name: str, _request: object, answer: Any, **_: object) -> Any:
+    def call(name: str, _request: object, response: Any, **_: object) -> Any:
         if name.endswith("MemberList"):
             return rpc_pb2.MemberListResponse(members=[rpc_pb2.Member(ID=1)])
-        has_ended.wait(0.3)  # until the main thread waits for the answer
+        has_ended.wait(0.3)  # until the main thread waits for the response
         os.kill(os.getpid(), signal.SIGINT)
         has_ended.wait(10)
-        return answer()
+        return response()
 
     client = SimpleNamespace(call=call, with_timeout=lambda _: client)
     flags = {"interval": 10.0, "depth": 2, "limit": 10, "count": 0}
@@ -139,36 +139,28 @@ def test_an_interrupt_ends_top_before_its_interval() -> None:
     assert time.monotonic() - began < 9
 
 
-@pytest.mark.parametrize("failure", [OutcomeUnknown("the connection was lost"), ValueError("no answer of a member")])
-def test_top_when_the_member_that_it_asks_ends(failure: Exception) -> None:
-    """The client asks another one then. An exception that is no answer does not make it wait for ever."""
+@pytest.mark.parametrize("failure", [OutcomeUnknown("the connection was lost"), ValueError("unexpected")])
+def test_top_when_the_relaying_member_stops(failure: Exception) -> None:
+    """It retries through another member. An unexpected exception is raised instead of making it hang."""
     failures = [failure]
 
-    def call(name: str, _request: object, answer: Any, **_: object) -> Any:
+    def call(name: str, _request: object, response: Any, **_: object) -> Any:
         if name.endswith("MemberList"):
             return rpc_pb2.MemberListResponse(members=[rpc_pb2.Member(ID=1)])
         if failures:
             raise failures.pop()
-        return answer(seconds=2)
+        return response(seconds=2)
 
     client: Any = SimpleNamespace(call=call, with_timeout=lambda _: client)
     session: Any = SimpleNamespace(client=client)
     if isinstance(failure, OutcomeUnknown):
-        assert _ask_members(session, 2, 1).seconds == 2
+        assert _query_members(session, 2, 1).seconds == 2
     else:
-        with pytest.raises(ValueError, match="no answer of a member"):
-            _ask_members(session, 2, 1)
+        with pytest.raises(ValueError, match="unexpected"):
+            _query_members(session, 2, 1)
 
 
-def test_top_on_etcd(cli: ForkedCli, etcd_server: Server) -> None:
-    with busy_client(etcd_server.endpoint):
-        done = cli.run(("top", "--interval=500ms", f"--endpoints={etcd_server.endpoint}"))
-    assert done.returncode == 0
-    assert b"Only changes are shown" in done.stderr
-    assert b", -, " in next(line for line in done.stdout.splitlines() if line.endswith(b"jobs/a/"))
-
-
-def test_they_are_for_root(run: Run, member: Server) -> None:
+def test_top_and_watchers_need_root(run: Run, member: Server) -> None:
     with Client(member.endpoint) as client:
         client.auth.add_user("root", "r")
         client.auth.add_role("root")
@@ -181,12 +173,12 @@ def test_they_are_for_root(run: Run, member: Server) -> None:
     try:
         assert run("watchers", "--user=root:r").returncode == 0
         for command in ("watchers", "top"):
-            refused = run(command, "--user=ann:a")
-            assert (refused.returncode, refused.stdout) == (1, b"")
-            assert b"permission denied" in refused.stderr
+            rejected = run(command, "--user=ann:a")
+            assert (rejected.returncode, rejected.stdout) == (1, b"")
+            assert b"permission denied" in rejected.stderr
         less = run("du", "jobs/", "--user=ann:a")
         assert lines(less)[-1] == ["2", "-", "jobs/"]
-        assert b"only the user root sees what older revisions take" in less.stderr
+        assert b"only the user root can see the size of old revisions" in less.stderr
         assert run("du", "--user=ann:a").returncode == 1
     finally:
         with Client(member.endpoint, user="root:r") as client:
@@ -198,27 +190,32 @@ def test_they_are_for_root(run: Run, member: Server) -> None:
     [
         ("du a b", 128, "du takes one prefix at most"),
         ("du --depth=0", 4, "--depth=0 must be between 1 and 1000"),
-        ("du --sort=up", 4, "--sort=up: there is no such order"),
+        ("du --sort=up", 4, "--sort=up: unknown order"),
         ("watchers x", 128, "unexpected argument 'x'"),
         ("top --interval=61s", 4, "--interval must be between 0.1s and 60s"),
         ("top --depth=0", 4, "--depth=0 must be between 1 and 1000"),
-        ("watchers --limit=-1", 4, "--limit=-1 is less than 0"),
+        ("watchers --limit=-1", 4, "--limit=-1 is negative"),
     ],
 )
-def test_what_is_rejected(run: Run, argv: str, code: int, message: str) -> None:
+def test_invalid_command_line_is_rejected(run: Run, argv: str, code: int, message: str) -> None:
     done = run(*argv.split())
     assert (done.returncode, done.stdout) == (code, b"")
     assert done.stderr.decode().startswith(f"raftkv: {message}")
 
 
-def test_both_on_etcd(cli: ForkedCli, etcd_server: Server) -> None:
+def test_fallbacks_on_etcd(cli: ForkedCli, etcd_server: Server) -> None:
     with Client(etcd_server.endpoint) as client:
         client.delete(prefix="")
-        for number in range(1200):  # more than a page
-            client.put(f"many/{number}", "x")
+        for start in range(0, 1200, 100):  # more than a page
+            client.txn().then(*(Op.put(f"many/{start + number}", "x") for number in range(100))).commit()
     done = cli.run(("du", f"--endpoints={etcd_server.endpoint}"))
     assert lines(done) == [["1200", "-", "many/"], ["1200", "-", ""]]
-    assert b"etcd and earlier raftkv do not say" in done.stderr
+    assert b"etcd and older raftkv do not report" in done.stderr
     done = cli.run(("watchers", f"--endpoints={etcd_server.endpoint}"))
     assert done.returncode == 1
-    assert done.stderr.startswith(b"raftkv: only raftkv says who watches")
+    assert b"cannot list its watchers" in done.stderr
+    with busy_client(etcd_server.endpoint):
+        done = cli.run(("top", "--interval=500ms", f"--endpoints={etcd_server.endpoint}"))
+    assert done.returncode == 0
+    assert b"Only changes are shown" in done.stderr
+    assert b", -, " in next(line for line in done.stdout.splitlines() if line.endswith(b"jobs/a/"))

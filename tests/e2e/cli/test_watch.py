@@ -1,5 +1,4 @@
-"""`raftkv watch`, with what to watch from the environment; and `watch -i`, where one line that goes wrong does not end
-the other watches."""
+"""`raftkv watch` with its key from the environment, and `watch -i`, where a bad line does not stop other watches."""
 
 import json
 import subprocess
@@ -16,7 +15,7 @@ KEY, END = "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"
 
 
 @pytest.mark.parametrize(("variables", "seen"), [({KEY: "env/b"}, "env/b"), ({KEY: "env/", END: "env/b"}, "env/a")])
-def test_the_environment_may_say_what_to_watch(
+def test_key_may_come_from_the_environment(
     cli: ForkedCli, run: Run, member: Server, variables: dict[str, str], seen: str
 ) -> None:
     """As for etcdctl. The command fails, which ends the watch."""
@@ -25,7 +24,7 @@ def test_the_environment_may_say_what_to_watch(
     environ = {"ETCDCTL_ENDPOINTS": member.endpoint, **variables}
     done = cli.run(("watch", f"--rev={first}", "--", "false"), environ=environ)
     assert done.stdout.decode() == f"PUT\n{seen}\n1\n"
-    assert done.stderr.startswith(b"raftkv: false has failed with exit code 1")
+    assert done.stderr.startswith(b"raftkv: false failed with exit code 1")
 
 
 @pytest.mark.parametrize(
@@ -35,24 +34,24 @@ def test_the_environment_may_say_what_to_watch(
         ([], {END: "b"}, "ETCDCTL_WATCH_RANGE_END is set without ETCDCTL_WATCH_KEY"),
     ],
 )
-def test_an_environment_that_leaves_it_open_what_to_watch(
+def test_conflicting_watch_variables_are_rejected(
     cli: ForkedCli, run: Run, member: Server, words: list[str], variables: dict[str, str], message: str
 ) -> None:
-    run("put", "a", "1")  # a watch that begins all the same ends with its first change
+    run("put", "a", "1")  # if the watch starts anyway, it exits at its first event
     environ = {"ETCDCTL_ENDPOINTS": member.endpoint, **variables}
     done = cli.run(["watch", *words, "--rev=1", "--", "false"], environ=environ)
     assert (done.returncode, done.stdout) == (128, b"")
     assert done.stderr.decode().startswith(f"raftkv: {message}")
 
 
-class Typist:
+class InteractiveWatch:
     def __init__(self, stdin: IO[bytes] | None, stdout: IO[bytes] | None) -> None:
         assert stdin is not None
         assert stdout is not None
         self._stdin, self._stdout = stdin, stdout
 
-    def answer(self, line: bytes) -> bytes:
-        """The next line that is printed."""
+    def send(self, line: bytes) -> bytes:
+        """Returns the next line of output."""
         return self.lines(line, 1)[0]
 
     def lines(self, line: bytes, count: int) -> list[bytes]:
@@ -67,68 +66,68 @@ def flags() -> tuple[str, ...]:
 
 
 @pytest.fixture
-def typist(member: Server, flags: tuple[str, ...]) -> Iterator[Typist]:
+def watch(member: Server, flags: tuple[str, ...]) -> Iterator[InteractiveWatch]:
     environ = clean_environment() | {"ETCDCTL_ENDPOINTS": member.endpoint, "PYTHONIOENCODING": "utf-8:strict"}
     argv = (sys.executable, "-m", "raftkv", "watch", "-i", *flags)
     with subprocess.Popen(
         argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, env=environ
     ) as process:
         try:
-            yield Typist(process.stdin, process.stdout)
-            assert process.communicate(timeout=20)[0].endswith(b"raftkv: stdin has ended\n")
+            yield InteractiveWatch(process.stdin, process.stdout)
+            assert process.communicate(timeout=20)[0].endswith(b"raftkv: stdin was closed\n")
             assert process.returncode == 3
         finally:
             process.kill()
 
 
-def test_a_line_without_a_key(typist: Typist) -> None:
-    assert typist.answer(b"watch") == b"raftkv: watch needs a key, or the two ends of an interval\n"
-    assert typist.answer(b"foo") == b"raftkv: 'foo' is no command. Write watch or progress\n"
+def test_a_line_without_a_key(watch: InteractiveWatch) -> None:
+    assert watch.send(b"watch") == b"raftkv: watch needs a key, or the start and end of a range\n"
+    assert watch.send(b"foo") == b"raftkv: 'foo' is not a command. Write watch or progress\n"
 
 
 @pytest.mark.parametrize("line", [b"watch a --prefx", b"watch a --rev", b"watch a --rev x", b"watch a --"])
 def test_a_line_with_wrong_flags(run: Run, line: bytes) -> None:
-    """As in etcdctl, which has another code for them in a command line."""
+    """As in etcdctl, where the same errors on the command line have a different exit code."""
     assert run("watch", "-i", stdin=line + b"\n").returncode == 128
 
 
-def test_a_key_that_is_not_utf_8(run: Run, typist: Typist) -> None:
+def test_a_key_that_is_not_utf_8(run: Run, watch: InteractiveWatch) -> None:
     run("put", "k\udcff", "v")
-    assert typist.answer(b"watch k\xff --rev 1") == b"PUT\n"
+    assert watch.send(b"watch k\xff --rev 1") == b"PUT\n"
 
 
-def test_each_line_is_one_watch(run: Run, typist: Typist) -> None:
+def test_each_line_is_one_watch(run: Run, watch: InteractiveWatch) -> None:
     """A second one would not be read, and the member would keep all changes for it."""
     revision = json.loads(run("put", "one", "1", "-o", "json").stdout)["revision"]
-    assert typist.answer(b"watch one --rev %d" % revision) == b"PUT\n"
+    assert watch.send(b"watch one --rev %d" % revision) == b"PUT\n"
     assert json.loads(run("watchers", "-o", "json").stdout)["count"] == 1
 
 
-def test_a_command_does_not_read_what_is_typed(run: Run, typist: Typist) -> None:
+def test_a_command_does_not_read_what_is_typed(run: Run, watch: InteractiveWatch) -> None:
     revision = json.loads(run("put", "k", "1", "-o", "json").stdout)["revision"]
     order = b"watch k --rev %d -- readlink /proc/self/fd/0" % revision
-    assert typist.lines(order, 4) == [b"PUT\n", b"k\n", b"1\n", b"/dev/null\n"]
+    assert watch.lines(order, 4) == [b"PUT\n", b"k\n", b"1\n", b"/dev/null\n"]
 
 
-def test_a_watch_that_the_server_ends(run: Run, typist: Typist) -> None:
+def test_watch_canceled_by_the_server(run: Run, watch: InteractiveWatch) -> None:
     run("put", "a", "1")
     run("put", "a", "2")
     run("compact", run("get", "a", "-w", "fields").stdout.split(b'"Revision" : ')[1].split()[0].decode())
-    assert typist.answer(b"watch a --rev 1").startswith(b"raftkv: the server has ended the watch: ")
+    assert watch.send(b"watch a --rev 1").startswith(b"raftkv: the server canceled the watch: ")
 
 
 @pytest.mark.parametrize("flags", [("-o", "json")])
-def test_progress_for_programs_is_json_too(run: Run, typist: Typist) -> None:
+def test_progress_is_json_in_native_json(run: Run, watch: InteractiveWatch) -> None:
     revision = json.loads(run("put", "b", "1", "-o", "json").stdout)["revision"]
-    first = json.loads(typist.answer(b"watch b --rev %d" % revision))
+    first = json.loads(watch.send(b"watch b --rev %d" % revision))
     assert [event["kv"]["key"] for event in first["events"]] == ["b"]
-    progress = json.loads(typist.answer(b"progress"))
+    progress = json.loads(watch.send(b"progress"))
     assert progress["events"] == []
     assert progress["revision"] >= revision
 
 
-def test_an_output_that_takes_no_more(run: Run, member: Server) -> None:
-    """It ends the command, although stdin goes on."""
+def test_closed_or_full_output_stops_the_command(run: Run, member: Server) -> None:
+    """The command exits even though stdin is still open."""
     order = b"watch k --rev %d\n" % json.loads(run("put", "k", "1", "-o", "json").stdout)["revision"]
     argv = (sys.executable, "-m", "raftkv", "watch", "-i")
     environ = clean_environment() | {"ETCDCTL_ENDPOINTS": member.endpoint}
@@ -150,15 +149,15 @@ def test_an_output_that_takes_no_more(run: Run, member: Server) -> None:
                     assert process.wait(20) == code
                 finally:
                     process.kill()
-                said = process.stderr.read()
-                assert message in said
-                assert b"Traceback" not in said
+                errors = process.stderr.read()
+                assert message in errors
+                assert b"Traceback" not in errors
 
 
-def test_an_output_that_takes_no_more_when_the_command_is_ending() -> None:
+def test_output_error_during_exit_is_ignored() -> None:
     program = """
 import threading, time
-from raftkv.cli.framework.signals import failing_together, start_beside
+from raftkv.cli.framework.signals import propagating_thread_errors, start_thread
 
 has_ended = threading.Event()
 
@@ -166,8 +165,8 @@ def write():
     has_ended.wait()
     raise BrokenPipeError
 
-with failing_together():
-    start_beside(write)
+with propagating_thread_errors():
+    start_thread(write)
 has_ended.set()
 time.sleep(0.3)
 """

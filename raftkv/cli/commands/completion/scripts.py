@@ -1,4 +1,4 @@
-"""The scripts for the shells. They only hand over the command line, and show what `raftkv __complete` prints."""
+"""The scripts for the shells. They only pass on the command line and show what `raftkv __complete` prints."""
 
 from __future__ import annotations
 

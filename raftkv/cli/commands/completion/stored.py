@@ -1,4 +1,4 @@
-"""Keys and ids that the server knows. They are asked for while the user waits, so it must be fast."""
+"""Fetches keys and ids from the server. The user is waiting, so it must be fast."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 TIMEOUT_S: Final = 1.0
 MAX_KEYS: Final = 100
-KEYS_AT_ONCE: Final = 200
+KEYS_PER_PAGE: Final = 200
 
 Found = Iterable[tuple[str, str]]
 
@@ -26,18 +26,18 @@ def stored(kind: str, typed: str, args: ParsedArgs) -> Found:
     """Raises EtcdError."""
     args = with_environment(args, os.environ)
     if args["user"] and not args["password"] and ":" not in args["user"]:
-        return ()  # it would have to ask for the password
+        return ()  # it would have to prompt for the password
     with connect(args, endpoints_of(args), login_of(args)) as client:
         return _KINDS[kind](client.with_timeout(TIMEOUT_S), typed)
 
 
 def _keys(client: Client, typed: str) -> Found:
-    """Like files: up to the next slash, so that a store with a million keys can be walked through."""
+    """Completes up to the next slash, as for paths, so that a store with a million keys can be browsed."""
     prefix = os.fsencode(typed)
     found: dict[bytes, None] = {}
     start, end = prefix or TO_THE_END, after_prefix(prefix)
     while len(found) < MAX_KEYS:
-        page = client.range(start=start, end=end, limit=KEYS_AT_ONCE, keys_only=True, serializable=True)
+        page = client.range(start=start, end=end, limit=KEYS_PER_PAGE, keys_only=True, serializable=True)
         for kv in page:
             slash = kv.key.find(b"/", len(prefix))
             found[kv.key if slash < 0 else kv.key[: slash + 1]] = None
@@ -47,7 +47,7 @@ def _keys(client: Client, typed: str) -> Found:
         start = after_prefix(last) if last.endswith(b"/") else page[-1].key + b"\0"
         if start in (TO_THE_END, end):
             break
-    # What a shell cannot show cannot be completed either.
+    # Skip keys that a shell cannot display.
     texts = (key.decode(errors="surrogateescape") for key in found)
     return [(text, "") for text in texts if text == visible(text) and "\n" not in text and "\t" not in text]
 

@@ -15,7 +15,7 @@ RAFTKV: Final = Program(
     {
         "Run members": (local.SERVE, local.CLUSTER, local.DOCTOR),
         "Read and write keys": (keys.GET, keys.PUT, keys.DEL, keys.TXN, keys.WATCH),
-        "Work with history": (keys.HISTORY, keys.DIFF, keys.UNDELETE, keys.COMPACT, keys.COMPACTION),
+        "Work with history": (keys.HISTORY, keys.DIFF, keys.UNDELETE, keys.COMPACTION, keys.COMPACT),
         "Coordinate clients": (keys.LEASE, keys.LOCK, keys.ELECT),
         "Monitor a cluster": (cluster.STATUS, cluster.ENDPOINT, cluster.TOP, cluster.DU, cluster.WATCHERS),
         "Maintain a cluster": (

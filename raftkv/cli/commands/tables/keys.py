@@ -8,14 +8,14 @@ from raftkv.cli.framework.command import SIMPLE_ONLY, WITHOUT_PROTOBUF, Command,
 from raftkv.cli.framework.failures import EXIT_BAD_CONNECTION
 from raftkv.cli.framework.flags import LIST, NUMBER, TEXT, Flag
 
-MAX_WITHOUT_QUESTION: Final = 10
-"""`del` asks before it deletes more keys, on a terminal."""
+MAX_WITHOUT_PROMPT: Final = 10
+"""On a terminal, `del` asks for confirmation before it deletes more keys than this."""
 LOCK_TTL_S: Final = 10
 
-_PREFIX: Final = Flag("prefix", "all keys that begin with KEY")
+_PREFIX: Final = Flag("prefix", "all keys that start with KEY")
 _FROM_KEY: Final = Flag("from-key", "KEY and all keys after it")
-_SHOW_SECRETS: Final = Flag("show-secrets", "do not hide the values of Kubernetes' Secrets")
-_INTERVAL: Final = "With END: all keys from KEY up to, but without, END."
+_SHOW_SECRETS: Final = Flag("show-secrets", "show the values of Kubernetes Secrets")
+_INTERVAL: Final = "With END, it applies to the range from KEY up to, but not including, END."
 
 GET: Final = Command(
     "get",
@@ -25,22 +25,24 @@ GET: Final = Command(
     (
         _PREFIX,
         _FROM_KEY,
-        Flag("rev", "as it was at this revision", NUMBER),
-        Flag("at", "as it was then: '10 minutes ago', 'yesterday 14:00', 2026-12-21T14:00Z", TEXT, metavar="TIME"),
-        Flag("limit", "at most so many keys", NUMBER),
-        Flag("keys-only", "without the values"),
-        Flag("count-only", "only how many keys there are"),
-        Flag("print-value-only", "only the values"),
-        Flag("order", "order of the results", TEXT, choices=("ASCEND", "DESCEND")),
-        Flag("sort-by", "what to order by", TEXT, choices=("KEY", "VERSION", "CREATE", "MODIFY", "VALUE")),
-        Flag("consistency", "s: ask one member alone, which is faster but may be old", TEXT, "", "l", ("l", "s")),
-        Flag("min-mod-rev", "only keys changed at this revision or later", NUMBER),
-        Flag("max-mod-rev", "only keys changed at this revision or earlier", NUMBER),
+        Flag("rev", "read at this revision", NUMBER),
+        Flag(
+            "at", "read as of this time: '10 minutes ago', 'yesterday 14:00', 2026-12-21T14:00Z", TEXT, metavar="TIME"
+        ),
+        Flag("limit", "maximum number of keys", NUMBER),
+        Flag("keys-only", "print only the keys"),
+        Flag("count-only", "print only the number of keys"),
+        Flag("print-value-only", "print only the values"),
+        Flag("order", "sort order", TEXT, choices=("ASCEND", "DESCEND")),
+        Flag("sort-by", "field to sort by", TEXT, choices=("KEY", "VERSION", "CREATE", "MODIFY", "VALUE")),
+        Flag("consistency", "l: linearizable; s: serializable, faster but may be stale", TEXT, "", "l", ("l", "s")),
+        Flag("min-mod-rev", "only keys modified at this revision or later", NUMBER),
+        Flag("max-mod-rev", "only keys modified at this revision or earlier", NUMBER),
         Flag("min-create-rev", "only keys created at this revision or later", NUMBER),
         Flag("max-create-rev", "only keys created at this revision or earlier", NUMBER),
-        Flag("decode", "show objects of Kubernetes as YAML"),
+        Flag("decode", "show Kubernetes objects as YAML"),
         _SHOW_SECRETS,
-        Flag("stream", "has no effect: answers of any size are read", is_hidden=True),
+        Flag("stream", "has no effect: responses of any size are accepted", is_hidden=True),
     ),
     _INTERVAL,
     ("raftkv get greeting", "raftkv get --prefix jobs/ --limit 10", "raftkv get greeting --at '10 minutes ago'"),
@@ -52,12 +54,12 @@ PUT: Final = Command(
     "Store a value under a key",
     "keys:put",
     (
-        Flag("lease", "lease that the key depends on, in hexadecimal", TEXT, "", "0", metavar="ID", completes="lease"),
-        Flag("prev-kv", "print what the key held before"),
+        Flag("lease", "lease to attach the key to, in hexadecimal", TEXT, "", "0", metavar="ID", completes="lease"),
+        Flag("prev-kv", "also print the previous key and value"),
         Flag("ignore-value", "keep the value, and change only the lease"),
         Flag("ignore-lease", "keep the lease, and change only the value"),
     ),
-    "Without VALUE it is read from stdin. If KEY or VALUE begins with a dash, write -- before it.",
+    "If VALUE is omitted, it is read from stdin. If KEY or VALUE starts with a dash, write -- before it.",
     ("raftkv put greeting hello", "raftkv put config < config.yaml", "raftkv put -- -key- -value-"),
     takes=("key", ""),
 )
@@ -69,22 +71,22 @@ DEL: Final = Command(
     (
         _PREFIX,
         _FROM_KEY,
-        Flag("range", "delete an interval without the pause before it"),
-        Flag("prev-kv", "print what was deleted"),
-        Flag("yes", "do not ask before many keys are deleted", short="y"),
+        Flag("range", "delete a range without the safety delay"),
+        Flag("prev-kv", "print the deleted keys and values"),
+        Flag("yes", "do not ask for confirmation", short="y"),
     ),
-    f"{_INTERVAL} On a terminal it asks before it deletes more than {MAX_WITHOUT_QUESTION} keys.",
+    f"{_INTERVAL} On a terminal it asks before deleting more than {MAX_WITHOUT_PROMPT} keys.",
     ("raftkv del greeting", "raftkv del --prefix jobs/"),
     takes=("key",),
 )
 TXN: Final = Command(
     "txn",
     "",
-    "Compare keys, and then change several at once",
+    "Run a transaction",
     "txn:txn",
-    (Flag("interactive", "say what is expected next", short="i"),),
-    "It reads three lists from stdin, each ended by an empty line: comparisons, operations if all of them hold, and "
-    "operations if one does not. An operation is written like the command get, put or del.",
+    (Flag("interactive", "print a prompt before each list", short="i"),),
+    "It reads three lists from stdin, each terminated by an empty line: comparisons, operations to run if all "
+    "succeed, and operations to run otherwise. An operation is written like the command get, put or del.",
     (r"""printf 'value("stock") = "1"\n\nput stock 0\n\nget stock\n\n' | raftkv txn""",),
 )
 WATCH: Final = Command(
@@ -93,13 +95,13 @@ WATCH: Final = Command(
     "Print changes as they happen",
     "watch:watch",
     (
-        Flag("prefix", "all keys that begin with KEY"),
-        Flag("rev", "begin with the changes of this revision", NUMBER),
-        Flag("prev-kv", "print what the key held before"),
-        Flag("progress-notify", "print the revision now and then, also without changes"),
-        Flag("interactive", "read from stdin what to watch: lines such as: watch KEY --prefix", short="i"),
+        Flag("prefix", "all keys that start with KEY"),
+        Flag("rev", "start at this revision", NUMBER),
+        Flag("prev-kv", "also print the previous key and value"),
+        Flag("progress-notify", "print the revision periodically, even without changes"),
+        Flag("interactive", "read lines such as `watch KEY --prefix` from stdin", short="i"),
     ),
-    f"{_INTERVAL} With COMMAND: run it for each change. It finds the change in ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY, "
+    f"{_INTERVAL} COMMAND runs for each event, which it finds in ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY, "
     "ETCD_WATCH_VALUE and ETCD_WATCH_REVISION.",
     ("raftkv watch --prefix jobs/", "raftkv watch config -- systemctl reload app"),
     takes=("key",),
@@ -107,9 +109,9 @@ WATCH: Final = Command(
 COMPACTION: Final = Command(
     "compaction",
     "REVISION",
-    "Forget what was overwritten or deleted before a revision",
+    "Discard the history before a revision",
     "keys:compact",
-    (Flag("physical", "wait until the space can be used again"),),
+    (Flag("physical", "wait until the old revisions are physically removed"),),
     examples=("raftkv compaction 1000",),
 )
 
@@ -118,14 +120,14 @@ _ID: Final = ("lease",)
 HISTORY: Final = Command(
     "history",
     "KEY",
-    "Print every change of a key that is not compacted",
+    "Print every change to a key since the last compaction",
     "history:history",
     (
-        Flag("limit", "only the newest changes, so many", NUMBER),
-        Flag("audit-log", "read these audit logs, not those of the members", LIST, metavar="FILE,..."),
+        Flag("limit", "print only the latest N changes", NUMBER),
+        Flag("audit-log", "read these audit logs instead of the members'", LIST, metavar="FILE,..."),
     ),
-    "It names the client if the members write an audit log, and the program if it is an object of Kubernetes. In a "
-    "pipe the columns are: revision, time, put or delete, version, bytes, lease, client or program.",
+    "It shows the client if the members write an audit log, and the field manager of a Kubernetes object. In a "
+    "pipe the columns are: revision, time, put or delete, version, bytes, lease, client or manager.",
     ("raftkv history greeting", "raftkv history greeting --audit-log /var/log/raftkv/audit.log"),
     SIMPLE_ONLY,
     ("key",),
@@ -137,7 +139,7 @@ DIFF: Final = Command(
     "Compare two revisions of a key",
     "history:diff",
     (_SHOW_SECRETS,),
-    "Without revisions: what the last change has changed. With 5..: all that has changed since revision 5.",
+    "Without revisions it shows the last change. With 5.. it shows everything that changed since revision 5.",
     ("raftkv diff greeting", "raftkv diff greeting 5..9"),
     SIMPLE_ONLY,
     ("key", ""),
@@ -146,17 +148,17 @@ DIFF: Final = Command(
 UNDELETE: Final = Command(
     "undelete",
     "KEY [END]",
-    "Put back keys that were deleted by mistake",
+    "Restore keys that were deleted by mistake",
     "undelete:undelete",
     (
         _PREFIX,
         _FROM_KEY,
-        Flag("at", "as they were then: '10 minutes ago', 2026-12-21T14:00Z", TEXT, metavar="TIME"),
-        Flag("rev", "as they were at this revision", NUMBER),
-        Flag("dry-run", "only say how many keys it would be"),
+        Flag("at", "restore as of this time: '10 minutes ago', 2026-12-21T14:00Z", TEXT, metavar="TIME"),
+        Flag("rev", "restore as of this revision", NUMBER),
+        Flag("dry-run", "only count the keys that would be restored"),
     ),
-    "It reads the history, so do it before that is compacted. Keys that exist are not changed. Keys whose lease has "
-    "ended stay deleted.",
+    "It reads the history, so it works only until that is compacted. Existing keys are not changed. Keys whose lease "
+    "has expired stay deleted.",
     ("raftkv undelete --prefix jobs/ --at '10 minutes ago'", "raftkv undelete greeting --rev 48102"),
     SIMPLE_ONLY,
     ("key",),
@@ -164,23 +166,23 @@ UNDELETE: Final = Command(
 )
 LEASE: Final = Group(
     "lease",
-    "Let keys vanish when nothing renews them",
+    "Manage leases, which delete their keys when they expire",
     (
         Command(
             "grant",
             "SECONDS",
-            "Make a lease, which expires after so many seconds without renewal",
+            "Create a lease with this TTL",
             "leases:grant",
             examples=("raftkv lease grant 60",),
             formats=WITHOUT_PROTOBUF,
         ),
-        Command("revoke", "ID", "End a lease, and delete its keys", "leases:revoke", takes=_ID),
+        Command("revoke", "ID", "Revoke a lease and delete its keys", "leases:revoke", takes=_ID),
         Command(
             "timetolive",
             "ID",
-            "Print how long a lease still lasts",
+            "Print the remaining TTL of a lease",
             "leases:time_to_live",
-            (Flag("keys", "also print the keys that depend on it"),),
+            (Flag("keys", "also print the attached keys"),),
             formats=WITHOUT_PROTOBUF,
             takes=_ID,
             failure_code=EXIT_BAD_CONNECTION,
@@ -196,7 +198,7 @@ LEASE: Final = Group(
         Command(
             "keep-alive",
             "ID",
-            "Renew a lease until it is revoked, or the command is interrupted",
+            "Renew a lease until it is revoked or the command is interrupted",
             "leases:keep_alive",
             (Flag("once", "renew it once"),),
             formats=WITHOUT_PROTOBUF,
@@ -210,18 +212,18 @@ LOCK: Final = Command(
     "NAME [COMMAND ...]",
     "Hold a lock until interrupted, or while a command runs",
     "locks:lock",
-    (Flag("ttl", f"seconds until others get the lock if this process dies ({LOCK_TTL_S})", NUMBER, "", LOCK_TTL_S),),
-    "The command finds the key of the lock in ETCD_LOCK_KEY. ETCD_LOCK_REV is greater for each later holder, so that a "
-    "service can refuse a holder that has lost the lock. If the command has flags, write -- before it.",
+    (Flag("ttl", f"seconds until the lock is released if this process dies ({LOCK_TTL_S})", NUMBER, "", LOCK_TTL_S),),
+    "The command finds the lock's key in ETCD_LOCK_KEY. ETCD_LOCK_REV is a fencing token: it increases with each "
+    "holder, so a service can reject a holder that lost the lock. If the command has flags, write -- before it.",
     ("raftkv lock backup -- tar -czf backup.tgz data",),
 )
 ELECT: Final = Command(
     "elect",
     "NAME [VALUE]",
-    "Stand for election with a value, or watch the leader",
+    "Campaign in an election, or observe its leader",
     "locks:elect",
     (Flag("listen", "print the leader, and each new one", short="l"),),
     examples=("raftkv elect scheduler host-1", "raftkv elect scheduler --listen"),
 )
-COMPACT: Final = COMPACTION._replace(name="compact", examples=("raftkv compact 1000",))
+COMPACT: Final = COMPACTION._replace(name="compact", summary="Same as compaction", examples=("raftkv compact 1000",))
 KV: Final = Group("kv", "Read and write keys: the same as raftkv get and raftkv put", (GET, PUT))

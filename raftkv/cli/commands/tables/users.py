@@ -9,29 +9,29 @@ from raftkv.cli.framework.flags import NUMBER, TEXT, Flag
 
 _INTERACTIVE: Final = Flag("interactive", "false: read the password from stdin", default=True)
 _INTERVAL: Final = (
-    Flag("prefix", "all keys that begin with KEY"),
+    Flag("prefix", "all keys that start with KEY"),
     Flag("from-key", "KEY and all keys after it"),
 )
 
 AUTH: Final = Group(
     "auth",
-    "Turn authentication on and off",
+    "Enable and disable authentication",
     (
         Command(
             "enable",
             "",
-            "Let in only users who log in",
+            "Require clients to authenticate",
             "users:enable",
-            details="The user root must exist. It gets the role root if it does not have it.",
+            details="The user root must exist. It is granted the root role if necessary.",
             examples=("raftkv user add root:secret", "raftkv auth enable"),
         ),
-        Command("disable", "", "Let all clients in", "users:disable"),
-        Command("status", "", "Print whether authentication is on", "users:auth_status", formats=WITHOUT_FIELDS),
+        Command("disable", "", "Allow clients without authentication", "users:disable"),
+        Command("status", "", "Print whether authentication is enabled", "users:auth_status", formats=WITHOUT_FIELDS),
     ),
 )
 USER: Final = Group(
     "user",
-    "See and change users",
+    "Manage users",
     (
         Command(
             "add",
@@ -50,7 +50,7 @@ USER: Final = Group(
             "NAME",
             "Print the roles of a user",
             "users:get_user",
-            (Flag("detail", "also what the roles permit"),),
+            (Flag("detail", "also print the permissions of the roles"),),
             formats=WITHOUT_FIELDS,
             takes=("user",),
         ),
@@ -58,22 +58,22 @@ USER: Final = Group(
         Command(
             "passwd", "NAME", "Change the password of a user", "users:change_password", (_INTERACTIVE,), takes=("user",)
         ),
-        Command("grant-role", "NAME ROLE", "Give a role to a user", "users:grant_role", takes=("user", "role")),
-        Command("revoke-role", "NAME ROLE", "Take a role from a user", "users:revoke_role", takes=("user", "role")),
+        Command("grant-role", "NAME ROLE", "Grant a role to a user", "users:grant_role", takes=("user", "role")),
+        Command("revoke-role", "NAME ROLE", "Revoke a role from a user", "users:revoke_role", takes=("user", "role")),
     ),
 )
 ROLE: Final = Group(
     "role",
-    "See and change what roles permit",
+    "Manage roles and their permissions",
     (
         Command("add", "NAME", "Add a role", "users:add_role"),
         Command("delete", "NAME", "Delete a role", "users:delete_role", takes=("role",)),
-        Command("get", "NAME", "Print what a role permits", "users:get_role", takes=("role",)),
+        Command("get", "NAME", "Print the permissions of a role", "users:get_role", takes=("role",)),
         Command("list", "", "Print all roles", "users:list_roles"),
         Command(
             "grant-permission",
             "NAME read|write|readwrite KEY [END]",
-            "Permit a role to use a key or an interval",
+            "Grant a role access to a key or a range",
             "users:grant_permission",
             _INTERVAL,
             examples=("raftkv role grant-permission workers readwrite --prefix jobs/",),
@@ -82,7 +82,7 @@ ROLE: Final = Group(
         Command(
             "revoke-permission",
             "NAME KEY [END]",
-            "Take a permission from a role",
+            "Revoke a permission from a role",
             "users:revoke_permission",
             _INTERVAL,
             takes=("role", "key"),
