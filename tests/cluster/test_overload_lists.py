@@ -88,7 +88,7 @@ def test_many_concurrent_large_lists(server: Server, client: MemberClient) -> No
         puts += 1
         peak = max(peak, memory(server.pid).anon_bytes)
     assert lists.result is not None
-    assert lists.result.ends == {"OK": CLIENTS}
+    assert lists.result.statuses == {"OK": CLIENTS}
     assert lists.result.received_bytes > CLIENTS * LIST_BYTES
     assert peak - idle < BUDGET + OVERHEAD_BYTES, f"{idle >> 20} MiB before, {peak >> 20} MiB during the lists"
     assert puts > 3, "the lists blocked the puts"
@@ -129,7 +129,7 @@ def test_client_that_does_not_read_is_dropped_and_others_are_served(server: Serv
         lists.start()
         lists.join(60)
         assert lists.result is not None
-        assert lists.result.ends == {"OK": CLIENTS}
+        assert lists.result.statuses == {"OK": CLIENTS}
         assert metric(server, "raftkv_lists_given_up_total") >= 1
     finally:
         for sock in stuck:
