@@ -67,10 +67,10 @@ def print_table(view: ClusterView, now_s: float) -> None:
     columns = (
         Column("MEMBER", "bold"),
         Column("STATE"),
-        Column("STORE", is_number=True),
+        Column("IN USE", is_number=True),
         Column("BEHIND", is_number=True),
-        Column("SYNC", is_number=True, is_optional=True, hides_if_empty=True),
-        Column("TRIP", is_number=True, is_optional=True, hides_if_empty=True),
+        Column("FSYNC", is_number=True, is_optional=True, hides_if_empty=True),
+        Column("RTT", is_number=True, is_optional=True, hides_if_empty=True),
         Column("CERTIFICATE", is_number=True, is_optional=True, hides_if_empty=True),
         Column("VERSION", is_optional=True, hides_if_empty=True),
     )

@@ -20,14 +20,14 @@ def _anchor(heading: str) -> str:
     return re.sub(r"[^\w\- ]", "", heading.strip().lower()).replace(" ", "-")
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_files_that_a_page_names_exist(page: Path) -> None:
     named = sorted(set(_FILE.findall(page.read_text())))
     tops = (ROOT, ROOT / "raftkv", page.parent)
     assert [file for file in named if not any((top / file).exists() for top in tops)] == []
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_links_lead_somewhere(page: Path) -> None:
     lost = []
     for file, fragment in _LINK.findall(page.read_text()):
@@ -39,3 +39,11 @@ def test_links_lead_somewhere(page: Path) -> None:
         elif fragment and fragment not in {_anchor(each) for each in _HEADING.findall(target.read_text())}:
             lost.append(f"{file}#{fragment}")
     assert lost == []
+
+
+def test_troubleshooting_quotes_messages_that_exist() -> None:
+    rows = re.findall(r"^\| (`.*?) \|", (ROOT / "docs/operations/troubleshooting.md").read_text(), re.MULTILINE)
+    messages = [message for row in rows for message in re.findall(r"`(.+?)`", row)]
+    source = "".join(file.read_text() for file in (ROOT / "raftkv").rglob("*.py"))
+    assert messages
+    assert [message for message in messages if message not in source] == []
