@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import shutil
-import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
@@ -229,14 +228,3 @@ def key_value(state: KeyState, *, keys_only: bool = False) -> kv_pb2.KeyValue:
         value=b"" if keys_only else state.value,
         lease=state.lease,
     )
-
-
-def count_calls(function: Callable[[], object]) -> int:
-    """The number of Python function calls that `function` makes: a measure of work that does not depend on timing."""
-    events: list[str] = []
-    sys.setprofile(lambda _frame, event, _argument: events.append(event))
-    try:
-        function()
-    finally:
-        sys.setprofile(None)
-    return events.count("call")

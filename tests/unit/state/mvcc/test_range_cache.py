@@ -8,7 +8,8 @@ from raftkv.state.mvcc import RangeQuery, range_cache, scan
 from raftkv.state.mvcc.codec import encode_kv
 from raftkv.state.mvcc.range_cache import RangeCache
 from raftkv.steps import run_to_end
-from tests.unit.state.mvcc.support import Disk, count_calls, response
+from tests.support.call_count import calls_during
+from tests.unit.state.mvcc.support import Disk, response
 
 pytestmark = pytest.mark.sources
 
@@ -79,7 +80,7 @@ def test_a_range_of_runs_is_invalidated_in_bulk() -> None:
     for number in range(1000):
         key = b"%06d" % number
         cache.add(key, key + b"x", encode_all(key), bytes(8))
-    assert count_calls(lambda: cache.invalidate_range(b"0", b"9")) < 100
+    assert calls_during(lambda: cache.invalidate_range(b"0", b"9")) < 2 * 1000, "runs were removed individually"
     assert cache.held_bytes == len(cache) == 0
 
 

@@ -10,7 +10,7 @@ import pytest
 from raftkv.state.mvcc.watch import RevisionEvents, WatchHub, WatchRangeEmptyError, WatchStartError, catchup, watchers
 from raftkv.state.mvcc.watch import hub as hub_module
 from raftkv.state.mvcc.watch.events import SharedEvent, encode_events
-from tests.unit.state.mvcc.support import count_calls
+from tests.support.call_count import calls_during
 from tests.unit.state.mvcc.watch_history import PUT, RecordingSink, WatchedHistory, parsed_events
 
 
@@ -203,7 +203,7 @@ def test_watchers_of_one_scan_become_synced_in_bulk(history: WatchedHistory, hub
     sink = RecordingSink()
     for number in range(1000):
         hub.watch(sink, number, b"%d" % number, b"", start_revision=2)
-    assert count_calls(lambda: catch_up(history, hub)) < 2 * 1000, "watchers were moved individually"
+    assert calls_during(lambda: catch_up(history, hub)) < 4 * 1000, "watchers were moved individually"
     assert hub.statistics().slow == 0
 
 

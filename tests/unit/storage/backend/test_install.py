@@ -5,8 +5,6 @@ from __future__ import annotations
 import errno
 import os
 import threading
-import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -23,6 +21,7 @@ from raftkv.storage.backend import (
 )
 from raftkv.storage.backend.durability import datadir
 from raftkv.storage.backend.schema import pack_consistent_index, pack_u64
+from tests.support.waiting import wait_until
 from tests.unit.storage.backend.received_support import (
     AFTER,
     NEW,
@@ -219,9 +218,9 @@ def test_old_file_is_closed_with_its_last_reader(transfer: Transfer) -> None:
     """Otherwise its blocks would stay in use."""
     copy = transfer.backend.begin_snapshot()
     transfer.backend.install(transfer.received)
-    assert wait_for(lambda: len(unnamed_files(transfer.directory)) == 1)
+    wait_until("the old file is unlinked but open", lambda: len(unnamed_files(transfer.directory)) == 1)
     copy.close()
-    assert wait_for(lambda: not unnamed_files(transfer.directory))
+    wait_until("the old file is closed", lambda: not unnamed_files(transfer.directory))
 
 
 def unnamed_files(directory: Path) -> list[str]:
@@ -235,15 +234,6 @@ def unnamed_files(directory: Path) -> list[str]:
         if target.startswith(str(directory)) and target.endswith(" (deleted)"):
             found.append(target)
     return found
-
-
-def wait_for(holds: Callable[[], bool]) -> bool:
-    give_up_s = time.monotonic() + 10
-    while not holds():
-        if time.monotonic() > give_up_s:
-            return False
-        time.sleep(0.001)
-    return True
 
 
 # --- sizes ------------------------------------------------------------------------------------------------------
@@ -447,5 +437,5 @@ def test_old_file_is_freed_off_the_event_loop(transfer: Transfer) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(os, "close", recording)
         transfer.backend.install(transfer.received)
-        assert wait_for(lambda: len(closed_on) == 2)
+        wait_until("both descriptors are closed", lambda: len(closed_on) == 2)
     assert closed_on == ["MainThread", "free-blocks"]
