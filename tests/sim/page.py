@@ -12,6 +12,7 @@ from bench.revision import version_of_checkout
 from chaos.report.record import split
 from tests.sim.bugs import Bug
 from tests.sim.record import Record, Run
+from tests.sim.runner import is_detection
 
 SEEDS: Final = '<!-- recorded, seeds: begin; `make sim SIM="--write PAGE"` replaces what is between these marks -->'
 BUGS: Final = (
@@ -71,7 +72,7 @@ def resume_seeds(path: Path, record: Record) -> None:
 
 def write_bugs(path: Path, record: Record, bugs: Iterable[Bug], command: str) -> None:
     names = [bug.name for bug in bugs]
-    missed = [f"`{name}`" for name in names if not any(run.failure for run in record.runs(name))]
+    missed = [f"`{name}`" for name in names if not any(is_detection(run.failure) for run in record.runs(name))]
     summary = f"**{len(names) - len(missed)} of {len(names)} planted bugs were found.** {_when()}"
     _write(path, BUGS, [f"{summary} Not found: {', '.join(missed)}." if missed else summary], command)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import multiprocessing
 import os
+import re
 import shutil
 import signal
 from collections.abc import Callable, Iterable, Iterator
@@ -18,6 +19,7 @@ from tests.sim.simulation import SYNCED_DATA_LOST, Outcome, directory_of, run
 POLL_S: Final = 1.0
 """How often an idle worker checks that its parent is alive."""
 
+_STALE_PATCH: Final = re.compile(r"\b(AttributeError|NameError|TypeError)\b")
 RunAll = Callable[[Iterable[Scenario]], Iterator[Outcome]]
 """Runs the scenarios and yields their outcomes in order of completion."""
 
@@ -94,6 +96,11 @@ def run_all(scenarios: Iterable[Scenario], jobs: int) -> Iterator[Outcome]:
             worker.end()
 
 
+def is_detection(failure: str) -> bool:
+    """Whether a run has detected its planted bug. A patch that no longer fits raftkv fails too, but proves nothing."""
+    return bool(failure) and not _STALE_PATCH.search(failure)
+
+
 def find_bugs(planted: Iterable[str], seeds: Iterable[int], run_all: RunAll) -> Iterator[Outcome]:
     """Yield the first failing run for each planted bug, if there is one.
 
@@ -102,6 +109,6 @@ def find_bugs(planted: Iterable[str], seeds: Iterable[int], run_all: RunAll) -> 
     missing = dict.fromkeys(planted)
     scenarios = (bugs.draw_with(bug, seed) for seed in seeds for bug in list(missing) if bug in missing)
     for outcome in run_all(scenarios):
-        if outcome.failure and outcome.scenario.bug in missing:
+        if is_detection(outcome.failure) and outcome.scenario.bug in missing:
             del missing[outcome.scenario.bug]
             yield outcome

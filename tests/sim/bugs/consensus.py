@@ -22,8 +22,8 @@ from tests.sim.bugs import Replacement, bug
 def vote_not_saved() -> Iterator[Replacement]:
     stage = Wal.stage
 
-    def stage_without_vote(wal: Wal, hard_state: Any, entries: Any, snapshot: Any = None) -> None:
-        stage(wal, hard_state and hard_state._replace(vote=NOBODY), entries, snapshot)
+    def stage_without_vote(wal: Wal, hard_state: Any, *rest: Any, **options: Any) -> None:
+        stage(wal, hard_state and hard_state._replace(vote=NOBODY), *rest, **options)
 
     yield Wal, "stage", stage_without_vote
 
@@ -32,8 +32,8 @@ def vote_not_saved() -> Iterator[Replacement]:
 def term_not_saved() -> Iterator[Replacement]:
     stage = Wal.stage
 
-    def stage_with_entries(wal: Wal, hard_state: Any, entries: Any, snapshot: Any = None) -> None:
-        stage(wal, hard_state if entries else None, entries, snapshot)
+    def stage_with_entries(wal: Wal, hard_state: Any, entries: Any, *rest: Any, **options: Any) -> None:
+        stage(wal, hard_state if entries else None, entries, *rest, **options)
 
     yield Wal, "stage", stage_with_entries
 
