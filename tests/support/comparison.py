@@ -14,7 +14,7 @@ from typing import Any, Final
 import pytest
 
 from raftkv.pb import rpc_pb2
-from tests.support.ctl_steps import Scenario, Side
+from tests.support.ctl_steps import Scenario, ScenarioRunner
 from tests.support.etcd_tools import Tool, flags_for
 from tests.support.grpc_calls import Calls, connect
 from tests.support.processes import Program, Server
@@ -102,14 +102,14 @@ def align_revisions(pair: Pair) -> None:
 
 def compare(pair: Pair, tool: Tool, scenario: Scenario, directory: Path) -> None:
     """Run the scenario on both and fail the test with a diff if the transcripts differ."""
-    sides = []
+    runners = []
     for name, target in (("subject", pair.subject), ("etcd", pair.etcd)):
         scratch = directory / name
         scratch.mkdir(parents=True)
-        sides.append(Side(target.server.endpoint, target.server.peer_url, target.calls, tool, scratch))
-    subject, etcd = sides
+        runners.append(ScenarioRunner(target.server.endpoint, target.server.peer_url, target.calls, tool, scratch))
+    subject, etcd = runners
     with ThreadPoolExecutor(max_workers=2) as pool:
-        for running in [pool.submit(side.play, scenario) for side in sides]:
+        for running in [pool.submit(runner.run, scenario) for runner in runners]:
             running.result()
     assert not etcd.timed_out, f"the scenario does not fit the real etcd: {etcd.timed_out}"
     assert subject.transcript == etcd.transcript, difference(etcd.transcript, subject.transcript)

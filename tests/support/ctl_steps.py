@@ -84,7 +84,7 @@ class Interrupt:
 
 
 @dataclass(frozen=True, slots=True)
-class Ends:
+class Exits:
     """Wait for the job to exit, and compare its output and exit code."""
 
     job: str = "job"
@@ -104,11 +104,11 @@ class Rpc:
 
     method: str
     """Service and method, e.g. "KV.Txn"."""
-    request: Message | Callable[["Side"], Message]
+    request: Message | Callable[["ScenarioRunner"], Message]
     """The request, or a function that builds it from this server's ids."""
 
 
-Step = Ctl | Start | Until | Type | Interrupt | Ends | Poll | Rpc
+Step = Ctl | Start | Until | Type | Interrupt | Exits | Poll | Rpc
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,7 +206,7 @@ def tool_environment() -> dict[str, str]:
     return {**clean_environment(), "ETCDCTL_API": "3"}
 
 
-class Side:
+class ScenarioRunner:
     """Runs a scenario against one server with one etcdctl."""
 
     def __init__(self, endpoint: str, peer_url: str, calls: Calls, tool: Tool, directory: Path) -> None:
@@ -234,7 +234,7 @@ class Side:
             }
         )
 
-    def play(self, scenario: Scenario) -> None:
+    def run(self, scenario: Scenario) -> None:
         try:
             for step in scenario.steps:
                 _HANDLERS[type(step)](self, step)
@@ -279,9 +279,9 @@ class Side:
             job.stderr.clear()
         self._record_job("interrupted job", job, code, step.keep_lines)
 
-    def on_ends(self, step: Ends) -> None:
+    def on_exits(self, step: Exits) -> None:
         job = self._jobs[step.job]
-        self._record_job("ended job", job, job.wait_end(), None)
+        self._record_job("exited job", job, job.wait_end(), None)
 
     def on_poll(self, step: Poll) -> None:
         wanted = re.compile(self._fill(step.pattern).encode(), re.MULTILINE)
@@ -355,15 +355,15 @@ class Side:
         self.transcript += self._normaliser.text(text).splitlines()
 
 
-_HANDLERS: Final[dict[type, Callable[[Side, Any], None]]] = {
-    Ctl: Side.on_ctl,
-    Start: Side.on_start,
-    Until: Side.on_until,
-    Type: Side.on_type,
-    Interrupt: Side.on_interrupt,
-    Ends: Side.on_ends,
-    Poll: Side.on_poll,
-    Rpc: Side.on_rpc,
+_HANDLERS: Final[dict[type, Callable[[ScenarioRunner, Any], None]]] = {
+    Ctl: ScenarioRunner.on_ctl,
+    Start: ScenarioRunner.on_start,
+    Until: ScenarioRunner.on_until,
+    Type: ScenarioRunner.on_type,
+    Interrupt: ScenarioRunner.on_interrupt,
+    Exits: ScenarioRunner.on_exits,
+    Poll: ScenarioRunner.on_poll,
+    Rpc: ScenarioRunner.on_rpc,
 }
 
 

@@ -24,7 +24,7 @@ class Row(NamedTuple):
     code: grpc.StatusCode
     text: str
     made: str
-    """BY_CALL, BY_TABLE, or why raftkv never says it."""
+    """BY_CALL, BY_TABLE, or why raftkv never returns it."""
 
 
 ROWS: Final = (
@@ -158,7 +158,7 @@ ROWS: Final = (
         "ErrGRPCDowngradeInProcess",
         Code.FAILED_PRECONDITION,
         "etcdserver: cluster has a downgrade job in progress",
-        "no downgrade can be under way (MT-58)",
+        "no downgrade can be in progress (MT-58)",
     ),
     Row(
         "ErrGRPCNoInflightDowngrade",

@@ -4,7 +4,7 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from tests.support.comparison import Compare, cases
-from tests.support.ctl_steps import Ctl, Rpc, Scenario, Side
+from tests.support.ctl_steps import Ctl, Rpc, Scenario, ScenarioRunner
 
 pytestmark = pytest.mark.differential
 
@@ -37,12 +37,12 @@ def _sorts() -> tuple[Ctl, ...]:
 def _modified_between(low: int, high: int, limit: int = 0) -> Rpc:
     """All keys, filtered by bounds that count from the scenario's start."""
 
-    def request(side: Side) -> rpc_pb2.RangeRequest:
+    def request(runner: ScenarioRunner) -> rpc_pb2.RangeRequest:
         return rpc_pb2.RangeRequest(
             key=b"\0",
             range_end=b"\0",
-            min_mod_revision=side.revision(low),
-            max_mod_revision=side.revision(high),
+            min_mod_revision=runner.revision(low),
+            max_mod_revision=runner.revision(high),
             limit=limit,
         )
 
@@ -199,11 +199,11 @@ SCENARIOS = (
             _modified_between(1, 1),
             Rpc(
                 "KV.Range",
-                lambda side: rpc_pb2.RangeRequest(
+                lambda runner: rpc_pb2.RangeRequest(
                     key=b"a",
                     range_end=b"z",
-                    min_create_revision=side.revision(2),
-                    max_create_revision=side.revision(4),
+                    min_create_revision=runner.revision(2),
+                    max_create_revision=runner.revision(4),
                     keys_only=True,
                 ),
             ),

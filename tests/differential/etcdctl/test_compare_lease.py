@@ -4,7 +4,7 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from tests.support.comparison import Compare, cases
-from tests.support.ctl_steps import Ctl, Ends, Interrupt, Poll, Rpc, Scenario, Start, Until
+from tests.support.ctl_steps import Ctl, Exits, Interrupt, Poll, Rpc, Scenario, Start, Until
 
 pytestmark = pytest.mark.differential
 
@@ -117,7 +117,7 @@ SCENARIOS = (
             Start("lease keep-alive {lease}"),
             Until("keepalived"),
             Ctl("lease revoke {lease}"),
-            Ends(),
+            Exits(),
         ),
     ),
     Scenario(

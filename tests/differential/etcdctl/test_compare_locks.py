@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.pb import election_pb2, lock_pb2, rpc_pb2
 from tests.support.comparison import Compare, cases
-from tests.support.ctl_steps import Ctl, Ends, Interrupt, Poll, Rpc, Scenario, Start, Until
+from tests.support.ctl_steps import Ctl, Exits, Interrupt, Poll, Rpc, Scenario, Start, Until
 
 pytestmark = pytest.mark.differential
 
@@ -58,7 +58,7 @@ SCENARIOS = (
             Start("lock gate -- sh -c 'echo held; sleep 1'"),
             Until("^held$"),
             _lock(_LEASE),
-            Ends(),
+            Exits(),
             Ctl("get --prefix gate/ --keys-only"),
             Rpc("Lock.Unlock", lock_pb2.UnlockRequest(key=b"gate/abc")),
         ),
@@ -75,7 +75,7 @@ SCENARIOS = (
             Ctl("lease revoke abc"),
             Until("^held$"),
             _lock(_OTHER),
-            Ends(),
+            Exits(),
             Ctl("get --prefix gate/ --keys-only"),
             Ctl("lease revoke def"),
             Ctl("lock gate -- echo free"),
@@ -93,12 +93,12 @@ SCENARIOS = (
             Poll("get --prefix seat/ --keys-only", r"(?s)seat/.*seat/"),
             Rpc(
                 "Election.Proclaim",
-                lambda side: election_pb2.ProclaimRequest(leader=_leader_since(side.revision(1)), value=b"more"),
+                lambda runner: election_pb2.ProclaimRequest(leader=_leader_since(runner.revision(1)), value=b"more"),
             ),
             Until("^more$", job="observer"),
             _campaign(b"again"),
             Until("^again$", job="observer"),
-            Rpc("Election.Resign", lambda side: election_pb2.ResignRequest(leader=_leader_since(side.revision(1)))),
+            Rpc("Election.Resign", lambda runner: election_pb2.ResignRequest(leader=_leader_since(runner.revision(1)))),
             Until("^own$"),
             Until("^own$", job="observer"),
             Interrupt(),
@@ -118,7 +118,7 @@ SCENARIOS = (
             Ctl("del seat/1"),
             Until("^held$"),
             _campaign(b"served"),
-            Ends(),
+            Exits(),
             Rpc("Election.Leader", election_pb2.LeaderRequest(name=b"seat")),
         ),
         tools=("3.5.1",),

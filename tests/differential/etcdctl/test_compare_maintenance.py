@@ -4,7 +4,7 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from tests.support.comparison import Compare, cases
-from tests.support.ctl_steps import Ctl, Interrupt, Poll, Rpc, Scenario, Side, Start
+from tests.support.ctl_steps import Ctl, Interrupt, Poll, Rpc, Scenario, ScenarioRunner, Start
 
 pytestmark = pytest.mark.differential
 
@@ -12,10 +12,10 @@ _FORMATS = ("simple", "json", "fields", "table")
 
 
 def _raise_alarm(kind: rpc_pb2.AlarmType.ValueType) -> Rpc:
-    def request(side: Side) -> rpc_pb2.AlarmRequest:
+    def request(runner: ScenarioRunner) -> rpc_pb2.AlarmRequest:
         return rpc_pb2.AlarmRequest(
             action=rpc_pb2.AlarmRequest.ACTIVATE,
-            memberID=side.member_id,
+            memberID=runner.member_id,
             alarm=kind,
         )
 

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from tests.support.comparison import Compare, cases
-from tests.support.ctl_steps import Ctl, Ends, Interrupt, Rpc, Scenario, Start, Step, Type, Until
+from tests.support.ctl_steps import Ctl, Exits, Interrupt, Rpc, Scenario, Start, Step, Type, Until
 
 pytestmark = pytest.mark.differential
 
@@ -114,9 +114,9 @@ SCENARIOS = (
             *_HISTORY,
             Ctl("compaction --physical {+4}"),
             Start("watch w/ --prefix --rev={+3}"),
-            Ends(),
+            Exits(),
             Start("watch w/ --prefix --rev={+1} -w json"),
-            Ends(),
+            Exits(),
             Start("watch w/ --prefix --rev={+5} --prev-kv"),
             *_END,
         ),

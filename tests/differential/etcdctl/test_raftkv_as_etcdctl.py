@@ -26,7 +26,7 @@ from tests.differential.etcdctl import (
     test_compare_watch,
 )
 from tests.support.comparison import Pair, align_revisions, difference, running_pair
-from tests.support.ctl_steps import Ctl, Scenario, Side, Step
+from tests.support.ctl_steps import Ctl, Scenario, ScenarioRunner, Step
 from tests.support.etcd_tools import ETCDCTL_VERSIONS, Tool, ToolMissingError, etcdctl
 from tests.support.forked_cli import ForkedCli, raftkv_script
 from tests.support.processes import RAFTKV
@@ -61,7 +61,7 @@ def is_comparable(step: Step) -> bool:
     return not isinstance(step, Ctl) or "--count-only" not in step.command or "fields" in step.command
 
 
-class RaftkvSide(Side):
+class RaftkvRunner(ScenarioRunner):
     """A member that is called with raftkv instead of etcdctl."""
 
     def __init__(self, *arguments: object, cli: ForkedCli) -> None:
@@ -122,14 +122,14 @@ def _compare(pair: Pair, scenario: Scenario, cli: ForkedCli, tool: Tool, raftkv_
         return path
 
     mine, theirs = pair.subject, pair.etcd
-    sides = (
-        RaftkvSide(mine.server.endpoint, mine.server.peer_url, mine.calls, raftkv_tool, place("raftkv"), cli=cli),
-        Side(theirs.server.endpoint, theirs.server.peer_url, theirs.calls, tool, place("etcdctl")),
+    runners = (
+        RaftkvRunner(mine.server.endpoint, mine.server.peer_url, mine.calls, raftkv_tool, place("raftkv"), cli=cli),
+        ScenarioRunner(theirs.server.endpoint, theirs.server.peer_url, theirs.calls, tool, place("etcdctl")),
     )
     with ThreadPoolExecutor(max_workers=2) as pool:
-        for played in [pool.submit(side.play, scenario) for side in sides]:
-            played.result()
-    raftkv, expected = (_without_stderr(side.transcript) for side in sides)
+        for running in [pool.submit(runner.run, scenario) for runner in runners]:
+            running.result()
+    raftkv, expected = (_without_stderr(runner.transcript) for runner in runners)
     assert raftkv == expected, difference(expected, raftkv)
 
 
