@@ -22,7 +22,7 @@ PROTOCOL_VERSION: Final = LOCAL_RESPONSES_VERSION
 number counts changes to raftkv's own Raft log format, and clients see 0 there."""
 
 FIRST_CLUSTER_VERSION: Final = "3.6.0"
-"""The cluster version of members that report none: those of the first release."""
+"""The cluster version of members that report none: those of the first release (storage format 1)."""
 
 
 def version_parts(version: str) -> tuple[int, ...]:

@@ -1,1 +1,1 @@
-"""The subcommands that call a server. `tables` lists them."""
+"""The subcommands that call a server. The package `tables` declares their flags and help texts."""

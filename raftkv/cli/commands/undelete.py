@@ -47,13 +47,13 @@ def undelete(session: Session) -> None:
         for page in client.pages(start=start, end=end or start + b"\0", revision=revision):
             missing = _missing(client, page)
             tally.existing += len(page) - len(missing)
-            kept = [kv for kv in missing if not kv.lease or kv.lease in leases]
-            tally.expired += len(missing) - len(kept)
+            restorable = [kv for kv in missing if not kv.lease or kv.lease in leases]
+            tally.expired += len(missing) - len(restorable)
             if args["dry-run"]:
-                tally.restored += len(kept)
+                tally.restored += len(restorable)
                 continue
-            for part in _batches(kept):
-                _restore(client, part, tally)
+            for batch in _batches(restorable):
+                _restore(client, batch, tally)
     except Compacted:
         point = f"revision {revision}" if revision else "the revision of that time"
         hint = "Take the keys from a backup: docs/operations/backup.md, 'Bring back deleted keys'"
@@ -84,17 +84,17 @@ def _missing(client: Client, old: Sequence[KeyValue]) -> list[KeyValue]:
 
 
 def _batches(kvs: Iterable[KeyValue]) -> Iterator[list[KeyValue]]:
-    part: list[KeyValue] = []
+    batch: list[KeyValue] = []
     size_bytes = 0
     for kv in kvs:
-        more_bytes = len(kv.key) + len(kv.value)
-        if part and (len(part) == MAX_OPERATIONS or size_bytes + more_bytes > MAX_BYTES):
-            yield part
-            part, size_bytes = [], 0
-        part.append(kv)
-        size_bytes += more_bytes
-    if part:
-        yield part
+        kv_bytes = len(kv.key) + len(kv.value)
+        if batch and (len(batch) == MAX_OPERATIONS or size_bytes + kv_bytes > MAX_BYTES):
+            yield batch
+            batch, size_bytes = [], 0
+        batch.append(kv)
+        size_bytes += kv_bytes
+    if batch:
+        yield batch
 
 
 def _restore(client: Client, kvs: Sequence[KeyValue], tally: _Tally) -> None:
@@ -102,13 +102,13 @@ def _restore(client: Client, kvs: Sequence[KeyValue], tally: _Tally) -> None:
     absent = [Key(kv.key).version == 0 for kv in kvs]
     puts = [Op.put(kv.key, kv.value, lease=kv.lease) for kv in kvs]
     try:
-        is_done = client.txn().when(*absent).then(*puts).commit().succeeded
-    except NotFound:  # a lease
+        succeeded = client.txn().when(*absent).then(*puts).commit().succeeded
+    except NotFound:  # one of the leases has expired
         if len(kvs) == 1:
             tally.expired += 1
             return
-        is_done = False
-    if is_done:
+        succeeded = False
+    if succeeded:
         tally.restored += len(kvs)
     elif len(kvs) == 1:
         tally.existing += 1

@@ -81,10 +81,10 @@ async def discovered(config: Config) -> Config:
 
 async def _by_registry(config: Config, settings: Discovery) -> Members:
     urls = [str(url) for url in config.initial_advertise_peer_urls]
-    own = f"{member_id(urls, settings.token):x}"
+    own_id = f"{member_id(urls, settings.token):x}"
     registry = _Registry(_EtcdClient(settings), settings.token)
     try:
-        entries = await registry.join(own, ",".join(f"{config.name}={url}" for url in urls))
+        entries = await registry.join(own_id, ",".join(f"{config.name}={url}" for url in urls))
     finally:
         registry.close()
     return _as_members(entries)
@@ -93,21 +93,21 @@ async def _by_registry(config: Config, settings: Discovery) -> Members:
 def _as_members(entries: Mapping[str, str]) -> Members:
     """Raises StartError for registrations that do not form a cluster."""
     members: dict[str, tuple[Url, ...]] = {}
-    for number, text in entries.items():
+    for hex_id, text in entries.items():
         try:
             parsed = parse_initial_cluster(text)
         except ConfigError:
             parsed = {}
         if len(parsed) != 1:
             raise StartError(
-                f"discovery: member {number} has registered as {text!r}, which is not name=URL",
+                f"discovery: member {hex_id} has registered as {text!r}, which is not name=URL",
                 "Delete that key in the discovery service, or start again with a new token",
             )
         ((name, urls),) = parsed.items()
         taken = {url for others in members.values() for url in others}
         if name in members or not taken.isdisjoint(urls):
             raise StartError(
-                f"discovery: member {number} has registered as {text!r}, and another one has the same name or URL",
+                f"discovery: member {hex_id} has registered as {text!r}, and another one has the same name or URL",
                 "Give every member a unique --name and unique URLs, and start again with a new token",
             )
         members[name] = urls
@@ -136,28 +136,28 @@ class _Registry:
     def close(self) -> None:
         self._client.close()
 
-    async def join(self, own: str, contents: str) -> Mapping[str, str]:
-        """Register as `own` and wait for the others. Returns member id -> registration. Raises StartError."""
+    async def join(self, own_id: str, registration: str) -> Mapping[str, str]:
+        """Register as `own_id` and wait for the others. Returns member id -> registration. Raises StartError."""
         size = await self._size()
         logged, registered = -1, False
         while True:
             entries = await self._entries()
             first = list(entries)[:size]
-            if len(first) == size and own not in first:
+            if len(first) == size and own_id not in first:
                 raise StartError(
                     f"discovery: cluster is full: {size} members have registered with token {self._token!r}, and this "
                     "one is not among them",
                     "Add it to the running cluster (raftkv member add) and start it with "
                     "--initial-cluster-state=existing, or give it the token of another cluster",
                 )
-            if entries.get(own) != contents:
-                if registered and own in entries:
+            if entries.get(own_id) != registration:
+                if registered and own_id in entries:
                     raise StartError(
-                        f"discovery: another member has registered with the same peer URLs, as {entries[own]!r}",
+                        f"discovery: another member has registered with the same peer URLs, as {entries[own_id]!r}",
                         "Give every member unique --initial-advertise-peer-urls",
                     )
                 registered = True
-                request = rpc_pb2.PutRequest(key=f"{self._prefix}{own}".encode(), value=contents.encode())
+                request = rpc_pb2.PutRequest(key=f"{self._prefix}{own_id}".encode(), value=registration.encode())
                 await self._client.call(_PUT, request, rpc_pb2.PutResponse)
                 continue
             if len(first) == size:

@@ -1,4 +1,4 @@
-"""The base of the compactor and the converter, which write to the store between apply batches and can be paused."""
+"""Base class of the compactor and the storage format converter: pausable jobs that write between apply batches."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from raftkv.storage.backend import Backend, WriteTxn
 
 HELD_RETRY_S: Final = 0.01
-"""How often to retry while a long entry is applied: nothing else may be written then."""
+"""Retry interval while an entry that is applied in several steps holds the write transaction (`Backend.hold`)."""
 
 
 class BackgroundWriter:

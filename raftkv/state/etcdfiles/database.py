@@ -26,7 +26,7 @@ from raftkv.storage.backend.errors import CorruptionError
 
 NEWEST: Final = (3, 7)
 """The newest etcd version whose files are supported."""
-TAKE_ANOTHER: Final = "take a new snapshot from a running member: raftkv snapshot save"
+_NEW_SNAPSHOT_HINT: Final = "take a new snapshot from a running member: raftkv snapshot save"
 
 _MAX_MAIN: Final = (1 << 63) - 1
 _MAX_SUB: Final = (1 << 32) - 1
@@ -43,7 +43,7 @@ class EtcdDatabase:
     __slots__ = ("_file", "path", "revision", "version")
 
     def __init__(self, path: Path) -> None:
-        """Raises CorruptionError unless it is a complete database of a supported etcd version, OSError."""
+        """Raises OSError, or CorruptionError unless it is a complete database of a supported etcd version."""
         self.path = path
         with self._as_corruption():
             self._file = BboltReader(path)
@@ -89,7 +89,7 @@ class EtcdDatabase:
             yield
         except BboltError as error:
             raise CorruptionError(
-                self.path, f"truncated, corrupt, or copied while etcd was writing: {error}", TAKE_ANOTHER
+                self.path, f"truncated, corrupt, or copied while etcd was writing: {error}", _NEW_SNAPSHOT_HINT
             ) from error
 
     def _reject_newer(self) -> None:
@@ -120,18 +120,18 @@ class EtcdDatabase:
 
     def corruption(self, found: str) -> CorruptionError:
         """The error to raise for something wrong in this file."""
-        return CorruptionError(self.path, f"corrupt: {found}", TAKE_ANOTHER)
+        return CorruptionError(self.path, f"corrupt: {found}", _NEW_SNAPSHOT_HINT)
 
     # --- keys ---------------------------------------------------------------------------------------------------------
 
     def history(self) -> Iterator[HistoryItem]:
         """All puts and deletes that compaction has left, by revision. Sets `revision` at the end."""
         parse, unpack = kv_pb2.KeyValue.FromString, REVISION.unpack
-        main, before = 0, b""
+        main, previous_put = 0, b""
         for raw, value in self._items(buckets.KEY):
             # The common case first: there may be many millions.
             if len(raw) == REVISION_BYTES:
-                before = raw
+                previous_put = raw
                 main, separator, sub = unpack(raw)
                 if separator != b"_" or not 0 < main <= _MAX_MAIN or sub > _MAX_SUB:
                     self._revision(raw)  # raises
@@ -150,7 +150,7 @@ class EtcdDatabase:
             else:
                 main, sub, _ = self._revision(raw)
                 key = self._key_value(main, value).key
-                if not key or (before and raw.startswith(before)):
+                if not key or (previous_put and raw.startswith(previous_put)):
                     raise self.corruption(f"revision {main} has no key, or both a value and a tombstone")
                 yield main, sub, key, 0, 0, 0, b""
         self.revision = main
@@ -173,7 +173,7 @@ class EtcdDatabase:
         return main, sub, mark == TOMBSTONE
 
     def compaction(self) -> tuple[int, int]:
-        """(compact revision, up to which revision it is finished); -1: never.
+        """(scheduled compact revision, finished compact revision); -1 if there is none.
 
         No key has revision 0, but a store that was never compacted accepts `compact 0`. It rejects negative ones."""
         scheduled, finished = (
@@ -239,7 +239,7 @@ class EtcdDatabase:
             yield self._parsed(auth_pb2.Role, raw)
 
     def authentication(self) -> tuple[bool, int]:
-        """(whether it is on, auth revision; 0: never changed)."""
+        """(whether auth is enabled, the auth revision or 0 if it never changed)."""
         found = dict(self._items(buckets.AUTH))
         return found.get(buckets.Auth.ENABLED) == b"\x01", self._number(found.get(buckets.Auth.REVISION, b""))
 
@@ -313,7 +313,7 @@ class _KeyCounter:
 
     def add(self, main: int, kv: kv_pb2.KeyValue, is_tombstone: bool) -> None:
         if main > self._compacted:
-            self._count += -1 if is_tombstone else kv.version <= 1  # 0: the mark that `history` leaves out
+            self._count += -1 if is_tombstone else kv.version <= 1  # version 0: a --bump-revision record
         elif self._is_finished:
             self._count += not is_tombstone
         elif is_tombstone:

@@ -1,4 +1,4 @@
-"""A directory as a target, such as a mounted network disk."""
+"""A backup target in a directory, such as a mounted network disk."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class DirectoryTarget:
         return str(self._root)
 
     def claim(self) -> None:
-        """The kernel releases the lock when the process exits. Raises BackupError."""
+        """Locks the directory until the process exits. Raises BackupError."""
         with self._explained("lock"):
             self._lock_fd = os.open(self._root / _LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
             try:
@@ -114,10 +114,10 @@ class DirectoryTarget:
                     self._written.discard(parent)
 
     @contextmanager
-    def _explained(self, doing: str) -> Iterator[None]:
+    def _explained(self, action: str) -> Iterator[None]:
         try:
             yield
         except OSError as failure:
-            what = failure.strerror or str(failure)
+            reason = failure.strerror or str(failure)
             error = TargetFull if failure.errno in _FULL else TargetError
-            raise error(f"cannot {doing} {self._root}: {what}") from failure
+            raise error(f"cannot {action} {self._root}: {reason}") from failure

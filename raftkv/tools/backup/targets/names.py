@@ -1,4 +1,7 @@
-"""The names of the directories in a target that belong to a backup. A target may hold other files, too."""
+"""The names of a backup's directories: one for each *generation*, which the manual calls a history.
+
+A target may hold other files, too.
+"""
 
 from __future__ import annotations
 
