@@ -35,7 +35,7 @@ _RESULT: Final = re.compile(r"^Ran (\d+) tests in .*?^OK(?: \(skipped=(\d+)\))?$
 def test_upstream_test_suite_passes(
     client: str, client_server: Server, record_client: RecordClient, tmp_path: Path
 ) -> None:
-    record_client.package(client, client, "its own tests")
+    record_client.package(client, client, "upstream test suite")
     missing = [module for module in _NEEDED if importlib.util.find_spec(module) is None]
     if missing:
         record_client.skip(f"{', '.join(missing)} are not installed: pip install --group gateway-clients")

@@ -24,7 +24,7 @@ _ON_ONE_SERVER = {
     "leasing": "leasing cache",
     "mirror": "mirror",
     "maintenance": "status, hash, snapshot, defragmentation",
-    "errors": "errors recognised by their texts",
+    "errors": "error messages",
     "kubernetes": "kubernetes.Client",
 }
 """Scenario -> the client features that it uses."""

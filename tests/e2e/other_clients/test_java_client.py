@@ -12,7 +12,7 @@ from tests.support.processes import Server
 pytestmark = pytest.mark.slow
 
 _ON_ONE_SERVER = {
-    "kv": "keys, ranges, compaction, errors by their texts",
+    "kv": "keys, ranges, compaction, error messages",
     "transactions": "transactions",
     "watches": "watches",
     "leases": "leases and keep-alive",

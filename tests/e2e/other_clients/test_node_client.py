@@ -12,7 +12,7 @@ from tests.support.processes import Server
 pytestmark = pytest.mark.slow
 
 _ON_ONE_SERVER = {
-    "kv": "keys, ranges, namespaces, errors by their texts",
+    "kv": "keys, ranges, namespaces, error messages",
     "transactions": "transactions and software transactions",
     "watches": "watches",
     "leases": "leases and keep-alive",
