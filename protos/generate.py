@@ -1,4 +1,4 @@
-"""Writes raftkv/pb from the .proto files beside this script: `make proto`.
+"""Writes raftkv/pb from the .proto files next to this script: `make proto`.
 
 protoc's output is changed in two ways. Descriptors go into a pool of raftkv's own, so that raftkv and any other
 etcd client, whose generated code names the same messages, can be imported into one process. And the modules

@@ -70,7 +70,7 @@ def summary(results: Results) -> str:
         break_even = " / ".join(f"{own.median(subject):.1f}" for subject in ours) if own else ""
         lines.append([label, *(series.cell(subject, etcd, spread=False) for subject in results.names), break_even])
     conditions = (
-        f"{_cluster(plan)} and {plan.objects:,} objects of 10 KB, beside etcd {results.subjects[0].version}, driven by"
+        f"{_cluster(plan)} and {plan.objects:,} objects of 10 KB, versus etcd {results.subjects[0].version}, driven by"
         f" etcd's Go client and `benchmark` tool,\nwith all members and the load sharing {results.machine.cores} cores"
         f" and one disk (commit {results.commit}; [method and all results]({PAGE}))."
     )

@@ -87,7 +87,7 @@ def _check_host(host: str) -> None:
     except ValueError:
         if not _HOST_NAME.fullmatch(host):
             raise UsageError(
-                f"{host!r} is not a host name or an IP address", "Write it without a scheme, a port or brackets"
+                f"{host!r} is not a host name or an IP address", "Omit the scheme, port and brackets"
             ) from None
 
 

@@ -5,24 +5,24 @@ from __future__ import annotations
 from typing import Final
 
 _NO_SERVER: Final = (
-    "No server listens there. Start one with `raftkv serve`, or name others with --endpoints. A member of a cluster "
-    "listens as soon as a majority runs"
+    "No server is listening there. Start one with `raftkv serve`, or set --endpoints. A cluster member "
+    "starts listening once a majority is up"
 )
-_NEEDS_TLS: Final = "If it uses TLS, write https:// before its address, and name its CA with --cacert"
-_NO_TLS: Final = "It seems to use no TLS: write http:// before its address, and leave out --cacert, --cert and --key"
+_NEEDS_TLS: Final = "If it uses TLS, prefix its address with https://, and pass its CA with --cacert"
+_NO_TLS: Final = "It does not seem to use TLS: prefix its address with http://, and omit --cacert, --cert and --key"
 _TOO_LARGE: Final = "Send less data per request, or start the members with a larger --max-request-bytes"
 _TOO_SLOW: Final = "Try `raftkv endpoint health --cluster`, or wait longer: --command-timeout 30s"
 _PEER_ADDRESS: Final = "That is the peer address. Use the client address, usually port 2379"
 _CLIENT_CERTIFICATE: Final = "It requires a client certificate: add --cert and --key"
 _SERVER_EXPIRED: Final = (
     "No data is lost: replace the certificate of that member (docs/operations/security.md, "
-    "'When certificates have expired'). If it is still valid, correct the clock of this machine"
+    "'When certificates have expired'). If it is still valid, correct this machine's clock"
 )
 _CLIENT_EXPIRED: Final = "Your client certificate has expired. Pass a new one with --cert and --key"
-_UNKNOWN_CA: Final = "Name the CA that signed the certificate of the server: --cacert FILE"
-_NAME_MISMATCH: Final = "Use an address that the certificate of the server names"
+_UNKNOWN_CA: Final = "Pass the CA that signed the server's certificate: --cacert FILE"
+_NAME_MISMATCH: Final = "Use an address listed in the server's certificate"
 _DOWNGRADE: Final = "raftkv does not use etcd's downgrade procedure: see docs/operations/upgrading.md, 'Going back'"
-_LOG_IN: Final = "Authentication is on: add --user NAME"
+_LOG_IN: Final = "Authentication is enabled: add --user NAME"
 
 _REMEDIES: Final = (
     ("connection refused", _NO_SERVER),
@@ -53,10 +53,10 @@ _REMEDIES: Final = (
     ("a time that early", "Times are recorded since the first write, or since all members were upgraded"),
     ("invalid downgrade target", _DOWNGRADE),
     ("future revision", "`raftkv endpoint status -o json` shows the newest revision"),
-    ("lease not found", "It has expired or was revoked. `raftkv lease list` shows those that exist"),
+    ("lease not found", "It has expired or was revoked. `raftkv lease list` shows the current leases"),
     ("request is too large", _TOO_LARGE),
     ("received message larger than max", _TOO_LARGE),
-    ("no leader", "A majority of the members must run and reach each other: `raftkv endpoint health --cluster`"),
+    ("no leader", "A majority of the members must be up and connected: `raftkv endpoint health --cluster`"),
     ("deadline exceeded", _TOO_SLOW),
     ("timed out", _TOO_SLOW),
     ("did not respond in time", _TOO_SLOW),

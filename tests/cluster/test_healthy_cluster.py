@@ -52,7 +52,7 @@ def _check_any_writes_all_read(cluster: Cluster) -> None:
             put = writer.client.put(key, value)
             revision += 1
             assert (put.header.revision, put.header.member_id) == (revision, writer.id)
-            # Visible locally at once, to a linearizable read on any member, and afterwards locally there (RF-57).
+            # Visible locally right away, to a linearizable read on any member, and afterwards locally there (RF-57).
             assert writer.client.value(key, serializable=True) == value
             read = reader.client.range(key)
             assert (read.header.revision, read.header.member_id) == (revision, reader.id)

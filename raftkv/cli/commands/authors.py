@@ -36,7 +36,7 @@ def in_files(files: Iterable[str], key: bytes, deleted: Mapping[int, bool]) -> d
             search.read(name)
         except (OSError, EOFError) as failure:
             why = getattr(failure, "strerror", None) or str(failure)
-            hint = "Name a file that a member writes with --audit-log=FILE"
+            hint = "Specify a file that a member writes with --audit-log=FILE"
             raise CommandError(f"--audit-log: cannot read {name}: {why}", hint, EXIT_BAD_ARGUMENTS) from None
         if search.bad_lines:
             sys.stderr.write(f"raftkv: {name} has {search.bad_lines} lines that are not audit records\n")

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from raftkv.tools.backup.replay import RestorePoint
 
 _STDOUT: Final = "-"
-_PASSWORD_HINT: Final = "Write it to ETCDCTL_PASSWORD or --password-file"
+_PASSWORD_HINT: Final = "Put it in ETCDCTL_PASSWORD or --password-file"
 
 
 def _say(text: str) -> None:
@@ -98,7 +98,7 @@ def _check_drill_keys(args: ParsedArgs, recipients: Recipients) -> None:
     for file in identities.files:
         if not is_file(Path(file)):
             raise UsageError(
-                f"each verification reads --identity again, so {file} cannot be used", "Name a regular file"
+                f"each verification reads --identity again, so {file} cannot be used", "Specify a regular file"
             )
     if recipients and args["verify-every"]:
         with translating_storage_errors("cannot verify"):
@@ -209,7 +209,7 @@ def verify(session: Session) -> None:
             target, generations, progress, full=args["full"], work_dir=args["work-dir"], identities=identities
         )
     if args["full"] and not verified.restored:
-        raise StartError("every snapshot expired before it was restored", "Try again, or raise --keep of the service")
+        raise StartError("every snapshot expired before it was restored", "Try again, or raise the service's --keep")
     _say(f"{verified.files} files with {verified.size_bytes:,} bytes are intact and form an unbroken chain.")
     if verified.restored:
         _say(f"Restored {verified.restored} of the snapshots and replayed the log after them: the state hashes match.")
@@ -218,7 +218,7 @@ def verify(session: Session) -> None:
     if args["max-age"] is not None and age_s < -args["max-age"]:
         raise StartError(
             f"the latest point of the backup is {-age_s:.0f} s in the future, so its age is not known",
-            "A clock is or was wrong: that of this machine, of a member, or of the machine with `raftkv backup run`",
+            "A clock is or was wrong: on this machine, on a member, or on the host of `raftkv backup run`",
         )
 
 
@@ -254,7 +254,7 @@ def restore(session: Session) -> None:
         raise _may_grow(args)
     is_piped = args["snapshot"] == _STDOUT
     if is_piped and sys.stdout.isatty():
-        raise UsageError("--snapshot=-: standard output is a terminal", "Redirect it, or name a file")
+        raise UsageError("--snapshot=-: standard output is a terminal", "Redirect it, or specify a file")
     if member is None:
         _warn_of_member_flags(args)
     target, generations = _catalog(args)
@@ -277,7 +277,7 @@ def restore(session: Session) -> None:
         history = made.history if len(generations) > 1 else ""
         details = (f", written {_time(made.time_s)}" if made.time_s else "") + (history and f", of history {history}")
         report = sys.stderr if is_piped else sys.stdout
-        report.write(f"Revision {made.revision}{details}. {made.entries:,} entries of the log were applied.\n")
+        report.write(f"Revision {made.revision}{details}. {made.entries:,} log entries were applied.\n")
         if member is not None:
             restore_from(args, path, f"with --to={_absolute(wanted)}{history and f' --history={history}'}")
 

@@ -69,7 +69,7 @@ def _say(line: str) -> None:
 @_subcommand
 def start(args: ParsedArgs) -> None:
     if args["join"] and not args.positional:
-        raise UsageError("--join needs a member", f"Name it: {typed(args['dir'], 'start', 'm3', '--join')}")
+        raise UsageError("--join needs a member", f"For example: {typed(args['dir'], 'start', 'm3', '--join')}")
     cluster = LocalCluster.load(args["dir"])
     if cluster is None:
         if args.positional:
@@ -303,7 +303,7 @@ def _open(args: ParsedArgs) -> LocalCluster:
 def _no_cluster(args: ParsedArgs) -> StartError:
     return StartError(
         f"there is no cluster in {args['dir']}",
-        f"Create one: {typed(args['dir'], 'start')}; or name its directory with --dir",
+        f"Create one: {typed(args['dir'], 'start')}; or pass its directory with --dir",
     )
 
 

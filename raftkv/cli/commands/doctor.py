@@ -75,7 +75,7 @@ def disk(session: Session) -> int:
         _say(json.dumps(_disk_json(directory, args["size"], volume, timing) | _verdict_json(found)))
     else:
         _say(_disk_text(directory, args["size"], volume, timing))
-        _say(_verdict_text(found, f"fit for a member: p99 of fsync is {milliseconds(timing.fsync.p99_s)}"))
+        _say(_verdict_text(found, f"suitable for a member: fsync p99 is {milliseconds(timing.fsync.p99_s)}"))
     return _exit_code(found)
 
 
@@ -87,11 +87,11 @@ def _reject_unusable(directory: Path) -> None:
             f"Create it, or measure in another directory on the same volume, perhaps --dir={parent}",
         )
     if not is_directory(directory):
-        raise StartError(f"{directory} is not a directory", "Name the directory that will hold the data")
+        raise StartError(f"{directory} is not a directory", "Specify the directory that will hold the data")
     if os.statvfs(directory).f_flag & os.ST_RDONLY:
-        raise StartError(f"{directory} is on a read-only file system", "Name a directory on the volume for the data")
+        raise StartError(f"{directory} is on a read-only file system", "Specify a directory on the volume for the data")
     if not os.access(directory, os.W_OK | os.X_OK):
-        raise StartError(f"this user cannot write in {directory}", "Run this as the user that will run the member")
+        raise StartError(f"this user cannot write to {directory}", "Run this as the user that will run the member")
 
 
 def _reject_full(directory: Path, volume: Volume) -> None:
@@ -102,7 +102,7 @@ def _reject_full(directory: Path, volume: Volume) -> None:
         free = units.size(volume.free_bytes)
         raise StartError(
             f"not enough space in {directory}: {free} free, {units.size(2 * TAKEN_BYTES)} needed",
-            "Free some space, or name a directory on another volume",
+            "Free some space, or choose a directory on another volume",
         )
 
 
@@ -172,7 +172,7 @@ def network(session: Session) -> int:
         _say(json.dumps({"endpoints": [_endpoint_json(each) for each in measured]} | _verdict_json(found)))
     else:
         _say(_rows_text({str(each.url): _endpoint_text(each) for each in measured}))
-        _say(_verdict_text(found, "fit for a cluster with the default timeouts"))
+        _say(_verdict_text(found, "suitable for a cluster with the default timeouts"))
     return _exit_code(found)
 
 
@@ -183,7 +183,7 @@ def _url(text: str, scheme: str) -> Url:
     except ValueError as error:
         raise UsageError(str(error)) from None
     if url.is_unix:
-        raise UsageError(f"{url} is a socket on this machine", "Name an http:// or https:// URL of another member")
+        raise UsageError(f"{url} is a socket on this machine", "Specify an http:// or https:// URL of another member")
     return url
 
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 NOT_ALL: Final = "Only current values are counted: {why}."
 ETCD: Final = "etcd and older raftkv do not report the size of old revisions"
-NOT_ROOT: Final = "only the user root can see the size of old revisions"
+NOT_ROOT: Final = "only the root user can see the size of old revisions"
 MAX_DEPTH: Final = 1000
 TIMEOUT_S: Final = 600.0
 """Overrides a shorter --command-timeout, because a million keys take several seconds."""
@@ -53,7 +53,7 @@ _ORDERS: Final[dict[str, Callable[[Row], Any]]] = {
 
 def du(session: Session) -> None:
     if len(session.arguments) > 1:
-        raise CommandError("du takes one prefix at most", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("du takes at most one prefix", code=EXIT_BAD_ARGUMENTS)
     prefix = os.fsencode(session.arguments[0]) if session.arguments else b""
     depth, order = session.flag("depth"), session.flag("sort")
     if not 1 <= depth <= MAX_DEPTH:

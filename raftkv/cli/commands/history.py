@@ -154,7 +154,7 @@ def _span(words: str) -> tuple[int, int]:
     match = _SPAN.fullmatch(words)
     first, last = (int(match[1]), int(match[2] or 0)) if match else (0, 0)
     if match is None or first == 0 or max(first, last) >= 2**63:
-        hint = "Write for example 5..9, or 5.. for everything since then. `raftkv history KEY` shows the revisions"
+        hint = "For example: 5..9, or 5.. for everything since then. `raftkv history KEY` shows the revisions"
         raise CommandError(f"{words!r} is not a revision range", hint, EXIT_BAD_VALUE)
     return first, last
 

@@ -38,7 +38,7 @@ def get(session: Session) -> None:
     request = get_request(args)
     if args.has("at"):
         if args.has("rev"):
-            raise CommandError("--at and --rev exclude each other", "Give only one of them", EXIT_BAD_ARGUMENTS)
+            raise CommandError("--at and --rev are mutually exclusive", "Use only one of them", EXIT_BAD_ARGUMENTS)
         request.revision = revision_at(session, args["at"])
     response = session.call(LOCAL_RANGE if request.serializable else RANGE, request)
     if request.count_only:
@@ -75,7 +75,7 @@ def _print_decoded(session: Session, request: rpc_pb2.RangeRequest, response: rp
         if not request.keys_only:
             out.line(readable(kv.key, kv.value, mask))
     if not response.kvs:
-        out.note("There is no such key." if not request.range_end else "There are no such keys.")
+        out.note("Key not found." if not request.range_end else "No keys found.")
 
 
 def _print_kvs(out: Output, kvs: Sequence[kv_pb2.KeyValue]) -> None:
@@ -85,7 +85,7 @@ def _print_kvs(out: Output, kvs: Sequence[kv_pb2.KeyValue]) -> None:
 
 def _show_kvs(out: Output, request: rpc_pb2.RangeRequest, response: rpc_pb2.RangeResponse) -> None:
     if not response.kvs:
-        out.note("There is no such key." if not request.range_end else "There are no such keys.")
+        out.note("Key not found." if not request.range_end else "No keys found.")
     elif request.keys_only:
         for kv in response.kvs:
             out.line(out.data(kv.key))

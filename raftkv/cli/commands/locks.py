@@ -83,8 +83,8 @@ def elect(session: Session) -> int:
         raise CommandError("elect needs the name of an election, and optionally a value", code=EXIT_BAD_ARGUMENTS)
     listens = session.flag("listen")
     if listens == (len(session.arguments) == 2):
-        text = "a value and --listen exclude each other" if listens else "the value is missing"
-        raise CommandError(text, "Give a value to campaign, or --listen to observe", EXIT_BAD_ARGUMENTS)
+        text = "a value and --listen are mutually exclusive" if listens else "the value is missing"
+        raise CommandError(text, "Pass a value to campaign, or --listen to observe", EXIT_BAD_ARGUMENTS)
     election = session.client.election(os.fsencode(session.arguments[0]), ttl=ELECTION_TTL_S)
     if listens:
         try:

@@ -336,7 +336,7 @@ def _defragment_stopped(session: Session) -> None:
     from raftkv.cli.commands import defrag
 
     if not session.flag("data-dir") or session.flag("cluster"):
-        raise CommandError("to defragment a stopped member, give --data-dir and not --cluster", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("to defragment a stopped member, use --data-dir without --cluster", code=EXIT_BAD_ARGUMENTS)
     defrag.run(session)
 
 
@@ -379,7 +379,7 @@ def move_leader(session: Session) -> None:
     else:
         if last_failure is not None:
             raise last_failure
-        hint = "Name all members in --endpoints"
+        hint = "List all members in --endpoints"
         raise CommandError("none of these members is the leader", hint, EXIT_BAD_ARGUMENTS)
     moved = call(client, MOVE_LEADER, rpc_pb2.MoveLeaderRequest(targetID=target))
     out = session.out
@@ -402,7 +402,7 @@ def cancel_downgrade(session: Session) -> None:
 def _version(session: Session) -> str:
     version = session.one_argument("the target version, such as 3.6")
     if not version:
-        raise CommandError("the version is empty", "Write for example 3.6", EXIT_BAD_ARGUMENTS)
+        raise CommandError("the version is empty", "For example: 3.6", EXIT_BAD_ARGUMENTS)
     return version
 
 

@@ -53,7 +53,7 @@ def replace(session: Session) -> int:
         except KeyboardInterrupt:
             sys.stderr.write(f"\n{_RESUME}.\n")
             raise
-    notify(f"{plan.name} has caught up, and votes.")
+    notify(f"{plan.name} has caught up and is now a voting member.")
     return _print_result(session, plan, new_id)
 
 
@@ -94,9 +94,9 @@ def _is_confirmed(session: Session, plan: Plan) -> bool:
     if plan.old is None or not is_up(plan.old) or session.flag("yes"):
         return True
     if not can_prompt():
-        hint = "Add --yes to replace it anyway. Until the new member votes, the cluster tolerates fewer failures"
-        raise CommandError(f"{plan.old.name} is not lost: it is up", hint)
-    return confirm(f"{plan.old.name} is not lost: it is up. Replace it anyway?")
+        hint = "Add --yes to replace it anyway. Until the new member is promoted, the cluster tolerates fewer failures"
+        raise CommandError(f"{plan.old.name} is still running", hint)
+    return confirm(f"{plan.old.name} is still running. Replace it anyway?")
 
 
 def _explain(plan: Plan, how_to_start: str, notify: Callable[[str], None]) -> None:
@@ -106,9 +106,9 @@ def _explain(plan: Plan, how_to_start: str, notify: Callable[[str], None]) -> No
     if plan.new is None:
         steps.append(f"add {plan.name} at {plan.url} as a learner")
     if how_to_start:
-        steps.append(f"wait until you have started it.\n\n{how_to_start}\n")
+        steps.append(f"wait for you to start it.\n\n{how_to_start}\n")
     steps.append("promote it when it has caught up")
-    notify("This would be done:")
+    notify("Planned steps:")
     for number, step in enumerate(steps, 1):
         notify(f"{number}. {step}")
     notify("Nothing was changed.")

@@ -145,6 +145,6 @@ def member_id(text: str) -> int:
 def _peer_urls(session: Session) -> list[str]:
     urls = session.flag("peer-urls")
     if not urls:
-        hint = "Write for example --peer-urls http://10.0.0.4:2380"
-        raise CommandError("the peer URLs of the member are missing", hint, EXIT_BAD_ARGUMENTS)
+        hint = "For example: --peer-urls http://10.0.0.4:2380"
+        raise CommandError("the member's peer URLs are missing", hint, EXIT_BAD_ARGUMENTS)
     return list(urls.split(","))

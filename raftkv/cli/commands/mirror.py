@@ -31,7 +31,9 @@ def make_mirror(session: Session) -> None:
     new_prefix = new_prefix_of(session)
     exit_on_interrupt()
     with (
-        failing_on_closed_output("A restart copies all keys again. A key that is deleted meanwhile stays in the copy"),
+        failing_on_closed_output(
+            "A restart copies all keys again. Keys deleted in the meantime remain at the destination"
+        ),
         propagating_thread_errors(),
         _destination(session, target) as destination,
     ):

@@ -40,5 +40,5 @@ def new_prefix_of(session: Session) -> bytes:
     if not session.flag("no-dest-prefix"):
         return new_prefix or os.fsencode(session.flag("prefix"))
     if new_prefix:
-        raise CommandError("--dest-prefix and --no-dest-prefix exclude each other", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("--dest-prefix and --no-dest-prefix are mutually exclusive", code=EXIT_BAD_ARGUMENTS)
     return b""

@@ -45,7 +45,7 @@ def _report(rebuilt: Rebuilt) -> str:
     replay = rebuilt.last.index - rebuilt.snapshot.index
     log = "Its log was kept."
     if rebuilt.log_restarted:
-        log = f"Its log starts again after entry {rebuilt.snapshot.index}."
+        log = f"Its log now starts after entry {rebuilt.snapshot.index}."
     elif replay:
         log = f"Its log was kept; the next start applies {replay} more entr{'y' if replay == 1 else 'ies'} from it."
     return (

@@ -72,7 +72,7 @@ def put_request(args: ParsedArgs, reads_stdin: bool = False) -> rpc_pb2.PutReque
     if not words or len(words) > 2 or (len(words) == 1 and not keeps_value and not reads_stdin):
         raise CommandError("put needs a key and a value", code=EXIT_BAD_ARGUMENTS)
     if keeps_value and len(words) == 2:
-        raise CommandError("--ignore-value keeps the value, but another one is given", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("--ignore-value keeps the value, but a new value was given", code=EXIT_BAD_ARGUMENTS)
     lease = lease_id(args["lease"])
     value = b"" if keeps_value else os.fsencode(words[1]) if len(words) == 2 else _from_stdin()
     return rpc_pb2.PutRequest(
@@ -90,7 +90,7 @@ def _from_stdin() -> bytes:
         sys.stderr.write("Type the value; finish with Ctrl-D at the start of a line.\n")
     value = read_all()
     if not value:
-        raise CommandError("put needs a value", "Write it after the key, or send it to stdin", EXIT_BAD_ARGUMENTS)
+        raise CommandError("put needs a value", "Pass it after the key, or on stdin", EXIT_BAD_ARGUMENTS)
     return value
 
 
@@ -111,7 +111,7 @@ def interval(args: ParsedArgs, command: str) -> tuple[bytes, bytes]:
     if len(words) == 2:
         if is_prefix or is_open:
             flag = "--prefix" if is_prefix else "--from-key"
-            raise CommandError(f"{flag} takes one key, and two are given", code=EXIT_BAD_ARGUMENTS)
+            raise CommandError(f"{flag} takes one key, but two were given", code=EXIT_BAD_ARGUMENTS)
         return words[0], words[1]
     key = words[0]
     if is_prefix:
@@ -134,7 +134,7 @@ def lease_id(text: str) -> int:
 
 
 def _contradiction(one: str, other: str) -> CommandError:
-    return CommandError(f"{one} and {other} exclude each other", "Give only one of them", EXIT_BAD_ARGUMENTS)
+    return CommandError(f"{one} and {other} are mutually exclusive", "Use only one of them", EXIT_BAD_ARGUMENTS)
 
 
 def _no_such_value(flag: str, value: str, known: str) -> CommandError:

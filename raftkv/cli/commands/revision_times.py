@@ -29,7 +29,7 @@ def revision_at(session: Session, text: str) -> int:
         found = session.call(REVISION_AT, history_pb2.RevisionAtRequest(time=int(wanted.timestamp())))
     except EtcdError as failure:
         if failure.code is Code.UNIMPLEMENTED:
-            raise CommandError(NOT_ETCD, "Name a revision instead: --rev", EXIT_FAILED) from None
+            raise CommandError(NOT_ETCD, "Use a revision instead: --rev", EXIT_FAILED) from None
         raise
     if session.out.form in (Format.PRETTY, Format.SIMPLE):
         written = f", written {format_time(datetime.fromtimestamp(found.time, UTC))}" if found.time else ""

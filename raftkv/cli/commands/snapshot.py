@@ -75,7 +75,7 @@ def _input_file(args: ParsedArgs) -> Iterator[Path]:
     _warn_about_ignored_flags(args)
     identities, file = identities_of(args), _file_of(args)
     if file is None and (sys.stdin is None or sys.stdin.isatty()):
-        raise UsageError("- reads the snapshot from standard input, but nothing is piped into it", "Name a file")
+        raise UsageError("- reads the snapshot from standard input, but nothing is piped into it", "Specify a file")
     if file is not None and not _is_encrypted_file(file):
         yield file
         return
@@ -112,7 +112,7 @@ def _reject_missing_etcd_db(file: Path) -> None:
     if file.name == "db" and not exists(file) and exists(file.parent / "data.mdb"):
         data_dir = shlex.quote(str(file.absolute().parent.parent.parent))
         raise StartError(
-            f"{file} does not exist: this is a data directory of raftkv",
+            f"{file} does not exist: this is a raftkv data directory",
             f"Stop the member and save a snapshot to use instead: raftkv snapshot save FILE --data-dir={data_dir}",
         )
 
@@ -128,7 +128,7 @@ def save(session: Session) -> None:
     if args.has("wal-dir") and not args.has("data-dir"):
         raise UsageError("--wal-dir needs --data-dir")
     if args.has("data-dir") and online:
-        raise UsageError(f"--data-dir is for a stopped member, {online[0]} for a running one", "Give only one of them")
+        raise UsageError(f"--data-dir is for a stopped member, {online[0]} for a running one", "Use only one of them")
     save_to = partial(_save_offline if args.has("data-dir") else _save_online, args, recipients_of(args))
     if file is not None:
         _say(save_to(file, str(file)))
@@ -192,7 +192,7 @@ def _save_online(flags: ParsedArgs, recipients: Recipients, destination: Path | 
     from raftkv.tools.snapshot.download import OnlineSave
 
     is_raftkv = program_name() == "raftkv"
-    left = "No incomplete file is left" if isinstance(destination, Path) else "What was written is incomplete"
+    left = "No partial file was left behind" if isinstance(destination, Path) else "The output is incomplete"
     with (
         translating_storage_errors(f"the snapshot could not be written to {name}", left),
         progress_bar("saving") as progress,
@@ -272,7 +272,7 @@ def status(session: Session) -> None:
         found = snapshot_status(file, progress)
     if not found.verified:
         sys.stderr.write(
-            "raftkv: this file has no checksum at its end: it is readable, but corruption may go unnoticed\n"
+            "raftkv: this file has no trailing checksum: it is readable, but corruption may go unnoticed\n"
         )
     is_raftkv = program_name() == "raftkv"
     form = args["output"] or args["write-out"] or ("table" if is_raftkv and sys.stdout.isatty() else "simple")
@@ -398,7 +398,7 @@ def restore_from(
 
     config = new_member(args)
     with (
-        translating_storage_errors(f"cannot restore {file} to {config.data_dir}", "No incomplete data is left"),
+        translating_storage_errors(f"cannot restore {file} to {config.data_dir}", "No partial data was left behind"),
         progress_bar("restoring") as progress,
     ):
         restored = restore_member(

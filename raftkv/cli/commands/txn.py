@@ -41,7 +41,7 @@ def _read(parse: Callable[[str], T]) -> list[T]:
     while True:
         line = read_line()
         if not line.endswith(b"\n"):
-            text = "the input ends too early"
+            text = "unexpected end of input"
             hint = "Write three lists: comparisons, success operations, failure operations. End each with an empty line"
             raise CommandError(text, hint, EXIT_BAD_INPUT)
         stripped = line.decode(errors="surrogateescape").strip()

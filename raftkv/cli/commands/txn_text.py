@@ -41,7 +41,7 @@ _FLAGS: Final = {
     command.name: by_name(flag for flag in command.flags if flag.name != "at")  # --at needs a request of its own
     for command in (GET, PUT, DEL)
 }
-_EXAMPLE: Final = 'Write for example: mod("key") > "0". You can compare version, create, mod, value and lease'
+_EXAMPLE: Final = 'For example: mod("key") > "0". You can compare version, create, mod, value and lease'
 
 
 def comparison(line: str) -> rpc_pb2.Compare:
@@ -73,7 +73,7 @@ def operation(line: str) -> rpc_pb2.RequestOp:
     """Raises CommandError."""
     name, *argv = words_of(line) or [line]
     if name not in _FLAGS:
-        raise CommandError(f"{name!r} is not a transaction operation", "Write get, put or del", EXIT_BAD_INPUT)
+        raise CommandError(f"{name!r} is not a transaction operation", "Use get, put or del", EXIT_BAD_INPUT)
     with _in_line(line):
         args = read(argv, _FLAGS[name], name)
         if name == "get":

@@ -35,7 +35,7 @@ def undelete(session: Session) -> None:
     args, client, tally = session.args, session.client, _Tally()
     start, end = interval(args, "undelete")
     if args.has("at") == args.has("rev"):
-        hint = "Give --at or --rev, from before the deletion. `raftkv history KEY` shows when a key was deleted"
+        hint = "Pass --at or --rev, from before the deletion. `raftkv history KEY` shows when a key was deleted"
         raise CommandError("undelete needs one point in time at which the keys existed", hint, EXIT_BAD_ARGUMENTS)
     revision = args["rev"]
     if args.has("rev") and revision <= 0:
@@ -56,7 +56,7 @@ def undelete(session: Session) -> None:
                 _restore(client, batch, tally)
     except Compacted:
         point = f"revision {revision}" if revision else "the revision of that time"
-        hint = "Take the keys from a backup: docs/operations/backup.md, 'Bring back deleted keys'"
+        hint = "Recover the keys from a backup: docs/operations/backup.md, 'Bring back deleted keys'"
         done = f" Keys restored so far: {tally.restored:,}." if tally.restored and not args["dry-run"] else ""
         raise CommandError(f"{point} is compacted, so its keys are gone.{done}", hint, EXIT_FAILED) from None
     except OutcomeUnknown as failure:

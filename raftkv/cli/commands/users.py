@@ -114,7 +114,7 @@ def _new_password(session: Session, name: str) -> str:
     if not password:
         raise CommandError("the password is empty", code=EXIT_BAD_ARGUMENTS)
     if ask_password(f"Type password of {name} again for confirmation: ", _FROM_STDIN) != password:
-        raise CommandError("the two passwords differ", "Nothing was changed. Try again", EXIT_BAD_ARGUMENTS)
+        raise CommandError("the passwords do not match", "Nothing was changed. Try again", EXIT_BAD_ARGUMENTS)
     return password
 
 
@@ -219,7 +219,7 @@ def _interval(key: bytes, end: bytes) -> bytes:
 def grant_permission(session: Session) -> None:
     if len(session.arguments) not in (3, 4):
         text = "expected a role, a permission type and a key"
-        raise CommandError(text, "Write for example: role grant-permission NAME read KEY", EXIT_BAD_ARGUMENTS)
+        raise CommandError(text, "For example: role grant-permission NAME read KEY", EXIT_BAD_ARGUMENTS)
     role, kind = session.arguments[:2]
     if kind.upper() not in _PERMISSIONS:
         raise CommandError(f"{kind!r} is not a permission type", "Choose read, write or readwrite", EXIT_BAD_ARGUMENTS)
@@ -246,9 +246,9 @@ def revoke_permission(session: Session) -> None:
 def _permission_interval(session: Session, words: tuple[str, ...]) -> tuple[bytes, bytes]:
     is_prefix, is_open = session.flag("prefix"), session.flag("from-key")
     if is_prefix and is_open:
-        raise CommandError("--prefix and --from-key exclude each other", "Give only one", EXIT_BAD_ARGUMENTS)
+        raise CommandError("--prefix and --from-key are mutually exclusive", "Use only one", EXIT_BAD_ARGUMENTS)
     if (is_prefix or is_open) and len(words) == 2:
-        raise CommandError("--prefix and --from-key take one key, and two are given", code=EXIT_BAD_ARGUMENTS)
+        raise CommandError("--prefix and --from-key take one key, but two were given", code=EXIT_BAD_ARGUMENTS)
     key = os.fsencode(words[0])
     if len(words) == 2:
         return key or TO_THE_END, os.fsencode(words[1])

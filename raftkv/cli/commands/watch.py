@@ -72,7 +72,7 @@ def _spec_of(args: ParsedArgs) -> WatchSpec:
     first = os.fsencode(words[0])
     if len(words) == 2:
         if args["prefix"]:
-            raise CommandError("--prefix takes one key, and two are given", code=EXIT_BAD_ARGUMENTS)
+            raise CommandError("--prefix takes one key, but two were given", code=EXIT_BAD_ARGUMENTS)
         return WatchSpec(first, os.fsencode(words[1]), command)
     if args["prefix"]:
         return WatchSpec(first or TO_THE_END, after_prefix(first), command)
@@ -192,7 +192,7 @@ def _interactive(session: Session) -> None:
             for changes in watches:
                 changes.request_progress()
         else:
-            print_error(f"{line.strip()!r} is not a command. Write watch or progress")
+            print_error(f"{line.strip()!r} is not a command. Use watch or progress")
     raise CommandError("stdin was closed", code=EXIT_BAD_INPUT)
 
 

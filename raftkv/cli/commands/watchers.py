@@ -88,7 +88,7 @@ def _watched_keys(watcher: inspect_pb2.Watcher) -> str:
     if not end:
         return visible(key)
     if end == TO_THE_END:
-        return "everything" if key in (b"", TO_THE_END) else f"{visible(key)} and all after it"
+        return "everything" if key in (b"", TO_THE_END) else f"{visible(key)} and all keys after it"
     return f"{visible(key)}*" if end == after_prefix(key) else f"{visible(key)} to {visible(end)}"
 
 

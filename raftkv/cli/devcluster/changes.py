@@ -40,4 +40,4 @@ class ChangeLog:
         after = ""
         if self._leaderless_since_s is not None:
             after = f", after {now_s - self._leaderless_since_s:.1f} s without a leader"
-        return [*changes, f"{view.leader} leads in term {view.term}{after}"]
+        return [*changes, f"{view.leader} is the leader in term {view.term}{after}"]

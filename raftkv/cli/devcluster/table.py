@@ -53,9 +53,9 @@ def _milliseconds(seconds: float | None) -> str:
 
 def headline(view: View) -> str:
     size = len(view.rows)
-    serving = f"{sum(row.page is not None for row in view.rows)} of {size} members serve"
+    serving = f"{sum(row.page is not None for row in view.rows)} of {size} members serving"
     if view.leader is not None:
-        return f"{view.leader} leads in term {view.term}, {serving}"
+        return f"{view.leader} is the leader in term {view.term}, {serving}"
     running = sum(row.state not in (State.DEAD.value, State.PAUSED.value) for row in view.rows)
     if not running:
         return "no member is running"

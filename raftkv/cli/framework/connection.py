@@ -98,7 +98,7 @@ def endpoints_of(args: ParsedArgs) -> tuple[str, ...]:
         return _discover(args)
     if args.has("endpoints") and not args["endpoints"]:
         # Probably an unset variable in a script. The default endpoint may belong to a different cluster.
-        raise ArgumentError("--endpoints is empty", "Name a member, or omit --endpoints", EXIT_BAD_CONNECTION)
+        raise ArgumentError("--endpoints is empty", "Specify a member, or omit --endpoints", EXIT_BAD_CONNECTION)
     return args["endpoints"] or DEFAULT_ENDPOINTS
 
 
@@ -109,7 +109,7 @@ def endpoints_of_member(member: rpc_pb2.Member) -> tuple[str, ...]:
         return tuple(member.clientURLs)
     if "{name}" not in template:
         text = "RAFTKV_MEMBER_URL lacks {name}, so it is the same for all members"
-        raise CommandError(text, "Write it like http://{name}:2379", EXIT_BAD_ARGUMENTS)
+        raise CommandError(text, "For example: http://{name}:2379", EXIT_BAD_ARGUMENTS)
     return (template.replace("{name}", member.name),)
 
 
@@ -193,7 +193,7 @@ def client_arguments(args: ParsedArgs, endpoints: Sequence[str], login: Login) -
     """The keyword arguments of Client and AsyncClient. Raises ArgumentError."""
     for name in ("cacert", "cert", "key"):
         if args.has(name) and not args[name]:
-            raise ArgumentError(f"--{name} is empty", f"Name a file, or omit --{name}", EXIT_BAD_ARGUMENTS)
+            raise ArgumentError(f"--{name} is empty", f"Specify a file, or omit --{name}", EXIT_BAD_ARGUMENTS)
     prefers_tls = bool(args["cacert"] or args["cert"] or args["key"] or not args["insecure-transport"])
     addresses = [
         f"https://{each}" if prefers_tls and "://" not in each and not each.startswith("unix") else each

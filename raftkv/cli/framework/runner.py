@@ -69,7 +69,7 @@ def _top_level(program: Program, name: str) -> Command | Group:
     if not name.startswith("-"):
         match = nearest(name, [each.name for each in program.listed], 0.6)
         raise UsageError(f"unknown command {name!r}", f"Did you mean {match}?" if match else "")
-    hint = f"To start a member, write: raftkv serve {name} …" if program_name() == "raftkv" else ""
+    hint = f"To start a member, run: raftkv serve {name} …" if program_name() == "raftkv" else ""
     raise UsageError(f"unknown flag {name}, or no command follows it", hint)
 
 

@@ -46,5 +46,5 @@ def confirm(question: str) -> bool:
 
 
 def _too_much() -> CommandError:
-    hint = "No member accepts a request that large. Is it the right file?"
+    hint = "No member accepts a request that large. Check the input"
     return CommandError(f"stdin has more than {MAX_BYTES >> 30} GiB", hint, EXIT_BAD_INPUT)

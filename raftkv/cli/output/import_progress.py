@@ -113,7 +113,7 @@ async def show(display: Display, progress: Progress, sides: Sequence[Side]) -> N
     """Update the display until cancelled."""
     while True:
         await asyncio.sleep(display.interval_s)
-        errors = [f"the {side.name} does not respond: {side.last_error}" for side in sides if side.last_error]
+        errors = [f"the {side.name} is not responding: {side.last_error}" for side in sides if side.last_error]
         progress.last_error = "; ".join(errors)
         with suppress(BrokenPipeError):  # the import notices it when it prints its next message
             display.show(progress)

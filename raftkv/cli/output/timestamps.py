@@ -12,7 +12,7 @@ from typing import Final
 from raftkv.config.durations import parse_duration
 
 _CLOCK: Final = re.compile(r"(?:(today|yesterday)\s+)?(\d{1,2}):(\d{2})(?::(\d{2}))?")
-EXAMPLES: Final = "Write for example '10 minutes ago', 'yesterday 14:00' or 2026-12-21T14:00:00+01:00"
+EXAMPLES: Final = "For example: '10 minutes ago', 'yesterday 14:00' or 2026-12-21T14:00:00+01:00"
 
 
 def parse_time(text: str, now: datetime) -> datetime:

@@ -30,7 +30,7 @@ def view_of(session: Session) -> ClusterView:
         return view
     if len(view.unreachable) < len(set(session.endpoints)):
         raise CommandError(
-            "only learners respond, and they do not serve the member list", "Name a voter in --endpoints"
+            "only learners responded, and they do not serve the member list", "Specify a voter in --endpoints"
         )
     raise _no_response(session, view.unreachable)
 
@@ -61,7 +61,7 @@ def _no_response(session: Session, unreachable: Sequence[Unreachable]) -> Comman
         return CommandError(
             f"there is no leader at {leaderless}, so it accepts no writes or logins: the quorum is lost, or it is "
             "partitioned from its peers",
-            "Start the members that are down, with their data. To check the others too, name them in --endpoints",
+            "Start the members that are down, with their data. To check the others too, add them to --endpoints",
             EXIT_DOWN,
         )
     reasons = "; ".join(each.text for each in unreachable)
@@ -70,7 +70,7 @@ def _no_response(session: Session, unreachable: Sequence[Unreachable]) -> Comman
         command = start_command(session)
         start = f" with `{command}`" if command else " (a new one with `raftkv serve`)"
         hint = (
-            f"No member listens there. Start the members{start}, or name others with --endpoints. A member of a "
-            "cluster listens as soon as a majority runs"
+            f"No member is listening there. Start the members{start}, or set --endpoints. A cluster member "
+            "starts listening once a majority is up"
         )
-    return CommandError(f"no member responds. {reasons}", hint)
+    return CommandError(f"no member responded. {reasons}", hint)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 _ALARM: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(\w+)")
 _MAX_THREADS: Final = 16
-_WRONG_MEMBER: Final = "another member responds there"
+_WRONG_MEMBER: Final = "a different member responded at that address"
 
 
 class Collector:
@@ -104,7 +104,7 @@ def collect(source: Source, endpoints: Sequence[str]) -> ClusterView:
     errors = dict(failed)
     for member in collector.pending:
         tried = (Unreachable(url, errors.get(url, _WRONG_MEMBER)).text for url in source.endpoints_of(member))
-        collector.add(member.ID, "; ".join(tried) or "its client URL is unknown; name it in --endpoints")
+        collector.add(member.ID, "; ".join(tried) or "its client URL is unknown; add it to --endpoints")
     foreign = tuple(each for each in reports if each.cluster_id != cluster_id)
     return collector.view()._replace(foreign=foreign, unreachable=unreachable)
 

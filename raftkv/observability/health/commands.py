@@ -145,7 +145,7 @@ _PLACEHOLDERS: Final = {
     "--dir=DIR": "DIR is the directory that holds the data.",
     "--data-dir DIR/": "DIR is the directory of the cluster.",
     "--data-dir DIR ": "DIR is its data directory.",
-    "PEER-CA-FILE": "The files are those of its --peer-* settings.",
+    "PEER-CA-FILE": "Use the files from its --peer-* settings.",
 }
 
 

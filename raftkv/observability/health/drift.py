@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 QUOTA: Final = "quota-backend-bytes"
 _ELECTIONS: Final = "A member with shorter timeouts starts needless elections."
-_HISTORY: Final = "How much history is kept depends on which member leads."
+_HISTORY: Final = "How much history is kept depends on which member is the leader."
 _REQUESTS: Final = "One member rejects requests that another accepts."
 _TOKENS: Final = "One member rejects tokens that another accepts."
 _CERTIFICATES: Final = "One member accepts connections that another rejects."
@@ -36,7 +36,7 @@ _CONSEQUENCES: Final[Mapping[str, str]] = {
     "client-crl-file": _CERTIFICATES,
     "peer-client-cert-auth": _CERTIFICATES,
     "peer-crl-file": _CERTIFICATES,
-    "audit-log": "Requests to a member without an audit log are recorded nowhere.",
+    "audit-log": "Requests to a member without an audit log are not recorded.",
 }
 """The settings that must agree -> what happens if they do not."""
 _ON_OR_OFF: Final = ("audit-log", "client-crl-file", "peer-crl-file")

@@ -90,18 +90,18 @@ def _no_quorum(view: ClusterView, commands: Commands) -> Iterator[Finding]:
         lost = [each for each in view.voters if not is_up(each)]
         down = " or ".join(each.name for each in lost)
         text = (
-            f"The quorum is lost: only {len(up)} of {len(view.voters)} voting members can be reached, and "
+            f"Quorum is lost: only {len(up)} of {len(view.voters)} voting members can be reached, and "
             f"{view.quorum} are needed."
         )
         if any(_fails_with_tls(each) for each in lost):
-            remedy = (
-                f"Certificates may have expired. Then no member is lost, and new certificates are enough: {EXPIRED}."
-            )
+            remedy = f"Certificates may have expired. If so, no member is lost and renewing them is enough: {EXPIRED}."
             yield Finding(Level.DOWN, text, remedy, "", down)
             return
         stopped = [each for each in lost if each.info.name]
         if not stopped:  # `member add` has raised the quorum
-            yield Finding(Level.DOWN, text, f"Start {down}, as `raftkv member add` said.", "", down)
+            yield Finding(
+                Level.DOWN, text, f"Start {down} with the settings that `raftkv member add` printed.", "", down
+            )
             return
         names = " or ".join(each.name for each in stopped)
         missing = view.quorum - len(up)
@@ -114,7 +114,7 @@ def _no_quorum(view: ClusterView, commands: Commands) -> Iterator[Finding]:
         first = next((each for each in up if each.report is not None), up[0])
         yield Finding(
             Level.DOWN,
-            "There is no leader, though enough members are up.",
+            "There is no leader, although enough members are up.",
             "If this lasts longer than a few seconds, the members cannot reach each other: test the network from each "
             "of them.",
             _test_network(view, first, commands),
@@ -145,29 +145,29 @@ def _alarms(view: ClusterView, commands: Commands) -> Iterator[Finding]:
         if kind == "NOSPACE":
             yield _no_space(view, member, name, commands)
         elif kind != "CORRUPT":
-            text = f"{name} has raised the alarm {kind}."
+            text = f"{name} has raised the {kind} alarm."
             yield Finding(Level.ATTENTION, text, "", commands.client("alarm", "list"), name)
         elif member is not None:
             yield _corrupt(view, member, commands)
         elif member_id:
-            text = f"The alarm CORRUPT is still on for {name}, which is no longer a member."
+            text = f"The CORRUPT alarm is still active for {name}, which is no longer a member."
             yield Finding(Level.DOWN, text, "Clear the alarm.", commands.client("alarm", "disarm"), name)
         else:
-            text = "The data of the members differs, and it is not known which is correct."
+            text = "The members' data has diverged, and it is unclear which is correct."
             remedy = f"Compare their hashes, then see {MANUAL}/alerts.md, 'RaftkvStateDiffers'."
             yield Finding(Level.DOWN, text, remedy, commands.client("endpoint", "hashkv", "--cluster"))
 
 
 def _corrupt(view: ClusterView, member: MemberView, commands: Commands) -> Finding:
     name = member.name
-    text = f"The data of {name} differs from that of the other members."
+    text = f"The data on {name} has diverged from the other members."
     stop = f"Stop {name}{_in_parentheses(commands.control('stop', name))}"
     disarm = f"clear the alarm: `{commands.client('alarm', 'disarm')}`"
     if len(view.members) == 1:
         remedy = (
             f"No other member has the data. {stop}, and restore a backup. See docs/operations/backup.md, 'Restore'."
         )
-        return Finding(Level.DOWN, f"{name} has the alarm CORRUPT.", remedy, "", name)
+        return Finding(Level.DOWN, f"{name} has an active CORRUPT alarm.", remedy, "", name)
     if is_etcd(view):
         remedy = (
             f"{stop}, and replace it with a member with an empty data directory. Then {disarm}. "
@@ -200,30 +200,30 @@ def _no_space(view: ClusterView, raiser: MemberView | None, name: str, commands:
         larger = [each for each in other_quotas if each > quota or each < 0]
         if larger:
             text = f"{name} has a smaller quota than other members, {quota:,} bytes, and has reached it, {effect}"
-            remedy = f"Restart {name} with --{QUOTA}={larger[0]}. If the alarm stays on after that: `{disarm}`."
+            remedy = f"Restart {name} with --{QUOTA}={larger[0]}. If the alarm is still active: `{disarm}`."
             return Finding(Level.DOWN, text, remedy, "", name)
         newest = max(each.status.header.revision for each in reports.values())
-        text = f"The store of {name} has no space left, {effect}"
+        text = f"The store on {name} has no space left, {effect}"
         return Finding(Level.DOWN, text, _free_space(view, commands), commands.client("compact", str(newest)), name)
     disks = [each.name for each in view.members if has_full_disk(each)]
     if disks:
         name = name if name in disks else disks[0]
-        text = f"The store of {name} has no space left, {effect}"
+        text = f"The store on {name} has no space left, {effect}"
         remedy = f"Free disk space on {', '.join(disks)}: {MANUAL}/maintenance.md, 'A full disk'."
         return Finding(Level.DOWN, text, remedy, commands.disk_usage(name), name, is_there=True)
     if raiser is not None and raiser.report is None:
-        text = f"{name} has raised the alarm NOSPACE and does not respond, {effect}"
+        text = f"{name} has raised the NOSPACE alarm and is not responding, {effect}"
         remedy = f"The other members have space. Check the disk and the quota of {name}, and clear the alarm."
         return Finding(Level.DOWN, text, remedy, disarm, name)
     # etcd never clears this alarm automatically. Nor does raftkv with --auto-disarm=false, or if a client raised it.
-    text = "There is space again, but the alarm NOSPACE is still on, so the cluster rejects puts."
+    text = "Space is available again, but the NOSPACE alarm is still active, so the cluster rejects puts."
     return Finding(Level.DOWN, text, "Clear the alarm.", disarm, name)
 
 
 def _free_space(view: ClusterView, commands: Commands) -> str:
     remedy = (
-        f"`{commands.client('du')}` shows what fills the store. Delete what is not needed, then compact. Deleted keys "
-        "cannot be recovered after that."
+        f"`{commands.client('du')}` shows what is using the space. Delete what is not needed, then compact. "
+        "Deleted keys cannot be recovered after that."
     )
     if not is_etcd(view):
         return remedy
@@ -238,8 +238,9 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
         peer = ", ".join(member.info.peerURLs)
         yield Finding(
             attention,
-            f"The member {name} at {peer} was added, but has never started.",
-            f"Start it as `raftkv member add` said, or remove it: {MANUAL}/members.md, 'Changing the members'.",
+            f"Member {name} at {peer} was added, but has never started.",
+            f"Start it with the settings that `raftkv member add` printed, or remove it: "
+            f"{MANUAL}/members.md, 'Changing the members'.",
             "",
             name,
         )
@@ -261,7 +262,7 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
     elif report.login_error and status.leader and view.leader_id and not view.alarms:
         yield Finding(
             attention,
-            f"{name} runs and has a leader, but the login there failed: {report.login_error}.",
+            f"{name} is running and has a leader, but logging in to it failed: {report.login_error}.",
             "Try again. If it fails again, see its logs.",
             commands.client("status"),
             name,
@@ -269,7 +270,7 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
     if not status.leader and view.leader_id:
         yield Finding(
             attention,
-            f"{name} has no leader, but others have. It is partitioned from them.",
+            f"{name} has no leader, but other members do. It is partitioned from them.",
             f"Test the network from {name}. Its logs show why it cannot reach a peer.",
             _test_network(view, member, commands),
             name,
@@ -287,8 +288,8 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
     if has_full_disk(member):
         yield Finding(
             attention,
-            f"The disk of {name} is full, so it falls behind.",
-            "Free disk space there, and it catches up by itself.",
+            f"The disk on {name} is full, so it is falling behind.",
+            "Free disk space there, and it will catch up.",
             commands.disk_usage(name),
             name,
             is_there=True,
@@ -296,7 +297,7 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
     if quota_fraction(report) >= QUOTA_FRACTION and not view.alarms:
         yield Finding(
             attention,
-            f"The store of {name} uses {quota_fraction(report):.0%} of its quota. At 100%, puts are rejected.",
+            f"The store on {name} uses {quota_fraction(report):.0%} of its quota. At 100%, puts are rejected.",
             _free_space(view, commands),
             commands.client("compact", str(status.header.revision)),
             name,
@@ -352,7 +353,7 @@ def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> F
             name,
         )
     where = f" on {', '.join(sorted(hosts))}" if commands.is_remote else ""
-    remedy = f"Start it{where}, and it catches up by itself."
+    remedy = f"Start it{where}, and it will catch up."
     if view.leader_id:  # without one, members cannot be changed
         remedy += f" If its data is lost: `{_replace(member, commands)}`"
     text = f"{name} is down: {member.error or 'it advertises no address'}."
@@ -371,8 +372,8 @@ def _slow(view: ClusterView, member: MemberView, commands: Commands) -> Iterator
     if sync_s is not None and sync_s >= SLOW_SYNC_S:
         yield Finding(
             Level.ATTENTION,
-            f"The disk of {member.name} is slow: the p99 of fsync is up to {sync_s:.1f} s.",
-            "Move other programs away from this disk, or the WAL to a faster one. Test a disk before you use it.",
+            f"The disk on {member.name} is slow: fsync p99 is up to {sync_s:.1f} s.",
+            "Move other workloads off this disk, or the WAL to a faster one. Test a disk before you use it.",
             commands.doctor_disk(member.name),
             member.name,
             is_there=True,
@@ -405,7 +406,7 @@ def _unused_endpoints(view: ClusterView) -> Iterator[Finding]:
         for endpoint, error in view.unreachable:
             yield Finding(
                 Level.ATTENTION,
-                f"{endpoint} does not respond: {error}. All members respond at other addresses.",
+                f"{endpoint} is not responding: {error}. All members respond at other addresses.",
                 "Correct --endpoints.",
             )
 
@@ -417,7 +418,7 @@ def _versions(view: ClusterView) -> Iterator[Finding]:
         if version != newest:
             yield Finding(
                 Level.ATTENTION,
-                f"{name} runs {version}, and other members {newest}.",
+                f"{name} runs {version}, but other members run {newest}.",
                 "Finish the upgrade: install the new release there and restart it. See docs/operations/upgrading.md.",
                 "",
                 name,
@@ -429,7 +430,7 @@ def _settings(view: ClusterView) -> Iterator[Finding]:
         values = "; ".join(f"{value} on {', '.join(names)}" for value, names in drift.members.items())
         yield Finding(
             Level.ATTENTION,
-            f"The members differ in --{drift.setting}: {values}. {drift.consequence}",
+            f"The members disagree on --{drift.setting}: {values}. {drift.consequence}",
             "Give all members the same setting, and restart those that change, one at a time.",
             "",
             next(iter(drift.members.values()))[0],

@@ -1,7 +1,7 @@
 """Builds a report from /raftkv/member alone.
 
-With authentication on, Status needs a login, and a login needs a leader. So this page is the only source of information
-about a member that has no leader.
+With authentication enabled, Status needs a login, and a login needs a leader. So this page is the only source of
+information about a member that has no leader.
 """
 
 from __future__ import annotations

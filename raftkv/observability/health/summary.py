@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from raftkv.observability.health.view import ClusterView, MemberView
 
 _VERDICTS: Final = {
-    Level.DOWN: "The cluster takes no writes.",
-    Level.ATTENTION: "The cluster works, but needs attention.",
+    Level.DOWN: "The cluster is not accepting writes.",
+    Level.ATTENTION: "The cluster is available, but needs attention.",
     Level.HEALTHY: "The cluster is healthy.",
 }
 LEVEL_NAMES: Final = {Level.DOWN: "down", Level.ATTENTION: "attention", Level.HEALTHY: "healthy"}
@@ -41,11 +41,17 @@ def _summary(view: ClusterView) -> str:
     voters = view.voters
     up = sum(map(is_up, voters))
     leader = next((each.name for each in view.members if view.leader_id == each.id), "")
-    led = f" {leader} leads." if leader else ""
+    led = f" {leader} is the leader." if leader else ""
     if len(voters) == 1:
-        return f"It has a single member: if that stops, everything stops.{led}"
+        return f"It has only one member, so it cannot tolerate a failure.{led}"
     spare = sum(map(_can_acknowledge, voters)) - view.quorum if leader else -1
-    may_fail = f" {spare} more may fail." if spare > 0 else " No other one may fail now." if spare == 0 else ""
+    may_fail = (
+        f" It can tolerate {spare} more failure{'' if spare == 1 else 's'}."
+        if spare > 0
+        else " It cannot tolerate another failure."
+        if spare == 0
+        else ""
+    )
     return f"{up} of {len(voters)} members are up.{led}{may_fail}"
 
 

@@ -174,7 +174,7 @@ class _Registry:
     async def _size(self) -> int:
         key = f"{REGISTRY}/{self._token}/_config/size"
         response = await self._client.call(_RANGE, rpc_pb2.RangeRequest(key=key.encode()), rpc_pb2.RangeResponse)
-        hint = f"Write the number of members into the discovery service: raftkv put {key} 3"
+        hint = f"Store the cluster size in the discovery service: raftkv put {key} 3"
         if not response.kvs:
             raise StartError(f"discovery: size key not found: there is no {key}", hint)
         text = response.kvs[0].value.decode("ascii", "replace")

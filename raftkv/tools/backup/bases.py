@@ -40,7 +40,7 @@ def describe(path: Path, generation: str, taken_s: int) -> Base:
     """The manifest of a snapshot. Raises CorruptionError, SchemaError, OSError."""
     info = store_info(path)
     if info.cluster_id is None:
-        raise CorruptionError(path, "it does not name its cluster", "take it again")
+        raise CorruptionError(path, "it does not name its cluster", "take a new one")
     with SavedStore(path) as saved:
         store = Store(saved.tables)
         store.load(saved.txn)

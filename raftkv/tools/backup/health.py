@@ -24,7 +24,7 @@ _FAMILIES: Final = (
     gauge("raftkv_backup_waiting_bytes", "Log entries that are not in the target yet."),
     counter("raftkv_backup_written_bytes_total", "Bytes written to the target."),
     counter("raftkv_backup_failures_total", "Failed attempts to read the cluster or to write the target."),
-    gauge("raftkv_backup_verify_interval_seconds", "Time between two restore drills; 0 if none are scheduled."),
+    gauge("raftkv_backup_verify_interval_seconds", "Interval between restore drills; 0 if none are scheduled."),
     gauge("raftkv_backup_verified_timestamp_seconds", "When the last successful restore drill started; 0 if none did."),
     gauge("raftkv_backup_verify_failed", "1 if the last restore drill failed."),
 )
@@ -103,7 +103,7 @@ def serve_health(health: Health, address: str) -> ThreadingHTTPServer:
 
     host, colon, port = address.rpartition(":")
     if not colon or not (port.isascii() and port.isdigit() and len(port) <= 5) or int(port) > 65535:
-        raise BackupError(f"{address!r} is not an address", "Write HOST:PORT, such as 127.0.0.1:2389")
+        raise BackupError(f"{address!r} is not an address", "Use HOST:PORT, such as 127.0.0.1:2389")
 
     is_dual_stack = host in ("0.0.0.0", "[::]") and socket.has_dualstack_ipv6()  # as the listen URLs of a member
 
@@ -118,6 +118,6 @@ def serve_health(health: Health, address: str) -> ThreadingHTTPServer:
     try:
         server = Server(("::" if is_dual_stack else host.strip("[]"), int(port)), Handler)
     except OSError as failure:
-        raise BackupError(f"cannot listen at {address}: {failure.strerror}") from failure
+        raise BackupError(f"cannot listen on {address}: {failure.strerror}") from failure
     threading.Thread(target=server.serve_forever, name="health", daemon=True).start()
     return server

@@ -100,7 +100,7 @@ def decode(data: bytes, name: str, identities: Identities = NO_IDENTITIES) -> Se
             body = b"".join(parts)
         size = zstandard.frame_content_size(body)
         if not 0 <= size <= MAX_BYTES:
-            raise CorruptBackup(f"{name} claims to have {size:,} bytes, which no backup writes")
+            raise CorruptBackup(f"{name} claims to have {size:,} bytes, more than any backup file")
         return backup_pb2.LogFile.FromString(zstandard.decompress(body, MAX_BYTES)).pieces
     except CorruptCiphertext as error:
         raise CorruptBackup(str(error)) from error

@@ -80,7 +80,7 @@ class _Diverged(CorruptBackup):
 
     def __init__(self, name: str, good: State) -> None:
         super().__init__(
-            f"{name} does not continue the history before it: the state is not the one that the members had",
+            f"{name} does not continue the history before it: the state differs from the members' state",
             f"The backup is intact up to revision {good.revision}: --to={good.revision}",
         )
         self.good = good
@@ -104,7 +104,7 @@ def make_snapshot(
     if found is None:
         raise _too_early(target, generations)
     if point == RestorePoint() and (error := found.generation.lost_later) is not None:
-        raise CorruptBackup(error.text, f"To restore what was written before: --to={found.generation.revision}")
+        raise CorruptBackup(error.text, f"To restore the earlier data: --to={found.generation.revision}")
     try:
         return _replayed(target, found, point, path, progress, identities)
     except _Diverged as diverged:
@@ -305,7 +305,7 @@ def _check_reached(replay: _Replay, found: Plan) -> None:
     if wanted.time_s is not None:
         raise BackupError(
             f"the backup ends {wanted.time_s - complete_s:,} seconds before that time, at revision {revision}",
-            f"To restore what it has: --to={revision}",
+            f"To restore up to there: --to={revision}",
         )
 
 

@@ -223,7 +223,7 @@ class Service:
                 await self._follow()
                 continue
             except PermissionDenied as rejection:
-                self._failed("read the log", f"{rejection}. With authentication on, only root may read it")
+                self._failed("read the log", f"{rejection}. With authentication enabled, only root may read it")
             except Refused as rejection:
                 if rejection.code is Code.UNIMPLEMENTED:
                     raise BackupError(
@@ -481,7 +481,7 @@ class Service:
                 self._has_full_file.set()
             self._progress.clear()
             await self._progress.wait()
-        return "the log stream closed meanwhile"
+        return "the log stream closed in the meantime"
 
     async def _delete_expired(self) -> None:
         # If one of the two clocks is ahead, the other one keeps the files. Times are whole seconds, rounded down.

@@ -132,7 +132,7 @@ def _restore(target: Target, generation: Generation, span: Span, work_dir: Path 
         try:
             first, last = replay_from(target, generation, base, until, work_dir, identities=identities)
             if reached not in (None, first):
-                raise CorruptBackup(f"{base.name} is not the state that the log leads to", _OTHERS_MAY_BE_GOOD)
+                raise CorruptBackup(f"{base.name} does not match the state from replaying the log", _OTHERS_MAY_BE_GOOD)
             if last.last_index < until if until is not None else last.revision < span.revision:
                 raise CorruptBackup(f"the log after {base.name} ends early, at revision {last.revision}")
         except (CorruptBackup, TargetError):

@@ -34,11 +34,11 @@ def what_next(cluster: LocalCluster) -> str:
     """Commands to try after the first start of a cluster."""
     directory = cluster.directory
     rows = {
-        typed(directory, "status", "--watch"): "watch the cluster, best in a second terminal",
+        typed(directory, "status", "--watch"): "watch the cluster (in a second terminal)",
         typed(directory, "kill", "leader"): "kill the leader; the others elect a new one",
         typed(directory, "start"): "start the stopped members",
         typed(directory, "stop"): "stop all members; data is kept",
-        f'eval "$({typed(directory, "env")})"': "point clients to the members; then:",
+        f'eval "$({typed(directory, "env")})"': "point clients at the members; then:",
         f"{shlex.quote(program())} put greeting hello": "",
     }
     width = max(map(len, rows))

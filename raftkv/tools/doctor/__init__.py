@@ -1,1 +1,1 @@
-"""Checks whether a disk or a network is fit for a member."""
+"""Checks whether a disk or a network is suitable for a member."""

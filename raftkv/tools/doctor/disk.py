@@ -120,7 +120,7 @@ def _log_in_use(directory: Path) -> Iterator[_Log]:
 
 
 def findings(volume: Volume, timing: Timing) -> list[Finding]:
-    """Problems first. Without a problem the directory is fit for a member."""
+    """Problems first. Without a problem the directory is suitable for a member."""
     found = [*_of_filesystem(volume), *_of_speed(volume, timing), *_of_space(volume)]
     return sorted(found, key=lambda finding: not finding.problem)
 
@@ -132,14 +132,14 @@ def _of_filesystem(volume: Volume) -> Iterator[Finding]:
     kind = volume.mount.filesystem
     if kind in _MEMORY:
         yield Finding(
-            True, f"{kind} keeps files in memory: a restart of the machine loses them", "Use a volume on a drive"
+            True, f"{kind} keeps files in memory: a restart of the machine loses them", "Use a disk-backed volume"
         )
     elif kind in _NETWORK or kind.startswith(_NETWORK_PREFIX):
         yield Finding(
             True,
             f"{kind} is not a local file system: it may corrupt or not support the memory-mapped store, and every "
             "write waits for a remote server",
-            "Use a local drive, or a block device from the network",
+            "Use a local drive, or a network block device",
         )
     elif kind in _LAYERS:
         yield Finding(
@@ -166,7 +166,7 @@ def _of_speed(volume: Volume, timing: Timing) -> Iterator[Finding]:
     if fsync.p50_s < IMPLAUSIBLE_P50_S and not (volume.mount and volume.mount.filesystem in _MEMORY):
         yield Finding(
             True,
-            f"half of the fsyncs took less than {milliseconds(IMPLAUSIBLE_P50_S)}: no drive is that fast, so a layer "
+            f"half the fsyncs took less than {milliseconds(IMPLAUSIBLE_P50_S)}: no drive is that fast, so a layer "
             "in between ignores them, and a power cut would lose acknowledged writes",
             "Look for a write cache in unsafe mode (hypervisor, RAID controller) or a library such as eatmydata",
         )
@@ -174,7 +174,7 @@ def _of_speed(volume: Volume, timing: Timing) -> Iterator[Finding]:
         drive = "If this is really a hard disk, use an SSD" if volume.rotational else "Use a faster or less busy drive"
         yield Finding(
             True,
-            f"p99 of fsync is {milliseconds(fsync.p99_s)}, but should be less than {milliseconds(SLOW_P99_S)}: every "
+            f"fsync p99 is {milliseconds(fsync.p99_s)}, but should be less than {milliseconds(SLOW_P99_S)}: every "
             "write waits that long, and a busy leader may lose its leadership",
             f"{drive}, give the WAL its own drive (--wal-dir), or raise --heartbeat-interval and --election-timeout",
         )
@@ -190,7 +190,7 @@ def _of_speed(volume: Volume, timing: Timing) -> Iterator[Finding]:
             True,
             f"one fsync took {fsync.max_s:.1f} s, longer than the election timeout: a leader would have "
             "lost its leadership",
-            "Find out which other programs use the drive, and measure again for longer: --duration=5m",
+            "Find out which other programs use the drive, and measure for longer: --duration=5m",
         )
     if fsync.samples < FEW_SAMPLES:
         yield Finding(False, f"{fsync.samples} writes are too few for a p99", "Measure for longer: --duration=30s")

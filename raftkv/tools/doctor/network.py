@@ -93,20 +93,20 @@ def _advice(url: Url, failure: Exception) -> str:
     """After a TLS failure something listens there, so the address and the firewall are not the cause."""
     if isinstance(failure, ssl.SSLCertVerificationError):
         if "expired" in failure.verify_message or "not yet valid" in failure.verify_message:
-            return "Check the clock of this machine, and renew the certificate of that member"
+            return "Check this machine's clock, and renew that member's certificate"
         if "mismatch" in failure.verify_message:
-            return "Use an address that its certificate names"
-        return "Name the CA that signed it with --cacert. For a peer URL that is the member's --peer-trusted-ca-file"
-    certificate = "give one that it trusts with --cert and --key; for a peer URL, that of a member"
+            return "Use an address listed in its certificate"
+        return "Pass the CA that signed it with --cacert. For a peer URL that is the member's --peer-trusted-ca-file"
+    certificate = "pass one that it trusts with --cert and --key; for a peer URL, that of a member"
     if isinstance(failure, ssl.SSLError) and failure.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
-        return "It does not use TLS: write http://, and leave out --cacert, --cert and --key"
+        return "It does not use TLS: use http://, and omit --cacert, --cert and --key"
     if isinstance(failure, ssl.SSLError) and "ALERT" in (failure.reason or ""):
         return f"It requires a client certificate: {certificate}"
     if isinstance(failure, ssl.SSLError | ConnectionResetError | BrokenPipeError | BadStatusLine):
         # A proxy in front of a stopped member closes connections too.
         if url.is_tls:
             return f"Check that the member is running and uses TLS. If it requires a client certificate, {certificate}"
-        return "Check that the member is running. If it uses TLS, write https://, and name its CA with --cacert"
+        return "Check that the member is running. If it uses TLS, use https://, and pass its CA with --cacert"
     return _CHECK_ADDRESS
 
 
@@ -124,7 +124,7 @@ def _of_one(measured: RoundTrips | NoResponse) -> Iterator[Finding]:
     if trips.p99_s >= SLOW_P99_S:
         yield Finding(
             True,
-            f"{measured.url}: p99 of a round trip is {milliseconds(trips.p99_s)}, but should be less than "
+            f"{measured.url}: round-trip p99 is {milliseconds(trips.p99_s)}, but should be less than "
             f"{milliseconds(SLOW_P99_S)}: every write waits for the nearest majority",
             f"Move the members closer together, or look for other load on both sides. {_timeouts(trips.p99_s)}",
         )
@@ -140,6 +140,6 @@ def _timeouts(round_trip_s: float) -> str:
     """etcd recommends a heartbeat interval of about one round trip, and an election timeout of ten."""
     heartbeat_ms = math.ceil(round_trip_s * 1000 / 50) * 50
     if heartbeat_ms <= HEARTBEAT_MS:
-        return "The default timeouts still fit"
+        return "The default timeouts are still adequate"
     flags = f"--heartbeat-interval={heartbeat_ms} --election-timeout={10 * heartbeat_ms}"
     return f"If that is not possible, start all members with {flags}"

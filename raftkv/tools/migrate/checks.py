@@ -69,9 +69,11 @@ async def _unreachable(side: Side, failure: EtcdError) -> ImportFailed:
         )
     text = described(failure)
     if "Connect call failed" in text:
-        return ImportFailed(f"the {side.name} {address} cannot be reached: nothing listens there", f"Correct {flag}")
+        return ImportFailed(
+            f"the {side.name} {address} cannot be reached: nothing is listening there", f"Correct {flag}"
+        )
     if "connection lost" in text:
-        hint = f"Does it use TLS? Then write https:// before the address in {flag}"
+        hint = f"If it uses TLS, prefix the address in {flag} with https://"
         return ImportFailed(f"the {side.name} {address} cannot be reached: it closed the connection", hint)
     hint = remedy(text)
     if side.name == "source":
@@ -142,5 +144,5 @@ def size_warning(of_source: ClusterInfo, of_target: ClusterInfo) -> str:
         return ""
     return (
         f"The source uses {size(of_source.used_bytes)}, and the target may hold {size(of_target.quota_bytes)} "
-        "(--quota-backend-bytes). It may become full."
+        "(--quota-backend-bytes). It may run out of space."
     )

@@ -7,7 +7,7 @@ from typing import Final
 from raftkv.errors import StartError
 
 EXIT_STILL_WRITTEN: Final = 6
-"""Both sides were equal, but clients still write to the source."""
+"""Both sides were equal, but clients are still writing to the source."""
 EXIT_DIFFERENT: Final = 7
 """The target holds data that the import did not write."""
 EXIT_TAKEN_OVER: Final = 8

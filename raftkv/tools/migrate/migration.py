@@ -136,7 +136,9 @@ class Migration:
         if accounts is not None and (accounts.users or accounts.roles):
             self._notify(f"The source has {accounts.text}. To copy them too, stop this and add --users.")
         how = "press Enter" if self._options.is_interactive else "run the same command with --until-synced"
-        self._notify(f"Both sides are equal, and every change follows. To switch, stop the clients, then {how}.")
+        self._notify(
+            f"Both sides are in sync, and new changes are being copied. To switch, stop the clients, then {how}."
+        )
         while not self.should_finish.is_set():
             await self._step()
 
@@ -233,7 +235,7 @@ class Migration:
         count = ("at least " if len(found) == MAX_DIFFERENCES else "") + counted(len(found), "key")
         raise ImportFailed(
             f"source and target differ in {count}, though all changes were copied:{shown}",
-            "Does another program write to the target? Stop it, and add --replace to repair the keys. " + RESUME_HINT,
+            "If another program writes to the target, stop it and add --replace to repair the keys. " + RESUME_HINT,
             EXIT_DIFFERENT,
         )
 

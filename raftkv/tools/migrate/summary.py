@@ -43,7 +43,10 @@ def lines(result: Result, source: Side, target: Side) -> Iterator[str]:
     yield "All keys, values and leases were compared."
     yield ""
     if result.late_keys:
-        yield f"NOT COMPLETE: clients still write to the source. {counted(result.late_keys, 'key')} changed after that."
+        yield (
+            "NOT COMPLETE: clients are still writing to the source. "
+            f"{counted(result.late_keys, 'key')} changed after that."
+        )
         yield "Stop these clients, then run the same command again: it resumes from here."
         yield f"If the copy was all you wanted, finish the import with: raftkv del {_shown(target.reserved)}"
         return
@@ -67,7 +70,7 @@ def _about_revisions(result: Result) -> Iterator[str]:
 def _about_users(result: Result) -> Iterator[str]:
     accounts = result.accounts
     if accounts is None:
-        yield "- Users and roles: the user of --from-user may not see them."
+        yield "- Users and roles: --from-user is not allowed to read them."
         return
     if not accounts.users and not accounts.roles:
         return

@@ -119,7 +119,7 @@ class Writer:
                     raise explained(rejection, self._target) from rejection
                 size = len(request.value)
                 raise ImportFailed(
-                    f"the target rejects the value of {visible(request.key)}, which has {size:,} bytes",
+                    f"the target rejected the value of {visible(request.key)}, which is {size:,} bytes",
                     "Start its members with a larger --max-request-bytes. " + RESUME_HINT,
                 ) from rejection
 
@@ -159,12 +159,12 @@ def explained(rejection: EtcdError, side: Side) -> ImportFailed:
     if isinstance(rejection, PermissionDenied):
         user = "--from-user" if side.name == "source" else "--user"
         access = "read" if side.name == "source" else "read and write"
-        hint = f"The user of {user} must be allowed to {access} all keys that begin with {visible(side.prefix)}"
+        hint = f"The {user} account must be allowed to {access} all keys that begin with {visible(side.prefix)}"
         if not side.prefix:
-            hint = f"The user of {user} must be allowed to {access} all keys: give it the role root"
-        return ImportFailed(f"the {side.name} denies access: {text}", hint)
+            hint = f"The {user} account must be allowed to {access} all keys: grant it the root role"
+        return ImportFailed(f"the {side.name} denied access: {text}", hint)
     if "too many operations" in text:
         return ImportFailed(
             f"the {side.name} allows fewer operations per transaction", "Add --max-txn-ops 32. " + RESUME_HINT
         )
-    return ImportFailed(f"the {side.name} rejects a request: {text}", RESUME_HINT)
+    return ImportFailed(f"the {side.name} rejected a request: {text}", RESUME_HINT)

@@ -57,7 +57,7 @@ def make_plan(view: ClusterView, lost: str, url: Url, name: str, commands: Comma
             raise StartError(f"there is no member {lost!r}, and {new.name} at {url} is down", hint)
         return Plan(view, None, new, name, url)
     if new is not None and new is not old:
-        hint = f"Name another URL, or see {status}: perhaps {new.name} is the lost member"
+        hint = f"Use another URL, or see {status}: perhaps {new.name} is the lost member"
         raise StartError(f"{url} already belongs to {new.name}", hint)
     _check_quorum(view, old)
     return Plan(view, old, None, name, url)

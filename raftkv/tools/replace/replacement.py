@@ -29,11 +29,11 @@ def swap_members(client: Client, plan: Plan, notify: Callable[[str], None]) -> i
     """Remove the old member and add the new one as a learner. Returns the new member's id. Raises EtcdError."""
     if (old := plan.old) is not None:
         _retry_while_unhealthy(lambda: client.members.remove(old.id))
-        notify(f"{old.name} ({old.id:x}) is removed.")
+        notify(f"{old.name} ({old.id:x}) was removed.")
     if plan.new is not None:
         return plan.new.id
     new = _retry_while_unhealthy(lambda: client.members.add(str(plan.url), learner=True))
-    notify(f"{plan.name} ({new.id:x}) is added as a learner.")
+    notify(f"{plan.name} ({new.id:x}) was added as a learner.")
     return new.id
 
 
@@ -47,10 +47,12 @@ def promote_when_ready(
         try:
             new = next((each for each in client.members.list() if each.id == member_id), None)
             if new is None:
-                raise StartError(f"{name} ({member_id:x}) was removed meanwhile", "The same command adds it again")
+                raise StartError(
+                    f"{name} ({member_id:x}) was removed in the meantime", "Run the same command to add it again"
+                )
             if not new.is_learner:
                 return
-            message = f"Waiting until {name} {'has caught up' if new.name else 'is started'} ..."
+            message = f"Waiting for {name} to {'catch up' if new.name else 'start'} ..."
             if message != last_message:
                 notify(message)
                 last_message = message

@@ -81,8 +81,8 @@ def _notes(flags: Mapping[str, str], differing: Sequence[str], commands: Command
         )
     if differing:
         names = ", ".join(f"--{name}" for name in differing)
-        yield f"The members differ in {names}. The command uses the most common value, or the leader's."
-    for placeholder, meaning in ((FILE, "a path on that machine"), (NAMES, "the list that the other members have")):
+        yield f"The members disagree on {names}. The command uses the most common value, or the leader's."
+    for placeholder, meaning in ((FILE, "a path on that machine"), (NAMES, "the same list as on the other members")):
         if any(part.rpartition("=")[2] == placeholder for text in flags.values() for part in text.split(",")):
             yield f"Replace each {placeholder} with {meaning}."
     if commands.kind == SYSTEMD:

@@ -31,12 +31,12 @@ HEAD_START_S: Final = 1.0
 _UNAVAILABLE: Final = (
     "Check that the member is running, that this is its client URL (port 2379 by default), and http or https"
 )
-_NEEDS_ROOT: Final = "With authentication on, only the user root can save a snapshot: --user root"
+_NEEDS_ROOT: Final = "With authentication enabled, only the root user can save a snapshot: --user root"
 _LEARNER: Final = (
-    "A learner cannot confirm that it is current: name a voting member, or add --allow-stale to save what it has"
+    "A learner cannot confirm that it is current: use a voting member, or add --allow-stale to save what it has"
 )
 _NO_QUORUM: Final = (
-    "Only a member that reaches a majority can confirm that it is current: name more members in --endpoints. If the "
+    "Only a member that reaches a majority can confirm that it is current: add more members to --endpoints. If the "
     "majority is lost, add --allow-stale to save what a member has"
 )
 _NO_LOGIN: Final = (
@@ -99,8 +99,8 @@ class OnlineSave:
                 raise
             if self._downloading is not None:
                 raise StartError(
-                    f"the snapshot of {self._downloading.address} was not complete within --command-timeout",
-                    "Raise it, or leave it and ETCDCTL_COMMAND_TIMEOUT out: then a download has no time limit",
+                    f"the snapshot of {self._downloading.address} did not finish within --command-timeout",
+                    "Raise it, or omit both it and ETCDCTL_COMMAND_TIMEOUT to download without a time limit",
                 ) from None
         raise self._error()
 
@@ -178,7 +178,7 @@ class OnlineSave:
             if writer.is_stream and writer.written_bytes:
                 raise StartError(
                     f"the snapshot of {source.url.address} was interrupted: {described(failure)}",
-                    "What was written is incomplete: discard it, and run the command again",
+                    "The output is incomplete: discard it, and run the command again",
                 ) from failure
             self._failures[source.url] = failure
             self._downloading = None

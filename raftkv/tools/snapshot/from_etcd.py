@@ -99,8 +99,8 @@ def open_etcd_source(
         database = stack.enter_context(open_database(path))
         if not skip_hash_check and not verify_database(path, progress):
             raise StartError(
-                f"{path} has no checksum at its end, so `snapshot save` did not write it, or it is incomplete",
-                "If it is the database of a stopped member, name its data directory instead, so that its WAL is "
+                f"{path} has no trailing checksum, so `snapshot save` did not write it, or it is incomplete",
+                "If it is the database of a stopped member, pass its data directory instead, so that its WAL is "
                 "replayed too; or add --skip-hash-check",
             )
         stack.pop_all()
@@ -109,7 +109,7 @@ def open_etcd_source(
 
 def open_database(path: Path) -> EtcdDatabase:
     """Raises CorruptionError, LockedError if a running etcd uses it, OSError."""
-    in_use = f"{path}: a running etcd uses this file; take a snapshot of it instead: raftkv snapshot save"
+    in_use = f"{path}: a running etcd is using this file; take a snapshot of it instead: raftkv snapshot save"
     os.close(lock_database(path, in_use))
     return EtcdDatabase(path)
 

@@ -95,12 +95,12 @@ def _check(config: Config, snap_dir: Path) -> None:
         if exists(path):
             raise StartError(
                 f"{config.data_dir} has etcd's data, but {path} is left from an earlier use by raftkv",
-                "Nothing was changed. Do not mix the files of both: move raftkv's out of the way, and start again",
+                "Nothing was changed. Do not mix the two sets of files: move raftkv's out of the way, and start again",
             )
     if not has_log(config.wal_dir):
         raise StartError(
             f"{config.data_dir} has etcd's database, but its WAL is not in {config.wal_dir}",
-            "Nothing was changed. Give the --wal-dir that etcd had. If the WAL is lost: raftkv snapshot restore "
+            "Nothing was changed. Pass the --wal-dir that etcd used. If the WAL is lost: raftkv snapshot restore "
             f"{config.data_dir / DATABASE} --skip-hash-check --data-dir=NEW",
         )
 

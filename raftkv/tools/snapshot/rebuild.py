@@ -186,7 +186,7 @@ def _find_peer(ids: Ids, url: str, response: peer_pb2.MembersResponse) -> peer_p
     if response.cluster_id != ids.cluster_id:
         raise StartError(
             f"the member at {url} belongs to cluster {response.cluster_id:x}, this one to {ids.cluster_id:x}",
-            "Give the peer URL of a member of the same cluster with --from",
+            "Pass the peer URL of a member of the same cluster with --from",
         )
     others = [each for each in response.members if ids.member_id != each.ID]
     if len(others) == len(response.members):
@@ -195,7 +195,7 @@ def _find_peer(ids: Ids, url: str, response: peer_pb2.MembersResponse) -> peer_p
     peer = next((each for each in others if url in each.peerURLs), None)
     if peer is None:
         known = "; ".join(f"{each.name or f'{each.ID:x}'}={','.join(each.peerURLs)}" for each in others)
-        raise StartError(f"no other member of the cluster has the peer URL {url}", f"Give one of these: {known or '-'}")
+        raise StartError(f"no other member of the cluster has the peer URL {url}", f"Use one of these: {known or '-'}")
     return peer
 
 

@@ -126,13 +126,13 @@ class _Filled(NamedTuple):
 def _open_saved(path: Path, skip_hash_check: bool) -> SnapshotFile:
     if is_directory(path):
         raise StartError(
-            f"{path} is a directory, but not a data directory of etcd",
-            "Name a snapshot. To take one of a stopped raftkv member: raftkv snapshot save FILE --data-dir=DIR",
+            f"{path} is a directory, but not an etcd data directory",
+            "Specify a snapshot. To take one of a stopped raftkv member: raftkv snapshot save FILE --data-dir=DIR",
         )
     saved = open_snapshot(path)
     if saved.digest is None and not skip_hash_check:
         raise StartError(
-            f"{path} has no checksum at its end, so `snapshot save` did not write it, or it is incomplete",
+            f"{path} has no trailing checksum, so `snapshot save` did not write it, or it is incomplete",
             "If it is a copy of the data file of a stopped member, add --skip-hash-check",
         )
     if saved.digest is None or skip_hash_check:
@@ -167,7 +167,7 @@ def check_new(config: Config) -> None:
     if exists(data_dir) and (not is_directory(data_dir) or any(_is_data(config, path) for path in contents(data_dir))):
         raise StartError(
             f"{data_dir} is not an empty directory, and a restore never overwrites data",
-            "Give a new directory with --data-dir, or remove this one if it is left over from an interrupted restore",
+            "Pass a new directory with --data-dir, or remove this one if it is left over from an interrupted restore",
         )
     _check_new_log(config.wal_dir)
 
@@ -181,7 +181,7 @@ def _check_new_log(wal_dir: Path) -> None:
     if exists(wal_dir) and (not is_directory(wal_dir) or contents(wal_dir)):
         raise StartError(
             f"{wal_dir} is not an empty directory, and a restore never overwrites a WAL",
-            "Give a new or empty directory with --wal-dir",
+            "Pass a new or empty directory with --wal-dir",
         )
 
 

@@ -186,7 +186,7 @@ def test_verify_finds_intact_files_that_are_inconsistent(raftkv_server, local_ba
         backup.command("verify", "--full", f"--work-dir={backup.path / 'missing'}")
 
     _rewrite(last, state_hash=1)
-    with pytest.raises(CorruptBackup, match="not the one that the members had"):
+    with pytest.raises(CorruptBackup, match="differs from the members' state"):
         backup.command("verify", "--full")
     # Only a restore reads the contents, which may be encrypted.
     monkeypatch.setattr(logfile, "decode", None)

@@ -76,7 +76,7 @@ _NO_PASSWORD = "the password is missing\n        There is no terminal to prompt 
     [
         ("get", 128, "get needs a key"),
         ("get a b c", 128, "get needs a key"),
-        ("get a --prefix --from-key", 128, "--prefix and --from-key exclude each other"),
+        ("get a --prefix --from-key", 128, "--prefix and --from-key are mutually exclusive"),
         ("get a --order=UP", 4, "--order=UP: unknown value"),
         ("get a -w xml", 4, "-w xml: this command does not support that format"),
         ("get a -o xml", 4, "-o xml: unknown format"),
@@ -176,7 +176,7 @@ def test_move_leader_skips_an_unreachable_endpoint(cli: ForkedCli, run: Run, mem
 def test_https_to_a_plaintext_member_has_a_hint(cli: ForkedCli, member: Server) -> None:
     done = cli.run(("get", "k", f"--endpoints=https://{member.endpoint}"))
     assert (done.returncode, done.stdout) == (1, b"")
-    assert b"It seems to use no TLS: write http://" in done.stderr
+    assert b"It does not seem to use TLS: prefix its address with http://" in done.stderr
 
 
 def test_peer_address_has_a_hint(cli: ForkedCli, member: Server) -> None:
@@ -199,7 +199,7 @@ def test_authentication(run: Run) -> None:
     try:
         rejected = run("get", "k")
         assert rejected.returncode == 1
-        assert b"Authentication is on: add --user NAME" in rejected.stderr
+        assert b"Authentication is enabled: add --user NAME" in rejected.stderr
         for command in ("get k", "watch k", "endpoint status", "endpoint hashkv", "defrag"):
             rejected = run(*command.split(), "--user=root:wrong")
             assert rejected.returncode == 2, command

@@ -91,7 +91,7 @@ def test_main_does_not_import_terminal_libraries() -> None:
     [
         (["serv"], "raftkv: unknown command 'serv'\n        Did you mean serve?\n"),
         (["help", "x"], "raftkv: unknown command 'x'\n"),
-        (["--name=x"], "raftkv: unknown flag --name=x, or no command follows it\n        To start a member, write: "),
+        (["--name=x"], "raftkv: unknown flag --name=x, or no command follows it\n        To start a member, run: "),
         (["--name=x", "serve"], "raftkv: unknown flag --name=x, or no command follows it\n"),
         (["version", "x"], "raftkv: unexpected argument 'x'\n"),
         (["completion", "csh"], "raftkv: unknown shell 'csh'\n"),

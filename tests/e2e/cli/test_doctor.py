@@ -53,7 +53,7 @@ SLOW = Timing(Latencies(400, 0.008, 0.012, 0.024, 0.118), 10.0)
         (["disk", "x"], "unexpected argument 'x'"),
         (["network"], "missing argument ENDPOINT\n        See `raftkv doctor network --help`"),
         (["network", "h"], "URL 'http://h' must have the form scheme://host:port; the port is missing"),
-        (["network", "unix:///run/x"], "unix:///run/x is a socket on this machine\n        Name an http:// or"),
+        (["network", "unix:///run/x"], "unix:///run/x is a socket on this machine\n        Specify an http:// or"),
         (["network", "http://h:1", "--cert=c"], "--cert needs an https:// URL, not http://h:1"),
         (["network", "h:1", "--key=k"], "--cert and --key must be given together"),
     ],
@@ -91,7 +91,7 @@ def test_a_fit_disk(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: Cap
         "Measured   20,000 writes of 2,300 bytes with an fsync each, in 10.0 s\n"
         "fsync      p50 0.150 ms, p90 0.300 ms, p99 2.00 ms, max 11.0 ms, 2,000 per second\n"
         "\n"
-        "OK: fit for a member: p99 of fsync is 2.00 ms.\n"
+        "OK: suitable for a member: fsync p99 is 2.00 ms.\n"
     )
 
 
@@ -106,7 +106,7 @@ def test_the_disk_of_an_etcd(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) ->
 def test_a_slow_disk(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: Capture) -> None:
     assert judge(monkeypatch, tmp_path, SLOW) == 1
     _, _, verdict = capsys.readouterr().out.partition("\n\n")
-    assert verdict.startswith("PROBLEM: p99 of fsync is 24.0 ms, but should be less than 10.0 ms: every write waits")
+    assert verdict.startswith("PROBLEM: fsync p99 is 24.0 ms, but should be less than 10.0 ms: every write waits")
     assert "\n  Use a faster or less busy drive, give the WAL its own drive (--wal-dir), or raise" in verdict
 
 
@@ -164,7 +164,7 @@ def test_no_permission(tmp_path: Path, capsys: Capture, monkeypatch: pytest.Monk
     else:
         tmp_path.chmod(0o500)
     assert rejection(capsys, tmp_path).startswith(
-        f"raftkv: this user cannot write in {tmp_path}\n        Run this as the user that will run the member\n"
+        f"raftkv: this user cannot write to {tmp_path}\n        Run this as the user that will run the member\n"
     )
 
 
@@ -258,7 +258,7 @@ def test_network_report(monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> Non
     assert run(network("near:2380")) == 0
     assert capsys.readouterr().out == (
         "http://near:2380  connected in 1.00 ms; 200 round trips: p50 0.400 ms, p90 0.600 ms, p99 2.00 ms, "
-        "max 3.00 ms\n\nOK: fit for a cluster with the default timeouts.\n"
+        "max 3.00 ms\n\nOK: suitable for a cluster with the default timeouts.\n"
     )
     assert run(network("near:2380", "far:2380")) == 1
     lines = capsys.readouterr().out.splitlines()
@@ -313,9 +313,9 @@ def test_a_tls_failure_is_not_blamed_on_the_firewall(member: Server, tmp_path: P
     server.start()
     try:
         for argv, advice in (
-            ([server.client_url], "Name the CA that signed it with --cacert"),
+            ([server.client_url], "Pass the CA that signed it with --cacert"),
             ([server.client_url, *trusting], "with --cert and --key"),
-            ([f"http://{server.endpoint}"], "write https://"),
+            ([f"http://{server.endpoint}"], "use https://"),
             ([member.endpoint, *trusting], "TLS"),
         ):
             assert run(["doctor", "network", "--duration=0.1", *argv]) == 1

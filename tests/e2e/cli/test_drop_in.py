@@ -83,7 +83,7 @@ def test_help_fits_the_name(names, command, has, lacks):
         ("etcdutl snapshot status missing.db", 1, "missing.db"),
         ("etcdutl defrag", 1, "--data-dir"),
         ("etcdutl defrag --data-dir d", 1, "no member to defragment"),
-        ("raftkv defrag --data-dir d --cluster", 128, "not --cluster"),
+        ("raftkv defrag --data-dir d --cluster", 128, "without --cluster"),
     ],
 )
 def test_rejected_commands_change_nothing(names, command, code, says):

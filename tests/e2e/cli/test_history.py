@@ -276,4 +276,4 @@ def test_undelete_failures_have_hints(
     # A member rejects the time of --at before any key is read.
     monkeypatch.setattr(undelete, "revision_at", failing(Compacted("compacted")))
     assert run_command([*argv, "--at=1 minute ago"]) == 1
-    assert "Take the keys from a backup" in capsys.readouterr().err
+    assert "Recover the keys from a backup" in capsys.readouterr().err

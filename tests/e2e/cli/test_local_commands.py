@@ -58,7 +58,7 @@ def test_no_cluster_there(argv: list[str], capsys: Capture) -> None:
     assert run(["cluster", *argv, "--dir", "elsewhere"]) == 1
     error = capsys.readouterr().err
     assert error.startswith("raftkv: there is no cluster in elsewhere\n        Create one: ")
-    assert "cluster start --dir elsewhere; or name its directory with --dir\n" in error
+    assert "cluster start --dir elsewhere; or pass its directory with --dir\n" in error
     assert not Path("elsewhere").exists()
 
 

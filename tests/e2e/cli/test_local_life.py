@@ -80,7 +80,7 @@ def free_ports() -> int:
 def test_failover_on_a_laptop(shell: Shell) -> None:
     output = shell.cluster("start", "--base-port", str(free_ports()))
     assert output.count("clients http://127.0.0.1:") == 3
-    assert "3 of 3 members serve." in output
+    assert "3 of 3 members serving." in output
     assert "cluster kill leader" in output
 
     status = shell.status()
@@ -152,4 +152,4 @@ def test_the_suggested_commands_repair_a_local_cluster(shell: Shell) -> None:
     )[0]
     steps = run_line(f"{replace} --wait=0s").stdout.split("\n\n")[2].splitlines()
     assert [run_line(step).returncode for step in steps] == [0, 0, 0]
-    assert run_line(replace).stdout.endswith("m3 has caught up, and votes.\n")
+    assert run_line(replace).stdout.endswith("m3 has caught up and is now a voting member.\n")

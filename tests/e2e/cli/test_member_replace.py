@@ -58,7 +58,7 @@ def test_a_lost_member_is_replaced(cli: ForkedCli, tmp_path: Path) -> None:
 
     try:
         cluster.start()
-        assert "m2 is not lost: it is up" in replace("m2", url)[1]
+        assert "m2 is still running" in replace("m2", url)[1]
         cluster.kill9(cluster.members[2])
         cluster.leader()
         assert "so the cluster would stop" in replace("m1", url, "--yes")[1]
@@ -79,13 +79,13 @@ def test_a_lost_member_is_replaced(cli: ForkedCli, tmp_path: Path) -> None:
         with (tmp_path / "new.log").open("wb") as log:
             started = subprocess.Popen(words, stdout=log, stderr=log, cwd=tmp_path, env=clean_environment())
         code, text = replace("m2", url, "--wait=2m")
-        assert (code, text.endswith("m2 has caught up, and votes.\n")) == (0, True), text
+        assert (code, text.endswith("m2 has caught up and is now a voting member.\n")) == (0, True), text
         members = cluster.members[0].client.members().members
         assert sorted((each.name, each.isLearner) for each in members) == [("m0", False), ("m1", False), ("m2", False)]
         assert "--quota-backend-bytes=1073741824" in command
         status = cli.run(("status", f"--endpoints={cluster.members[0].endpoint}")).stdout
         assert b"3 of 3 members are up" in status
-        assert b"The members differ" not in status
+        assert b"The members disagree" not in status
         assert "There is nothing left to do" in replace("m2", url)[1]
     finally:
         if started is not None:

@@ -36,4 +36,4 @@ def test_closed_output_warns_that_a_restart_misses_deletions(monkeypatch: pytest
     session: Any = SimpleNamespace(one_argument=lambda _what: "unused", flag=lambda _name: "")
     with pytest.raises(CommandError) as failure:
         mirror.make_mirror(session)
-    assert "deleted meanwhile stays" in failure.value.hint
+    assert "deleted in the meantime remain" in failure.value.hint

@@ -46,7 +46,7 @@ KEPT = Rebuilt(0xABC, "m2", 81_920, LogPosition(40, 2), LogPosition(41, 2), log_
         (KEPT, "Its log was kept; the next start applies 1 more entry from it."),
         (KEPT._replace(last=LogPosition(45, 2)), "Its log was kept; the next start applies 5 more entries from it."),
         (KEPT._replace(last=KEPT.snapshot), "Its log was kept."),
-        (KEPT._replace(last=KEPT.snapshot, log_restarted=True), "Its log starts again after entry 40."),
+        (KEPT._replace(last=KEPT.snapshot, log_restarted=True), "Its log now starts after entry 40."),
     ],
 )
 def test_report(rebuilt: Rebuilt, log: str, monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:

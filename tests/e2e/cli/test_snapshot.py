@@ -168,7 +168,7 @@ def test_flags_may_precede_a_command_or_its_prefix(capsys: Capture) -> None:
 def test_a_certificate_that_cannot_be_verified_has_its_own_advice(tmp_path: Path, capsys: Capture) -> None:
     with Cluster(1, tls=True) as cluster:
         assert run(["snapshot", "save", str(tmp_path / "f"), f"--endpoints=https://{cluster.endpoints[0]}"]) == 1
-    assert "Name the CA that signed the certificate of the server: --cacert FILE" in capsys.readouterr().err
+    assert "Pass the CA that signed the server's certificate: --cacert FILE" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("timeout", "warns"), [("", False), ("30", True)])
@@ -218,14 +218,14 @@ def test_standard_output_and_input(form: str, member: Server, cli: ForkedCli, tm
 @pytest.mark.parametrize(
     ("flags", "message"),
     [
-        ("--user=root", "the password is missing\n        Write it to ETCDCTL_PASSWORD or --password-file"),
+        ("--user=root", "the password is missing\n        Put it in ETCDCTL_PASSWORD or --password-file"),
         ("--user=root:p", "could read the password"),
         ("--user=root --password=p", "could read the password"),
         ("--auth-jwt-token=t", "Set ETCDCTL_AUTH_JWT_TOKEN"),
         ("--password-file=/nonexistent", "cannot read the password"),
         ("--endpoints=", "--endpoints is empty"),  # as with an unset variable in a script
         ("--endpoints=ftp://a:1", "endpoint 'ftp://a:1'"),
-        ("--keep=0", "must be longer than 0"),
+        ("--keep=0", "must be greater than 0"),
     ],
 )
 def test_backup_usage_errors(
@@ -351,7 +351,7 @@ def test_status_warns_about_a_missing_checksum(monkeypatch: pytest.MonkeyPatch, 
     assert run(["snapshot", "status", "f"]) == 0
     out, err = capsys.readouterr()
     assert out == "faf7b940, 8, 4, 20 kB, 3.6.0\n"
-    assert "this file has no checksum at its end" in err
+    assert "this file has no trailing checksum" in err
 
 
 def test_status_of_a_missing_file(tmp_path: Path, capsys: Capture) -> None:

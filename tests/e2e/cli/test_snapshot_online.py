@@ -246,7 +246,7 @@ def test_a_server_that_never_responds(flag, file, monkeypatch, capsys):
 def test_the_command_timeout_includes_the_download(serve, file, monkeypatch, capsys):
     monkeypatch.setenv("ETCDCTL_COMMAND_TIMEOUT", "1s")
     assert save(file, [serve(STORE, end=HANGS)]) == 1
-    assert "was not complete within --command-timeout" in capsys.readouterr().err
+    assert "did not finish within --command-timeout" in capsys.readouterr().err
     assert list(file.parent.iterdir()) == []
 
 
@@ -269,7 +269,7 @@ def test_two_members_are_never_mixed_in_standard_output(serve, file, monkeypatch
     assert save("-", [serve(STORE, end=INTERRUPTED), serve(snapshot_of(b"n"))]) == 1
     out, err = capfdbinary.readouterr()
     assert out == STORE
-    assert b"What was written is incomplete" in err
+    assert b"The output is incomplete" in err
 
 
 def test_a_closed_pipe_is_a_failure(serve, monkeypatch, capsys):

@@ -25,7 +25,7 @@ from tests.support.waiting import wait_until
 def test_status_of_one_member(cli: ForkedCli, member: Server) -> None:
     done = cli.run(("status", f"--endpoints={member.endpoint}"))
     assert done.returncode == 0, done.stdout
-    assert done.stdout.startswith(b"The cluster is healthy. It has a single member")
+    assert done.stdout.startswith(b"The cluster is healthy. It has only one member")
     found = json.loads(cli.run(("status", f"--endpoints={member.endpoint}", "-o", "json")).stdout)
     assert (found["verdict"], found["findings"]) == ("healthy", [])
     assert found["members"][0]["state"] == "leader"
@@ -76,7 +76,7 @@ def test_status_over_tls_reports_certificate_expiry(cli: ForkedCli, tmp_path: Pa
 def test_status_without_a_member(cli: ForkedCli) -> None:
     done = cli.run(("status", f"--endpoints=127.0.0.1:{free_port()}"))
     assert (done.returncode, done.stdout) == (1, b"")
-    assert b"raftkv: no member responds." in done.stderr
+    assert b"raftkv: no member responded." in done.stderr
     assert b"Start the members (a new one with `raftkv serve`)" in done.stderr
 
 
@@ -97,7 +97,7 @@ def test_status_while_members_fail(cli: ForkedCli, tmp_path: Path) -> None:
         wait_until("m0 has no leader", lambda: not first.client.status().leader)
         done = cli.run(argv)
         assert done.returncode == 7
-        assert done.stdout.startswith(b"The cluster takes no writes. 1 of 3 members are up.")
+        assert done.stdout.startswith(b"The cluster is not accepting writes. 1 of 3 members are up.")
     finally:
         cluster.end()
 
@@ -137,9 +137,9 @@ def test_a_lost_quorum_is_reported_although_logins_fail(setup: str, cli: ForkedC
             return done.stdout + done.stderr if done.returncode == 7 else b""
 
         text = wait_until("status reports that no writes are taken", report)
-        assert b"he quorum is lost" in text
+        assert b"quorum is lost" in text.lower()
         assert b"hunter2" not in text
-        assert setup == "etcd" or text.startswith(b"The cluster takes no writes. 1 of 3 members are up.")
+        assert setup == "etcd" or text.startswith(b"The cluster is not accepting writes. 1 of 3 members are up.")
     finally:
         cluster.end()
 

@@ -178,7 +178,7 @@ def test_top_and_watchers_need_root(run: Run, member: Server) -> None:
             assert b"permission denied" in rejected.stderr
         less = run("du", "jobs/", "--user=ann:a")
         assert lines(less)[-1] == ["2", "-", "jobs/"]
-        assert b"only the user root can see the size of old revisions" in less.stderr
+        assert b"only the root user can see the size of old revisions" in less.stderr
         assert run("du", "--user=ann:a").returncode == 1
     finally:
         with Client(member.endpoint, user="root:r") as client:
@@ -188,7 +188,7 @@ def test_top_and_watchers_need_root(run: Run, member: Server) -> None:
 @pytest.mark.parametrize(
     ("argv", "code", "message"),
     [
-        ("du a b", 128, "du takes one prefix at most"),
+        ("du a b", 128, "du takes at most one prefix"),
         ("du --depth=0", 4, "--depth=0 must be between 1 and 1000"),
         ("du --sort=up", 4, "--sort=up: unknown order"),
         ("watchers x", 128, "unexpected argument 'x'"),

@@ -82,7 +82,7 @@ def watch(member: Server, flags: tuple[str, ...]) -> Iterator[InteractiveWatch]:
 
 def test_a_line_without_a_key(watch: InteractiveWatch) -> None:
     assert watch.send(b"watch") == b"raftkv: watch needs a key, or the start and end of a range\n"
-    assert watch.send(b"foo") == b"raftkv: 'foo' is not a command. Write watch or progress\n"
+    assert watch.send(b"foo") == b"raftkv: 'foo' is not a command. Use watch or progress\n"
 
 
 @pytest.mark.parametrize("line", [b"watch a --prefx", b"watch a --rev", b"watch a --rev x", b"watch a --"])

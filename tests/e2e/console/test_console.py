@@ -26,15 +26,16 @@ def test_overview_follows_member_failures(browser: Browser) -> None:
         seen = browser.wait_for("The cluster is healthy. 3 of 3 members are up.")
         assert seen.count("Follower: replicates the data and votes") == 2
         cluster.members[2].kill()
-        seen = browser.wait_for("The cluster works, but needs attention.")
+        seen = browser.wait_for("The cluster is available, but needs attention.")
         assert "m3 is down" in seen
         assert "raftkv member replace m3 " in seen
+        assert "`" not in seen  # commands in the advice are rendered as code
         assert "systemctl" not in seen  # systemd has not started these members
         cluster.members[2].start()
         browser.wait_for("The cluster is healthy.")
         cluster.members[1].kill()
         cluster.members[2].kill()
-        browser.wait_for("The cluster takes no writes.")
+        browser.wait_for("The cluster is not accepting writes.")
     browser.wait_for("This member is not responding.")
 
 

@@ -213,7 +213,7 @@ def test_locked_directories_and_wrong_wal_dirs_are_rejected(files: EtcdFiles, tm
         fcntl.flock(fd, fcntl.LOCK_EX)
         rejected(settings(data_dir), message)
         os.close(fd)
-    rejected(settings(data_dir, f"--wal-dir={tmp_path / 'other'}"), "Give the --wal-dir that etcd had")
+    rejected(settings(data_dir, f"--wal-dir={tmp_path / 'other'}"), "Pass the --wal-dir that etcd used")
     (data_dir / "member" / "wal" / "etcd").mkdir()
     rejected(settings(data_dir), "wal/etcd is left from an earlier use")
 

@@ -62,7 +62,7 @@ def _torn(snapshot: Path) -> bytes:
     [
         (lambda raw: raw[:-5000], "truncated.* the file ends after .* of .* bytes; take a new snapshot"),
         (lambda raw: raw[:100], "truncated"),
-        (lambda raw: raw[:-32], "has no checksum at its end.*add --skip-hash-check"),
+        (lambda raw: raw[:-32], "has no trailing checksum.*add --skip-hash-check"),
         (_flipped, "corrupt: the SHA-256 of its content is"),
         (gzip.compress, "compressed .gzip.; unpack it first: gunzip"),
         (lzma.compress, "compressed .xz.; unpack it first: unxz"),
@@ -110,7 +110,7 @@ def test_directory_of_a_running_etcd(files: EtcdFiles, tmp_path: Path) -> None:
     try:
         fcntl.flock(fd, fcntl.LOCK_EX)
         rejected(files.data_dir, tmp_path, "a running etcd uses this directory; stop it first")
-        rejected(database, tmp_path, "a running etcd uses this file", skip_hash_check=True)
+        rejected(database, tmp_path, "a running etcd is using this file", skip_hash_check=True)
     finally:
         os.close(fd)
 
@@ -131,7 +131,7 @@ def test_directory_without_its_wal(files: EtcdFiles, tmp_path: Path) -> None:
 
 def test_unrelated_directory(tmp_path: Path) -> None:
     (tmp_path / "some").mkdir()
-    rejected(tmp_path / "some", tmp_path, "is a directory, but not a data directory of etcd")
+    rejected(tmp_path / "some", tmp_path, "is a directory, but not an etcd data directory")
 
 
 def test_unreadable_directory(files: EtcdFiles, tmp_path: Path) -> None:
@@ -156,7 +156,7 @@ def test_unreadable_directory(files: EtcdFiles, tmp_path: Path) -> None:
 
 def test_database_without_its_wal_lacks_later_writes(files: EtcdFiles, tmp_path: Path) -> None:
     database = files.data_dir / "member" / "snap" / "db"
-    rejected(database, tmp_path, "has no checksum at its end.*name its data directory instead")
+    rejected(database, tmp_path, "has no trailing checksum.*pass its data directory instead")
     made = restore(settings(tmp_path / "new"), database, skip_hash_check=True)
     assert made.revision == files.dumps["snapshot"]["revision"]
 

@@ -53,7 +53,7 @@ class Import:
             raise WaitTimeoutError(f"{late}\n{self.text}") from late
 
     def wait_follows(self) -> None:
-        self.wait_for_output("Both sides are equal")
+        self.wait_for_output("Both sides are in sync")
 
     def wait_exit(self, timeout_s: float = 120.0) -> int:
         return self.process.wait(timeout_s)

@@ -117,7 +117,7 @@ def test_clients_that_still_write_are_noticed(
             number += 1
             source.put("a", str(number))
         assert running.wait_exit() == 6, running.text
-        assert "NOT COMPLETE: clients still write to the source" in running.text
+        assert "NOT COMPLETE: clients are still writing to the source" in running.text
     code, text = run_import(*sides, "--until-synced")
     assert code == 0, text
     assert content(target) == {b"a": (str(number).encode(), 0)}

@@ -132,7 +132,7 @@ def test_a_target_without_space(source: Client, target: Client, sides: tuple[str
         (("--from", "ftp://a"), "must start with http://"),
         (("--from", "127.0.0.1:1", "--from-password-file", "/nowhere"), "cannot read the password from /nowhere"),
         (("--from", "127.0.0.1:1", "--from-user", "ann"), "the password is missing"),
-        (("--from", "127.0.0.1:1", "--dest-prefix", "a", "--no-dest-prefix"), "exclude each other"),
+        (("--from", "127.0.0.1:1", "--dest-prefix", "a", "--no-dest-prefix"), "are mutually exclusive"),
         (("--from", "127.0.0.1:1", "--max-txn-ops", "1"), "--max-txn-ops"),
     ],
 )

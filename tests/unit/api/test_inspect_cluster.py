@@ -116,7 +116,7 @@ def test_the_console_shows_settings_that_differ(check: ClusterCheck, link: FakeL
     call = query(check)
     link.respond(response=report_of(OTHER, settings_of({"max-txn-ops": "500"})))
     texts = [each.text for each in response_of(call).findings]
-    assert any(text.startswith("The members differ in --max-txn-ops: the default on a; 500 on b.") for text in texts)
+    assert any(text.startswith("The members disagree on --max-txn-ops: the default on a; 500 on b.") for text in texts)
 
 
 def test_disconnected_peer_is_not_waited_for(check: ClusterCheck, link: FakeLink) -> None:

@@ -77,7 +77,7 @@ def test_as_text(failover: View) -> None:
         "m1      stopped  -            -      -        -   23        -       -    -  a1\n"
         "m2      running  leader       4    123      123    0    74 kB       -    -  b2\n"
         "m3      running  follower     4    120      118    5    74 kB  0.4 ms    -  c3\n"
-        "m2 leads in term 4, 2 of 3 members serve\n"
+        "m2 is the leader in term 4, 2 of 3 members serving\n"
     )
 
 
@@ -103,7 +103,7 @@ def test_on_a_terminal(width: int, ids: bool, failover: View) -> None:
     )
     assert lines[3][:3] == ["m3", "running", "follower"]
     assert "…" not in text
-    assert "m2 leads in term 4" in text
+    assert "m2 is the leader in term 4" in text
 
 
 def rendered(view: View, width: int, *log: str) -> str:
@@ -118,7 +118,7 @@ def rendered(view: View, width: int, *log: str) -> str:
 def test_no_leader(cluster: LocalCluster) -> None:
     view = view_of(cluster, page("m1", "pre-candidate"), "starting", "dead")
     assert (view.leader, [row.lag for row in view.rows]) == (None, [None, None, None])
-    assert table.as_text(view).endswith("no leader, 1 of 3 members serve\n")
+    assert table.as_text(view).endswith("no leader, 1 of 3 members serving\n")
     assert "no leader" in rendered(view, 80)
     alone = view_of(cluster, page("m1", "pre-candidate"), "paused", "dead")
     assert table.as_text(alone).endswith("waiting for a majority: 1 of 3 members running\n")
@@ -173,7 +173,7 @@ def test_change_log_of_a_failover(cluster: LocalCluster) -> None:
     assert log.record(before, "12:00:01", 0.5) == []
     assert log.record(between, "12:00:01", 1.0) == ["12:00:01  m1 is stopped", "12:00:01  no leader"]
     assert log.record(between, "12:00:02", 1.5) == []
-    assert log.record(after, "12:00:02", 2.1) == ["12:00:02  m2 leads in term 5, after 1.1 s without a leader"]
+    assert log.record(after, "12:00:02", 2.1) == ["12:00:02  m2 is the leader in term 5, after 1.1 s without a leader"]
     assert rendered(after, 80, *log.lines).endswith("after 1.1 s without a leader\n")
 
 
@@ -181,7 +181,7 @@ def test_change_log_of_an_election_between_two_polls(cluster: LocalCluster) -> N
     log = ChangeLog()
     log.record(view_of(cluster, page("m1", "leader"), page("m2"), page("m3")), "12:00:00", 0.0)
     moved = view_of(cluster, page("m1", term=5), page("m2", "leader", term=5), page("m3", term=5))
-    assert log.record(moved, "12:00:01", 0.5) == ["12:00:01  m2 leads in term 5"]
+    assert log.record(moved, "12:00:01", 0.5) == ["12:00:01  m2 is the leader in term 5"]
 
 
 def test_change_log_keeps_only_the_newest_lines(cluster: LocalCluster) -> None:

@@ -109,8 +109,8 @@ def test_fast_local_disk_has_no_findings(filesystem: str) -> None:
         (volume("overlay"), FAST, "overlay is a container's own layer"),
         (volume(options="rw,nobarrier"), FAST, "mounted with nobarrier: a power cut may"),
         (volume(options="rw,barrier=0"), FAST, "mounted with barrier=0: a power cut may"),
-        (volume(), FAST._replace(p50_s=0.000_009), "half of the fsyncs took less than 0.010 ms"),
-        (volume(), FAST._replace(p99_s=0.010), "p99 of fsync is 10.0 ms, but should be less than 10.0 ms"),
+        (volume(), FAST._replace(p50_s=0.000_009), "half the fsyncs took less than 0.010 ms"),
+        (volume(), FAST._replace(p99_s=0.010), "fsync p99 is 10.0 ms, but should be less than 10.0 ms"),
         (volume(), FAST._replace(max_s=1.0), "one fsync took 1.0 s, longer than the election timeout"),
     ],
 )
@@ -156,8 +156,8 @@ HERE = Url("http", "127.0.0.1", 2380)
 @pytest.mark.parametrize(
     ("p99_s", "advice"),
     [
-        (0.010, "The default timeouts still fit"),
-        (0.1, "The default timeouts still fit"),
+        (0.010, "The default timeouts are still adequate"),
+        (0.1, "The default timeouts are still adequate"),
         (0.101, "--heartbeat-interval=150 --election-timeout=1500"),
         (0.4, "--heartbeat-interval=400 --election-timeout=4000"),
     ],

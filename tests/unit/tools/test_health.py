@@ -18,7 +18,10 @@ from tests.support.health_views import NOW_S, down, healthy, only, view
 def test_a_healthy_cluster() -> None:
     whole = view(healthy(1), healthy(2), healthy(3))
     assert findings(whole, NOW_S, Caller()) == []
-    assert as_text(whole, []) == "The cluster is healthy. 3 of 3 members are up. n1 leads. 1 more may fail."
+    assert (
+        as_text(whole, [])
+        == "The cluster is healthy. 3 of 3 members are up. n1 is the leader. It can tolerate\n1 more failure."
+    )
     assert as_json(whole, [])["verdict"] == "healthy"
 
 
@@ -34,10 +37,10 @@ def test_a_healthy_cluster() -> None:
         (down(3, is_connected=True), "n3 is connected to its peers, but unreachable from here", ""),
         (down(3)._replace(error="TLS: certificate has expired"), "n3 accepts connections, but the request failed", ""),
         (healthy(3, isLearner=True), "n3 is a learner", "raftkv member promote 3"),
-        (healthy(3, leader=0), "n3 has no leader, but others have.", "raftkv doctor network http://10.0.0.1:2380"),
+        (healthy(3, leader=0), "n3 has no leader, but other members do.", "raftkv doctor network http://10.0.0.1:2380"),
         (healthy(3, raftAppliedIndex=100), "n3 is 8,900 log entries behind.", "raftkv status"),
-        (healthy(3, metrics="raftkv_disk_full 1.0\n"), "The disk of n3 is full", "df -h"),
-        (healthy(3, dbSizeInUse=850), "The store of n3 uses 85% of its quota.", "raftkv compact 70"),
+        (healthy(3, metrics="raftkv_disk_full 1.0\n"), "The disk on n3 is full", "df -h"),
+        (healthy(3, dbSizeInUse=850), "The store on n3 uses 85% of its quota.", "raftkv compact 70"),
         (
             healthy(3, page={"peers": [{"mean_rtt_s": 0.2}, {"mean_rtt_s": None}]}),
             "A round trip from n3",
@@ -50,7 +53,7 @@ def test_a_healthy_cluster() -> None:
         ),
         (
             healthy(3, metrics='raftkv_build_info{version="1.9.0"} 1.0\n'),
-            "n3 runs raftkv 1.9.0, and other members raftkv 1.10.0.",
+            "n3 runs raftkv 1.9.0, but other members run raftkv 1.10.0.",
             "",
         ),
     ],
@@ -88,7 +91,7 @@ def test_a_slow_disk() -> None:
 def test_without_a_majority_the_cluster_is_down() -> None:
     found = findings(view(healthy(1, leader=0), down(2), down(3), leader=0), NOW_S, Caller())
     assert [each.level for each in found] == [Level.DOWN, Level.ATTENTION, Level.ATTENTION]
-    assert found[0].text == "The quorum is lost: only 1 of 3 voting members can be reached, and 2 are needed."
+    assert found[0].text == "Quorum is lost: only 1 of 3 voting members can be reached, and 2 are needed."
     assert "Start n2 or n3 again" in found[0].remedy
 
 
@@ -98,7 +101,7 @@ def test_quorum_lost_by_member_add_advises_starting_the_new_member() -> None:
     added.info.name = ""
     found = findings(view(healthy(1, leader=0), added, leader=0), NOW_S, Caller())
     assert [each.level for each in found] == [Level.DOWN, Level.ATTENTION]
-    assert (found[0].remedy, found[0].command) == ("Start 2, as `raftkv member add` said.", "")
+    assert (found[0].remedy, found[0].command) == ("Start 2 with the settings that `raftkv member add` printed.", "")
     lost = findings(view(healthy(1, leader=0), added, down(3), leader=0), NOW_S, Caller())
     assert lost[0].remedy.startswith("Start n3 again, with its data.")
 
@@ -113,7 +116,7 @@ def test_expired_certificates_are_not_treated_as_lost_members() -> None:
 
 def test_members_that_do_not_reach_each_other() -> None:
     found = only(findings(view(healthy(1, leader=0), healthy(2, leader=0), leader=0), NOW_S, Caller()))
-    assert (found.level, found.text) == (Level.DOWN, "There is no leader, though enough members are up.")
+    assert (found.level, found.text) == (Level.DOWN, "There is no leader, although enough members are up.")
 
 
 @pytest.mark.parametrize(("active_peers", "leader"), [(1, 3), (0, 0)])
@@ -146,7 +149,7 @@ def test_the_member_whose_smaller_quota_blocks_writes_is_named() -> None:
     assert (blocked.level, blocked.member, blocked.command) == (Level.DOWN, "n2", "")
     assert blocked.text.startswith("n2 has a smaller quota than other members, 1,000 bytes, and has reached it")
     assert blocked.remedy.startswith("Restart n2 with --quota-backend-bytes=8000.")
-    assert differs.text.startswith("The members differ in --quota-backend-bytes: 1000 on n2; 8000 on n1, n3.")
+    assert differs.text.startswith("The members disagree on --quota-backend-bytes: 1000 on n2; 8000 on n1, n3.")
 
 
 JWT = "jwt,priv-key=FILE,pub-key=FILE,sign-method=RS256"
@@ -177,7 +180,7 @@ def test_only_settings_that_matter_are_compared(most, third, text) -> None:
 
 @pytest.mark.parametrize("member", [healthy(3, leader=0), healthy(3, metrics="raftkv_disk_full 1.0\n")])
 def test_member_that_cannot_acknowledge_writes_adds_no_fault_tolerance(member: MemberView) -> None:
-    assert "No other one may fail now." in as_json(view(healthy(1), healthy(2), member), [])["text"]
+    assert "It cannot tolerate another failure." in as_json(view(healthy(1), healthy(2), member), [])["text"]
 
 
 def test_advice_that_would_not_help_is_not_given() -> None:
@@ -186,7 +189,7 @@ def test_advice_that_would_not_help_is_not_given() -> None:
     replaced = view(healthy(1), healthy(2), alarms=(Alarm(9, "CORRUPT"),))
     assert only(findings(replaced, NOW_S, Caller())).command == "raftkv alarm disarm"
     unchecked = view(healthy(1), healthy(2), down(3), alarms=(Alarm(3, "NOSPACE"),))
-    assert findings(unchecked, NOW_S, Caller())[0].text.startswith("n3 has raised the alarm NOSPACE and does not")
+    assert findings(unchecked, NOW_S, Caller())[0].text.startswith("n3 has raised the NOSPACE alarm and is not")
     hangs = view(healthy(1), healthy(2), down(3)._replace(error="timed out"))
     assert only(findings(hangs, NOW_S, Caller())).command == "systemctl restart raftkv"
     lost = findings(view(healthy(1, leader=0), *map(down, (2, 3, 4, 5)), leader=0), NOW_S, Caller())
@@ -197,7 +200,7 @@ def test_advice_that_would_not_help_is_not_given() -> None:
 def test_a_failed_login_is_not_healthy() -> None:
     member = healthy(1)
     member = member._replace(report=member.report._replace(login_error="timed out"))
-    assert only(findings(view(member), NOW_S, Caller())).text.endswith("the login there failed: timed out.")
+    assert only(findings(view(member), NOW_S, Caller())).text.endswith("logging in to it failed: timed out.")
 
 
 def test_a_corrupt_member_without_peers_is_restored_from_a_backup() -> None:

@@ -318,7 +318,7 @@ async def _closed_half_way(peer: Peer, ours: Path) -> Rebuilt:
     [
         (
             _from_another_url,
-            r"no other member of the cluster has the peer URL http://localhost:\d+. Give one of these: m2=",
+            r"no other member of the cluster has the peer URL http://localhost:\d+. Use one of these: m2=",
         ),
         (_from_closed_port, "no member responds at http"),
         (_after_removal, "was removed from the cluster. Remove this member from the cluster and add it again"),

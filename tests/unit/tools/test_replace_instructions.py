@@ -72,7 +72,7 @@ def test_members_that_disagree() -> None:
     command, notes = printed(healthy(2, settings=by_revision), healthy(1, settings=hourly))  # n1 leads
     assert command.split()[-2:] == ["--auto-compaction-retention=1h", "--audit-log=FILE"]
     assert "revision" not in command
-    assert "The members differ in --auto-compaction-retention, --auto-compaction-mode." in notes
+    assert "The members disagree on --auto-compaction-retention, --auto-compaction-mode." in notes
     assert "Replace each FILE" in notes
     command, _ = printed(healthy(1, settings={}), *(healthy(each, settings={"max-txn-ops": "9"}) for each in (2, 3)))
     assert command.endswith("--max-txn-ops=9")

@@ -265,7 +265,7 @@ def test_a_name_that_is_not_in_the_cluster(directory: Path, snapshot: Path) -> N
 def test_without_a_checksum(directory: Path, snapshot: Path) -> None:
     """CT-22: a plain copy needs --skip-hash-check; the data file of a stopped member is one."""
     plain = directory / "source" / "member" / "snap" / "data.mdb"
-    with pytest.raises(StartError, match=r"has no checksum at its end.*add --skip-hash-check"):
+    with pytest.raises(StartError, match=r"has no trailing checksum.*add --skip-hash-check"):
         restore(config(directory / "m1"), plain)
     assert not (directory / "m1").exists()
     restore(config(directory / "m1"), plain, skip_hash_check=True)

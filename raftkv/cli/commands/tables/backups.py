@@ -28,7 +28,7 @@ def _lenient_timeout(text: str) -> float:
 def _positive_duration(text: str) -> float:
     seconds = parse_seconds(text)
     if not seconds:
-        raise ValueError("it must be longer than 0")
+        raise ValueError("it must be greater than 0")
     return seconds
 
 
@@ -196,7 +196,7 @@ BACKUP: Final = Group(
             """It starts with a snapshot, writes a member's Raft log to TARGET every second, and takes a new snapshot
 every day. If the member or TARGET fails, it switches to another member or retries.
 
-With authentication enabled it needs the user root. Put the password in ETCDCTL_PASSWORD or in a file: on the command
+With authentication enabled it needs the root user. Put the password in ETCDCTL_PASSWORD or in a file: on the command
 line, every user of this machine could read it.""",
             *CONNECTION_FLAGS,
             Flag("user", "user to log in as", TEXT, metavar="NAME"),
@@ -249,7 +249,7 @@ file, with `raftkv snapshot restore`.""",
             *RESTORE_FLAGS,
         ),
     ),
-    "The backup is at most seconds old. Its TARGET is a directory or s3://BUCKET/PREFIX. For S3, set "
+    "The backup lags by seconds at most. Its TARGET is a directory or s3://BUCKET/PREFIX. For S3, set "
     "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, and AWS_ENDPOINT_URL for a provider other than Amazon. "
     "See docs/operations/s3.md for roles and other settings.",
     (

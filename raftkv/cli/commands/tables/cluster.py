@@ -26,7 +26,7 @@ MEMBER: Final = Group(
         Command(
             "add",
             "NAME",
-            "Add a member, before it is started",
+            "Add a member before starting it",
             "members:add",
             (_PEER_URLS, Flag("learner", "add it as a learner, which does not vote until it is promoted")),
             "It prints the settings that the new member must be started with.",
@@ -57,7 +57,7 @@ MEMBER: Final = Group(
                 Flag("wait", "how long to wait for it (1h)", DURATION, default=3600.0),
                 Flag("yes", "replace a running member without confirmation", short="y"),
             ),
-            "LOST is the name or the id of the member. It is removed, and the new one is added as a learner. The "
+            "LOST is the name or the id of the member. It is removed, and the new one was added as a learner. The "
             "command prints how to start it, waits until it has caught up, and promotes it. If it is interrupted, run "
             "it again to resume. It rejects a replacement that would lose quorum.",
             ("raftkv member replace n3 http://10.0.0.4:2380",),
@@ -122,7 +122,7 @@ MOVE_LEADER: Final = Command(
     "ID",
     "Transfer leadership to another member",
     "maintenance:move_leader",
-    details="--endpoints must name the leader.",
+    details="--endpoints must include the leader.",
     formats=WITHOUT_FIELDS,
     takes=_ID,
 )
@@ -186,8 +186,8 @@ IMPORT: Final = Command(
     ),
     "It copies all keys with their leases, then every change, until you press Enter or run the same command with "
     "--until-synced. Then it compares both clusters and prints the next steps. Ctrl-C stops it. "
-    "Exit codes: 0 complete, 1 failed, 6 clients still write to the source, 7 the clusters differ, 8 another import "
-    "has taken over, 130 stopped. After any code but 0, run it again to resume.",
+    "Exit codes: 0 complete, 1 failed, 6 clients are still writing to the source, 7 the clusters differ, 8 another "
+    "import has taken over, 130 stopped. After any code but 0, run it again to resume.",
     ("raftkv import --from http://10.0.0.1:2379 --endpoints 10.0.1.1:2379",),
     SIMPLE_ONLY,
 )

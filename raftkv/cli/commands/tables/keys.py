@@ -59,7 +59,7 @@ PUT: Final = Command(
         Flag("ignore-value", "keep the value, and change only the lease"),
         Flag("ignore-lease", "keep the lease, and change only the value"),
     ),
-    "If VALUE is omitted, it is read from stdin. If KEY or VALUE starts with a dash, write -- before it.",
+    "If VALUE is omitted, it is read from stdin. If KEY or VALUE starts with a dash, put -- before it.",
     ("raftkv put greeting hello", "raftkv put config < config.yaml", "raftkv put -- -key- -value-"),
     takes=("key", ""),
 )
@@ -214,7 +214,7 @@ LOCK: Final = Command(
     "locks:lock",
     (Flag("ttl", f"seconds until the lock is released if this process dies ({LOCK_TTL_S})", NUMBER, "", LOCK_TTL_S),),
     "The command finds the lock's key in ETCD_LOCK_KEY. ETCD_LOCK_REV is a fencing token: it increases with each "
-    "holder, so a service can reject a holder that lost the lock. If the command has flags, write -- before it.",
+    "holder, so a service can reject a holder that lost the lock. If the command has flags, put -- before it.",
     ("raftkv lock backup -- tar -czf backup.tgz data",),
 )
 ELECT: Final = Command(

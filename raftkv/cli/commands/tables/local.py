@@ -125,7 +125,7 @@ DOCTOR: Final = Group(
 - the file system is local and persistent, and
 - no cache appears to ignore fsync. Only a real power cut can prove this.
 
-Name the directory that will hold the data, or the WAL if it has its own disk, and run the command as the member's user.
+Use the directory that will hold the data, or the WAL if it has its own disk, and run the command as the member's user.
 A member that is running on the same disk skews the result and is slowed down. The check uses 32 MiB in a temporary
 directory raftkv-doctor-*, which is removed afterwards, also on Ctrl-C.""",
             is_admin=True,
@@ -136,7 +136,7 @@ directory raftkv-doctor-*, which is removed afterwards, also on Ctrl-C.""",
             "Measure round-trip times to other members",
             "doctor:network",
             (_DURATION, OUTPUT, *TLS_FLAGS),
-            """It measures one ENDPOINT after the other with GET /version, which raftkv and etcd serve on both client
+            """It measures each ENDPOINT in turn with GET /version, which raftkv and etcd serve on both client
 and peer URLs. An ENDPOINT without a scheme uses http, or https if a TLS flag is set.
 
 The network is suitable if the p99 round-trip time is less than 10 ms, which the default timeouts assume.""",

@@ -22,7 +22,7 @@ AUTH: Final = Group(
             "",
             "Require clients to authenticate",
             "users:enable",
-            details="The user root must exist. It is granted the root role if necessary.",
+            details="The root user must exist. It is granted the root role if necessary.",
             examples=("raftkv user add root:secret", "raftkv auth enable"),
         ),
         Command("disable", "", "Allow clients without authentication", "users:disable"),

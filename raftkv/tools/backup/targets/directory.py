@@ -32,9 +32,9 @@ class DirectoryTarget:
         self._written: Final[set[Path]] = set()
         """Directories that were written to. It is an error if one of them disappears."""
         if not location:  # Path would treat it as the current directory
-            raise BackupError("the name of the target is empty", "Name a directory, or s3://BUCKET/PREFIX")
+            raise BackupError("the name of the target is empty", "Specify a directory, or s3://BUCKET/PREFIX")
         if "://" in location:
-            raise BackupError(f"{location} is not a target", "Name a directory, or s3://BUCKET/PREFIX")
+            raise BackupError(f"{location} is not a target", "Specify a directory, or s3://BUCKET/PREFIX")
         if not is_directory(self._root):
             raise BackupError(f"{location} is not a directory", f"Create it first: mkdir {location}")
 
@@ -49,7 +49,7 @@ class DirectoryTarget:
                 fcntl.flock(self._lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 raise BackupError(
-                    f"another backup service writes to {self._root}", "Stop it, or give this one another directory"
+                    f"another backup service is writing to {self._root}", "Stop it, or give this one another directory"
                 ) from None
             # Nothing else writes here now, so these are left over from a process that was killed.
             for part in self._root.glob(f"*/*{_PART}"):

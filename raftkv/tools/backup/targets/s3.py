@@ -51,13 +51,13 @@ class S3Target:
         location = location.rstrip("\r\n")
         match = _LOCATION.fullmatch(location)
         if match is None:
-            raise BackupError(f"{location!r} does not name a bucket", "Write s3://BUCKET/PREFIX")
+            raise BackupError(f"{location!r} does not name a bucket", "Use s3://BUCKET/PREFIX")
         settings = read_settings(environ)
         try:
             import obstore
             from obstore.store import S3Store
         except ImportError as why:
-            raise BackupError("S3 needs the library obstore", "Install it with: pip install obstore") from why
+            raise BackupError("S3 needs the obstore library", "Install it with: pip install obstore") from why
         self._secrets: Final = settings.secrets
         self._location: Final = location.rstrip("/")
         self._library: Final[Any] = obstore

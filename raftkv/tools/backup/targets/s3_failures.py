@@ -8,7 +8,7 @@ from html import unescape
 from typing import Final, NamedTuple
 
 _TRANSIENT_STATUSES: Final = (408, 429, 500, 502, 503, 504)
-_REGION: Final = "Set AWS_REGION to the region of the bucket"
+_REGION: Final = "Set AWS_REGION to the bucket's region"
 _HINTS: Final[Mapping[str, str]] = {
     "AccessDenied": "The credentials need permission to list, read, write and delete there",
     "AuthorizationHeaderMalformed": _REGION,
@@ -16,7 +16,7 @@ _HINTS: Final[Mapping[str, str]] = {
     "IllegalLocationConstraintException": _REGION,
     "InvalidAccessKeyId": "Check AWS_ACCESS_KEY_ID, and AWS_ENDPOINT_URL if the server is not Amazon's",
     "NoSuchBucket": "Create the bucket, or check its name and AWS_ENDPOINT_URL",
-    "RequestTimeTooSkewed": "Correct the clock of this machine",
+    "RequestTimeTooSkewed": "Correct this machine's clock",
     "SignatureDoesNotMatch": "Check AWS_SECRET_ACCESS_KEY",
 }
 _MAX_TEXT_CHARS: Final = 300

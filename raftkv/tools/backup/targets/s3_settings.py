@@ -113,7 +113,7 @@ def _region(given: Mapping[str, str]) -> str:
     if name is None:
         return "us-east-1"
     if not re.fullmatch(r"[\w.:-]+", given[name], re.ASCII):
-        raise BackupError(f"{name} is not the name of a region", f"Write for example {name}=eu-central-1")
+        raise BackupError(f"{name} is not a region name", f"For example: {name}=eu-central-1")
     return given[name]
 
 
@@ -124,7 +124,7 @@ def _url(given: Mapping[str, str], names: tuple[str, ...]) -> str:
         return ""
     if not _is_url(given[name]):
         why = "" if "://" in given[name] else ": it does not begin with https:// or http://"
-        raise BackupError(f"{name} is not a URL{why}", f"Write {name}=https://HOST or https://HOST:PORT")
+        raise BackupError(f"{name} is not a URL{why}", f"Use {name}=https://HOST or https://HOST:PORT")
     return given[name].rstrip("/")
 
 

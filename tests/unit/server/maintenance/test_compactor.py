@@ -93,19 +93,19 @@ def test_repeated_wake_does_not_duplicate_work(harness: Harness) -> None:
 def test_callbacks_run_when_compaction_finishes(harness: Harness) -> None:
     """CMP-06."""
     called: list[str] = []
-    harness.compactor.when_finished(lambda: called.append("at once"))
-    assert called == ["at once"]
+    harness.compactor.when_finished(lambda: called.append("immediately"))
+    assert called == ["immediately"]
     harness.steps_left = 2
     harness.compactor.when_finished(lambda: called.append("a"))
     harness.compactor.when_finished(lambda: called.append("b"))
     harness.loop.run()
-    assert called == ["at once"]
+    assert called == ["immediately"]
     harness.loop.advance(PAUSE_S)
-    assert called == ["at once", "a", "b"]
+    assert called == ["immediately", "a", "b"]
     harness.steps_left = 1
     harness.compactor.wake()
     harness.loop.run()
-    assert called == ["at once", "a", "b"], "each once"
+    assert called == ["immediately", "a", "b"], "each once"
 
 
 def test_callback_may_wait_for_next_compaction(harness: Harness) -> None:

@@ -333,7 +333,7 @@ def test_unusable_key_files_are_rejected(keys: Keys, tmp_path: Path) -> None:
     assert "private key without" in _load_error("RS256", priv_key=keys.public("rsa")).hint
     locked = keys.private("rsa", passphrase=b"secret")
     assert "without a passphrase" in _load_error("RS256", priv_key=locked).hint
-    corrupt = keys.write("damaged.crt", b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
+    corrupt = keys.write("corrupt.crt", b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
     assert "cannot be used: " in _load_error("RS256", pub_key=corrupt).text
     assert _load_error("HS256", priv_key=empty).text.endswith("is empty")
     assert _load_error("HS256", priv_key=missing).text.endswith("cannot be read: No such file or directory")

@@ -26,6 +26,9 @@ export function show(element, ...children) {
 export const h = (tag, attributes, ...children) => fill(document.createElement(tag), attributes, children);
 export const svg = (tag, attributes, ...children) => fill(document.createElementNS(SVG, tag), attributes, children);
 
+// Splits text into children, with each `span in backticks` as a code element. An unpaired backtick stays as it is.
+export const withCode = (text) => (text ?? "").split(/`([^`]+)`/).map((part, at) => (at % 2 ? h("code", null, part) : part));
+
 // A proportion, drawn as a bar behind a number. `share`: 0 to 1.
 export function bar(share, label, kind = "") {
   const inner = h("span", { class: "bar-part" });

@@ -2,7 +2,7 @@
 
 import { chart } from "./chart.js";
 import { metric, follow, state, total } from "./cluster.js";
-import { bar, h, show } from "./dom.js";
+import { bar, h, show, withCode } from "./dom.js";
 import { counted, duration, hex, milliseconds, rate, size, integer } from "./text.js";
 
 const STATES = {
@@ -75,7 +75,7 @@ function fact(number, name, link) {
 
 function findings(found) {
   return found.length > 0 && h("ul", { class: "findings" }, found.map((each) =>
-    h("li", { class: each.level }, h("strong", null, each.text), " ", each.remedy,
+    h("li", { class: each.level }, h("strong", null, withCode(each.text)), " ", withCode(each.remedy),
       each.command && h("div", { class: "command" },
         each.is_there ? `Run on the host of ${each.member}: ` : "Run: ", h("code", null, each.command), copyButton(each.command)))));
 }

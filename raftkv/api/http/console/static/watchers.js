@@ -12,7 +12,7 @@ function what(watcher) {
   const key = decode(watcher.key);
   const end = decode(watcher.range_end);
   if (!end) return visible(key);
-  if (end === "\0") return key === "" || key === "\0" ? "everything" : `${visible(key)} and all after it`;
+  if (end === "\0") return key === "" || key === "\0" ? "everything" : `${visible(key)} and all keys after it`;
   return end === afterPrefix(key) ? `${visible(key)}*` : `${visible(key)} to ${visible(end)}`;
 }
 
