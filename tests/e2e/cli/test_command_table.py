@@ -52,7 +52,8 @@ def test_command_is_implemented_and_documented(path, help_of):
 def test_overview_lists_every_command_under_a_heading(argv, help_of):
     text = help_of(*argv.split())
     assert all(f"\n{heading}:\n" in text for heading in RAFTKV.sections)
-    assert all(text.count(f"\n  {each.name} ") == 1 and each.summary in text for each in RAFTKV.listed)
+    unwrapped = " ".join(text.split())
+    assert all(text.count(f"\n  {each.name} ") == 1 and each.summary in unwrapped for each in RAFTKV.listed)
 
 
 @pytest.mark.parametrize("group", GROUPS, ids=lambda group: group.name)

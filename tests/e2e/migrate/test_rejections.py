@@ -171,7 +171,7 @@ def test_permissions_and_passwords(
     assert "authentication failed" in text
     code, text = run_import(*flags, "--from-user", "bob:bob-secret", "--prefix=jobs/")
     assert code == 1
-    assert "the source denies access" in text
+    assert "the source denied access" in text
     assert "--from-user must be allowed to read all keys that begin with jobs/\n" in text
     assert content(target) == {}
 
@@ -187,7 +187,7 @@ def test_permissions_and_passwords(
     back = ("--from", source.endpoints[0], "--endpoints", secured.endpoint, "--until-synced", "--prefix=jobs/")
     code, text = run_import(*back, "--user", "bob", "--password-file", str(file), "--dest-prefix=new/")
     assert code == 1
-    assert "the target denies access" in text
+    assert "the target denied access" in text
     file.write_text("ann-secret")
     code, text = run_import(*back, "--user=ann", "--password-file", str(file), "--dest-prefix=jobs/new/")
     assert code == 0, text
