@@ -172,7 +172,7 @@ def test_permissions_and_passwords(
     code, text = run_import(*flags, "--from-user", "bob:bob-secret", "--prefix=jobs/")
     assert code == 1
     assert "the source denied access" in text
-    assert "--from-user must be allowed to read all keys that begin with jobs/\n" in text
+    assert "--from-user account must be allowed to read all keys that begin with jobs/\n" in text
     assert content(target) == {}
 
     environ = {"RAFTKV_FROM_PASSWORD": "ann-secret"}
