@@ -63,7 +63,7 @@ def test_versions(names):
 )
 def test_help_fits_the_name(names, command, has, lacks):
     output = names.output(command)
-    assert has in output
+    assert " ".join(has.split()) in " ".join(output.split())  # help wraps at the terminal width
     assert lacks not in output
 
 
