@@ -1,6 +1,6 @@
 """The one protocol for work that takes too long for a single iteration of the event loop.
 
-Such work is a generator. It yields after every few milliseconds, and returns its result. `server/scheduler.py` runs it
+Such work is a generator. It yields after every few milliseconds, and returns its result. `scheduler.py` runs it
 between other work; code without an event loop uses `run_to_end`.
 
 Anything may be written between two steps, and the backend's shared transaction may end. So only work on a pinned

@@ -26,6 +26,8 @@ COMPILED = (
     "raftkv/api/admission.py",
     "raftkv/api/grpc/kv.py",
     "raftkv/api/txn_check.py",
+    "raftkv/api/write_window.py",
+    "raftkv/scheduler.py",
     "raftkv/state/apply/applier.py",
     "raftkv/state/apply/batch.py",
     "raftkv/state/apply/growth.py",

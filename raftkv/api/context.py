@@ -9,6 +9,7 @@ from raftkv.api import errors
 from raftkv.api.errors import reject, status_of
 from raftkv.api.registry_counts import RegistryCounts
 from raftkv.api.traffic import Traffic
+from raftkv.api.write_window import WriteWindows
 from raftkv.pb.splice import varint
 from raftkv.rpc.codes import Code
 from raftkv.server.maintenance.list_budget import LARGE_BYTES
@@ -97,7 +98,7 @@ class ApiContext:
         self._backend = backend
         self._store = store
         self._lessor = lessor
-        self._propose = propose
+        self._propose = WriteWindows(propose).propose
         self._linearizable = linearizable
         self._space = space
         self._store_space = store_space
@@ -119,7 +120,9 @@ class ApiContext:
 
     # --- writes -------------------------------------------------------------------------------------------------------
 
-    def propose(self, call: Call, kind: int, message: bytes, finish: Finish[Call] | None = None) -> None:
+    def propose(
+        self, call: Call, kind: int, message: bytes, finish: Finish[Call] | None = None, operations: int = 1
+    ) -> None:
         """Propose the request. `finish(call, result)` responds, by default with header and body.
 
         With authentication enabled, the caller's identity is proposed too, and permissions are checked at apply time.
@@ -132,9 +135,9 @@ class ApiContext:
         if size > self._max_message_bytes:
             reject(call, errors.REQUEST_TOO_LARGE)
             return
-        self._propose(kind, message, finish or self.finish, call)
+        self._propose(kind, message, finish or self.finish, call, operations)
 
-    def propose_deletion(self, call: Call, kind: int, message: bytes) -> None:
+    def propose_deletion(self, call: Call, kind: int, message: bytes, operations: int = 1) -> None:
         """Propose a request that may delete many keys. It is rejected if there is not enough disk space for that.
 
         So permissions are checked here too: the alarm blocks everyone's writes, and a member with less space stalls
@@ -142,7 +145,7 @@ class ApiContext:
         nothing until it is up to date.
         """
 
-        deletion = call, kind, message
+        deletion = call, kind, message, operations
         if self.auth.enabled:
 
             def check(identity: Identity) -> None:
@@ -155,10 +158,10 @@ class ApiContext:
                 return
         self._propose_with_space(deletion)
 
-    def _propose_with_space(self, deletion: tuple[Call, int, bytes]) -> None:
-        call, kind, message = deletion
+    def _propose_with_space(self, deletion: tuple[Call, int, bytes, int]) -> None:
+        call, kind, message, operations = deletion
         if self._store_space.fits_request(kind, message):
-            self.propose(call, kind, message)
+            self.propose(call, kind, message, operations=operations)
         else:
             self.reject_no_space(call)
 

@@ -9,6 +9,7 @@ if TYPE_CHECKING:
 
     from raftkv.rpc.codes import Code
     from raftkv.rpc.service import Call, Method, Release, StreamReceiver
+    from raftkv.scheduler import Flow
 
 
 class ForwardedCall:
@@ -30,6 +31,10 @@ class ForwardedCall:
     @property
     def method(self) -> Method:
         return self._call.method
+
+    @property
+    def flow(self) -> Flow | None:
+        return self._call.flow
 
     @property
     def peer(self) -> str:

@@ -30,9 +30,10 @@ from raftkv.config.urls import is_wildcard
 from raftkv.errors import StartError
 from raftkv.observability.metrics import bounds
 from raftkv.rpc.limits import DEFAULT_LIMITS, Limits
-from raftkv.rpc.listener import BACKLOG, Listener, Scheduler
+from raftkv.rpc.listener import BACKLOG, Listener
 from raftkv.rpc.service import build_routes
 from raftkv.rpc.stats import Stats
+from raftkv.scheduler import Scheduler
 from raftkv.server.transport.link import PEER_LIMITS
 from raftkv.system.remedies import remedy_for
 
@@ -228,7 +229,7 @@ class Serving:
         tls: MemberTls,
         scheduler: Scheduler | None = None,
     ) -> None:
-        """`scheduler`: runs the member's long work. Connections with a lot to send share its time slices."""
+        """`scheduler`: shares the event loop between client connections. Peers never wait for it."""
         self._loop = loop
         self._scheduler = scheduler
         self._config = config
@@ -283,7 +284,7 @@ class Serving:
         self, purpose: Purpose, routes: Routes, handler: HttpHandler | None, limits: Limits | None = None
     ) -> None:
         stats = self.stats if purpose is not Purpose.PEER else self.peer_stats
-        scheduler = self._scheduler if purpose is Purpose.CLIENT else None
+        scheduler = None if purpose is Purpose.PEER else self._scheduler
         listener = Listener(self._loop, routes, handler, limits or self._limits, stats, scheduler)
         self._servers.append(listener)
         for bound in self._bound_urls:

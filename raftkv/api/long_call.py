@@ -12,12 +12,12 @@ from raftkv.storage.backend import BackendError, SchemaError
 
 if TYPE_CHECKING:
     from raftkv.rpc.service import Call
-    from raftkv.server.scheduler import Job, Scheduler
+    from raftkv.scheduler import Job, Scheduler
 
 
 def start_unary(scheduler: Scheduler, call: Call, job: Job) -> None:
     """Run the first step now, and the others for as long as the client waits. `job` sends the response."""
-    task = scheduler.start(rejecting(call, job))
+    task = scheduler.start(rejecting(call, job), call.flow)
     if not task.is_done:
         call.when_closed(task.cancel)
 

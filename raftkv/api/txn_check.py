@@ -18,6 +18,10 @@ from raftkv.state.apply.txn import needs_value
 
 _Range = rpc_pb2.RangeRequest
 
+TOTAL_OPS_FACTOR: Final = 32
+"""A transaction, with all that are nested in it, has at most this many times --max-txn-ops compares and operations.
+Every member walks all of them several times without yielding, and etcd's own limit allows millions."""
+
 
 def check_range(request: rpc_pb2.RangeRequest) -> Status | None:
     """A Range needs a key, and a sort order and target that exist."""
@@ -48,7 +52,21 @@ def check_delete_range(request: rpc_pb2.DeleteRangeRequest) -> Status | None:
 
 
 def check_txn(txn: rpc_pb2.TxnRequest, max_ops: int) -> Status | None:
-    return TxnSummary(txn, max_ops).error
+    return check_txn_size(txn, txn.ByteSize(), max_ops) or TxnSummary(txn, max_ops).error
+
+
+def check_txn_size(txn: rpc_pb2.TxnRequest, size_bytes: int, max_ops: int) -> Status | None:
+    """Call this before anything else walks the transaction: it takes bounded time, whatever the size."""
+    left = TOTAL_OPS_FACTOR * max_ops
+    unvisited = [txn] if size_bytes > 2 * left else []  # a compare or an operation takes two bytes or more
+    while unvisited:
+        each = unvisited.pop()
+        left -= len(each.compare) + len(each.success) + len(each.failure)
+        if left < 0:
+            return errors.TOO_MANY_OPS
+        for branch in (each.success, each.failure):
+            unvisited += [op.request_txn for op in branch if op.HasField("request_txn")]
+    return None
 
 
 class TxnSummary:
@@ -56,11 +74,13 @@ class TxnSummary:
 
     `max_ops` limits each branch and the compares. If there is an `error`, the other attributes are incomplete."""
 
-    __slots__ = ("_writes", "deletes_interval", "error", "scans")
+    __slots__ = ("_writes", "deletes_interval", "error", "operations", "scans")
 
     def __init__(self, txn: rpc_pb2.TxnRequest, max_ops: int) -> None:
         self._writes = 0
         """Puts, deletes and nested transactions."""
+        self.operations = 0
+        """The largest of compares and branches, summed over the nested transactions."""
         self.deletes_interval = False
         self.scans = False
         """It may read far more than its own size: an interval, or values to compare."""
@@ -77,6 +97,7 @@ class TxnSummary:
         count = max(len(compares), len(success), len(failure))
         if count > max_ops:
             return errors.TOO_MANY_OPS
+        self.operations += count
         for compare in compares:
             if not compare.key:
                 return errors.EMPTY_KEY

@@ -11,6 +11,8 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol, TypeAlias
 
+from raftkv.scheduler import Flow
+
 Headers: TypeAlias = Sequence[tuple[str, str]]
 Respond: TypeAlias = Callable[[int, Headers, bytes], None]
 
@@ -50,6 +52,7 @@ class HttpExchange:
         "_sink",
         "body",
         "cancelled",
+        "flow",
         "headers",
         "is_tls",
         "method",
@@ -75,7 +78,10 @@ class HttpExchange:
         sink: ResponseSink | None = None,
         wants_socket: bool = False,
         is_tls: bool = False,
+        flow: Flow | None = None,
     ) -> None:
+        self.flow = flow
+        """See `Call.flow`."""
         self.method = method
         self.target = target
         """As sent."""

@@ -27,6 +27,7 @@ from raftkv.rpc.limits import DEFAULT_LIMITS, Limits
 from raftkv.rpc.service import Routes
 from raftkv.rpc.stats import Stats
 from raftkv.rpc.tls.names import ALPN_HTTP2, common_name_in
+from raftkv.scheduler import Flow, Scheduler
 from raftkv.steps import Steps
 
 if TYPE_CHECKING:
@@ -54,6 +55,10 @@ class _Connection(Protocol):
     def is_interrupted(self) -> bool:
         """The client may still be sending when `finished`."""
 
+    @property
+    def has_backlog(self) -> bool:
+        """It has stopped before the end of its input, and continues when `receive_data` is called without data."""
+
     def receive_data(self, data: bytes, now: float) -> None: ...
     def take_parts(self) -> list[bytes | memoryview]: ...
     def connection_lost(self) -> None: ...
@@ -61,12 +66,6 @@ class _Connection(Protocol):
     def drain(self, now: float) -> None: ...
     def pause(self) -> None: ...
     def resume(self) -> None: ...
-
-
-class Scheduler(Protocol):
-    """Runs long tasks step by step, one step per loop iteration, so that urgent work goes first."""
-
-    def add(self, steps: Steps[None]) -> None: ...
 
 
 class Listener:
@@ -81,7 +80,7 @@ class Listener:
         stats: Stats | None = None,
         scheduler: Scheduler | None = None,
     ) -> None:
-        """With a `scheduler`, connections with much to send share it fairly. Without one, they send independently."""
+        """With a `scheduler`, connections take turns to receive and to send. Without one, nothing is deferred."""
         self._loop: Final = loop
         self.scheduler: Final = scheduler
         self.limits: Final = limits
@@ -253,12 +252,15 @@ class _ServerProtocol(asyncio.Protocol):
         "_connection",
         "_context",
         "_first",
+        "_flow",
         "_flush_due",
         "_in_flight",
+        "_is_paused",
         "_is_scheduled",
         "_listener",
         "_loop",
         "_transport",
+        "_unread",
     )
 
     def __init__(self, listener: Listener, loop: asyncio.AbstractEventLoop, context: ServerContext) -> None:
@@ -273,6 +275,10 @@ class _ServerProtocol(asyncio.Protocol):
         self._accepted_at = loop.time()
         self._flush_due = False
         self._is_scheduled = False
+        self._flow = None if listener.scheduler is None else Flow(listener.scheduler)
+        self._unread: deque[bytes] = deque()
+        """Input that waits for the flow's turn. Reading pauses at the second item."""
+        self._is_paused = False
         self._in_flight = _NONE_IN_FLIGHT
         """The part of the connection's output that counts towards a budget."""
 
@@ -294,13 +300,21 @@ class _ServerProtocol(asyncio.Protocol):
             if connection is None:
                 return
             self._first = b""
-        connection.receive_data(data, self._loop.time())
+        if self._flow is None:
+            connection.receive_data(data, self._loop.time())
+            return
+        self._unread.append(data)
+        self._flow.receive(self._receive)
+        if len(self._unread) > 1 and not self._is_paused and not self._transport.is_closing():
+            self._is_paused = True
+            self._transport.pause_reading()
 
     def eof_received(self) -> None:
         """The transport closes itself: half-closed connections are not supported."""
 
     def connection_lost(self, exc: Exception | None) -> None:
         connection, self._connection = self._connection, None
+        self._unread.clear()
         if connection is not None:
             connection.connection_lost()
         self._listener.on_gone(self)
@@ -336,6 +350,19 @@ class _ServerProtocol(asyncio.Protocol):
 
     # --- internal
 
+    def _receive(self) -> None:
+        """Give input to the connection until the flow has used up its share."""
+        flow, unread = self._flow, self._unread
+        assert flow is not None, "only a flow defers input"
+        while (connection := self._connection) is not None and (connection.has_backlog or unread):
+            connection.receive_data(b"" if connection.has_backlog else unread.popleft(), self._loop.time())
+            if (connection.has_backlog or unread) and flow.is_exhausted():
+                flow.receive(self._receive)
+                return
+        if self._is_paused and not self._transport.is_closing():
+            self._is_paused = False
+            self._transport.resume_reading()
+
     def _choose(self, first: bytes) -> _Connection | None:
         """The connection object for the protocol that ALPN negotiated or, in plain text, that the first bytes show.
         None while they could be either."""
@@ -357,12 +384,20 @@ class _ServerProtocol(asyncio.Protocol):
         now = self._loop.time()
         if is_http2:
             request_step = None if self._listener.scheduler is None else self._request_step
-            connection = ServerConnection(context, peer, is_tls, common_name, self._wake, now, request_step)
+            connection = ServerConnection(context, peer, is_tls, common_name, self._wake, now, request_step, self._flow)
             self._in_flight = connection.outbox.in_flight
             self._connection = connection
         else:
             self._connection = Http1Connection(
-                context.http_handler, context.limits, context.stats, peer, is_tls, common_name, self._wake, now
+                context.http_handler,
+                context.limits,
+                context.stats,
+                peer,
+                is_tls,
+                common_name,
+                self._wake,
+                now,
+                self._flow,
             )
         return self._connection
 
@@ -376,7 +411,7 @@ class _ServerProtocol(asyncio.Protocol):
         assert self._listener.scheduler is not None, "steps are only requested with a scheduler"
         if not self._is_scheduled:
             self._is_scheduled = True
-            self._listener.scheduler.add(self._send_in_steps())
+            self._listener.scheduler.add(self._send_in_steps(), self._flow)
 
     def _send_in_steps(self) -> Steps[None]:
         """Each step sends more of what the connection has queued."""
@@ -400,6 +435,8 @@ class _ServerProtocol(asyncio.Protocol):
             self._transport.writelines(parts)
             if self._in_flight.size_bytes:  # the transport may write only at the end of this loop iteration
                 self._loop.call_soon(self._settle_in_flight)
+        if connection.has_backlog and self._flow is not None:  # a response has unblocked pipelined requests
+            self._flow.receive(self._receive)
         self._close_if_finished()
 
     def _settle_in_flight(self) -> None:
@@ -443,6 +480,10 @@ class _LingeringClose:
 
     @property
     def is_interrupted(self) -> bool:
+        return False
+
+    @property
+    def has_backlog(self) -> bool:
         return False
 
     def receive_data(self, data: bytes, now: float) -> None:

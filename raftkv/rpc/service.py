@@ -11,6 +11,7 @@ from enum import Enum
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 from raftkv.rpc.codes import Code
+from raftkv.scheduler import Flow
 
 TEXT_DEADLINE: Final = "context deadline exceeded"
 TEXT_CANCELLED: Final = "context canceled"
@@ -49,6 +50,10 @@ class Call(Protocol):
     @property
     def tls_common_name(self) -> str | None:
         """Common name of the verified client certificate; None in plain text or without one."""
+
+    @property
+    def flow(self) -> Flow | None:
+        """The connection's share of the event loop. None if its work is never deferred, as that of a peer."""
 
     @property
     def deadline(self) -> float | None:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.pb import peer_pb2
 from raftkv.raft import Config as RaftConfig
 from raftkv.raft import RawNode
+from raftkv.scheduler import Scheduler
 from raftkv.server.bootstrap.force_new_cluster import clear_marker_if_unset
 from raftkv.server.cluster.cluster_version import ClusterVersion
 from raftkv.server.cluster.divergence import Divergence
@@ -56,7 +57,6 @@ from raftkv.server.maintenance.quota import Quota
 from raftkv.server.maintenance.space_watch import SpaceWatch
 from raftkv.server.maintenance.store_space import StoreSpace
 from raftkv.server.maintenance.watch_catchup import WatchCatchUp
-from raftkv.server.scheduler import Scheduler
 from raftkv.server.security.authenticator import Authenticator
 from raftkv.server.slow_requests import SlowRequests
 from raftkv.server.transport import PeerService

@@ -462,6 +462,8 @@ def _on_reset(connection: Connection, client: ClientCall) -> None:
 class ServerCall:
     """`raftkv.rpc.service.Call`."""
 
+    flow = None
+
     __slots__ = (
         "_client",
         "_connection",

@@ -70,6 +70,7 @@ class FakeCall:
     """A gRPC call that records its responses. `send` signals backpressure once `capacity` messages were sent."""
 
     peer = "192.0.2.1:4321"
+    flow = None
 
     def __init__(self, capacity: int | None = None, **metadata: str) -> None:
         self.capacity = capacity

@@ -17,6 +17,7 @@ from raftkv.pb import rpc_pb2
 if TYPE_CHECKING:
     from raftkv.rpc.codes import Code
     from raftkv.rpc.service import Call, Method, Release, Routes
+    from raftkv.scheduler import Flow
 
 Response = TypeVar("Response")
 OnResponse: TypeAlias = Callable[[Response | Status], None]
@@ -118,6 +119,10 @@ class _InnerCall:
     def cancelled(self) -> bool:
         """Only reads are cancelled: cleanup must still run after the client has disconnected."""
         return self.method.path == _READ and self._caller.cancelled
+
+    @property
+    def flow(self) -> Flow | None:
+        return self._caller.flow
 
     @property
     def peer(self) -> str:

@@ -19,7 +19,7 @@ from raftkv.api.gateway.byte_strings import NotTextError
 from raftkv.api.gateway.forms import TEXT
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import TEXT_DEADLINE, Release, StreamReceiver, UnaryWaiter
-from raftkv.server.scheduler import Signal
+from raftkv.scheduler import Signal
 
 if TYPE_CHECKING:
     import asyncio
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from raftkv.rpc.http_exchange import HttpExchange
     from raftkv.rpc.service import Method
     from raftkv.rpc.stats import MethodStats
-    from raftkv.server.scheduler import Job, Scheduler, Task
+    from raftkv.scheduler import Flow, Job, Scheduler, Task
     from raftkv.steps import Steps
 
 _log = logging.getLogger(__name__)
@@ -248,6 +248,10 @@ class GatewayCall:
     # --- for the handlers: `Call`
 
     @property
+    def flow(self) -> Flow | None:
+        return self._exchange.flow
+
+    @property
     def peer(self) -> str:
         return self._exchange.peer
 
@@ -366,7 +370,7 @@ class GatewayCall:
 
     def _start(self, job: Job) -> None:
         self._receiver = None  # for the handler the call has ended
-        self._task = self._scheduler.start(self._guarded(job))
+        self._task = self._scheduler.start(self._guarded(job), self.flow)
 
     def _guarded(self, job: Job) -> Job:
         try:

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from raftkv.rpc.http_exchange import HttpExchange
     from raftkv.rpc.service import Routes
     from raftkv.rpc.stats import Stats
-    from raftkv.server.scheduler import Scheduler
+    from raftkv.scheduler import Scheduler
     from raftkv.state.auth import AuthStore
 
 PREFIXES: Final = ("/v3/", "/v3beta/")

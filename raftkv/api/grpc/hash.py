@@ -17,9 +17,9 @@ from raftkv.state.apply.store_hash import hash_store
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers
     from raftkv.rpc.service import Call
+    from raftkv.scheduler import Scheduler
     from raftkv.server.durations import Durations
     from raftkv.server.maintenance.compactor import Compactor
-    from raftkv.server.scheduler import Scheduler
     from raftkv.state.mvcc import HashResult, Store
     from raftkv.steps import Steps
     from raftkv.storage.backend import Backend

@@ -12,7 +12,7 @@ from raftkv.api.grpc.long_read import LongRead
 from raftkv.api.grpc.range_stream import RangeStream
 from raftkv.api.long_call import start_unary
 from raftkv.api.registry_counts import ROOT
-from raftkv.api.txn_check import TxnSummary, check_put, check_range, is_serializable
+from raftkv.api.txn_check import TxnSummary, check_put, check_range, check_txn_size, is_serializable
 from raftkv.pb import rpc_pb2
 from raftkv.server.maintenance.list_budget import LARGE_BYTES
 from raftkv.state.apply import Kind, ReadOnlyTxn, Response, Result, txn_cost
@@ -109,6 +109,9 @@ class KV:
         # A Kubernetes API server writes the one key that it compares, so that key identifies the resource.
         if request.compare and request.compare[0].key.startswith(ROOT):
             self._txns.note(request.compare[0].key, len(message))
+        if (error := check_txn_size(request, len(message), self._max_txn_ops)) is not None:
+            reject(call, error)
+            return
         # etcd checks the quota before it validates the request.
         if not self._quota.allows(txn_cost(request)):
             self._context.reject_no_space(call)
@@ -127,9 +130,9 @@ class KV:
         if summary.scans and scans_too_much(self._store, self._backend.read(), request):
             reject(call, TXN_SCANS_TOO_MUCH)
         elif summary.deletes_interval:
-            self._context.propose_deletion(call, Kind.TXN, message)
+            self._context.propose_deletion(call, Kind.TXN, message, summary.operations)
         else:
-            self._context.propose(call, Kind.TXN, message)
+            self._context.propose(call, Kind.TXN, message, operations=summary.operations)
 
     def compact(self, call: Call, request: rpc_pb2.CompactionRequest, message: bytes) -> None:
         if request.physical:
@@ -166,7 +169,15 @@ class KV:
         """`error`: why the read cannot be linearizable."""
         if error is not None:
             reject(pending[0], status_of(error))
-        elif self._auth.enabled:
+        elif (flow := pending[0].flow) is None:
+            self._authorise_range(pending)
+        else:  # one round confirms the reads of all connections together
+            flow.run(self._authorise_range, pending)
+
+    def _authorise_range(self, pending: tuple[Call, rpc_pb2.RangeRequest, PrefixCount | None]) -> None:
+        if pending[0].cancelled:
+            return
+        if self._auth.enabled:
             self._context.authorise(pending[0], self._access(check_range_access, pending[1]), self._scan_range, pending)
         else:
             self._scan_range(pending)
@@ -211,7 +222,15 @@ class KV:
     def _on_txn_confirmed(self, pending: tuple[Call, rpc_pb2.TxnRequest], error: Exception | None) -> None:
         if error is not None:
             reject(pending[0], status_of(error))
-        elif self._auth.enabled:
+        elif (flow := pending[0].flow) is None:
+            self._authorise_txn(pending)
+        else:
+            flow.run(self._authorise_txn, pending)
+
+    def _authorise_txn(self, pending: tuple[Call, rpc_pb2.TxnRequest]) -> None:
+        if pending[0].cancelled:
+            return
+        if self._auth.enabled:
             self._context.authorise(pending[0], self._access(check_txn_access, pending[1]), self._scan_txn, pending)
         else:
             self._scan_txn(pending)

@@ -22,9 +22,9 @@ if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers
     from raftkv.api.leader_watch import LeaderWatch
     from raftkv.rpc.service import Call
+    from raftkv.scheduler import Scheduler
     from raftkv.server.cluster.leader_calls import LeaderCalls
     from raftkv.server.maintenance.quota import Quota
-    from raftkv.server.scheduler import Scheduler
     from raftkv.state.auth import Identity
     from raftkv.state.lease import Lessor
     from raftkv.steps import Steps

@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from raftkv.api.errors import Status, reject
 from raftkv.rpc.codes import Code
+from raftkv.scheduler import Signal
 from raftkv.server.maintenance.list_budget import LARGE_BYTES, MAX_REPLY_BYTES
-from raftkv.server.scheduler import Signal
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, IdentityCheck
     from raftkv.api.registry_counts import PrefixCount
     from raftkv.rpc.service import Call, Release
+    from raftkv.scheduler import Job, Scheduler
     from raftkv.server.callbacks import Linearizable
     from raftkv.server.maintenance.list_budget import BudgetShare, ListBudget
-    from raftkv.server.scheduler import Job, Scheduler
     from raftkv.server.slow_requests import SlowRequests
     from raftkv.state.mvcc import Store
     from raftkv.steps import Steps

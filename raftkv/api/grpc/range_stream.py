@@ -23,8 +23,8 @@ from raftkv.api.txn_check import check_range
 from raftkv.pb import rpc_pb2
 from raftkv.pb.responses import range_stream_response, range_tail
 from raftkv.rpc.codes import Code
+from raftkv.scheduler import Signal
 from raftkv.server.maintenance.list_budget import LARGE_BYTES
-from raftkv.server.scheduler import Signal
 from raftkv.state.mvcc import RangeQuery
 from raftkv.state.mvcc.scan import BYTES_PER_STEP
 from raftkv.storage.backend import SchemaError
@@ -33,8 +33,8 @@ if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
     from raftkv.api.grpc.long_read import ReadParts
     from raftkv.rpc.service import Call, Release
+    from raftkv.scheduler import Job, Task
     from raftkv.server.maintenance.list_budget import BudgetShare
-    from raftkv.server.scheduler import Job, Task
     from raftkv.state.auth import Identity
     from raftkv.state.mvcc import RangeScan
     from raftkv.steps import Steps
@@ -96,7 +96,7 @@ class RangeStream:
         query = RangeQuery.from_request(request)
         is_paged = query.by_key and not query.count_only
         job = self._read_pages(read, query) if is_paged else self._read_whole(read, query)
-        self._task = self._parts.scheduler.start(rejecting(self._call, job))
+        self._task = self._parts.scheduler.start(rejecting(self._call, job), self._call.flow)
         if self._closed:  # while it waited for the read index, or in the first step
             self._task.cancel()
 

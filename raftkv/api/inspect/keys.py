@@ -12,7 +12,7 @@ from raftkv.display.kube.objects import last_manager
 from raftkv.display.kube.secrets import Mask
 from raftkv.display.text import readable
 from raftkv.pb import inspect_pb2, kv_pb2
-from raftkv.server.scheduler import Signal
+from raftkv.scheduler import Signal
 from raftkv.state.mvcc import times
 from raftkv.state.mvcc.children import list_children
 from raftkv.state.mvcc.codec import parse_event
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from raftkv.api.context import ApiContext
     from raftkv.rpc.service import Call
-    from raftkv.server.scheduler import Job, Scheduler
+    from raftkv.scheduler import Job, Scheduler
     from raftkv.state.mvcc import Store
     from raftkv.steps import Steps
     from raftkv.storage.backend import Backend

@@ -11,7 +11,7 @@ from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
     from raftkv.rpc.service import Call
-    from raftkv.server.scheduler import Job, Scheduler
+    from raftkv.scheduler import Job, Scheduler
 
 _log = logging.getLogger(__name__)
 

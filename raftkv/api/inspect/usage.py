@@ -14,7 +14,7 @@ from raftkv.state.mvcc.usage import MAX_PREFIXES, TooManyPrefixesError, count_us
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
     from raftkv.rpc.service import Call
-    from raftkv.server.scheduler import Scheduler
+    from raftkv.scheduler import Scheduler
     from raftkv.steps import Steps
     from raftkv.storage.backend import Backend
 

@@ -13,7 +13,7 @@ from raftkv.pb import inspect_pb2
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
     from raftkv.rpc.service import Call
-    from raftkv.server.scheduler import Scheduler
+    from raftkv.scheduler import Scheduler
     from raftkv.state.mvcc.watch import Watcher, WatchHub
     from raftkv.steps import Steps
 

@@ -117,6 +117,7 @@ class HttpStream(ServerStream):
             self._respond,
             self,
             is_tls=self.info.is_tls,
+            flow=self.connection.flow,
         )
 
     def _release_body(self) -> None:

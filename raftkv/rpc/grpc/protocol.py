@@ -9,7 +9,7 @@ from __future__ import annotations
 import base64
 import binascii
 import zlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from struct import Struct
 from typing import Final
 
@@ -136,19 +136,20 @@ class MessageReader:
         self._limit = max_message_bytes
         self._gzip = gzip
 
-    def feed(self, payload: bytes | memoryview) -> list[bytes]:
-        """Messages completed by this payload. Raises RpcError when one is invalid."""
+    def feed(self, payload: bytes | memoryview) -> Iterator[bytes]:
+        """Messages completed by this payload, each decompressed only when it is asked for. Consume all of them before
+        the next call. Raises RpcError when one is invalid."""
         size = len(payload)
         if size < self._missing:
             self._add(payload)
-            return []
-        messages: list[bytes] = []
+            return
         pos = 0
         if self._missing:
             pos = self._missing
             self._parts.append(payload if pos == size else payload[:pos])
-            messages.append(self._unpacked(b"".join(self._parts)))
+            body = b"".join(self._parts)
             self._parts, self._missing = [], 0
+            yield self._unpacked(body)
         elif self._prefix:
             payload = self._prefix + payload
             size = len(payload)
@@ -162,12 +163,11 @@ class MessageReader:
                 self._prefix = b""
                 if pos < size:
                     self._add(payload[pos:])
-                return messages
-            messages.append(self._unpacked(bytes(payload[pos : pos + length])))
+                return
+            yield self._unpacked(bytes(payload[pos : pos + length]))
             pos += length
         self._prefix = bytes(payload[pos:])
         self.buffered_bytes = size - pos
-        return messages
 
     def _add(self, payload: bytes | memoryview) -> None:
         """Short payloads are coalesced: as separate objects they could take fifty times their size."""

@@ -7,7 +7,7 @@ response, the call is the only object allocated.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from struct import Struct
 from time import perf_counter
 from typing import Any, Final, cast
@@ -35,6 +35,7 @@ from raftkv.rpc.service import (
     UnaryHandler,
     UnaryWaiter,
 )
+from raftkv.scheduler import Flow
 
 logger = logging.getLogger(__name__)
 
@@ -62,6 +63,7 @@ class ServerCall(ServerStream):
     """One gRPC call. See `raftkv.rpc.service.Call` for what handlers may do with it."""
 
     __slots__ = (
+        "_messages",
         "_partial_bytes",
         "_reader",
         "_received_bytes",
@@ -89,6 +91,8 @@ class ServerCall(ServerStream):
         self.identity: Any = None
         self._tick = 0
         self._reader: MessageReader | None = None
+        self._messages: Iterator[bytes] | None = None
+        """The rest of the DATA frame that is being delivered."""
         self._receiver: StreamReceiver | None = None
         self._request: bytes | None = None
         """A whole unary request that waits for END_STREAM."""
@@ -110,6 +114,10 @@ class ServerCall(ServerStream):
     @property
     def tls_common_name(self) -> str | None:
         return self.info.tls_common_name
+
+    @property
+    def flow(self) -> Flow | None:
+        return self.connection.flow
 
     def metadata(self, key: str) -> str | None:
         return self.head.metadata(key)
@@ -139,6 +147,8 @@ class ServerCall(ServerStream):
         stats.handled[0] += 1
         if self.deadline is not None:
             self.info.context.deadlines.discard(self, self._tick)
+        if self._partial_bytes:
+            self._hold(0)
         del self.connection.streams[stream_id]
 
     def _reply_queued(self, message: bytes) -> None:
@@ -297,33 +307,41 @@ class ServerCall(ServerStream):
             if self._received_bytes > expected_bytes or (end_stream and self._received_bytes != expected_bytes):
                 self.connection.stream_error(self.id, ErrorCode.PROTOCOL_ERROR)
                 return
+        if self._reader is None:
+            self._reader = MessageReader(self.connection.limits.max_message_bytes, self.head.gzip)
+        self._messages = self._reader.feed(payload)
+        self.resume_data()
+
+    def resume_data(self) -> None:
         try:
-            self._read(payload, end_stream)
+            if not self.done:
+                self._read()
         except RpcError as error:
             self.fail(error.code, error.text)
         except Exception:
             self._on_handler_error()
 
-    def _read(self, payload: bytes, end_stream: bool) -> None:
+    def _read(self) -> None:
         """Raises RpcError when the request violates the gRPC protocol."""
-        reader = self._reader
-        if reader is None:
-            reader = self._reader = MessageReader(self.connection.limits.max_message_bytes, self.head.gzip)
-        for message in reader.feed(payload):
+        reader, messages, flow = self._reader, self._messages, self.connection.flow
+        assert reader is not None, "a DATA frame was fed"
+        assert messages is not None, "a DATA frame was fed"
+        for message in messages:
             self._on_message(message)
             if self.done:
                 return
-        held_bytes = reader.buffered_bytes
-        if end_stream:
-            if held_bytes:
-                raise RpcError(Code.INTERNAL, "unexpected EOF")
-            self._on_half_close()
-            return
-        if self._request is not None and self._receiver is None:
-            held_bytes += len(self._request)
-        self._hold(held_bytes)
+            if flow is not None and flow.is_exhausted():  # one frame can hold thousands of messages
+                self.connection.interrupted = self
+                return
+        self._messages = None
+        if self.remote_closed and reader.buffered_bytes:
+            raise RpcError(Code.INTERNAL, "unexpected EOF")
+        # A request counts until its call completes, because it may wait in memory for a leader or for its turn.
+        self._hold(reader.buffered_bytes + len(self._request or b""))
         if self.connection.partial_bytes > self.connection.limits.max_partial_bytes:
-            raise RpcError(Code.RESOURCE_EXHAUSTED, "too many incomplete messages on one connection")
+            raise RpcError(Code.RESOURCE_EXHAUSTED, "too many bytes of pending requests on one connection")
+        if self.remote_closed:
+            self._on_half_close()
 
     def _on_message(self, message: bytes) -> None:
         if self.method.kind is not MethodKind.BIDI:
@@ -335,7 +353,6 @@ class ServerCall(ServerStream):
             self._receiver.on_message(message)
 
     def _on_half_close(self) -> None:
-        self._hold(0)
         if self.method.kind is not MethodKind.BIDI and self._request is None:
             raise RpcError(Code.INTERNAL, "cardinality violation: no request message")
         if self._receiver is not None:
@@ -345,7 +362,7 @@ class ServerCall(ServerStream):
             cast(UnaryHandler, self.method.handler)(self, self._request)
 
     def _hold(self, size_bytes: int) -> None:
-        """Account for request bytes that are buffered until the rest arrives."""
+        """Account for request bytes that this call keeps in memory."""
         self.connection.partial_bytes += size_bytes - self._partial_bytes
         self._partial_bytes = size_bytes
 

@@ -17,6 +17,7 @@ from raftkv.rpc.http2 import frames
 from raftkv.rpc.http2.connection import Http2Connection
 from raftkv.rpc.http2.frames import ErrorCode, Http2Error
 from raftkv.rpc.http2.headers import NO_TABLE, HeaderReader
+from raftkv.scheduler import Flow
 
 MAX_PING_STRIKES: Final = 2
 IDLE_PING_MIN_S: Final = 7200.0
@@ -54,8 +55,9 @@ class ServerConnection(Http2Connection[ServerStream]):
         wake: Callable[[], None],
         now: float,
         request_step: Callable[[], None] | None = None,
+        flow: Flow | None = None,
     ) -> None:
-        super().__init__(context.limits, context.stats, wake, now, request_step)
+        super().__init__(context.limits, context.stats, wake, now, request_step, flow)
         self._info = ConnectionInfo(context, peer, is_tls, tls_common_name)
         self._reader = HeaderReader(context.interpret, context.limits.max_header_list_bytes)
         self._header_cache: dict[bytes, tuple[CallHead, float | None]] = self._reader.cache

@@ -195,6 +195,9 @@ class _GrpcioCall:
     context after that is a segmentation fault. But a handler can outlive its call, as when a put commits too late.
     """
 
+    flow = None
+    """grpcio reads the sockets, so there is no input to defer."""
+
     def __init__(self, server: GrpcioServer, method: Method, context: Any) -> None:
         self._server = server
         self.method = method

@@ -16,6 +16,7 @@ from raftkv.rpc.http1.requests import Request, RequestError, RequestReader
 from raftkv.rpc.http_exchange import Headers, HttpExchange, HttpHandler
 from raftkv.rpc.limits import Limits
 from raftkv.rpc.stats import Stats
+from raftkv.scheduler import Flow
 
 if TYPE_CHECKING:
     from raftkv.rpc.http1.websocket import WebSocket
@@ -37,6 +38,7 @@ class Http1Connection:
     __slots__ = (
         "_advancing",
         "_exchange",
+        "_flow",
         "_handler",
         "_is_tls",
         "_limits",
@@ -55,6 +57,7 @@ class Http1Connection:
         "_wake",
         "closing",
         "draining",
+        "has_backlog",
         "is_interrupted",
     )
 
@@ -68,7 +71,11 @@ class Http1Connection:
         tls_common_name: str | None,
         wake: Callable[[], None],
         now: float,
+        flow: Flow | None = None,
     ) -> None:
+        self._flow = flow
+        self.has_backlog = False
+        """Pipelined requests wait for the flow's next turn. Call `receive_data` without data until they are served."""
         self._handler = handler
         self._limits = limits
         self._stats = stats
@@ -106,6 +113,7 @@ class Http1Connection:
         return not self._out and (self.closing or (self.draining and idle))
 
     def receive_data(self, data: bytes, now: float) -> None:
+        self.has_backlog = False
         if self.closing:
             return
         self._stats.bytes_received += len(data)
@@ -189,6 +197,9 @@ class Http1Connection:
                         self._write(_CONTINUE)
                     return
                 self._dispatch(request)
+                if self._exchange is None and self._flow is not None and self._reader.has_input:
+                    self.has_backlog = True  # the next request is already here: it must take its turn
+                    return
         except RequestError as error:
             self._reject(error)
         finally:
@@ -208,6 +219,7 @@ class Http1Connection:
             self,
             request.wants_socket,
             is_tls=self._is_tls,
+            flow=self._flow,
         )
         if self._handler is None:
             exchange.respond(404, (("content-type", "text/plain"),), b"404 page not found\n")

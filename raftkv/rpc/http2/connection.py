@@ -4,7 +4,7 @@ Owns the frame loop, settings, the receive windows, the table of open streams, a
 GOAWAY and close for a connection error, RST_STREAM for a stream error. `receive_data` never raises, whatever the peer
 sends. The server and client connections subclass it and define what a header block, a ping and a GOAWAY mean.
 
-Knows nothing of gRPC, sockets or clocks: callers pass the time as `now`.
+Knows nothing of gRPC or sockets, and reads no clock: callers pass the time as `now`.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from raftkv.rpc.http2.frames import ErrorCode, Http2Error
 from raftkv.rpc.http2.outbox import OutboundStream, Outbox
 from raftkv.rpc.limits import Limits
 from raftkv.rpc.stats import Stats
+from raftkv.scheduler import Flow
 
 MAX_RECENT_RESETS: Final = 16_384
 """How many recently reset streams are tracked, so that late frames for them are ignored. When full, the older half is
@@ -71,6 +72,10 @@ class Stream(OutboundStream):
         When `end_stream` is set, `remote_closed` is already true."""
         raise NotImplementedError
 
+    def resume_data(self) -> None:
+        """Continue with the DATA frame at which this stream made itself the connection's `interrupted`."""
+        raise NotImplementedError
+
     def on_reset(self, code: int) -> None:
         """The peer reset the stream, or we did because the peer violated the protocol. It has already left the
         connection's table."""
@@ -87,6 +92,7 @@ S = TypeVar("S", bound=Stream)
 class Http2Connection(Generic[S]):
     __slots__ = (
         "_announced",
+        "_backlog",
         "_block",
         "_block_cost",
         "_block_flags",
@@ -108,6 +114,8 @@ class Http2Connection(Generic[S]):
         "_tail",
         "closed",
         "closing",
+        "flow",
+        "interrupted",
         "last_peer_stream",
         "last_received_at",
         "limits",
@@ -128,7 +136,14 @@ class Http2Connection(Generic[S]):
         wake: Callable[[], None],
         now: float,
         request_step: Callable[[], None] | None = None,
+        flow: Flow | None = None,
     ) -> None:
+        self.flow = flow
+        """Parsing stops when this has used up its share of the event loop. None: never."""
+        self._backlog = b""
+        """Received but not parsed yet, for that reason."""
+        self.interrupted: Stream | None = None
+        """A stream that has stopped in the middle of a DATA frame, for that reason."""
         self.limits = limits
         self.stats = stats
         self.outbox = Outbox(wake, limits.stream_low_bytes, request_step)
@@ -145,7 +160,7 @@ class Http2Connection(Generic[S]):
         self.peer_gone = False
         """The peer sent GOAWAY."""
         self.partial_bytes = 0
-        """Incomplete messages of all streams together. Bounded by Limits.max_partial_bytes."""
+        """Incomplete messages and pending large requests of all streams. Bounded by Limits.max_partial_bytes."""
         self.last_received_at = now
         self.stream_window_bytes = limits.recv_window_bytes
         self.stream_refill_bytes = limits.recv_window_bytes // 2
@@ -186,20 +201,33 @@ class Http2Connection(Generic[S]):
 
     # --- called by the owner of the transport
 
+    @property
+    def has_backlog(self) -> bool:
+        """Some input is not handled yet. Call `receive_data` without data until it is."""
+        return not (self.closing or self.closed) and (bool(self._backlog) or self.interrupted is not None)
+
     def receive_data(self, data: bytes, now: float) -> None:
         """Handle what the transport read. Never raises: protocol errors result in GOAWAY or RST_STREAM."""
         if self.closing or self.closed:
             return
         self.now = self.last_received_at = now
-        self._opened_before = self.last_peer_stream
-        self.stats.bytes_received += len(data)
+        if data:
+            self._opened_before = self.last_peer_stream
+            self.stats.bytes_received += len(data)
+        else:
+            data, self._backlog = self._backlog, b""
         partial, block = self._tail, self._block
         at = 0
         try:
-            if partial:
+            if (stream := self.interrupted) is not None:
+                self.interrupted = None
+                stream.resume_data()
+            elif partial:
                 at = self._end_of_frame(data)
                 self._tail = self._parse(partial + data[:at], 0)
-            if at < len(data) and not self.closing:
+            if self.interrupted is not None:
+                self._backlog += data[at:]
+            elif at < len(data) and not self.closing:
                 self._tail = self._parse(data, at)
             if self.outbox.control_bytes > self.limits.max_control_bytes:
                 raise Http2Error(ErrorCode.ENHANCE_YOUR_CALM, "peer does not read responses to control frames")
@@ -385,7 +413,7 @@ class Http2Connection(Generic[S]):
             self._announced = b""
             pos = len(preface)
         unpack = frames.HEADER.unpack_from
-        handlers = _HANDLERS
+        handlers, flow = _HANDLERS, self.flow
         while end - pos >= 9:
             word, flags, stream_id = unpack(data, pos)
             length = word >> 8
@@ -407,6 +435,9 @@ class Http2Connection(Generic[S]):
                 self._require_settings()
                 self._flood_limits["ignored frames"].hit(self.now)
             if self.closing:
+                return b""
+            if flow is not None and flow.is_exhausted():
+                self._backlog = data[pos:]
                 return b""
         return data[pos:]
 

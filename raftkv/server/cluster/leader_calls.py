@@ -34,10 +34,10 @@ from raftkv.storage.backend import BackendError
 
 if TYPE_CHECKING:
     from raftkv.rpc.service import Call
+    from raftkv.scheduler import Scheduler
     from raftkv.server.cluster.promotions import Promotions
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.maintenance.lease_keeper import LeaseKeeper
-    from raftkv.server.scheduler import Scheduler
     from raftkv.server.transport import Links
     from raftkv.state.apply import Applier
     from raftkv.state.lease import Lessor

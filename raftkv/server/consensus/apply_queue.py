@@ -16,10 +16,10 @@ from raftkv.steps import Steps
 
 if TYPE_CHECKING:
     from raftkv.raft import Ready
+    from raftkv.scheduler import Scheduler
     from raftkv.server.consensus.apply_stage import ApplyStage
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.maintenance.store_space import StoreSpace
-    from raftkv.server.scheduler import Scheduler
 
 MAX_WORK: int = 5000
 """Keys and requests that are applied in one loop iteration: some 20 ms, or 50 if they are all puts."""

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from raftkv.server.scheduler import Signal
+from raftkv.scheduler import Signal
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from raftkv.server.scheduler import Job
+    from raftkv.scheduler import Job
     from raftkv.storage.backend import Backend, WriteTxn
 
 HELD_RETRY_S: Final = 0.01

@@ -18,7 +18,7 @@ from raftkv.server.maintenance.compaction_hashes import CompactionHashes
 from raftkv.storage.backend import NoSpaceError
 
 if TYPE_CHECKING:
-    from raftkv.server.scheduler import Job, Scheduler
+    from raftkv.scheduler import Job, Scheduler
     from raftkv.state.mvcc import Store
     from raftkv.storage.backend import Backend
 

@@ -9,7 +9,7 @@ from raftkv.server.maintenance.background_writer import BackgroundWriter
 from raftkv.storage.backend import NoSpaceError
 
 if TYPE_CHECKING:
-    from raftkv.server.scheduler import Job, Scheduler
+    from raftkv.scheduler import Job, Scheduler
     from raftkv.state.mvcc import Store
     from raftkv.storage.backend import Backend
 

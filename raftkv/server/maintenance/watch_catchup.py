@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from raftkv.server.scheduler import Scheduler
+    from raftkv.scheduler import Scheduler
     from raftkv.state.mvcc import Span
     from raftkv.state.mvcc.watch import RevisionEvents, WatchHub
     from raftkv.steps import Steps

@@ -23,11 +23,11 @@ from raftkv.api.registry_counts import new_registry_counts
 from raftkv.pb import rpc_pb2
 from raftkv.pb.responses import HeaderEncoder
 from raftkv.raft import Entry
+from raftkv.scheduler import Scheduler, Task
 from raftkv.server.counters import Counters
 from raftkv.server.durations import Durations
 from raftkv.server.maintenance.compaction_hashes import CompactionHashes
 from raftkv.server.maintenance.list_budget import ListBudget
-from raftkv.server.scheduler import Scheduler, Task
 from raftkv.server.slow_requests import SlowRequests
 from raftkv.state.apply import Alarms, Applier, Kind, encode_batch
 from raftkv.state.auth import AuthStore
@@ -49,16 +49,17 @@ class ManualScheduler(Scheduler):
 
     @property
     def tasks(self) -> list[Task]:
-        return list(self._ready)
+        return [task for flow in self._with_ready_jobs for task in flow.ready]
 
     def step(self, task: Task) -> bool:
         """True if it is queued again."""
-        del self._ready[task]
+        self.forget(task)
+        self._tasks[task] = None
         self._advance(task)
-        return task in self._ready
+        return task in task.flow.ready
 
     def run(self, max_steps: int = 1 << 30) -> None:
-        while self._ready and max_steps:
+        while self._with_ready_jobs and max_steps:
             self.step(self.tasks[0])
             max_steps -= 1
 

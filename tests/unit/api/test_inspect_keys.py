@@ -15,7 +15,7 @@ from raftkv.api.inspect.keys import Keys
 from raftkv.pb import inspect_pb2 as pb
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
-from raftkv.server.scheduler import Scheduler
+from raftkv.scheduler import Scheduler
 from raftkv.state.apply import Kind
 from raftkv.state.mvcc import children
 from raftkv.state.mvcc.usage import prefix_of

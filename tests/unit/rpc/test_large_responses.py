@@ -7,7 +7,7 @@ from raftkv.rpc.channel import CHANNEL_LIMITS, Channel
 from raftkv.rpc.grpc.protocol import PREFIX_BYTES
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Service, build_routes
-from raftkv.server.scheduler import Scheduler
+from raftkv.scheduler import Scheduler
 from tests.support.async_waiting import until
 from tests.unit.rpc.kit import bound_socket
 

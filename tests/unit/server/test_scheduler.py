@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.server.scheduler import MAX_SKIPPED, Job, Scheduler, Signal
+from raftkv.scheduler import MAX_SKIPPED, Job, Scheduler, Signal
 from tests.support.fakes import FakeLoop
 
 

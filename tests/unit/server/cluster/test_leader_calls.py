@@ -11,6 +11,7 @@ import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
+from raftkv.scheduler import Scheduler
 from raftkv.server.cluster import leader_calls as module
 from raftkv.server.cluster.leader_calls import LeaderCalls
 from raftkv.server.errors import (
@@ -23,7 +24,6 @@ from raftkv.server.errors import (
     RequestTimedOut,
     Stopped,
 )
-from raftkv.server.scheduler import Scheduler
 from raftkv.server.transport import TEXT_NOT_LEADER, PeerCallError
 from raftkv.server.transport.protocol import FORWARD
 from raftkv.state import lease

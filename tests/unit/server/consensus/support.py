@@ -16,13 +16,13 @@ from raftkv.raft import (
     MessageType,
     Snapshot,
 )
+from raftkv.scheduler import Job, Scheduler, Signal
 from raftkv.server.consensus import log_writer
 from raftkv.server.consensus.apply_queue import ApplyQueue
 from raftkv.server.consensus.batcher import Batcher
 from raftkv.server.consensus.log_writer import LogWriter
 from raftkv.server.consensus.ready_loop import ReadyLoop
 from raftkv.server.errors import ProposalLost
-from raftkv.server.scheduler import Job, Scheduler, Signal
 from raftkv.state.apply import Kind, decode_batch
 from raftkv.storage.wal import LogPosition, SyncResult
 from tests.support.fakes import FakeLoop

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from raftkv.scheduler import Scheduler
 from raftkv.server.maintenance.compactor import PAGES_PER_EVENT, RETRY_S, Compactor
-from raftkv.server.scheduler import Scheduler
 from raftkv.storage.backend import NoSpaceError
 from tests.support.fakes import FakeLoop
 

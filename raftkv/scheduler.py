@@ -1,0 +1,319 @@
+"""Shares the event loop fairly between client connections, and runs long work (see `steps.py`) between other work.
+
+Each client connection is a *flow*. A flow's work runs immediately, until it has used FLOW_SHARE_S of the current loop
+iteration, or all flows together ITERATION_SHARE_S. The rest is deferred, and flows with deferred work take turns. Raft
+messages, the WAL and apply belong to no flow, so they wait for one iteration at most.
+
+Long work is a *job*. One step of one job runs per loop iteration, round robin over the flows, so a flow gains nothing
+by starting many. What a job yields says when it continues:
+
+- nothing: after the other jobs. While there is urgent work, only every fifth iteration runs a step.
+- a `Signal`: the same, once the signal is notified.
+- a number: after that many seconds. Such a job paces itself and does not queue, so load cannot make it fall behind.
+
+A job that is cancelled is closed immediately, so its `finally` and `with` blocks release what it holds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict, deque
+from collections.abc import Callable, Generator
+from time import perf_counter
+from typing import Any, Final, TypeAlias, TypeVar
+
+FLOW_SHARE_S: Final = 0.003
+ITERATION_SHARE_S: Final = 0.015
+"""Both apply twice in an iteration: to work that has just arrived, and to deferred work."""
+MAX_DEFERRED: Final = 1000
+"""A flow's input overtakes up to this many of its deferred requests, so that they do not delay its lease renewals. With
+more, the input waits, which is backpressure."""
+MAX_SKIPPED: Final = 4
+"""Iterations in a row without a step because of urgent work. It slows long work down, but never starves it."""
+
+Argument = TypeVar("Argument")
+
+
+class Signal:
+    """Wakes the one job that has yielded it. It has no memory: check the condition before yielding."""
+
+    __slots__ = ("waiter",)
+
+    def __init__(self) -> None:
+        self.waiter: Task | None = None
+
+    def notify(self) -> None:
+        """Only queues the job, so it is safe to call from anywhere."""
+        task, self.waiter = self.waiter, None
+        if task is not None:
+            task.scheduler.enqueue(task)
+
+
+Job: TypeAlias = Generator[Signal | float | None, None, None]
+"""`Steps[None]` that may also wait."""
+
+
+class Task:
+    """A job that the scheduler has accepted."""
+
+    __slots__ = ("flow", "is_done", "is_running", "job", "scheduler")
+
+    def __init__(self, flow: Flow, job: Job) -> None:
+        self.flow = flow
+        self.scheduler = flow.scheduler
+        self.job = job
+        self.is_running = False
+        self.is_done = False
+
+    def cancel(self) -> None:
+        """Close the job. If it is the job itself that causes this, it is closed when its step ends."""
+        self.is_done = True
+        self.scheduler.forget(self)
+        if not self.is_running:
+            self.job.close()
+
+
+class Flow:
+    """The work of one client connection."""
+
+    __slots__ = ("_deferred", "_input", "_is_in_turn", "_iteration", "_spent_s", "_yield_at", "ready", "scheduler")
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        self.scheduler = scheduler
+        self.ready: OrderedDict[Task, None] = OrderedDict()
+        """Its jobs that neither wait nor sleep."""
+        self._input: Callable[[], None] | None = None
+        self._deferred: deque[tuple[Callable[[Any], None], Any]] = deque()
+        self._iteration = -1
+        self._spent_s = 0.0
+        """In `_iteration`."""
+        self._yield_at = 0.0
+        """While its work runs, when its share ends. Otherwise 0."""
+        self._is_in_turn = False
+
+    def is_exhausted(self) -> bool:
+        """Whether the work that is running has used up its share, and should pass the rest to `receive` or `run`."""
+        return perf_counter() > self._yield_at > 0.0
+
+    def receive(self, process_input: Callable[[], None]) -> None:
+        """Call `process_input` now or in the flow's next turn. A flow has one source of input."""
+        if self._input is None and not self._yield_at and len(self._deferred) <= MAX_DEFERRED and self._has_share():
+            self._run_charged(_call, process_input)
+        else:
+            self._input = process_input
+            self.scheduler.add_backlogged(self)
+
+    def run(self, work: Callable[[Argument], None], argument: Argument) -> None:
+        """Call `work(argument)`, which takes no longer than a step, now or after the flow's other deferred work."""
+        if not self._deferred:
+            if not self._yield_at:
+                if self._has_share():
+                    self._run_charged(work, argument)
+                    return
+            elif not self._is_in_turn and not self.is_exhausted():
+                work(argument)
+                return
+        self._deferred.append((work, argument))
+        self.scheduler.add_backlogged(self)
+
+    def _has_share(self) -> bool:
+        scheduler = self.scheduler
+        if self._iteration != scheduler.iteration:
+            self._iteration, self._spent_s = scheduler.iteration, 0.0
+        return self._spent_s < FLOW_SHARE_S and scheduler.spent_s < ITERATION_SHARE_S
+
+    def _run_charged(self, work: Callable[[Any], None], argument: Any) -> None:
+        started = perf_counter()
+        self._yield_at = started + FLOW_SHARE_S - self._spent_s
+        try:
+            work(argument)
+        finally:
+            self._yield_at = 0.0
+            took_s = perf_counter() - started
+            self._spent_s += took_s
+            self.scheduler.charge(took_s)
+
+    def take_turn(self) -> bool:
+        """Process one share of input and one of deferred work, so neither starves. Returns whether more is left."""
+        deferred = self._deferred
+        self._is_in_turn = True
+        try:
+            if self._input is not None and len(deferred) <= MAX_DEFERRED:
+                process_input, self._input = self._input, None
+                self._yield_at = perf_counter() + FLOW_SHARE_S
+                process_input()
+            self._yield_at = perf_counter() + FLOW_SHARE_S
+            while deferred:
+                work, argument = deferred.popleft()
+                work(argument)
+                if self.is_exhausted():
+                    break
+        finally:
+            self._yield_at, self._is_in_turn = 0.0, False
+        return bool(deferred) or self._input is not None
+
+
+def _call(function: Callable[[], None]) -> None:
+    function()
+
+
+class Scheduler:
+    __slots__ = (
+        "_backlogged",
+        "_has_urgent_work",
+        "_is_stopped",
+        "_loop",
+        "_on_failed",
+        "_scheduled",
+        "_skipped",
+        "_tasks",
+        "_with_ready_jobs",
+        "iteration",
+        "spent_s",
+    )
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        on_failed: Callable[[Exception], None],
+        has_urgent_work: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """`on_failed` gets what a job or deferred work raises, and stops the member. So they must catch all that a
+        client can cause."""
+        self._loop = loop
+        self._on_failed = on_failed
+        self._has_urgent_work = has_urgent_work
+        self._skipped = 0
+        self._tasks: dict[Task, None] = {}
+        """At most one for each open request, and a few for background work."""
+        self._with_ready_jobs: OrderedDict[Flow, None] = OrderedDict()
+        self._backlogged: OrderedDict[Flow, None] = OrderedDict()
+        """Flows with deferred work or input."""
+        self._scheduled = False
+        self._is_stopped = False
+        self.iteration = 0
+        """Counts the loop iterations in which flows had work."""
+        self.spent_s = 0.0
+        """On work that ran immediately, in this iteration."""
+
+    def __len__(self) -> int:
+        """Number of jobs that are queued for a step."""
+        return sum(len(flow.ready) for flow in self._with_ready_jobs)
+
+    def add(self, job: Job, flow: Flow | None = None) -> None:
+        """Queue the first step. A generator that is closed before it runs no `finally`, so it must not own anything
+        yet. Without `flow`, the job is a flow of its own."""
+        self.enqueue(self._accept(job, flow))
+
+    def start(self, job: Job, flow: Flow | None = None) -> Task:
+        """Run the first step now. What that step raises goes to the caller."""
+        task = self._accept(job, flow)
+        self._advance(task)
+        return task
+
+    def stop(self) -> None:
+        """Close all jobs and drop deferred work, because the member is stopping. Their calls fail when the connections
+        are closed."""
+        self._is_stopped = True
+        self._backlogged.clear()
+        for task in list(self._tasks):
+            task.cancel()
+
+    # --- for Signal, Task and Flow
+
+    def enqueue(self, task: Task) -> None:
+        if not task.is_done:
+            task.flow.ready[task] = None
+            self._with_ready_jobs[task.flow] = None
+            self._schedule()
+
+    def forget(self, task: Task) -> None:
+        self._tasks.pop(task, None)
+        task.flow.ready.pop(task, None)
+        if not task.flow.ready:
+            self._with_ready_jobs.pop(task.flow, None)
+
+    def add_backlogged(self, flow: Flow) -> None:
+        if not self._is_stopped:
+            self._backlogged[flow] = None
+            self._schedule()
+
+    def charge(self, took_s: float) -> None:
+        self.spent_s += took_s
+        self._schedule()
+
+    # --- running
+
+    def _accept(self, job: Job, flow: Flow | None) -> Task:
+        task = Task(flow or Flow(self), job)
+        self._tasks[task] = None
+        return task
+
+    def _schedule(self) -> None:
+        if not self._scheduled:
+            self._scheduled = True
+            # On some loops call_soon would come back before the sockets are polled; a zero timer does not.
+            self._loop.call_later(0, self._on_iteration)
+
+    def _on_iteration(self) -> None:
+        self._scheduled = False
+        self.iteration += 1
+        self.spent_s = 0.0
+        try:
+            if self._backlogged:
+                self._take_turns()
+            if self._with_ready_jobs:
+                self._run_step()
+        except Exception as failure:
+            self._on_failed(failure)
+        if self._backlogged or self._with_ready_jobs:
+            self._schedule()
+
+    def _take_turns(self) -> None:
+        backlogged = self._backlogged
+        until = perf_counter() + ITERATION_SHARE_S
+        for _ in range(len(backlogged)):
+            flow = backlogged.popitem(last=False)[0]
+            if flow.take_turn():
+                backlogged[flow] = None
+            if not backlogged or perf_counter() > until:
+                return
+
+    def _run_step(self) -> None:
+        if self._skipped < MAX_SKIPPED and self._has_urgent_work():
+            self._skipped += 1
+            return
+        self._skipped = 0
+        flow = self._with_ready_jobs.popitem(last=False)[0]
+        task = flow.ready.popitem(last=False)[0]
+        if flow.ready:
+            self._with_ready_jobs[flow] = None
+        self._advance(task)
+
+    def _wake(self, task: Task) -> None:
+        try:
+            if not task.is_done:
+                self._advance(task)
+        except Exception as failure:
+            self._on_failed(failure)
+
+    def _advance(self, task: Task) -> None:
+        task.is_running = True
+        try:
+            until = next(task.job)
+        except StopIteration:
+            task.is_done = True
+            return
+        except BaseException:
+            task.is_done = True
+            raise
+        finally:
+            task.is_running = False
+            if task.is_done:
+                task.cancel()
+        if until is None:
+            self.enqueue(task)
+        elif isinstance(until, Signal):
+            until.waiter = task
+        else:
+            self._loop.call_later(until, self._wake, task)
