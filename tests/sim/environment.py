@@ -10,6 +10,8 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from chaos.workloads import base, watch
+from raftkv import scheduler
+from raftkv.api import write_window
 from raftkv.client._io import dial
 from raftkv.server.consensus import apply_queue
 from raftkv.server.maintenance import checkpoints, free_memory, watch_catchup
@@ -74,6 +76,9 @@ def small_limits() -> AbstractContextManager[None]:
             (catchup, "LONG_REVISION", 10),
             (Lessor, "__init__", partialmethod(Lessor.__init__, checkpoint_interval_s=1.0)),
             (apply_queue, "MAX_WORK", 20),
+            (scheduler, "FLOW_SHARE_S", 1e-6),
+            (scheduler, "ITERATION_SHARE_S", 5e-6),
+            (write_window, "WINDOW", 1),
             (checks, "STEADY_S", 0.5),  # otherwise few members could be added during faults
             *((module, "KEYS_PER_STEP", 5) for module in (writer, scan, pages)),
         ]

@@ -241,7 +241,7 @@ class Machine:
         if starting.done():
             if starting.exception() is None:
                 routes = services.routes()
-                self._network.listen(self.client_address, process, lambda: routes)
+                self._network.listen(self.client_address, process, lambda: routes, node.scheduler)
                 await stopping
                 services.end_streams()
                 await node.transfer_leadership()

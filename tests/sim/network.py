@@ -14,6 +14,7 @@ from raftkv.raft import MessageType
 from raftkv.rpc.channel import ChannelState, settle_call
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import TEXT_CANCELLED, TEXT_DEADLINE, Method, MethodKind, Routes
+from raftkv.scheduler import Flow, Scheduler
 from raftkv.server.transport import Link
 
 if TYPE_CHECKING:
@@ -51,10 +52,15 @@ class Network:
         """Probabilities for each Raft message."""
         self._rng = world.rng("network")
         self._listening: dict[str, tuple[Process, Callable[[], Routes]]] = {}
+        self.schedulers: dict[str, Scheduler | None] = {}
+        """By address. Connections to a client address are flows of that member's scheduler."""
         self.connections: dict[Connection, None] = {}
         self.on_raft_message: Callable[[Process, bytes], None] = lambda _sender, _message: None
 
-    def listen(self, address: str, process: Process, routes: Callable[[], Routes]) -> None:
+    def listen(
+        self, address: str, process: Process, routes: Callable[[], Routes], scheduler: Scheduler | None = None
+    ) -> None:
+        self.schedulers[address] = scheduler
         self._listening[address] = (process, routes)
         process.on_end.append(lambda: self._on_process_end(process))
 
@@ -154,6 +160,8 @@ class Connection:
         self.client = channel.process
         self.server = server
         self.routes = routes
+        scheduler = network.schedulers[channel.address]
+        self.flow = None if scheduler is None else Flow(scheduler)
         self.is_open = True
         self.calls: dict[ClientCall, ServerCall] = {}
         """The calls in flight on the server."""
@@ -462,8 +470,6 @@ def _on_reset(connection: Connection, client: ClientCall) -> None:
 class ServerCall:
     """`raftkv.rpc.service.Call`."""
 
-    flow = None
-
     __slots__ = (
         "_client",
         "_connection",
@@ -473,6 +479,7 @@ class ServerCall:
         "cancelled",
         "deadline",
         "ended",
+        "flow",
         "identity",
         "method",
         "peer",
@@ -491,6 +498,7 @@ class ServerCall:
         """The number of stream messages that the client has not yet received."""
         self._when_closed: Callable[[], None] | None = None
         self.method = method
+        self.flow = connection.flow
         self.deadline = None if timeout_s is None else connection.server.clock() + timeout_s
         self.identity: Any = None
         self.peer = f"{connection.client.name}:1"

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from raftkv.server.cluster.reconfiguration import Reconfiguration
     from raftkv.state.membership import Members
 
+MAX_PEER_URLS = 256
+
 
 class Cluster:
     def __init__(
@@ -88,12 +90,12 @@ class Cluster:
 
 
 def check_peer_urls(request: rpc_pb2.MemberAddRequest | rpc_pb2.MemberUpdateRequest) -> Status | None:
-    """A member needs at least one peer URL, each with scheme, host and port only."""
+    """A member needs one to MAX_PEER_URLS peer URLs, each with scheme, host and port only."""
     return None if are_peer_urls(request.peerURLs) else BAD_URLS
 
 
 def are_peer_urls(urls: Sequence[str]) -> bool:
-    return bool(urls) and all(map(_is_peer_url, _stripped(urls)))
+    return 0 < len(urls) <= MAX_PEER_URLS and all(map(_is_peer_url, _stripped(urls)))
 
 
 def _stripped(urls: Iterable[str]) -> list[str]:

@@ -33,16 +33,16 @@ def test_a_message_in_tiny_frames_takes_little_memory() -> None:
     body = bytes(range(256)) * 400
     data = message(body)
     for at in range(len(data) - 1):
-        assert reader.feed(data[at : at + 1]) == []
+        assert list(reader.feed(data[at : at + 1])) == []
     assert len(reader._parts) < 10
-    assert reader.feed(data[-1:]) == [body]
+    assert list(reader.feed(data[-1:])) == [body]
 
 
 def test_gzip_is_decompressed_within_the_limit() -> None:
     body = bytes(1000)
-    assert MessageReader(1000, gzip=True).feed(message(gzip.compress(body), 1)) == [body]
+    assert list(MessageReader(1000, gzip=True).feed(message(gzip.compress(body), 1))) == [body]
     with pytest.raises(RpcError) as caught:
-        MessageReader(999, gzip=True).feed(message(gzip.compress(body), 1))
+        list(MessageReader(999, gzip=True).feed(message(gzip.compress(body), 1)))
     assert caught.value.code is Code.RESOURCE_EXHAUSTED
 
 
@@ -52,7 +52,7 @@ def test_gzip_is_decompressed_within_the_limit() -> None:
 )
 def test_bad_messages(data: bytes, accepts_gzip: bool) -> None:
     with pytest.raises(RpcError) as caught:
-        MessageReader(1000, accepts_gzip).feed(data)
+        list(MessageReader(1000, accepts_gzip).feed(data))
     assert caught.value.code is Code.INTERNAL
 
 

@@ -15,6 +15,7 @@ from raftkv.rpc.http2.in_flight import BytesInFlight
 from raftkv.rpc.limits import Limits
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Call, Service, build_routes
+from raftkv.scheduler import Scheduler
 from tests.support.async_waiting import until
 from tests.unit.rpc.kit import (
     Peer,
@@ -201,14 +202,15 @@ def test_the_last_bytes_stay_in_flight() -> None:
     assert (one.released, two.released, in_flight.size_bytes) == (10, 20, 0)
 
 
-class ManualScheduler:
-    """A scheduler whose tasks run only when the test runs them."""
+class ManualScheduler(Scheduler):
+    """Jobs run only when the test runs them."""
 
     def __init__(self) -> None:
+        super().__init__(asyncio.get_running_loop(), lambda failure: pytest.fail(str(failure)))
         self.tasks: list[Any] = []
 
-    def add(self, task: Any) -> None:
-        self.tasks.append(task)
+    def add(self, job: Any, flow: Any = None) -> None:
+        self.tasks.append(job)
 
 
 async def test_large_responses_wait_for_the_scheduler_and_small_ones_do_not() -> None:

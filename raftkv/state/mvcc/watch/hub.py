@@ -112,7 +112,7 @@ class WatchHub:
             raise WatchStartError(f"start revision {start_revision} is negative")
         interval = watch_interval(key, range_end)
         variant = WITH_PREV if prev_kv else 0
-        for number in filters:
+        for number in set(filters):  # a request can repeat them a million times
             variant |= _FILTER_BITS.get(number, 0)
         stream = self._streams.get(sink)
         if stream is None:
