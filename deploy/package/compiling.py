@@ -27,7 +27,6 @@ COMPILED = (
     "raftkv/api/grpc/kv.py",
     "raftkv/api/txn_check.py",
     "raftkv/api/write_window.py",
-    "raftkv/scheduler.py",
     "raftkv/state/apply/applier.py",
     "raftkv/state/apply/batch.py",
     "raftkv/state/apply/growth.py",

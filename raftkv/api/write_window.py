@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from raftkv.server.callbacks import Finish, Propose
     from raftkv.state.apply import Result
 
-WINDOW: Final = 1024
+WINDOW: int = 1024
 """Operations in flight for one connection, which take about 20 ms to apply. One request may exceed it."""
 BYTES_PER_OPERATION: Final = 4096
 MAX_WAITING: Final = 50_000
