@@ -25,6 +25,7 @@ FILES = (
     "reflection.proto",
     "history.proto",
     "backup.proto",
+    "quota.proto",
     "inspect.proto",
     "kubernetes.proto",
     "peer.proto",

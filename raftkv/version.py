@@ -17,7 +17,10 @@ CLUSTER_VERSION: Final = "3.7.0"
 LOCAL_RESPONSES_VERSION: Final = "3.7.1"
 """From this protocol version on, only the member that serves a client builds its response (state/apply/batch.py)."""
 
-PROTOCOL_VERSION: Final = LOCAL_RESPONSES_VERSION
+QUOTAS_VERSION: Final = "3.7.2"
+"""From this protocol version on, prefixes may have quotas (state/apply/versions.py)."""
+
+PROTOCOL_VERSION: Final = QUOTAS_VERSION
 """The cluster version that this build offers to other members; a cluster uses the lowest of its members. The last
 number counts changes to raftkv's own Raft log format, and clients see 0 there."""
 

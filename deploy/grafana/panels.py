@@ -259,6 +259,16 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
             "At 100 % all writes are rejected.",
         ),
         Panel(
+            "Prefix quota usage",
+            "percentunit",
+            {
+                f"{{{{prefix}}}} {unit}": f"max by (prefix) (raftkv_prefix_quota_used_{unit}{{$S}} "
+                f"/ raftkv_prefix_quota_max_{unit}{{$S}})"
+                for unit in ("bytes", "keys")
+            },
+            "Writes beyond 100 % are rejected. Empty unless a prefix has a quota.",
+        ),
+        Panel(
             "Keys",
             "short",
             each("instance", "etcd_debugging_mvcc_keys_total{$S}"),

@@ -168,6 +168,18 @@ groups:
             The store of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota. At 100 % all writes are
             rejected.
           runbook: docs/operations/alerts.md#raftkvdatabasenearquota
+      - alert: RaftkvPrefixNearQuota
+        expr: >-
+          max by (job, prefix) (raftkv_prefix_quota_used_bytes / raftkv_prefix_quota_max_bytes >= 0.8
+          or raftkv_prefix_quota_used_keys / raftkv_prefix_quota_max_keys >= 0.8)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A prefix has used 80 % of its quota.
+          description: >-
+            The prefix {{ $labels.prefix }} of {{ $labels.job }} uses {{ $value | humanizePercentage }} of its quota. Writes
+            beyond 100 % are rejected.
+          runbook: docs/operations/alerts.md#raftkvprefixnearquota
       - alert: RaftkvDatabaseGrows
         expr: >-
           predict_linear(etcd_mvcc_db_total_size_in_use_in_bytes[4h], 4 * 3600) > (etcd_server_quota_backend_bytes > 0)

@@ -7,11 +7,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from raftkv.display.escape import visible_prefix
+from raftkv.display.units import counted
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import TEXT_DEADLINE
 from raftkv.server import errors as node
 from raftkv.state import apply, auth, lease, membership, mvcc
 from raftkv.state.apply.read_only_txn import TooManyRanges
+from raftkv.state.mvcc.prefix_quotas import MAX_QUOTAS
 from raftkv.storage import backend
 
 if TYPE_CHECKING:
@@ -98,6 +101,13 @@ CLUSTER_VERSION_UNKNOWN: Final = Status(
 LOG_TOO_SHORT: Final = Status(Code.OUT_OF_RANGE, "the Raft log is compacted past that entry: take a new snapshot")
 LOG_DIFFERS: Final = Status(Code.FAILED_PRECONDITION, "that entry is not in this cluster's Raft log")
 TIME_UNKNOWN: Final = Status(Code.OUT_OF_RANGE, "no revision is recorded for a time that early")
+QUOTA_NOT_FOUND: Final = Status(Code.NOT_FOUND, "raftkv: this prefix has no quota")
+TOO_MANY_QUOTAS: Final = Status(
+    Code.FAILED_PRECONDITION, f"raftkv: a cluster can have at most {MAX_QUOTAS} quotas; remove one first"
+)
+QUOTAS_UNSUPPORTED: Final = Status(
+    Code.FAILED_PRECONDITION, "raftkv: not all members support quotas yet; upgrade and start all of them, then retry"
+)
 UNKNOWN_METHOD: Final = Status(Code.UNKNOWN, "etcdserver: unknown method")
 NOT_PRIMARY_LESSOR: Final = Status(Code.UNKNOWN, "not a primary lessor")
 PROPOSAL_DROPPED: Final = Status(Code.UNKNOWN, "raft proposal dropped")
@@ -109,6 +119,9 @@ LEADER_KEY_MISSING: Final = Status(Code.UNKNOWN, '"leader" field must be provide
 _BY_TYPE: Final[dict[type[Exception], Status]] = {
     apply.NoSpaceAlarm: NO_SPACE,
     apply.CorruptAlarm: CORRUPT,
+    apply.QuotaNotFound: QUOTA_NOT_FOUND,
+    apply.TooManyQuotas: TOO_MANY_QUOTAS,
+    apply.QuotasUnsupported: QUOTAS_UNSUPPORTED,
     mvcc.KeyNotFoundError: KEY_NOT_FOUND,
     mvcc.CompactedError: COMPACTED,
     mvcc.FutureRevisionError: FUTURE_REVISION,
@@ -173,6 +186,12 @@ def status_of(error: Exception) -> Status:
         return _too_large(f"the request was applied at revision {error.revision}, but its response", error.limit_bytes)
     if isinstance(error, TooManyRanges):
         return _too_large("the response of this txn", error.limit_bytes)
+    if isinstance(error, apply.QuotaExceeded):
+        return Status(
+            Code.RESOURCE_EXHAUSTED,
+            f'raftkv: quota exceeded: prefix "{visible_prefix(error.prefix)}" would hold '
+            f"{counted(error.needed, error.unit)}, and its limit is {error.limit:,}; delete keys, or raise the quota",
+        )
     return _BY_TYPE.get(type(error)) or Status(Code.UNKNOWN, str(error) or type(error).__name__)
 
 

@@ -16,10 +16,21 @@ from raftkv.api.concurrency.election import check_leader_key
 from raftkv.api.concurrency.lock import check_unlock
 from raftkv.api.errors import Status
 from raftkv.api.grpc.cluster import check_peer_urls
+from raftkv.api.grpc.quota import check_quota_prefix, check_quota_set
 from raftkv.api.grpc.range_stream import check_range_stream
 from raftkv.api.txn_check import check_delete_range, check_put, check_range, check_txn
 from raftkv.config import Config
-from raftkv.pb import backup_pb2, election_pb2, health_pb2, history_pb2, inspect_pb2, lock_pb2, reflection_pb2, rpc_pb2
+from raftkv.pb import (
+    backup_pb2,
+    election_pb2,
+    health_pb2,
+    history_pb2,
+    inspect_pb2,
+    lock_pb2,
+    quota_pb2,
+    reflection_pb2,
+    rpc_pb2,
+)
 from raftkv.rpc.service import MethodKind
 
 Check: TypeAlias = Callable[[Any], Status | None]
@@ -137,6 +148,9 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         "v3electionpb.Election/Resign": MethodRow(unary, election_pb2.ResignRequest, check=check_leader_key),
         "raftkvpb.History/RevisionAt": MethodRow(unary, history_pb2.RevisionAtRequest, user),
         "raftkvpb.History/TimeOf": MethodRow(unary, history_pb2.TimeOfRequest, user),
+        "raftkvpb.Quota/Set": MethodRow(unary, quota_pb2.QuotaSetRequest, root, check_quota_set),
+        "raftkvpb.Quota/Remove": MethodRow(unary, quota_pb2.QuotaRemoveRequest, root, check_quota_prefix),
+        "raftkvpb.Quota/List": MethodRow(unary, quota_pb2.QuotaListRequest, root),
         "raftkvpb.Inspect/Cluster": inspect_row(inspect_pb2.ClusterRequest),
         "raftkvpb.Inspect/Settings": inspect_row(inspect_pb2.SettingsRequest, user),
         "raftkvpb.Inspect/Usage": inspect_row(inspect_pb2.UsageRequest),

@@ -25,6 +25,7 @@ from raftkv.api.grpc.kv import KV
 from raftkv.api.grpc.lease import LeaseService
 from raftkv.api.grpc.long_read import ReadParts
 from raftkv.api.grpc.maintenance import Maintenance
+from raftkv.api.grpc.quota import QuotaService
 from raftkv.api.grpc.snapshot import Snapshots
 from raftkv.api.grpc.snapshot_sender import SnapshotSender
 from raftkv.api.grpc.status import Status
@@ -116,6 +117,7 @@ class Services:
             Lock(claims).handlers(),
             election.handlers(),
             History(context, node.store, node.backend).handlers(),
+            QuotaService(context, node.store, node.applier.versions).handlers(),
             backup.handlers(),
             inspect.handlers,
         ]
@@ -174,7 +176,7 @@ def _maintenance(node: Node, context: ApiContext) -> list[Handlers]:
         Maintenance(context, node.defragment, node.leadership, node.spawn, node.now).handlers(),
         Hashes(context, node.store, node.backend, node.compactor, node.scheduler, node.durations).handlers(),
         Snapshots(
-            SnapshotSender(node.backend, node.applier, node.durations.snapshot, node.counters, node.loop)
+            SnapshotSender(node.backend, node.applier, node.durations.snapshot, node.counters, node.loop), node.store
         ).handlers(),
         Downgrade(context, node.applier, node.linearizable).handlers(),
     ]

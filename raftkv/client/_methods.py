@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
 
-from raftkv.pb import history_pb2, inspect_pb2, rpc_pb2
+from raftkv.pb import history_pb2, inspect_pb2, quota_pb2, rpc_pb2
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -85,6 +85,10 @@ ROLE_REVOKE: Final = Method(_AUTH + b"RoleRevokePermission", rpc_pb2.AuthRoleRev
 
 REVISION_AT: Final = Method(b"/raftkvpb.History/RevisionAt", history_pb2.RevisionTime, repeatable=True)
 TIME_OF: Final = Method(b"/raftkvpb.History/TimeOf", history_pb2.RevisionTime, repeatable=True)
+
+QUOTA_SET: Final = Method(b"/raftkvpb.Quota/Set", quota_pb2.QuotaSetResponse)
+QUOTA_REMOVE: Final = Method(b"/raftkvpb.Quota/Remove", quota_pb2.QuotaRemoveResponse)
+QUOTA_LIST: Final = Method(b"/raftkvpb.Quota/List", quota_pb2.QuotaListResponse, repeatable=True)
 
 SETTINGS: Final = Method(
     b"/raftkvpb.Inspect/Settings", inspect_pb2.SettingsResponse, repeatable=True, needs_leader=False

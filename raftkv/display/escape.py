@@ -53,3 +53,12 @@ def _check_depth(found: Any) -> None:
         spaces += 2 * depth * len(level)
         if spaces > _MAX_SPACES:
             raise RecursionError
+
+
+def visible_prefix(prefix: bytes) -> str:
+    """A prefix on one line. Different prefixes never give the same text, so it can label a metric: a backslash is
+    doubled, and whatever is not printable is escaped byte by byte."""
+    return "".join(
+        each if each.isprintable() else "".join(f"\\x{byte:02x}" for byte in each.encode(errors="surrogateescape"))
+        for each in prefix.replace(b"\\", b"\\\\").decode(errors="surrogateescape")
+    )

@@ -9,6 +9,7 @@ from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 import builtins as _builtins
 from raftkv.pb import kv_pb2 as _kv_pb2
+from raftkv.pb import quota_pb2 as _quota_pb2
 from raftkv.pb import rpc_pb2 as _rpc_pb2
 import sys
 import typing as _typing
@@ -44,6 +45,7 @@ class ClusterResponse(_message.Message):
     TEXT_FIELD_NUMBER: _builtins.int
     FINDINGS_FIELD_NUMBER: _builtins.int
     MEMBERS_FIELD_NUMBER: _builtins.int
+    QUOTAS_FIELD_NUMBER: _builtins.int
     verdict: _builtins.str
     """healthy, attention or down."""
     text: _builtins.str
@@ -56,6 +58,8 @@ class ClusterResponse(_message.Message):
 
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___MemberState]: ...
+    @_builtins.property
+    def quotas(self) -> _containers.RepeatedCompositeFieldContainer[Global___QuotaState]: ...
     def __init__(
         self,
         *,
@@ -64,14 +68,48 @@ class ClusterResponse(_message.Message):
         text: _builtins.str = ...,
         findings: _abc.Iterable[Global___Finding] | None = ...,
         members: _abc.Iterable[Global___MemberState] | None = ...,
+        quotas: _abc.Iterable[Global___QuotaState] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["findings", b"findings", "header", b"header", "members", b"members", "text", b"text", "verdict", b"verdict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["findings", b"findings", "header", b"header", "members", b"members", "quotas", b"quotas", "text", b"text", "verdict", b"verdict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ClusterResponse: _TypeAlias = ClusterResponse  # noqa: Y015
+
+@_typing.final
+class QuotaState(_message.Message):
+    """As PrefixQuota, but with the prefix as printable text."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: _builtins.int
+    MAX_BYTES_FIELD_NUMBER: _builtins.int
+    MAX_KEYS_FIELD_NUMBER: _builtins.int
+    USED_BYTES_FIELD_NUMBER: _builtins.int
+    USED_KEYS_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
+    max_bytes: _builtins.int
+    max_keys: _builtins.int
+    used_bytes: _builtins.int
+    used_keys: _builtins.int
+    def __init__(
+        self,
+        *,
+        prefix: _builtins.str = ...,
+        max_bytes: _builtins.int = ...,
+        max_keys: _builtins.int = ...,
+        used_bytes: _builtins.int = ...,
+        used_keys: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["max_bytes", b"max_bytes", "max_keys", b"max_keys", "prefix", b"prefix", "used_bytes", b"used_bytes", "used_keys", b"used_keys"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___QuotaState: _TypeAlias = QuotaState  # noqa: Y015
 
 @_typing.final
 class Finding(_message.Message):
@@ -293,19 +331,25 @@ class UsageResponse(_message.Message):
 
     HEADER_FIELD_NUMBER: _builtins.int
     PREFIXES_FIELD_NUMBER: _builtins.int
+    QUOTAS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _rpc_pb2.ResponseHeader: ...
     @_builtins.property
     def prefixes(self) -> _containers.RepeatedCompositeFieldContainer[Global___PrefixUsage]: ...
+    @_builtins.property
+    def quotas(self) -> _containers.RepeatedCompositeFieldContainer[_quota_pb2.PrefixQuota]:
+        """The quotas that apply to keys with the requested prefix."""
+
     def __init__(
         self,
         *,
         header: _rpc_pb2.ResponseHeader | None = ...,
         prefixes: _abc.Iterable[Global___PrefixUsage] | None = ...,
+        quotas: _abc.Iterable[_quota_pb2.PrefixQuota] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "prefixes", b"prefixes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "prefixes", b"prefixes", "quotas", b"quotas"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

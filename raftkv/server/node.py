@@ -247,7 +247,13 @@ class Node:
             self.member_id, config.election_timeout_ms / 1000, links.connected_since, raft.voters
         )
         self._time_marks = TimeMarks(raft.core, raft.proposals, self._newest_time_s, peer_manager.clocks_ahead_s)
-        version = ClusterVersion(self.applier, lambda: self.is_leader, peer_manager.cluster_versions, self.propose)
+        version = ClusterVersion(
+            self.applier,
+            lambda: self.is_leader,
+            peer_manager.cluster_versions,
+            self.propose,
+            lambda: self.store.quotas is not None,
+        )
         peer_manager.store_replaced.subscribe(self._on_store_replaced)
         self._apply_stage.members_changed.subscribe(peer_manager.on_members_changed)
         self._apply_stage.applied.subscribe(self.divergence.on_applied)

@@ -26,6 +26,7 @@ _SERVICES: Final = {
     "raftkvpb.Backup",
     "raftkvpb.History",
     "raftkvpb.Inspect",
+    "raftkvpb.Quota",
     "grpc.health.v1.Health",
     *(f"grpc.reflection.{version}.ServerReflection" for version in _VERSIONS),
 }

@@ -91,3 +91,22 @@ tests:
       - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
         eval_time: 25m
         exp_samples: [{labels: '{alertname="RaftkvDatabaseFragmented", instance="a", severity="warning"}', value: 1}]
+
+  - name: prefixes approach their limits on bytes and on keys; one alert for all members
+    interval: 1m
+    input_series:
+      - {series: 'raftkv_prefix_quota_used_bytes{job="etcd", instance="a", prefix="/big/"}', values: 79x10 85x20 10x10}
+      - {series: 'raftkv_prefix_quota_max_bytes{job="etcd", instance="a", prefix="/big/"}', values: 100x42}
+      - {series: 'raftkv_prefix_quota_used_bytes{job="etcd", instance="b", prefix="/big/"}', values: 79x10 85x20 10x10}
+      - {series: 'raftkv_prefix_quota_max_bytes{job="etcd", instance="b", prefix="/big/"}', values: 100x42}
+      - {series: 'raftkv_prefix_quota_used_bytes{job="etcd", instance="a", prefix="/many/"}', values: 5000x42}
+      - {series: 'raftkv_prefix_quota_used_keys{job="etcd", instance="a", prefix="/many/"}', values: 1x20 9x21}
+      - {series: 'raftkv_prefix_quota_max_keys{job="etcd", instance="a", prefix="/many/"}', values: 10x42}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 14m, exp_samples: []}
+      - expr: count by (alertname, prefix, severity) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="RaftkvPrefixNearQuota", prefix="/big/", severity="warning"}', value: 1}]
+      - expr: count by (alertname, prefix, severity) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{labels: '{alertname="RaftkvPrefixNearQuota", prefix="/many/", severity="warning"}', value: 1}]

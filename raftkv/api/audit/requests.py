@@ -47,6 +47,8 @@ WRITES: Final = frozenset(
         "v3electionpb.Election/Campaign",
         "v3electionpb.Election/Proclaim",
         "v3electionpb.Election/Resign",
+        "raftkvpb.Quota/Set",
+        "raftkvpb.Quota/Remove",
     }
 )
 """Methods that change something."""

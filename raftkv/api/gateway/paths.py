@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from raftkv.api.gateway.forms import BASE64, TEXT, TEXT_OR_BASE64, Form
-from raftkv.pb import election_pb2, history_pb2, inspect_pb2, lock_pb2, rpc_pb2
+from raftkv.pb import election_pb2, history_pb2, inspect_pb2, lock_pb2, quota_pb2, rpc_pb2
 
 
 class Binding(NamedTuple):
@@ -121,6 +121,7 @@ _METHODS: Final[Mapping[str, tuple[str, Mapping[str, str]]]] = {
         },
     ),
     "raftkvpb.History": ("/v3/history/", {"revisionat": "RevisionAt", "timeof": "TimeOf"}),
+    "raftkvpb.Quota": ("/v3/quota/", {"set": "Set", "remove": "Remove", "list": "List"}),
 }
 """Service -> (common path prefix, rest of a path -> method)."""
 
@@ -137,7 +138,7 @@ def in_text(binding: Binding) -> Binding:
 def _bindings() -> dict[str, Binding]:
     services: dict[str, Any] = {
         service.full_name: service
-        for module in (rpc_pb2, lock_pb2, election_pb2, history_pb2, inspect_pb2)
+        for module in (rpc_pb2, lock_pb2, election_pb2, history_pb2, inspect_pb2, quota_pb2)
         for service in module.DESCRIPTOR.services_by_name.values()
     }
     bindings = {}

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
@@ -21,7 +22,10 @@ from raftkv.state.etcdfiles.snapshot import FORMAT_KEY, RAFTKV_FORMAT
 if TYPE_CHECKING:
     from raftkv.api.context import Handlers
     from raftkv.rpc.service import Call, StreamReceiver
+    from raftkv.state.mvcc import Store
     from raftkv.storage.backend import SnapshotReader
+
+_log = logging.getLogger(__name__)
 
 CHUNK_BYTES: Final = 1 << 20
 """The thread reads and hashes this much at a time."""
@@ -29,14 +33,19 @@ _LEGACY_USER_AGENT: Final = "raftkv-snapshot"
 
 
 class Snapshots:
-    def __init__(self, sender: SnapshotSender) -> None:
+    def __init__(self, sender: SnapshotSender, store: Store) -> None:
         self._sender = sender
+        self._store = store
 
     def handlers(self) -> Handlers:
         return {"etcdserverpb.Maintenance/Snapshot": self.open}
 
     def open(self, call: Call) -> StreamReceiver:
-        return SnapshotStream(self._sender, call) if _wants_own_format(call) else EtcdSnapshotStream(self._sender, call)
+        if _wants_own_format(call):
+            return SnapshotStream(self._sender, call)
+        if quotas := len(self._store.all_quotas):
+            _log.warning("snapshot in etcd's format omits the prefix quotas", extra={"kv": {"quotas": quotas}})
+        return EtcdSnapshotStream(self._sender, call)
 
 
 def _wants_own_format(call: Call) -> bool:

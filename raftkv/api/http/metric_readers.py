@@ -15,6 +15,7 @@ from raftkv.api.errors import status_of
 from raftkv.api.methods import MethodRow, served_rows
 from raftkv.api.registry_counts import METHODS, READS
 from raftkv.config.tables import FEATURE_GATES
+from raftkv.display.escape import visible_prefix
 from raftkv.observability.histogram import Histogram
 from raftkv.observability.logging import setup
 from raftkv.observability.metrics import EXTENSIVE, Descriptors, Labels, Reader, max_virtual_memory_bytes
@@ -79,6 +80,7 @@ def readers(
         **_disk(node),
         **_network(node),
         **_store(node),
+        **_prefix_quotas(node),
         **_calls(server.stats, served_rows(node.config), timed=node.config.metrics == "extensive"),
         **_own(node, server),
         **_registry(registry),
@@ -253,6 +255,22 @@ def _store(node: Node) -> dict[str, Reader]:
         "etcd_debugging_server_lease_expired_total": lambda: node.lease_keeper.expired,
         "etcd_debugging_server_alarms": alarms.read,
         "etcd_debugging_auth_revision": lambda: node.auth.revision,
+    }
+
+
+def _prefix_quotas(node: Node) -> dict[str, Reader]:
+    def series(attribute: str, *, with_zero: bool = True) -> Reader:
+        value = attrgetter(attribute)
+        return lambda: [
+            ((visible_prefix(each.prefix),), value(each)) for each in node.store.all_quotas if with_zero or value(each)
+        ]
+
+    return {
+        "raftkv_prefix_quota_used_bytes": series("used_bytes"),
+        "raftkv_prefix_quota_used_keys": series("used_keys"),
+        "raftkv_prefix_quota_max_bytes": series("max_bytes", with_zero=False),
+        "raftkv_prefix_quota_max_keys": series("max_keys", with_zero=False),
+        "raftkv_prefix_quota_rejections_total": series("rejections"),
     }
 
 

@@ -13,6 +13,7 @@ from raftkv.observability.health.collector import Collector
 from raftkv.observability.health.commands import COMPOSE, Caller, supervisor_of
 from raftkv.observability.health.findings import Finding, findings
 from raftkv.observability.health.metrics import Metrics
+from raftkv.observability.health.quotas import QUOTA_FAMILIES, prefix_quotas
 from raftkv.observability.health.readings import (
     certificate_expiry_s,
     entries_behind,
@@ -54,6 +55,7 @@ FAMILIES: Final = (
     "raftkv_tls_certificate_expiry_timestamp_seconds",
     "etcd_network_active_peers",
     "etcd_disk_wal_fsync_duration_seconds",
+    *QUOTA_FAMILIES,
     *(name for name in PLOTTED if not name.startswith("etcd_disk")),
 )
 """The metric families that a report includes."""
@@ -146,6 +148,7 @@ class ClusterCheck:
             text=verdict(view, problems),
             findings=map(_finding, problems),
             members=(_state(view, each) for each in view.members),
+            quotas=(inspect_pb2.QuotaState(**each._asdict()) for each in prefix_quotas(view)),
         )
         return self._context.header_now() + response.SerializeToString()
 

@@ -57,7 +57,7 @@ class Inspect:
         self.handlers: Final[Handlers] = {
             "raftkvpb.Inspect/Cluster": cluster.cluster,
             "raftkvpb.Inspect/Settings": settings.settings,
-            "raftkvpb.Inspect/Usage": Usage(context, node.backend, scheduler).usage,
+            "raftkvpb.Inspect/Usage": Usage(context, node.store, node.backend, scheduler).usage,
             "raftkvpb.Inspect/Watchers": relay.relayed(_WATCHERS, watchers),
             "raftkvpb.Inspect/Requests": relay.relayed(_REQUESTS, requests),
             "raftkvpb.Inspect/Authors": authors.authors,

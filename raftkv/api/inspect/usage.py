@@ -9,12 +9,14 @@ from raftkv.api.errors import Status, reject
 from raftkv.api.inspect.task import start_inspection
 from raftkv.pb import inspect_pb2
 from raftkv.rpc.codes import Code
+from raftkv.state.apply.prefix_quotas import quota_message
 from raftkv.state.mvcc.usage import MAX_PREFIXES, TooManyPrefixesError, count_usage
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
     from raftkv.rpc.service import Call
     from raftkv.scheduler import Scheduler
+    from raftkv.state.mvcc import Store
     from raftkv.steps import Steps
     from raftkv.storage.backend import Backend
 
@@ -23,8 +25,9 @@ _TOO_DEEP: Final = Status(Code.OUT_OF_RANGE, f"there are more than {MAX_PREFIXES
 
 
 class Usage:
-    def __init__(self, context: ApiContext, backend: Backend, scheduler: Scheduler) -> None:
+    def __init__(self, context: ApiContext, store: Store, backend: Backend, scheduler: Scheduler) -> None:
         self._context = context
+        self._store = store
         self._backend = backend
         self._scheduler = scheduler
 
@@ -36,6 +39,11 @@ class Usage:
 
     def _count(self, call: Call, request: inspect_pb2.UsageRequest) -> Steps[None]:
         header = self._context.header_now()
+        quotas = [
+            quota_message(each)
+            for each in self._store.all_quotas
+            if each.prefix.startswith(request.prefix) or request.prefix.startswith(each.prefix)
+        ]
         try:
             with closing(self._backend.pin()) as pin:
                 found = yield from count_usage(pin.txn, self._backend.tables, request.prefix, request.depth)
@@ -46,4 +54,4 @@ class Usage:
             inspect_pb2.PrefixUsage(prefix=prefix, keys=each.keys, revisions=each.revisions, bytes=each.size_bytes)
             for prefix, each in sorted(found.items())
         )
-        call.reply(header + inspect_pb2.UsageResponse(prefixes=prefixes).SerializeToString())
+        call.reply(header + inspect_pb2.UsageResponse(prefixes=prefixes, quotas=quotas).SerializeToString())

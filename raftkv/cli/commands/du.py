@@ -9,15 +9,16 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, CommandError
 from raftkv.cli.framework.session import call
-from raftkv.cli.output.native_json import text
+from raftkv.cli.output.native_json import of_message, text
 from raftkv.cli.output.progress import busy, progress_bar
+from raftkv.cli.output.quotas import as_sentence, print_quotas, usage_of
 from raftkv.cli.output.stream import Format
 from raftkv.client import Code, EtcdError, PermissionDenied
 from raftkv.client._interval import after_prefix
 from raftkv.client._methods import USAGE
 from raftkv.display.escape import visible
 from raftkv.display.units import size
-from raftkv.pb import inspect_pb2
+from raftkv.pb import inspect_pb2, quota_pb2
 
 if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
@@ -60,36 +61,42 @@ def du(session: Session) -> None:
         raise CommandError(f"--depth={depth} must be between 1 and {MAX_DEPTH}", code=EXIT_BAD_VALUE)
     if order not in _ORDERS:
         raise CommandError(f"--sort={order}: unknown order", f"Choose {', '.join(_ORDERS)}", EXIT_BAD_VALUE)
-    rows, limitation = _usage(session, prefix, depth)
+    rows, quotas, limitation = _usage(session, prefix, depth)
     rows.sort(key=_ORDERS[order])
     out, total = session.out, _total(prefix, rows)
     if out.form is Format.NATIVE_JSON:
-        out.json({"total": _as_json(total), "prefixes": [_as_json(row) for row in rows]})
+        found = {"total": _as_json(total), "prefixes": [_as_json(row) for row in rows]}
+        out.json(found | ({"quotas": [of_message(each) for each in quotas]} if quotas else {}))
         return
     if limitation:
         sys.stderr.write(f"{NOT_ALL.format(why=limitation)}\n")
     if out.is_pretty:
         _show(rows, total)
+        if quotas:
+            sys.stdout.write("\n")
+            print_quotas(map(usage_of, quotas))
     else:
         out.lines(", ".join(_cells(row)) for row in (*rows, total))
+        # Not on stdout, whose last line is the total.
+        sys.stderr.writelines(f"{as_sentence(usage_of(each))}\n" for each in quotas)
 
 
-def _usage(session: Session, prefix: bytes, depth: int) -> tuple[list[Row], str]:
-    """The rows, and the reason if they lack old revisions."""
+def _usage(session: Session, prefix: bytes, depth: int) -> tuple[list[Row], list[quota_pb2.PrefixQuota], str]:
+    """The rows, the quotas that apply, and the reason if the rows lack old revisions."""
     client = session.client.with_timeout(max(session.flag("command-timeout"), TIMEOUT_S))
     request = inspect_pb2.UsageRequest(prefix=prefix, depth=depth)
     try:
         with busy("counting keys and revisions"):
-            found = call(client, USAGE, request).prefixes
+            found = call(client, USAGE, request)
     except PermissionDenied as rejection:
         if "permission denied" not in str(rejection):
             raise
-        return _counted(session.client, prefix, depth), NOT_ROOT
+        return _counted(session.client, prefix, depth), [], NOT_ROOT
     except EtcdError as failure:
         if failure.code is not Code.UNIMPLEMENTED:
             raise
-        return _counted(session.client, prefix, depth), ETCD
-    return [Row(each.prefix, each.keys, each.revisions, each.bytes) for each in found], ""
+        return _counted(session.client, prefix, depth), [], ETCD
+    return [Row(each.prefix, each.keys, each.revisions, each.bytes) for each in found.prefixes], list(found.quotas), ""
 
 
 def _counted(client: Client, prefix: bytes, depth: int) -> list[Row]:

@@ -210,6 +210,7 @@ def _save_online(flags: ParsedArgs, recipients: Recipients, destination: Path | 
             saved = runner.run(download.run())
     if saved.warning:
         sys.stderr.write(f"{program_name()}: {saved.warning}\n")  # not "Error:", which scripts look for
+    _warn_about_quotas(saved.dropped_quotas)
     return f"Snapshot saved at {name}" + (f": {saved.size_bytes:,} bytes, the SHA-256 matches." if is_raftkv else "")
 
 
@@ -228,7 +229,16 @@ def _save_offline(args: ParsedArgs, recipients: Recipients, destination: Path | 
             format_=_format_of(args),
             recipients=recipients,
         )
+    _warn_about_quotas(saved.dropped_quotas)
     return _describe_offline(name, saved)
+
+
+def _warn_about_quotas(dropped: int) -> None:
+    if dropped:
+        sys.stderr.write(
+            f"{program_name()}: warning: etcd's format cannot hold quotas, so the snapshot lacks "
+            f"{units.counted(dropped, 'prefix quota')}. Set them again after a restore, or save with --format=raftkv\n"
+        )
 
 
 def _describe_offline(file: str, saved: SavedOffline) -> str:

@@ -9,7 +9,9 @@ import textwrap
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from raftkv.cli.output.quotas import print_quotas
 from raftkv.display.units import size
+from raftkv.observability.health.quotas import prefix_quotas
 from raftkv.observability.health.readings import (
     certificate_expiry_s,
     entries_behind,
@@ -75,7 +77,11 @@ def print_table(view: ClusterView, now_s: float) -> None:
         Column("VERSION", is_optional=True, hides_if_empty=True),
     )
     screen = console() if sys.stdout.isatty() else Screen(highlight=False, width=_PIPE_COLUMNS)
-    table(columns, [_row(view, each, now_s) for each in view.members], screen)
+    with screen:  # buffers the output
+        table(columns, [_row(view, each, now_s) for each in view.members], screen)
+        if quotas := prefix_quotas(view):
+            screen.line()
+            print_quotas(quotas, screen)
 
 
 def _row(view: ClusterView, member: MemberView, now_s: float) -> list[str]:

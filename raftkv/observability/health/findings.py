@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 from raftkv.observability.health.commands import Caller, Commands, legend, supervisor_of
 from raftkv.observability.health.drift import QUOTA, drifts
+from raftkv.observability.health.quotas import prefix_quotas
 from raftkv.observability.health.readings import (
     certificate_expiry_s,
     entries_behind,
@@ -69,6 +70,7 @@ def findings(view: ClusterView, now_s: float, caller: Caller) -> list[Finding]:
         *_no_quorum(view, commands),
         *_alarms(view, commands),
         *(finding for member in view.members for finding in _of_member(view, member, now_s, commands)),
+        *_full_prefixes(view, commands),
         *_foreign_endpoints(view),
         *_unused_endpoints(view),
         *_versions(view),
@@ -387,6 +389,17 @@ def _slow(view: ClusterView, member: MemberView, commands: Commands) -> Iterator
             member.name,
             is_there=True,
         )
+
+
+def _full_prefixes(view: ClusterView, commands: Commands) -> Iterator[Finding]:
+    for quota in prefix_quotas(view):
+        if quota.fraction >= QUOTA_FRACTION:
+            yield Finding(
+                Level.ATTENTION,
+                f"The prefix {quota.prefix} uses {quota.fraction:.0%} of its quota. Writes beyond 100% are rejected.",
+                f"Delete keys under it, or raise its quota: {MANUAL}/quotas.md.",
+                commands.client("quota", "list"),
+            )
 
 
 def _foreign_endpoints(view: ClusterView) -> Iterator[Finding]:

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.observability.health.findings import Finding, Level
+from raftkv.observability.health.quotas import prefix_quotas
 from raftkv.observability.health.readings import (
     certificate_expiry_s,
     entries_behind,
@@ -94,6 +95,7 @@ def as_json(view: ClusterView, found: Sequence[Finding]) -> dict[str, Any]:
             for each in found
         ],
         "members": [_json_member(view, each) for each in view.members],
+        "quotas": [each._asdict() for each in prefix_quotas(view)],
     }
 
 

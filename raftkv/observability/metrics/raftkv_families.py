@@ -8,6 +8,8 @@ from raftkv.observability.metrics.family import Family, counter, exponential, ga
 
 PORT: Final = ("port",)
 """client or peer."""
+QUOTA: Final = ("prefix",)
+"""A prefix that has a quota."""
 REGISTRY: Final = ("method", "prefix")
 REGISTRY_HERE: Final = (
     "The prefix is the part up to the resource, as in `/registry/pods`. A transaction counts by the key of its first "
@@ -49,6 +51,15 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
     counter("raftkv_state_hash_checks_total", "Comparisons of this member's state hash with a peer's."),
     counter("raftkv_state_hash_differences_total", "State hash mismatches: one of the two members is corrupt."),
     counter("raftkv_backups_total", "Snapshots that clients have downloaded completely."),
+    gauge("raftkv_prefix_quota_used_bytes", "Size of the live keys and values under a prefix with a quota.", QUOTA),
+    gauge("raftkv_prefix_quota_used_keys", "Number of live keys under a prefix with a quota.", QUOTA),
+    gauge("raftkv_prefix_quota_max_bytes", "The limit on that size; absent if there is none.", QUOTA),
+    gauge("raftkv_prefix_quota_max_keys", "The limit on that number; absent if there is none.", QUOTA),
+    counter(
+        "raftkv_prefix_quota_rejections_total",
+        "Writes rejected by the quota of a prefix. Every member counts those of the whole cluster.",
+        QUOTA,
+    ),
     gauge("raftkv_list_bytes_in_flight", "Memory held by large responses in flight."),
     gauge("raftkv_list_cache_bytes", "Memory used by the range cache (--list-cache-bytes)."),
     gauge("raftkv_lists_waiting", "Large responses waiting for a share of the memory budget."),

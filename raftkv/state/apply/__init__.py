@@ -31,7 +31,17 @@ from raftkv.state.apply.batch import (
     encode_as_user,
     encode_batch,
 )
-from raftkv.state.apply.errors import ApplyError, CorruptAlarm, MalformedEntry, NoSpaceAlarm, ResponseTooLarge
+from raftkv.state.apply.errors import (
+    ApplyError,
+    CorruptAlarm,
+    MalformedEntry,
+    NoSpaceAlarm,
+    QuotaExceeded,
+    QuotaNotFound,
+    QuotasUnsupported,
+    ResponseTooLarge,
+    TooManyQuotas,
+)
 from raftkv.state.apply.growth import COPIES_OF_VALUE, Growth, batch_growth, reserve_record
 from raftkv.state.apply.member_change import MemberChange, encode_member_change
 from raftkv.state.apply.quota import LEASE_GRANT_COST_BYTES, PUT_OVERHEAD_BYTES, txn_cost
@@ -64,11 +74,15 @@ __all__ = [
     "MemberChange",
     "NoSpaceAlarm",
     "Policy",
+    "QuotaExceeded",
+    "QuotaNotFound",
+    "QuotasUnsupported",
     "ReadOnlyTxn",
     "RecentHashes",
     "Response",
     "ResponseTooLarge",
     "Result",
+    "TooManyQuotas",
     "batch_growth",
     "check_access",
     "check_alarm",

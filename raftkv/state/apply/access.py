@@ -11,7 +11,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from raftkv.pb import rpc_pb2
-from raftkv.state.apply.batch import AUTH_CHANGES, CLIENT_KINDS, Kind
+from raftkv.state.apply.batch import AUTH_CHANGES, CLIENT_KINDS, QUOTA_CHANGES, Kind
 from raftkv.state.auth import PermissionDenied
 
 if TYPE_CHECKING:
@@ -142,7 +142,7 @@ def check_alarm(caller: Caller, request: rpc_pb2.AlarmRequest) -> None:
 
 
 _NEEDS: Final[dict[int, Need]] = {
-    **dict.fromkeys(AUTH_CHANGES, _root),
+    **dict.fromkeys(AUTH_CHANGES | QUOTA_CHANGES, _root),
     Kind.PUT: _parsed(rpc_pb2.PutRequest, check_put),
     Kind.DELETE_RANGE: _parsed(rpc_pb2.DeleteRangeRequest, check_delete_range),
     Kind.TXN: _parsed(rpc_pb2.TxnRequest, check_txn),

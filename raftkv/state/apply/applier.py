@@ -123,8 +123,8 @@ class Applier:
         self.hashes.clear()  # those of earlier entries are unknown now, or belong to another store
         if self.index:
             self.hashes.note(self.index, self.state_hash)
-        self.versions.load(txn, self._store)
         self._store.load(txn)
+        self.versions.load(txn, self._store)
         self._lessor.load(txn)
         self._members.load(txn)
         self._alarms.load(txn)
@@ -158,7 +158,7 @@ class Applier:
                 applied.append(Applied(0, 0, []))
                 continue
             batch = decode_batch(entry.data)
-            scope = Scope(entry, self._store, txn, writer, _responder(batch, policy), budget)
+            scope = Scope(entry, batch.format, self._store, txn, writer, _responder(batch, policy), budget)
             earlier_events, earlier_work = len(writer.events), budget.used
             results: list[Result] = []
             try:
@@ -207,7 +207,7 @@ class Applier:
             backend.reserve_batch(*batch_growth((entry,)))
             fork = self._store.fork()
             writer = LongWriter(fork, txn, self._reserve, events.add)
-            scope = Scope(entry, fork, txn, writer, begun.responder, WorkBudget(None))
+            scope = Scope(entry, batch.format, fork, txn, writer, begun.responder, WorkBudget(None))
             yield from self._apply_requests(scope, batch, results)
             writer.finish()
             self._store.join(fork, writer.spans)

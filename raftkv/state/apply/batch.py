@@ -8,7 +8,8 @@ A request is the client's protobuf message, byte for byte. For requests that etc
 message. Clients wait for the results at the proposer, which finds them by (proposer, batch number) and the position in
 the batch.
 
-Both formats have this layout. They differ in what the state hash covers, and so in what each member must compute.
+All formats have this layout. They differ in what each member must compute, and a member stops at a format that it does
+not know.
 """
 
 from __future__ import annotations
@@ -29,6 +30,9 @@ HASHED_RESPONSES: Final = 1
 """The format of releases before 0.2.0: the state hash covers responses, so every member builds all of them."""
 LOCAL_RESPONSES: Final = 2
 """Only the proposer builds responses. Used once every member reads it (`Versions.batch_format`)."""
+ENFORCED_QUOTAS: Final = 3
+"""Also, writes are rejected if they exceed the quota of a prefix. A release without quotas would accept them, so it
+must not be able to read such an entry."""
 
 
 class Kind(IntEnum):
@@ -85,6 +89,10 @@ class Kind(IntEnum):
     """etcdserverpb.AuthRoleGrantPermissionRequest"""
     ROLE_REVOKE_PERMISSION = 24
     """etcdserverpb.AuthRoleRevokePermissionRequest"""
+    QUOTA_SET = 26
+    """raftkvpb.QuotaSetRequest"""
+    QUOTA_REMOVE = 27
+    """raftkvpb.QuotaRemoveRequest"""
 
 
 AUTH_CHANGES: Final = frozenset(
@@ -102,7 +110,9 @@ AUTH_CHANGES: Final = frozenset(
         Kind.ROLE_REVOKE_PERMISSION,
     }
 )
+QUOTA_CHANGES: Final = frozenset({Kind.QUOTA_SET, Kind.QUOTA_REMOVE})
 CLIENT_KINDS: Final = AUTH_CHANGES | {
+    *QUOTA_CHANGES,
     Kind.PUT,
     Kind.DELETE_RANGE,
     Kind.TXN,
@@ -160,8 +170,8 @@ def decode_batch(data: bytes) -> Batch:
             position += size
     except error as failure:
         raise MalformedEntry(f"an entry of {len(data)} bytes ends in the middle of a request") from failure
-    if not HASHED_RESPONSES <= version <= LOCAL_RESPONSES:
-        raise MalformedEntry(f"an entry has format {version}; this raftkv reads up to {LOCAL_RESPONSES}: upgrade it")
+    if not HASHED_RESPONSES <= version <= ENFORCED_QUOTAS:
+        raise MalformedEntry(f"an entry has format {version}; this raftkv reads up to {ENFORCED_QUOTAS}: upgrade it")
     if position != len(data):
         raise MalformedEntry(f"the requests of an entry have {position} bytes, but the entry has {len(data)}")
     return Batch(proposer, number, requests, version)

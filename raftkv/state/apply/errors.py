@@ -3,7 +3,9 @@
 
     ApplyError
     ├── NoSpaceAlarm      a NOSPACE alarm is active in the cluster
-    └── CorruptAlarm      a CORRUPT alarm is active in the cluster
+    ├── CorruptAlarm      a CORRUPT alarm is active in the cluster
+    ├── QuotaExceeded     the write would exceed the quota of a prefix
+    └── QuotaNotFound, TooManyQuotas, QuotasUnsupported      a quota cannot be set or removed
 
 A rejection is a result: it is the same on every member, and the request has changed nothing. MalformedEntry and disk
 errors are not results: they stop the member.
@@ -20,6 +22,28 @@ class NoSpaceAlarm(ApplyError):
 
 class CorruptAlarm(ApplyError):
     pass
+
+
+class QuotaExceeded(ApplyError):
+    def __init__(self, prefix: bytes, unit: str, needed: int, limit: int) -> None:
+        """`unit`: "key" or "byte". `needed`: the usage that the write would result in."""
+        super().__init__(prefix, unit, needed, limit)
+        self.prefix = prefix
+        self.unit = unit
+        self.needed = needed
+        self.limit = limit
+
+
+class QuotaNotFound(ApplyError):
+    pass
+
+
+class TooManyQuotas(ApplyError):
+    pass
+
+
+class QuotasUnsupported(ApplyError):
+    """The cluster version is too low."""
 
 
 class ResponseTooLarge(Exception):

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import EntryType
-from raftkv.state.apply.batch import AUTH_CHANGES, Kind, count_requests, requests_in
+from raftkv.state.apply.batch import AUTH_CHANGES, QUOTA_CHANGES, Kind, count_requests, requests_in
+from raftkv.state.mvcc.prefix_quotas import MAX_LIMITS_BYTES
 from raftkv.state.mvcc.writer import DELETE_BYTES, key_growth
 from raftkv.storage.backend.space.reservation import ENTRY_BYTES
 
@@ -127,6 +128,8 @@ class KeyCounter:
             return self._keys_of_lease(peer_pb2.LeaseExpiry.FromString(message).ID)
         if kind == Kind.LEASE_CHECKPOINT:
             return len(peer_pb2.LeaseCheckpoints.FromString(message).leases)
+        if kind in QUOTA_CHANGES:
+            return _with_new_pages(0, MAX_LIMITS_BYTES)
         return KEYS_PER_AUTH_CHANGE if kind in AUTH_CHANGES else 0
 
     def _of_delete(self, request: rpc_pb2.DeleteRangeRequest) -> int:

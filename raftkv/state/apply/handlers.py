@@ -16,17 +16,18 @@ from raftkv.state.apply import txn as transactions
 from raftkv.state.apply.access import Caller, check_access
 from raftkv.state.apply.alarms import CORRUPT, NOSPACE
 from raftkv.state.apply.auth_changes import CHANGES
-from raftkv.state.apply.batch import AUTH_CHANGES, Kind, decode_as_user
-from raftkv.state.apply.errors import CorruptAlarm, MalformedEntry, NoSpaceAlarm
+from raftkv.state.apply.batch import AUTH_CHANGES, ENFORCED_QUOTAS, QUOTA_CHANGES, Kind, decode_as_user
+from raftkv.state.apply.errors import CorruptAlarm, MalformedEntry, NoSpaceAlarm, QuotasUnsupported
 from raftkv.state.apply.growth import PAGES_PER_REQUEST, reserve_bytes
 from raftkv.state.apply.member_change import members_body
+from raftkv.state.apply.prefix_quotas import Tally, remove_quota, set_quota
 from raftkv.state.apply.quota import txn_cost
 from raftkv.state.apply.results import Response
 from raftkv.state.apply.work import BYTES_PER_KEY, interval_work
 from raftkv.state.auth import UserEmpty
 from raftkv.state.lease import LeaseNotFound, NotPrimaryLessor
 from raftkv.state.mvcc import times
-from raftkv.steps import Steps
+from raftkv.steps import Steps, run_to_end
 from raftkv.storage.backend import NoSpaceError
 
 if TYPE_CHECKING:
@@ -40,12 +41,15 @@ if TYPE_CHECKING:
     from raftkv.state.lease import Lessor
     from raftkv.state.membership import Members
     from raftkv.state.mvcc import Store, Writer
+    from raftkv.state.mvcc.prefix_quotas import PrefixQuotas
     from raftkv.storage.backend import Backend, WriteTxn
 
 _REJECTED_WHEN_CORRUPT: Final = frozenset(
     {Kind.PUT, Kind.DELETE_RANGE, Kind.TXN, Kind.COMPACT, Kind.LEASE_GRANT, Kind.LEASE_REVOKE, Kind.LEASE_EXPIRE}
 )
-_USERS_ONLY: Final = AUTH_CHANGES | {Kind.PUT, Kind.DELETE_RANGE, Kind.TXN, Kind.LEASE_GRANT, Kind.LEASE_REVOKE}
+_USERS_ONLY: Final = (
+    AUTH_CHANGES | QUOTA_CHANGES | {Kind.PUT, Kind.DELETE_RANGE, Kind.TXN, Kind.LEASE_GRANT, Kind.LEASE_REVOKE}
+)
 """Rejected without a user while authentication is enabled. A client may have proposed such a request just before it was
 enabled. Kinds that members also propose, without a user, stay allowed."""
 
@@ -57,12 +61,20 @@ class Scope:
     """The context in which the requests of one entry are applied. For a long entry, `store` is a fork and `txn` is
     hidden."""
 
-    __slots__ = ("budget", "entry", "responder", "store", "txn", "writer")
+    __slots__ = ("batch_format", "budget", "entry", "responder", "store", "txn", "writer")
 
     def __init__(
-        self, entry: Entry, store: Store, txn: WriteTxn, writer: Writer, responder: Responder, budget: WorkBudget
+        self,
+        entry: Entry,
+        batch_format: int,
+        store: Store,
+        txn: WriteTxn,
+        writer: Writer,
+        responder: Responder,
+        budget: WorkBudget,
     ) -> None:
         self.entry: Final = entry
+        self.batch_format: Final = batch_format
         self.store: Final = store
         self.txn: Final = txn
         self.writer: Final = writer
@@ -83,6 +95,13 @@ class Scope:
         state = self.writer.get(key)
         if state is not None:
             self.budget.charge(len(state.value) // BYTES_PER_KEY)
+
+    def charge_quotas(self, quotas: PrefixQuotas, operations: list[transactions.Operation]) -> Steps[None]:
+        """Call this last before the writes. Raises QuotaExceeded, but not for an entry of an older format: members
+        without quotas can read that, and would accept the writes."""
+        tally = Tally(quotas, self.store, self.txn, self.budget)
+        yield from tally.count_operations(operations)
+        tally.settle(enforce=self.batch_format >= ENFORCED_QUOTAS)
 
 
 class Handlers:
@@ -105,6 +124,7 @@ class Handlers:
             Kind.CLUSTER_VERSION: self._set_cluster_version,
             Kind.MEMBER_UPDATE: self._update_member,
             Kind.AUTHENTICATE: self._authenticate,
+            Kind.QUOTA_REMOVE: self._remove_quota,
         }
         for kind, change in CHANGES.items():
             self._short[kind] = partial(self._change_auth, change)
@@ -113,6 +133,7 @@ class Handlers:
             Kind.TXN: self._txn,
             Kind.LEASE_REVOKE: self._lease_revoke,
             Kind.LEASE_EXPIRE: self._lease_expire,
+            Kind.QUOTA_SET: self._set_quota,
         }
 
     def apply(self, scope: Scope, kind: int, message: bytes) -> Steps[Response]:
@@ -156,11 +177,17 @@ class Handlers:
             raise LeaseNotFound
         if request.ignore_value:
             scope.charge_kept_value(request.key)
+        quotas = scope.store.quotas
+        if quotas is not None and quotas.covering(request.key):
+            transactions.check(scope.writer, scope.store, self._lessor, [request])
+            run_to_end(scope.charge_quotas(quotas, [request]))
         return self._respond(scope, transactions.put(scope.writer, request, scope.responder))
 
     def _delete_range(self, scope: Scope, message: bytes) -> Steps[Response]:
         request = rpc_pb2.DeleteRangeRequest.FromString(message)
         self._prepare_delete(scope, request)
+        if scope.store.quotas is not None:
+            yield from scope.charge_quotas(scope.store.quotas, [request])
         body = yield from transactions.delete(scope.writer, request, scope.responder, partial(self.flush, scope))
         return self._respond(scope, body)
 
@@ -170,6 +197,8 @@ class Handlers:
         operations = transactions.operations(choice)
         transactions.check(writer, scope.store, self._lessor, operations)
         self._prepare_operations(scope, operations)
+        if scope.store.quotas is not None:
+            yield from scope.charge_quotas(scope.store.quotas, operations)
         if len(operations) > 1:
             scope.store.transactions += 1
         body = yield from transactions.run(writer, choice, scope.responder, partial(self.flush, scope))
@@ -233,6 +262,10 @@ class Handlers:
         writer, limit, count = scope.writer, scope.budget.limit, 0
         if limit is not None:
             scope.budget.charge(self._lessor.count_keys(scope.txn, lease_id, limit + 1))
+        if scope.store.quotas is not None and lease_id in self._lessor:
+            tally = Tally(scope.store.quotas, scope.store, scope.txn, scope.budget)
+            yield from tally.count_deleted_keys(self._lessor.keys_in_steps(scope.txn, lease_id))
+            tally.settle(enforce=False)
         for keys in self._lessor.revoke_in_steps(scope.txn, lease_id):
             count += len(keys)
             self._backend.reserve_more(PAGES_PER_REQUEST * len(keys))
@@ -299,6 +332,19 @@ class Handlers:
 
     def _set_cluster_version(self, scope: Scope, message: bytes) -> Response:
         self._versions.set(scope.txn, scope.store, message)
+        return Response(scope.writer.end())
+
+    # --- quotas -------------------------------------------------------------------------------------------------------
+
+    def _set_quota(self, scope: Scope, message: bytes) -> Steps[Response]:
+        if not self._versions.has_quotas:
+            raise QuotasUnsupported
+        reserve = partial(reserve_bytes, self._backend)
+        body = yield from set_quota(scope.store, scope.txn, scope.budget, reserve, message)
+        return Response(scope.writer.end(), body)
+
+    def _remove_quota(self, scope: Scope, message: bytes) -> Response:
+        remove_quota(scope.store, scope.txn, scope.budget, partial(reserve_bytes, self._backend), message)
         return Response(scope.writer.end())
 
     # --- users and roles ----------------------------------------------------------------------------------------------

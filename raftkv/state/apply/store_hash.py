@@ -70,6 +70,10 @@ def _records(txn: ReadTxn, tables: Tables) -> Iterator[bytes]:
     yield from _with_lengths("alarms", ((key, b"") for key, _ in txn.cursor(tables.alarms)))
     meta = ((key, txn.get(key, b"", tables.meta)) for key in _META)
     yield from _with_lengths("meta", meta)
+    # Only if there are any, so that members of releases without quotas have the same checksum.
+    if txn.get(Meta.QUOTA_LIMITS, None, tables.meta) is not None:
+        quotas = ((key, txn.get(key, b"", tables.meta)) for key in (Meta.QUOTA_LIMITS, Meta.QUOTA_USAGE))
+        yield from _with_lengths("quotas", quotas)
 
 
 def _newest(txn: ReadTxn, tables: Tables) -> Iterator[tuple[bytes, bytes]]:

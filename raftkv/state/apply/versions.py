@@ -2,15 +2,25 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from raftkv.state.apply.batch import HASHED_RESPONSES, LOCAL_RESPONSES
+from raftkv.state.apply.batch import ENFORCED_QUOTAS, HASHED_RESPONSES, LOCAL_RESPONSES
+from raftkv.state.mvcc.prefix_quotas import delete_quotas
 from raftkv.storage.backend import Meta
-from raftkv.version import FIRST_CLUSTER_VERSION, LOCAL_RESPONSES_VERSION, etcd_version_of, version_parts
+from raftkv.version import (
+    FIRST_CLUSTER_VERSION,
+    LOCAL_RESPONSES_VERSION,
+    QUOTAS_VERSION,
+    etcd_version_of,
+    version_parts,
+)
 
 if TYPE_CHECKING:
     from raftkv.state.mvcc import Store
     from raftkv.storage.backend import ReadTxn, WriteTxn
+
+_BATCH_FORMATS: Final = ((QUOTAS_VERSION, ENFORCED_QUOTAS), (LOCAL_RESPONSES_VERSION, LOCAL_RESPONSES))
+"""(first protocol version, entry format), newest first."""
 
 
 class Versions:
@@ -22,11 +32,22 @@ class Versions:
         self.batch_format = HASHED_RESPONSES
         """The newest entry format that all members read."""
 
+    @property
+    def has_quotas(self) -> bool:
+        """Whether all members enforce quotas by prefix."""
+        return self.batch_format >= ENFORCED_QUOTAS
+
     def load(self, txn: ReadTxn, store: Store) -> None:
+        """Call this after `store.load`."""
         self._adopt(store, txn.get(Meta.CLUSTER_VERSION, b"", store.tables.meta))
 
     def set(self, txn: WriteTxn, store: Store, version: bytes) -> None:
+        """Quotas end when the version drops below QUOTAS_VERSION. An older release keeps their records, so they are
+        also deleted when it rises: otherwise they would return on some members only."""
+        had_quotas = self.has_quotas
         self._adopt(store, version)
+        if self.has_quotas != had_quotas:
+            delete_quotas(txn, store.tables)
         txn.put(Meta.CLUSTER_VERSION, version, db=store.tables.meta)
         txn.put(Meta.STORAGE_VERSION, self.cluster.encode("ascii"), db=store.tables.meta)  # it follows, as in etcd
 
@@ -34,5 +55,8 @@ class Versions:
         version = self.protocol = raw.decode("ascii")
         self.cluster = version and etcd_version_of(version)
         store.follows_36 = version == FIRST_CLUSTER_VERSION
-        is_new = bool(version) and version_parts(version) >= version_parts(LOCAL_RESPONSES_VERSION)
-        self.batch_format = LOCAL_RESPONSES if is_new else HASHED_RESPONSES
+        parts = version_parts(version) if version else ()
+        supported = [batch_format for since, batch_format in _BATCH_FORMATS if parts >= version_parts(since)]
+        self.batch_format = supported[0] if supported else HASHED_RESPONSES
+        if not self.has_quotas:
+            store.quotas = None

@@ -9,6 +9,7 @@ Read in this order:
                       usage.py counts space usage by prefix
     records.py        one key at one revision: how the tables relate
     blocks.py         counters, so that counting need not read all keys
+    prefix_quotas.py  the limits and usage of prefixes that have a quota
     userkeys.py, codec.py, compression.py   how keys, values and events are stored
     watch/            watches
 """

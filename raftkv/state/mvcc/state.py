@@ -10,6 +10,7 @@ from typing import Final
 
 from raftkv.state.mvcc.blocks import TARGET_ENTRIES, Blocks
 from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError
+from raftkv.state.mvcc.prefix_quotas import PrefixQuota, PrefixQuotas
 from raftkv.state.mvcc.range_cache import RangeCache
 from raftkv.storage.backend.schema import Tables
 
@@ -31,6 +32,7 @@ class StoreState:
         "deletions",
         "follows_36",
         "puts",
+        "quotas",
         "range_cache",
         "ranges",
         "tables",
@@ -53,6 +55,8 @@ class StoreState:
         self.follows_36 = False
         """Behave like etcd 3.6 where 3.7 differs. Members compare the results of entries, so all of them change at the
         same entry: the one that raises the cluster's version."""
+        self.quotas: PrefixQuotas | None = None
+        """None unless a prefix has a quota."""
         # Counters since the start, for metrics.
         self.puts = 0
         self.deletes = 0
@@ -67,6 +71,11 @@ class StoreState:
     def live_keys(self) -> int:
         """Keys that are not tombstones."""
         return self.blocks.total()
+
+    @property
+    def all_quotas(self) -> list[PrefixQuota]:
+        """Sorted by prefix."""
+        return [] if self.quotas is None else self.quotas.all
 
     def check_readable(self, revision: int) -> None:
         """Raises CompactedError or FutureRevisionError; 0 and below mean the current revision."""

@@ -22,6 +22,7 @@ from raftkv.state.mvcc.conversion import Conversion
 from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError
 from raftkv.state.mvcc.hashkv import HashResult, hash_kv
 from raftkv.state.mvcc.pages import RangePages
+from raftkv.state.mvcc.prefix_quotas import load_quotas
 from raftkv.state.mvcc.query import RangeQuery, interval
 from raftkv.state.mvcc.records import HEADER_BYTES, encoded_kv_at, event_at, newest_state, newest_states
 from raftkv.state.mvcc.scan import RangeResult, RangeScan
@@ -65,6 +66,7 @@ class Store(StoreState):
             unpack_u64(txn.get(Meta.CURRENT_REVISION, bytes(8), tables.meta)),
         )
         self.blocks.load(txn)
+        self.quotas = load_quotas(txn, tables, self.current_revision)
 
     def rebind(self, tables: Tables) -> None:
         """Switches to the table handles of the reopened environment. The data is the same (Defragment)."""
@@ -77,6 +79,7 @@ class Store(StoreState):
         for name in _COPIED:
             setattr(fork, name, getattr(self, name))
         fork.blocks = self.blocks.copy()
+        fork.quotas = None if self.quotas is None else self.quotas.copy()
         fork.compaction.follow(self.compaction)
         fork.conversion = self.conversion
         return fork
@@ -87,6 +90,7 @@ class Store(StoreState):
             self.range_cache.invalidate_range(first, last)
         self.compaction.follow(fork.compaction)
         self.blocks = fork.blocks
+        self.quotas = fork.quotas
         for name in _COPIED:
             setattr(self, name, getattr(fork, name))
         for name in _COUNTERS:
@@ -107,9 +111,11 @@ class Store(StoreState):
         return self.blocks.count_bounds(*interval(key, range_end))
 
     def flush(self, txn: WriteTxn) -> None:
-        """Writes the block counters, which are in memory between commits. Call it in each transaction before its
-        commit."""
+        """Writes the block counters and the usage of quotas, which are in memory between commits. Call it in each
+        transaction before its commit."""
         self.blocks.flush(txn)
+        if self.quotas is not None:
+            self.quotas.write_usage(txn, self.tables, self.current_revision)
 
     # --- reads: `txn` is a snapshot of the newest commit, or the open write transaction ---
 

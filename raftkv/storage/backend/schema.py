@@ -120,6 +120,11 @@ class Meta:
     """U64, at least 1. Absent: 1, as before the first change."""
     TIMES_THINNED: Final = b"times_thinned"
     """U64. Key of `times` up to which only one record a minute is left."""
+    QUOTA_LIMITS: Final = b"quota_limits"
+    """For each quota, sorted by prefix: max bytes I64, max keys I64, length of the prefix U16, prefix. Absent without
+    quotas. See state/mvcc/prefix_quotas.py."""
+    QUOTA_USAGE: Final = b"quota_usage"
+    """The revision at which the usage was valid U64, then for each quota: bytes I64, keys I64."""
 
 
 U64: Final = Struct(">Q")

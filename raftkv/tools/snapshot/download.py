@@ -12,7 +12,9 @@ from contextlib import AsyncExitStack, aclosing
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.client import EtcdError, PermissionDenied, Refused, Unavailable
+from raftkv.client._methods import QUOTA_LIST
 from raftkv.errors import StartError
+from raftkv.pb import quota_pb2
 from raftkv.rpc.codes import Code
 from raftkv.state.etcdfiles.bbolt.writer import file_start
 from raftkv.tools.remedies import described, remedy
@@ -49,6 +51,8 @@ class Saved(NamedTuple):
     size_bytes: int
     warning: str
     """Empty if the member was current."""
+    dropped_quotas: int = 0
+    """Quotas that the snapshot lacks, because it has etcd's format."""
 
 
 class _Source(NamedTuple):
@@ -91,9 +95,10 @@ class OnlineSave:
         try:
             async with self._clients, limit, aclosing(self._sources()) as sources:
                 async for source in sources:
+                    dropped_quotas = 0 if self._own_format else await _count_quotas(source)
                     size_bytes = await self._download(source)
                     if size_bytes is not None:
-                        return Saved(size_bytes, _warning(source))
+                        return Saved(size_bytes, _warning(source), dropped_quotas)
         except TimeoutError:
             if not limit.expired():
                 raise
@@ -208,6 +213,17 @@ class OnlineSave:
         if "TLS:" in failure.text:
             return remedy(failure.text) or _UNAVAILABLE
         return _UNAVAILABLE if isinstance(failure, Unavailable) else remedy(failure.text)
+
+
+async def _count_quotas(source: _Source) -> int:
+    """0 if the member cannot tell: it may be etcd, or lack a majority."""
+    if source.why_stale:
+        return 0
+    try:
+        response = await source.client.call(QUOTA_LIST.name, quota_pb2.QuotaListRequest(), QUOTA_LIST.response)
+    except EtcdError:
+        return 0
+    return len(response.quotas)
 
 
 def _may_be_etcd_format(first_chunk: bytes) -> bool:

@@ -287,6 +287,7 @@ def own_store(store_dir: Path, initial: InitialCluster, bump: int) -> tuple[int,
         if bump:
             store.current_revision += bump
             store.schedule_compaction(txn, store.current_revision)
+            store.flush(txn)
         _replace_members(txn, backend, initial, store.current_revision)
         backend.commit()
     finally:

@@ -59,6 +59,8 @@ class SavedOffline(NamedTuple):
     last_term: int = 0
     """The term of the last log entry; 0 for a sole voter. Among surviving members, the one with the highest term, and
     then the most entries, has every acknowledged write that any of them has."""
+    dropped_quotas: int = 0
+    """Quotas that the snapshot lacks, because it has etcd's format."""
 
 
 def save_offline(
@@ -98,9 +100,9 @@ def _save_offline(
         size_bytes = save_store(booted.backend, path, progress, format_=format_, recipients=recipients)
         end = booted.storage.last_index()
         is_sole_voter = booted.applier.conf_state.voters == (booted.member_id,)
-        return SavedOffline(
-            size_bytes, last, last - before, end - last, 0 if is_sole_voter else booted.storage.term(end)
-        )
+        last_term = 0 if is_sole_voter else booted.storage.term(end)
+        dropped_quotas = len(booted.store.all_quotas) if format_ == ETCD_FORMAT else 0
+        return SavedOffline(size_bytes, last, last - before, end - last, last_term, dropped_quotas)
     except BaseException:
         booted.backend.abort()  # Ctrl-C may arrive in the middle of an entry, and closing would commit that half
         raise

@@ -6,7 +6,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from raftkv.api.txn_check import TOTAL_OPS_FACTOR
-from raftkv.pb import inspect_pb2, lock_pb2, rpc_pb2
+from raftkv.pb import inspect_pb2, lock_pb2, quota_pb2, rpc_pb2
 from raftkv.pb.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
 
 MAX_TXN_OPS = 128
@@ -84,6 +84,7 @@ EXPENSIVE: dict[str, list[Message]] = {
     "etcdserverpb.Lease/LeaseTimeToLive": [rpc_pb2.LeaseTimeToLiveRequest(ID=LEASE, keys=True)],
     "v3lockpb.Lock/Lock": [lock_pb2.LockRequest(name=b"lock"), lock_pb2.LockRequest(name=b"small")],
     "raftkvpb.Inspect/Children": [inspect_pb2.ChildrenRequest(prefix=b"small/")],
+    "raftkvpb.Quota/Set": [quota_pb2.QuotaSetRequest(prefix=each["key"], max_keys=1 << 40) for each in (SMALL, LARGE)],
 }
 """Requests that cause more work than their size suggests."""
 
@@ -99,6 +100,7 @@ _ORDINARY = {
     "v3electionpb.Election": "Campaign Proclaim Leader Observe Resign",
     "raftkvpb.History": "RevisionAt TimeOf",
     "raftkvpb.Inspect": "Cluster Settings Usage Watchers Requests Authors Changes Value",
+    "raftkvpb.Quota": "Remove List",
     "raftkvpb.Backup": "Entries",
     "grpc.health.v1.Health": "Check List Watch",
     "grpc.reflection.v1.ServerReflection": "ServerReflectionInfo",

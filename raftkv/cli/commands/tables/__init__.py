@@ -22,6 +22,7 @@ RAFTKV: Final = Program(
             cluster.MEMBER,
             cluster.MOVE_LEADER,
             cluster.ALARM,
+            cluster.QUOTA,
             cluster.DEFRAG,
             backups.REBUILD,
             cluster.DOWNGRADE,

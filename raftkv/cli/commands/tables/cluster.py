@@ -105,6 +105,46 @@ ALARM: Final = Group(
         Command("disarm", "", "Clear all alarms", "maintenance:disarm"),
     ),
 )
+QUOTA: Final = Group(
+    "quota",
+    "Limit what is stored under a key prefix",
+    (
+        Command(
+            "set",
+            "PREFIX",
+            "Set the quota of a prefix, or replace it",
+            "quota:set_quota",
+            (
+                Flag("bytes", "limit on the size of its keys and values, such as 1GiB", TEXT, metavar="SIZE"),
+                Flag("keys", "limit on the number of its keys", TEXT, metavar="N"),
+            ),
+            "Only live keys count, before compression. A write that would exceed a limit is rejected; deletes and "
+            "writes under other prefixes continue. With authentication it needs root.",
+            ("raftkv quota set /registry/events/ --bytes 1GiB --keys 500000",),
+            SIMPLE_ONLY,
+            ("key",),
+            is_extension=True,
+        ),
+        Command(
+            "list",
+            "",
+            "List the quotas and their usage",
+            "quota:list_quotas",
+            details="In a pipe the columns are: bytes, their limit, keys, their limit, prefix. 0 means no limit.",
+            formats=SIMPLE_ONLY,
+            is_extension=True,
+        ),
+        Command(
+            "remove",
+            "PREFIX",
+            "Remove the quota of a prefix",
+            "quota:remove",
+            formats=SIMPLE_ONLY,
+            takes=("key",),
+            is_extension=True,
+        ),
+    ),
+)
 DEFRAG: Final = Command(
     "defrag",
     "",

@@ -13,7 +13,7 @@ from typing import Any, TypeAlias
 
 from google.protobuf.message import Message
 
-from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.pb import peer_pb2, quota_pb2, rpc_pb2
 from raftkv.raft import ConfChange, ConfChangeTransition, ConfState, Entry, EntryType, encode_conf_change
 from raftkv.raft.codec import decode_conf_state, encode_conf_state
 from raftkv.state.apply import (
@@ -232,6 +232,14 @@ def raise_alarm(alarm_type: int, member_id: int = MEMBER_ID) -> Request:
 
 def disarm(alarm_type: int, member_id: int = MEMBER_ID) -> Request:
     return alarm(rpc_pb2.AlarmRequest.DEACTIVATE, alarm_type, member_id)
+
+
+def set_quota(prefix: bytes, max_bytes: int = 0, max_keys: int = 0) -> Request:
+    return Kind.QUOTA_SET, raw(quota_pb2.QuotaSetRequest(prefix=prefix, max_bytes=max_bytes, max_keys=max_keys))
+
+
+def remove_quota(prefix: bytes) -> Request:
+    return Kind.QUOTA_REMOVE, raw(quota_pb2.QuotaRemoveRequest(prefix=prefix))
 
 
 def raw(message: Message) -> bytes:

@@ -69,7 +69,9 @@ from tests.unit.state.apply.support import (
     put,
     raise_alarm,
     raw,
+    remove_quota,
     revoke,
+    set_quota,
     txn,
     update_member,
 )
@@ -169,6 +171,8 @@ ALICE_MAY_NOT = [
     ("disarming", disarm(NOSPACE)),
     ("unknown alarm action", alarm(7, NOSPACE)),
     ("member update", update_member(MEMBER_ID, "http://elsewhere:2380")),
+    ("quota set", set_quota(b"w/", max_keys=1)),
+    ("quota remove", remove_quota(b"w/")),
     ("enable", enable()),
     ("disable", disable()),
     ("user add", add_user("new")),

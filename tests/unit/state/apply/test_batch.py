@@ -46,8 +46,8 @@ def test_bytes_after_the_last_request_are_rejected() -> None:
 
 
 def test_error_for_a_newer_format_asks_for_an_upgrade() -> None:
-    with pytest.raises(MalformedEntry, match="has format 3; this raftkv reads up to 2: upgrade it"):
-        decode_batch(b"\x03" + TWO_PUTS[1:])
+    with pytest.raises(MalformedEntry, match="has format 4; this raftkv reads up to 3: upgrade it"):
+        decode_batch(b"\x04" + TWO_PUTS[1:])
 
 
 def test_impossible_count_is_rejected() -> None:
@@ -87,4 +87,6 @@ def test_numbers_of_kinds_never_change() -> None:
         "ROLE_DELETE": 22,
         "ROLE_GRANT_PERMISSION": 23,
         "ROLE_REVOKE_PERMISSION": 24,
+        "QUOTA_SET": 26,
+        "QUOTA_REMOVE": 27,
     }

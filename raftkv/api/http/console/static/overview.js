@@ -2,7 +2,7 @@
 
 import { chart } from "./chart.js";
 import { metric, follow, state, total } from "./cluster.js";
-import { bar, h, show, withCode } from "./dom.js";
+import { bar, h, show, table, withCode } from "./dom.js";
 import { counted, duration, hex, milliseconds, rate, size, integer } from "./text.js";
 
 const STATES = {
@@ -19,10 +19,11 @@ const STATES = {
 const wantsUser = (failure) => failure?.needsLogin || failure?.isDenied;
 
 export function overview(root, fail) {
-  const [verdict, figures, members, drawn] = [
+  const [verdict, figures, members, quotas, drawn] = [
     h("section", { role: "status" }),
     h("section", { class: "figures", "aria-label": "The cluster in numbers" }),
     h("div", { class: "grid" }),
+    h("div"),
     h("div", { class: "grid" }),
   ];
   let message = "";
@@ -35,7 +36,7 @@ export function overview(root, fail) {
         verdict.className = "verdict attention";
         show(verdict, h("h1", null, message));
       }
-      for (const each of [figures, members, drawn]) show(each);
+      for (const each of [figures, members, quotas, drawn]) show(each);
       return;
     }
     const response = state.response;
@@ -49,9 +50,10 @@ export function overview(root, fail) {
     }
     show(figures, facts(response.members ?? []));
     show(members, (response.members ?? []).map(memberCard));
+    show(quotas, quotaTable(response.quotas ?? []));
     show(drawn, charts(response.members ?? []));
   };
-  show(root, verdict, figures, h("h2", null, "Members"), members, h("h2", null, "The last five minutes"), drawn,
+  show(root, verdict, figures, h("h2", null, "Members"), members, quotas, h("h2", null, "The last five minutes"), drawn,
     h("details", null, h("summary", null, "What am I looking at?"),
       h("p", null, "raftkv is a replicated key-value store. Every member has all the data. The leader orders writes, and a write is committed once a majority of members has it on disk. The cluster therefore works while a majority is up, and no acknowledged write is lost.")));
   // The error may predate the login, so wait for the next response.
@@ -106,6 +108,19 @@ function memberCard(member) {
         row("Round trip", milliseconds(member.round_trip_s), "To the farthest peer"),
         Number(member.certificate_end_s ?? 0) > 0 && row("Certificate", expiry(member.certificate_end_s), "Renew it before it expires"),
         row("Version", member.version.split("+")[0], member.version)));
+}
+
+function quotaTable(quotas) {
+  const usage = (used, limit, format) => {
+    const share = Number(used ?? 0) / Number(limit ?? 0);
+    return Number(limit ?? 0) ? bar(share, `${format(used)} of ${format(limit)}`, share >= 0.8 ? "full" : "") : format(used);
+  };
+  return quotas.length > 0 && [
+    h("h2", null, "Quotas"),
+    table("Live keys and their values, before compression",
+      [{ title: "Prefix" }, { title: "Size", number: true }, { title: "Keys", number: true }],
+      quotas.map((each) => [each.prefix, usage(each.used_bytes, each.max_bytes, size), usage(each.used_keys, each.max_keys, integer)])),
+  ];
 }
 
 const expiry = (seconds) => {
