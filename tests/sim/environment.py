@@ -16,6 +16,7 @@ from raftkv.client._io import dial
 from raftkv.server.consensus import apply_queue
 from raftkv.server.maintenance import checkpoints, free_memory, watch_catchup
 from raftkv.server.transport import link
+from raftkv.state.apply import prefix_quotas
 from raftkv.state.lease import Lessor
 from raftkv.state.membership import checks
 from raftkv.state.mvcc import pages, scan, writer
@@ -79,6 +80,7 @@ def small_limits() -> AbstractContextManager[None]:
             (scheduler, "FLOW_SHARE_S", 1e-6),
             (scheduler, "ITERATION_SHARE_S", 5e-6),
             (write_window, "WINDOW", 1),
+            (prefix_quotas, "STEP_WORK", 5),
             (checks, "STEADY_S", 0.5),  # otherwise few members could be added during faults
             *((module, "KEYS_PER_STEP", 5) for module in (writer, scan, pages)),
         ]

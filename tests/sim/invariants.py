@@ -1,8 +1,8 @@
 """Invariants of the members' internal state, checked after every event loop iteration.
 
 They are election safety, leader completeness, log matching and state machine safety (Raft paper, figure 3), the rules
-that these depend on, and equal state hashes after equal entries. `monitors` checks what a member sends;
-`chaos.checkers` checks the clients' histories.
+that these depend on, equal state hashes after equal entries, and the usage of quotas. `monitors` checks what a member
+sends; `chaos.checkers` checks the clients' histories.
 """
 
 from __future__ import annotations
@@ -12,6 +12,8 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.raft import EntryType
+from raftkv.state.mvcc.watch.range_index import prefix_end
+from raftkv.storage.backend import BackendError
 
 if TYPE_CHECKING:
     from raftkv.raft import ConfState
@@ -81,6 +83,7 @@ class Invariants:
             self._check_order(machine.name, log)
         if before is None or before.applied != seen.applied:
             self._check_state(machine.name, node, seen.applied)
+            self._check_quotas(machine.name, node)
         if before is not None and seen.applied < before.applied:
             raise InvariantViolation(f"{machine.name} went back from entry {before.applied} to {seen.applied}")
         self.newest = max(self.newest, seen.applied)
@@ -126,6 +129,21 @@ class Invariants:
             raise InvariantViolation(
                 f"{name} applied entry {applied} of term {term}, others that of term {self._terms[applied]}"
             )
+
+    @staticmethod
+    def _check_quotas(name: str, node: Node) -> None:
+        """The usage of each quota must equal a recount of the store."""
+        for quota in node.store.all_quotas:
+            try:
+                stored = node.store.states(node.backend.read(), quota.prefix, prefix_end(quota.prefix) or b"\0")
+                sizes = [len(each.key) + len(each.value) for each in stored]
+            except BackendError:
+                return  # the disk has failed, and the member is stopping
+            if (quota.used_keys, quota.used_bytes) != (len(sizes), sum(sizes)):
+                raise InvariantViolation(
+                    f"{name} counts {quota.used_keys} keys of {quota.used_bytes} bytes under {quota.prefix!r}, "
+                    f"but stores {len(sizes)} of {sum(sizes)}"
+                )
 
     def _check_leader(self, name: str, node: Node, term: int) -> None:
         first = self._leaders.setdefault(term, name)

@@ -12,6 +12,7 @@ from raftkv.rpc.codes import RpcError
 from tests.sim.bulk_workload import BulkWorkload
 from tests.sim.credentials import PASSWORD
 from tests.sim.network import Channel
+from tests.sim.quota_workload import QuotaWorkload
 
 if TYPE_CHECKING:
     from tests.sim.machine import Machine
@@ -42,6 +43,7 @@ class Operator:
         self._repeated = {name: job for name, job in repeated.items() if name in jobs}
         self._authenticates = "authenticate" in jobs
         self._has_bulk_workload = "bulk_changes" in jobs
+        self._has_quota_workload = "quotas" in jobs
         self._learners = jobs.count("add_learner")
         self._replacements = sum(name in jobs for name in ("replace_member", "replace_another"))
         self._loses_disk = "lose_disk" in jobs
@@ -65,6 +67,8 @@ class Operator:
             work.append(self._replace_disk())
         if self._has_bulk_workload:
             work.append(BulkWorkload(self._simulation, lambda: self._stopped).run())
+        if self._has_quota_workload:
+            work.append(QuotaWorkload(self._simulation, lambda: self._stopped, lambda: self.done.add("quotas")).run())
         self._tasks = [self._process.loop.create_task(each) for each in work]
 
     async def finish(self) -> None:

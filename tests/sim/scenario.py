@@ -37,7 +37,11 @@ OPERATIONS: Final = {
     "replace_another": 0.15,
 }
 """Operator actions (see `Operator`) and the fraction of seeds that include each."""
-INDEPENDENT_OPERATIONS: Final = {"bulk_changes": ("change_crowd", 0.12), "lose_disk": ("lose_disk", 0.12)}
+INDEPENDENT_OPERATIONS: Final = {
+    "bulk_changes": ("change_crowd", 0.12),
+    "lose_disk": ("lose_disk", 0.12),
+    "quotas": ("quotas", 0.15),
+}
 """More operations, each with the label of its own random stream, so that adding one changes no other seed."""
 SETTINGS: Final = {
     "--feature-gates=LeaseCheckpoint=true": 0.2,
@@ -52,7 +56,15 @@ SETTINGS: Final = {
 """Flags for all members, and the fraction of seeds that set each."""
 FAULT_FREE: Final = 0.05
 """The fraction of seeds without any fault. In these runs every call must succeed, whatever the operator does."""
-TRANSPARENT_OPERATIONS: Final = ("defragment", "move_leader", "compact", "large_writes", "add_learner", "bulk_changes")
+TRANSPARENT_OPERATIONS: Final = (
+    "defragment",
+    "move_leader",
+    "compact",
+    "large_writes",
+    "add_learner",
+    "bulk_changes",
+    "quotas",
+)
 """Operations that must be invisible to clients."""
 RESTORED_VOLUMES: Final = 0.04
 """The fraction of seeds in which a member's volume is restored from an older snapshot."""

@@ -62,7 +62,7 @@ def trace_of(seed: int, hash_seed: str) -> str:
 
 def test_operator_actions_succeed() -> None:
     """Otherwise they would test nothing."""
-    jobs = ("defragment", "compact", "move_leader", "large_writes")
+    jobs = ("defragment", "compact", "move_leader", "large_writes", "quotas")
     outcome = run(
         replace(draw(1), operations=jobs, workloads=("register",), faults=(), old_data=False, recovery="", members=3)
     )
