@@ -24,6 +24,8 @@ class ResponseSink(Protocol):
 
     def send(self, data: bytes) -> bool: ...
 
+    def send_fragment(self, data: bytes) -> bool: ...
+
     def finish(self) -> None: ...
 
     def open_socket(self, protocol: str | None, on_text: Callable[[str], None]) -> None: ...
@@ -144,6 +146,12 @@ class HttpExchange:
         if self._respond is not None or self._sink is None or self.cancelled:
             return True
         return self._sink.send(data)
+
+    def send_fragment(self, data: bytes) -> bool:
+        """Like `send`, but on a WebSocket the message continues until the next `send`."""
+        if self._respond is not None or self._sink is None or self.cancelled:
+            return True
+        return self._sink.send_fragment(data)
 
     def finish(self) -> None:
         """Finish a streamed response or close the WebSocket. Nothing can be sent afterwards."""

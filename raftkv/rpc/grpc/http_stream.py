@@ -20,7 +20,7 @@ logger = logging.getLogger(__name__)
 
 
 class HttpStream(ServerStream):
-    __slots__ = ("_body", "_exchange", "_fields", "_received_bytes", "_responded")
+    __slots__ = ("_body", "_exchange", "_fields", "_held_bytes", "_received_bytes", "_responded")
 
     def __init__(
         self, connection: Http2Connection[ServerStream], info: ConnectionInfo, stream_id: int, fields: HeaderFields
@@ -30,6 +30,8 @@ class HttpStream(ServerStream):
         self._fields = fields
         self._body = bytearray()
         """At most Limits.max_http_body_bytes. Counts towards the connection's incomplete messages."""
+        self._held_bytes = 0
+        """The complete body counts too, until the response starts: it may wait for its turn to be parsed."""
         self._received_bytes = 0
         self._exchange: HttpExchange | None = None
         self._responded = False
@@ -74,11 +76,15 @@ class HttpStream(ServerStream):
     def start(self, status: int, headers: Sequence[tuple[str, str]]) -> None:
         if not self._responded:
             self._responded = True
+            self._release_body()
             self.outbox.headers(self.id, _head_block(status, headers), end_stream=False)
 
     def send(self, data: bytes) -> bool:
         self.outbox.enqueue(self, data)
         return self.has_capacity()
+
+    def send_fragment(self, data: bytes) -> bool:
+        return self.send(data)
 
     def finish(self) -> None:
         self.outbox.end(self, b"")
@@ -106,7 +112,8 @@ class HttpStream(ServerStream):
         if b":authority" in pseudo:
             headers.insert(0, ("host", pseudo[b":authority"].decode("latin-1")))
         body = bytes(self._body)
-        self._release_body()
+        self._held_bytes = len(body)
+        self._body.clear()
         return HttpExchange(
             pseudo[b":method"].decode("latin-1"),
             pseudo[b":path"].decode("latin-1"),
@@ -121,7 +128,8 @@ class HttpStream(ServerStream):
         )
 
     def _release_body(self) -> None:
-        self.connection.partial_bytes -= len(self._body)
+        self.connection.partial_bytes -= len(self._body) + self._held_bytes
+        self._held_bytes = 0
         self._body.clear()
 
     def _respond(self, status: int, headers: Sequence[tuple[str, str]], body: bytes) -> None:

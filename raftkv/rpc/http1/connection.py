@@ -75,7 +75,7 @@ class Http1Connection:
     ) -> None:
         self._flow = flow
         self.has_backlog = False
-        """Pipelined requests wait for the flow's next turn. Call `receive_data` without data until they are served."""
+        """Input waits for the flow's next turn. Call `receive_data` without data until it is processed."""
         self._handler = handler
         self._limits = limits
         self._stats = stats
@@ -92,8 +92,8 @@ class Http1Connection:
         """`_request` as its handler sees it. The next request waits until this is None."""
         self._advancing = False
         self._out: list[bytes] = []
-        """Output that the client has not read yet. At most one response, because the next request waits. A streamed
-        response grows until its handler reacts to a False from `send`."""
+        """Output that the client has not read yet. The next request waits while it is above the high watermark. A
+        streamed response grows until its handler reacts to a False from `send`."""
         self._queued_bytes = 0
         """Size of `_out`."""
         self._throttled = False
@@ -113,18 +113,18 @@ class Http1Connection:
         return not self._out and (self.closing or (self.draining and idle))
 
     def receive_data(self, data: bytes, now: float) -> None:
-        self.has_backlog = False
+        had_backlog, self.has_backlog = self.has_backlog, False
         if self.closing:
             return
         self._stats.bytes_received += len(data)
         if self._socket is not None:
             self._receive_frames(self._socket, data)
             return
-        if self._exchange is None and (self._reader.has_head or not self._reader.has_input):
+        if self._exchange is None and (had_backlog or self._reader.has_head or not self._reader.has_input):
             # The timeout for a head starts with its first byte, and further bytes do not extend it. A body may take any
             # time, but must not stall.
             self._waiting_since = now
-        if self._exchange is not None and self._reader.unread_bytes + len(data) > MAX_PIPELINED_BYTES:
+        if self._is_busy and data and self._reader.unread_bytes + len(data) > MAX_PIPELINED_BYTES:
             self._stats.http_pipelining_closes += 1
             self._out.clear()  # a client that does not read its responses must not keep the connection open
             self._close()
@@ -137,6 +137,7 @@ class Http1Connection:
     def take_output(self) -> bytes:
         if self._paused:
             return b""
+        was_backed_up = self._is_backed_up
         out = b"".join(self._out)
         self._out.clear()
         self._queued_bytes = 0
@@ -145,6 +146,8 @@ class Http1Connection:
             self._throttled = False
             if self._exchange is not None:
                 self._guard(self._exchange.on_writable)  # what it sends goes out with the next output
+        if was_backed_up:
+            self._advance()
         return out
 
     def take_parts(self) -> list[bytes | memoryview]:
@@ -159,7 +162,7 @@ class Http1Connection:
             self._guard(exchange.disconnect)
 
     def on_tick(self, now: float) -> None:
-        if self.closing or self._exchange is not None:
+        if self.closing or self._is_busy:
             self._waiting_since = now
             return
         has_input = self._reader.has_input
@@ -184,15 +187,29 @@ class Http1Connection:
 
     # --- internal
 
+    @property
+    def _is_backed_up(self) -> bool:
+        """The client is not reading its responses."""
+        return self._queued_bytes >= self._limits.stream_high_bytes
+
+    @property
+    def _is_busy(self) -> bool:
+        """The next request has to wait."""
+        return self._exchange is not None or (self._is_backed_up and self._reader.has_input)
+
+    def _must_pause(self) -> bool:
+        return self._flow is not None and self._flow.is_exhausted()
+
     def _advance(self) -> None:
         """Serve received requests until a response has to wait, more bytes are needed, or a request is rejected."""
         if self._advancing:
             return  # called by a handler that responds immediately: the loop below continues, without recursion
         self._advancing = True
         try:
-            while self._exchange is None and not self.closing:
-                request = self._reader.next()
+            while self._exchange is None and not self.closing and not self._is_backed_up:
+                request = self._reader.next(self._must_pause)
                 if request is None:
+                    self.has_backlog = self._reader.unread_bytes > 0
                     if self._reader.take_expectation():
                         self._write(_CONTINUE)
                     return
@@ -282,10 +299,17 @@ class Http1Connection:
                 self._write(b"%x\r\n%b\r\n" % (len(data), data))
         elif self._request is not None and self._request.method != "HEAD":
             self._write(data)
-        if self._queued_bytes < self._limits.stream_high_bytes:
-            return True
-        self._throttled = True
-        return False
+        return self._has_capacity()
+
+    def send_fragment(self, data: bytes) -> bool:
+        if self._socket is None or self.closing:
+            return self.send(data)
+        self._socket.send(data.decode(), is_last=False)
+        return self._has_capacity()
+
+    def _has_capacity(self) -> bool:
+        self._throttled |= self._is_backed_up
+        return not self._is_backed_up
 
     def finish(self) -> None:
         if self.closing:
@@ -305,7 +329,10 @@ class Http1Connection:
         return request is not None and request.is_http11 and request.method != "HEAD"
 
     def _receive_frames(self, socket: WebSocket, data: bytes) -> None:
-        self._guard(socket.receive, data, not self._paused)
+        def receive() -> None:
+            self.has_backlog = socket.receive(data, not self._paused, self._must_pause)
+
+        self._guard(receive)
         if socket.closed:
             self._close()
 

@@ -7,6 +7,7 @@ request smuggling (RFC 9112 section 11.2). Writes no responses and has no socket
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from typing import Final, cast
 
 from httptools import HttpParserCallbackError, HttpParserError, HttpParserUpgrade, HttpRequestParser
@@ -15,6 +16,8 @@ from httptools.parser.errors import HttpParserInvalidMethodError
 MAX_HEAD_BYTES: Final = 64 * 1024
 """Limit on the request line and headers, and on the chunk headers and trailers of a body. Checked after each call of
 the parser, so it may be exceeded by PARSE_BYTES. If exceeded: 431."""
+MAX_HEADERS: Final = 2048
+"""As many as fit into a header list of HTTP/2. If exceeded: 431."""
 PARSE_BYTES: Final = 16 * 1024
 """Bytes passed to the parser in one call. It does not stop after a request, so this bounds how many are parsed
 ahead."""
@@ -103,8 +106,9 @@ class RequestReader:
     def receive(self, data: bytes) -> None:
         self._unread += data
 
-    def next(self) -> Request | None:
-        """The next complete request. None: more bytes are needed. Raises RequestError."""
+    def next(self, must_pause: Callable[[], bool] = lambda: False) -> Request | None:
+        """The next complete request. None: more bytes are needed, or `must_pause` has left `unread_bytes`. Raises
+        RequestError."""
         while not self._whole and self._error is None and self._unread:
             chunk = bytes(self._unread[:PARSE_BYTES])
             del self._unread[:PARSE_BYTES]
@@ -112,6 +116,8 @@ class RequestReader:
                 self._parse(chunk)
             except RequestError as error:
                 self._error = error
+            if must_pause():
+                break
         if self._whole:
             return self._whole.popleft()
         if self._error is not None:
@@ -146,6 +152,8 @@ class RequestReader:
         if self._request is not None and not self.has_head:  # after a body they are trailers, which no handler uses
             field = name.lower().decode("ascii"), value.strip(_BLANK).decode("latin-1")
             self._request.headers.append(field)
+            if len(self._request.headers) > MAX_HEADERS:
+                raise RequestError(431, f"request head too large: more than {MAX_HEADERS} headers")
 
     def on_headers_complete(self) -> None:
         request, parser = self._request, self._parser

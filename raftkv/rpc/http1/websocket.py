@@ -35,8 +35,10 @@ class WebSocket:
         """The current message so far. If it exceeds `max_text_bytes`, the socket is closed with 1009."""
         self.closed = False
 
-    def receive(self, data: bytes, may_respond: bool) -> None:
-        """`may_respond`: whether the client is reading our output. If not, its pings get no pong."""
+    def receive(self, data: bytes, may_respond: bool, must_pause: Callable[[], bool] = lambda: False) -> bool:
+        """`may_respond`: whether the client is reading our output. If not, its pings get no pong.
+
+        Returns True if it has stopped because of `must_pause`. The next call continues."""
         try:
             self._connection.receive_data(data)
             for event in self._connection.events():
@@ -50,10 +52,11 @@ class WebSocket:
                 elif isinstance(event, CloseConnection):
                     self._write(self._connection.send(event.response()))
                     self.closed = True
-                if self.closed:
-                    return
+                if self.closed or must_pause():
+                    return not self.closed
         except RemoteProtocolError:
             self.close(CloseReason.PROTOCOL_ERROR)
+        return False
 
     def _take(self, part: bytes | bytearray, is_last: bool) -> None:
         self._text += part
@@ -64,9 +67,9 @@ class WebSocket:
             self._text.clear()
             self._on_text(whole)
 
-    def send(self, text: str) -> None:
+    def send(self, text: str, is_last: bool = True) -> None:
         if not self.closed:
-            self._write(self._connection.send(TextMessage(data=text)))
+            self._write(self._connection.send(TextMessage(data=text, message_finished=is_last)))
 
     def close(self, reason: CloseReason = CloseReason.NORMAL_CLOSURE) -> None:
         if self.closed:
