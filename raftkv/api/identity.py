@@ -28,6 +28,14 @@ class KnownUser(NamedTuple):
     user: str
 
 
+def token_in(metadata: Callable[[str], str | None]) -> str | None:
+    """The header `token` takes precedence over `authorization`."""
+    token = metadata("token")
+    if token is None:
+        token = metadata("authorization")
+    return None if token is None else token.removeprefix(_BEARER)
+
+
 class Identifier:
     __slots__ = ("_auth", "_authenticator", "_by_certificate")
 
@@ -40,18 +48,16 @@ class Identifier:
     def identify(self, call: Call, on_identified: OnIdentified, argument: Any) -> None:
         """Find the identity, possibly synchronously. NO_IDENTITY for a call with neither token nor certificate.
 
-        A token takes precedence over a certificate, and the header `token` over `authorization`.
+        A token takes precedence over a certificate.
         """
         if type(call.identity) is KnownUser:
             on_identified(argument, Identity(call.identity.user, self._auth.revision))
             return
-        token = call.metadata("token")
-        if token is None:
-            token = call.metadata("authorization")
+        token = token_in(call.metadata)
         if token is None:
             on_identified(argument, self._identity_of_certificate(call))
         else:
-            self._authenticator.identify(token.removeprefix(_BEARER), on_identified, argument)
+            self._authenticator.identify(token, on_identified, argument, call)
 
     def _identity_of_certificate(self, call: Call) -> Identity:
         """The user that a verified client certificate names.

@@ -12,6 +12,7 @@ import json
 import re
 import sys
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -120,8 +121,9 @@ async def search_log(file: str, key: bytes, deleted: Mapping[int, bool], timeout
     query = json.dumps([file, key.hex(), list(deleted.items())]).encode()
     try:
         response, _ = await asyncio.wait_for(process.communicate(query), timeout_s)
-    except TimeoutError:
-        process.kill()
+    except (TimeoutError, asyncio.CancelledError):
+        with suppress(ProcessLookupError):
+            process.kill()
         await process.wait()
         raise
     if process.returncode:

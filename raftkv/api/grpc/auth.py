@@ -100,7 +100,7 @@ class Auth:
         self, call: Call, kind: Kind, request: rpc_pb2.AuthUserAddRequest | rpc_pb2.AuthUserChangePasswordRequest
     ) -> None:
         try:
-            hashed = await self._authenticator.hash(request.password)
+            hashed = await self._authenticator.hash(request.password, call)
         except NodeError as rejection:
             reject(call, status_of(rejection))
             return

@@ -151,7 +151,7 @@ class EtcdSnapshotStream:
         assert self._snapshot is not None
         if self._timer is not None:
             self._timer.cancel()
-        self._snapshot.close()
+        self._sender.end_snapshot(self._snapshot)
         self._sender.processes -= 1
         if self._is_closed:
             return

@@ -7,12 +7,13 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.api.errors import NO_LEADER, STOPPED, TOO_MANY_REQUESTS, Status, reject, status_of
 from raftkv.api.long_call import start_unary
+from raftkv.fair_queue import FairQueue, Ticket
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.server.errors import NodeError
+from raftkv.server.errors import NodeError, TooManyRequests
 from raftkv.state.apply import LEASE_GRANT_COST_BYTES, Kind
 from raftkv.state.apply.access import check_lease_read, check_lease_write
 from raftkv.state.auth import AuthError, PermissionDenied
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
     from raftkv.api.leader_watch import LeaderWatch
     from raftkv.rpc.service import Call
     from raftkv.scheduler import Scheduler
-    from raftkv.server.cluster.leader_calls import LeaderCalls
+    from raftkv.server.cluster.leader_calls import LeaderCalls, Respond
     from raftkv.server.maintenance.quota import Quota
     from raftkv.state.auth import Identity
     from raftkv.state.lease import Lessor
@@ -37,6 +38,39 @@ MAX_QUEUED: Final = 100_000
 its leases in a burst, and resends the outstanding ones every half second."""
 MAX_IN_FLIGHT: Final = 100
 """Keep-alives of one stream that the leader works on at a time. Each takes a round trip to a quorum."""
+MAX_RENEWALS: Final = 256
+MAX_TTL_QUERIES: Final = 32
+"""Of one connection, however many streams it has, at the leader at a time. Its further ones wait here."""
+MAX_AT_LEADER: Final = 4096
+MAX_WAITING: Final = 20_000
+"""Of all connections, for each of the two methods."""
+
+
+class _LeaderQueue:
+    """Passes the calls of one method to the leader, so that no connection queues behind another's flood."""
+
+    __slots__ = ("_leader_calls", "_method", "_queue")
+
+    def __init__(
+        self, leader_calls: LeaderCalls, method: peer_pb2.ForwardRequest.Method.ValueType, per_flow: int
+    ) -> None:
+        self._leader_calls = leader_calls
+        self._method = method
+        self._queue = FairQueue(MAX_AT_LEADER, MAX_WAITING, per_flow)
+
+    def send(self, call: Call, message: bytes, respond: Respond, context: Any) -> None:
+        def on_decided(ticket: Ticket) -> None:
+            if ticket.has_slot:
+                self._leader_calls.call(self._method, message, partial(_release, ticket, respond), context)
+            else:
+                respond(context, TooManyRequests())
+
+        self._queue.enter(call, on_decided)
+
+
+def _release(ticket: Ticket, respond: Respond, context: Any, result: bytes | Exception) -> None:
+    ticket.release()
+    respond(context, result)
 
 
 class LeaseService:
@@ -55,7 +89,8 @@ class LeaseService:
         self._context = context
         self._lessor = lessor
         self._quota = quota
-        self._leader_calls = leader_calls
+        self._renewals = _LeaderQueue(leader_calls, peer_pb2.ForwardRequest.KEEP_ALIVE, MAX_RENEWALS)
+        self._ttl_queries = _LeaderQueue(leader_calls, peer_pb2.ForwardRequest.TIME_TO_LIVE, MAX_TTL_QUERIES)
         self._scheduler = scheduler
         self._watch_leader = watch_leader
         self._new_id = new_id
@@ -86,7 +121,7 @@ class LeaseService:
 
     def keep_alive(self, call: Call) -> KeepAliveStream:
         leader_watch = self._watch_leader(call)
-        stream = KeepAliveStream(self._context, self._leader_calls, call, leader_watch, self._streams.pop)
+        stream = KeepAliveStream(self._context, self._renewals, call, leader_watch, self._streams.pop)
         self._streams[stream] = None
         return stream
 
@@ -96,7 +131,7 @@ class LeaseService:
 
     def time_to_live(self, call: Call, request: rpc_pb2.LeaseTimeToLiveRequest, message: bytes) -> None:
         finish = self._finish_keys if request.keys else self._finish
-        self._leader_calls.call(peer_pb2.ForwardRequest.TIME_TO_LIVE, message, finish, call)
+        self._ttl_queries.send(call, message, finish, call)
 
     def _finish_keys(self, call: Call, result: bytes | Exception) -> None:
         """The caller must be allowed to read every key in the response, as of the time of the response."""
@@ -175,22 +210,22 @@ class KeepAliveStream:
         "_full",
         "_half_closed",
         "_in_flight",
-        "_leader_calls",
         "_leader_watch",
         "_queued",
+        "_renewals",
         "_unregister",
     )
 
     def __init__(
         self,
         context: ApiContext,
-        leader_calls: LeaderCalls,
+        renewals: _LeaderQueue,
         call: Call,
         leader_watch: LeaderWatch,
         unregister: Callable[[KeepAliveStream, None], object],
     ) -> None:
         self._context = context
-        self._leader_calls = leader_calls
+        self._renewals = renewals
         self._call = call
         self._unregister = unregister
         self._in_flight: deque[_Renewal] = deque()
@@ -267,7 +302,7 @@ class KeepAliveStream:
     def _renew(self, renewal: _Renewal) -> None:
         # As in etcd, the header is older than the renewal.
         renewal.header = self._context.header_now()
-        self._leader_calls.call(peer_pb2.ForwardRequest.KEEP_ALIVE, renewal.message, self._on_result, renewal)
+        self._renewals.send(self._call, renewal.message, self._on_result, renewal)
 
     def _on_result(self, renewal: _Renewal, result: bytes | Exception) -> None:
         renewal.result = result

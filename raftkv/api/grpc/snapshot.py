@@ -125,5 +125,5 @@ class SnapshotStream:
 
     def _close(self) -> None:
         if self._snapshot is not None:
-            self._snapshot.close()
+            self._sender.end_snapshot(self._snapshot)
             self._snapshot = None

@@ -14,6 +14,7 @@ from raftkv.storage.backend import BackendError
 if TYPE_CHECKING:
     from raftkv.observability.histogram import Histogram
     from raftkv.rpc.service import Call
+    from raftkv.scheduler import Flow
     from raftkv.state.apply import Applier
     from raftkv.storage.backend import Backend, SnapshotReader
 
@@ -21,6 +22,8 @@ _log = logging.getLogger(__name__)
 
 BLOB_BYTES: Final = 32 << 10
 """Maximum payload per message, as in etcd."""
+MAX_PER_CONNECTION: Final = 4
+"""Each snapshot pins the store, and those in etcd's format share a few processes with other clients."""
 SLOW_S: Final = 30.0
 SNAPSHOT_FAILED: Final = "failed to create snapshot"
 
@@ -48,14 +51,26 @@ class SnapshotSender:
         self.loop = loop
         self.processes = 0
         """Child processes that are writing snapshots."""
+        self._open: dict[SnapshotReader, Flow | None] = {}
 
     def begin_snapshot(self, call: Call) -> SnapshotReader | None:
-        """Returns None, after failing the call, if the store cannot be pinned."""
+        """Returns None, after failing the call, if the store cannot be pinned. Otherwise call `end_snapshot`."""
+        flow = call.flow
+        if flow is not None and sum(each is flow for each in self._open.values()) >= MAX_PER_CONNECTION:
+            text = f"{MAX_PER_CONNECTION} snapshots are already in progress on this connection; retry later"
+            call.fail(Code.RESOURCE_EXHAUSTED, text)
+            return None
         try:
-            return self.backend.begin_snapshot()
+            snapshot = self.backend.begin_snapshot()
         except (BackendError, OSError) as failure:
             call.fail(Code.INTERNAL, f"{SNAPSHOT_FAILED}: {failure}")
             return None
+        self._open[snapshot] = flow
+        return snapshot
+
+    def end_snapshot(self, snapshot: SnapshotReader) -> None:
+        del self._open[snapshot]
+        snapshot.close()
 
     def send(self, call: Call, data: bytes, sent_bytes: int, size_bytes: int) -> bool:
         """Send the next bytes of the file. Returns whether the stream is still writable."""

@@ -1,6 +1,7 @@
 """GET /metrics, for Prometheus.
 
-The page is rendered in steps, so that requests do not wait for it, however long it is.
+The page is rendered in steps, so that requests do not wait for it, however long it is. Scrapes that arrive
+meanwhile share the next rendering, so a flood of them neither multiplies the work nor delays Prometheus.
 """
 
 from __future__ import annotations
@@ -22,13 +23,14 @@ from raftkv.observability.metrics import (
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Iterable, Iterator
 
     from raftkv.api.audit.recorder import AuditRecorder
     from raftkv.api.http.health import HealthPages
     from raftkv.api.http.request import Request
     from raftkv.api.listeners import Serving
     from raftkv.api.registry_counts import RegistryCounts
+    from raftkv.scheduler import Flow
     from raftkv.server import Node
     from raftkv.steps import Steps
 
@@ -37,7 +39,9 @@ _log = logging.getLogger(__name__)
 STEP_S: Final = 0.001
 """Time limit per loop iteration. One metric family may exceed it."""
 MAX_SCRAPES: Final = 16
-"""Concurrent scrapes. More are rejected: Prometheus never needs that many."""
+"""Waiting scrapes of one connection. More are rejected: Prometheus never needs that many."""
+RESPONSES_PER_STEP: Final = 32
+_TEXT: Final = [("content-type", "text/plain; charset=utf-8")]
 
 
 class MetricsPage:
@@ -52,7 +56,9 @@ class MetricsPage:
         recorder: AuditRecorder | None,
     ) -> None:
         self._node = node
-        self._in_flight = 0
+        self._waiting: dict[Flow | None, list[Request]] = {}
+        """For the next rendering."""
+        self._is_rendering = False
         self._durations = new_histogram("raftkv_scrape_duration_seconds")
         descriptors = Descriptors(node.loop)
         node.on_tick(descriptors.on_tick)
@@ -67,40 +73,45 @@ class MetricsPage:
         return self._exposition.excerpt(frozenset(names))
 
     def serve(self, request: Request) -> None:
-        if self._in_flight >= MAX_SCRAPES:
-            request.respond(503, [("content-type", "text/plain; charset=utf-8")], b"too many concurrent scrapes\n")
+        waiting = self._waiting.setdefault(request.flow, [])
+        if len(waiting) >= MAX_SCRAPES:
+            request.respond(503, _TEXT, b"too many concurrent scrapes on this connection\n")
             return
-        self._in_flight += 1
-        reading = self._node.loop.run_in_executor(None, process_text)
-        reading.add_done_callback(lambda reading: self._on_process_read(request, reading))
+        waiting.append(request)
+        if not self._is_rendering:
+            self._start()
 
-    def _on_process_read(self, request: Request, reading: asyncio.Future[str]) -> None:
-        self._node.scheduler.add(_scrape(request, self._chunks(reading), self._end))
+    def _start(self) -> None:
+        self._is_rendering = True
+        requests = [request for waiting in self._waiting.values() for request in waiting]
+        self._waiting = {}
+        reading = self._node.loop.run_in_executor(None, process_text)
+        reading.add_done_callback(lambda reading: self._node.scheduler.add(self._render(requests, reading)))
 
     def _chunks(self, reading: asyncio.Future[str]) -> Iterator[str]:
         yield from self._exposition.chunks()
         yield reading.result()
 
-    def _end(self, took_s: float) -> None:
-        self._in_flight -= 1
-        self._durations.observe(took_s)
-
-
-def _scrape(request: Request, chunks: Iterator[str], end: Callable[[float], None]) -> Steps[None]:
-    """`end` gets the time that the steps took."""
-    parts: list[str] = []
-    took_s, started_s = 0.0, perf_counter()
-    try:
-        for chunk in chunks:
-            parts.append(chunk)
-            if (step_s := perf_counter() - started_s) >= STEP_S:
-                took_s += step_s
+    def _render(self, requests: list[Request], reading: asyncio.Future[str]) -> Steps[None]:
+        parts: list[str] = []
+        took_s, started_s = 0.0, perf_counter()
+        try:
+            for chunk in self._chunks(reading):
+                parts.append(chunk)
+                if (step_s := perf_counter() - started_s) >= STEP_S:
+                    took_s += step_s
+                    yield
+                    started_s = perf_counter()
+        except Exception:  # a bug here must not stop the member, as an exception in a job would
+            _log.exception("failed to collect metrics")
+            status, headers, body = 500, _TEXT, b"failed to collect metrics; see the member's logs\n"
+        else:
+            status, headers, body = 200, [("content-type", CONTENT_TYPE)], "".join(parts).encode()
+        self._durations.observe(took_s + perf_counter() - started_s)
+        for count, request in enumerate(requests, 1):
+            request.respond(status, headers, body)
+            if not count % RESPONSES_PER_STEP:
                 yield
-                started_s = perf_counter()
-    except Exception:  # a bug here must not stop the member, as an exception in a job would
-        _log.exception("failed to collect metrics")
-        body = b"failed to collect metrics; see the member's logs\n"
-        request.respond(500, [("content-type", "text/plain; charset=utf-8")], body)
-    else:
-        request.respond(200, [("content-type", CONTENT_TYPE)], "".join(parts).encode())
-    end(took_s + perf_counter() - started_s)
+        self._is_rendering = False
+        if self._waiting:
+            self._start()

@@ -18,12 +18,13 @@ TEXT: Final = [("content-type", "text/plain; charset=utf-8"), ("x-content-type-o
 class Request:
     """A page may call `respond` later."""
 
-    __slots__ = ("_common_headers", "_exchange", "path", "query")
+    __slots__ = ("_common_headers", "_exchange", "flow", "path", "query")
 
     def __init__(self, exchange: HttpExchange, common_headers: Headers) -> None:
         """`common_headers`: added to every response."""
         self._exchange = exchange
         self._common_headers = common_headers
+        self.flow = exchange.flow
         self.path = exchange.path
         self.query: Mapping[str, Sequence[str]] = parse_qs(exchange.query, keep_blank_values=True)
 

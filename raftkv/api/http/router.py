@@ -26,6 +26,9 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
+MAX_QUERY_CHARS: Final = 2048
+_LONG_QUERY: Final = f"The query of a URL may have at most {MAX_QUERY_CHARS} characters.\n".encode()
+
 _CORS: Final = [
     ("access-control-allow-methods", "POST, GET, OPTIONS, PUT, DELETE"),
     ("access-control-allow-headers", "accept, content-type, authorization"),
@@ -111,7 +114,7 @@ class Pages:
         cors = self._guard.cors(exchange)
         if exchange.method == "OPTIONS":
             exchange.respond(200, cors)
-        elif gateway is not None and exchange.path.startswith(PREFIXES):
+        elif gateway is not None and exchange.path.startswith(PREFIXES) and len(exchange.query) <= MAX_QUERY_CHARS:
             gateway.handle(exchange, cors)
         else:
             _dispatch(self._pages, exchange, cors)
@@ -151,6 +154,9 @@ class Pages:
 
 
 def _dispatch(pages: Mapping[str, Page], exchange: HttpExchange, common_headers: Headers) -> None:
+    if len(exchange.query) > MAX_QUERY_CHARS:
+        exchange.respond(414, [*TEXT, *common_headers], _LONG_QUERY)
+        return
     request = Request(exchange, common_headers)
     page = pages.get(request.path)
     if page is None:

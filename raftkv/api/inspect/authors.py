@@ -5,11 +5,14 @@ A member logs only its own clients. So the member that receives the call also qu
 
 from __future__ import annotations
 
+import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.api.audit.writer import STDOUT
 from raftkv.api.errors import Status, reject
+from raftkv.api.forwarded_call import ForwardedCall
+from raftkv.fair_queue import FairQueue
 from raftkv.pb import inspect_pb2
 from raftkv.rpc.codes import Code
 
@@ -25,7 +28,8 @@ TIMEOUT_S: Final = 20.0
 """Searching a few hundred MB takes seconds."""
 MAX_REVISIONS: Final = 1000
 MAX_SEARCHES: Final = 2
-"""Concurrent searches, each in its own process."""
+"""Concurrent searches, each in its own process. A connection has one at a time."""
+MAX_WAITING: Final = 32
 _TOO_MANY_REVISIONS: Final = Status(Code.INVALID_ARGUMENT, f"at most {MAX_REVISIONS} revisions are allowed per request")
 _BUSY: Final = Status(Code.RESOURCE_EXHAUSTED, "too many audit log searches in progress: retry later")
 
@@ -47,7 +51,7 @@ class Authors:
         self._query_member = relay.relayed(AUTHORS, self.own_authors, TIMEOUT_S)
         self._file = config.file if config is not None and config.file != STDOUT else None
         self._spawn = spawn
-        self._searches = 0
+        self._searches = FairQueue(MAX_SEARCHES, MAX_WAITING, slots_per_flow=1)
 
     def own_authors(self, call: Call, request: inspect_pb2.AuthorsRequest, _message: bytes) -> None:
         """Search this member's audit log only."""
@@ -56,8 +60,6 @@ class Authors:
         elif self._file is None:
             name = next((each.name for each in self._members if each.id == self._own_id), "")
             self._reply(call, inspect_pb2.AuthorsResponse(without_log=[name]))
-        elif self._searches >= MAX_SEARCHES:
-            reject(call, _BUSY)
         else:
             self._spawn(self._search(call, request, self._file))
 
@@ -67,14 +69,22 @@ class Authors:
 
         deletions = set(request.deletions)
         deleted = {revision: revision in deletions for revision in request.revisions}
-        self._searches += 1
-        try:
-            found = await search_log(file, request.key, deleted, TIMEOUT_S)
-        except (OSError, TimeoutError, ValueError) as failure:
-            reject(call, Status(Code.INTERNAL, f"audit log search failed: {str(failure) or 'timed out'}"))
-            return
-        finally:
-            self._searches -= 1
+        task = asyncio.current_task()
+        assert task is not None, "a coroutine runs in a task"
+
+        def stop() -> None:
+            task.cancel()
+
+        call.when_closed(stop)
+        with await self._searches.acquire(call) as ticket:
+            if not ticket.has_slot:
+                reject(call, _BUSY)
+                return
+            try:
+                found = await search_log(file, request.key, deleted, TIMEOUT_S)
+            except (OSError, TimeoutError, ValueError) as failure:
+                reject(call, Status(Code.INTERNAL, f"audit log search failed: {str(failure) or 'timed out'}"))
+                return
         authors = (inspect_pb2.Author(revision=revision, **who._asdict()) for revision, who in found.items())
         self._reply(call, inspect_pb2.AuthorsResponse(authors=authors))
 
@@ -91,9 +101,10 @@ class Authors:
             own.CopyFrom(request)
             own.member_id = member_id
             if member_id == self._own_id:
-                self.own_authors(_Merged(call, partial(on_response, (member_id, name))), own, b"")  # type: ignore[arg-type]
+                self.own_authors(_Merged(call, partial(on_response, (member_id, name))), own, b"")
             else:
-                self._relay.ask(member_id, AUTHORS, own.SerializeToString(), on_response, (member_id, name), TIMEOUT_S)
+                body = own.SerializeToString()
+                self._relay.ask_for(call, member_id, AUTHORS, body, on_response, (member_id, name), TIMEOUT_S)
 
     def _on_response(
         self,
@@ -121,11 +132,11 @@ class Authors:
         call.reply(self._context.header_now() + response.SerializeToString())
 
 
-class _Merged:
+class _Merged(ForwardedCall):
     """The call for this member's own part of the response."""
 
     def __init__(self, call: Call, on_response: Any) -> None:
-        self.cancelled = call.cancelled
+        super().__init__(call)
         self._on_response = on_response
 
     def reply(self, message: bytes) -> None:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from functools import partial
 from secrets import token_bytes
 from typing import TYPE_CHECKING, Final
 
-from raftkv.api.errors import EMPTY_KEY, reject
+from raftkv.api.errors import EMPTY_KEY, TOO_MANY_REQUESTS, reject
 from raftkv.api.inspect.task import start_inspection
 from raftkv.display.kube.objects import last_manager
 from raftkv.display.kube.secrets import Mask
 from raftkv.display.text import readable
+from raftkv.fair_queue import FairQueue
 from raftkv.pb import inspect_pb2, kv_pb2
 from raftkv.scheduler import Signal
 from raftkv.state.mvcc import times
@@ -39,6 +41,7 @@ BYTES_PER_STEP: Final = 64 << 10
 """Value bytes. A step stops at either limit, but reads at least one change."""
 MAX_DECODED_BYTES: Final = 1 << 20
 """A longer value is not decoded as an object, and is truncated."""
+MAX_WAITING_VALUES: Final = 256
 _SALT: Final = token_bytes(16)
 """Fixed per process, so that the console can compare masked values across responses."""
 _FROM_THE_FIRST: Final = b"\0"
@@ -54,6 +57,8 @@ class Keys:
         self._backend = backend
         self._scheduler = scheduler
         self._loop = loop
+        self._decoder = FairQueue(1, MAX_WAITING_VALUES)
+        """One thread at a time: decoding competes with the event loop for the GIL."""
 
     def _when_allowed(self, call: Call, key: bytes, range_end: bytes, job: Job) -> None:
         """The same permission as for a Range."""
@@ -130,6 +135,13 @@ class Keys:
             reject(call, EMPTY_KEY)
 
     def _value(self, call: Call, request: inspect_pb2.ValueRequest) -> Job:
+        with ExitStack() as held:
+            if held.enter_context((yield from self._decoder.wait(call))).has_slot:
+                yield from self._decode_value(call, request, held)
+            else:
+                reject(call, TOO_MANY_REQUESTS)
+
+    def _decode_value(self, call: Call, request: inspect_pb2.ValueRequest, held: ExitStack) -> Job:
         store = self._store
         revision = request.revision if request.revision > 0 else store.current_revision
         # A compaction keeps the newest change before it, and `changes` shows that. It is read as of the compaction.
@@ -144,6 +156,8 @@ class Keys:
             return
         # Large objects take many milliseconds, so a thread decodes them.
         decoding = self._loop.run_in_executor(None, _decoded, kv, request.show_secrets)
+        slot = held.pop_all()  # the thread keeps it, even if the call is cancelled
+        decoding.add_done_callback(lambda _: slot.close())
         decoded = Signal()
         decoding.add_done_callback(lambda _: decoded.notify())
         if not decoding.done():

@@ -9,7 +9,8 @@ from collections.abc import Callable, Mapping
 from math import isfinite
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from raftkv.api.errors import MEMBER_NOT_FOUND, Status, reject
+from raftkv.api.errors import MEMBER_NOT_FOUND, TOO_MANY_REQUESTS, Status, reject
+from raftkv.fair_queue import Caller, FairQueue, Ticket
 from raftkv.observability.health.view import OLDER_RELEASE
 from raftkv.pb import inspect_pb2, peer_pb2
 from raftkv.rpc.codes import Code
@@ -22,6 +23,10 @@ if TYPE_CHECKING:
 
 TIMEOUT_S: Final = 3.0
 """For calls that respond immediately. A member that is down should not hold up the others."""
+MAX_IN_FLIGHT: Final = 128
+MAX_IN_FLIGHT_PER_CONNECTION: Final = 8
+"""A peer cannot tell clients apart, so the relaying member shares its capacity between them."""
+MAX_WAITING: Final = 1024
 _UNKNOWN: Final = "this member runs an older raftkv that does not support {}"
 
 OnResponse: TypeAlias = Callable[[Any, Code, str, bytes], None]
@@ -33,6 +38,7 @@ class Relay:
     def __init__(self, own_id: int, links: Links) -> None:
         self._own_id = own_id
         self._links = links
+        self._queue = FairQueue(MAX_IN_FLIGHT, MAX_WAITING, MAX_IN_FLIGHT_PER_CONNECTION)
         self._handlers: Mapping[str, tuple[Callable[[bytes], Any], Handler]] = {}
 
     def serve(self, handlers: Mapping[str, tuple[Callable[[bytes], Any], Handler]]) -> None:
@@ -74,6 +80,30 @@ class Relay:
         request = peer_pb2.InspectRequest(method=method, body=body)
         link.call(INSPECT, request.SerializeToString(), on_result, None, timeout_s)
 
+    def ask_for(
+        self,
+        caller: Caller,
+        member_id: int,
+        method: str,
+        body: bytes,
+        on_response: OnResponse,
+        context: Any,
+        timeout_s: float,
+    ) -> None:
+        """`ask`, when it is this client's turn."""
+
+        def on_decided(ticket: Ticket) -> None:
+            if ticket.has_slot:
+                self.ask(member_id, method, body, on_result, ticket, timeout_s)
+            else:
+                on_response(context, TOO_MANY_REQUESTS.code, TOO_MANY_REQUESTS.text, b"")
+
+        def on_result(ticket: Ticket, code: Code, text: str, response: bytes) -> None:
+            ticket.release()
+            on_response(context, code, text, response)
+
+        self._queue.enter(caller, on_decided)
+
     def relayed(self, method: str, handler: Handler, timeout_s: float = TIMEOUT_S) -> Handler:
         """Wrap `handler` so that a client's call goes to the member named in the request."""
 
@@ -86,7 +116,7 @@ class Relay:
             else:
                 seconds = getattr(request, "seconds", 0.0)
                 wait_s = timeout_s + (seconds if isfinite(seconds) else 0.0)  # the peer rejects invalid durations
-                self.ask(member_id, method, message, _forward_response, call, wait_s)
+                self.ask_for(call, member_id, method, message, _forward_response, call, wait_s)
 
         return handle
 

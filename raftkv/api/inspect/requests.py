@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from raftkv.api.errors import Status, reject
 from raftkv.api.inspect.usage import NO_DEPTH
 from raftkv.api.traffic import Count, Tally, Traffic, Who
+from raftkv.fair_queue import FairQueue, Ticket
 from raftkv.pb import inspect_pb2
 from raftkv.rpc.codes import Code
 
@@ -18,13 +19,17 @@ if TYPE_CHECKING:
     from raftkv.rpc.service import Call
 
 MAX_TALLIES: Final = 16
+MAX_TALLIES_PER_CONNECTION: Final = 4
 MAX_SHOWN: Final = 1000
 MAX_DURATION_S: Final = 60.0
 MIN_DURATION_S: Final = 0.1
 _BAD_DURATION: Final = Status(
     Code.INVALID_ARGUMENT, f"the duration must be between {MIN_DURATION_S:g} and {MAX_DURATION_S:g} seconds"
 )
-_TOO_MANY: Final = Status(Code.RESOURCE_EXHAUSTED, f"{MAX_TALLIES} clients are already sampling this member")
+_TOO_MANY: Final = Status(
+    Code.RESOURCE_EXHAUSTED,
+    f"{MAX_TALLIES} clients are already sampling this member, or {MAX_TALLIES_PER_CONNECTION} on this connection",
+)
 
 K = TypeVar("K")
 
@@ -36,6 +41,7 @@ class Requests:
         self._context = context
         self._tallies = traffic.tallies
         self._loop = loop
+        self._slots = FairQueue(MAX_TALLIES, 0, MAX_TALLIES_PER_CONNECTION)
 
     def requests(self, call: Call, request: inspect_pb2.RequestsRequest, _message: bytes) -> None:
         seconds, depth = request.seconds or 1.0, request.depth or 2
@@ -43,20 +49,22 @@ class Requests:
             reject(call, _BAD_DURATION)
         elif depth < 1:
             reject(call, NO_DEPTH)
-        elif len(self._tallies) >= MAX_TALLIES:
+        elif not (ticket := self._slots.enter(call, lambda _: None)).has_slot:
             reject(call, _TOO_MANY)
         else:
             tally = Tally(depth)
             self._tallies.append(tally)
-            timer = self._loop.call_later(seconds, self._respond, call, tally, self._loop.time())
+            timer = self._loop.call_later(seconds, self._respond, call, tally, ticket, self._loop.time())
 
             def cancel() -> None:
                 timer.cancel()
+                ticket.release()
                 self._tallies.remove(tally)
 
             call.when_closed(cancel)
 
-    def _respond(self, call: Call, tally: Tally, since_s: float) -> None:
+    def _respond(self, call: Call, tally: Tally, ticket: Ticket, since_s: float) -> None:
+        ticket.release()
         self._tallies.remove(tally)
         response = inspect_pb2.RequestsResponse(
             seconds=self._loop.time() - since_s,

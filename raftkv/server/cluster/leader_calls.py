@@ -130,7 +130,7 @@ class LeaderCalls:
                 self._handlers[method](body, respond, context, until_s)
                 return
             left_s = until_s - self._clock()
-            if left_s <= 0:
+            if left_s <= 0 or _is_abandoned(context):
                 break
             leader = self._rawnode.lead
             link = self._links.get(leader) if leader else None
@@ -290,7 +290,7 @@ class LeaderCalls:
         except BackendError as failure:
             respond(context, failure)
         else:
-            self._scheduler.start(self._list_many_keys(pin, response, respond, context))
+            self._scheduler.start(self._list_many_keys(pin, response, respond, context), getattr(context, "flow", None))
 
     def _list_many_keys(
         self, pin: ReadPin, response: rpc_pb2.LeaseTimeToLiveResponse, respond: Respond, context: Any
@@ -298,6 +298,9 @@ class LeaderCalls:
         keys: list[bytes] = []
         try:
             for batch in self._lessor.keys_in_steps(pin.txn, response.ID):
+                if _is_abandoned(context):
+                    respond(context, RequestTimedOut())
+                    return
                 keys += batch
                 yield
         except GeneratorExit:
@@ -318,6 +321,11 @@ def _respond_to_renewal(pending: tuple[rpc_pb2.LeaseKeepAliveResponse, Respond, 
     else:
         response.TTL = result
         respond(context, response.SerializeToString())
+
+
+def _is_abandoned(context: object) -> bool:
+    """Whether `context` is a call whose client has gone."""
+    return getattr(context, "cancelled", None) is True
 
 
 def _is_retryable(method: int, failure: PeerCallError) -> bool:

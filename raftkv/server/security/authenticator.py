@@ -13,12 +13,14 @@ import logging
 import re
 import secrets
 import string
+from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
 import bcrypt
 
+from raftkv.fair_queue import Caller, FairQueue
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.callbacks import settle
 from raftkv.server.errors import NodeError, RequestTimedOut, Stopped, TooManyRequests
@@ -35,6 +37,7 @@ from raftkv.state.auth import (
 
 if TYPE_CHECKING:
     from raftkv.config import Config
+    from raftkv.scheduler import Flow
     from raftkv.server.callbacks import Linearizable, Propose
     from raftkv.state.apply import Applier, Result
     from raftkv.state.auth import AuthStore
@@ -44,15 +47,18 @@ _log = logging.getLogger(__name__)
 THREADS: Final = 2
 """Passwords that are checked at a time, so that calls with a token are not delayed."""
 MAX_WAITING: Final = 256
-"""Passwords that wait for a thread: about ten seconds' work with the default cost. More are rejected."""
+"""Passwords that wait for a thread: about ten seconds' work with the default cost. Beyond that, the connection
+with the most is rejected."""
 MAX_PASSWORD_BYTES: Final = 72
 """bcrypt ignores the rest."""
 MAX_CLIENT_HASH_COST: Final = 16
 """The highest cost of a hash supplied by a client: about four seconds' work. A cost of 31 would occupy a thread for
 days, and nothing can stop the thread, not even process exit."""
 MAX_HELD_TOKENS: Final = 1024
-"""Calls that wait because their token may be created by an entry that is not applied here yet. More are rejected:
-clients can forge such tokens."""
+"""Calls of one connection that wait because their token may be created by an entry that is not applied here yet. More
+are rejected: clients can forge such tokens."""
+MAX_ALL_HELD_TOKENS: Final = 4 * MAX_HELD_TOKENS
+"""Of all connections. Beyond that, only a connection that has none waiting may add one."""
 NONCE_LETTERS: Final = 16
 """As in etcd's tokens."""
 EXPIRE_EVERY_S: Final = 1.0
@@ -91,6 +97,10 @@ class _Waiting(NamedTuple):
     token: str
     found: Found
     context: Any
+    caller: Caller | None
+
+    def is_over(self, now: float) -> bool:
+        return self.until_s <= now or (self.caller is not None and self.caller.cancelled)
 
 
 class Authenticator:
@@ -114,17 +124,19 @@ class Authenticator:
         self._tokens = auth.tokens
         self._signed = signed
         self._threads = ThreadPoolExecutor(THREADS, "bcrypt")
-        self._in_threads = 0
+        self._thread_queue = FairQueue(THREADS, MAX_WAITING)
         self._closed = False
         self._waiting: list[_Waiting] = []
         """A heap; bounded by MAX_HELD_TOKENS, and each by the request timeout."""
+        self._held: Counter[Flow | None] = Counter()
+        """How many of `_waiting` each connection has."""
         self._arrivals = 0
         self._expired_s = 0.0
         self._tokens.ttl_s = config.auth_token_ttl_s
 
     # --- tokens -------------------------------------------------------------------------------------------------------
 
-    def identify(self, token: str, found: Found, context: Any) -> None:
+    def identify(self, token: str, found: Found, context: Any, caller: Caller | None = None) -> None:
         """Find the user of a token, possibly synchronously: `found` gets the Identity, or InvalidAuthToken, or
         TooManyRequests if too many tokens wait already."""
         if self._signed is not None:
@@ -138,13 +150,15 @@ class Authenticator:
         if index <= self._applier.index:
             found(context, InvalidAuthToken())
             return
-        if len(self._waiting) >= MAX_HELD_TOKENS:
+        held = self._held[_flow_of(caller)]
+        if held >= MAX_HELD_TOKENS or (held and len(self._waiting) >= MAX_ALL_HELD_TOKENS):
             found(context, TooManyRequests())
             return
         # Another member issued it, and the entry that creates it is not applied here yet.
         self._arrivals += 1
         until_s = self._loop.time() + self._config.request_timeout_s
-        heapq.heappush(self._waiting, _Waiting(index, self._arrivals, until_s, token, found, context))
+        heapq.heappush(self._waiting, _Waiting(index, self._arrivals, until_s, token, found, context, caller))
+        self._held[_flow_of(caller)] += 1
 
     def _verified(self, token: str) -> Identity | InvalidAuthToken:
         assert self._signed is not None
@@ -157,8 +171,9 @@ class Authenticator:
         enabled = self._auth.enabled
         while self._waiting and (self._waiting[0].entry <= applied or not enabled):
             waiting = heapq.heappop(self._waiting)
+            self._forget(waiting)
             if enabled:
-                self.identify(waiting.token, waiting.found, waiting.context)
+                self.identify(waiting.token, waiting.found, waiting.context, waiting.caller)
             else:  # authentication was turned off meanwhile, so tokens do not matter
                 waiting.found(waiting.context, NO_IDENTITY)
 
@@ -166,9 +181,9 @@ class Authenticator:
         if now - self._expired_s >= EXPIRE_EVERY_S:
             self._expired_s = now
             self._tokens.expire(now)
-            late = [each for each in self._waiting if each.until_s <= now]
+            late = [each for each in self._waiting if each.is_over(now)]
             if late:
-                self._waiting = [each for each in self._waiting if each.until_s > now]
+                self._waiting = [each for each in self._waiting if not each.is_over(now)]
                 heapq.heapify(self._waiting)
                 self._reject(sorted(late), InvalidAuthToken())
 
@@ -176,10 +191,16 @@ class Authenticator:
         waiting, self._waiting = self._waiting, []
         self._reject(sorted(waiting), error)
 
-    @staticmethod
-    def _reject(waiting: list[_Waiting], error: Exception) -> None:
+    def _reject(self, waiting: list[_Waiting], error: Exception) -> None:
         for each in waiting:
+            self._forget(each)
             each.found(each.context, error)
+
+    def _forget(self, waiting: _Waiting) -> None:
+        flow = _flow_of(waiting.caller)
+        self._held[flow] -= 1
+        if not self._held[flow]:
+            del self._held[flow]
 
     def close(self) -> None:
         """Start no more work. Results of the threads are dropped."""
@@ -188,16 +209,16 @@ class Authenticator:
 
     # --- passwords ----------------------------------------------------------------------------------------------------
 
-    async def hash(self, password: str) -> bytes:
+    async def hash(self, password: str, call: Caller | None = None) -> bytes:
         """The hash of a password. Raises PasswordTooLong or TooManyRequests."""
         raw = password.encode()
         if len(raw) > MAX_PASSWORD_BYTES:
             raise PasswordTooLong
         # As etcd writes them.
         salt = bcrypt.gensalt(self._config.bcrypt_cost, prefix=b"2a")
-        return await self._in_thread(lambda: bcrypt.hashpw(raw, salt))
+        return await self._in_thread(call, lambda: bcrypt.hashpw(raw, salt))
 
-    async def authenticate(self, name: str, password: str, call: Any = None) -> tuple[int, str]:
+    async def authenticate(self, name: str, password: str, call: Caller | None = None) -> tuple[int, str]:
         """Returns the store revision for the header, and a new token. Raises AuthError or NodeError. `call`: the
         client's, so that the login is abandoned if it is cancelled.
 
@@ -207,9 +228,9 @@ class Authenticator:
         await self._confirm_read_index(call)
         while True:
             checked_revision = self._auth.revision
-            await self._check_password(name, password)
+            await self._check_password(name, password, call)
             try:
-                revision, token = await self._make_token(name, checked_revision)
+                revision, token = await self._make_token(name, checked_revision, call)
             except AuthOldRevision:
                 # Users or permissions have changed meanwhile, perhaps this password: check it again.
                 if self._loop.time() >= until_s:
@@ -217,7 +238,7 @@ class Authenticator:
             else:
                 return revision, token
 
-    async def _check_password(self, name: str, password: str) -> None:
+    async def _check_password(self, name: str, password: str, call: Caller | None) -> None:
         if not self._auth.enabled:
             raise AuthNotEnabled
         user = self._auth.user(name)
@@ -226,7 +247,9 @@ class Authenticator:
         if user.options.no_password:
             raise PasswordlessUser
         raw, hashed = password.encode()[:MAX_PASSWORD_BYTES], user.password
-        if not self._can_compare(name, hashed) or not await self._in_thread(lambda: _password_matches(raw, hashed)):
+        if not self._can_compare(name, hashed):
+            raise AuthFailed
+        if not await self._in_thread(call, lambda: _password_matches(raw, hashed)):
             raise AuthFailed
 
     def _can_compare(self, name: str, hashed: bytes) -> bool:
@@ -241,7 +264,7 @@ class Authenticator:
             _log.warning("authentication rejected: bcrypt cost of password hash is too high", extra={"kv": fields})
         return cost <= limit
 
-    async def _make_token(self, name: str, auth_revision: int) -> tuple[int, str]:
+    async def _make_token(self, name: str, auth_revision: int, call: Caller | None) -> tuple[int, str]:
         """Confirm through the log that nothing has changed since the password was checked, and get a token."""
         signed = self._signed
         nonce = "" if signed is not None else _make_nonce()
@@ -254,7 +277,7 @@ class Authenticator:
         revision, body = result
         if signed is None:
             return revision, rpc_pb2.AuthenticateResponse.FromString(body).token
-        return revision, await self._in_thread(lambda: signed.sign(name, auth_revision))
+        return revision, await self._in_thread(call, lambda: signed.sign(name, auth_revision))
 
     async def _confirm_read_index(self, call: Any) -> None:
         read: asyncio.Future[Exception | None] = self._loop.create_future()
@@ -263,16 +286,17 @@ class Authenticator:
         if error is not None:
             raise error
 
-    async def _in_thread(self, work: Callable[[], T]) -> T:
-        if self._closed:
-            raise Stopped
-        if self._in_threads >= THREADS + MAX_WAITING:
-            raise TooManyRequests
-        self._in_threads += 1
-        try:
+    async def _in_thread(self, call: Caller | None, work: Callable[[], T]) -> T:
+        with await self._thread_queue.acquire(call) as ticket:
+            if self._closed:
+                raise Stopped
+            if not ticket.has_slot:
+                raise TooManyRequests
             return await self._loop.run_in_executor(self._threads, work)
-        finally:
-            self._in_threads -= 1
+
+
+def _flow_of(caller: Caller | None) -> Flow | None:
+    return None if caller is None else caller.flow
 
 
 def _make_nonce() -> str:

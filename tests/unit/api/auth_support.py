@@ -43,7 +43,7 @@ class Tokens:
         """Tokens that carry their own auth revision, as signed ones do."""
         self.waiting: list[tuple[str, Callable[[Any, Any], None], Any]] = []
 
-    def identify(self, token: str, found: Callable[[Any, Any], None], context: Any) -> None:
+    def identify(self, token: str, found: Callable[[Any, Any], None], context: Any, _caller: Any = None) -> None:
         self.requested.append(token)
         if token in self.slow:
             self.waiting.append((token, found, context))

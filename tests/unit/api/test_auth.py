@@ -540,7 +540,7 @@ class FakeHasher:
     def __init__(self) -> None:
         self.hashed: list[str] = []
 
-    async def hash(self, password: str) -> bytes:
+    async def hash(self, password: str, _call: object) -> bytes:
         self.hashed.append(password)
 
         return b"hash of it"

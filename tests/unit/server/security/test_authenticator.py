@@ -13,6 +13,7 @@ from typing import Any
 import bcrypt
 import pytest
 
+from raftkv.fair_queue import FairQueue
 from raftkv.pb import auth_pb2, peer_pb2, rpc_pb2
 from raftkv.server.consensus.reads import _is_abandoned
 from raftkv.server.errors import NodeError, NoLeaderInTime, RequestTimedOut, Stopped, TooManyRequests
@@ -162,7 +163,7 @@ async def test_login_waiting_for_read_index_is_abandoned_with_its_client(
     """A member with a full disk may serve no reads for days while clients keep retrying: see `Reads`."""
     waiting: list[Any] = []
     monkeypatch.setattr(authenticator, "_linearizable", lambda *calls: waiting.append(calls))
-    call = SimpleNamespace(cancelled=False)
+    call: Any = SimpleNamespace(cancelled=False)
     login = asyncio.ensure_future(authenticator.authenticate("alice", "right", call))
     await asyncio.sleep(0)
     [(read, context)] = waiting
@@ -322,7 +323,7 @@ async def test_logins_beyond_queue_limit_are_rejected(
     authenticator: Authenticator, node: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """G-55: calls with a token are served meanwhile."""
-    monkeypatch.setattr(module, "MAX_WAITING", 3)
+    monkeypatch.setattr(authenticator, "_thread_queue", FairQueue(module.THREADS, 3))
     release = threading.Event()
 
     def slow(_password: bytes, _kept: bytes) -> bool:
@@ -464,3 +465,37 @@ async def test_signed_tokens_are_issued_and_verified_locally(node: Any) -> None:
         for token in ("x", "x.99", ""):
             (rejection,) = _found(authenticator, token)
             assert isinstance(rejection, InvalidAuthToken)
+
+
+# --- one connection's flood -----------------------------------------------------------------------------------------
+
+
+async def test_flood_of_logins_does_not_lock_out_another_connection(
+    authenticator: Authenticator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    release, checked = threading.Event(), []
+
+    def slow(password: bytes, _hashed: bytes) -> bool:
+        checked.append(password)
+        return release.wait(20) and password == b"right"
+
+    monkeypatch.setattr(module, "_password_matches", slow)
+    greedy: Any = SimpleNamespace(flow="greedy", cancelled=False)
+    other: Any = SimpleNamespace(flow="other", cancelled=False)
+    count = module.THREADS + module.MAX_WAITING + 1
+    flood = [asyncio.ensure_future(authenticator.authenticate("alice", "wrong", greedy)) for _ in range(count)]
+    login = asyncio.ensure_future(authenticator.authenticate("alice", "right", other))
+    await asyncio.wait(flood, return_when=asyncio.FIRST_COMPLETED)
+    greedy.cancelled = True
+    release.set()
+    assert (await login)[0] == REVISION
+    await asyncio.gather(*flood, return_exceptions=True)
+    assert checked.count(b"wrong") == module.THREADS
+
+
+async def test_forged_tokens_do_not_lock_out_another_connection(authenticator: Authenticator) -> None:
+    rejected: list[str] = []
+    for flow in ["greedy"] * (module.MAX_HELD_TOKENS + 1) + ["other"]:
+        caller: Any = SimpleNamespace(flow=flow, cancelled=False)
+        authenticator.identify("made-up.99", lambda context, _error: rejected.append(context), flow, caller)
+    assert rejected == ["greedy"]
