@@ -18,6 +18,7 @@ import uvloop
 
 from raftkv.api import errors, listeners
 from raftkv.api.gateway.gateway import Gateway
+from raftkv.api.gateway.requests import RequestParser
 from raftkv.api.http.metrics_page import MetricsPage
 from raftkv.api.http.router import Guard, Pages, health_pages
 from raftkv.api.registry_counts import new_registry_counts
@@ -107,7 +108,7 @@ async def _run(config: Config) -> int:
                 node.auth,
                 node.scheduler,
                 loop,
-                config.max_recv_bytes,
+                RequestParser(node.scheduler, node.auth, node.authenticator, config.max_recv_bytes, config.max_txn_ops),
                 by_certificate=config.client_tls.client_cert_auth,
             )
         await server.open_clients(routes, partial(pages.handle, gateway=gateway))

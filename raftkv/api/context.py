@@ -255,6 +255,9 @@ class ApiContext:
 
     def reject_malformed(self, call: Call, error: Exception) -> None:
         """The wording is grpc-go's, so that tools show the same error."""
+        if "MaxDepth" in str(error):  # protobuf has one exception type for all causes
+            reject(call, errors.TOO_DEEP)
+            return
         call.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
 
     def reject_no_space(self, call: Call) -> None:

@@ -30,6 +30,13 @@ EMPTY_KEY: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: key is not provide
 KEY_NOT_FOUND: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: key not found")
 VALUE_PROVIDED: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: value is provided")
 LEASE_PROVIDED: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: lease is provided")
+MAX_MESSAGE_DEPTH: Final = 100
+"""The limit of protobuf's parser. Each nested Txn takes two levels."""
+TOO_DEEP: Final = Status(
+    Code.INVALID_ARGUMENT,
+    f"exceeded max depth: messages may be nested {MAX_MESSAGE_DEPTH} levels deep, which allows "
+    f"{MAX_MESSAGE_DEPTH // 2 - 1} nested transactions; flatten the request",
+)
 TOO_MANY_OPS: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: too many operations in txn request")
 TXN_SCANS_TOO_MUCH: Final = Status(Code.INVALID_ARGUMENT, "raftkv: this txn would scan too many keys; split it")
 DUPLICATE_KEY: Final = Status(Code.INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request")

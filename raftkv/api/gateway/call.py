@@ -8,17 +8,19 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import chain, islice
 from json.encoder import encode_basestring_ascii
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
-from google.protobuf.message import Message
+from google.protobuf.message import DecodeError, Message
 
+from raftkv.api.errors import TOO_DEEP
 from raftkv.api.gateway.byte_strings import NotTextError
-from raftkv.api.gateway.forms import TEXT
+from raftkv.api.gateway.forms import CHUNK_BYTES, TEXT
 from raftkv.rpc.codes import Code
-from raftkv.rpc.service import TEXT_DEADLINE, Release, StreamReceiver, UnaryWaiter
+from raftkv.rpc.service import TEXT_DEADLINE, MethodKind, Release, StreamReceiver, UnaryWaiter
 from raftkv.scheduler import Signal
 
 if TYPE_CHECKING:
@@ -36,9 +38,11 @@ _log = logging.getLogger(__name__)
 Headers: TypeAlias = Sequence[tuple[str, str]]
 
 LONG_REPLY_BYTES: Final = 64 << 10
-"""A larger response is converted in steps: JSON costs a hundred times as much per byte as gRPC."""
-STEP_S: Final = 0.004
-_CHUNKS_PER_CLOCK_CHECK: Final = 32
+"""A larger response is converted by a job: JSON costs a hundred times as much per byte as gRPC."""
+MAX_UNCONVERTED_BYTES: Final = 256 << 10
+"""Messages that wait to become JSON. From here on a stream is not writable."""
+STEP_S: Final = 0.003
+_CHUNKS_PER_CLOCK_CHECK: Final = 4
 """Chunks to encode between two reads of the clock."""
 
 _JSON: Final = ("content-type", "application/json")
@@ -161,21 +165,30 @@ class LinesResponder:
 class WebSocketResponder:
     """For a WebSocket: the same lines as messages. `is_stream`: responses are wrapped in a `result`."""
 
-    __slots__ = ("_exchange", "_is_stream")
+    __slots__ = ("_exchange", "_is_fragmented", "_is_stream")
 
     def __init__(self, exchange: HttpExchange, is_stream: bool) -> None:
         self._exchange = exchange
         self._is_stream = is_stream
+        self._is_fragmented = False
 
     def send(self, text: str) -> bool:
         return self._exchange.send((f'{{"result":{text}}}' if self._is_stream else text).encode())
 
+    def send_chunk(self, text: str) -> bool:
+        """Send a fragment of a unary response. `finish` completes the message."""
+        self._is_fragmented = True
+        return self._exchange.send_fragment(text.encode())
+
     def fail(self, code: Code, text: str) -> None:
-        error = error_text(code, text)
-        self._exchange.send((f'{{"error":{error}}}' if self._is_stream else error).encode())
+        if not self._is_fragmented:  # otherwise the client sees that the message is incomplete
+            error = error_text(code, text)
+            self._exchange.send((f'{{"error":{error}}}' if self._is_stream else error).encode())
         self._exchange.finish()
 
     def finish(self) -> None:
+        if self._is_fragmented:
+            self._exchange.send(b"")
         self._exchange.finish()
 
 
@@ -187,17 +200,24 @@ class GatewayCall:
     disconnects."""
 
     __slots__ = (
+        "_chunks",
+        "_end",
         "_exchange",
         "_form",
+        "_is_blocked",
         "_is_rejected",
         "_metadata",
+        "_on_resumed",
         "_receiver",
         "_responder",
         "_response",
         "_scheduler",
         "_stats",
         "_task",
+        "_texts",
         "_timer",
+        "_unconverted",
+        "_unconverted_bytes",
         "_writable",
         "cancelled",
         "deadline",
@@ -227,7 +247,18 @@ class GatewayCall:
         self.deadline: float | None = None
         self.done = False
         self.full = False
-        """`send` has returned False, and the exchange is not writable yet."""
+        """`send` has returned False, and the stream is not writable yet."""
+        self._is_blocked = False
+        """The client is not reading."""
+        self._on_resumed: Callable[[], None] = _do_nothing
+        self._unconverted: deque[bytes] = deque()
+        """Responses that wait for the flow's turn to become JSON."""
+        self._unconverted_bytes = 0
+        self._chunks: Iterator[str] | None = None
+        self._texts: list[str] = []
+        """The rest of the first unconverted response, and its beginning."""
+        self._end: Callable[[], None] | None = None
+        """Finishes or fails the response, after those messages."""
         self._exchange = exchange
         self._metadata = metadata
         self._form = binding.form
@@ -244,6 +275,7 @@ class GatewayCall:
         self._timer: asyncio.TimerHandle | None = None
         stats.started += 1
         exchange.on_closed = self._on_disconnect
+        exchange.on_writable = self.on_writable
 
     # --- for the handlers: `Call`
 
@@ -269,27 +301,19 @@ class GatewayCall:
             return
         self._stats.sent += 1
         if len(message) > LONG_REPLY_BYTES:
-            self._start(self._write_whole(self._form.chunks(self._response.FromString(message))))
-            return
-        try:
-            text = self._form.to_json(self._response.FromString(message))
-        except NotTextError as rejection:
-            self._receiver = None
-            self.reject(rejection)
+            self._start(self._write_whole(message))
         else:
-            self.finish_reply(text)
+            self._receiver = None
+            self._enqueue(message)
 
     def reply_in_parts(self, parts: list[bytes], release: Release) -> None:
         if self.done:
             release(sum(map(len, parts)))
-        elif isinstance(self._responder, UnaryResponder):
-            self._stats.sent += 1
-            self._exchange.on_writable = self.on_writable
-            self._start(self._write_parts(self._responder, deque(parts), release))
-            parts.clear()
-        else:  # a WebSocket message starts with its length, so it must be whole
-            release(sum(map(len, parts)))
-            self.reply(b"".join(parts))
+            return
+        assert isinstance(self._responder, UnaryResponder | WebSocketResponder), "only a unary method has parts"
+        self._stats.sent += 1
+        self._start(self._write_parts(self._responder, deque(parts), release))
+        parts.clear()
 
     def finish_reply(self, text: str) -> None:
         """Send the unary response, now that it is JSON."""
@@ -304,24 +328,17 @@ class GatewayCall:
         if self.done:
             return
         self._complete(code)
-        self._responder.fail(code, text)
+        self._end_with(partial(self._responder.fail, code, text))
         self._notify_closed()
 
     def send(self, message: bytes) -> bool:
         if self.done or self._is_rejected:
             return True
         self._stats.sent += 1
-        try:
-            text = self._form.to_json(self._response.FromString(message))
-        except NotTextError as rejection:
-            self._is_rejected = True
-            # Not now: the handler is still sending, and does not expect the call to end in the middle.
-            self._scheduler.start(self._reject_later(rejection))
-            return True
-        if self._responder.send(text):
-            return True
-        self.full = True
-        return False
+        self._enqueue(message)
+        if self._is_blocked or self._unconverted_bytes >= MAX_UNCONVERTED_BYTES:
+            self.full = True
+        return not self.full
 
     def send_counted(self, message: bytes, release: Release) -> bool:
         """Released immediately: the JSON has a different size, and is bounded by the queue's high-water mark."""
@@ -337,20 +354,17 @@ class GatewayCall:
         if self.done or self._is_rejected:
             return
         self._complete(Code.OK)
-        self._responder.finish()
+        self._end_with(self._responder.finish)
         self._notify_closed()
 
     # --- for the gateway
 
-    def attach(self, receiver: StreamReceiver) -> None:
-        """`receiver`: as returned by the stream's handler."""
+    def attach(self, receiver: StreamReceiver, on_resumed: Callable[[], None]) -> None:
+        """`receiver`: as returned by the stream's handler. `on_resumed`: called when the call is no longer `full`."""
+        self._on_resumed = on_resumed
         self._receiver = receiver
         if self.done:
             self._notify_closed()
-
-    def reject(self, rejection: NotTextError) -> None:
-        """The client asked for text, and the response is not UTF-8."""
-        self.fail(Code.FAILED_PRECONDITION, str(rejection))
 
     def expire_in(self, loop: asyncio.AbstractEventLoop, timeout_s: float) -> None:
         self.deadline = loop.time() + timeout_s
@@ -366,6 +380,71 @@ class GatewayCall:
             )
             self.fail(Code.INTERNAL, "internal error")
 
+    # --- short responses, and the messages of a stream
+
+    def _enqueue(self, message: bytes) -> None:
+        self._unconverted.append(message)
+        self._unconverted_bytes += len(message)
+        if len(self._unconverted) == 1:
+            self._convert_in_turn()
+
+    def _convert_in_turn(self) -> None:
+        """Handlers respond outside the flow's share, when a write is applied. One write may wake all its watchers."""
+        flow = self.flow
+        if flow is None:
+            self._convert(None)
+        else:
+            flow.run(self._convert, flow)
+
+    def _convert(self, flow: Flow | None) -> None:
+        try:
+            while self._unconverted and not self._exchange.cancelled:
+                self._convert_step()
+                if self._unconverted and flow is not None and flow.is_exhausted():
+                    self._convert_in_turn()
+                    return
+        except Exception as error:
+            self._unconverted.clear()
+            self._reject(*self._status_of(error))
+        end, self._end = self._end, None
+        if end is not None:
+            end()
+        elif self.full and not self._is_blocked:
+            self._resume()
+
+    def _convert_step(self) -> None:
+        message = self._unconverted[0]
+        if len(message) <= CHUNK_BYTES:
+            text = self._form.to_json(self._response.FromString(message))
+        else:
+            self._chunks = self._chunks or self._form.chunks(self._response.FromString(message))
+            text, more = _next_chunks(self._chunks)
+            self._texts.append(text)
+            if more:
+                return
+            text, self._chunks, self._texts = "".join(self._texts), None, []
+        self._unconverted_bytes -= len(self._unconverted.popleft())
+        if self.method.kind is MethodKind.UNARY:
+            self.finish_reply(text)
+        elif not self._responder.send(text):
+            self._is_blocked = self.full = True
+
+    def _reject(self, code: Code, text: str) -> None:
+        if self._end is not None:
+            self._end = partial(self._responder.fail, code, text)
+        elif self.method.kind is MethodKind.UNARY:
+            self.fail(code, text)
+        else:
+            self._is_rejected = True
+            # Not now: the handler may still be sending, and does not expect the call to end in the middle.
+            self._scheduler.start(self._reject_later(code, text), self.flow)
+
+    def _end_with(self, end: Callable[[], None]) -> None:
+        if self._unconverted:
+            self._end = end
+        else:
+            end()
+
     # --- long responses
 
     def _start(self, job: Job) -> None:
@@ -375,14 +454,21 @@ class GatewayCall:
     def _guarded(self, job: Job) -> Job:
         try:
             yield from job
-        except NotTextError as rejection:
-            self.reject(rejection)
-        except Exception:
-            _log.exception("failed to encode response as JSON", extra={"kv": {"method": self.method.path}})
-            self.fail(Code.INTERNAL, "internal error")
+        except Exception as error:
+            self.fail(*self._status_of(error))
 
-    def _write_whole(self, chunks: Iterator[str]) -> Steps[None]:
+    def _status_of(self, error: Exception) -> tuple[Code, str]:
+        """Why a response cannot be written as JSON."""
+        if isinstance(error, NotTextError):
+            return Code.FAILED_PRECONDITION, str(error)
+        if isinstance(error, DecodeError) and "MaxDepth" in str(error):  # a response is one level deeper
+            return Code.OUT_OF_RANGE, f"the request was executed, but its response {TOO_DEEP.text}"
+        _log.error("failed to encode response as JSON", exc_info=error, extra={"kv": {"method": self.method.path}})
+        return Code.INTERNAL, "internal error"
+
+    def _write_whole(self, message: bytes) -> Steps[None]:
         """At the end the text is in memory twice, because the response needs a Content-Length."""
+        chunks = self._form.chunks(self._response.FromString(message))
         texts, more = [], True
         while more:
             yield
@@ -390,7 +476,9 @@ class GatewayCall:
             texts.append(text)
         self.finish_reply("".join(texts))
 
-    def _write_parts(self, responder: UnaryResponder, parts: deque[bytes], release: Release) -> Job:
+    def _write_parts(
+        self, responder: UnaryResponder | WebSocketResponder, parts: deque[bytes], release: Release
+    ) -> Job:
         """Each part becomes JSON only when the client has read the previous one."""
 
         def messages() -> Iterator[Message]:
@@ -414,17 +502,23 @@ class GatewayCall:
             if parts:
                 release(sum(map(len, parts)))
 
-    def _reject_later(self, rejection: NotTextError) -> Steps[None]:
+    def _reject_later(self, code: Code, text: str) -> Steps[None]:
         yield
-        self.reject(rejection)
+        self.fail(code, text)
 
     # --- events
 
     def on_writable(self) -> None:
-        self.full = False
+        self._is_blocked = False
         self._writable.notify()
+        if not self._unconverted:
+            self._resume()
+
+    def _resume(self) -> None:
+        self.full = False
         if self._receiver is not None and not self.done:
             self.guard(self._receiver.on_writable)
+            self._on_resumed()
 
     def _on_disconnect(self) -> None:
         if not self.done:
@@ -450,7 +544,7 @@ class GatewayCall:
             self._task = None
 
     def _notify_closed(self) -> None:
-        receiver, self._receiver = self._receiver, None
+        receiver, self._receiver, self._on_resumed = self._receiver, None, _do_nothing
         if receiver is not None:
             self.guard(receiver.on_closed)
 

@@ -1,4 +1,4 @@
-"""Converts JSON to protobuf messages and back, as etcd's gateway does.
+"""Converts JSON values to protobuf messages, and messages to JSON text, as etcd's gateway does.
 
 A `Form` has a table of fields for each message type, built from the descriptor on first use. protobuf's own
 json_format is not used, because it accepts bad base64 and other values that etcd rejects.
@@ -17,82 +17,22 @@ from typing import Any, Final, NamedTuple
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
+from raftkv.api.errors import MAX_MESSAGE_DEPTH, TOO_DEEP
 from raftkv.api.gateway import byte_strings
 from raftkv.api.gateway.byte_strings import BytesCodec, NotTextError, write_base64
+from raftkv.api.gateway.values import CHARS_PER_VALUE, DecimalText, MalformedJSON, Work
 
-MAX_DEPTH: Final = 100
-"""How deep messages may be nested, as in protobuf. Objects in unknown fields may be nested deeper."""
-
-_TOO_DEEP: Final = "exceeded max depth"
-_BLANK: Final = re.compile(r"[ \t\n\r]*")
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 _MAX_DIGITS: Final = 20
 """Digits of the largest 64-bit number."""
 _MAX_NUMBER_CHARS: Final = 400
 
 
-class MalformedJSON(ValueError):
-    """The message says what is wrong, and where."""
-
-
-# --- text to values ---------------------------------------------------------------------------------------------------
-
-
-class _Decimal(str):
-    """A number that is written with a point or an exponent: 1.0, 1e3."""
-
-    __slots__ = ()
-
-
-def _reject_constant(name: str) -> None:
-    raise MalformedJSON(f"invalid value {name}")
-
-
-# An object becomes a tuple of pairs, so that a repeated name is noticed. An array becomes a list.
-_decode: Final = json.JSONDecoder(
-    object_pairs_hook=tuple, parse_float=_Decimal, parse_constant=_reject_constant
-).raw_decode
-
-
-def decode_text(body: bytes) -> str:
-    """Raises MalformedJSON if the body is not UTF-8."""
-    try:
-        return body.decode()
-    except UnicodeDecodeError as error:
-        raise MalformedJSON(f"invalid UTF-8 at byte {error.start}") from None
-
-
-def next_value(text: str, at: int) -> tuple[Any, int] | None:
-    """The first value at or after position `at`, and its end. None at the end of the text.
-
-    Values may follow each other without a separator. Raises MalformedJSON.
-    """
-    blank = _BLANK.match(text, at)
-    at = blank.end() if blank is not None else at
-    if at == len(text):
-        return None
-    try:
-        return _decode(text, at)
-    except json.JSONDecodeError as error:
-        raise MalformedJSON(_describe(error)) from None
-    except RecursionError:
-        raise MalformedJSON(_TOO_DEEP) from None
-    except MalformedJSON:
-        raise
-    except ValueError as error:  # an integer of thousands of digits
-        raise MalformedJSON(str(error)) from None
-
-
-def _describe(error: json.JSONDecodeError) -> str:
-    if not error.doc[error.pos :].strip():
-        return "unexpected EOF"
-    return f"{error.msg} (line {error.lineno}:{error.colno})"
-
-
 # --- values to messages -----------------------------------------------------------------------------------------------
 
-Setter = Callable[[Any, Any, int], None]
-"""set(message, value, depth). Raises ValueError or TypeError if the value does not fit the field."""
+Setter = Callable[[Any, Any, int], Work[None] | None]
+"""set(message, value, depth) sets a scalar, or returns the work for an array or a message. Both raise ValueError or
+TypeError if the value does not fit the field."""
 
 
 class _Input(NamedTuple):
@@ -108,7 +48,7 @@ def _show(value: Any) -> str:
         return "an object"
     if isinstance(value, list):
         return "an array"
-    text = str(value) if isinstance(value, _Decimal) else json.dumps(value)
+    text = str(value) if isinstance(value, DecimalText) else json.dumps(value[:65] if type(value) is str else value)
     return text if len(text) <= 64 else f"{text[:64]}..."
 
 
@@ -122,11 +62,18 @@ def _value_setter(name: str, read: Callable[[Any], Any]) -> Setter:
 
 
 def _value_adder(name: str, read: Callable[[Any], Any]) -> Setter:
-    def add_values(message: Any, value: Any, _depth: int) -> None:
-        given = (read(each) for each in _items(value))
-        getattr(message, name).extend(each for each in given if each is not None)
+    def add_values(message: Any, value: Any, _depth: int) -> Work[None]:
+        append = getattr(message, name).append
+        for each in _items(value):
+            if (given := read(each)) is not None:
+                append(given)
+            yield _cost(each)
 
     return add_values
+
+
+def _cost(value: Any) -> int:
+    return 1 + len(value) // CHARS_PER_VALUE if isinstance(value, str) else 1
 
 
 def _items(value: Any) -> list[Any]:
@@ -205,7 +152,7 @@ the table of its message is built."""
 
 Writer = Callable[[Any], str]
 
-CHUNK_BYTES: Final = 16 << 10
+CHUNK_BYTES: Final = 4 << 10
 """`Form.chunks` splits a message that is larger than this when encoded."""
 
 
@@ -260,19 +207,20 @@ class Form:
 
     # --- values to messages
 
-    def fill(self, message: Message, value: Any, depth: int = 0) -> None:
+    def fill(self, message: Message, value: Any, depth: int = 0) -> Work[None]:
         """Set the fields that the object names. Fields that the message does not have are ignored.
 
         Raises MalformedJSON.
         """
         if type(value) is not tuple:
             raise MalformedJSON(f"{_show(value)} is not an object")
-        if depth > MAX_DEPTH:
-            raise MalformedJSON(_TOO_DEEP)
+        if depth > MAX_MESSAGE_DEPTH:
+            raise MalformedJSON(TOO_DEEP.text)
         descriptor = message.DESCRIPTOR
         table = self._inputs.get(descriptor.full_name) or self._make_inputs(descriptor)
         seen: set[str] = set()
         for name, given in value:
+            yield _cost(given)
             field = table.get(name)
             if field is None:
                 continue
@@ -286,7 +234,8 @@ class Form:
                     raise MalformedJSON(f'error parsing "{name}": another member of {field.oneof} is already set')
                 seen.add(field.oneof)
             try:
-                field.set(message, given, depth)
+                if (work := field.set(message, given, depth)) is not None:
+                    yield from work
             except MalformedJSON:
                 raise
             except (ValueError, TypeError, ArithmeticError):  # the last for an exponent beyond those of Decimal
@@ -316,18 +265,19 @@ class Form:
         return _READERS[field.type]
 
     def _message_setter(self, name: str) -> Setter:
-        def set_message(message: Any, value: Any, depth: int) -> None:
+        def set_message(message: Any, value: Any, depth: int) -> Work[None]:
             inner = getattr(message, name)
             inner.SetInParent()  # so that an empty object sets the field too
-            self.fill(inner, value, depth + 1)
+            return self.fill(inner, value, depth + 1)
 
         return set_message
 
     def _message_adder(self, name: str) -> Setter:
-        def add_messages(message: Any, value: Any, depth: int) -> None:
+        def add_messages(message: Any, value: Any, depth: int) -> Work[None]:
             add = getattr(message, name).add
             for each in _items(value):
-                self.fill(add(), each, depth + 1)
+                yield 1
+                yield from self.fill(add(), each, depth + 1)
 
         return add_messages
 

@@ -10,6 +10,8 @@ from typing import Any
 
 from raftkv.api.admission import check_client_version
 from raftkv.api.gateway.gateway import Gateway
+from raftkv.api.gateway.requests import RequestParser
+from raftkv.api.gateway.values import Work
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.service import Call, Service, build_routes
@@ -39,6 +41,9 @@ class Outlet:
     def send(self, data: bytes) -> bool:
         self.parts.append(data)
         return self.capacity
+
+    def send_fragment(self, data: bytes) -> bool:
+        return self.send(data)
 
     def finish(self) -> None:
         self.ended = True
@@ -92,7 +97,9 @@ class Harness:
         )
         checked = {path: method._replace(admit=check_client_version) for path, method in routes.items()}
         self.auth: Any = SimpleNamespace(enabled=False)
-        self.gateway = Gateway(checked, self.stats, self.auth, self.scheduler, self.loop, 1000, by_certificate=False)
+        self.authenticator: Any = SimpleNamespace()
+        parser = RequestParser(self.scheduler, self.auth, self.authenticator, 1000, 128)
+        self.gateway = Gateway(checked, self.stats, self.auth, self.scheduler, self.loop, parser, by_certificate=False)
 
     def _raise(self, _call: Call, _message: bytes) -> None:
         raise ValueError("on purpose")
@@ -137,6 +144,15 @@ class Exchange:
         assert headers["content-type"] == "application/json"  # H-32
         assert headers["access-control-allow-origin"] == "*"
         return status, json.loads(body)
+
+
+def run(work: Work[Any]) -> Any:
+    """Its result."""
+    try:
+        while True:
+            next(work)
+    except StopIteration as end:
+        return end.value
 
 
 def reply(**fields: Any) -> bytes:

@@ -13,18 +13,20 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.api.gateway import forms as gateway_json
-from raftkv.api.gateway.forms import BASE64, MalformedJSON, decode_text, next_value
+from raftkv.api.gateway.forms import BASE64
 from raftkv.api.gateway.paths import BINDINGS
+from raftkv.api.gateway.values import MalformedJSON, decode_text, next_value
 from raftkv.pb import inspect_pb2, kv_pb2, rpc_pb2
+from tests.unit.api.gateway_support import run
 
 REQUESTS = sorted({binding.request for binding in BINDINGS.values()}, key=lambda each: each.DESCRIPTOR.full_name)
 RESPONSES = sorted({binding.response for binding in BINDINGS.values()}, key=lambda each: each.DESCRIPTOR.full_name)
 
 
 def read(text: str, message: Message) -> Any:
-    found = next_value(text, 0)
+    found = run(next_value(text, 0, 10_000))
     assert found is not None
-    BASE64.fill(message, found[0])
+    run(BASE64.fill(message, found[0]))
     return message
 
 
@@ -207,13 +209,13 @@ def test_accepted_values(text: str, expected: dict[str, Any]) -> None:
 def test_values_that_are_rejected(text: str) -> None:
     """H-31."""
     with pytest.raises(MalformedJSON) as raised:
-        BASE64.fill(rpc_pb2.RangeRequest(), (next_value(text, 0) or (None,))[0])
+        run(BASE64.fill(rpc_pb2.RangeRequest(), (run(next_value(text, 0, 10_000)) or (None,))[0]))
     assert len(str(raised.value)) < 300
 
 
 def test_truncated_json_reports_eof() -> None:
     with pytest.raises(MalformedJSON, match=r"^unexpected EOF$"):
-        next_value('{"key":"Zm9v"', 0)
+        run(next_value('{"key":"Zm9v"', 0, 10_000))
 
 
 @pytest.mark.parametrize("name", [r"\ud800", r"\udfff x"])
@@ -291,8 +293,8 @@ def test_any_json_is_parsed_or_rejected(value: Any, kind: type[Message]) -> None
 @given(st.binary(max_size=200) | st.text(alphabet='{}[]",:0123456789.eE+-ntf \\u', max_size=60).map(str.encode))
 def test_any_bytes_are_parsed_or_rejected(body: bytes) -> None:
     try:
-        found = next_value(decode_text(body), 0)
+        found = run(next_value(decode_text(body), 0, 10_000))
         if found is not None:
-            BASE64.fill(rpc_pb2.TxnRequest(), found[0])
+            run(BASE64.fill(rpc_pb2.TxnRequest(), found[0]))
     except MalformedJSON:
         pass

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.api.gateway.gateway import MAX_WAITING_TEXTS, MESSAGES_PER_ITERATION
+from raftkv.api.gateway.requests import MAX_WAITING_TEXTS, MESSAGES_PER_STEP
 from raftkv.rpc.codes import Code
 from tests.unit.api.gateway_support import FOO, Exchange, Harness, reply, watched
 
@@ -59,33 +59,33 @@ def test_disconnect_cancels_the_stream(harness: Harness) -> None:
 
 def test_slow_client_causes_backpressure(harness: Harness) -> None:
     """`send` returns False, and no more requests are delivered until the exchange is writable."""
-    request, stream = harness.watch("{}" * MESSAGES_PER_ITERATION + "{}")
-    assert stream.events == [b""] * MESSAGES_PER_ITERATION
+    request, stream = harness.watch("{}" * (MESSAGES_PER_STEP + 2))
+    assert stream.events == [b""] * (1 + MESSAGES_PER_STEP)  # the first one opens the stream
     request.outlet.capacity = False
     assert not stream.call.send(watched(1))
-    harness.loop.run_once()
-    assert len(stream.events) == MESSAGES_PER_ITERATION
+    harness.scheduler.run(1)
+    assert len(stream.events) == 1 + MESSAGES_PER_STEP
     request.outlet.capacity = True
     request.exchange.on_writable()
-    assert stream.events[MESSAGES_PER_ITERATION:] == ["writable", b"", "half closed"]
+    assert stream.events[1 + MESSAGES_PER_STEP :] == ["writable", b"", "half closed"]
     assert stream.call.send(watched(2))
 
 
 def test_long_body_is_delivered_over_several_iterations(harness: Harness) -> None:
-    _, stream = harness.watch("{}" * (3 * MESSAGES_PER_ITERATION))
+    _, stream = harness.watch("{}" * (1 + 3 * MESSAGES_PER_STEP))
     for iterations in (1, 2, 3):
-        assert stream.events.count(b"") == iterations * MESSAGES_PER_ITERATION
-        harness.loop.run_once()
+        assert stream.events.count(b"") == 1 + iterations * MESSAGES_PER_STEP
+        harness.scheduler.run(1)
     assert stream.events[-1] == "half closed"
-    assert harness.loop.idle
+    assert not harness.scheduler.tasks
 
 
 def test_delivery_stops_when_the_stream_closes(harness: Harness) -> None:
-    _, stream = harness.watch("{}" * (3 * MESSAGES_PER_ITERATION))
+    _, stream = harness.watch("{}" * (3 * MESSAGES_PER_STEP))
     stream.call.fail(Code.UNAVAILABLE, "")
-    harness.loop.run_once()
-    assert stream.events == [b""] * MESSAGES_PER_ITERATION + ["closed"]
-    assert harness.loop.idle
+    harness.scheduler.run(1)
+    assert stream.events == [b""] * (1 + MESSAGES_PER_STEP) + ["closed"]
+    assert not harness.scheduler.tasks
 
 
 # --- WebSockets ---------------------------------------------------------------------------------------------------
