@@ -12,6 +12,7 @@ from raftkv.client import Client
 from raftkv.testing import Cluster
 from tests.e2e.console.browser_support import Browser, url_of
 from tests.support.processes import RAFTKV, Server
+from tests.support.quotas import set_quota
 from tests.support.waiting import wait_until
 
 HOSTILE = "<img src=x onerror=\"document.title='stolen'\">"
@@ -37,6 +38,14 @@ def test_overview_follows_member_failures(browser: Browser) -> None:
         cluster.members[2].kill()
         browser.wait_for("The cluster is not accepting writes.")
     browser.wait_for("This member is not responding.")
+
+
+def test_overview_shows_quotas(browser: Browser) -> None:
+    with Cluster(1) as cluster, Client(cluster.members[0].endpoint, timeout=30) as client:
+        set_quota(client, HOSTILE.encode(), max_keys=4)
+        client.put(HOSTILE, "v")
+        browser.open(cluster.members[0].endpoint)
+        assert HOSTILE in browser.wait_for("1 of 4")
 
 
 def test_a_member_that_hangs_is_noticed(browser: Browser) -> None:

@@ -61,6 +61,7 @@ def test_every_error_that_can_reach_a_client_is_mapped() -> None:
     kinds = {kind for family in families for kind in family.__subclasses__()}
     kinds |= {kind for kind in vars(node).values() if isinstance(kind, type) and issubclass(kind, node.NodeError)}
     # No client waits for a member to publish itself, and the leader has already translated a forwarded error.
+    # The text of QuotaExceeded depends on its prefix.
     assert (
         kinds - {membership.DataDirectoryChanged, node.NodeError, node.Forwarded, apply.QuotaExceeded}
         <= errors._BY_TYPE.keys()
