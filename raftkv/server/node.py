@@ -203,11 +203,14 @@ class Node:
             self.scheduler, backend, self.store, config.compaction_batch_limit, config.compaction_sleep_interval_s
         )
         self._converter = Converter(self.scheduler, backend, self.store)
-        self._pausables: tuple[Pausable, ...] = (self.apply_queue, self.compactor, self._converter, self.checkpoints)
+        writers: tuple[Pausable, ...] = (self.apply_queue, self.compactor, self._converter)
+        self._pausables: tuple[Pausable, ...] = (*writers, self.checkpoints)
         self._swap_lock = asyncio.Lock()
         """Held while the open store is being replaced."""
         state_machines = (self.store, self.lessor, self.members, self.alarms, self.auth, self.hub)
-        self.defragmenter = Defragmenter(backend, self._pausables, state_machines, fail, self._swap_lock)
+        self.defragmenter = Defragmenter(
+            backend, self.scheduler, writers, self.checkpoints, state_machines, fail, self._swap_lock
+        )
         self.lease_keeper = LeaseKeeper(
             self.lessor,
             self.propose,

@@ -43,7 +43,7 @@ GATES: Final = (
         False,
         "Stop serving while defragmenting.",
         alias="experimental-stop-grpc-service-on-defrag",
-        no_effect="a member keeps serving reads while it defragments; its writes block until it is done",
+        no_effect="a member keeps serving while it defragments; its writes pause only at the end",
     ),
     FeatureGate(
         "TxnModeWriteWithSharedBuffer",

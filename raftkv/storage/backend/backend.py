@@ -48,7 +48,7 @@ from raftkv.storage.backend.space.reservation import RESERVE_STEP_BYTES, Reserva
 _log = logging.getLogger(__name__)
 
 _OWN_READERS: Final = 24
-"""Reader slots besides the pins: the shared one, two checkpoints, a defragmentation, LMDB's spare."""
+"""Reader slots besides the pins: the shared one, two checkpoints, two for a defragmentation, LMDB's spare."""
 
 _NEW_TABLES_PAGES: Final = 8
 """Upper bound on the pages written when missing tables are added to a store of an older release."""
@@ -527,24 +527,37 @@ class Backend:
         return txn_id > self._partial_txn_id
 
     def begin_defragment(self) -> Defragmentation:
-        """Nothing may be committed until `finish_defragment` or `abandon_defragment`. Reads continue."""
+        """Commits, and pins the newest snapshot for the first round of the copy. Reads and writes continue."""
         assert self._defragmentation is None, "a defragmentation is in progress"
-        if self.is_held or self.is_partially_applied:
-            raise BackendError(f"{self._path}: a large write was only partially applied; restart this member")
         self.commit()
-        self._defragmentation = Defragmentation(self._directory, self._env.begin())
+        metas, in_use_bytes = self._metas(), self.in_use_bytes
+        self._defragmentation = Defragmentation(self._directory, self._env.begin(), metas, in_use_bytes)
         return self._defragmentation
+
+    def advance_defragment(self, job: Defragmentation) -> bool:
+        """Commits, and gives the copy another round to run. False if it is up to date."""
+        assert job is self._defragmentation, "not the defragmentation in progress"
+        self.commit()
+        if job.txn.id() == self._txn_id:
+            return False
+        metas = self._metas()
+        job.advance(self._env.begin(), metas)
+        return True
 
     def finish_defragment(self, job: Defragmentation) -> None:
         """Replaces the store with the defragmented copy, and opens it. `tables` are new; the transaction of `read` is
         closed. Blocks.
 
-        Raises PinsOpenError while snapshots are pinned: wait and call again, or abandon. Raises BackendError after an
-        earlier failure. An OSError leaves the backend closed; the next open finishes the swap.
+        Nothing may have been written since the last round began. Raises PinsOpenError while snapshots are pinned: wait
+        and call again, or abandon. Raises BackendError after an earlier failure. An OSError leaves the backend closed;
+        the next open finishes the swap.
         """
         assert job is self._defragmentation, "not the defragmentation in progress"
         assert job.done, "the copy is not complete"
+        if self.is_held or self.is_partially_applied:
+            raise BackendError(f"{self._path}: a large write was only partially applied; restart this member")
         assert job.txn.id() == self._txn_id, "a commit after the copy would be lost"
+        assert self._write is None, "a write after the copy would be lost"
         self._check_replaceable()
         before_bytes = self.size_bytes
         consistent = environment.consistent_index(job.txn, self._meta, self._path)
@@ -554,7 +567,7 @@ class Backend:
         _log.info("store defragmented", extra={"kv": fields})
 
     def abandon_defragment(self, job: Defragmentation) -> None:
-        """Deletes the copy, after `run` has returned or raised."""
+        """Deletes the copy, while no round is running."""
         assert job is self._defragmentation, "not the defragmentation in progress"
         self._defragmentation = None
         job.discard()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,6 +10,7 @@ from typing import Any
 
 from raftkv.server.consensus.apply_queue import ApplyQueue
 from raftkv.server.consensus.wal_syncer import WalSyncer
+from raftkv.server.maintenance.defragment import Defragmenter
 from raftkv.state.apply import applier
 from raftkv.state.apply.applier import Applier
 from raftkv.state.mvcc.codec import event_key
@@ -17,6 +19,7 @@ from raftkv.state.mvcc.userkeys import delete_record, get_record
 from raftkv.storage.backend.durability import checkpoint_file, datadir
 from raftkv.storage.backend.durability.checkpoints import Checkpoint, Durability
 from raftkv.storage.backend.schema import pack_consistent_index
+from raftkv.storage.backend.snapshot.changes import EMPTY, Change, Pages, Tree
 from raftkv.storage.backend.space import reservation
 from raftkv.storage.wal import Wal, files, reader, wal
 from tests.sim.bugs import Replacement, bug
@@ -143,9 +146,38 @@ def live_key_compacted() -> Iterator[Replacement]:
     yield Compaction, "_supersede", supersede_too_much
 
 
-@bug("writes continue during defragmentation", workloads="register or append", operations="defragment")
+@bug(
+    "writes continue during the last round of a defragmentation",
+    workloads="register or append",
+    operations="defragment",
+)
 def writes_during_defragmentation() -> Iterator[Replacement]:
+    run_round = Defragmenter._run_round
+
+    async def run_slowly(*arguments: Any, **named: Any) -> float:
+        """A simulated store is so small that few writes would arrive during a round."""
+        took_s = await run_round(*arguments, **named)
+        await asyncio.sleep(0.2)
+        return took_s
+
     yield ApplyQueue, "pause", lambda _queue: None
+    yield Defragmenter, "_run_round", run_slowly
+
+
+@bug(
+    "a defragmented copy catches up with new entries, but not with changed ones",
+    workloads="register or append",
+    operations="defragment",
+)
+def defragmentation_misses_updates() -> Iterator[Replacement]:
+    changes = Pages.changes
+
+    def without_updates(pages: Pages, old: Tree, new: Tree) -> Iterator[Change | None]:
+        """The entry counts stay right, so the check before the swap passes."""
+        existing = set() if new.flags else {each[0] for each in changes(pages, EMPTY, old) if each}
+        return (each for each in changes(pages, old, new) if not (each and each[2] and each[0] in existing))
+
+    yield Pages, "changes", without_updates
 
 
 @bug(

@@ -211,7 +211,7 @@ async def test_writers_paused_by_defragmentation_stay_paused_on_stop(
         ended.wait(10)
 
     node = await _start(tmp_path)
-    monkeypatch.setattr(Defragmentation, "run", run_slowly)
+    monkeypatch.setattr(Defragmentation, "sync", run_slowly)
     defragmenting = asyncio.ensure_future(node.defragment())
     while not copying.is_set():
         await asyncio.sleep(0.001)

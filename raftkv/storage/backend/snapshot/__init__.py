@@ -4,6 +4,7 @@ reader            reads a snapshot of the open store as a byte stream, for sendi
 live_store        reads the tables of the open store from another process
 received          a snapshot from a peer, until it is installed
 defragmentation   a copy without free pages, which replaces the store
+changes           what differs between two snapshots, so that the copy can catch up
 new_store         bulk-loads a new store
 info              the metadata of a data file
 snapshot_file     a snapshot file as etcd's clients write it: the store, then its checksum

@@ -1,20 +1,23 @@
 """Defragmentation: the store is copied without its free pages, and the copy takes its place.
 
-Each table is appended to a new file in key order, so pages are filled completely. LMDB's own compacting copy is not
-used: it writes outside its buffers when a table has large pages of duplicates, and one key with a few hundred revisions
-is enough for that.
+The copy is written in rounds, while commits continue. Each round applies the changes between the snapshot that the copy
+already has and a newer one (changes.py). The first starts from nothing and appends each table in key order, so pages
+are filled completely. LMDB's own compacting copy is not used: it cannot catch up, and it writes outside its buffers
+when a table has large pages of duplicates; one key with a few hundred revisions is enough for that.
 
-Python would hold the GIL during the copy, so a child process does it, reading the data file while the environment stays
-open. The newest snapshot in the file must not change meanwhile: no commits until the end.
+A long round would hold the GIL, so a child process runs it. A short one takes less time than starting a process, and
+runs in steps on the event loop.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import lmdb
 
@@ -23,50 +26,91 @@ from raftkv.storage.backend.environment import from_lmdb, open_file
 from raftkv.storage.backend.errors import BackendError, NoSpaceError
 from raftkv.storage.backend.files import FULL_ERRNOS, remove_large
 from raftkv.storage.backend.handles import Db, ReadTxn
-from raftkv.storage.backend.lmdb_file import DATA_NAME, MetaPages, count_free_pages, read_metas
+from raftkv.storage.backend.lmdb_file import DATA_NAME, MetaPages, read_metas
+from raftkv.storage.backend.snapshot.changes import DUPFIXED, DUPSORT, EMPTY, Pages, Tree, main_tree
 from raftkv.storage.backend.snapshot.child_process import run_in_child
 
 COMMIT_BYTES: Final = 16 << 20
 """Bytes of entries in one transaction, which holds its pages in memory."""
+LOOP_COMMIT_BYTES: Final = 2 << 20
+"""The same on the event loop, where a commit is one step."""
+STEP_BYTES: Final = 128 << 10
+"""Bytes read and written in one step."""
+_ENTRY_STEP_BYTES: Final = 1 << 10
+"""Handling an entry takes about as long as reading this many bytes."""
 _ENTRY_BYTES: Final = 16
 """Approximate overhead of an entry, in addition to its key and value."""
 _SLACK_BYTES: Final = 1 << 20
 """For the pages that are copied and freed from one transaction to the next."""
 
 
-class Defragmentation:
-    """A compacted copy of the newest snapshot, to take the place of the store.
+class _Round(NamedTuple):
+    """`old` and `new`: the main trees of two snapshots. The sizes are those of the store."""
 
-    `Backend.begin_defragment` creates it. `done`: the copy is complete and synced.
+    old: Tree
+    new: Tree
+    page_size: int
+    size_bytes: int
+    in_use_bytes: int
+
+
+class Defragmentation:
+    """A compacted copy of the store, to take its place.
+
+    `Backend.begin_defragment` creates it with a first round to run, and `Backend.advance_defragment` adds the next. A
+    round is either `run`, or `steps` and then `sync`. They raise NoSpaceError if the disk has no space for the copy,
+    else OSError or BackendError; the copy must then be abandoned.
+
+    `txn`: the snapshot of the latest round. `done`: the copy equals that snapshot, and is synced.
     """
 
-    __slots__ = ("_cancelled", "_child", "_directory", "done", "txn")
+    __slots__ = ("_cancelled", "_child", "_directory", "_old_txn", "_round", "done", "txn")
 
-    def __init__(self, directory: Path, txn: ReadTxn) -> None:
+    def __init__(self, directory: Path, txn: ReadTxn, metas: MetaPages, in_use_bytes: int) -> None:
         self._directory = directory
         self._child: subprocess.Popen[bytes] | None = None
         self._cancelled = False
+        self._round = _Round(EMPTY, main_tree(metas), metas.newest.page_size, metas.size_bytes, in_use_bytes)
+        self._old_txn: ReadTxn | None = None
+        """Pins the snapshot that the round starts from."""
         self.txn = txn
         self.done = False
 
-    def run(self) -> None:
-        """Runs in a worker thread. Writes and syncs the copy. Reads continue meanwhile; writers must be paused.
+    def advance(self, txn: ReadTxn, metas: MetaPages) -> None:
+        assert self.done, "the previous round is not complete"
+        if self._old_txn is not None:
+            self._old_txn.abort()
+        self._old_txn, self.txn, self.done = self.txn, txn, False
+        self._round = self._round._replace(old=self._round.new, new=main_tree(metas), size_bytes=metas.size_bytes)
 
-        Raises NoSpaceError if the disk has no space for a second copy, else OSError or BackendError.
-        """
-        fd = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-        try:
-            self._write(fd)
-        finally:
-            os.close(fd)
+    def run(self) -> None:
+        """Runs in a worker thread. Writes the round in a child process, and syncs it."""
+        with self._open() as fd:
+            # By descriptor, not by name: if this process dies and the next one removes the file, the copier must not
+            # recreate it.
+            arguments = (str(self._directory / DATA_NAME), json.dumps(self._round), str(fd))
+            run_in_child("defragmentation", copy_tables, *arguments, pass_fds=(fd,), on_start=self._on_start)
+        self.sync()
+
+    def steps(self) -> Generator[None, None, None]:
+        """Writes the round in this process."""
+        with self._open() as fd:
+            yield from _write_round(self._directory / DATA_NAME, self._round, fd, LOOP_COMMIT_BYTES)
+
+    def sync(self) -> None:
+        """Runs in a worker thread."""
+        with self._open() as fd:
+            os.ftruncate(fd, read_metas(fd, self.path).size_bytes)
+            os.fsync(fd)
         self.done = True
 
-    def _write(self, fd: int) -> None:
-        # By descriptor, not by name: if this process dies and the next one removes the file, the copier must not
-        # recreate it.
-        source, target = str(self._directory / DATA_NAME), f"/proc/self/fd/{fd}"
-        arguments = (source, str(self.txn.id()), target)
-        run_in_child("defragmentation", copy_tables, *arguments, pass_fds=(fd,), on_start=self._on_start)
+    @contextmanager
+    def _open(self) -> Iterator[int]:
+        fd = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        try:
+            yield fd
+        finally:
+            os.close(fd)
 
     def _on_start(self, child: subprocess.Popen[bytes]) -> None:
         self._child = child
@@ -84,102 +128,102 @@ class Defragmentation:
         return self._directory / TMP_NAME
 
     def discard(self) -> None:
-        """Call after `run` has returned or raised. Idempotent."""
+        """Call while no round is running. Idempotent."""
+        if self._old_txn is not None:
+            self._old_txn.abort()
         self.txn.abort()
         remove_large(self.path)
 
 
-def copy_tables(source: str, txn_id: str, target: str) -> None:
+def copy_tables(source: str, round_json: str, target_fd: str) -> None:
     """Runs in the child process."""
-    path = Path(source)
-    metas, in_use_bytes = _measure(path)
-    old = open_file(path, metas.size_bytes)
+    old, new, *sizes = json.loads(round_json)
+    for _ in _write_round(Path(source), _Round(Tree(*old), Tree(*new), *sizes), int(target_fd), COMMIT_BYTES):
+        pass
+
+
+def _write_round(source: Path, work: _Round, target_fd: int, commit_bytes: int) -> Generator[None, None, None]:
+    source_fd = os.open(source, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        with old.begin(buffers=True) as txn:
-            if txn.id() != int(txn_id):
-                raise BackendError(f"{path}: another process wrote to it (transaction {txn.id()}, not {txn_id})")
-            # The copy cannot need more pages than the store has. The map is only address space.
-            new = open_file(Path(target), 2 * metas.size_bytes + 16 * _SLACK_BYTES, readonly=False)
-            try:
-                _reserve(Path(target), in_use_bytes + _SLACK_BYTES)
-                _Copier(old, txn, new).run()
-            except lmdb.Error as error:
-                raise from_lmdb(error, path) from error
-            finally:
-                new.close()
+        if work.old == EMPTY:
+            os.ftruncate(target_fd, 0)
+        # The copy cannot need many more pages than the store has. The map is only address space.
+        map_size_bytes = 2 * work.size_bytes + 4 * COMMIT_BYTES
+        with closing(open_file(Path(f"/proc/self/fd/{target_fd}"), map_size_bytes, readonly=False)) as env:
+            yield from _Copier(Pages(source_fd, work.page_size, source), work, env, target_fd, commit_bytes).steps()
+    except lmdb.Error as error:
+        raise from_lmdb(error, source.with_name(TMP_NAME)) from error
     finally:
-        old.close()
-    _finish(Path(target))
-
-
-def _measure(path: Path) -> tuple[MetaPages, int]:
-    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        metas = read_metas(fd, path)
-        return metas, metas.size_bytes - count_free_pages(fd, metas.newest, path) * metas.newest.page_size
-    finally:
-        os.close(fd)
-
-
-def _reserve(target: Path, size_bytes: int) -> None:
-    """Detects a full disk before the work starts. LMDB would report an I/O error if a write fits only in part."""
-    fd = os.open(target, os.O_RDWR | os.O_CLOEXEC)
-    try:
-        os.posix_fallocate(fd, 0, size_bytes)
-    except OSError as error:
-        if error.errno in FULL_ERRNOS:
-            raise NoSpaceError(f"not enough disk space for a defragmented copy ({size_bytes:,} bytes)") from error
-        raise
-    finally:
-        os.close(fd)
-
-
-def _finish(target: Path) -> None:
-    fd = os.open(target, os.O_RDWR | os.O_CLOEXEC)
-    try:
-        os.ftruncate(fd, read_metas(fd, target).size_bytes)
-        os.fsync(fd)
-    finally:
-        os.close(fd)
+        os.close(source_fd)
 
 
 class _Copier:
-    def __init__(self, old: lmdb.Environment, source: lmdb.Transaction[memoryview], new: lmdb.Environment) -> None:
-        self._old = old
+    def __init__(self, source: Pages, work: _Round, env: lmdb.Environment, fd: int, commit_bytes: int) -> None:
         self._source = source
-        self._new = new
-        self._txn = new.begin(write=True)
-        self._left_bytes = COMMIT_BYTES
-        """Bytes until the next commit."""
+        self._work = work
+        self._env = env
+        self._fd = fd
+        self._commit_bytes = commit_bytes
+        self._appends = work.old == EMPTY
+        self._txn = env.begin(write=True)
+        self._open_bytes = 0
+        """Estimated size of the pages that the transaction has changed."""
 
-    def run(self) -> None:
-        # The unnamed table holds only the names of the others.
-        names = [bytes(name) for name, _ in self._source.cursor()]
-        for name in names:
-            old = self._old.open_db(name, txn=self._source, create=False)
-            self._copy(old, self._open_like(name, old))
+    def steps(self) -> Iterator[None]:
+        if self._appends:
+            self._reserve(self._work.in_use_bytes)
+        old, new = self._source.tables(self._work.old), self._source.tables(self._work.new)
+        for name in old.keys() - new.keys():
+            self._txn.drop(self._open_table(name, old[name]))
+        for name, tree in new.items():
+            table = self._open_table(name, tree)
+            yield from self._update(table, old.get(name, EMPTY), tree)
+            copied = self._txn.stat(table)["entries"]
+            if copied != tree.entries:
+                raise BackendError(f"the copy of table {name!r} has {copied} entries instead of {tree.entries}")
+        self._commit()
+
+    def _open_table(self, name: bytes, tree: Tree) -> Db:
+        if tree.flags & ~(DUPSORT | DUPFIXED):
+            raise BackendError(f"table {name!r} has the unknown flags {tree.flags:#x}")
+        dupsort, dupfixed = bool(tree.flags & DUPSORT), bool(tree.flags & DUPFIXED)
+        return self._env.open_db(name, txn=self._txn, dupsort=dupsort, dupfixed=dupfixed)
+
+    def _update(self, table: Db, old: Tree, new: Tree) -> Iterator[None]:
+        page_size, appends = self._work.page_size, self._appends
+        overhead_bytes = _ENTRY_BYTES if appends else page_size
+        cursor, step_bytes = self._txn.cursor(table), 0
+        for change in self._source.changes(old, new):
+            if change is None:
+                step_bytes += page_size
+            else:
+                key, value, is_put = change
+                if not (cursor.put(key, value, append=appends) if is_put else self._txn.delete(key, value, table)):
+                    raise BackendError("the store's entries are not in key order")
+                size_bytes = len(key) + len(value)
+                step_bytes += size_bytes + _ENTRY_STEP_BYTES
+                self._open_bytes += size_bytes + overhead_bytes
+                if self._open_bytes >= self._commit_bytes:
+                    self._commit()
+                    self._txn = self._env.begin(write=True)
+                    cursor, step_bytes = self._txn.cursor(table), STEP_BYTES
+            if step_bytes >= STEP_BYTES:
+                step_bytes = 0
+                yield
+
+    def _commit(self) -> None:
+        if not self._appends:
+            self._reserve(2 * self._open_bytes)
         self._txn.commit()
+        self._open_bytes = 0
 
-    def _open_like(self, name: bytes, old: Db) -> Db:
-        return self._new.open_db(name, txn=self._txn, **old.flags())
-
-    def _copy(self, old: Db, new: Db) -> None:
-        items = self._source.cursor(old).iternext()
-        while True:
-            consumed, added = self._txn.cursor(new).putmulti(self._next_batch(items), append=True)
-            if added != consumed:
-                raise BackendError("the store's entries are not in key order")
-            if self._left_bytes > 0:
-                return
-            self._txn.commit()
-            self._txn = self._new.begin(write=True)
-            self._left_bytes = COMMIT_BYTES
-
-    def _next_batch(self, items: Iterator[tuple[memoryview, memoryview]]) -> Iterator[tuple[memoryview, memoryview]]:
-        """The next items, as many as fit in one transaction."""
-        while self._left_bytes > 0:
-            item = next(items, None)
-            if item is None:
-                return
-            self._left_bytes -= len(item[0]) + len(item[1]) + _ENTRY_BYTES
-            yield item
+    def _reserve(self, more_bytes: int) -> None:
+        """Detects a full disk before LMDB does, which would report an I/O error if a write fits only in part."""
+        end_bytes = (self._env.info()["last_pgno"] + 1) * self._work.page_size
+        try:
+            os.posix_fallocate(self._fd, end_bytes, more_bytes + _SLACK_BYTES)
+        except OSError as error:
+            if error.errno in FULL_ERRNOS:
+                size_bytes = end_bytes + more_bytes + _SLACK_BYTES
+                raise NoSpaceError(f"not enough disk space for a defragmented copy ({size_bytes:,} bytes)") from error
+            raise

@@ -151,7 +151,7 @@ async def test_defragmentation_and_snapshot_install_exclude_each_other(make_clus
         pin.close()
     else:
         defragmenting = asyncio.ensure_future(node.defragment())
-        await until(lambda: node.apply_queue.is_paused)
+        await until(lambda: node.defragmenter.running)
         lagging.reconnect()
         await until(lambda: node.installer._received is not None)
         loop.call_later(0.1, pin.close)

@@ -4,15 +4,30 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from raftkv.scheduler import Scheduler
 from raftkv.server.maintenance import defragment as module
 from raftkv.server.maintenance.defragment import Defragmenter, DefragmentRejected
 from raftkv.storage.backend import Backend, BackendError, Defragmentation, NoSpaceError, PinsOpenError
+
+
+class Checkpoints:
+    def __init__(self) -> None:
+        self.is_paused = False
+
+    def pause(self) -> None:
+        self.is_paused = True
+
+    async def settled(self) -> None:
+        assert self.is_paused
+
+    def resume(self) -> None:
+        self.is_paused = False
 
 
 class Harness:
@@ -26,7 +41,11 @@ class Harness:
         self.fatal: list[Exception] = []
         self.tables = self.backend.tables
         self.swap_lock = asyncio.Lock()
-        self.defragmenter = Defragmenter(self.backend, (self,), (self,), self.fatal.append, self.swap_lock)
+        self.scheduler = Scheduler(asyncio.get_running_loop(), self.fatal.append)
+        self.checkpoints = Checkpoints()
+        self.defragmenter = Defragmenter(
+            self.backend, self.scheduler, (self,), self.checkpoints, (self,), self.fatal.append, self.swap_lock
+        )
 
     def put(self, key: bytes, value: bytes) -> None:
         self.backend.begin_write().put(key, value, db=self.backend.tables.current)
@@ -50,13 +69,14 @@ class Harness:
 
     def assert_usable(self) -> None:
         """Readable, writable, and ready for another try."""
+        assert not self.defragmenter.running
         assert self.get(b"k") == b"small"
         self.put(b"k2", b"v2")
         assert self.get(b"k2") == b"v2"
 
 
 @pytest.fixture
-def harness(tmp_path: Path) -> Iterator[Harness]:
+async def harness(tmp_path: Path) -> AsyncIterator[Harness]:
     harness = Harness(tmp_path)
     yield harness
     harness.backend.close()
@@ -73,31 +93,71 @@ async def test_file_shrinks_and_writers_resume(harness: Harness) -> None:
     harness.assert_usable()
 
 
-async def test_reads_continue_during_copy(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
-    seen: list[bytes | None] = []
-    loop, run = asyncio.get_running_loop(), Defragmentation.run
+def after_each_round(monkeypatch: pytest.MonkeyPatch, action: Callable[[], None]) -> None:
+    """`action` runs on the event loop, before the defragmenter continues."""
+    loop, sync = asyncio.get_running_loop(), Defragmentation.sync
 
-    def run_during_a_read(job: Defragmentation) -> None:
-        read = asyncio.run_coroutine_threadsafe(_read(), loop)
-        read.result(10)
-        run(job)
+    def sync_and_act(job: Defragmentation) -> None:
+        sync(job)
+        loop.call_soon_threadsafe(action)
 
-    async def _read() -> None:
-        seen.append(harness.get(b"k"))
+    monkeypatch.setattr(Defragmentation, "sync", sync_and_act)
 
-    monkeypatch.setattr(Defragmentation, "run", run_during_a_read)
+
+@pytest.mark.parametrize("in_child", [False, True])
+async def test_writer_that_never_stops_is_paused_only_for_the_last_round(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch, in_child: bool
+) -> None:
+    def write_unless_paused() -> None:
+        if "pause" not in harness.log:
+            harness.put(b"%d" % len(harness.log), b"v")
+        harness.log.append("round")
+
+    if in_child:
+        monkeypatch.setattr(module, "SMALL_STORE_BYTES", 0)
+    monkeypatch.setattr(module, "SHORT_ROUND_S", 0.0)
+    after_each_round(monkeypatch, write_unless_paused)
     await harness.defragmenter.run()
-    assert seen == [b"small"]
+    writes = harness.log.index("pause")
+    assert writes >= 2
+    assert harness.log[writes:] == ["pause", "settled", "round", "rebind", "resume"]
+    assert [harness.get(b"%d" % number) for number in range(writes)] == [b"v"] * writes
+    assert not harness.checkpoints.is_paused
 
 
-async def test_swap_waits_for_long_reads(harness: Harness) -> None:
+async def test_writes_continue_while_the_swap_waits_for_a_long_read(harness: Harness) -> None:
     pin = harness.backend.pin()
     run = asyncio.ensure_future(harness.defragmenter.run())
-    while "settled" not in harness.log:
+    while not harness.checkpoints.is_paused:
         await asyncio.sleep(0)
-    assert pin.txn.get(b"k", db=harness.tables.current) == b"small"
-    asyncio.get_running_loop().call_later(0.01, pin.close)
+    harness.put(b"meanwhile", b"v")
+    assert (harness.log, pin.txn.get(b"k", db=harness.tables.current)) == ([], b"small")
+    pin.close()
     await run
+    assert harness.get(b"meanwhile") == b"v"
+
+
+async def test_long_read_that_starts_during_the_pause_ends_the_pause(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def start_reading() -> None:
+        if harness.log == ["pause"]:
+            pin = harness.backend.pin()
+            monkeypatch.setattr(harness, "resume", lambda: (harness.log.append("resume"), pin.close()))
+
+    monkeypatch.setattr(module, "WAIT_FOR_READERS_S", 600.0)
+    monkeypatch.setattr(harness, "settled", start_reading)
+    await harness.defragmenter.run()
+    assert harness.log == ["pause", "resume", "pause", "rebind", "resume"]
+
+
+async def test_stopping_the_scheduler_ends_a_round(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Defragmentation, "steps", lambda _job: (None for _ in iter(int, 1)))
+    running = asyncio.ensure_future(harness.defragmenter.run())
+    await asyncio.sleep(0)
+    harness.scheduler.stop()
+    with pytest.raises(DefragmentRejected, match="this member is stopping"):
+        await running
     harness.assert_usable()
 
 
@@ -110,7 +170,7 @@ async def test_defragmentation_is_rejected_if_readers_do_not_finish(
     with pytest.raises(DefragmentRejected, match="long reads"):
         await harness.defragmenter.run()
     assert pin.txn.get(b"k", db=harness.tables.current) == b"small"
-    assert harness.log == ["pause", "settled", "resume"]
+    assert (harness.log, harness.checkpoints.is_paused) == ([], False)
     assert harness.fatal == []
     harness.assert_usable()
     pin.close()
@@ -159,13 +219,13 @@ async def test_snapshot_install_waits_for_defragmentation(
         raise NoSpaceError("no space")
 
     if fails:
-        monkeypatch.setattr(Defragmentation, "run", fail)
+        monkeypatch.setattr(Defragmentation, "sync", fail)
     running = asyncio.ensure_future(harness.defragmenter.run())
     await asyncio.sleep(0)
     async with harness.swap_lock:
         harness.log.append("replace")
     await asyncio.gather(running, return_exceptions=True)
-    assert harness.log == ["pause", "settled", *([] if fails else ["rebind"]), "resume", "replace"]
+    assert harness.log == [*([] if fails else ["pause", "settled", "rebind", "resume"]), "replace"]
 
 
 @pytest.mark.parametrize("copied", [False, True])
@@ -181,6 +241,7 @@ async def test_stopping_member_does_not_wait_for_defragmentation(
             assert cancelled.wait(10)
             raise BackendError("the copy was cancelled")
 
+    monkeypatch.setattr(module, "SMALL_STORE_BYTES", 0)
     monkeypatch.setattr(Defragmentation, "run", run_until_cancelled)
     monkeypatch.setattr(Defragmentation, "cancel", lambda _job: cancelled.set())
     pin = harness.backend.pin()
@@ -196,15 +257,26 @@ async def test_stopping_member_does_not_wait_for_defragmentation(
     harness.assert_usable()
 
 
-async def test_failed_copy_leaves_store_unchanged(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
-    def fail(_job: Defragmentation) -> None:
-        raise NoSpaceError("no space")
+@pytest.mark.parametrize("paused", [False, True])
+async def test_failed_copy_leaves_store_unchanged(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch, paused: bool
+) -> None:
+    steps = Defragmentation.steps
+
+    def fail(job: Defragmentation) -> Iterator[None]:
+        yield from steps(job)
+        if bool(harness.log) == paused:
+            raise NoSpaceError("no space")
+
+    async def finish_long_entry() -> None:
+        harness.put(b"last", b"v")
 
     with monkeypatch.context() as patch:
-        patch.setattr(Defragmentation, "run", fail)
+        patch.setattr(Defragmentation, "steps", fail)
+        patch.setattr(harness, "settled", finish_long_entry)
         with pytest.raises(NoSpaceError):
             await harness.defragmenter.run()
-    assert harness.log == ["pause", "settled", "resume"]
+    assert (harness.log, harness.checkpoints.is_paused) == (["pause", "resume"] if paused else [], False)
     assert harness.fatal == []
     harness.assert_usable()
     await harness.defragmenter.run()

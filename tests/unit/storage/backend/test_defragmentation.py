@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.storage.backend import Backend, BackendError, NoSpaceError, Tables
+from raftkv.storage.backend import Backend, NoSpaceError, Tables
 from raftkv.storage.backend.schema import pack_revision
 from raftkv.storage.backend.snapshot import defragmentation
 from raftkv.storage.backend.snapshot.child_process import KilledBySignal
@@ -144,12 +144,3 @@ def test_defragmentation_fails_cleanly_on_a_full_disk(small_disk: Path, stores: 
     backend.abandon_defragment(job)
     assert set(small_disk.iterdir()) == names
     assert len(content(backend)) == 6000
-
-
-def test_concurrent_commit_is_detected(tmp_path: Path, stores: Stores) -> None:
-    """Pages may have been overwritten while they were copied."""
-    backend = stores.open(tmp_path)
-    job = backend.begin_defragment()
-    fill(backend, {b"k": b"v"})
-    with pytest.raises(BackendError, match="another process wrote to it"):
-        job.run()

@@ -7,6 +7,7 @@ from pathlib import Path
 import lmdb
 import pytest
 
+from raftkv.steps import run_to_end
 from raftkv.storage.backend import Backend, BackendError, TooManyPinsError
 from tests.unit.storage.backend.support import Stores, checkpoint, content, fill
 
@@ -104,6 +105,9 @@ def test_abort_discards_the_held_change(backend: Backend) -> None:
     assert content(backend) == AFTER
 
 
-def test_defragmentation_is_rejected_during_a_hold(backend: Backend) -> None:
+def test_store_is_not_replaced_during_a_hold(backend: Backend) -> None:
+    job = backend.begin_defragment()
+    run_to_end(job.steps())
+    job.sync()
     with pytest.raises(BackendError, match="partially applied"):
-        backend.begin_defragment()
+        backend.finish_defragment(job)

@@ -1,0 +1,218 @@
+"""The changes between two snapshots of one data file, read from its pages without LMDB.
+
+LMDB never modifies a committed page; it writes a copy, and does not reuse the original while a snapshot that has it is
+pinned. So a page number that occurs in both snapshots stands for the same subtree, which is skipped. The work is
+proportional to the pages that changed, whoever changed them, and memory to the depth of the trees.
+
+The older snapshot must have been pinned since before the newer one was committed, and both must stay pinned.
+
+    page header 16B: page number 8, size of fixed keys 2, flags 2, lower 2, upper 2; then 2B offsets up to `lower`
+    node: size of the value 4, flags 2, size of the key 2, key, value. In a branch the first 6B are a page number.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from collections.abc import Callable, Iterator
+from itertools import pairwise
+from pathlib import Path
+from struct import Struct
+from typing import Final, NamedTuple, TypeAlias
+
+from raftkv.storage.backend.errors import REBUILD, CorruptionError
+from raftkv.storage.backend.lmdb_file import NO_PAGE, MetaPages, parse_meta
+
+DUPSORT: Final = 0x04
+DUPFIXED: Final = 0x10
+"""Flags of a tree. raftkv uses no others, so all keys are in byte order."""
+
+_TREE: Final = Struct("<4xHH24xQQ")
+_MAIN_TREE_AT: Final = 88
+_PAGE: Final = Struct("<8xHHH2x")
+_BRANCH_PAGE: Final = 0x01
+_LEAF_PAGE: Final = 0x02
+_FIXED_PAGE: Final = 0x20
+"""A leaf of DUPFIXED values, which follow the header without nodes."""
+_NODE: Final = Struct("<IHH")
+_OVERFLOW: Final = 0x01
+_SUBTREE: Final = 0x02
+_DUPLICATES: Final = 0x04
+"""Flags of a node, whose value is then a page number; a tree; and, unless it is a tree, an embedded leaf."""
+
+Change: TypeAlias = tuple[bytes, bytes, bool]
+"""Key, value, and whether the entry was put or deleted. A deleted entry has a value only in a DUPSORT table."""
+_Difference: TypeAlias = tuple[bytes, bytes | None, bytes | None]
+"""A key, its old node and its new node."""
+
+
+class Tree(NamedTuple):
+    flags: int
+    depth: int
+    entries: int
+    root: int
+
+
+EMPTY: Final = Tree(0, 0, 0, NO_PAGE)
+
+
+def main_tree(metas: MetaPages) -> Tree:
+    """The tree that names the tables of the newest snapshot."""
+    start = 0 if parse_meta(metas.raw) == metas.newest else metas.newest.page_size
+    return Tree(*_TREE.unpack_from(metas.raw, start + _MAIN_TREE_AT))
+
+
+class _Side:
+    """One of the two trees that are compared.
+
+    `unread`: (lower bound of its keys, height, number) of each page still to be visited; the next one is last.
+    `unmatched`: nodes that were read, and not found in the other tree so far.
+    """
+
+    __slots__ = ("unmatched", "unread")
+
+    def __init__(self, tree: Tree, nodes: set[bytes] | None = None) -> None:
+        self.unread = [] if tree.root == NO_PAGE else [(b"", tree.depth, tree.root)]
+        self.unmatched = nodes or set()
+
+    def take_below(self, limit: bytes | None, key_of: Callable[[bytes], bytes]) -> dict[bytes, bytes]:
+        nodes = zip(map(key_of, self.unmatched), self.unmatched, strict=True)
+        taken = {key: node for key, node in nodes if limit is None or key < limit}
+        self.unmatched.difference_update(taken.values())
+        return taken
+
+
+class Pages:
+    """A data file. Its methods raise CorruptionError and OSError."""
+
+    __slots__ = ("_fd", "_page_size", "_path")
+
+    def __init__(self, fd: int, page_size: int, path: Path) -> None:
+        self._fd = fd
+        self._page_size = page_size
+        self._path = path
+
+    def tables(self, main: Tree) -> dict[bytes, Tree]:
+        entries = filter(None, self.changes(EMPTY, main))
+        try:
+            return {name: Tree(*_TREE.unpack(tree)) for name, tree, _ in entries}
+        except struct.error:
+            raise self._corrupt() from None
+
+    def changes(self, old: Tree, new: Tree) -> Iterator[Change | None]:
+        """What turns the table `old` into `new`, in key order. Yields None for each page that it reads, so that the
+        caller can pause even where nothing differs."""
+        try:
+            for difference in self._compare(_Side(old), _Side(new), _nodes, _key):
+                if difference is None:
+                    yield None
+                    continue
+                key, before, after = difference
+                if new.flags & DUPSORT:
+                    for each in self._compare(_duplicates(before), _duplicates(after), _keys, bytes):
+                        yield None if each is None else (key, each[0], each[2] is not None)
+                else:
+                    yield (key, b"", False) if after is None else (key, self._value(after), True)
+        except (struct.error, TypeError, OverflowError):
+            raise self._corrupt() from None
+
+    def _compare(
+        self, old: _Side, new: _Side, read_leaf: Callable[[bytes], set[bytes]], key_of: Callable[[bytes], bytes]
+    ) -> Iterator[_Difference | None]:
+        """Visits both trees in key order. Equal nodes have equal values, also if they only refer to other pages."""
+        while old.unread or new.unread:
+            if old.unread and new.unread and old.unread[-1][2] == new.unread[-1][2]:
+                del old.unread[-1], new.unread[-1]
+                continue
+            side, other = (old, new) if _is_next(old, new) else (new, old)
+            low, height, number = side.unread.pop()
+            page = self._read(number * self._page_size, self._page_size)
+            yield None
+            flags = _PAGE.unpack_from(page)[1]
+            if height < 1 or not flags & (_BRANCH_PAGE if height > 1 else _LEAF_PAGE):
+                raise self._corrupt()
+            if height > 1:
+                side.unread += reversed(_children(page, low, height - 1))
+                continue
+            nodes = read_leaf(page)
+            side.unmatched |= nodes - other.unmatched
+            other.unmatched -= nodes
+            # No unread page has a key below this limit, so both versions of such a key are known.
+            limit = min((each.unread[-1][0] for each in (old, new) if each.unread), default=low)
+            if limit > low:
+                yield from _differences(old, new, limit, key_of)
+        yield from _differences(old, new, None, key_of)
+
+    def _value(self, node: bytes) -> bytes:
+        size, flags, key_size = _NODE.unpack_from(node)
+        start = _NODE.size + key_size
+        if flags & _OVERFLOW:
+            (number,) = struct.unpack_from("<Q", node, start)
+            return self._read(number * self._page_size + _PAGE.size, size)
+        if start + size > len(node):
+            raise self._corrupt()
+        return node[start : start + size]
+
+    def _read(self, offset: int, size: int) -> bytes:
+        data = os.pread(self._fd, size, offset)
+        if len(data) < size:
+            raise self._corrupt()
+        return data
+
+    def _corrupt(self) -> CorruptionError:
+        return CorruptionError(self._path, "a page of a table is corrupt", REBUILD)
+
+
+def _is_next(side: _Side, other: _Side) -> bool:
+    """Lower keys come first. Then the higher page does, because the other one may be among its children."""
+    if not (side.unread and other.unread):
+        return bool(side.unread)
+    (low, height, _), (other_low, other_height, _) = side.unread[-1], other.unread[-1]
+    return (low, -height) <= (other_low, -other_height)
+
+
+def _differences(old: _Side, new: _Side, limit: bytes | None, key_of: Callable[[bytes], bytes]) -> list[_Difference]:
+    before, after = old.take_below(limit, key_of), new.take_below(limit, key_of)
+    return [(key, before.get(key), after.get(key)) for key in sorted(before | after)]
+
+
+def _offsets(page: bytes) -> list[int]:
+    return memoryview(page)[_PAGE.size : _PAGE.unpack_from(page)[2]].cast("H").tolist()
+
+
+def _children(page: bytes, low: bytes, height: int) -> list[tuple[bytes, int, int]]:
+    children: list[tuple[bytes, int, int]] = []
+    for offset in _offsets(page):
+        number, high_bits, key_size = _NODE.unpack_from(page, offset)
+        start = offset + _NODE.size
+        # The first key of a branch is not used.
+        children.append((page[start : start + key_size] if children else low, height, number | high_bits << 32))
+    return children
+
+
+def _nodes(leaf: bytes) -> set[bytes]:
+    """Nodes are contiguous, so they need not be parsed. Different padding only makes an entry be written again."""
+    return {leaf[start:end] for start, end in pairwise([*sorted(_offsets(leaf)), len(leaf)])}
+
+
+def _key(node: bytes) -> bytes:
+    return node[_NODE.size : _NODE.size + _NODE.unpack_from(node)[2]]
+
+
+def _keys(leaf: bytes) -> set[bytes]:
+    """The values of a key in a DUPSORT table are the keys of a nested tree."""
+    size, flags, lower = _PAGE.unpack_from(leaf)
+    if not flags & _FIXED_PAGE:
+        return {_key(node) for node in _nodes(leaf)}
+    starts = (_PAGE.size + index * size for index in range((lower - _PAGE.size) // 2))
+    return {leaf[start : start + size] for start in starts}
+
+
+def _duplicates(node: bytes | None) -> _Side:
+    if node is None:
+        return _Side(EMPTY)
+    size, flags, key_size = _NODE.unpack_from(node)
+    value = node[_NODE.size + key_size : _NODE.size + key_size + size]
+    if flags & _SUBTREE:
+        return _Side(Tree(*_TREE.unpack(value)))
+    return _Side(EMPTY, _keys(value) if flags & _DUPLICATES else {value})
