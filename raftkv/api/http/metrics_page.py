@@ -23,7 +23,7 @@ from raftkv.observability.metrics import (
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from raftkv.api.audit.recorder import AuditRecorder
     from raftkv.api.http.health import HealthPages
@@ -93,25 +93,30 @@ class MetricsPage:
         yield reading.result()
 
     def _render(self, requests: list[Request], reading: asyncio.Future[str]) -> Steps[None]:
-        parts: list[str] = []
-        took_s, started_s = 0.0, perf_counter()
-        try:
-            for chunk in self._chunks(reading):
-                parts.append(chunk)
-                if (step_s := perf_counter() - started_s) >= STEP_S:
-                    took_s += step_s
-                    yield
-                    started_s = perf_counter()
-        except Exception:  # a bug here must not stop the member, as an exception in a job would
-            _log.exception("failed to collect metrics")
-            status, headers, body = 500, _TEXT, b"failed to collect metrics; see the member's logs\n"
-        else:
-            status, headers, body = 200, [("content-type", CONTENT_TYPE)], "".join(parts).encode()
-        self._durations.observe(took_s + perf_counter() - started_s)
-        for count, request in enumerate(requests, 1):
-            request.respond(status, headers, body)
-            if not count % RESPONSES_PER_STEP:
-                yield
+        yield from _scrape(requests, self._chunks(reading), self._durations.observe)
         self._is_rendering = False
         if self._waiting:
             self._start()
+
+
+def _scrape(requests: list[Request], chunks: Iterator[str], observe: Callable[[float], None]) -> Steps[None]:
+    """`observe` gets the time that the rendering took."""
+    parts: list[str] = []
+    took_s, started_s = 0.0, perf_counter()
+    try:
+        for chunk in chunks:
+            parts.append(chunk)
+            if (step_s := perf_counter() - started_s) >= STEP_S:
+                took_s += step_s
+                yield
+                started_s = perf_counter()
+    except Exception:  # a bug here must not stop the member, as an exception in a job would
+        _log.exception("failed to collect metrics")
+        status, headers, body = 500, _TEXT, b"failed to collect metrics; see the member's logs\n"
+    else:
+        status, headers, body = 200, [("content-type", CONTENT_TYPE)], "".join(parts).encode()
+    observe(took_s + perf_counter() - started_s)
+    for count, request in enumerate(requests, 1):
+        request.respond(status, headers, body)
+        if not count % RESPONSES_PER_STEP:
+            yield

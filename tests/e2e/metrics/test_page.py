@@ -22,7 +22,7 @@ class Request:
 
 def make(chunks: Iterator[str]) -> tuple[Steps[None], Request, list[float]]:
     request, took = Request(), list[float]()
-    return _scrape(request, chunks, took.append), request, took
+    return _scrape([request], chunks, took.append), request, took
 
 
 class Clock:
