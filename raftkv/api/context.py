@@ -15,6 +15,7 @@ from raftkv.rpc.codes import Code
 from raftkv.server.maintenance.list_budget import LARGE_BYTES
 from raftkv.state.apply import Kind, Response, Result, check_access, encode_as_user
 from raftkv.state.apply.access import Caller
+from raftkv.state.apply.errors import ResponseTooLarge
 from raftkv.state.auth import NO_IDENTITY, AuthError, Identity
 
 if TYPE_CHECKING:
@@ -171,15 +172,17 @@ class ApiContext:
             header, body = self._encoder.encode(result.revision, self._applier.term), result.body
             if len(body) <= LARGE_BYTES:
                 call.reply(header + body)
-            else:
+            elif self._budget.may_count(call.flow):
                 self._respond_large(call, header, body)
+            else:
+                reject(call, status_of(ResponseTooLarge(self._budget.max_txn_bytes(can_wait=True), result.revision)))
         else:
             reject(call, status_of(result))
 
     def _respond_large(self, call: Call, header: bytes, body: bytes) -> None:
         """The response is already in memory, so it counts against the budget without waiting for it."""
         size_bytes = len(header) + len(body)
-        share = self._budget.count(size_bytes)
+        share = self._budget.count(size_bytes, call.flow)
         share.start_sending(size_bytes, call.cut_off)
         call.reply_in_parts([header, body], share.release)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 from typing import TYPE_CHECKING
 
 from raftkv.api.errors import reject, status_of
@@ -11,6 +12,8 @@ from raftkv.state.mvcc import MvccError
 from raftkv.storage.backend import BackendError, SchemaError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from raftkv.rpc.service import Call
     from raftkv.scheduler import Job, Scheduler
 
@@ -20,6 +23,14 @@ def start_unary(scheduler: Scheduler, call: Call, job: Job) -> None:
     task = scheduler.start(rejecting(call, job), call.flow)
     if not task.is_done:
         call.when_closed(task.cancel)
+
+
+def run_for(call: Call, work: Callable[[], None]) -> None:
+    """Run `work`, which takes no longer than a step, within the share of the call's connection."""
+    if call.flow is None:
+        work()
+    else:
+        call.flow.run(operator.call, work)
 
 
 def rejecting(call: Call, job: Job) -> Job:

@@ -18,6 +18,9 @@ class Limits(NamedTuple):
     max_concurrent_streams: int = 4294967295
     """Open streams of one connection, announced in SETTINGS. If exceeded: RST_STREAM REFUSED_STREAM."""
 
+    max_open_streams: int = 65536
+    """The same limit, whatever is announced: each call that waits, for a lock for example, takes memory."""
+
     max_connections: int = 16384
     """Open connections of one listener. Further ones are closed before a byte is read."""
 

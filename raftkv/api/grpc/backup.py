@@ -11,6 +11,7 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import LOG_DIFFERS, LOG_TOO_SHORT, STOPPED, reject, status_of
+from raftkv.api.long_call import run_for
 from raftkv.pb import backup_pb2
 from raftkv.raft import Compacted, Unavailable
 from raftkv.raft.codec import encode_entries
@@ -73,7 +74,7 @@ class Backup:
 
 
 class EntryStream:
-    __slots__ = ("_confirmed_s", "_index", "_is_confirming", "_is_writable", "_service", "_term", "call")
+    __slots__ = ("_confirmed_s", "_index", "_is_confirming", "_is_sending", "_is_writable", "_service", "_term", "call")
 
     def __init__(self, service: Backup, call: Call) -> None:
         self._service = service
@@ -81,6 +82,8 @@ class EntryStream:
         self._index = self._term = 0
         """The last entry that was sent, or that the caller had before."""
         self._is_writable = True
+        self._is_sending = False
+        """`_send_chunks` waits for the connection's turn."""
         self._is_confirming = False
         self._confirmed_s = 0.0
 
@@ -152,7 +155,14 @@ class EntryStream:
         self._send(b"", self._index)
 
     def _send_new(self) -> None:
-        service = self._service
+        if not self._is_sending and self._is_writable and self._index < self._service.applier.index:
+            self._is_sending = True
+            run_for(self.call, self._send_chunks)
+
+    def _send_chunks(self) -> None:
+        service, self._is_sending = self._service, False
+        if self not in service.streams or not self._is_permitted():
+            return
         for _ in range(CHUNKS_PER_TICK):
             applied = service.applier.index
             if not self._is_writable or self._index >= applied:

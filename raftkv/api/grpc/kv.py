@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from raftkv.api.errors import TXN_SCANS_TOO_MUCH, reject, status_of
-from raftkv.api.grpc.long_read import LongRead
+from raftkv.api.grpc.long_read import KeyRead, LongRead
 from raftkv.api.grpc.range_stream import RangeStream
 from raftkv.api.long_call import start_unary
 from raftkv.api.registry_counts import ROOT
@@ -190,6 +190,9 @@ class KV:
             query = RangeQuery.from_request(request)
             if query.point:
                 body = store.range(self._backend.read(), query).body
+                if len(body) > LARGE_BYTES and call.flow is not None:
+                    self._finish_large_key(pending, query, body)
+                    return
             else:
                 scan = store.scan(self._backend.read(), query)
                 steps = scan.steps()
@@ -204,6 +207,18 @@ class KV:
         call.reply(header + body)
         if count is not None:
             count.sent_bytes += len(header) + len(body)
+
+    def _finish_large_key(
+        self, pending: tuple[Call, rpc_pb2.RangeRequest, PrefixCount | None], query: RangeQuery, body: bytes
+    ) -> None:
+        call, request, count = pending
+        store, backend = self._store, self._backend
+
+        def read_again() -> KeyRead:
+            return KeyRead(backend.read(), store.range(backend.read(), query).body)
+
+        read = KeyRead(backend.read(), body)
+        self._finish_long(call, count, self._access(check_range_access, request), read, read.steps(), read_again)
 
     def _finish_long_range(
         self,

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.api.errors import NO_LEADER, STOPPED, TOO_MANY_REQUESTS, Status, reject, status_of
 from raftkv.api.long_call import start_unary
+from raftkv.api.per_connection import PerConnection
 from raftkv.fair_queue import FairQueue, Ticket
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.errors import NodeError, TooManyRequests
@@ -34,8 +35,9 @@ if TYPE_CHECKING:
 LEASES_PER_STEP: Final = 2000
 """Takes a few milliseconds to list."""
 MAX_QUEUED: Final = 100_000
-"""Keep-alives of one stream that may wait for the leader. After reconnecting, etcd's Go client sends one for each of
-its leases in a burst, and resends the outstanding ones every half second."""
+"""Keep-alives of one connection that may wait for the leader. After reconnecting, etcd's Go client sends one for each
+of its leases in a burst, and resends the outstanding ones every half second."""
+_MAX_KEEP_ALIVE_BYTES: Final = 11
 MAX_IN_FLIGHT: Final = 100
 """Keep-alives of one stream that the leader works on at a time. Each takes a round trip to a quorum."""
 MAX_RENEWALS: Final = 256
@@ -97,6 +99,7 @@ class LeaseService:
         self._now = now
         self._min_ttl_s = min_ttl_s
         self._streams: dict[KeepAliveStream, None] = {}
+        self._backlogs = PerConnection(_Backlog)
 
     def handlers(self) -> Handlers:
         return {
@@ -121,9 +124,16 @@ class LeaseService:
 
     def keep_alive(self, call: Call) -> KeepAliveStream:
         leader_watch = self._watch_leader(call)
-        stream = KeepAliveStream(self._context, self._renewals, call, leader_watch, self._streams.pop)
+        stream = KeepAliveStream(
+            self._context, self._renewals, call, leader_watch, self._backlogs.enter(call), self._on_closed
+        )
         self._streams[stream] = None
         return stream
+
+    def _on_closed(self, stream: KeepAliveStream, call: Call) -> None:
+        if stream in self._streams:
+            del self._streams[stream]
+            self._backlogs.leave(call)
 
     def end_streams(self) -> None:
         for stream in list(self._streams):
@@ -168,7 +178,8 @@ class LeaseService:
         start_unary(self._scheduler, call, self._list_leases(call))
 
     def _list_leases(self, call: Call) -> Steps[None]:
-        context, remaining = self._context, iter(self._lessor.ids(self._now()))
+        context = self._context
+        remaining = yield from self._lessor.ids(self._now())
         chunks: list[bytes] = []
         while True:
             ids = list(islice(remaining, LEASES_PER_STEP))
@@ -188,6 +199,15 @@ class LeaseService:
             check_lease_read(caller, each)
 
 
+class _Backlog:
+    """The queued keep-alives of all streams of a connection."""
+
+    __slots__ = ("count",)
+
+    def __init__(self) -> None:
+        self.count = 0
+
+
 class _Renewal:
     """A keep-alive in flight, and later its result."""
 
@@ -204,6 +224,7 @@ class KeepAliveStream:
     """One response for each request, in order."""
 
     __slots__ = (
+        "_backlog",
         "_busy",
         "_call",
         "_context",
@@ -222,8 +243,10 @@ class KeepAliveStream:
         renewals: _LeaderQueue,
         call: Call,
         leader_watch: LeaderWatch,
-        unregister: Callable[[KeepAliveStream, None], object],
+        backlog: _Backlog,
+        unregister: Callable[[KeepAliveStream, Call], None],
     ) -> None:
+        self._backlog = backlog
         self._context = context
         self._renewals = renewals
         self._call = call
@@ -241,12 +264,16 @@ class KeepAliveStream:
         self._leader_watch = leader_watch
 
     def on_message(self, message: bytes) -> None:
-        if self._context.parse(self._call, rpc_pb2.LeaseKeepAliveRequest.FromString, message) is None:
+        request = self._context.parse(self._call, rpc_pb2.LeaseKeepAliveRequest.FromString, message)
+        if request is None:
             return
-        if len(self._queued) >= MAX_QUEUED:
+        if len(message) > _MAX_KEEP_ALIVE_BYTES:  # padded with unknown fields
+            message = rpc_pb2.LeaseKeepAliveRequest(ID=request.ID).SerializeToString()
+        if self._backlog.count >= MAX_QUEUED:
             self.end(TOO_MANY_REQUESTS)
             return
         self._queued.append(message)
+        self._backlog.count += 1
         self._advance()
 
     def _advance(self) -> None:
@@ -278,6 +305,7 @@ class KeepAliveStream:
         if self._in_flight and not self._in_flight[-1].header:
             return False  # the queue for token checks is short, so each stream gets one slot
         renewal = _Renewal(self._queued.popleft())
+        self._backlog.count -= 1
         self._in_flight.append(renewal)
         if self._context.auth.enabled:
             self._context.identify(self._call, self._renew_as, renewal)
@@ -322,10 +350,11 @@ class KeepAliveStream:
 
     def on_closed(self) -> None:
         self._drop()
-        self._unregister(self, None)
+        self._unregister(self, self._call)
 
     def _drop(self) -> None:
         """The stream is closed, so these responses are not needed."""
+        self._backlog.count -= len(self._queued)
         self._queued.clear()
         self._in_flight.clear()
 

@@ -42,7 +42,7 @@ class ReadParts(NamedTuple):
 
 
 class Scan(Protocol):
-    """A read that runs in steps: a RangeScan or a ReadOnlyTxn."""
+    """A read that runs in steps: a RangeScan, a ReadOnlyTxn or a KeyRead."""
 
     txn: ReadTxn
 
@@ -61,6 +61,25 @@ class Scan(Protocol):
     def steps(self) -> Steps[None]: ...
 
     def chunks(self) -> Iterator[bytes]: ...
+
+
+class KeyRead:
+    """The finished read of a single key, as a Scan."""
+
+    __slots__ = ("_body", "expected_bytes", "held_bytes", "txn")
+
+    is_done = is_joined = True
+
+    def __init__(self, txn: ReadTxn, body: bytes) -> None:
+        self.txn = txn
+        self._body = body
+        self.held_bytes = self.expected_bytes = len(body)
+
+    def steps(self) -> Steps[None]:
+        yield from ()
+
+    def chunks(self) -> Iterator[bytes]:
+        yield self._body
 
 
 def first_step(scan: Scan) -> Steps[None]:
@@ -104,8 +123,10 @@ class LongRead:
         """
         context, parts, expected_bytes = self.context, self.parts, scan.expected_bytes
         # A read that is long only because it counts many keys does not wait.
-        is_large = expected_bytes > LARGE_BYTES
-        share = parts.budget.acquire(expected_bytes) if is_large else parts.budget.count(expected_bytes or 1)
+        if expected_bytes > LARGE_BYTES:
+            share = parts.budget.acquire(expected_bytes, self.call.flow, may_reject=not isinstance(scan, KeyRead))
+        else:
+            share = parts.budget.begin_small(expected_bytes or 1, self.call.flow)
         with ExitStack() as unless_sent:
             unless_sent.callback(share.close)
             if not share.granted:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import Status, reject, status_of
 from raftkv.api.grpc.long_read import LongRead, first_step, on_snapshot, wait_for
-from raftkv.api.long_call import rejecting
+from raftkv.api.long_call import rejecting, run_for
 from raftkv.api.registry_counts import ROOT
 from raftkv.api.txn_check import check_range
 from raftkv.pb import rpc_pb2
@@ -71,6 +71,10 @@ class RangeStream:
             if error is not None:
                 reject(call, status_of(error))
             else:
+                run_for(call, authorise)
+
+        def authorise() -> None:
+            if not self._closed:
                 read = LongRead(context, self._parts, call, count, check)
                 context.authorise(call, check, partial(self._start, read), request)
 
@@ -129,7 +133,7 @@ class RangeStream:
             while read.is_still_permitted():
                 kvs = pages.next(backend.read())
                 if share is None and len(kvs) > LARGE_BYTES:
-                    share = budget.acquire(len(kvs))
+                    share = budget.acquire(len(kvs), self._call.flow)
                     if not share.granted:  # nothing is sent yet, so drop these keys and restart later
                         del kvs
                         yield from wait_for(share)
@@ -145,7 +149,7 @@ class RangeStream:
                 del kvs
                 yield None if is_writable else self._writable
                 if share is None and pages.returned:
-                    share = budget.acquire(BYTES_PER_STEP)
+                    share = budget.acquire(BYTES_PER_STEP, self._call.flow)
                     yield from wait_for(share)
             else:
                 return

@@ -8,13 +8,17 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import COMPACTED, NO_LEADER, STOPPED, TOO_MANY_REQUESTS, Status, reject, status_of
+from raftkv.api.grpc.watch_limits import MAX_KEY_BYTES, MAX_STREAMS, WatchUsage
+from raftkv.api.long_call import run_for
+from raftkv.api.per_connection import PerConnection
 from raftkv.api.registry_counts import ROOT
 from raftkv.pb import rpc_pb2
 from raftkv.pb.responses import FRAGMENT, watch_id_field
-from raftkv.rpc.codes import GO_NAMES
+from raftkv.rpc.codes import GO_NAMES, Code
 from raftkv.state.auth import AuthError
 from raftkv.state.mvcc.watch import EventBatch, Watcher, WatchHub, WatchRangeEmptyError, watch_interval
 
@@ -26,12 +30,19 @@ if TYPE_CHECKING:
 
 MAX_HELD: Final = 10_000
 """Requests of one stream that may wait until the caller is identified. More fail the stream."""
+MAX_UNREAD_REPLIES: Final = 250_000
+"""Replies that are queued for a stream whose queue is full. More fail the stream. With the native gRPC server, flow
+control stops the requests before that."""
+WATCHERS_PER_STEP: Final = 250
 
 NO_WATCH_ID: Final = -1
 """The watch id in responses that concern no single watcher: failed creations, and progress of the whole stream."""
 
 _DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 _EMPTY_RANGE: Final = "mvcc: watcher range is empty"
+_TOO_MANY_STREAMS: Final = Status(
+    Code.RESOURCE_EXHAUSTED, f"raftkv: a connection may have at most {MAX_STREAMS} watch streams; share them"
+)
 
 
 class WatchService:
@@ -53,6 +64,7 @@ class WatchService:
         self.wake_hub = wake_hub
         self.progress_interval_s = progress_interval_s
         self.max_response_bytes = max_response_bytes
+        self.usage = PerConnection(WatchUsage)
         self._watch_leader = watch_leader
         self._streams: dict[WatchStream, None] = {}
 
@@ -62,6 +74,8 @@ class WatchService:
     def open(self, call: Call) -> WatchStream:
         stream = WatchStream(self, call, self._watch_leader(call), self._streams.pop)
         self._streams[stream] = None
+        if stream.usage.streams > MAX_STREAMS:
+            stream.end(_TOO_MANY_STREAMS)
         return stream
 
     def end_streams(self) -> None:
@@ -91,7 +105,10 @@ class WatchStream:
         "_next_progress",
         "_progress",
         "_service",
+        "_unread_bytes",
+        "_unread_replies",
         "_unregister",
+        "usage",
     )
 
     def __init__(
@@ -121,6 +138,11 @@ class WatchStream:
         """Requests that arrived while the caller of a create was being identified. They are handled after it, in order.
         """
         self._closed = False
+        self.usage = service.usage.enter(call)
+        self.usage.streams += 1
+        self._unread_bytes = 0
+        """This stream's part of `usage.unread_bytes`."""
+        self._unread_replies = 0
 
     @property
     def call(self) -> Call:
@@ -131,8 +153,12 @@ class WatchStream:
     def on_message(self, message: bytes) -> None:
         if self._held is not None:
             self._held.append(message)
-            if len(self._held) > MAX_HELD:
+            self.usage.key_bytes += len(message)
+            if len(self._held) > MAX_HELD or self.usage.key_bytes > MAX_KEY_BYTES:
                 self.end(TOO_MANY_REQUESTS)
+            return
+        if self._unread_replies > MAX_UNREAD_REPLIES:
+            self.end(TOO_MANY_REQUESTS)
             return
         request = self._context.parse(self._call, rpc_pb2.WatchRequest.FromString, message)
         if request is None:
@@ -152,7 +178,7 @@ class WatchStream:
 
     def _create_as(self, create: rpc_pb2.WatchCreateRequest, found: Identity | Exception) -> None:
         """Permissions are checked once, here. The watcher survives if they are revoked later."""
-        held, self._held = self._held, None
+        held = self._take_held()
         if held is None:
             return  # the stream is closed
         denied = self._auth_error(create, found)
@@ -164,6 +190,11 @@ class WatchStream:
             if self._closed:  # by one of these requests: a watcher created now would never be cancelled
                 return
             self.on_message(message)
+
+    def _take_held(self) -> deque[bytes] | None:
+        held, self._held = self._held, None
+        self.usage.key_bytes -= sum(map(len, held or ()))
+        return held
 
     def _auth_error(self, create: rpc_pb2.WatchCreateRequest, found: Identity | Exception) -> Status | None:
         if isinstance(found, Exception):
@@ -180,12 +211,15 @@ class WatchStream:
         if key.startswith(ROOT):
             self._context.registry["Watch"].note(key, create.ByteSize())
         try:
-            watch_interval(key, create.range_end)
+            interval = watch_interval(key, create.range_end)
         except WatchRangeEmptyError:  # etcd checks this before the id
             self._reject_creation(_EMPTY_RANGE)
             return
         if watch_id < 0 or (watch_id and watch_id in self._ids):  # 0 asks for a free id
             self._reject_creation(_DUPLICATE_ID)
+            return
+        if (reason := self.usage.add(interval)) is not None:
+            self._reject_creation(reason)
             return
         watch_id = watch_id or self._pick_id()
         self._ids[watch_id] = self._hub.watch(
@@ -223,7 +257,7 @@ class WatchStream:
         self._send(self._context.header_now(), rpc_pb2.WatchResponse(watch_id=watch_id, canceled=True))
 
     def _drop(self, watch_id: int) -> None:
-        del self._ids[watch_id]
+        self.usage.remove(self._ids.pop(watch_id).interval)
         self._fragmented.discard(watch_id)
         self._progress.pop(watch_id, None)
 
@@ -236,14 +270,44 @@ class WatchStream:
         """A client that has half-closed still receives events."""
 
     def on_closed(self) -> None:
-        self._closed = True
-        self._held = None
+        if self._closed:
+            return
+        self._closed = self._full = True
+        self._take_held()
         self._unregister(self, None)
-        self._ids.clear()
-        self._hub.sink_closed(self)
+        self.usage.streams -= 1
+        self.usage.paused.pop(self._resume, None)
+        self._service.usage.leave(self._call)
+        self._on_read()
+        self._for_each(list(self._ids), self._forget, partial(self._hub.sink_closed, self))
+
+    def _forget(self, watch_id: int) -> None:
+        self._hub.cancel(self._ids[watch_id])
+        self._drop(watch_id)
+
+    def _for_each(self, ids: list[int], visit: Callable[[int], None], then: Callable[[], None] | None = None) -> None:
+        """Visit those of these watchers that still exist, within the connection's share of the event loop."""
+
+        def step(begin: int) -> None:
+            for watch_id in ids[begin : begin + WATCHERS_PER_STEP]:
+                if watch_id in self._ids:
+                    visit(watch_id)
+
+        for begin in range(0, len(ids), WATCHERS_PER_STEP):
+            run_for(self._call, partial(step, begin))
+        if then is not None:
+            run_for(self._call, then)
 
     def on_writable(self) -> None:
-        self._full = False
+        self._full, self._unread_replies = False, 0
+        self._on_read()  # first, so that the streams that have waited get their turn
+        self._resume()
+
+    def _on_read(self) -> None:
+        size_bytes, self._unread_bytes = self._unread_bytes, 0
+        self.usage.on_read(size_bytes)
+
+    def _resume(self) -> None:
         self._hub.sink_ready(self)
         self._service.wake_hub()
 
@@ -255,6 +319,9 @@ class WatchStream:
     def deliver(self, watcher: Watcher, batch: EventBatch) -> bool:
         if self._full:
             return False
+        if self.usage.is_congested:
+            self.usage.paused[self._resume] = None
+            return False
         watch_id = watcher.watch_id
         head = self._context.header(batch.header_revision)
         if watch_id:
@@ -264,6 +331,9 @@ class WatchStream:
                 self._full = not self._call.send(fragment)
         else:
             self._full = not self._call.send(head + batch.body)
+        if self._full:
+            self._unread_bytes += len(batch.body)
+            self.usage.unread_bytes += len(batch.body)
         if watch_id in self._progress:
             self._progress[watch_id] = False
         return True
@@ -297,6 +367,7 @@ class WatchStream:
         """Send a control response, even if the queue is full: there is at most one per request or cancelled watcher."""
         if not self._call.send(header + response.SerializeToString()):
             self._full = True
+            self._unread_replies += 1
 
     # --- time ---------------------------------------------------------------------------------------------------------
 
@@ -310,15 +381,16 @@ class WatchStream:
             self._next_progress = now + self._service.progress_interval_s()
         elif now >= self._next_progress:
             self._next_progress = now + self._service.progress_interval_s()
-            self._notify_progress()
+            self._for_each(list(self._progress), self._notify_progress)
 
-    def _notify_progress(self) -> None:
-        for watch_id, quiet in self._progress.items():
-            self._progress[watch_id] = True
-            revision = self._hub.watcher_synced(self._ids[watch_id])
-            # Skipped once after events, and while the client does not keep up.
-            if quiet and revision is not None and not self._full:
-                self._send(self._context.header(revision), rpc_pb2.WatchResponse(watch_id=watch_id))
+    def _notify_progress(self, watch_id: int) -> None:
+        if watch_id not in self._progress:  # the id was reused meanwhile
+            return
+        quiet, self._progress[watch_id] = self._progress[watch_id], True
+        revision = self._hub.watcher_synced(self._ids[watch_id])
+        # Skipped once after events, and while the client does not keep up.
+        if quiet and revision is not None and not self._full:
+            self._send(self._context.header(revision), rpc_pb2.WatchResponse(watch_id=watch_id))
 
 
 _HANDLERS: Final[dict[str, Callable[[WatchStream, rpc_pb2.WatchRequest], None]]] = {

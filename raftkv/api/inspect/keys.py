@@ -111,7 +111,7 @@ class Keys:
             if txn.get(revision, None, tables.events) is None:
                 break  # compacted meanwhile
             state = parse_event(event_at(txn, tables, revision))
-            read_bytes += max(len(state.value), BYTES_PER_STEP // CHANGES_PER_STEP)
+            read_bytes += max(len(key) + len(state.value), BYTES_PER_STEP // CHANGES_PER_STEP)
             main, _ = unpack_revision(revision)
             if not state.version and main <= compacted:
                 break  # a deletion that compaction has made unreadable

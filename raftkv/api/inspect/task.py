@@ -3,24 +3,44 @@
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from raftkv.api.errors import Status, reject
 from raftkv.api.long_call import rejecting, start_unary
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
     from raftkv.rpc.service import Call
     from raftkv.scheduler import Job, Scheduler
+    from raftkv.steps import Steps
+
+Item = TypeVar("Item")
 
 _log = logging.getLogger(__name__)
 
+BYTES_PER_STEP: Final = 1 << 20
+_ITEM_COST_BYTES: Final = 1024
 _FAILED: Final = "inspect request failed (see the member's logs)"
 
 
 def start_inspection(scheduler: Scheduler, call: Call, job: Job) -> None:
     """`job` sends the response."""
     start_unary(scheduler, call, _guarded(call, job))
+
+
+def encode_in_steps(items: Iterable[Item], encode: Callable[[Item], bytes]) -> Steps[bytes]:
+    """A repeated field. `encode` returns a response that holds one item: serialized messages can be concatenated."""
+    parts: list[bytes] = []
+    step_bytes = 0
+    for item in items:
+        parts.append(encode(item))
+        step_bytes += len(parts[-1]) + _ITEM_COST_BYTES
+        if step_bytes >= BYTES_PER_STEP:
+            step_bytes = 0
+            yield
+    return b"".join(parts)
 
 
 def _guarded(call: Call, job: Job) -> Job:

@@ -6,7 +6,7 @@ from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import Status, reject
-from raftkv.api.inspect.task import start_inspection
+from raftkv.api.inspect.task import encode_in_steps, start_inspection
 from raftkv.pb import inspect_pb2
 from raftkv.rpc.codes import Code
 from raftkv.state.apply.prefix_quotas import quota_message
@@ -50,8 +50,13 @@ class Usage:
         except TooManyPrefixesError:
             reject(call, _TOO_DEEP)
             return
-        prefixes = (
-            inspect_pb2.PrefixUsage(prefix=prefix, keys=each.keys, revisions=each.revisions, bytes=each.size_bytes)
-            for prefix, each in sorted(found.items())
-        )
-        call.reply(header + inspect_pb2.UsageResponse(prefixes=prefixes, quotas=quotas).SerializeToString())
+
+        def encode(prefix: bytes) -> bytes:
+            each = found[prefix]
+            usage = inspect_pb2.PrefixUsage(
+                prefix=prefix, keys=each.keys, revisions=each.revisions, bytes=each.size_bytes
+            )
+            return inspect_pb2.UsageResponse(prefixes=[usage]).SerializeToString()
+
+        body = yield from encode_in_steps(sorted(found), encode)
+        call.reply(header + body + inspect_pb2.UsageResponse(quotas=quotas).SerializeToString())

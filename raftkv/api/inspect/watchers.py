@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from heapq import nlargest
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.grpc.watch import WatchStream
-from raftkv.api.inspect.task import start_inspection
+from raftkv.api.inspect.task import encode_in_steps, start_inspection
 from raftkv.pb import inspect_pb2
 
 if TYPE_CHECKING:
@@ -32,14 +32,16 @@ class Watchers:
         start_inspection(self._scheduler, call, self._search(call, request.limit))
 
     def _search(self, call: Call, limit: int) -> Steps[None]:
-        found: list[inspect_pb2.Watcher] = []
+        found: list[tuple[tuple[int, int], Call, Watcher]] = []
         for client, watcher in self._all():
-            found.append(self._describe(client, watcher))
+            found.append(((self._hub.revisions_behind(watcher), client.queued_bytes), client, watcher))
             if len(found) % WATCHERS_PER_STEP == 0:
                 yield
-        chosen = nlargest(limit, found, key=_lag) if 0 < limit < len(found) else sorted(found, key=_lag, reverse=True)
-        response = inspect_pb2.WatchersResponse(count=len(found), watchers=chosen)
-        call.reply(self._context.header_now() + response.SerializeToString())
+        found.sort(key=itemgetter(0), reverse=True)
+        body = yield from encode_in_steps(found[:limit] if limit > 0 else found, _encode)
+        call.reply(
+            self._context.header_now() + inspect_pb2.WatchersResponse(count=len(found)).SerializeToString() + body
+        )
 
     def _all(self) -> Iterator[tuple[Call, Watcher]]:
         """Clients' watchers only. Waiting Lock and Election calls have internal ones."""
@@ -49,19 +51,18 @@ class Watchers:
                     if watcher in stream.watchers:
                         yield stream.sink.call, watcher
 
-    def _describe(self, client: Call, watcher: Watcher) -> inspect_pb2.Watcher:
-        first, end = watcher.interval
-        is_single = end == first + b"\x00"
-        return inspect_pb2.Watcher(
-            address=client.peer,
-            user=client.identity.user if client.identity is not None else "",
-            certificate=client.tls_common_name or "",
-            key=first,
-            range_end=b"" if is_single else _END if end is None else end,
-            revisions_behind=self._hub.revisions_behind(watcher),
-            queued_bytes=client.queued_bytes,
-        )
 
-
-def _lag(watcher: inspect_pb2.Watcher) -> tuple[int, int]:
-    return watcher.revisions_behind, watcher.queued_bytes
+def _encode(found: tuple[tuple[int, int], Call, Watcher]) -> bytes:
+    (revisions_behind, queued_bytes), client, watcher = found
+    first, end = watcher.interval
+    is_single = end == first + b"\x00"
+    described = inspect_pb2.Watcher(
+        address=client.peer,
+        user=client.identity.user if client.identity is not None else "",
+        certificate=client.tls_common_name or "",
+        key=first,
+        range_end=b"" if is_single else _END if end is None else end,
+        revisions_behind=revisions_behind,
+        queued_bytes=queued_bytes,
+    )
+    return inspect_pb2.WatchersResponse(watchers=[described]).SerializeToString()

@@ -6,6 +6,7 @@ response, the call is the only object allocated.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable, Iterator
 from struct import Struct
@@ -46,6 +47,11 @@ _REPLY_TAIL: Final = Struct(f">IBI{len(OK_TRAILERS)}s")
 _HEAD_WORD: Final = len(RESPONSE_BLOCK) << 8 | HEADERS
 _TAIL_WORD: Final = len(OK_TRAILERS) << 8 | HEADERS
 _END_ALL: Final = END_HEADERS | END_STREAM
+
+SMALL_BYTES: Final = 1024
+"""Messages up to this size are covered by the limit on open streams."""
+_TEXT_UNREAD: Final = "too many bytes of unread responses on one connection"
+_TEXT_PENDING: Final = "too many bytes of pending requests on one connection"
 
 
 class ServerStream(Stream):
@@ -153,10 +159,27 @@ class ServerCall(ServerStream):
 
     def _reply_queued(self, message: bytes) -> None:
         """Send a response that exceeds a frame or a window, or that a slow client holds up."""
+        if self._rejects_unread(message):
+            return
         self._respond()
         enqueue_message(self, message)
         self._settle(Code.OK)
         self.outbox.end(self, OK_TRAILERS)
+
+    def _rejects_unread(self, message: bytes) -> bool:
+        """Fail the call if its connection has no memory left for `message`. Refusing new streams is not enough, because
+        a client may start any number of calls before the first one responds."""
+        outbox, max_bytes = self.outbox, self.connection.limits.max_queued_bytes
+        if outbox.queued_bytes <= max_bytes or outbox.unbudgeted_bytes <= max_bytes:
+            return False
+        if self.queued_bytes + len(message) <= SMALL_BYTES:
+            return False
+        receiver, self._receiver = self._receiver, None
+        self.fail(Code.RESOURCE_EXHAUSTED, _TEXT_UNREAD)
+        if receiver is not None:  # later, because a sender does not expect to be closed inside `send`
+            self._receiver = receiver
+            asyncio.get_running_loop().call_soon(self._notify_closed)
+        return True
 
     def reply_in_parts(self, parts: list[bytes], release: Release) -> None:
         size = sum(map(len, parts))
@@ -193,6 +216,8 @@ class ServerCall(ServerStream):
     def send(self, message: bytes) -> bool:
         if self.done:
             return True
+        if self.outbox.queued_bytes and self._rejects_unread(message):
+            return False
         if not self._responded:
             self._respond()
         self.head.stats.sent += 1
@@ -255,12 +280,21 @@ class ServerCall(ServerStream):
             compressed, size = PREFIX.unpack_from(payload)
             if not compressed and size == len(payload) - 5 and size <= self.connection.limits.max_message_bytes:
                 head.stats.received += 1
+                if size > SMALL_BYTES:
+                    self._hold(size)
+                    if self.connection.partial_bytes > self.connection.limits.max_partial_bytes:
+                        self.fail(Code.RESOURCE_EXHAUSTED, _TEXT_PENDING)
+                        return
                 try:
                     head.method.handler(self, bytes(payload[5:]))  # type: ignore[union-attr, call-arg]  # fast: unary
                 except Exception:
                     self._on_handler_error()
                 return
         self._on_data_slow(bytes(payload), end_stream)
+
+    def accepts_more(self) -> bool:
+        """Requests cause responses, so a client that does not read those cannot send more than one window."""
+        return not self.throttled
 
     def on_end_sent(self) -> None:
         self.local_closed = True
@@ -285,6 +319,8 @@ class ServerCall(ServerStream):
     def on_writable(self) -> None:
         if self._receiver is None or self.done:
             return
+        if self.recv_window < self.connection.stream_refill_bytes and not self.remote_closed:
+            self.connection.refill(self)
         try:
             self._receiver.on_writable()
         except Exception:
@@ -339,7 +375,7 @@ class ServerCall(ServerStream):
         # A request counts until its call completes, because it may wait in memory for a leader or for its turn.
         self._hold(reader.buffered_bytes + len(self._request or b""))
         if self.connection.partial_bytes > self.connection.limits.max_partial_bytes:
-            raise RpcError(Code.RESOURCE_EXHAUSTED, "too many bytes of pending requests on one connection")
+            raise RpcError(Code.RESOURCE_EXHAUSTED, _TEXT_PENDING)
         if self.remote_closed:
             self._on_half_close()
 

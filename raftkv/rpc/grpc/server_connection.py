@@ -41,6 +41,7 @@ class ServerConnection(Http2Connection[ServerStream]):
         "_info",
         "_last_ping_at",
         "_make_call",
+        "_max_streams",
         "_reader",
         "_skipped",
         "_strikes",
@@ -66,6 +67,7 @@ class ServerConnection(Http2Connection[ServerStream]):
         """Last stream that we serve: the id in our last GOAWAY (section 6.8)."""
         self._drain_started_at: float | None = None
         self._make_call = TimedServerCall if context.stats.duration_bounds else ServerCall
+        self._max_streams = min(context.limits.max_concurrent_streams, context.limits.max_open_streams)
         self._strikes = 0
         self._last_ping_at = float("-inf")
 
@@ -137,7 +139,7 @@ class ServerConnection(Http2Connection[ServerStream]):
             self._skipped.append((self.last_peer_stream + 1, stream_id - 1))
         self.last_peer_stream = stream_id
         head, timeout_s = known
-        if len(self.streams) >= self.limits.max_concurrent_streams or (self.outbox.queued_bytes and self._is_full()):
+        if len(self.streams) >= self._max_streams or (self.outbox.queued_bytes and self._is_full()):
             self._flood_limits["stream errors"].hit(self.now)
             self.stats.streams_refused += 1
             self.reset(stream_id, ErrorCode.REFUSED_STREAM)

@@ -51,8 +51,11 @@ class Stream(OutboundStream):
         self.remote_closed = False
 
     def has_capacity(self) -> bool:
-        """False: the queue is above the high watermark. The sender must stop until `on_writable`."""
-        if self.queued_bytes < self.connection.limits.stream_high_bytes:
+        """False: the queue is above the high watermark, or the connection's queues are filling up. The sender must
+        stop until `on_writable`."""
+        limits, outbox = self.connection.limits, self.outbox
+        is_congested = outbox.queued_bytes - outbox.counted_bytes > limits.max_queued_bytes // 4
+        if self.queued_bytes < (1 if is_congested else limits.stream_high_bytes):
             return True
         self.throttled = True
         return False

@@ -83,6 +83,7 @@ class Outbox:
         "_awake",
         "_block_start",
         "_in_step",
+        "_longest",
         "_max_frame_bytes",
         "_moved_bytes",
         "_parts",
@@ -145,6 +146,8 @@ class Outbox:
         """Bytes moved from the streams' queues to `_parts`."""
         self.queued_bytes = 0
         """All streams' queues together. New streams are rejected above Limits.max_queued_bytes."""
+        self._longest: OutboundStream | None = None
+        """The stream that had the longest queue when it last grew, not counting those with a budget."""
         self._writable: list[OutboundStream] = []
         """Streams that are due an `on_writable`."""
         self._reports: dict[int, deque[tuple[Release, int]]] = {}
@@ -208,6 +211,9 @@ class Outbox:
         size = len(chunk)
         stream.queued_bytes += size
         self.queued_bytes += size
+        longest = self._longest
+        if (longest is None or stream.queued_bytes > longest.queued_bytes) and stream.id not in self._reports:
+            self._longest = stream
         self._schedule(stream)
 
     def begin_frame(self, stream: OutboundStream) -> None:
@@ -259,6 +265,13 @@ class Outbox:
     def is_empty(self) -> bool:
         """No finished frame waits. Streams may still have something queued."""
         return not self._parts
+
+    @property
+    def unbudgeted_bytes(self) -> int:
+        """What is queued outside a memory budget, without the longest queue: a single response has no size limit."""
+        longest = self._longest
+        exempt_bytes = 0 if longest is None or longest.id in self._reports else longest.queued_bytes
+        return self.queued_bytes - self.counted_bytes - exempt_bytes
 
     @property
     def counted_streams(self) -> int:

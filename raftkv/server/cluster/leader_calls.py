@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
+from raftkv.scheduler import Flow
 from raftkv.server.errors import (
     ApplyLags,
     Forwarded,
@@ -78,6 +79,8 @@ class LeaderCalls:
         self._linearizable = raft.linearizable
         self._confirm_leadership = raft.confirm_leadership
         self._scheduler = scheduler
+        self._forwarded = Flow(scheduler)
+        """For the work of calls that have no client connection on this member."""
         self._links = links
         self._leases = leases
         self._lessor = lessor
@@ -274,15 +277,20 @@ class LeaderCalls:
         else:
             response.grantedTTL = lessor.ttl_s(request.ID)
             if request.keys:
-                self._list_keys(response, respond, context)
+                flow: Flow = getattr(context, "flow", None) or self._forwarded
+                flow.run(self._list_keys, (response, respond, context, flow))
                 return
         respond(context, response.SerializeToString())
 
-    def _list_keys(self, response: rpc_pb2.LeaseTimeToLiveResponse, respond: Respond, context: Any) -> None:
+    def _list_keys(self, pending: tuple[rpc_pb2.LeaseTimeToLiveResponse, Respond, Any, Flow]) -> None:
         """Lists the keys immediately, or in steps if there are many."""
+        response, respond, context, flow = pending
         txn = self._backend.read()
-        if self._lessor.count_keys(txn, response.ID, LISTED_KEYS) < LISTED_KEYS:
-            response.keys.extend(self._lessor.keys(txn, response.ID))
+        if self._lessor.keys_work(txn, response.ID, LISTED_KEYS) < LISTED_KEYS:
+            try:
+                response.keys.extend(self._lessor.keys(txn, response.ID))
+            except LeaseNotFound:  # revoked while this call waited for its turn
+                response = rpc_pb2.LeaseTimeToLiveResponse(ID=response.ID, TTL=-1)
             respond(context, response.SerializeToString())
             return
         try:
@@ -290,26 +298,25 @@ class LeaderCalls:
         except BackendError as failure:
             respond(context, failure)
         else:
-            self._scheduler.start(self._list_many_keys(pin, response, respond, context), getattr(context, "flow", None))
+            self._scheduler.start(self._list_many_keys(pin, response, respond, context), flow)
 
     def _list_many_keys(
         self, pin: ReadPin, response: rpc_pb2.LeaseTimeToLiveResponse, respond: Respond, context: Any
     ) -> Steps[None]:
-        keys: list[bytes] = []
+        parts = [response.SerializeToString()]
         try:
             for batch in self._lessor.keys_in_steps(pin.txn, response.ID):
                 if _is_abandoned(context):
                     respond(context, RequestTimedOut())
                     return
-                keys += batch
+                parts.append(rpc_pb2.LeaseTimeToLiveResponse(keys=batch).SerializeToString())
                 yield
         except GeneratorExit:
             respond(context, Stopped())
             raise
         finally:
             pin.close()
-        response.keys.extend(sorted(keys))
-        respond(context, response.SerializeToString())
+        respond(context, b"".join(parts))
 
 
 def _respond_to_renewal(pending: tuple[rpc_pb2.LeaseKeepAliveResponse, Respond, Any], result: int | Exception) -> None:

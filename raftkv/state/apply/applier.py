@@ -28,11 +28,12 @@ from raftkv.state.apply.responder import UNLIMITED, Responder
 from raftkv.state.apply.results import Applied, Response, Result
 from raftkv.state.apply.state_hash import NO_EVENTS, EventSum, RecentHashes, mix, sum_of
 from raftkv.state.apply.versions import Versions
-from raftkv.state.apply.work import BYTES_PER_KEY, OverBudget, WorkBudget
+from raftkv.state.apply.work import OverBudget, WorkBudget
 from raftkv.state.auth import AuthError, AuthStore
 from raftkv.state.lease import LeaseError, Lessor
 from raftkv.state.membership import Members, MembershipError
 from raftkv.state.mvcc import LongWriter, MvccError, Span, Store, Writer
+from raftkv.state.mvcc.records import BYTES_PER_KEY
 from raftkv.state.mvcc.watch import RevisionEvents
 from raftkv.steps import Steps, run_to_end
 from raftkv.storage.backend import Meta, SchemaError

@@ -23,10 +23,11 @@ from raftkv.state.apply.member_change import members_body
 from raftkv.state.apply.prefix_quotas import Tally, remove_quota, set_quota
 from raftkv.state.apply.quota import txn_cost
 from raftkv.state.apply.results import Response
-from raftkv.state.apply.work import BYTES_PER_KEY, interval_work
+from raftkv.state.apply.work import VALUE_WORK
 from raftkv.state.auth import UserEmpty
 from raftkv.state.lease import LeaseNotFound, NotPrimaryLessor
 from raftkv.state.mvcc import times
+from raftkv.state.mvcc.records import BYTES_PER_KEY
 from raftkv.steps import Steps, run_to_end
 from raftkv.storage.backend import NoSpaceError
 
@@ -52,6 +53,9 @@ _USERS_ONLY: Final = (
 )
 """Rejected without a user while authentication is enabled. A client may have proposed such a request just before it was
 enabled. Kinds that members also propose, without a user, stay allowed."""
+
+_FEW_OPERATIONS: Final = 4
+"""The single values that a transaction of up to this size returns are charged afterwards, which saves a lookup."""
 
 _AS_USER: Final = Kind.AS_USER.value
 _parse_put: Final = rpc_pb2.PutRequest.FromString
@@ -82,13 +86,20 @@ class Scope:
         self.budget: Final = budget
 
     def charge_interval(self, key: bytes, range_end: bytes, *, with_values: bool) -> None:
-        self.budget.charge(interval_work(self.store, self.txn, key, range_end, with_values=with_values))
+        self.budget.charge_interval(self.store, self.txn, key, range_end, with_values=with_values)
 
     def charge_compare(self, compare: rpc_pb2.Compare, value_bytes: int) -> None:
         if compare.range_end:
             self.charge_interval(compare.key, compare.range_end, with_values=transactions.needs_value(compare))
         else:
             self.budget.charge(value_bytes // BYTES_PER_KEY)
+
+    def charge_range(self, request: rpc_pb2.RangeRequest) -> None:
+        key, range_end = request.key, request.range_end
+        with_values = not request.count_only and (not request.keys_only or request.sort_target == request.VALUE)
+        if request.revision:  # the newest values say nothing about the size of older ones
+            self.budget.charge(VALUE_WORK * (self.store.count_bounds(key, range_end)[1] if range_end else 1))
+        self.charge_interval(key, range_end, with_values=with_values)
 
     def charge_kept_value(self, key: bytes) -> None:
         """A put with `ignore_value` has a few bytes, but its event holds the whole value."""
@@ -208,14 +219,21 @@ class Handlers:
         """Charge their work, and reserve disk space: the reservation for the entry counts a transaction as one key."""
         if len(operations) > 1:
             self._backend.reserve_more(PAGES_PER_REQUEST * (len(operations) - 1))
+        is_building = scope.responder.is_building
+        charges_keys = is_building and len(operations) > _FEW_OPERATIONS
         for each in operations:
-            if isinstance(each, rpc_pb2.PutRequest):
-                if each.ignore_value:
-                    scope.charge_kept_value(each.key)
-            elif isinstance(each, rpc_pb2.DeleteRangeRequest):
+            if isinstance(each, rpc_pb2.RangeRequest):
+                if charges_keys or (is_building and each.range_end):
+                    scope.charge_range(each)
+                continue
+            if isinstance(each, rpc_pb2.DeleteRangeRequest):
                 self._prepare_delete(scope, each)
-            elif each.range_end and scope.responder.is_building:
-                scope.charge_interval(each.key, each.range_end, with_values=not (each.keys_only or each.count_only))
+                if each.range_end:
+                    continue
+            elif each.ignore_value:
+                scope.charge_kept_value(each.key)
+            if charges_keys and each.prev_kv:
+                scope.charge_interval(each.key, b"", with_values=True)
 
     def _prepare_delete(self, scope: Scope, request: rpc_pb2.DeleteRangeRequest) -> None:
         """The same for the keys of an interval. Running out of disk space in the middle would kill the process."""
@@ -261,7 +279,7 @@ class Handlers:
         """Delete the lease and all its keys, in key order and in one revision."""
         writer, limit, count = scope.writer, scope.budget.limit, 0
         if limit is not None:
-            scope.budget.charge(self._lessor.count_keys(scope.txn, lease_id, limit + 1))
+            scope.budget.charge(self._lessor.keys_work(scope.txn, lease_id, limit + 1))
         if scope.store.quotas is not None and lease_id in self._lessor:
             tally = Tally(scope.store.quotas, scope.store, scope.txn, scope.budget)
             yield from tally.count_deleted_keys(self._lessor.keys_in_steps(scope.txn, lease_id))

@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from raftkv.pb import quota_pb2, rpc_pb2
 from raftkv.state.apply.errors import QuotaExceeded, QuotaNotFound, TooManyQuotas
-from raftkv.state.apply.work import BYTES_PER_KEY
 from raftkv.state.mvcc.prefix_quotas import MAX_QUOTAS, PrefixQuota, PrefixQuotas, size_of, sizes, write_quotas
 from raftkv.state.mvcc.query import interval
+from raftkv.state.mvcc.records import BYTES_PER_KEY
+from raftkv.state.mvcc.userkeys import key_work
 from raftkv.state.mvcc.watch.range_index import prefix_end
 
 if TYPE_CHECKING:
@@ -84,10 +85,12 @@ class Tally:
 
     def count_deleted_keys(self, steps: Iterable[list[bytes]]) -> Steps[None]:
         for keys in steps:
+            if not keys:  # a step that only read long keys
+                yield
             for key in keys:
                 size_bytes = size_of(self._txn, self._tables, key) if self._quotas.covering(key) else 0
                 self._add(key, size_bytes, -1)
-                if self._is_step_full(size_bytes):
+                if self._is_step_full(size_bytes, key):
                     yield
 
     def count_interval(self, start: bytes, end: bytes | None, sign: int) -> Steps[None]:
@@ -95,7 +98,7 @@ class Tally:
         long entry is applied."""
         for key, size_bytes in sizes(self._txn, self._tables, start, end):
             self._add(key, size_bytes, sign)
-            if self._is_step_full(size_bytes):
+            if self._is_step_full(size_bytes, key):
                 yield
 
     def settle(self, *, enforce: bool) -> None:
@@ -122,8 +125,8 @@ class Tally:
                 total_bytes, keys = self._added.get(quota, (0, 0))
                 self._added[quota] = total_bytes + sign * size_bytes, keys + sign
 
-    def _is_step_full(self, read_bytes: int) -> bool:
-        work = 1 + read_bytes // BYTES_PER_KEY
+    def _is_step_full(self, read_bytes: int, key: bytes = b"") -> bool:
+        work = key_work(key) + read_bytes // BYTES_PER_KEY
         self._budget.charge(work)
         self._step_work += work
         if self._step_work < STEP_WORK:

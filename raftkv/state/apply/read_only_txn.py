@@ -12,7 +12,7 @@ from raftkv.pb.responses import SUCCEEDED, range_op_head
 from raftkv.state.apply.responder import UNLIMITED
 from raftkv.state.apply.txn import Snapshot, choose
 from raftkv.state.mvcc import MvccError, RangeQuery, RangeScan
-from raftkv.state.mvcc.scan import BYTES_PER_STEP
+from raftkv.state.mvcc.scan import BYTES_PER_STEP, KEYS_PER_STEP
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -47,6 +47,7 @@ class ReadOnlyTxn:
         "_scan",
         "_scans",
         "_step_end_bytes",
+        "_step_work",
         "_store",
         "_succeeded",
         "_view",
@@ -74,6 +75,8 @@ class ReadOnlyTxn:
         """Their size."""
         self._scans, self._step_end_bytes = 0, BYTES_PER_STEP
         """The step ends at SCANS_PER_STEP, or when the responses have this size."""
+        self._step_work = 0
+        """Keys read in this step. It also ends at KEYS_PER_STEP."""
         self.is_done = False
 
     def _plan(self, branch: Iterable[rpc_pb2.RequestOp]) -> list[RangeScan] | MvccError:
@@ -114,7 +117,8 @@ class ReadOnlyTxn:
             raise scans
         self._store.ranges += len(scans)
         for scan in scans:
-            if self._scans == SCANS_PER_STEP or self._done_bytes > self._step_end_bytes:
+            is_full = self._step_work >= KEYS_PER_STEP or self._done_bytes > self._step_end_bytes
+            if is_full or self._scans == SCANS_PER_STEP:
                 yield from self._end_step()
             self._scan, scan.txn = scan, self.txn
             for _ in scan.steps():
@@ -129,13 +133,14 @@ class ReadOnlyTxn:
             self._responses.append(chunks)
             self._done_bytes += sum(map(len, chunks))
             self._scans += not scan.query.point
+            self._step_work += scan.last_step_work
         self.is_done = True
 
     def _end_step(self) -> Steps[None]:
         yield
         if self._done_bytes > self._max_bytes:
             raise TooManyRanges(self._max_bytes)
-        self._scans, self._step_end_bytes = 0, self.held_bytes + BYTES_PER_STEP
+        self._scans, self._step_work, self._step_end_bytes = 0, 0, self.held_bytes + BYTES_PER_STEP
 
     def chunks(self) -> Iterator[bytes]:
         """The body of the TxnResponse, without its header."""

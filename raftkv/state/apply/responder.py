@@ -19,13 +19,14 @@ SMALL_BYTES: Final = 64 << 10
 class Responder:
     """For one entry. A request calls `take` for the stored data that it returns, and ends with `respond`."""
 
-    __slots__ = ("_left_bytes", "_limit_bytes", "_taken_bytes", "is_building")
+    __slots__ = ("_left_bytes", "_limit_bytes", "_step_bytes", "_taken_bytes", "is_building")
 
     def __init__(self, limit_bytes: int) -> None:
         """`limit_bytes`: for all responses of the entry together. 0: no client waits for them here."""
         self._limit_bytes = limit_bytes
         self._left_bytes = limit_bytes
         self._taken_bytes = 0
+        self._step_bytes = 0
         self.is_building = limit_bytes > 0
         """False: the current request must read nothing for its response."""
 
@@ -36,7 +37,15 @@ class Responder:
         """False: the response has become too large, and is dropped."""
         self.is_building = self.is_building and self.fits(size_bytes)
         self._taken_bytes += size_bytes
+        self._step_bytes += size_bytes
         return self.is_building
+
+    def ends_step(self, step_bytes: int) -> bool:
+        """Whether this much was taken since it last returned True."""
+        if self._step_bytes < step_bytes:
+            return False
+        self._step_bytes = 0
+        return True
 
     def respond(self, revision: int, body: bytes) -> Response:
         """The result of a request that has been applied. Raises ResponseTooLarge."""

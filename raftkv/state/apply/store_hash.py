@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 RECORDS_PER_STEP: Final = 2000
 """Maximum records per step. They take a few milliseconds."""
-BYTES_PER_STEP: Final = 4 << 20
+BYTES_PER_STEP: Final = 1 << 20
 """Maximum bytes per step. The last record may exceed it."""
 
 _WHOLE_TABLES: Final = ("leases", "auth_users", "auth_roles", "members", "members_removed")

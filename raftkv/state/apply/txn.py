@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 from raftkv.pb import responses, rpc_pb2
 from raftkv.state.lease import LeaseNotFound
 from raftkv.state.mvcc import KeyNotFoundError, RangeQuery
+from raftkv.state.mvcc.userkeys import key_work
 from raftkv.steps import Steps
 
 if TYPE_CHECKING:
@@ -33,7 +34,7 @@ _Compare = rpc_pb2.Compare
 KEYS_PER_STEP: int = 1000
 """Keys that compares read in one step."""
 BYTES_PER_STEP: int = 1 << 20
-"""Bytes of compared or deleted values that are read in one step. The last one may exceed it."""
+"""Bytes of compared or returned values that are read in one step. The last one may exceed it."""
 
 Operation: TypeAlias = rpc_pb2.PutRequest | rpc_pb2.DeleteRangeRequest | rpc_pb2.RangeRequest
 ChargeCompare: TypeAlias = Callable[[rpc_pb2.Compare, int], None]
@@ -49,7 +50,7 @@ class View(Protocol):
         """A key, or None if it does not exist."""
 
     def states(self, key: bytes, range_end: bytes, *, with_value: bool = True) -> Iterable[KeyState]:
-        """The existing keys of a range in order."""
+        """The keys of a range in order. Deleted ones have version 0."""
 
 
 class Snapshot:
@@ -162,7 +163,7 @@ class _StepSize:
         self._keys = self._read_bytes = 0
 
     def is_full_after(self, state: KeyState | None) -> bool:
-        self._keys += 1
+        self._keys += 1 if state is None else key_work(state.key)
         self._read_bytes += 0 if state is None else len(state.value)
         if self._keys < KEYS_PER_STEP and self._read_bytes < BYTES_PER_STEP:
             return False
@@ -185,14 +186,15 @@ def _holds(view: View, compare: rpc_pb2.Compare, charge: ChargeCompare | None, s
     start, any_key, holds = compare.key, False, True
     while holds:
         for state in view.states(start, compare.range_end, with_value=with_value):
-            any_key, holds = True, _compare_key(compare, state)
+            if state.version:
+                any_key, holds = True, _compare_key(compare, state)
             if step.is_full_after(state):
                 start = state.key + b"\x00"
                 break
             if not holds:
                 return False
         else:
-            if step.is_full_after(None):  # the interval may have had tombstones only
+            if step.is_full_after(None):  # the interval may have been empty
                 yield
             return any_key or _compare_key(compare, None)
         yield
@@ -257,6 +259,8 @@ def run(writer: Writer, choice: Choice, responder: Responder, flush: Flush) -> S
         else:
             body = yield from run(writer, each, responder, flush)
             parts += (responses.txn_op_head(len(body)), body)
+        if responder.ends_step(BYTES_PER_STEP):
+            yield
     return b"".join(parts) if responder.is_building else b""
 
 
@@ -286,7 +290,7 @@ def put(writer: Writer, request: rpc_pb2.PutRequest, responder: Responder) -> by
 def delete(writer: Writer, request: rpc_pb2.DeleteRangeRequest, responder: Responder, flush: Flush) -> Steps[bytes]:
     """Delete a key or an interval. Returns the body of the DeleteRangeResponse: the count and, if requested, the
     deleted KeyValues."""
-    count, read_bytes = 0, 0
+    count = 0
     prev_kvs: list[bytes] = []
     for deleted in writer.delete_in_steps(request.key, request.range_end):
         count += len(deleted)
@@ -296,9 +300,7 @@ def delete(writer: Writer, request: rpc_pb2.DeleteRangeRequest, responder: Respo
         for revision in deleted if request.prev_kv and responder.is_building else ():
             encoded_kv = _previous(writer, revision, responder)
             prev_kvs.append(responses.as_prev_kv(encoded_kv))
-            read_bytes += len(encoded_kv)
-            if read_bytes >= BYTES_PER_STEP:
-                read_bytes = 0
+            if responder.ends_step(BYTES_PER_STEP):
                 yield
     return responses.delete_body(count, prev_kvs) if responder.is_building else b""
 

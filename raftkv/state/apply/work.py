@@ -1,4 +1,4 @@
-"""Estimates how much of the store a request reads. The unit of work is one key; values count as further keys."""
+"""Estimates how much of the store a request reads. The unit of work is one key; long keys and values count as more."""
 
 from __future__ import annotations
 
@@ -6,20 +6,22 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.state.apply.txn import needs_value
 from raftkv.state.mvcc import RangeQuery
+from raftkv.state.mvcc.query import interval
+from raftkv.state.mvcc.records import BYTES_PER_KEY, size_work
 
 if TYPE_CHECKING:
     from raftkv.pb import rpc_pb2
     from raftkv.state.mvcc import Store
     from raftkv.storage.backend import ReadTxn
 
-BYTES_PER_KEY: Final = 2048
-"""Bytes of values that take no longer to read than one key takes to process."""
+MEASURED_WORK: Final = 200
+"""Without a limit, sizes are measured up to this work, which is enough to end a step."""
 
 MAX_TXN_WORK: Final = 10_000_000
 MAX_TXN_PASSES: Final = 4
 """A transaction may scan the whole store this many times, plus MAX_TXN_WORK keys."""
 
-_VALUE_WORK: Final = (1536 << 10) // BYTES_PER_KEY
+VALUE_WORK: Final = (1536 << 10) // BYTES_PER_KEY
 """Work for a single value, whose size is unknown until it is read: assumes the default maximum."""
 _EDGE_KEYS: Final = 512
 """A count reads the keys of the blocks at both ends of its interval."""
@@ -43,6 +45,15 @@ class WorkBudget:
         self.used += work
         if self.limit is not None and self.used > self.limit:
             raise OverBudget
+
+    def charge_interval(self, store: Store, txn: ReadTxn, key: bytes, range_end: bytes, *, with_values: bool) -> None:
+        """Sizes are measured, because an average would hide a few huge keys or values. That reads no more than the
+        budget allows, or than a step if there is no limit. Raises OverBudget."""
+        max_used = self.used + MEASURED_WORK if self.limit is None else self.limit
+        self.charge(store.count_bounds(key, range_end)[1] if range_end else 0)
+        if self.used <= max_used and (with_values or txn.stat(store.tables.current_ext)["entries"]):
+            start, end = interval(key, range_end)
+            self.charge(size_work(txn, store.tables, start, end, max_used - self.used, with_values=with_values))
 
     def check_requests(self, count: int) -> None:
         """Raises OverBudget if an entry with this many requests is long, however short each of them is."""
@@ -76,7 +87,7 @@ def _txn_work(store: Store, txn: ReadTxn, request: rpc_pb2.TxnRequest) -> int:
         if compare.range_end:
             work += interval_work(store, txn, compare.key, compare.range_end, with_values=needs_value(compare))
         elif needs_value(compare):
-            work += _VALUE_WORK
+            work += VALUE_WORK
     return work + max(sum(_op_work(store, txn, op) for op in branch) for branch in (request.success, request.failure))
 
 

@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from heapq import merge
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from raftkv.state.lease.errors import (
@@ -24,6 +25,7 @@ from raftkv.state.lease.errors import (
 )
 from raftkv.state.lease.expiry import ExpiryClock, Lease
 from raftkv.state.lease.ttl import MAX_TTL_S
+from raftkv.steps import Steps
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
 from raftkv.storage.backend.schema import (
     KEY_CHUNK,
@@ -124,25 +126,42 @@ class Lessor:
         """Remove a lease, and yield its keys in order, about KEYS_PER_STEP at a time. The caller deletes them in the
         same transaction. The lease exists until the last step. Raises LeaseNotFound."""
         lease = self._lease(lease_id)
-        while entries := self._first_entries(txn, lease_id):
+        for entries in self._in_order(txn, lease_id, KEYS_PER_STEP):
             for key, _ in entries:
                 txn.delete(key, db=self._tables.lease_keys)
-            yield sorted(user_key for _, user_key in entries)
+            yield [user_key for _, user_key in entries]
         txn.delete(pack_lease_id(lease_id), db=self._tables.leases)
         del self._leases[lease_id]
         self.revoked += 1
         if self._clock is not None:
             self._clock.drop(lease)
 
-    def _first_entries(self, txn: ReadTxn, lease_id: int) -> list[tuple[bytes, bytes]]:
-        """The keys of the next step. Long keys are truncated in the table, so those with the same prefix may be out of
-        order. They all go into the same step."""
-        entries: list[tuple[bytes, bytes]] = []
-        for entry in self._entries(txn, lease_id):
-            if len(entries) >= KEYS_PER_STEP and entry[0][:_ORDERED_BYTES] != entries[-1][0][:_ORDERED_BYTES]:
-                break
-            entries.append(entry)
-        return entries
+    def _in_order(self, txn: ReadTxn, lease_id: int, step_work: int) -> Iterator[list[tuple[bytes, bytes]]]:
+        """`_entries` in the order of the user keys, one step at a time. The caller may delete what it has received.
+
+        Long keys are truncated in the table, so those with the same prefix may be out of order. They are all read, in
+        steps without a result, before the first one is returned."""
+        resume: bytes | None = b""
+        while resume is not None:
+            start, resume = resume, None
+            entries: list[tuple[bytes, bytes]] = []
+            work, pause_at = 0, step_work
+            for entry in self._entries(txn, lease_id, start):
+                if work >= step_work and entry[0][:_ORDERED_BYTES] != entries[-1][0][:_ORDERED_BYTES]:
+                    resume = entry[0][LEASE_ID.size :]
+                    break
+                if work >= pause_at:
+                    pause_at = work + step_work
+                    yield []
+                entries.append(entry)
+                work += _key_work(entry[1])
+            entries.sort(key=itemgetter(1))
+            begin = work = 0
+            for end, (_, user_key) in enumerate(entries, 1):
+                work += _key_work(user_key)
+                if work >= step_work or end == len(entries):
+                    yield entries[begin:end]
+                    begin, work = end, 0
 
     def attach(self, txn: WriteTxn, user_key: bytes, lease_id: int) -> None:
         """Attach a key to a lease. The lease must exist; `raftkv.state.apply` checks that before the put."""
@@ -181,17 +200,18 @@ class Lessor:
         return sorted(user_key for _, user_key in self._entries(txn, lease_id))
 
     def keys_in_steps(self, txn: ReadTxn, lease_id: int) -> Iterator[list[bytes]]:
-        """The same with at most LISTED_KEYS keys per step. Long keys may be out of order. Nothing if `txn` has no such
-        lease."""
-        entries = self._entries(txn, lease_id)
-        while keys := [user_key for _, user_key in islice(entries, LISTED_KEYS)]:
-            yield keys
+        """The same with at most LISTED_KEYS keys per step. Nothing if `txn` has no such lease."""
+        for entries in self._in_order(txn, lease_id, LISTED_KEYS):
+            yield [user_key for _, user_key in entries]
 
-    def count_keys(self, txn: ReadTxn, lease_id: int, limit: int | None = None) -> int:
-        """Number of attached keys, at most `limit`. 0 if the lease does not exist."""
-        if lease_id not in self._leases:
-            return 0
-        return sum(1 for _ in islice(self._entries(txn, lease_id), limit))
+    def keys_work(self, txn: ReadTxn, lease_id: int, limit: int) -> int:
+        """Number of attached keys, where long ones count as several. Stops reading at `limit`."""
+        work = 0
+        for _, user_key in self._entries(txn, lease_id):
+            work += _key_work(user_key)
+            if work >= limit:
+                break
+        return work
 
     def first_key(self, txn: ReadTxn, lease_id: int, start: bytes = b"") -> bytes | None:
         """The first attached key that is not before `start`. None if there is none."""
@@ -207,12 +227,19 @@ class Lessor:
         """Granted TTL. Raises LeaseNotFound."""
         return self._lease(lease_id).ttl_s
 
-    def ids(self, now_s: float) -> list[int]:
-        """All leases. On the leader, those that expire first come first. Otherwise they are in the order of
-        granting."""
+    def ids(self, now_s: float) -> Steps[Iterator[int]]:
+        """All leases. On the leader, those that expire first come first. Otherwise they are in the order of granting.
+        Each step sorts a part, and the result merges them as it is consumed."""
         if self._clock is None:
-            return list(self._leases)
-        return [lease.id for lease in sorted(self._leases.values(), key=self._started_clock(now_s).deadline_s)]
+            return iter(list(self._leases))
+        deadline_s, leases = self._started_clock(now_s).deadline_s, list(self._leases.values())
+        runs: list[list[tuple[float, int]]] = []
+        for begin in range(0, len(leases), LISTED_KEYS):
+            if begin:
+                yield
+            run = [(deadline_s(lease), lease.id) for lease in leases[begin : begin + LISTED_KEYS]]
+            runs.append(sorted(run, key=itemgetter(0)))
+        return map(itemgetter(1), merge(*runs, key=itemgetter(0)))
 
     # --- the leader's clock ---------------------------------------------------------------------------------
 
@@ -306,3 +333,8 @@ class Lessor:
                 # A long key is truncated in the table, and the value then has the full key.
                 is_whole = not value and len(key) <= LEASE_ID.size + KEY_CHUNK
                 yield key, key[LEASE_ID.size :] if is_whole else unpack_lease_key(key, value)[1]
+
+
+def _key_work(user_key: bytes) -> int:
+    """The store has an entry for each chunk of a long key."""
+    return 1 + len(user_key) // KEY_CHUNK

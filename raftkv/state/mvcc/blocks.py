@@ -17,7 +17,7 @@ from struct import Struct
 from typing import Final
 
 from raftkv.state.mvcc.records import is_live
-from raftkv.state.mvcc.userkeys import FIRST_KEY, walk
+from raftkv.state.mvcc.userkeys import FIRST_KEY, key_work, walk
 from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
 from raftkv.storage.backend.schema import KEY_CHUNK, Tables
@@ -27,6 +27,8 @@ TARGET_ENTRIES: Final = 256
 that."""
 FLUSH_CHANGES: Final = 2048
 """After this many creations and deletions the table is updated early. That takes a few milliseconds."""
+MAX_SPLIT_CHUNKS: Final = 4000
+"""Chunks of long keys that one split reads. It leaves the rest of the block to the next one."""
 
 COUNTERS: Final = Struct(">II")
 """live, entries: value in `blocks`."""
@@ -195,13 +197,19 @@ class Blocks:
         """
         end = self.starts[at + 1] if at + 1 < len(self.starts) else None
         starts, live, entries = [self.starts[at]], [0], [0]
-        boundary = b""
+        boundary, chunks = b"", 0
         for key, record in walk(txn, self._tables, self.starts[at], end):
             before, boundary = boundary, key[:KEY_CHUNK]
-            if entries[-1] >= self._target and boundary != before:
+            chunks += key_work(key) - 1
+            is_last = chunks > MAX_SPLIT_CHUNKS
+            if boundary != before and entries[-1] >= (1 if is_last else self._target):
                 starts.append(boundary)
                 live.append(0)
                 entries.append(0)
+            if is_last:
+                entries[-1] += self.entries[at] - sum(entries)
+                live[-1] += self.live[at] - sum(live)
+                break
             entries[-1] += 1
             live[-1] += is_live(record)
         if len(starts) > 1 and entries[-1] < self._target // 4:
@@ -214,6 +222,8 @@ class Blocks:
         self.live[at : at + 1] = live
         self.entries[at : at + 1] = entries
         self._split_above[at : at + 1] = [2 * (n if n > 2 * self._target else self._target) for n in entries]
+        if chunks > MAX_SPLIT_CHUNKS and len(starts) > 1:
+            self._split_above[at + len(starts) - 1] = 2 * self._target
         for chunk in range(at, at + len(starts)):
             self._store(txn, chunk)
 

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.state.mvcc.compression import event_bytes
 from raftkv.state.mvcc.query import RangeQuery
-from raftkv.state.mvcc.records import is_live, stored_at
+from raftkv.state.mvcc.records import BYTES_PER_KEY, is_live, stored_at
 from raftkv.state.mvcc.scan import RangeScan
 from raftkv.state.mvcc.usage import prefix_of
-from raftkv.state.mvcc.userkeys import walk
+from raftkv.state.mvcc.userkeys import key_work, walk
 from raftkv.state.mvcc.watch.range_index import prefix_end
 from raftkv.storage.backend.schema import REVISION_BYTES, unpack_revision
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 CHILDREN_PER_STEP: Final = 50
 """Children per step: a few milliseconds."""
 KEYS_PER_STEP: Final = 2000
-"""Deleted keys that a step may skip."""
+"""Keys that a step may skip or count."""
 
 
 class Child(NamedTuple):
@@ -52,33 +52,41 @@ def list_children(
     end, passed = prefix_end(prefix), 0
     position: bytes | None = max(prefix, start)
     while position is not None and len(found) < limit:
-        txn, child = read(), None
+        live = None
         start, position = position, None
-        for key, record in walk(txn, store.tables, start, end):
-            passed += 1
+        for key, record in walk(read(), store.tables, start, end):
+            passed += key_work(key)
             if is_live(record):
-                child = _child(store, txn, prefix, key, record)
-                found.append(child)
-                position = prefix_end(child.name) if child.is_prefix else key + b"\0"
+                live = key, record
                 break
             if passed >= KEYS_PER_STEP:
                 position = key + b"\0"
                 break
-        if passed >= KEYS_PER_STEP or (child is not None and len(found) % CHILDREN_PER_STEP == 0):
+        if live is not None:
+            child, work = yield from _child(store, read, prefix, *live)
+            found.append(child)
+            passed += work
+            position = prefix_end(child.name) if child.is_prefix else child.name + b"\0"
+        if passed >= KEYS_PER_STEP or (live is not None and len(found) % CHILDREN_PER_STEP == 0):
             passed = 0
             yield
     return found, position
 
 
-def _child(store: Store, txn: ReadTxn, prefix: bytes, key: bytes, record: bytes) -> Child:
-    """The child of `prefix` that equals or contains the live `key`."""
+def _child(
+    store: Store, read: Callable[[], ReadTxn], prefix: bytes, key: bytes, record: bytes
+) -> Steps[tuple[Child, int]]:
+    """The child of `prefix` that equals or contains the live `key`, and the work since the last yield."""
     name = prefix_of(key, len(prefix), 1)
     if name == prefix:
         revision = record[:REVISION_BYTES]
-        size = event_bytes(stored_at(txn, store.tables, revision))
-        return Child(key, False, 1, size, unpack_revision(revision)[0])
+        stored = stored_at(read(), store.tables, revision)
+        child = Child(key, False, 1, event_bytes(stored), unpack_revision(revision)[0])
+        return child, len(stored) // BYTES_PER_KEY
     # Not with `Store.range`, whose calls are counted as client requests.
-    scan = RangeScan(store, txn, RangeQuery(name, prefix_end(name) or b"\0", count_only=True), store.current_revision)
+    query = RangeQuery(name, prefix_end(name) or b"\0", count_only=True)
+    scan = RangeScan(store, read(), query, store.current_revision)
     for _ in scan.steps():
-        pass
-    return Child(name, True, scan.result().total, 0, 0)
+        yield
+        scan.txn = read()  # a count looks up the history of keys that were written since its start
+    return Child(name, True, scan.result().total, 0, 0), scan.last_step_work

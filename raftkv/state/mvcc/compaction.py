@@ -18,7 +18,7 @@ from typing import Final
 from raftkv.state.mvcc.codec import DELETE_TYPE, event_key
 from raftkv.state.mvcc.records import LAST_SUB
 from raftkv.state.mvcc.state import NEVER, StoreState
-from raftkv.state.mvcc.userkeys import delete_record, get_record
+from raftkv.state.mvcc.userkeys import delete_record, get_record, key_work
 from raftkv.storage.backend.handles import Cursor, ReadTxn, WriteTxn
 from raftkv.storage.backend.schema import (
     REVISION_BYTES,
@@ -103,9 +103,10 @@ class Compaction:
                 done = False
                 self._move(txn, revision)
                 break
-            max_events -= 1
+            key = event_key(event)
+            max_events -= key_work(key)
             bytes_left -= len(event)
-            self._supersede(txn, history, revision, event, drop_tombstone=revision < tombstones_below)
+            self._supersede(txn, history, revision, key, drop=event[0] == DELETE_TYPE and revision < tombstones_below)
             found = cursor.set_range(revision + b"\x00")
         if done:
             self._move(txn, end)
@@ -117,20 +118,16 @@ class Compaction:
         self._position = position
         txn.put(Meta.COMPACT_POSITION, position, True, True, False, self._state.tables.meta)
 
-    def _supersede(
-        self, txn: WriteTxn, history: Cursor, revision: bytes, event: bytes, *, drop_tombstone: bool
-    ) -> None:
-        """Removes the older revisions of the event's key. Removes the event too if it is a tombstone and
-        `drop_tombstone`."""
+    def _supersede(self, txn: WriteTxn, history: Cursor, revision: bytes, key: bytes, *, drop: bool) -> None:
+        """Removes the revisions of `key` before `revision`. `drop`: that one too, which is a tombstone."""
         tables = self._state.tables
-        key = event_key(event)
         short = short_key(key)
         # A short loop: the key's event before this one has already removed all but one of them.
         while history.set_key(short) and history.value() < revision:
             txn.delete(history.value(), b"", tables.events)
             history.delete()
             self.removed += 1
-        if not (drop_tombstone and event[0] == DELETE_TYPE):
+        if not drop:
             return
         record = get_record(txn, tables, key)
         if record is not None and record[:REVISION_BYTES] == revision:

@@ -24,7 +24,7 @@ from raftkv.state.mvcc.codec import DELETE_TYPE, event_key, key_only, key_value
 from raftkv.state.mvcc.compression import decompress_event, event_bytes
 from raftkv.state.mvcc.records import LAST_SUB, newer_than, older_revision
 from raftkv.state.mvcc.state import StoreState
-from raftkv.state.mvcc.userkeys import get_record
+from raftkv.state.mvcc.userkeys import get_record, key_work
 from raftkv.steps import Steps
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.schema import REVISION_BYTES, pack_revision
@@ -67,12 +67,13 @@ def hash_kv(state: StoreState, read: Callable[[], ReadTxn], revision: int, compa
 
 
 class _Sums:
-    __slots__ = ("_any_alive", "_compact", "_crc", "_crc_if_dead", "_revision", "_state")
+    __slots__ = ("_any_alive", "_compact", "_crc", "_crc_if_dead", "_events_left", "_revision", "_state")
 
     def __init__(self, state: StoreState, revision: int, compacted: int) -> None:
         self._state = state
         self._revision = revision
         self._compact = compacted
+        self._events_left = 0
         self._crc: int = google_crc32c.extend(0, _BUCKET)
         self._crc_if_dead: int = self._crc
         """The hash if no key exists at the hashed revision. Updated only until one is found."""
@@ -85,16 +86,16 @@ class _Sums:
     def add_from(self, txn: ReadTxn, position: bytes) -> bytes | None:
         """Adds the events of one step. Returns where the next step starts, or None at the end."""
         end, compact_end = pack_revision(self._revision, LAST_SUB), pack_revision(max(self._compact, 0), LAST_SUB)
-        events_left, bytes_left = EVENTS_PER_STEP, BYTES_PER_STEP
+        self._events_left, bytes_left = EVENTS_PER_STEP, BYTES_PER_STEP
         cursor = txn.cursor(self._state.tables.events)
         if not cursor.set_range(position):
             return None
         for revision, event in cursor.iternext():
             if revision > end:
                 break
-            if events_left <= 0 or bytes_left <= 0:
+            if self._events_left <= 0 or bytes_left <= 0:
                 return revision
-            events_left -= 1
+            self._events_left -= 1
             bytes_left -= event_bytes(event)
             if revision > compact_end:
                 self._add_readable(txn, revision, event)
@@ -127,6 +128,7 @@ class _Sums:
     def _is_newest(self, txn: ReadTxn, key: bytes, revision: bytes, bound: int) -> bool:
         """Whether `revision` is the newest revision of `key` up to the main revision `bound`."""
         tables = self._state.tables
+        self._events_left -= key_work(key) - 1
         record = get_record(txn, tables, key)
         if record is None:
             return False

@@ -13,7 +13,7 @@ from raftkv.state.mvcc.range_cache import Run
 from raftkv.state.mvcc.records import HEADER_BYTES, event_at, newer_than, older_kv
 from raftkv.state.mvcc.scan import BYTES_PER_STEP, KEYS_PER_STEP
 from raftkv.state.mvcc.state import StoreState
-from raftkv.state.mvcc.userkeys import walk
+from raftkv.state.mvcc.userkeys import key_work, walk
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.schema import CURRENT_HEADER, REVISION_BYTES
 
@@ -101,14 +101,14 @@ class RangePages:
         for key, record in walk(txn, tables, start, end):
             newest = max(newest, record)
             encoded_kv = self._encoded_kv(txn, key, record, newer)
-            keys_left -= 1
+            keys_left -= key_work(key)
             if encoded_kv:
                 bytes_left -= len(encoded_kv)
                 if query.keys_only and record >= newer:
                     state = parse_event(encoded_kv)
                     encoded_kv = encode_kv(key, state.create, state.mod, state.version, b"", 0)
                 encoded_kvs.append(encoded_kv)
-            if self.returned + len(encoded_kvs) == self._limit or keys_left == 0 or bytes_left <= 0:
+            if self.returned + len(encoded_kvs) == self._limit or keys_left <= 0 or bytes_left <= 0:
                 end = key + b"\x00"
                 break
         if newest < newer and not query.keys_only:

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftkv.state.mvcc.codec import DELETE_TYPE, KeyState, parse_event
-from raftkv.state.mvcc.compression import decompress_event
-from raftkv.state.mvcc.userkeys import get_record, walk
+from raftkv.state.mvcc.compression import decompress_event, event_bytes
+from raftkv.state.mvcc.userkeys import get_record, key_work, walk
 from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.handles import Cursor, ReadTxn
 from raftkv.storage.backend.schema import (
@@ -27,6 +27,8 @@ LAST_SUB: Final = (1 << 32) - 1
 HEADER_BYTES: Final = CURRENT_HEADER_BYTES
 """A record of this length is a tombstone. Longer ones are live."""
 _NO_LEASE: Final = bytes(8)
+BYTES_PER_KEY: Final = 2048
+"""Bytes of values that take no longer to read than one key takes to process."""
 
 
 def is_live(record: bytes) -> bool:
@@ -121,10 +123,23 @@ def newest_state(txn: ReadTxn, tables: Tables, key: bytes, *, with_value: bool =
 def newest_states(
     txn: ReadTxn, tables: Tables, start: bytes, end: bytes | None, *, with_value: bool = True
 ) -> Iterator[KeyState]:
-    """The newest state of each live key in [start, end), in key order. Reads lazily."""
+    """The newest state of each key in [start, end), in key order. Reads lazily. Deleted keys are included, with version
+    0, so that the caller can pause between them."""
     for key, record in walk(txn, tables, start, end):
-        if len(record) > HEADER_BYTES:
-            yield _state(txn, tables, key, record, with_value)
+        yield _state(txn, tables, key, record, with_value and len(record) > HEADER_BYTES)
+
+
+def size_work(txn: ReadTxn, tables: Tables, start: bytes, end: bytes | None, limit: int, *, with_values: bool) -> int:
+    """What the size of the keys in [start, end), and of their values, adds to the work of one unit for each. Stops
+    reading above `limit`."""
+    work = 0
+    for key, record in walk(txn, tables, start, end):
+        work += key_work(key) - 1
+        if with_values and len(record) > HEADER_BYTES:
+            work += event_bytes(stored_at(txn, tables, record[:REVISION_BYTES])) // BYTES_PER_KEY
+        if work > limit:
+            break
+    return work
 
 
 def _state(txn: ReadTxn, tables: Tables, key: bytes, record: bytes, with_value: bool) -> KeyState:

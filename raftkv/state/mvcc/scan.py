@@ -13,7 +13,6 @@ limited by keys and bytes, not by time, so that the same data always gives the s
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice
 from typing import Final, NamedTuple
 
 from raftkv.pb.responses import range_tail
@@ -24,13 +23,13 @@ from raftkv.state.mvcc.range_cache import Run
 from raftkv.state.mvcc.records import HEADER_BYTES, event_at, newer_than, older_kv, older_stored
 from raftkv.state.mvcc.sort import Backwards, Ordering, SortedRuns
 from raftkv.state.mvcc.state import StoreState
-from raftkv.state.mvcc.userkeys import walk
+from raftkv.state.mvcc.userkeys import key_work, walk
 from raftkv.steps import Steps
 from raftkv.storage.backend.handles import ReadTxn
-from raftkv.storage.backend.schema import CURRENT_HEADER, REVISION_BYTES, pack_revision
+from raftkv.storage.backend.schema import CURRENT_HEADER, KEY_CHUNK, REVISION_BYTES, pack_revision
 
 KEYS_PER_STEP: int = 2000
-"""Keys or events per step: 1 to 4 ms."""
+"""Keys or events per step: 1 to 4 ms. A long key counts as several (`key_work`)."""
 BYTES_PER_STEP: Final = 1 << 20
 """Bytes of KeyValues or events per step. The last one may exceed it."""
 CACHE_SPEEDUP: Final = 8
@@ -73,6 +72,7 @@ class RangeScan:
         "_state",
         "held_bytes",
         "is_done",
+        "last_step_work",
         "query",
         "txn",
     )
@@ -109,6 +109,8 @@ class RangeScan:
         one."""
         self._planned = 0
         """Live keys in the interval without its edges, according to the block counters."""
+        self.last_step_work = 0
+        """At least the keys that its last step read. For callers that run many short scans in one step."""
         self.is_done = False
         """The result is complete: `result` or `chunks` may be called."""
         if query.end is not None and query.end <= query.key:
@@ -169,10 +171,16 @@ class RangeScan:
                 yield joined.pop()
             yield b"".join(self._encoded_kvs)
         else:
-            count = max(min(KEYS_PER_STEP, BYTES_PER_STEP * self._order.kept // max(self.held_bytes, 1)), 1)
-            encoded_kvs = self._order.encoded_kvs()
-            while chunk := b"".join(islice(encoded_kvs, count)):
-                yield chunk
+            chunk: list[bytes] = []
+            size_bytes = 0
+            for encoded_kv in self._order.encoded_kvs():
+                chunk.append(encoded_kv)
+                size_bytes += len(encoded_kv)
+                if len(chunk) >= KEYS_PER_STEP or size_bytes >= BYTES_PER_STEP:
+                    yield b"".join(chunk)
+                    chunk, size_bytes = [], 0
+            if chunk:
+                yield b"".join(chunk)
         yield range_tail(more, self._count)
 
     def _cut(self) -> tuple[int, bool]:
@@ -206,6 +214,7 @@ class RangeScan:
                     border = query.end
                 key, end, keys_left = self._read_up_to(border, newer, keys_left, bytes_left)
                 bytes_left -= self.held_bytes - held_bytes
+            self.last_step_work = KEYS_PER_STEP - keys_left
             if key is not None:
                 return self._stop_early(key, query.fetch)
             if end is None or (query.end is not None and end >= query.end):
@@ -260,8 +269,8 @@ class RangeScan:
                 encoded_kvs.append(encoded_kv)
                 bytes_left -= len(encoded_kv)
                 is_enough = len(encoded_kvs) == stop
-            keys_left -= 1
-            if is_enough or keys_left == 0 or bytes_left <= 0:
+            keys_left -= 1 + len(key) // KEY_CHUNK  # as `key_work`
+            if is_enough or keys_left <= 0 or bytes_left <= 0:
                 last = key
                 break
         end = end if last is None else last + b"\x00"
@@ -287,7 +296,7 @@ class RangeScan:
         for key, record in walk(self.txn, self._state.tables, self._resume, query.end):
             is_older = record >= newer
             encoded_kv = self._older(key) if is_older else None
-            keys_left -= 1
+            keys_left -= key_work(key)
             if encoded_kv or not (is_older or len(record) == HEADER_BYTES):
                 seen += 1
                 if encoded_kv is None and query.wants_value:
@@ -310,19 +319,20 @@ class RangeScan:
                         order.add(0 if sort_key is None else sort_key(fields), encoded_kv)
                     found += 1
                     if found == query.fetch:
-                        self._end_step()
+                        self._end_step(keys_left)
                         return self._stop_early(key, self._count + seen)
             if keys_left <= 0 or bytes_left <= 0:
                 self._count += seen
                 self._resume = key + b"\x00"
-                self._end_step()
+                self._end_step(keys_left)
                 if order is None:
                     self._join()
                 return False
-        self._end_step()
+        self._end_step(keys_left)
         return self._reached_end(self._count + seen)
 
-    def _end_step(self) -> None:
+    def _end_step(self, keys_left: int) -> None:
+        self.last_step_work = KEYS_PER_STEP - keys_left
         if self._order is None:
             self.held_bytes += sum(map(len, self._encoded_kvs))
         else:
@@ -385,13 +395,14 @@ class RangeScan:
                     if stored is not None:
                         count += 1
                         bytes_left -= len(stored)
-                keys_left -= 1
+                keys_left -= 1 + len(key) // KEY_CHUNK  # as `key_work`
                 bytes_left -= len(record)
                 if keys_left <= 0 or bytes_left <= 0:
                     self._count += count
                     self._edges.append((key + b"\x00", end))
                     return False
             self._count += count
+        self.last_step_work += KEYS_PER_STEP - keys_left
         return True
 
     def _count_events(self) -> bool:
@@ -410,4 +421,5 @@ class RangeScan:
             if events_left <= 0 or bytes_left <= 0:
                 self._resume_event = revision + b"\x00"
                 return False
+        self.last_step_work += KEYS_PER_STEP - events_left
         return True

@@ -7,6 +7,7 @@ KeyValues are kept that can still be part of the response.
 
 from __future__ import annotations
 
+from bisect import insort_left, insort_right
 from collections import deque
 from collections.abc import Iterator
 from heapq import merge
@@ -17,8 +18,7 @@ from typing import Final
 KV_OVERHEAD_BYTES: Final = 150
 """Memory overhead of a separate KeyValue: the object, its place in a list, and its sort value."""
 MAX_BEST: Final = 10_000
-"""Up to this limit, only the best KeyValues are kept. Sorting them again after every step takes a millisecond or
-two."""
+"""Up to this limit, only the best KeyValues are kept."""
 
 _value = itemgetter(0)
 _encoded_kv = itemgetter(1)
@@ -27,13 +27,15 @@ _encoded_kv = itemgetter(1)
 class SortedRuns:
     """Sorts by a value of each KeyValue. KeyValues of equal value stay in key order."""
 
-    __slots__ = ("_descend", "_limit", "_run", "_runs", "found", "held_bytes", "kept", "max_kept")
+    __slots__ = ("_best", "_descend", "_limit", "_run", "_runs", "found", "held_bytes", "kept", "max_kept")
 
     def __init__(self, descend: bool, limit: int) -> None:
         self._descend = descend
         self._limit = limit
         self._run: list[tuple[bytes | int, bytes]] = []
         self._runs: list[list[tuple[bytes | int, bytes]]] = []
+        self._best: list[tuple[bytes | int, bytes]] = []
+        """Replaces `_runs` if `max_kept` is set. Always ascending, so a descending result is its reverse."""
         self.found = 0
         """Number of KeyValues added."""
         self.kept = 0
@@ -52,20 +54,32 @@ class SortedRuns:
     def end_run(self) -> None:
         """Call it after each step. The keys of the next step are greater."""
         run, self._run = self._run, []
-        if self.max_kept and self._runs:
-            run[:0] = self._runs.pop()
-        run.sort(key=_value, reverse=self._descend)
-        if 0 < self.max_kept < len(run):
-            del run[self.max_kept :]
-            self.kept = len(run)
-            self.held_bytes = sum(_cost(value, encoded_kv) for value, encoded_kv in run)
-        if run:
+        if self.max_kept:
+            self._keep_best(run)
+        elif run:
+            run.sort(key=_value, reverse=self._descend)
             self._runs.append(run)
+
+    def _keep_best(self, run: list[tuple[bytes | int, bytes]]) -> None:
+        """Inserts one by one: sorting again would compare all kept values in every step, and they may be megabytes."""
+        best, insort = self._best, insort_left if self._descend else insort_right
+        for entry in run:
+            insort(best, entry, key=_value)
+        excess = len(best) - self.max_kept
+        if excess > 0:
+            begin = 0 if self._descend else self.max_kept
+            self.held_bytes -= sum([_cost(value, encoded_kv) for value, encoded_kv in best[begin : begin + excess]])
+            self.kept -= excess
+            del best[begin : begin + excess]
 
     def encoded_kvs(self) -> Iterator[bytes]:
         """The KeyValues in order, up to the limit. Can be called once, because each KeyValue is freed when it is
         yielded."""
         self.end_run()
+        if self.max_kept:
+            if self._descend:
+                self._best.reverse()
+            return map(_encoded_kv, _drain(self._best))
         merged = merge(*map(_drain, self._runs), key=_value, reverse=self._descend)
         return map(_encoded_kv, islice(merged, self._limit or None))
 

@@ -148,7 +148,7 @@ class Store(StoreState):
         return newest_state(txn, self.tables, key, with_value=with_value)
 
     def states(self, txn: ReadTxn, key: bytes, range_end: bytes, *, with_value: bool = True) -> Iterator[KeyState]:
-        """The newest state of each live key in an interval, in key order."""
+        """The newest state of each key in an interval, in key order. Deleted keys have version 0."""
         return newest_states(txn, self.tables, *interval(key, range_end), with_value=with_value)
 
     def encoded_kv(self, txn: ReadTxn, revision: bytes) -> bytes:

@@ -9,13 +9,12 @@ from typing import Final
 
 from raftkv.state.mvcc.codec import locate_key
 from raftkv.state.mvcc.compression import event_bytes, head
-from raftkv.state.mvcc.errors import MvccError
 from raftkv.state.mvcc.records import is_live
-from raftkv.state.mvcc.userkeys import walk
+from raftkv.state.mvcc.userkeys import key_work, walk
 from raftkv.state.mvcc.watch.range_index import prefix_end
 from raftkv.steps import Steps
 from raftkv.storage.backend.handles import ReadTxn
-from raftkv.storage.backend.schema import Tables
+from raftkv.storage.backend.schema import KEY_CHUNK, Tables
 
 KEYS_PER_STEP: Final = 1000
 """Keys or events per step: a few milliseconds."""
@@ -23,9 +22,11 @@ BYTES_PER_STEP: Final = 1 << 20
 """Bytes of stored events per step. The last one may exceed it."""
 MAX_PREFIXES: Final = 100_000
 MAX_PARENTS: Final = 100_000
+MAX_DEPTH: Final = 100
+"""A greater depth counts as this one: a key may have a million parts."""
 
 
-class TooManyPrefixesError(MvccError):
+class TooManyPrefixesError(Exception):
     """The result would be too long to be useful."""
 
 
@@ -57,11 +58,13 @@ def prefix_of(key: bytes, begin: int, depth: int) -> bytes:
 
 def count_usage(txn: ReadTxn, tables: Tables, prefix: bytes, depth: int) -> Steps[dict[bytes, Usage]]:
     """Counts the usage below each prefix. `txn`: a pinned snapshot. Raises TooManyPrefixesError."""
-    prefixes = _Prefixes(len(prefix), depth)
-    for number, (key, record) in enumerate(walk(txn, tables, prefix, prefix_end(prefix)), 1):
+    prefixes, keys_left = _Prefixes(len(prefix), min(depth, MAX_DEPTH)), KEYS_PER_STEP
+    for key, record in walk(txn, tables, prefix, prefix_end(prefix)):
         if is_live(record):
             prefixes.usage_of(key).keys += 1
-        if number % KEYS_PER_STEP == 0:
+        keys_left -= key_work(key)
+        if keys_left <= 0:
+            keys_left = KEYS_PER_STEP
             yield
     events_left = bytes_left = 0
     for _, stored in txn.cursor(tables.events):
@@ -69,8 +72,8 @@ def count_usage(txn: ReadTxn, tables: Tables, prefix: bytes, depth: int) -> Step
             yield
             events_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP
         events_left -= 1
-        bytes_left -= len(stored)
         event = head(stored)
+        bytes_left -= len(stored)
         begin, end = locate_key(event)
         key = event[begin:end]
         if key.startswith(prefix):
@@ -105,5 +108,6 @@ class _Prefixes:
             found = self.found[name] = Usage()
         if len(self._by_parent) >= MAX_PARENTS:
             self._by_parent.clear()
-        self._by_parent[parent] = found
+        if len(parent) <= KEY_CHUNK:
+            self._by_parent[parent] = found
         return found

@@ -27,6 +27,11 @@ FIRST_KEY = b"\x00"
 """The smallest possible user key; empty keys do not exist."""
 
 
+def key_work(key: bytes) -> int:
+    """What reading or writing `key` costs, in short keys: each chunk is an entry of its own."""
+    return 1 + len(key) // KEY_CHUNK
+
+
 def get_record(txn: ReadTxn, tables: Tables, key: bytes) -> bytes | None:
     """The record of `key` in `current`, live or tombstone."""
     if len(key) <= KEY_CHUNK:

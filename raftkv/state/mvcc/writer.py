@@ -15,7 +15,7 @@ existence of leases are checked by `apply`, not here.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from itertools import count, islice, repeat
+from itertools import count, repeat
 from typing import Final, TypeAlias
 
 from raftkv.state.mvcc.codec import (
@@ -33,7 +33,7 @@ from raftkv.state.mvcc.query import RangeQuery, interval
 from raftkv.state.mvcc.records import HEADER_BYTES, event_at, has_lease, newest_state, newest_states
 from raftkv.state.mvcc.scan import RangeResult, RangeScan
 from raftkv.state.mvcc.state import StoreState
-from raftkv.state.mvcc.userkeys import get_record, put_record, walk
+from raftkv.state.mvcc.userkeys import get_record, key_work, put_record, walk
 from raftkv.storage.backend.handles import WriteTxn
 from raftkv.storage.backend.schema import CURRENT_HEADER, KEY_CHUNK, LIVE, REVISION_BYTES, pack_u64, short_key
 
@@ -235,12 +235,18 @@ class Writer:
     def _delete_step(self, key: bytes, range_end: bytes) -> tuple[list[bytes], bytes | None]:
         """(revisions of the deleted keys, start of the next step or None)."""
         start, end = interval(key, range_end)
-        entries = list(islice(walk(self._txn, self._tables, start, end), KEYS_PER_STEP))
-        found = [entry for entry in entries if len(entry[1]) > HEADER_BYTES]
+        found: list[tuple[bytes, bytes]] = []
+        resume: bytes | None = None
+        keys_left = KEYS_PER_STEP
+        for entry in walk(self._txn, self._tables, start, end):
+            if len(entry[1]) > HEADER_BYTES:
+                found.append(entry)
+            keys_left -= key_work(entry[0])
+            if keys_left <= 0:
+                resume = entry[0] + b"\x00"
+                break
         self._delete_all(found)
-        return [record[:REVISION_BYTES] for _, record in found], (
-            entries[-1][0] + b"\x00" if len(entries) == KEYS_PER_STEP else None
-        )
+        return [record[:REVISION_BYTES] for _, record in found], resume
 
     def _delete_all(self, found: Sequence[tuple[bytes, bytes]]) -> None:
         """Deletes these live keys. Faster than `_delete` for each: one table after the other, with many entries in one
@@ -324,7 +330,7 @@ class Writer:
         return newest_state(self._txn, self._tables, key, with_value=with_value)
 
     def states(self, key: bytes, range_end: bytes, *, with_value: bool = True) -> Iterator[KeyState]:
-        """The newest state of each live key in an interval. For a compare with range_end."""
+        """As `Store.states`. For a compare with range_end."""
         return newest_states(self._txn, self._tables, *interval(key, range_end), with_value=with_value)
 
     def range(self, query: RangeQuery) -> RangeResult:

@@ -187,6 +187,7 @@ class Services:
     def queue(self, prefix: bytes = b"n/") -> list[tuple[int, bytes]]:
         """(create revision, key) of all claims, the oldest first."""
         states = self.node.store.states(self.node.backend.read(), prefix, prefix[:-1] + b"0")
+        states = (state for state in states if state.version)
         return sorted((state.create, state.key) for state in states)
 
     def owner_at(self, revision: int) -> bytes | None:

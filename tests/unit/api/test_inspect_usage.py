@@ -20,7 +20,7 @@ LONG = b"long" * 1000
 
 def query(node: FakeNode, prefix: bytes = b"", depth: int = 1) -> Any:
     call: Any = FakeCall()
-    Usage(node.context(), node.backend, node.scheduler).usage(
+    Usage(node.context(), node.store, node.backend, node.scheduler).usage(
         call, inspect_pb2.UsageRequest(prefix=prefix, depth=depth), b""
     )
     node.run_steps()
@@ -56,7 +56,7 @@ def test_few_large_values_are_read_in_a_step(fake_node: FakeNode) -> None:
     for _ in range(4):
         fake_node.put(b"k", value=bytes(600_000))  # too large to be compressed
     call: Any = FakeCall()
-    Usage(fake_node.context(), fake_node.backend, fake_node.scheduler).usage(
+    Usage(fake_node.context(), fake_node.store, fake_node.backend, fake_node.scheduler).usage(
         call, inspect_pb2.UsageRequest(depth=1), b""
     )
     [task] = fake_node.tasks

@@ -28,6 +28,8 @@ BYTES_PER_STEP: Final = 1 << 20
 memory."""
 EVENT_BYTES: Final = 2048
 """This many bytes count as one event in the budget."""
+MATCHES_PER_EVENT: Final = 16
+"""An event counts once more for this many ranges that contain it, because it is encoded for each of them."""
 LONG_REVISION: Final = 500
 """Up to this many small events of one revision are read in one step, whatever the budget."""
 MAX_SCANS: Final = 16
@@ -195,6 +197,7 @@ class Catchup:
                 key = event[begin:end]
                 groups = match(key)
                 if groups:
+                    scanned += len(groups) // MATCHES_PER_EVENT
                     shared = SharedEvent(revision, decompress_event(stored), None)
                     size_bytes += len(shared.event) - len(stored)
                     if any(group.wants_prev for group in groups):

@@ -14,11 +14,13 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
+from itertools import islice
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from raftkv.state.mvcc.errors import MvccError
 from raftkv.state.mvcc.long_writer import Span
-from raftkv.state.mvcc.watch.catchup import Catchup, CatchupScan, History
+from raftkv.state.mvcc.watch.catchup import MATCHES_PER_EVENT, Catchup, CatchupScan, History
 from raftkv.state.mvcc.watch.events import NODELETE, NOPUT, WITH_PREV, RevisionEvents, SharedEvent
 from raftkv.state.mvcc.watch.range_index import watch_interval
 from raftkv.state.mvcc.watch.watchers import Fanout, Group, Sink, Stream, Watcher, WatcherSet, fan_out, merged
@@ -32,6 +34,11 @@ _FILTER_BITS: Final = {0: NOPUT, 1: NODELETE}
 LIVE_PREV_BYTES: Final = 8 << 20
 """Maximum bytes of previous values that one `publish` reads: about 30 ms. A short request may delete gigabytes. Its
 watchers read them in steps, by `catch_up`."""
+LIVE_DELIVERIES: Final = 20_000
+"""After this many events for watchers, one `publish` leaves its later revisions to `catch_up`. That sends one response
+to each watcher for all of them."""
+RESUMED_PER_STEP: Final = 1000
+"""Parked watchers of one stream that resume at a time."""
 
 
 class WatchStartError(MvccError):
@@ -57,6 +64,8 @@ class WatchHub:
         self._catchup = Catchup(history, tables.events)
         self._live = WatcherSet()
         self._streams: dict[Sink, Stream] = {}
+        self._resuming: dict[Stream, None] = {}
+        """Streams that are ready, and still have parked watchers."""
         self._watchers = 0
         self._events_sent = 0
         self._revision = history.current_revision
@@ -148,11 +157,19 @@ class WatchHub:
         if stream is None or not stream.blocked:
             return
         stream.blocked = False
-        parked, stream.parked = stream.parked, {}
-        for watcher in parked:
-            self._catchup.admit(watcher)
+        self._resume(stream)
         if not stream.watchers:
             del self._streams[sink]
+
+    def _resume(self, stream: Stream) -> None:
+        self._resuming.pop(stream, None)
+        if stream.blocked:
+            return
+        for watcher in list(islice(stream.parked, RESUMED_PER_STEP)):
+            del stream.parked[watcher]
+            self._catchup.admit(watcher)
+        if stream.parked:
+            self._resuming[stream] = None
 
     # --- events ---------------------------------------------------------------------------------------------
 
@@ -167,8 +184,12 @@ class WatchHub:
             assert batch[0][0] > self._revision, "a revision is published once"
             self._revision = batch[-1][0]
             self._prev_bytes_left = LIVE_PREV_BYTES
+            max_sent = self._events_sent + LIVE_DELIVERIES
             for revision, events in batch if self._live else ():
-                self._publish_revision(revision, events, txn)
+                if self._events_sent < max_sent:
+                    self._publish_revision(revision, events, txn)
+                else:
+                    self._postpone(revision, events)
         return bool(self._catchup)
 
     def publish_spans(self, revision: int, spans: Sequence[Span]) -> None:
@@ -187,9 +208,14 @@ class WatchHub:
     def _publish_revision(self, revision: int, events: Sequence[Change], txn: ReadTxn) -> None:
         match = self._live.match
         hits: dict[Group, list[SharedEvent]] = {}
+        matches = 0
         for key, event, prev in events:
             groups = match(key)
             if groups:
+                if matches > LIVE_DELIVERIES:
+                    self._postpone(revision, events)
+                    return
+                matches += len(groups)
                 shared = SharedEvent(revision, event, None)
                 if prev is not None and any(group.wants_prev for group in groups):
                     shared.prev_kv = self._history.encoded_kv(txn, prev)
@@ -207,9 +233,10 @@ class WatchHub:
 
     def _postpone(self, revision: int, events: Sequence[Change]) -> None:
         """Delivers nothing of this revision: the watchers of these events catch up."""
-        for group in dict.fromkeys(group for key, _, _ in events for group in self._live.match(key)):
-            for watcher in [watcher for bucket in group.buckets.values() for watcher in bucket]:
-                self._fall_behind(watcher, revision)
+        for key, _, _ in events:
+            for group in self._live.match(key):  # those of earlier keys have left the set
+                for watcher in [watcher for bucket in group.buckets.values() for watcher in bucket]:
+                    self._fall_behind(watcher, revision)
 
     def catch_up(self, txn: ReadTxn, budget: int) -> bool:
         """Serves watchers that catch up. Reads about `budget` events, or fewer large ones, and more only to finish a
@@ -219,19 +246,21 @@ class WatchHub:
         until a watcher is added or falls behind, or a sink becomes ready.
         """
         catchup = self._catchup
+        if self._resuming:
+            self._resume(next(iter(self._resuming)))
         while budget > 0:
             scan = catchup.next_scan()
             if scan is None:
-                return False
+                break
             for watcher in catchup.remove_compacted(scan):
                 self._cancel_compacted(watcher)
             if scan.watcher_set:
                 budget -= self._step(txn, scan, budget)
-        return bool(catchup)
+        return bool(catchup or self._resuming)
 
     def _step(self, txn: ReadTxn, scan: CatchupScan, budget: int) -> int:
         """Does one step of a scan. Returns the budget that it used."""
-        part = self._catchup.read_step(txn, scan, self._revision, budget)
+        part, events_sent = self._catchup.read_step(txn, scan, self._revision, budget), self._events_sent
         self._park_rejected(
             fan_out(self._revision, part.hits) if part.long is None else part.long.fan_out(self._revision)
         )
@@ -243,7 +272,7 @@ class WatchHub:
             self._catchup.retire()
         else:
             self._catchup.requeue()
-        return part.cost
+        return part.cost + min(self._events_sent - events_sent, len(scan.watcher_set)) // MATCHES_PER_EVENT
 
     def _park_rejected(self, outcome: Fanout) -> None:
         """Parks the watchers whose sinks are full. They resume from that revision after `sink_ready`."""
@@ -263,8 +292,10 @@ class WatchHub:
         stream = self._streams.get(sink)
         if stream is None or not stream.watchers:
             return None
-        is_behind = any(self.watcher_synced(watcher) is None for watcher in stream.watchers)
-        return None if is_behind else self._revision
+        # As `watcher_synced`, without a call for each of perhaps 100,000 watchers.
+        if not all(map(attrgetter("synced"), stream.watchers)):
+            return None
+        return self._revision if max(map(attrgetter("start_revision"), stream.watchers)) <= self._revision else None
 
     def watcher_synced(self, watcher: Watcher) -> int | None:
         """The revision up to which one watcher has received its events; None if it is unsynced."""

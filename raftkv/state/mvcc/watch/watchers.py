@@ -41,7 +41,7 @@ class Stream:
         self.blocked = False
         """The sink rejected a delivery, and `sink_ready` was not called since."""
         self.parked: dict[Watcher, None] = {}
-        """Watchers that wait until the sink is ready. Empty unless blocked."""
+        """Watchers that wait until the sink is ready. After that, until it is their turn to resume."""
 
 
 class Watcher:

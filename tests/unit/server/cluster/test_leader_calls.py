@@ -82,7 +82,7 @@ class FakeLessor:
     def ttl_s(self, _lease_id: int) -> int:
         return 60
 
-    def count_keys(self, _txn: object, _lease_id: int, most: int) -> int:
+    def keys_work(self, _txn: object, _lease_id: int, most: int) -> int:
         return min(len(self.attached), most)
 
     def keys(self, _txn: object, _lease_id: int) -> list[bytes]:
@@ -90,7 +90,7 @@ class FakeLessor:
 
     def keys_in_steps(self, txn: object, _lease_id: int) -> Iterator[list[bytes]]:
         assert txn == "pinned"
-        for key in self.attached:
+        for key in sorted(self.attached):
             yield [key]
 
 

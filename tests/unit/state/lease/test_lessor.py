@@ -24,6 +24,7 @@ from raftkv.state.lease import (
     min_ttl_s,
 )
 from raftkv.state.lease import lessor as module
+from raftkv.steps import run_to_end
 from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.schema import Tables
 from tests.support.store_writes import revoke_lease
@@ -87,7 +88,7 @@ def test_rejected_grant_changes_nothing(disk: Disk, lessor: Lessor) -> None:
         lessor.grant(disk.txn, 8, MAX_TTL_S + 1)
     with pytest.raises(LeaseNotFound):
         lessor.grant(disk.txn, 0, 10)
-    assert (lessor.ids(0.0), lessor.ttl_s(7), lessor.granted) == ([7], MAX_TTL_S, 1)
+    assert (list(run_to_end(lessor.ids(0.0))), lessor.ttl_s(7), lessor.granted) == ([7], MAX_TTL_S, 1)
 
 
 # --- keys ---------------------------------------------------------------------------------------------------
@@ -204,18 +205,18 @@ def test_leases_are_listed_by_remaining_time_on_the_leader(disk: Disk, lessor: L
     """L-34."""
     for lease_id, ttl_s in ((1, 30), (2, 10), (3, 20)):
         lessor.grant(disk.txn, lease_id, ttl_s)
-    assert lessor.ids(0.0) == [1, 2, 3]
+    assert list(run_to_end(lessor.ids(0.0))) == [1, 2, 3]
     lessor.promote(0.0, 1.0)
-    assert lessor.ids(0.0) == [2, 3, 1]
+    assert list(run_to_end(lessor.ids(0.0))) == [2, 3, 1]
     lessor.renew(2, 10.5)
-    assert lessor.ids(10.5) == [2, 3, 1]
+    assert list(run_to_end(lessor.ids(10.5))) == [2, 3, 1]
     lessor.renew(2, 10.9)
     lessor.renew(3, 0.95)
-    assert lessor.ids(10.9) == [2, 3, 1]
+    assert list(run_to_end(lessor.ids(10.9))) == [2, 3, 1]
     lessor.grant(disk.txn, 4, 5)
-    assert lessor.ids(11.0) == [4, 2, 3, 1], "a lease counts from the first call that passes the time"
+    assert list(run_to_end(lessor.ids(11.0))) == [4, 2, 3, 1], "a lease counts from the first call that passes the time"
     lessor.demote()
-    assert lessor.ids(12.0) == [1, 2, 3, 4]
+    assert list(run_to_end(lessor.ids(12.0))) == [1, 2, 3, 4]
 
 
 def test_renewal_does_not_change_the_heap(disk: Disk, lessor: Lessor, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -255,7 +256,7 @@ def test_new_leader_starts_many_lease_timers_in_steps(
     lessor.promote(0.0, 1.0)
     assert lessor._clock is not None
     assert len(lessor._clock._deadlines._heap) == 1
-    assert lessor.ids(0.0) == [5, 2, 3, 4, 1]
+    assert list(run_to_end(lessor.ids(0.0))) == [5, 2, 3, 4, 1]
     assert [lessor.remaining_s(lease_id, 0.0) for lease_id in (5, 2, 1)] == [10, 20, 400]
     revoke_lease(lessor, disk.txn, 3)
     assert lessor.renew(1, 5.0) == 400
@@ -320,5 +321,5 @@ def test_keys_are_counted_up_to_a_limit(disk: Disk, lessor: Lessor) -> None:
         lessor.grant(txn, lease_id, 10)
     for lease_id, key in ((1, b"b"), (1, b"c"), (1, b"a"), (2, b"d")):
         lessor.attach(txn, key, lease_id)
-    assert [lessor.count_keys(txn, lease_id) for lease_id in (1, 2, 3, 99)] == [3, 1, 0, 0]
-    assert lessor.count_keys(txn, 1, 2) == 2
+    assert [lessor.keys_work(txn, lease_id, 100) for lease_id in (1, 2, 3, 99)] == [3, 1, 0, 0]
+    assert lessor.keys_work(txn, 1, 2) == 2

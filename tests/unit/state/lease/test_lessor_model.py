@@ -16,6 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from raftkv.state.lease import LeaseExists, LeaseExpired, LeaseNotFound, Lessor
 from raftkv.state.lease.expiry import REVOKE_RETRY_S
+from raftkv.steps import run_to_end
 from raftkv.storage.backend.schema import Tables
 from tests.support.store_writes import revoke_lease
 
@@ -230,7 +231,7 @@ class LessorModel(RuleBasedStateMachine):
         assert len(self.lessor) == len(self.ttls)
         if self.primary:
             self.start_fresh()  # listing the leases does the same
-        assert sorted(self.lessor.ids(self.now)) == sorted(self.ttls)
+        assert sorted(run_to_end(self.lessor.ids(self.now))) == sorted(self.ttls)
         with self.env.begin() as txn:
             for lease_id, ttl_s in self.ttls.items():
                 assert lease_id in self.lessor

@@ -20,7 +20,7 @@ SCRIPTS = st.lists(
 
 
 def one_by_one(batch: Writer, start: bytes, end: bytes) -> list[bytes]:
-    keys = [state.key for state in batch.states(start, end, with_value=False)]
+    keys = [state.key for state in batch.states(start, end, with_value=False) if state.version]
     return [revision for key in keys for revision in delete_range(batch, key)]
 
 
