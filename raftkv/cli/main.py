@@ -10,6 +10,7 @@ from contextlib import suppress
 from raftkv.cli.commands.tables import RAFTKV
 from raftkv.cli.framework.program import EXIT_INTERRUPTED, EXIT_OK, error_text, program_name
 from raftkv.cli.framework.runner import dispatch
+from raftkv.cli.output.stdio import write_stderr
 from raftkv.errors import StartError, UsageError
 
 
@@ -25,7 +26,7 @@ def run(argv: Sequence[str]) -> int:
         return error.exit_code
     except KeyboardInterrupt:
         with suppress(BrokenPipeError):  # Ctrl-C has also stopped the reader
-            sys.stderr.write("raftkv: interrupted\n")
+            write_stderr("raftkv: interrupted\n")
         return EXIT_INTERRUPTED
     except BrokenPipeError:  # for example `raftkv serve --help | head`
         return code
@@ -35,7 +36,7 @@ def run(argv: Sequence[str]) -> int:
         remedy = remedy_for(failure)
         if not remedy:
             raise
-        sys.stderr.write(error_text(f"operating system error: {failure}", remedy))
+        write_stderr(error_text(f"operating system error: {failure}", remedy))
         return StartError.exit_code
     finally:
         _drop_unwritable_output()
@@ -51,11 +52,11 @@ def _dispatch(argv: Sequence[str]) -> int:
 
 
 def _report(error: StartError, argv: Sequence[str]) -> None:
-    sys.stderr.write(error_text(error.text, error.hint))
+    write_stderr(error_text(error.text, error.hint))
     if isinstance(error, UsageError) and "--help" not in error.hint:
         names = [command.name for command in RAFTKV.listed] if program_name() == "raftkv" else []
         topic = f" {argv[0]}" if argv and argv[0] in names else ""
-        sys.stderr.write(f"See `{program_name()}{topic} --help`.\n")
+        write_stderr(f"See `{program_name()}{topic} --help`.\n")
 
 
 def _drop_unwritable_output() -> None:

@@ -3,6 +3,6 @@
 text      any value as readable lines
 yamltext  a dictionary as YAML
 units     sizes and counts
-escape    makes untrusted text safe for a terminal
+escape    makes untrusted text safe for a terminal or a log
 kube      decodes Kubernetes objects, and hides the values of Secrets
 """

@@ -1,12 +1,13 @@
-"""Makes text from clients safe to print on a terminal."""
+"""Makes text from clients inert: on a terminal, in logs and in metric labels. The console has a copy in text.js."""
 
 from __future__ import annotations
 
 import re
 from typing import Any, Final
 
-_CONTROLS: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\udc80-\udcff]")
-"""Characters that could move the cursor, change colours or reorder text. Line feeds and tabs are allowed."""
+_CONTROLS: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u206f\ud800-\udfff]")
+"""The one definition of unsafe: characters that could move the cursor, change colours or reorder text, and surrogates,
+which cannot be encoded. Line feeds and tabs are allowed."""
 _SURROGATES: Final = re.compile(rb"\\u[dD][89a-fA-F]|\xed[\xa0-\xbf]")
 """Surrogates in JSON, escaped or raw. This also matches valid surrogate pairs."""
 _MAX_SPACES: Final = 16 << 20
@@ -17,6 +18,23 @@ def visible(data: bytes | str) -> str:
     """Escapes control characters and invalid UTF-8, as in \\x1b, so that the text cannot control a terminal."""
     text = data if isinstance(data, str) else data.decode(errors="surrogateescape")
     return _CONTROLS.sub(_escape, text)
+
+
+def visible_line(data: bytes | str) -> str:
+    """Also escapes line feeds and tabs, so that a name cannot forge a line or a column."""
+    return visible(data).replace("\n", r"\x0a").replace("\t", r"\x09")
+
+
+def visible_json(text: str) -> str:
+    """Escapes the same characters in serialised JSON, without changing its value."""
+    if text.isascii() and "\x7f" not in text:  # the encoder has escaped the other ASCII controls
+        return text
+    return _CONTROLS.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
+
+
+def is_inert(text: str) -> bool:
+    """Whether the text can be printed on one line as it is."""
+    return visible_line(text) == text
 
 
 def _escape(match: re.Match[str]) -> str:

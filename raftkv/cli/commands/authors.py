@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.audit.search import Author, Search
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError
 from raftkv.cli.framework.session import call
+from raftkv.cli.output.stdio import write_stderr
 from raftkv.client import EtcdError
 from raftkv.client._methods import AUTHORS
 from raftkv.pb import inspect_pb2
@@ -39,7 +39,7 @@ def in_files(files: Iterable[str], key: bytes, deleted: Mapping[int, bool]) -> d
             hint = "Specify a file that a member writes with --audit-log=FILE"
             raise CommandError(f"--audit-log: cannot read {name}: {why}", hint, EXIT_BAD_ARGUMENTS) from None
         if search.bad_lines:
-            sys.stderr.write(f"raftkv: {name} has {search.bad_lines} lines that are not audit records\n")
+            write_stderr(f"raftkv: {name} has {search.bad_lines} lines that are not audit records\n")
     return search.found
 
 
@@ -56,7 +56,7 @@ def _of_members(session: Session, key: bytes, deleted: Mapping[int, bool]) -> di
     except EtcdError:
         return {}
     for error in found.errors:
-        sys.stderr.write(f"raftkv: a member's audit log is unavailable. {error}\n")
+        write_stderr(f"raftkv: a member's audit log is unavailable. {error}\n")
     return {
         each.revision: Author(each.time, each.method, each.user, each.certificate, each.address)
         for each in found.authors

@@ -19,6 +19,7 @@ from raftkv.cli.commands.tables.backups import RESTORE_FLAGS
 from raftkv.cli.framework.connection import Login, client_arguments, endpoints_of, read_password_file, with_environment
 from raftkv.cli.framework.failures import translating_storage_errors
 from raftkv.cli.output.progress import progress_bar
+from raftkv.cli.output.stdio import write_stderr, write_stdout
 from raftkv.cli.output.timestamps import format_time, parse_time
 from raftkv.errors import StartError, UsageError
 from raftkv.storage.encryption import Recipients
@@ -36,7 +37,7 @@ _PASSWORD_HINT: Final = "Put it in ETCDCTL_PASSWORD or --password-file"
 
 
 def _say(text: str) -> None:
-    sys.stdout.write(f"{text}\n")
+    write_stdout(f"{text}\n")
 
 
 # --- run --------------------------------------------------------------------------------------------------------------
@@ -128,7 +129,7 @@ def _login(args: ParsedArgs) -> Login:
     if args.has("password-file"):
         password = read_password_file(args["password-file"])
         if not name:
-            sys.stderr.write("raftkv: --password-file has no effect without --user\n")
+            write_stderr("raftkv: --password-file has no effect without --user\n")
     if name and not password:
         raise UsageError("--user: the password is missing", _PASSWORD_HINT)
     return Login(name, password) if name else Login(None, None)
@@ -155,13 +156,11 @@ def list_ranges(session: Session) -> None:
     for generation in generations:
         for error in (*(each.error for each in generation.corrupt), generation.lost_later):
             if error is not None:
-                sys.stderr.write(f"raftkv: {error.text}\n")
+                write_stderr(f"raftkv: {error.text}\n")
         if generation.has_gap:
-            sys.stderr.write(
-                f"raftkv: {generation.name} has a gap in its log, so some points in time cannot be restored\n"
-            )
+            write_stderr(f"raftkv: {generation.name} has a gap in its log, so some points in time cannot be restored\n")
         if generation.is_format_1:
-            sys.stderr.write(
+            write_stderr(
                 f"raftkv: an older release wrote {generation.name}: check that it restores with `backup verify`\n"
             )
     spans = [(each, span) for each in generations for span in each.spans()]
@@ -276,8 +275,8 @@ def restore(session: Session) -> None:
             _copy_snapshot(path, file or sys.stdout.fileno(), recipients)
         history = made.history if len(generations) > 1 else ""
         details = (f", written {_time(made.time_s)}" if made.time_s else "") + (history and f", of history {history}")
-        report = sys.stderr if is_piped else sys.stdout
-        report.write(f"Revision {made.revision}{details}. {made.entries:,} log entries were applied.\n")
+        write = write_stderr if is_piped else write_stdout
+        write(f"Revision {made.revision}{details}. {made.entries:,} log entries were applied.\n")
         if member is not None:
             restore_from(args, path, f"with --to={_absolute(wanted)}{history and f' --history={history}'}")
 
@@ -308,7 +307,7 @@ def _warn_of_member_flags(args: ParsedArgs) -> None:
     """--snapshot does not create a member."""
     unused = [f"--{flag.name}" for flag in RESTORE_FLAGS if args[flag.name]]
     if unused:
-        sys.stderr.write(
+        write_stderr(
             f"raftkv: --snapshot only writes the file. When you restore members from it, give {' and '.join(unused)} "
             "to `raftkv snapshot restore`\n"
         )

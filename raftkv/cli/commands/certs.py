@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 import shlex
-import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from raftkv.cli.output.stdio import write_stdout
 from raftkv.errors import StartError, UsageError
 from raftkv.system.remedies import remedy_for
 from raftkv.tools.certs import CA_DIRECTORY, CERT, KEY, TRUSTED, Request, parse_requests, provision
@@ -39,7 +39,7 @@ def run(session: Session) -> None:
     else:
         lines += _next_steps(directory, requests)
     finally:
-        sys.stdout.writelines(f"{line}\n" for line in lines)
+        write_stdout("".join(f"{line}\n" for line in lines))
 
 
 def _next_steps(directory: Path, requests: Sequence[Request]) -> Iterator[str]:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.devcluster import table
 from raftkv.cli.devcluster.changes import ChangeLog
+from raftkv.cli.output.stdio import write_stdout
 from raftkv.errors import StartError, UsageError
 from raftkv.system.launcher.process import tail
 from raftkv.system.remedies import remedy_for
@@ -59,7 +60,7 @@ def _subcommand(function: Callable[[ParsedArgs], None]) -> Callable[[Session], N
 
 
 def _say(line: str) -> None:
-    sys.stdout.write(f"{line}\n")
+    write_stdout(f"{line}\n")
     sys.stdout.flush()
 
 
@@ -155,14 +156,14 @@ def status(args: ParsedArgs) -> None:
         return
     view = view_of(cluster)
     if as_json:
-        sys.stdout.write(table.as_json(view, cluster))
+        write_stdout(table.as_json(view, cluster))
     elif sys.stdout.isatty():
         from rich.console import Console
 
         console = Console()
         console.print(table.as_rich(view, console.width))
     else:
-        sys.stdout.write(table.as_text(view))
+        write_stdout(table.as_text(view))
 
 
 def _watch_on_terminal(cluster: LocalCluster) -> None:
@@ -186,7 +187,7 @@ def _watch_plain(cluster: LocalCluster, as_json: bool) -> None:
             view = view_of(cluster)
             clock = time.strftime("%H:%M:%S")
             events = "".join(f"{line}\n" for line in changes.record(view, clock, time.monotonic()))
-            sys.stdout.write(table.as_json(view, cluster) if as_json else f"{table.as_text(view)}{events}\n")
+            write_stdout(table.as_json(view, cluster) if as_json else f"{table.as_text(view)}{events}\n")
             sys.stdout.flush()
             time.sleep(WATCH_INTERVAL_S)
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from raftkv.cli.framework.failures import translating_storage_errors
 from raftkv.cli.framework.flags import see_help
+from raftkv.cli.output.stdio import write_stderr
 from raftkv.display.units import size
 from raftkv.errors import UsageError
 from raftkv.tools.snapshot.defragment import defragment_offline
@@ -24,4 +24,4 @@ def run(session: Session) -> None:
     data_dir, wal_dir = Path(args["data-dir"]), Path(args["wal-dir"]) if args["wal-dir"] else None
     with translating_storage_errors(f"cannot defragment {data_dir}"):
         before_bytes, after_bytes = defragment_offline(data_dir, wal_dir)
-    sys.stderr.write(f"Defragmented {data_dir}: from {size(before_bytes)} to {size(after_bytes)}.\n")
+    write_stderr(f"Defragmented {data_dir}: from {size(before_bytes)} to {size(after_bytes)}.\n")

@@ -6,7 +6,6 @@ import json
 import os
 import signal
 import ssl
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -15,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from raftkv.cli.framework.connection import tls_flags_set, tls_for
 from raftkv.cli.framework.program import EXIT_OK
 from raftkv.cli.output.progress import progress_bar
+from raftkv.cli.output.stdio import write_stdout
 from raftkv.config.urls import Url, with_scheme
 from raftkv.display import units
 from raftkv.errors import StartError, UsageError
@@ -255,4 +255,4 @@ def _exit_code(found: Sequence[Finding]) -> int:
 
 
 def _say(text: str) -> None:
-    sys.stdout.write(f"{text}\n")
+    write_stdout(f"{text}\n")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -12,11 +11,12 @@ from raftkv.cli.framework.session import call
 from raftkv.cli.output.native_json import of_message, text
 from raftkv.cli.output.progress import busy, progress_bar
 from raftkv.cli.output.quotas import as_sentence, print_quotas, usage_of
+from raftkv.cli.output.stdio import write_stderr, write_stdout
 from raftkv.cli.output.stream import Format
 from raftkv.client import Code, EtcdError, PermissionDenied
 from raftkv.client._interval import after_prefix
 from raftkv.client._methods import USAGE
-from raftkv.display.escape import visible
+from raftkv.display.escape import visible_line
 from raftkv.display.units import size
 from raftkv.pb import inspect_pb2, quota_pb2
 
@@ -69,16 +69,16 @@ def du(session: Session) -> None:
         out.json(found | ({"quotas": [of_message(each) for each in quotas]} if quotas else {}))
         return
     if limitation:
-        sys.stderr.write(f"{NOT_ALL.format(why=limitation)}\n")
+        write_stderr(f"{NOT_ALL.format(why=limitation)}\n")
     if out.is_pretty:
         _show(rows, total)
         if quotas:
-            sys.stdout.write("\n")
+            write_stdout("\n")
             print_quotas(map(usage_of, quotas))
     else:
         out.lines(", ".join(_cells(row)) for row in (*rows, total))
         # Not on stdout, whose last line is the total.
-        sys.stderr.writelines(f"{as_sentence(usage_of(each))}\n" for each in quotas)
+        write_stderr("".join(f"{as_sentence(usage_of(each))}\n" for each in quotas))
 
 
 def _usage(session: Session, prefix: bytes, depth: int) -> tuple[list[Row], list[quota_pb2.PrefixQuota], str]:
@@ -145,7 +145,7 @@ def _as_json(row: Row) -> dict[str, Any]:
 
 def _cells(row: Row) -> tuple[str, ...]:
     revisions = "-" if row.revisions is None else str(row.revisions)
-    return str(row.size_bytes), str(row.keys), revisions, visible(row.prefix)
+    return str(row.size_bytes), str(row.keys), revisions, visible_line(row.prefix)
 
 
 def _show(rows: list[Row], total: Row) -> None:
@@ -154,6 +154,6 @@ def _show(rows: list[Row], total: Row) -> None:
     columns = [Column("SIZE", is_number=True), Column("KEYS", is_number=True), Column("REVISIONS", is_number=True)]
     lines = [
         [size(row.size_bytes), f"{row.keys:,}", "-" if row.revisions is None else f"{row.revisions:,}", name]
-        for row, name in ((*((row, visible(row.prefix) or "(no slash)") for row in rows), (total, "total")))
+        for row, name in ((*((row, visible_line(row.prefix) or "(no slash)") for row in rows), (total, "total")))
     ]
     table([*columns, Column("PREFIX", "bold")], lines)

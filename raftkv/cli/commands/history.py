@@ -5,7 +5,6 @@ from __future__ import annotations
 import difflib
 import os
 import re
-import sys
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -14,9 +13,10 @@ from raftkv.cli.commands.authors import authors
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, CommandError
 from raftkv.cli.output.native_json import hex_id, text
 from raftkv.cli.output.progress import busy
+from raftkv.cli.output.stdio import write_stderr
 from raftkv.cli.output.stream import Format
 from raftkv.cli.output.timestamps import format_time
-from raftkv.display.escape import visible
+from raftkv.display.escape import visible_line
 from raftkv.display.kube.objects import last_manager
 from raftkv.display.kube.secrets import Mask
 from raftkv.display.text import readable
@@ -68,9 +68,9 @@ def history(session: Session) -> None:
         out.json(text("key", key) | {"changes": [_as_json(change) for change in changes]})
         return
     if times is None:
-        sys.stderr.write(f"{NO_TIMES}\n")
+        write_stderr(f"{NO_TIMES}\n")
     if not changes:
-        sys.stderr.write("There is no such key, and it has no history.\n")
+        write_stderr("There is no such key, and it has no history.\n")
     elif out.is_pretty:
         _show(changes)
     else:
@@ -103,7 +103,7 @@ def _row(change: Change) -> tuple[str, ...]:
         str(kv.version) if is_put else "-",
         str(len(kv.value)) if is_put else "-",
         hex_id(kv.lease) if kv.lease else "-",
-        visible(change.by) or "-",
+        visible_line(change.by) or "-",
     )
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from typing import TYPE_CHECKING, Final
 
@@ -13,9 +12,10 @@ from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, Comma
 from raftkv.cli.framework.flags import NUMBER
 from raftkv.cli.framework.program import program_name
 from raftkv.cli.framework.stdin import can_prompt, confirm
+from raftkv.cli.output.stdio import write_stderr
 from raftkv.cli.output.stream import Format
 from raftkv.client._methods import COMPACT, DELETE, LOCAL_RANGE, PUT, RANGE
-from raftkv.display.escape import visible
+from raftkv.display.escape import visible_line
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
@@ -73,7 +73,7 @@ def _print_decoded(session: Session, request: rpc_pb2.RangeRequest, response: rp
         if not out.shows_values_only:
             out.line(out.data(kv.key))
         if not request.keys_only:
-            out.line(readable(kv.key, kv.value, mask))
+            out.text(readable(kv.key, kv.value, mask))
     if not response.kvs:
         out.note("Key not found." if not request.range_end else "No keys found.")
 
@@ -101,7 +101,7 @@ def show_table(out: Output, kvs: Sequence[kv_pb2.KeyValue]) -> None:
     from raftkv.cli.output.pretty import Column, table
 
     rows = ((out.data(kv.key), out.data(kv.value)) for kv in kvs)
-    table((Column("KEY", "bold"), Column("VALUE")), rows)
+    table((Column("KEY", "bold"), Column("VALUE", is_multiline=True)), rows)
 
 
 def put(session: Session) -> None:
@@ -125,8 +125,8 @@ def delete(session: Session) -> int:
                 out.note("Nothing was deleted.")
                 return EXIT_FAILED
         elif len(args.positional) == 2 and not args["range"]:
-            first, last = (visible(each) for each in args.positional)
-            sys.stderr.write(
+            first, last = (visible_line(each) for each in args.positional)
+            write_stderr(
                 f"raftkv: keys from {first!r} to {last!r} will be deleted in {PAUSE_S:g} seconds. "
                 "Interrupt the command to keep them; --range skips the delay\n"
             )

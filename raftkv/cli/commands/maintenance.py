@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -13,6 +12,7 @@ from raftkv.cli.framework.connection import endpoints_of_member
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError, exit_code, print_error
 from raftkv.cli.framework.session import call
 from raftkv.cli.output.gotext import duration, go_bool, quoted
+from raftkv.cli.output.stdio import write_stderr
 from raftkv.cli.output.stream import Format
 from raftkv.client import EtcdError, PermissionDenied
 from raftkv.client._methods import (
@@ -146,7 +146,7 @@ def _print_health(session: Session, found: Sequence[Health]) -> None:
         for each in found:
             if each.error:
                 out.flush()
-                sys.stderr.write(f"{each.endpoint} is unhealthy: failed to commit proposal: {each.error}\n")
+                write_stderr(f"{each.endpoint} is unhealthy: failed to commit proposal: {each.error}\n")
             else:
                 took = duration(each.took_s)
                 out.line(f"{each.endpoint} is healthy: successfully committed proposal: took = {took}")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
@@ -10,6 +9,7 @@ from typing import TYPE_CHECKING
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError, failing_on_closed_output
 from raftkv.cli.framework.stdin import can_prompt, confirm
 from raftkv.cli.output.native_json import hex_id
+from raftkv.cli.output.stdio import write_stderr
 from raftkv.cli.output.stream import Format
 from raftkv.cli.status.caller import caller_of
 from raftkv.cli.status.source import view_of
@@ -51,7 +51,7 @@ def replace(session: Session) -> int:
                 notify(f"\n{how_to_start}\n")
             promote_when_ready(client, new_id, plan.name, session.flag("wait"), commands, notify)
         except KeyboardInterrupt:
-            sys.stderr.write(f"\n{_RESUME}.\n")
+            write_stderr(f"\n{_RESUME}.\n")
             raise
     notify(f"{plan.name} has caught up and is now a voting member.")
     return _print_result(session, plan, new_id)
@@ -76,9 +76,9 @@ def _arguments(session: Session) -> tuple[str, Url]:
 
 def _notify(session: Session, text: str) -> None:
     if session.out.form is Format.NATIVE_JSON:
-        sys.stderr.write(f"{text}\n")
+        write_stderr(f"{text}\n")
     else:
-        session.out.line(text)
+        session.out.text(text)
         session.out.flush()  # the next step may take a long time
 
 

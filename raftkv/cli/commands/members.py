@@ -16,6 +16,7 @@ from raftkv.client._methods import (
     MEMBER_REMOVE,
     MEMBER_UPDATE,
 )
+from raftkv.display.escape import visible_line
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
@@ -68,14 +69,15 @@ def _show(response: Any) -> None:
         Column("ID", "cyan"),
         Column("NAME", "bold"),
         Column("ROLE"),
-        Column("CLIENTS"),
-        Column("PEERS", is_optional=True),
+        Column("CLIENTS", is_multiline=True),
+        Column("PEERS", is_optional=True, is_multiline=True),
     )
     rows = []
     for member in response.members:
         role = "learner" if member.isLearner else "voter"
         state = role if member.name else f"{role}, not started"
-        rows.append((f"{member.ID:x}", member.name, state, "\n".join(member.clientURLs), "\n".join(member.peerURLs)))
+        urls = ("\n".join(map(visible_line, each)) for each in (member.clientURLs, member.peerURLs))
+        rows.append((f"{member.ID:x}", member.name, state, *urls))
     table(columns, rows)
 
 

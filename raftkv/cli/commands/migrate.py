@@ -13,6 +13,7 @@ from raftkv.cli.framework.connection import Login, client_arguments, login_of, r
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError, failing_on_closed_output
 from raftkv.cli.framework.program import EXIT_INTERRUPTED
 from raftkv.cli.output.import_progress import display_for, show
+from raftkv.cli.output.stdio import write_stderr
 from raftkv.cli.output.stream import Format
 from raftkv.client import AsyncClient
 from raftkv.tools.migrate import summary
@@ -89,7 +90,7 @@ async def _run(
         result = await work
     except asyncio.CancelledError:
         display.close()
-        sys.stderr.write("raftkv: stopped. The target keeps what was copied, and the same command resumes from there\n")
+        write_stderr("raftkv: stopped. The target keeps what was copied, and the same command resumes from there\n")
         return EXIT_INTERRUPTED
     except BaseExceptionGroup as failures:
         raise first_of(failures) from None

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, CommandError
 from raftkv.cli.output.quotas import as_sentence, print_quotas, usage_of
+from raftkv.cli.output.stdio import write_stderr
 from raftkv.client import Code, EtcdError
 from raftkv.client._methods import QUOTA_LIST, QUOTA_REMOVE, QUOTA_SET
 from raftkv.config.numbers import parse_int, parse_size
@@ -36,7 +36,7 @@ def set_quota(session: Session) -> None:
     usage = usage_of(response.quota)
     session.out.confirm(response, as_sentence(usage))
     if usage.fraction > 1:
-        sys.stderr.write("The prefix is already above this quota: writes that add to the excess are rejected.\n")
+        write_stderr("The prefix is already above this quota: writes that add to the excess are rejected.\n")
 
 
 def remove(session: Session) -> None:

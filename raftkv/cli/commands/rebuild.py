@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from typing import TYPE_CHECKING
 
 import uvloop
@@ -11,6 +10,7 @@ import uvloop
 from raftkv.cli.framework.connection import tls_for
 from raftkv.cli.framework.flags import see_help
 from raftkv.cli.output.progress import progress_bar
+from raftkv.cli.output.stdio import write_stdout
 from raftkv.config.urls import Url
 from raftkv.errors import UsageError
 from raftkv.tools.snapshot.rebuild import Rebuilt, rebuild
@@ -30,7 +30,7 @@ def run(session: Session) -> None:
     wal_dir = args["wal-dir"] or args["data-dir"] / "member" / "wal"
     with progress_bar("fetching a snapshot") as progress, asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         rebuilt = runner.run(rebuild(args["data-dir"], wal_dir, str(url), progress, tls))
-    sys.stdout.write(_report(rebuilt))
+    write_stdout(_report(rebuilt))
 
 
 def _peer_url(text: str) -> Url:

@@ -9,6 +9,7 @@ from typing import Final
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, CommandError
 from raftkv.cli.framework.flags import ParsedArgs
 from raftkv.cli.framework.stdin import read_all
+from raftkv.cli.output.stdio import write_stderr
 from raftkv.client._interval import TO_THE_END, after_prefix
 from raftkv.pb import rpc_pb2
 
@@ -87,7 +88,7 @@ def put_request(args: ParsedArgs, reads_stdin: bool = False) -> rpc_pb2.PutReque
 
 def _from_stdin() -> bytes:
     if sys.stdin.isatty():
-        sys.stderr.write("Type the value; finish with Ctrl-D at the start of a line.\n")
+        write_stderr("Type the value; finish with Ctrl-D at the start of a line.\n")
     value = read_all()
     if not value:
         raise CommandError("put needs a value", "Pass it after the key, or on stdin", EXIT_BAD_ARGUMENTS)

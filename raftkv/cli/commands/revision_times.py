@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import sys
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.framework.failures import EXIT_BAD_VALUE, EXIT_FAILED, CommandError
+from raftkv.cli.output.stdio import write_stderr
 from raftkv.cli.output.stream import Format
 from raftkv.cli.output.timestamps import format_time, parse_time
 from raftkv.client import Code, EtcdError
@@ -33,5 +33,5 @@ def revision_at(session: Session, text: str) -> int:
         raise
     if session.out.form in (Format.PRETTY, Format.SIMPLE):
         written = f", written {format_time(datetime.fromtimestamp(found.time, UTC))}" if found.time else ""
-        sys.stderr.write(f"At {format_time(wanted)} the newest revision was {found.revision}{written}.\n")
+        write_stderr(f"At {format_time(wanted)} the newest revision was {found.revision}{written}.\n")
     return found.revision

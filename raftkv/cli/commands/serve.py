@@ -7,7 +7,6 @@ import json
 import logging
 import os
 import resource
-import sys
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -16,6 +15,7 @@ from raftkv.cli.commands.tables.local import SERVE
 from raftkv.cli.framework.command import Command
 from raftkv.cli.framework.help import command_help
 from raftkv.cli.framework.program import EXIT_OK
+from raftkv.cli.output.stdio import write_stderr, write_stdout
 from raftkv.config.bootstrap import verify_bootstrap
 from raftkv.config.effective import effective_settings
 from raftkv.config.flags import read_flags
@@ -41,7 +41,7 @@ def run(argv: Sequence[str], command: Command = SERVE, defaults: Sequence[str] =
     line = read_flags(argv)
     if line.help or line.version:
         line.inputs.problems.raise_any()
-        sys.stdout.write(command_help(command, command.name) if line.help else version.as_text())
+        write_stdout(command_help(command, command.name) if line.help else version.as_text())
         return EXIT_OK
     inputs = gather_inputs(line, os.environ, defaults)
     config = build_config(inputs)
@@ -82,16 +82,16 @@ def _check_before_start(config: Config) -> None:
 def _print_config(inputs: Inputs, config: Config, format_: str) -> None:
     for notice in config.notices:
         fields = " ".join(f"{name}={json.dumps(value, default=str)}" for name, value in notice.fields.items())
-        sys.stderr.write(f"raftkv: warning: {notice.text}: {fields}\n")
+        write_stderr(f"raftkv: warning: {notice.text}: {fields}\n")
     settings = effective_settings(inputs, config)
     if format_ == "json":
-        sys.stdout.write(json.dumps({name: each._asdict() for name, each in settings.items()}, indent=2) + "\n")
+        write_stdout(json.dumps({name: each._asdict() for name, each in settings.items()}, indent=2) + "\n")
         return
     rows = [("SETTING", "SOURCE", "VALUE")]
     rows += [(name, f"{each.source} {each.origin}".strip(), each.value) for name, each in settings.items()]
     name_width, source_width = (max(len(row[column]) for row in rows) for column in (0, 1))
     for name, source, value in rows:
-        sys.stdout.write(f"{name:<{name_width}}  {source:<{source_width}}  {value}".rstrip() + "\n")
+        write_stdout(f"{name:<{name_width}}  {source:<{source_width}}  {value}".rstrip() + "\n")
 
 
 def _raise_open_file_limit() -> None:

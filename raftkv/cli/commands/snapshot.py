@@ -27,6 +27,7 @@ from raftkv.cli.framework.connection import (
 from raftkv.cli.framework.failures import failing_on_closed_output, print_error, translating_storage_errors
 from raftkv.cli.framework.program import program_name
 from raftkv.cli.output.progress import progress_bar
+from raftkv.cli.output.stdio import write_stderr, write_stdout
 from raftkv.config.urls import Url, with_scheme
 from raftkv.display import units
 from raftkv.errors import StartError, UsageError
@@ -137,7 +138,7 @@ def save(session: Session) -> None:
         raise UsageError("- writes the snapshot to standard output, which is a terminal or closed", "Redirect it")
     with failing_on_closed_output("The snapshot is incomplete"):
         report = save_to(sys.stdout.fileno(), "standard output")
-    sys.stderr.write(f"{report}\n")
+    write_stderr(f"{report}\n")
 
 
 def _format_of(args: ParsedArgs) -> str:
@@ -209,7 +210,7 @@ def _save_online(flags: ParsedArgs, recipients: Recipients, destination: Path | 
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             saved = runner.run(download.run())
     if saved.warning:
-        sys.stderr.write(f"{program_name()}: {saved.warning}\n")  # not "Error:", which scripts look for
+        write_stderr(f"{program_name()}: {saved.warning}\n")  # not "Error:", which scripts look for
     _warn_about_quotas(saved.dropped_quotas)
     return f"Snapshot saved at {name}" + (f": {saved.size_bytes:,} bytes, the SHA-256 matches." if is_raftkv else "")
 
@@ -235,7 +236,7 @@ def _save_offline(args: ParsedArgs, recipients: Recipients, destination: Path | 
 
 def _warn_about_quotas(dropped: int) -> None:
     if dropped:
-        sys.stderr.write(
+        write_stderr(
             f"{program_name()}: warning: etcd's format cannot hold quotas, so the snapshot lacks "
             f"{units.counted(dropped, 'prefix quota')}. Set them again after a restore, or save with --format=raftkv\n"
         )
@@ -281,7 +282,7 @@ def status(session: Session) -> None:
     ):
         found = snapshot_status(file, progress)
     if not found.verified:
-        sys.stderr.write(
+        write_stderr(
             "raftkv: this file has no trailing checksum: it is readable, but corruption may go unnoticed\n"
         )
     is_raftkv = program_name() == "raftkv"
@@ -332,7 +333,7 @@ def _print_table(status: SnapshotStatus) -> None:
     from rich.box import ASCII
     from rich.table import Table
 
-    from raftkv.cli.output.pretty import Screen
+    from raftkv.cli.output.pretty import Screen, mark
 
     table = Table(box=ASCII, show_edge=False)
     cells = {
@@ -346,7 +347,7 @@ def _print_table(status: SnapshotStatus) -> None:
     }
     for heading in cells:
         table.add_column(heading, justify="right")
-    table.add_row(*cells.values())
+    table.add_row(*(mark(cell, "") for cell in cells.values()))
     Screen(width=_WIDE).print(table)
 
 
@@ -419,8 +420,8 @@ def restore_from(
             bump=args["bump-revision"],
             progress=progress,
         )
-    out = sys.stdout if program_name() == "raftkv" else sys.stderr  # etcd's tools print nothing to stdout
-    out.write(f"{_describe_restored(config.data_dir, config.name, restored, same)}\n")
+    write = write_stdout if program_name() == "raftkv" else write_stderr  # etcd's tools print nothing to stdout
+    write(f"{_describe_restored(config.data_dir, config.name, restored, same)}\n")
 
 
 def _describe_restored(data_dir: Path, name: str, restored: Restored, same: str) -> str:
@@ -448,4 +449,4 @@ def _describe_restored(data_dir: Path, name: str, restored: Restored, same: str)
 
 
 def _say(text: str) -> None:
-    sys.stdout.write(f"{text}\n")
+    write_stdout(f"{text}\n")

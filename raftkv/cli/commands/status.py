@@ -27,7 +27,7 @@ def status(session: Session) -> int:
     if out.form is Format.NATIVE_JSON:
         out.json(as_json(view, found))
     else:
-        out.line(as_text(view, found))
+        out.text(as_text(view, found))
         out.line()
         print_table(view, now_s)  # a single write, because `| head -n 1` would exit before a second one
     return EXIT_CODES[level_of(found)]

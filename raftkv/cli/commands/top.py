@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
@@ -14,10 +13,11 @@ from raftkv.cli.framework.failures import EXIT_BAD_VALUE, CommandError
 from raftkv.cli.framework.session import call
 from raftkv.cli.framework.signals import Stopped, stoppable
 from raftkv.cli.output.native_json import text
+from raftkv.cli.output.stdio import write_stderr
 from raftkv.cli.output.stream import Format
 from raftkv.client import Code, EtcdError, OutcomeUnknown, PermissionDenied, Unavailable
 from raftkv.client._methods import MEMBER_LIST, REQUESTS
-from raftkv.display.escape import visible
+from raftkv.display.escape import visible_line
 from raftkv.display.units import size
 from raftkv.pb import inspect_pb2, rpc_pb2
 from raftkv.tools.remedies import described
@@ -94,7 +94,7 @@ def _measure(session: Session, seconds: float, depth: int) -> Iterator[Measured]
     except EtcdError as failure:
         if failure.code is not Code.UNIMPLEMENTED:
             raise
-    sys.stderr.write(f"{ETCD}\n")
+    write_stderr(f"{ETCD}\n")
     yield from _watch_changes(session, seconds, depth)
 
 
@@ -128,9 +128,7 @@ def _query_members(session: Session, seconds: float, depth: int, *, is_last: boo
             return _query_members(session, seconds, depth, is_last=True)  # the relaying member has stopped
         raise failures[0][1]
     for member, failure in failures:
-        sys.stderr.write(
-            f"raftkv: the clients of {member.name or f'{member.ID:x}'} are missing: {described(failure)}\n"
-        )
+        write_stderr(f"raftkv: the clients of {member.name or f'{member.ID:x}'} are missing: {described(failure)}\n")
     prefixes = _summed((each.prefix, each, 0) for response in responses for each in response.prefixes)
     clients = _summed((_client_name(each), each, each.others) for response in responses for each in response.clients)
     return Measured(max(each.seconds for each in responses), prefixes, clients)
@@ -196,7 +194,7 @@ def _lines(measured: Measured, limit: int) -> Iterator[str]:
     for kind, rows in (("prefix", measured.prefixes), ("client", measured.clients or [])):
         for row in rows[:limit]:
             cells = _cells(row, measured.seconds, "", lambda value: f"{value:.0f}")
-            yield ", ".join((kind, *cells, visible(row.name)))
+            yield ", ".join((kind, *cells, visible_line(row.name)))
 
 
 def _cells(row: Row, seconds: float, separator: str, show_bytes: Callable[[float], str]) -> tuple[str, ...]:
@@ -243,6 +241,7 @@ def _show(measured: Iterator[Measured], limit: int) -> None:
 
 def _pretty_rows(rows: Sequence[Row], limit: int, seconds: float) -> list[tuple[str, ...]]:
     shown = [
-        (*_cells(row, seconds, ",", lambda value: size(int(value))), visible(row.name) or "(no slash)") for row in rows
+        (*_cells(row, seconds, ",", lambda value: size(int(value))), visible_line(row.name) or "(no slash)")
+        for row in rows
     ]
     return shown[:limit] or [("0", "0", "-", "-", "nothing")]

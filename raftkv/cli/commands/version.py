@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.framework.program import program_name
+from raftkv.cli.output.stdio import write_stdout
 from raftkv.system.compiled import IS_COMPILED
 from raftkv.version import CLUSTER_VERSION, ETCD_VERSION, RAFTKV_VERSION
 
@@ -20,7 +21,7 @@ _GO_ARCH: Final[Mapping[str, str]] = {"x86_64": "amd64", "aarch64": "arm64", "AM
 
 
 def run(session: Session) -> None:
-    sys.stdout.write(as_json() if session.flag("output") == "json" else as_text())
+    write_stdout(as_json() if session.flag("output") == "json" else as_text())
 
 
 def _arch() -> str:

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.cli.framework.connection import endpoints_of_member
 from raftkv.cli.framework.failures import EXIT_BAD_VALUE, EXIT_FAILED, CommandError
 from raftkv.cli.framework.session import call
 from raftkv.cli.output.native_json import text
+from raftkv.cli.output.stdio import write_stderr
 from raftkv.cli.output.stream import Format
 from raftkv.client import Code, EtcdError, PermissionDenied
 from raftkv.client._interval import TO_THE_END, after_prefix
 from raftkv.client._methods import MEMBER_LIST, WATCHERS
-from raftkv.display.escape import visible
+from raftkv.display.escape import visible_line
 from raftkv.display.units import size
 from raftkv.pb import inspect_pb2, rpc_pb2
 from raftkv.tools.remedies import described, remedy
@@ -77,7 +77,7 @@ def _query_members(session: Session, limit: int) -> list[tuple[str, inspect_pb2.
             if failure.code is Code.UNIMPLEMENTED:
                 raise CommandError(NOT_ETCD, HINT) from None
             why = described(failure)
-            sys.stderr.write(f"raftkv: cannot list the watchers of {member.name}: {why}\n        {remedy(why)}\n")
+            write_stderr(f"raftkv: cannot list the watchers of {member.name}: {why}\n        {remedy(why)}\n")
             found.append((member.name, None))
     return found
 
@@ -86,15 +86,15 @@ def _watched_keys(watcher: inspect_pb2.Watcher) -> str:
     """The watched key or range. A prefix is shown with a trailing star."""
     key, end = watcher.key, watcher.range_end
     if not end:
-        return visible(key)
+        return visible_line(key)
     if end == TO_THE_END:
-        return "everything" if key in (b"", TO_THE_END) else f"{visible(key)} and all keys after it"
-    return f"{visible(key)}*" if end == after_prefix(key) else f"{visible(key)} to {visible(end)}"
+        return "everything" if key in (b"", TO_THE_END) else f"{visible_line(key)} and all keys after it"
+    return f"{visible_line(key)}*" if end == after_prefix(key) else f"{visible_line(key)} to {visible_line(end)}"
 
 
 def _client_name(watcher: inspect_pb2.Watcher) -> str:
     name, address = watcher.user or watcher.certificate, watcher.address or "unix"
-    return f"{visible(name)} ({address})" if name else address
+    return f"{visible_line(name)} ({address})" if name else address
 
 
 def _cells(member: str, watcher: inspect_pb2.Watcher) -> tuple[str, ...]:

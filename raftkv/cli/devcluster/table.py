@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.display import units
+from raftkv.display.escape import visible_line
 from raftkv.tools.devcluster.directory import LocalCluster
 from raftkv.tools.devcluster.processes import State
 from raftkv.tools.devcluster.view import Row, View
@@ -70,7 +71,7 @@ def as_text(view: View) -> str:
     widths = [max(len(line[at]) for line in lines) for at in range(len(_COLUMNS))]
     rights = [right for right, _ in _COLUMNS.values()]
     aligned = ["  ".join(_aligned(*each) for each in zip(line, widths, rights, strict=True)) for line in lines]
-    notes = [f"alarm: {alarm}" for alarm in view.alarms]
+    notes = [f"alarm: {visible_line(alarm)}" for alarm in view.alarms]
     return "".join(f"{line.rstrip()}\n" for line in [*aligned, *notes, headline(view)])
 
 
@@ -106,6 +107,6 @@ def as_rich(view: View, width: int, changes: Sequence[str] = ()) -> RenderableTy
         style = _STYLES.get(row.state, "bold green" if row.name == view.leader else "")
         table.add_row(*(cell(row) for _, cell in columns.values()), style=style)
     parts: list[RenderableType] = [table, Text(headline(view), style="" if view.leader else "bold red")]
-    parts += [Text(f"alarm: {alarm}", style="bold red") for alarm in view.alarms]
-    parts += [Text(line, style="dim") for line in changes]
+    parts += [Text(f"alarm: {visible_line(alarm)}", style="bold red") for alarm in view.alarms]
+    parts += [Text(visible_line(line), style="dim") for line in changes]
     return Group(*parts)

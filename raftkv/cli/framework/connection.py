@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, ArgumentError, CommandError
 from raftkv.cli.framework.flags import DURATION, LIST, NUMBER, TEXT, Flag, ParsedArgs, by_name, store
+from raftkv.cli.output.stdio import write_stderr
 from raftkv.config.nearest import nearest
 from raftkv.errors import StartError, UsageError
 
@@ -72,7 +73,7 @@ def with_environment(args: ParsedArgs, environ: Mapping[str, str]) -> ParsedArgs
         if each not in names:
             match = "" if each in _OTHER_VARIABLES else nearest(each.removeprefix(_PREFIX), GLOBAL)
             if match:
-                sys.stderr.write(f"raftkv: {each} is set, but has no effect. Did you mean {variable(GLOBAL[match])}?\n")
+                write_stderr(f"raftkv: {each} is set, but has no effect. Did you mean {variable(GLOBAL[match])}?\n")
             continue
         flag = args.table.get(names[each])
         if flag is None or flag.is_ignored or args.has(flag.name) or not environ[each]:
@@ -86,7 +87,7 @@ def print_global_flags(args: ParsedArgs) -> None:
     """For --debug."""
     for flag in GLOBAL_FLAGS:
         value = "***" if flag.name in ("password", "user", "auth-jwt-token") and args[flag.name] else args[flag.name]
-        sys.stderr.write(f"{variable(flag)}={value}\n")
+        write_stderr(f"{variable(flag)}={value}\n")
 
 
 # --- endpoints --------------------------------------------------------------------------------------------------------
@@ -170,7 +171,7 @@ def ask_password(prompt: str, instead: str) -> str:
     try:
         return getpass.getpass(prompt)
     except EOFError:
-        sys.stderr.write("\n")  # the cursor is still on the prompt's line
+        write_stderr("\n")  # the cursor is still on the prompt's line
         raise CommandError("no password was entered", f"Try again, or {instead}") from None
 
 

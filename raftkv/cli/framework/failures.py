@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
 from raftkv.cli.framework.program import error_text
+from raftkv.cli.output.stdio import write_stderr
 from raftkv.errors import StartError
 from raftkv.tools.remedies import described, remedy
 
@@ -36,7 +36,7 @@ class ArgumentError(CommandError):
 def print_error(text: str, hint: str = "") -> None:
     """Report an error after which the command continues, even if stderr is closed."""
     with suppress(BrokenPipeError):
-        sys.stderr.write(error_text(text, hint))
+        write_stderr(error_text(text, hint))
 
 
 def exit_code(text: str, otherwise: int) -> int:

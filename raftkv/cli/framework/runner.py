@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import importlib
 import os
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
@@ -16,6 +15,7 @@ from raftkv.cli.framework.flags import Flag, ParsedArgs, first_positional, read,
 from raftkv.cli.framework.help import command_help, program_help
 from raftkv.cli.framework.program import EXIT_OK, program_name
 from raftkv.cli.framework.session import Session
+from raftkv.cli.output.stdio import write_stderr, write_stdout
 from raftkv.config.nearest import nearest
 from raftkv.errors import StartError, UsageError
 
@@ -25,11 +25,11 @@ _SHORTHANDS: Final = {"-h": "help", "-help": "help", "--help": "help", "--versio
 def dispatch(program: Program, argv: Sequence[str]) -> int:
     """Run a command line and return its exit code. Raises StartError."""
     if not argv:
-        sys.stderr.write(program_help(program))
+        write_stderr(program_help(program))
         return UsageError.exit_code
     name, rest = _split_command(program, argv)
     if name == "help":
-        sys.stdout.write(_help_topic(program, rest))
+        write_stdout(_help_topic(program, rest))
         return EXIT_OK
     command = _top_level(program, name)
     with _usage_exit_code(command):
@@ -102,7 +102,7 @@ def _run(command: Command | Group, argv: Sequence[str], path: str) -> int:
             subcommand = _subcommand(command, argv[at])
             return _run(subcommand, [*argv[:at], *argv[at + 1 :]], f"{path} {subcommand.name}")
         is_error = command.is_admin and not _asks_for_help(argv)
-        (sys.stderr if is_error else sys.stdout).write(command_help(command, path))
+        (write_stderr if is_error else write_stdout)(command_help(command, path))
         return UsageError.exit_code if is_error else EXIT_OK
     if command.is_raw:
         return _load(command)(argv) or EXIT_OK
@@ -110,7 +110,7 @@ def _run(command: Command | Group, argv: Sequence[str], path: str) -> int:
         argv = ["--help"]  # even if the rest is invalid
     args = read(argv, table, path, is_strict=command.is_admin)
     if args["help"]:
-        sys.stdout.write(command_help(command, path))
+        write_stdout(command_help(command, path))
         return EXIT_OK
     if command.is_admin:
         _check_argument_count(command, args, path)

@@ -6,6 +6,7 @@ import sys
 from typing import Final
 
 from raftkv.cli.framework.failures import EXIT_BAD_INPUT, CommandError
+from raftkv.cli.output.stdio import write_stderr
 
 MAX_BYTES: Final = 1 << 31
 """No member accepts a larger request."""
@@ -40,7 +41,7 @@ def can_prompt() -> bool:
 
 
 def confirm(question: str) -> bool:
-    sys.stderr.write(f"{question} [y/N] ")
+    write_stderr(f"{question} [y/N] ")
     sys.stderr.flush()
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 

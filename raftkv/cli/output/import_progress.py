@@ -8,7 +8,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
+from raftkv.cli.output.stdio import write_stderr
 from raftkv.cli.output.stream import Format
+from raftkv.display.escape import visible
 
 if TYPE_CHECKING:
     from rich.progress import TaskID
@@ -61,7 +63,7 @@ class Objects:
         self._out.flush()
 
     def say(self, text: str) -> None:
-        sys.stderr.write(f"{text}\n")
+        write_stderr(f"{text}\n")
 
     def close(self) -> None:
         pass
@@ -91,13 +93,13 @@ class Terminal:
         is_bounded = progress.phase != "follow" and progress.total
         self._bar.update(
             self._task,
-            description=progress.text(),
+            description=visible(progress.text()),
             total=progress.total if is_bounded else None,
             completed=progress.keys if is_bounded else 0,
         )
 
     def say(self, text: str) -> None:
-        self._bar.console.print(text, markup=False)
+        self._bar.console.print(visible(text), markup=False, emoji=False)
 
     def close(self) -> None:
         self._bar.stop()

@@ -12,7 +12,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from raftkv.display.escape import visible
+from raftkv.display.escape import visible, visible_line
 
 if TYPE_CHECKING:
     from rich.console import JustifyMethod
@@ -30,6 +30,8 @@ class Column(NamedTuple):
     """Omitted on a narrow terminal."""
     hides_if_empty: bool = False
     """Omitted if every cell is EMPTY."""
+    is_multiline: bool = False
+    """Otherwise line feeds are escaped, so that a name cannot forge a row."""
 
 
 class Screen(Console):
@@ -46,7 +48,8 @@ def console() -> Screen:
 def table(columns: Sequence[Column], rows: Iterable[Sequence[str | bytes]], screen: Console | None = None) -> None:
     """Long text is wrapped, and control characters are escaped."""
     screen = screen or console()
-    cells = [[visible(cell) for cell in row] for row in rows]
+    escapes = [visible if column.is_multiline else visible_line for column in columns]
+    cells = [[escape(cell) for escape, cell in zip(escapes, row, strict=True)] for row in rows]
     widths = [
         max(cell_len(column.title), *(_widest_line(row[at]) for row in cells), 1) for at, column in enumerate(columns)
     ]

@@ -6,6 +6,8 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+from raftkv.display.escape import visible
+
 
 @contextmanager
 def progress_bar(text: str, *, of_bytes: bool = True) -> Iterator[Callable[[int, int], None] | None]:
@@ -17,8 +19,9 @@ def progress_bar(text: str, *, of_bytes: bool = True) -> Iterator[Callable[[int,
     from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
 
     sizes = (DownloadColumn(), TransferSpeedColumn()) if of_bytes else ()
-    with Progress(TextColumn(text), BarColumn(), *sizes, TimeRemainingColumn(), console=Console(stderr=True)) as bar:
-        task = bar.add_task("", total=None)
+    label = TextColumn("{task.description}", markup=False)
+    with Progress(label, BarColumn(), *sizes, TimeRemainingColumn(), console=Console(stderr=True)) as bar:
+        task = bar.add_task(visible(text), total=None)
         yield lambda done, total: bar.update(task, completed=done, total=total)
 
 

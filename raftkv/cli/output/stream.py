@@ -9,7 +9,8 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.cli.output.gotext import hex_bytes
-from raftkv.display.escape import visible
+from raftkv.cli.output.stdio import write_stderr
+from raftkv.display.escape import visible, visible_json, visible_line
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -63,11 +64,12 @@ class Output:
         """A remark on stderr, only in the terminal format."""
         if self.is_pretty:
             self.flush()
-            sys.stderr.write(f"{text}\n")
+            write_stderr(f"{text}\n")
 
     def _print(self, message: Message) -> None:
         if self.form is Format.PROTOBUF:
-            self._write(message.SerializeToString())
+            encoded = message.SerializeToString()
+            self._write(visible(encoded).encode() if self._is_terminal else encoded)
         elif self.form is Format.FIELDS:
             from raftkv.cli.output.fields import lines_of
 
@@ -84,10 +86,15 @@ class Output:
     def json(self, value: Any) -> None:
         from raftkv.cli.output.gojson import as_line
 
-        self.line(as_line(value))
+        text = as_line(value)
+        self.line(visible_json(text) if self._is_terminal or self.form is Format.NATIVE_JSON else text)
 
     def line(self, text: bytes | str = b"") -> None:
-        """Bytes are written to a pipe unchanged."""
+        """On a terminal it stays one line, so that a name cannot forge another."""
+        self.text("\t".join(map(visible_line, visible(text).split("\t"))) if self._is_terminal else text)
+
+    def text(self, text: bytes | str) -> None:
+        """Any number of lines. Bytes are written to a pipe unchanged."""
         if self._is_terminal:
             text = visible(text)
         self._write((text.encode(errors="surrogateescape") if isinstance(text, str) else text) + b"\n")
@@ -100,7 +107,7 @@ class Output:
         """A key and its value in two lines."""
         if not self.shows_values_only:
             self.line(self.data(kv.key))
-        self.line(self.data(kv.value))
+        self.text(self.data(kv.value))
 
     def change(self, event: kv_pb2.Event) -> None:
         """One line for a terminal: revision, event type, key and value."""
@@ -114,7 +121,7 @@ class Output:
         self._write("  ".join(words).encode(errors="replace") + b"\n")
 
     def _shown(self, data: bytes) -> str:
-        return visible(self.data(data))
+        return visible_line(self.data(data))
 
     def _painted(self, text: str, code: str) -> str:
         return f"\x1b[{code}m{text}\x1b[0m" if self._has_colours else text

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.output.quotas import print_quotas
+from raftkv.display.escape import visible_line
 from raftkv.display.units import size
 from raftkv.observability.health.quotas import prefix_quotas
 from raftkv.observability.health.readings import (
@@ -42,7 +43,7 @@ def as_text(view: ClusterView, found: Sequence[Finding]) -> str:
         lines += ["", *_wrapped(each.text, "- ")]
         lines += _wrapped(each.remedy, "  ") if each.remedy else []
         lines += [f"  Then{_where(each)}: {each.command}"] if each.command and each is not first else []
-    return "\n".join(lines)
+    return "\n".join(map(visible_line, lines))
 
 
 def _where(finding: Finding) -> str:
@@ -53,7 +54,7 @@ def _wrapped(text: str, first: str = "") -> list[str]:
     """A command between backticks stays on one line, so that it can be pasted."""
     width = shutil.get_terminal_size((_PIPE_COLUMNS, 24)).columns
     lines = textwrap.wrap(
-        re.sub("`[^`]*`", lambda command: command[0].replace(" ", _NO_BREAK), text),
+        re.sub("`[^`]*`", lambda command: command[0].replace(" ", _NO_BREAK), visible_line(text)),
         max(40, min(width, _PIPE_COLUMNS)),
         initial_indent=first,
         subsequent_indent=" " * len(first),

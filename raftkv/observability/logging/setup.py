@@ -16,6 +16,7 @@ from datetime import UTC, datetime
 from typing import Any, Final, TextIO
 
 from raftkv.config.model import LogConfig
+from raftkv.display.escape import is_inert, visible, visible_json, visible_line
 from raftkv.errors import StartError
 from raftkv.observability.logging.files import LogFile, RotatingFile
 from raftkv.observability.logging.output import BackgroundHandler, LogOutput, StreamOutput
@@ -46,7 +47,7 @@ _COLOURS: Final[Mapping[str, str]] = {
     "error": "\x1b[31m",
     "fatal": "\x1b[1;31m",
 }
-_NEEDS_QUOTING: Final = re.compile(r"[ \"=\\]")
+_NEEDS_QUOTING: Final = re.compile(r"[\s\"=\\]")
 _DIM: Final = "\x1b[2m"
 _RESET: Final = "\x1b[0m"
 
@@ -94,7 +95,7 @@ class JsonFormatter(logging.Formatter):
         if record.exc_info and record.exc_info[1] is not None:
             line["error"] = str(record.exc_info[1])
             line["stacktrace"] = self.formatException(record.exc_info)
-        return json.dumps(line, ensure_ascii=False, default=_plain, separators=(",", ":"))
+        return visible_json(json.dumps(line, ensure_ascii=False, default=_plain, separators=(",", ":")))
 
 
 class ConsoleFormatter(logging.Formatter):
@@ -111,13 +112,14 @@ class ConsoleFormatter(logging.Formatter):
             self._paint(_DIM, timestamp(record)),
             self._paint(_COLOURS.get(level, ""), f"{level.upper():5}"),
             self._paint(_DIM, record.name),
-            record.getMessage(),
+            visible_line(record.getMessage()),
         ]
         if fields:
             parts.append(fields)
         line = "  ".join(parts)
         if record.exc_info and record.exc_info[1] is not None:
-            line += "\n" + self.formatException(record.exc_info)
+            # Indented, because an exception may quote a client's text, which must not pass for a log line.
+            line += visible("\n" + self.formatException(record.exc_info)).replace("\n", "\n  ")
         return line
 
     def _paint(self, colour: str, text: str) -> str:
@@ -127,10 +129,9 @@ class ConsoleFormatter(logging.Formatter):
 def _show(value: object) -> str:
     """A plain word unchanged, anything else as JSON, so that no value can forge a field or a line, or move the
     cursor."""
-    if isinstance(value, str) and value and value.isprintable() and not _NEEDS_QUOTING.search(value):
+    if isinstance(value, str) and value and is_inert(value) and not _NEEDS_QUOTING.search(value):
         return value
-    text = json.dumps(value, ensure_ascii=False, default=_plain)
-    return text if text.isprintable() else json.dumps(value, default=_plain)
+    return visible_json(json.dumps(value, ensure_ascii=False, default=_plain))
 
 
 def wants_colour(stream: TextIO, environ: Mapping[str, str]) -> bool:

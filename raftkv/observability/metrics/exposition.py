@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from math import inf, isinf
 from typing import Final, TypeAlias, cast
 
+from raftkv.display.escape import visible
 from raftkv.observability.histogram import Histogram
 from raftkv.observability.metrics.family import Family, Kind
 
@@ -97,7 +98,7 @@ def _braces(names: Iterable[str], values: Iterable[str]) -> str:
 
 
 def _escaped(value: str) -> str:
-    return value.replace("\\", r"\\").replace("\n", r"\n").replace('"', r"\"")
+    return visible(value).replace("\\", r"\\").replace("\n", r"\n").replace('"', r"\"")
 
 
 def number(value: float) -> str:

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.client import Compacted
-from raftkv.display.escape import visible
+from raftkv.display.escape import visible_line
 from raftkv.display.units import counted
 from raftkv.pb import kv_pb2
 from raftkv.tools.migrate import users
@@ -231,7 +231,7 @@ class Migration:
             if attempt == ATTEMPTS - 1 and self._options.replaces:
                 await self._replace()
             await self._follow_for(SETTLE_S)
-        shown = "".join(f"\n        {visible(each.key)}: {each.what}" for each in found[:MAX_SHOWN])
+        shown = "".join(f"\n        {visible_line(each.key)}: {each.what}" for each in found[:MAX_SHOWN])
         count = ("at least " if len(found) == MAX_DIFFERENCES else "") + counted(len(found), "key")
         raise ImportFailed(
             f"source and target differ in {count}, though all changes were copied:{shown}",

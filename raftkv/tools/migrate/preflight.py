@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from raftkv.display.escape import visible
+from raftkv.display.escape import visible_line
 from raftkv.display.units import counted
 from raftkv.pb import rpc_pb2
 from raftkv.tools.migrate import checks
@@ -39,7 +39,7 @@ async def begin(
         return of_source
     held = await target.count()
     if held and not replaces:
-        below = f"below {visible(target.prefix)}" if target.prefix else "already"
+        below = f"below {visible_line(target.prefix)}" if target.prefix else "already"
         raise ImportFailed(
             f"the target holds {counted(held, 'key')} {below}",
             "Choose another prefix with --dest-prefix, or add --replace to delete these keys first",
@@ -67,7 +67,7 @@ async def _earlier(
                 return state
             why = f"its source was at revision {state.revision:,}, and this one is at {newest:,}"
         else:
-            keys = f"the keys below {visible(state.source_prefix)}" if state.source_prefix else "all keys"
+            keys = f"the keys below {visible_line(state.source_prefix)}" if state.source_prefix else "all keys"
             why = f"it copies {keys} of the cluster {state.source_id:x}"
     except ValueError as error:
         why = f"its journal cannot be read: {error}"

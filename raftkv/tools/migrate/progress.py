@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import Any, Literal
 
-from raftkv.display.escape import visible
+from raftkv.display.escape import visible_line
 from raftkv.display.units import counted, size
 
 Phase = Literal["copy", "follow", "compare"]
@@ -44,7 +44,7 @@ class Progress:
 
     def text(self) -> str:
         if self.last_error:
-            return visible(f"waiting: {self.last_error}")
+            return visible_line(f"waiting: {self.last_error}")
         behind = f"{counted(self.lag, 'revision')} ({self.lag_s:.1f} s) behind"
         if self.phase == "follow":
             return f"following: {counted(self.changes, 'change')} copied, {behind}"

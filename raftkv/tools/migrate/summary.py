@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from raftkv.display.escape import visible
+from raftkv.display.escape import visible_line
 from raftkv.display.units import counted
 from raftkv.tools.migrate.errors import EXIT_STILL_WRITTEN
 
@@ -88,4 +88,4 @@ def _about_users(result: Result) -> Iterator[str]:
 
 
 def _shown(word: bytes) -> str:
-    return shlex.quote(visible(word))
+    return shlex.quote(visible_line(word))

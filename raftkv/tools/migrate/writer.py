@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.client import EtcdError, NotFound, OutcomeUnknown, PermissionDenied, Refused
 from raftkv.client._methods import PUT
-from raftkv.display.escape import visible
+from raftkv.display.escape import visible_line
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.tools.migrate.errors import RESUME_HINT, ImportFailed
 
@@ -119,7 +119,7 @@ class Writer:
                     raise explained(rejection, self._target) from rejection
                 size = len(request.value)
                 raise ImportFailed(
-                    f"the target rejected the value of {visible(request.key)}, which is {size:,} bytes",
+                    f"the target rejected the value of {visible_line(request.key)}, which is {size:,} bytes",
                     "Start its members with a larger --max-request-bytes. " + RESUME_HINT,
                 ) from rejection
 
@@ -159,7 +159,7 @@ def explained(rejection: EtcdError, side: Side) -> ImportFailed:
     if isinstance(rejection, PermissionDenied):
         user = "--from-user" if side.name == "source" else "--user"
         access = "read" if side.name == "source" else "read and write"
-        hint = f"The {user} account must be allowed to {access} all keys that begin with {visible(side.prefix)}"
+        hint = f"The {user} account must be allowed to {access} all keys that begin with {visible_line(side.prefix)}"
         if not side.prefix:
             hint = f"The {user} account must be allowed to {access} all keys: grant it the root role"
         return ImportFailed(f"the {side.name} denied access: {text}", hint)

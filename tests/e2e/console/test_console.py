@@ -93,6 +93,21 @@ def test_keys_and_values_are_never_parsed_as_markup(browser: Browser, cluster: C
     assert browser.errors() == []
 
 
+def test_control_characters_in_user_names_are_escaped(browser: Browser) -> None:
+    name = "eve\x9b\u202e"
+    with Cluster(1, auth=True) as cluster:
+        with cluster.client() as root:
+            root.auth.add_user(name, "password")
+            root.auth.grant_role(name, "root")
+        browser.open(cluster.members[0].endpoint)
+        browser.fill("User", cluster.client_options["user"])
+        browser.fill("Password", f"{cluster.client_options['password']}\n")
+        browser.wait_for("Leader: orders all writes")
+        with cluster.client(user=name, password="password") as client, client.watch("k"):
+            browser.go("#/watchers")
+            assert "\u202e" not in browser.wait_for(r"eve\x9b\u202e")
+
+
 def test_a_key_has_a_history(browser: Browser, cluster: Cluster, client: Client) -> None:
     first = client.put("config/colour", "size: 3\ncolour: red").revision
     second = client.put("config/colour", "size: 3\ncolour: blue").revision

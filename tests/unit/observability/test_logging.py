@@ -82,7 +82,7 @@ def test_console_value_cannot_forge_a_line(value: str) -> None:
 def test_console_error_is_followed_by_its_traceback() -> None:
     lines = ConsoleFormatter(colour=False).format(failed()).splitlines()
     assert lines[0].endswith("a message")
-    assert lines[1].startswith("Traceback")
+    assert lines[1].startswith("  Traceback")
 
 
 def test_console_colours() -> None:

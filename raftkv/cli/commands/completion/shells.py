@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import re
-import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.commands.completion.candidates import candidates
+from raftkv.cli.commands.completion.candidates import Candidates, candidates
 from raftkv.cli.commands.completion.scripts import SCRIPTS
+from raftkv.cli.output.stdio import write_stdout
+from raftkv.display.escape import is_inert, visible_line
 from raftkv.errors import UsageError
 
 if TYPE_CHECKING:
@@ -21,13 +22,13 @@ def print_script(session: Session) -> None:
     (shell,) = session.arguments
     if shell not in SCRIPTS:
         raise UsageError(f"unknown shell {shell!r}", "Choose bash, zsh or fish")
-    sys.stdout.write(SCRIPTS[shell])
+    write_stdout(SCRIPTS[shell])
 
 
 def complete(argv: Sequence[str]) -> None:
     """Print one candidate per line. Errors are swallowed, because the user is in the middle of typing."""
     try:
-        sys.stdout.write("".join(f"{line}\n" for line in _lines(*argv)))
+        write_stdout("".join(f"{line}\n" for line in _lines(*argv)))
     except Exception:
         if os.environ.get("RAFTKV_COMPLETION_DEBUG"):
             raise
@@ -37,9 +38,14 @@ def _lines(shell: str, *words: str) -> list[str]:
     if shell == "bash":
         line, breaks = words
         typed, quote, before = split(line)
-        found = [name for name, _about in candidates(typed[1:]) if not quote or _UNQUOTABLE[quote] not in name]
+        found = [name for name, _about in _inert(typed[1:]) if not quote or _UNQUOTABLE[quote] not in name]
         return [_for_bash(name, typed[-1], quote, before, breaks) for name in found]
-    return [f"{name}\t{about}" if about else name for name, about in candidates(list(words))]
+    return [f"{name}\t{about}" if about else name for name, about in _inert(words)]
+
+
+def _inert(words: Sequence[str]) -> Candidates:
+    """The shell prints the candidates as they are. An escaped name would be another name, so it is left out."""
+    return [(name, visible_line(about)) for name, about in candidates(words) if is_inert(name)]
 
 
 _BASH_SPECIAL: Final = re.compile(r"([^\w@%+=:,./-])")

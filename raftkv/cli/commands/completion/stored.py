@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final
 from raftkv.cli.framework.connection import connect, endpoints_of, login_of, with_environment
 from raftkv.cli.output.native_json import hex_id
 from raftkv.client._interval import TO_THE_END, after_prefix
-from raftkv.display.escape import visible
 
 if TYPE_CHECKING:
     from raftkv.cli.framework.flags import ParsedArgs
@@ -47,9 +46,7 @@ def _keys(client: Client, typed: str) -> Found:
         start = after_prefix(last) if last.endswith(b"/") else page[-1].key + b"\0"
         if start in (TO_THE_END, end):
             break
-    # Skip keys that a shell cannot display.
-    texts = (key.decode(errors="surrogateescape") for key in found)
-    return [(text, "") for text in texts if text == visible(text) and "\n" not in text and "\t" not in text]
+    return [(key.decode(errors="surrogateescape"), "") for key in found]
 
 
 def _leases(client: Client, _typed: str) -> Found:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from typing import Final
 
 from raftkv.cli.framework.command import OUTPUT, Command, Group
 from raftkv.cli.framework.connection import CONNECTION_FLAGS, GLOBAL, GLOBAL_FLAGS, TLS_FLAGS
 from raftkv.cli.framework.flags import DIRECTORY, REPEATED, TEXT, Flag, Kind, choice_flag, ignored
+from raftkv.cli.output.stdio import write_stderr
 from raftkv.config.durations import parse_seconds
 
 
@@ -20,7 +20,7 @@ def _revisions(text: str) -> int:
 def _lenient_timeout(text: str) -> float:
     """Releases before 0.2.0 ignored the timeouts of `snapshot save`, so old scripts may omit the unit or the value."""
     if text.isdecimal() and int(text):
-        sys.stderr.write(f"raftkv: the timeout {text} has no unit and is ignored; write {text}s\n")
+        write_stderr(f"raftkv: the timeout {text} has no unit and is ignored; write {text}s\n")
         return 0.0
     return parse_seconds(text) if text else 0.0
 

@@ -1,4 +1,7 @@
-// Builds elements. Strings always become text nodes: the console never parses one as markup.
+// Builds elements. Strings always become text nodes with their control characters escaped: the console never parses one
+// as markup.
+
+import { inert } from "./text.js";
 
 const SVG = "http://www.w3.org/2000/svg";
 
@@ -6,11 +9,11 @@ function fill(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes ?? {})) {
     if (value === undefined || value === null || value === false) continue;
     if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
-    else element.setAttribute(name, value === true ? "" : value);
+    else element.setAttribute(name, value === true ? "" : inert(String(value)));
   }
   // One by one, because a function call is limited to about 100,000 arguments.
   for (const child of children.flat(Infinity)) {
-    if (child !== null && child !== undefined && child !== false) element.append(child);
+    if (child !== null && child !== undefined && child !== false) element.append(typeof child === "string" ? inert(child) : child);
   }
   return element;
 }

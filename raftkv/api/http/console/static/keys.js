@@ -68,7 +68,7 @@ export function keys(root, fail, prefix, settings) {
       measure.hidden = true;
       if (!isClosed) draw();
     } catch (failure) {
-      measure.textContent = failure.message;
+      show(measure, failure.message);
     }
   };
   more.addEventListener("click", load);

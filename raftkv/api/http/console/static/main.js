@@ -80,7 +80,7 @@ function loginForm(why) {
       route();
       drawFooter();
     } catch (failure) {
-      message.textContent = failure.message;
+      show(message, failure.message);
     }
   };
   return h("form", { class: "card login", onsubmit: submit },

@@ -3,7 +3,7 @@
 import { chart } from "./chart.js";
 import { metric, follow, state, total } from "./cluster.js";
 import { bar, h, show, table, withCode } from "./dom.js";
-import { counted, duration, hex, milliseconds, rate, size, integer } from "./text.js";
+import { counted, duration, hex, inert, milliseconds, rate, size, integer } from "./text.js";
 
 const STATES = {
   leader: "Leader: orders all writes",
@@ -85,7 +85,7 @@ function findings(found) {
 const copyButton = (text) => navigator.clipboard && h("button", {
   type: "button",
   onclick: async (event) => {
-    await navigator.clipboard.writeText(text);
+    await navigator.clipboard.writeText(inert(text));
     event.target.textContent = "Copied";
   },
 }, "Copy");

@@ -1,6 +1,7 @@
 // Keys are binary strings here: one character per byte. These functions format them, and numbers, for display.
 
-const CONTROLS = /[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]/g;
+// The characters of raftkv/display/escape.py; a test compares them. Line feeds and tabs are allowed.
+const CONTROLS = /[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u206f\ud800-\udfff]/gu;
 const escaped = (character) => {
   const code = character.charCodeAt(0);
   return code < 256 ? `\\x${code.toString(16).padStart(2, "0")}` : `\\u${code.toString(16).padStart(4, "0")}`;
@@ -17,8 +18,11 @@ export function textOf(bytes) {
   }
 }
 
-// Printable text. Invalid UTF-8, control characters and bidirectional overrides are escaped.
-export const visible = (bytes) => (textOf(bytes) ?? bytes.replace(/[\x80-\xff]/g, escaped)).replace(CONTROLS, escaped);
+// Escapes control characters and bidirectional overrides.
+export const inert = (text) => text.replace(CONTROLS, escaped);
+
+// Bytes as one line of printable text. Invalid UTF-8 is escaped too.
+export const visible = (bytes) => inert(textOf(bytes) ?? bytes.replace(/[\x80-\xff]/g, escaped)).replace(/[\t\n]/g, escaped);
 
 export const integer = (number) => Math.round(Number(number ?? 0)).toLocaleString("en");
 

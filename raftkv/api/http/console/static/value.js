@@ -138,7 +138,7 @@ function editor(key, changed) {
       if (response.succeeded && target !== key) location.hash = `#/key/${encodeURIComponent(encode(target))}`;
       else if (response.succeeded) { await open(); changed(); }
     } catch (failure) {
-      message.textContent = failure.message;
+      show(message, failure.message);
     }
   };
   const knownRevision = () => known?.mod_revision ?? "0";
@@ -152,7 +152,7 @@ function editor(key, changed) {
     if (confirm(`Delete ${visible(key)}?`)) change(key, knownRevision(), { request_delete_range: { key: encode(key) } });
   };
   const save = h("button", { type: "button", onclick: put, disabled: true }, "Save");
-  const begin = () => open().catch((failure) => { message.textContent = failure.message; });
+  const begin = () => open().catch((failure) => { show(message, failure.message); });
   return h("details", { class: "card", ontoggle: (event) => event.target.open && begin() },
     h("summary", null, "Edit"),
     name, text,
