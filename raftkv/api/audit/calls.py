@@ -24,6 +24,8 @@ request's details (for a put, only the key)."""
 
 HEADER_BYTES: Final = 64
 """Enough to hold the header, with which every response starts."""
+MAX_TEXT_CHARS: Final = 256
+"""Of a user name, a common name or an error text."""
 _DENIED: Final = b"code = "
 """Precedes the name of the status code in the cancel reason of a denied watch."""
 _CODES: Final = {name: code for code, name in GO_NAMES.items()}
@@ -82,7 +84,8 @@ class AuditedCall(ObservedCall):
 
     def reply(self, message: bytes) -> None:
         if self.subject.is_put:
-            self._record(message[:HEADER_BYTES], rpc_pb2.PutRequest.FromString(self.message).key)
+            key = requests.shortened(rpc_pb2.PutRequest.FromString(self.message).key, requests.WRITTEN)
+            self._record(message[:HEADER_BYTES], key if isinstance(key, bytes) else {"keys": [key]})
         elif self.subject.is_write:
             self._record_write(message)
         self._call.reply(message)
@@ -110,8 +113,14 @@ class AuditedCall(ObservedCall):
 
     def _record(self, response: bytes, details: requests.Details | bytes, code: Code = Code.OK, text: str = "") -> None:
         call, subject, identity = self._call, self.subject, self.identity
-        user = "" if identity is None else identity.user
-        subject.add((time(), subject.name, call.peer, call.tls_common_name, user, int(code), text, response, details))
+        user = "" if identity is None else _shortened(identity.user)
+        certificate = call.tls_common_name
+        certificate, text = certificate and _shortened(certificate), text and _shortened(text)
+        subject.add((time(), subject.name, call.peer, certificate, user, int(code), text, response, details))
+
+
+def _shortened(text: str) -> str:
+    return text if len(text) <= MAX_TEXT_CHARS else f"{text[:MAX_TEXT_CHARS]}..."
 
 
 class AuditedWatch(AuditedCall):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import marshal
 import os
 import socket
 import subprocess
@@ -16,7 +17,7 @@ from collections import deque
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Final
 
-from raftkv.api.audit.link import Link, Message
+from raftkv.api.audit.link import FORMAT, Link, Message
 from raftkv.api.audit.subprocesses import EXIT_TIMEOUT_S, python_command, wait_for
 from raftkv.api.audit.writer import LOST, RECORDS, STDOUT
 from raftkv.errors import StartError
@@ -30,6 +31,7 @@ _log = logging.getLogger(__name__)
 
 MAX_WAITING: Final = 50_000
 """Records, of a few hundred bytes each."""
+MAX_WAITING_BYTES: Final = 64 << 20
 RESTART_S: Final = 1.0
 
 
@@ -40,9 +42,10 @@ class AuditRecorder:
         self._config = config
         self._new: list[Record] = []
         """Records of the current loop iteration."""
-        self._waiting: deque[list[Record]] = deque()
-        """Batches that the writer has not accepted yet."""
+        self._waiting: deque[tuple[list[Record], int]] = deque()
+        """Batches that the writer has not accepted yet, with their sizes."""
         self._waiting_count = 0
+        self._waiting_bytes = 0
         self.records = 0
         self.lost = 0
         self._reported_lost = 0
@@ -62,18 +65,22 @@ class AuditRecorder:
     def _enqueue(self) -> None:
         records, self._new = self._new, []
         self.records += len(records)
-        if self._waiting_count + len(records) > MAX_WAITING:
+        # Measured only if there is a backlog, because that costs as much as sending them.
+        size_bytes = len(marshal.dumps(records, FORMAT)) if self._waiting else 0
+        if self._waiting_count + len(records) > MAX_WAITING or self._waiting_bytes + size_bytes > MAX_WAITING_BYTES:
             self.lost += len(records)
             return
-        self._waiting.append(records)
+        self._waiting.append((records, size_bytes))
         self._waiting_count += len(records)
+        self._waiting_bytes += size_bytes
         self.on_tick(0)
 
     def on_tick(self, _now_s: float) -> None:
         """Send the queued records, for as long as the writer keeps up."""
         link = self._link
         while link is not None and link.is_drained and self._waiting:
-            records = self._waiting.popleft()
+            records, size_bytes = self._waiting.popleft()
+            self._waiting_bytes -= size_bytes
             self._waiting_count -= len(records)
             link.send((RECORDS, 0, records))
             link.flush()

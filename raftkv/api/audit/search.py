@@ -62,8 +62,9 @@ class Search:
         for record in self._records(file):
             revision = record["revision"]
             method = str(record.get("method", "")).rpartition("/")[2]
-            # Revoking a lease deletes keys that the call does not name.
-            if _contains_key(record.get("keys"), self._key) or (method == _REVOKE and self._deleted[revision]):
+            # Revoking a lease deletes keys that the call does not name, and a truncated line omits some.
+            has_unnamed_keys = record.get("truncated") or (method == _REVOKE and self._deleted[revision])
+            if has_unnamed_keys or _contains_key(record.get("keys"), self._key):
                 who = [str(record.get(field, "")) for field in ("user", "certificate", "address")]
                 author = Author(str(record.get("time", "")), method, *who)
                 self.found[revision] = min(self.found.get(revision, author), author, key=_TIME)
@@ -92,12 +93,27 @@ def _contains_key(keys: Any, key: bytes) -> bool:
     """Whether `keys` of a record contains this key, directly or within a range."""
     for each in keys if isinstance(keys, list) else ():
         if isinstance(each, dict) and "start" in each:
-            start, end = _bytes(each["start"]), _bytes(each.get("end"))
-            if start is not None and start <= key and (end is None or key < end):
+            if _is_in_range(key, each["start"], each.get("end")):
+                return True
+        elif (prefix := _prefix(each)) is not None:
+            if key.startswith(prefix) and len(key) == each.get("bytes"):
                 return True
         elif _bytes(each) == key:
             return True
     return False
+
+
+def _is_in_range(key: bytes, start: Any, end: Any) -> bool:
+    """A shortened bound admits every key with its prefix."""
+    first, last = _prefix(start) or _bytes(start), _prefix(end) or _bytes(end)
+    if first is None or key < first:
+        return False
+    return last is None or key < last or (_prefix(end) is not None and key.startswith(last))
+
+
+def _prefix(name: Any) -> bytes | None:
+    """None unless the name is shortened."""
+    return _bytes(name.get("prefix")) if isinstance(name, dict) else None
 
 
 def _bytes(text: Any) -> bytes | None:

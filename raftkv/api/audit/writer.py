@@ -11,11 +11,13 @@ import sys
 from collections.abc import Callable
 from datetime import UTC, datetime
 from json.encoder import encode_basestring as encode_text
-from time import time
+from time import monotonic, time
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.api.audit.link import Link, Message
+from raftkv.api.audit.rejections import SUMMARY_INTERVAL_S, Rejections, Source
 from raftkv.config.model import LogRotation
+from raftkv.display.escape import visible_json
 from raftkv.observability.logging.files import RotatingFile
 from raftkv.observability.logging.output import LogOutput, StreamOutput
 from raftkv.pb.responses import revision_of
@@ -57,7 +59,15 @@ class Lines:
         revision = revision_of(response)
         at_revision = f',"revision":{revision}' if revision else ""
         result = '"OK"' if code == Code.OK else f'"{Code(code).name}","error":{encode_text(error)}'
-        return f'{{"time":"{self._timestamp(at)}",{who}{what}{at_revision},"result":{result}}}'
+        return visible_json(f'{{"time":"{self._timestamp(at)}",{who}{what}{at_revision},"result":{result}}}')
+
+    def summary(self, source: Source | None, count: int) -> str:
+        """The line for rejected calls that did not get their own."""
+        what = ""
+        if source is not None:
+            who = self._remember((source.host, source.certificate, source.user, source.method))
+            what = f',{who},"result":"{Code(source.code).name}"'
+        return visible_json(f'{{"time":"{self._timestamp(time())}"{what},"rejected":{count}}}')
 
     def lost(self, count: int) -> str:
         """The line that reports dropped records."""
@@ -100,8 +110,8 @@ def _readable(value: Any) -> Any:
     match value:
         case bytes():
             return _text(value)
-        case (bytes() as start, bytes() as end):
-            return {"start": _text(start), "end": None if end == _TO_THE_END else _text(end)}
+        case tuple((start, end)):
+            return {"start": _readable(start), "end": None if end == _TO_THE_END else _readable(end)}
         case list():
             return [_readable(each) for each in value]
         case dict():
@@ -117,22 +127,45 @@ class Writer:
         self._output = output
         self._report_lost = report_lost
         self._lines = Lines()
+        self._rejections = Rejections(monotonic)
         self._lost = 0
 
     def write(self, batch: list[Message]) -> None:
-        formatter = self._lines
-        lines = [formatter.lost(self._lost)] if self._lost else []
+        lines: list[str] = []
+        recorded = 0
         for kind, count, records in batch:
             if kind == RECORDS:
-                lines += map(formatter.line, records)
+                new = [line for line in map(self._line, records) if line]
+                lines += new
+                recorded += len(new)
             else:
-                lines.append(formatter.lost(count))
+                lines.append(self._lines.lost(count))
+        self._write(lines, recorded)
+
+    def write_summaries(self) -> None:
+        counts = self._rejections.take_counts()
+        self._write([self._lines.summary(*each) for each in counts.items()], sum(counts.values()))
+
+    def _line(self, record: Record) -> str:
+        """Empty for a rejected call that is only counted."""
+        line = self._lines.line(record)
+        _, method, address, certificate, user, code, _, _, _ = record
+        if not code or self._rejections.fits(len(line.encode())):
+            return line
+        self._rejections.count(Source(address.rpartition(":")[0], certificate, user, method, code))
+        return ""
+
+    def _write(self, lines: list[str], recorded: int) -> None:
+        """`recorded`: the number of calls in these lines."""
+        if not lines:
+            return
+        if self._lost:
+            lines.insert(0, self._lines.lost(self._lost))
         try:
-            self._output.write("".join(f"{line}\n" for line in lines).encode("utf-8", "backslashreplace"))
+            self._output.write("".join(f"{line}\n" for line in lines).encode())
         except OSError:
-            lost = sum(len(records) for kind, _, records in batch if kind == RECORDS)
-            self._lost += lost
-            self._report_lost(lost)
+            self._lost += recorded
+            self._report_lost(recorded)
         else:
             self._lost = 0
 
@@ -146,7 +179,14 @@ def main(descriptor: str, file: str, rotation: str) -> None:
     loop = asyncio.new_event_loop()
     writer = Writer(output, lambda lost: link.send((LOST, lost, None)))
     link = Link(loop, socket.socket(fileno=int(descriptor)), writer.write, loop.stop, may_block=True)
+
+    def summarise() -> None:
+        writer.write_summaries()
+        loop.call_later(SUMMARY_INTERVAL_S, summarise)
+
+    summarise()
     loop.run_forever()
+    writer.write_summaries()
     output.close()
 
 

@@ -163,9 +163,10 @@ LOGGING: Final = (
     Setting(
         "audit-log-rotation-config-json",
         JSON,
-        DEFAULT_LOG_ROTATION,
+        '{"maxsize": 100, "maxbackups": 10}',
         Group.LOGGING,
-        "Rotation of the audit log, in the format of --log-rotation-config-json. raftkv only.",
+        "Rotation of the audit log, in the format of --log-rotation-config-json. A value without maxbackups keeps any "
+        "number of files. raftkv only.",
     ),
     Setting(
         "warning-unary-request-duration",
