@@ -32,6 +32,7 @@ from raftkv.server.bootstrap.readiness import Readiness
 from raftkv.server.errors import Removed, StopReason
 from raftkv.server.security.tls import load_tls
 from raftkv.state.etcdfiles.recognition import is_etcd_directory
+from raftkv.state.mvcc.children import has_entries
 from raftkv.system.systemd import STOPPING, notify
 
 if TYPE_CHECKING:
@@ -88,7 +89,7 @@ async def _run(config: Config) -> int:
     server = listeners.Serving(loop, config, bound_urls, tls, node.scheduler)
     if recorder is not None:
         node.on_tick(recorder.on_tick)
-    health, registry = health_pages(node), new_registry_counts()
+    health, registry = health_pages(node), new_registry_counts(partial(has_entries, node.store, node.backend.read))
     metrics = MetricsPage(node, server, health, registry, recorder)
     pages = Pages(node, Guard(config.host_whitelist, config.cors), {**health.pages(), MetricsPage.PATH: metrics.serve})
     services = Services(node, registry, metrics.excerpt, recorder)

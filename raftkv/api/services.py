@@ -33,6 +33,7 @@ from raftkv.api.grpc.watch import WatchService
 from raftkv.api.identity import Identifier
 from raftkv.api.inspect.service import Inspect
 from raftkv.api.leader_watch import LeaderWatch
+from raftkv.api.rate_limits import RateLimiter
 from raftkv.pb.responses import HeaderEncoder
 
 if TYPE_CHECKING:
@@ -61,8 +62,18 @@ class Services:
             node.store, node.backend, node.linearizable, node.scheduler, node.list_budget, node.slow_requests, node.now
         )
         watch_leader = partial(LeaderWatch, node, config.election_timeout_ms / 1000)
+        limiter = None
+        if config.rate_limit or any(config.rate_limit_overrides.values()):
+            limiter = RateLimiter(config.rate_limit, config.rate_limit_overrides, node.now, node.counters.rate_limited)
+        admits = None if limiter is None else limiter.admits
         watch = WatchService(
-            context, node.hub, node.wake_watchers, watch_leader, node.progress_interval_s, config.max_recv_bytes
+            context,
+            node.hub,
+            node.wake_watchers,
+            watch_leader,
+            node.progress_interval_s,
+            config.max_recv_bytes,
+            admits,
         )
         lease = LeaseService(
             context,
@@ -133,6 +144,9 @@ class Services:
             self._streaming.append(reflection)
         self._admission = Admission(context, node, config.max_txn_ops, *services)
         local.bind(self._admission.for_voters)
+        if limiter is not None:  # Lock and Election keep the routes without limits: their callers are charged once
+            limited = (limiter.limited(handlers, self._admission.rows) for handlers in services)
+            self._admission = Admission(context, node, config.max_txn_ops, *limited)
 
     def routes(self) -> Routes:
         """Every method of every service. Call again after startup: a learner gets different routes."""

@@ -16,7 +16,7 @@ from raftkv.config.kinds import parse_bool, parse_list
 from raftkv.config.model import AuthToken, AutoCompaction, LogRotation
 from raftkv.config.nearest import nearest
 from raftkv.config.numbers import parse_int
-from raftkv.config.settings import MIB, SECOND_NS
+from raftkv.config.settings import MAX_RATE_LIMIT, MIB, SECOND_NS
 from raftkv.config.tables import FEATURE_GATES
 from raftkv.config.tidy import tidy
 from raftkv.config.urls import Url, with_scheme
@@ -195,6 +195,27 @@ def parse_log_rotation(text: str, flag: str = "--log-rotation-config-json") -> L
         local_time=given.get("localtime", False),
         compress=given.get("compress", False),
     )
+
+
+def parse_rate_limit_overrides(text: str) -> dict[str, int]:
+    """`name=rate,name=rate` -> requests per second by name. A name may contain `=`."""
+    flag, hint = "--rate-limit-overrides", "For example: batch=50,root=0, in requests per second; 0 means no limit."
+    rates: dict[str, int] = {}
+    for part in parse_list(text):
+        name, _, rate_text = (tidy(each) for each in part.rpartition("="))
+        if not name:
+            raise ConfigError(f"{flag}: {part!r} is not of the form name=rate", hint)
+        if name in rates:
+            raise ConfigError(f"{flag}: {name!r} is given twice", "Remove one of the two.")
+        if name == "*":
+            raise ConfigError(f"{flag}: names have no wildcards", "Set the limit for all clients with --rate-limit.")
+        try:
+            rates[name] = parse_int(rate_text)
+        except ValueError as why:
+            raise ConfigError(f"{flag}, name {name!r}: {why}", hint) from None
+        if not 0 <= rates[name] <= MAX_RATE_LIMIT:
+            raise ConfigError(f"{flag}, name {name!r}: {rate_text} is not between 0 and {MAX_RATE_LIMIT}", hint)
+    return rates
 
 
 def parse_allowed(text: str) -> frozenset[str]:

@@ -17,6 +17,7 @@ from raftkv.config.compound import (
     parse_feature_gates,
     parse_initial_cluster,
     parse_log_rotation,
+    parse_rate_limit_overrides,
 )
 from raftkv.config.durations import format_duration, parse_duration
 from raftkv.config.flags import FlagLine, read_flags
@@ -173,6 +174,7 @@ def _fill_in(values: dict[str, Any], inputs: Inputs) -> None:
     values["feature-gates"] = read(partial(parse_feature_gates, old_flags=inputs.gates), "feature-gates")
     values["auto-compaction"] = read(parse_auto_compaction, "auto-compaction-mode", "auto-compaction-retention")
     values["auth-token"] = read(parse_auth_token, "auth-token")
+    values["rate-limit-overrides"] = read(parse_rate_limit_overrides, "rate-limit-overrides")
     values["client-tls"] = _client_tls(values)
     values["peer-tls"] = _peer_tls(values)
     values["discovery-config"] = _discovery(values, read)
@@ -303,6 +305,8 @@ def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) ->
         max_request_bytes=take("max-request-bytes"),
         max_list_bytes_in_flight=take("max-list-bytes-in-flight"),
         list_cache_bytes=take("list-cache-bytes"),
+        rate_limit=take("rate-limit"),
+        rate_limit_overrides=take("rate-limit-overrides"),
         max_concurrent_streams=take("max-concurrent-streams"),
         grpc_keepalive_min_time_s=seconds("grpc-keepalive-min-time"),
         grpc_keepalive_interval_s=seconds("grpc-keepalive-interval"),

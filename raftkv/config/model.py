@@ -162,6 +162,10 @@ class Config:
     max_list_bytes_in_flight: int
     list_cache_bytes: int
     """0: no limit."""
+    rate_limit: int
+    """Requests per second for each client. 0: no limit."""
+    rate_limit_overrides: Mapping[str, int]
+    """By user or certificate name."""
     max_concurrent_streams: int
     grpc_keepalive_min_time_s: float
     grpc_keepalive_interval_s: float

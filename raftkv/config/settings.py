@@ -148,3 +148,4 @@ def index_by_name(tables: Iterable[Iterable[Setting]]) -> Mapping[str, Setting]:
 
 MIB: Final = 1024 * 1024
 SECOND_NS: Final = 1_000_000_000
+MAX_RATE_LIMIT: Final = 1_000_000_000

@@ -24,6 +24,7 @@ PLAIN: Final = (
     "max-request-bytes",
     "max-list-bytes-in-flight",
     "list-cache-bytes",
+    "rate-limit",
     "max-concurrent-streams",
     "grpc-keepalive-min-time",
     "grpc-keepalive-interval",
@@ -64,6 +65,7 @@ PLAIN: Final = (
 FILE: Final = "FILE"
 NAMES: Final = "NAMES"
 SENSITIVE: Final[Mapping[str, str]] = {
+    "rate-limit-overrides": NAMES,
     "cors": NAMES,
     "host-whitelist": NAMES,
     "cert-file": FILE,

@@ -11,9 +11,8 @@ from typing import Final
 from raftkv.observability.histogram import Histogram
 from raftkv.rpc.codes import Code
 
-MAX_VERSIONS: Final = 32
-"""Client versions with their own counters. Further ones are counted as OTHER_VERSION."""
-MAX_VERSION_CHARS: Final = 32
+VERSIONS: Final = frozenset(f"3.{minor}" for minor in range(20))
+"""API versions with their own counters. The set is fixed, so a client can neither choose a label nor use labels up."""
 UNKNOWN_VERSION: Final = "unknown"
 OTHER_VERSION: Final = "other"
 
@@ -106,7 +105,7 @@ class Stats:
         self.methods: Final[dict[bytes, MethodStats]] = {}
         """Counters of clients that do not send their version."""
         self.versions: Final[dict[str, dict[bytes, MethodStats]]] = {}
-        """Counters of the other clients, by version. At most MAX_VERSIONS, plus OTHER_VERSION."""
+        """Counters of the other clients, by version. Only VERSIONS and OTHER_VERSION."""
 
     def of_method(self, path: bytes, client_version: str | None = None) -> MethodStats:
         """The counters of a method. `path` must be one that is served, so that clients cannot add any; `client_version`
@@ -114,7 +113,7 @@ class Stats:
         if client_version is None:
             methods, version = self.methods, UNKNOWN_VERSION
         else:
-            version = self._known_version(client_version)
+            version = _version_label(client_version)
             methods = self.versions.setdefault(version, {})
         found = methods.get(path)
         if found is None:
@@ -122,7 +121,7 @@ class Stats:
             found = methods[path] = MethodStats(path.decode(), version, durations)
         return found
 
-    def _known_version(self, version: str) -> str:
-        if version in self.versions:
-            return version
-        return OTHER_VERSION if len(self.versions) >= MAX_VERSIONS or len(version) > MAX_VERSION_CHARS else version
+
+def _version_label(version: str) -> str:
+    minor = ".".join(version.split(".", 2)[:2])
+    return minor if minor in VERSIONS else OTHER_VERSION

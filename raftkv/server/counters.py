@@ -2,11 +2,21 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 
 class Counters:
     """Totals since startup."""
 
-    __slots__ = ("applied_bytes", "backups", "late_heartbeats", "leader_changes", "slow_applies", "wal_bytes")
+    __slots__ = (
+        "applied_bytes",
+        "backups",
+        "late_heartbeats",
+        "leader_changes",
+        "rate_limited",
+        "slow_applies",
+        "wal_bytes",
+    )
 
     def __init__(self) -> None:
         self.leader_changes = 0
@@ -16,3 +26,5 @@ class Counters:
         self.wal_bytes = 0
         self.backups = 0
         """Snapshots that clients have downloaded completely."""
+        self.rate_limited: Counter[str] = Counter()
+        """Requests rejected by a rate limit, by the kind of limit."""

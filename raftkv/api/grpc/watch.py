@@ -56,15 +56,17 @@ class WatchService:
         watch_leader: Callable[[Call], LeaderWatch],
         progress_interval_s: Callable[[], float],
         max_response_bytes: int,
+        admits: Callable[[Call], bool] | None = None,
     ) -> None:
         """`wake_hub`: let the hub deliver what its watchers have not seen yet. `max_response_bytes`: larger batches are
-        sent in fragments, to clients that ask for that."""
+        sent in fragments, to clients that ask for that. `admits`: charges a new watcher to the rate limit."""
         self.context = context
         self.hub = hub
         self.wake_hub = wake_hub
         self.progress_interval_s = progress_interval_s
         self.max_response_bytes = max_response_bytes
         self.usage = PerConnection(WatchUsage)
+        self.admits = admits
         self._watch_leader = watch_leader
         self._streams: dict[WatchStream, None] = {}
 
@@ -185,7 +187,7 @@ class WatchStream:
         if denied is None:
             self._watch(create)
         else:
-            self._reject_creation(f"rpc error: code = {GO_NAMES[denied.code]} desc = {denied.text}")
+            self._reject_creation(_as_reason(denied))
         for message in held:
             if self._closed:  # by one of these requests: a watcher created now would never be cancelled
                 return
@@ -207,6 +209,10 @@ class WatchStream:
         return None
 
     def _watch(self, create: rpc_pb2.WatchCreateRequest) -> None:
+        admits = self._service.admits
+        if admits is not None and not admits(self._call):
+            self._reject_creation(_as_reason(TOO_MANY_REQUESTS))
+            return
         key, watch_id = create.key or b"\x00", create.watch_id  # the smallest possible key, as in etcd
         if key.startswith(ROOT):
             self._context.registry["Watch"].note(key, create.ByteSize())
@@ -391,6 +397,11 @@ class WatchStream:
         # Skipped once after events, and while the client does not keep up.
         if quiet and revision is not None and not self._full:
             self._send(self._context.header(revision), rpc_pb2.WatchResponse(watch_id=watch_id))
+
+
+def _as_reason(status: Status) -> str:
+    """A status as grpc-go prints it."""
+    return f"rpc error: code = {GO_NAMES[status.code]} desc = {status.text}"
 
 
 _HANDLERS: Final[dict[str, Callable[[WatchStream, rpc_pb2.WatchRequest], None]]] = {

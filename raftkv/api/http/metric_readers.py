@@ -42,6 +42,9 @@ TYPES: Final = {MethodKind.UNARY: "unary", MethodKind.SERVER_STREAM: "server_str
 NO_QUOTA: Final = -1
 """etcd shows this value when there is no quota."""
 
+MAX_ALARMS: Final = 64
+"""Exported series. A client can raise an alarm for any member id, so those of real members come first."""
+
 _PORT_COUNTERS: Final = {
     "raftkv_connections_accepted_total": "connections_accepted",
     "raftkv_connections_refused_total": "connections_refused",
@@ -83,7 +86,10 @@ def readers(
         **_prefix_quotas(node),
         **_calls(server.stats, served_rows(node.config), timed=node.config.metrics == "extensive"),
         **_own(node, server),
-        **_registry(registry),
+        **_registry(node, registry),
+        "raftkv_rate_limited_requests_total": lambda: [
+            ((limit,), count) for limit, count in node.counters.rate_limited.items()
+        ],
         "raftkv_audit_records_total": lambda: 0 if recorder is None else recorder.records,
         "raftkv_audit_records_lost_total": lambda: 0 if recorder is None else recorder.lost,
         "raftkv_scrape_duration_seconds": lambda: scrapes,
@@ -280,14 +286,15 @@ class _Alarms:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._seen: dict[Labels, None] = {}
-        """At most one per alarm type and member, past or present."""
 
     def read(self) -> Series:
-        active = {
+        members = self._node.members
+        alarms = sorted(self._node.alarms.active(), key=lambda alarm: (members.get(alarm[0]) is None, alarm))
+        active = dict.fromkeys(
             (rpc_pb2.AlarmType.Name(kind), f"{member_id:x}")  # type: ignore[arg-type]
-            for member_id, kind in self._node.alarms.active()
-        }
-        self._seen.update(dict.fromkeys(sorted(active)))
+            for member_id, kind in alarms[:MAX_ALARMS]
+        )
+        self._seen = dict.fromkeys([*(active | self._seen)][:MAX_ALARMS])
         return [(labels, int(labels in active)) for labels in self._seen]
 
 
@@ -410,13 +417,13 @@ def _expiries(server: Serving, field: str) -> Series:
     return [((side,), until_s) for side, until_s in sides if until_s is not None]
 
 
-def _registry(counts: RegistryCounts) -> dict[str, Reader]:
+def _registry(node: Node, counts: RegistryCounts) -> dict[str, Reader]:
     def per_prefix(attribute: str, methods: Iterable[str] = METHODS) -> Callable[[], Series]:
         value = attrgetter(attribute)
         return lambda: [
-            ((method, prefix.decode()), value(count))
+            ((method, prefix.decode()), total)
             for method in methods
-            for prefix, count in counts[method].by_prefix.items()
+            for prefix, total in counts[method].totals(value, shows_groups=not node.auth.enabled).items()
         ]
 
     return {

@@ -3,7 +3,7 @@
 from typing import Final
 
 from raftkv.config.kinds import BOOL, BYTES, COMMAS, DURATION, INT, MILLISECONDS, STRING, URLS
-from raftkv.config.settings import Group, Setting
+from raftkv.config.settings import MAX_RATE_LIMIT, Group, Setting
 
 _UINT32_MAX: Final = 2**32 - 1
 _COMMITS: Final = "the database is committed before each checkpoint and long read"
@@ -284,6 +284,23 @@ REQUESTS: Final = (
         "Range that exceeds the budget is served alone; a Txn or prev_kv response may use half of it. 0 means no "
         "limit. raftkv only.",
         minimum=0,
+    ),
+    Setting(
+        "rate-limit",
+        INT,
+        "0",
+        Group.REQUESTS,
+        "Requests per second that this member accepts from each user or certificate name, and from each IP address of "
+        "clients that have neither. Lease renewals and probes do not count. 0 means no limit. raftkv only.",
+        minimum=0,
+        maximum=MAX_RATE_LIMIT,
+    ),
+    Setting(
+        "rate-limit-overrides",
+        COMMAS,
+        "",
+        Group.REQUESTS,
+        "Limits that replace --rate-limit for some user or certificate names, such as batch=50,root=0. raftkv only.",
     ),
     Setting(
         "list-cache-bytes",

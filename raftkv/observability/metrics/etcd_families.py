@@ -60,7 +60,7 @@ SERVER: Final = (
         "etcd_server_client_requests_total",
         "Client requests, by the API version that the client reports.",
         ("client_api_version", "type"),
-        differs="At most 32 versions, to bound memory use. Further ones count as `other`.",
+        differs="The versions are 3.0 to 3.19, without a patch number. Any other text counts as `other`.",
     ),
     gauge("etcd_server_quota_backend_bytes", "Backend quota in bytes; -1 if there is none."),
     gauge("etcd_server_version", "The etcd version whose API is served; always 1.", ("server_version",)),

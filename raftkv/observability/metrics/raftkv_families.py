@@ -12,8 +12,8 @@ QUOTA: Final = ("prefix",)
 """A prefix that has a quota."""
 REGISTRY: Final = ("method", "prefix")
 REGISTRY_HERE: Final = (
-    "The prefix is the part up to the resource, as in `/registry/pods`. A transaction counts by the key of its first "
-    "compare. Each method has at most 256 prefixes; further ones count as `other`."
+    "The prefix is a built-in Kubernetes resource, as in `/registry/pods`, or `other`. While authentication is off, up "
+    "to 256 API groups that have objects get a prefix too. A transaction counts by the key of its first compare."
 )
 
 OWN_FAMILIES: Final[tuple[Family, ...]] = (
@@ -48,6 +48,12 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
     counter("raftkv_log_lines_lost_total", "Log lines that were dropped, because they could not be written in time."),
     counter("raftkv_audit_records_total", "Writes and denied requests submitted to the audit log (--audit-log)."),
     counter("raftkv_audit_records_lost_total", "Audit records dropped because they could not be written in time."),
+    counter(
+        "raftkv_rate_limited_requests_total",
+        "Requests rejected by a rate limit. The limit is `default`, `override`, or `anonymous` for a client without a "
+        "name.",
+        ("limit",),
+    ),
     counter("raftkv_state_hash_checks_total", "Comparisons of this member's state hash with a peer's."),
     counter("raftkv_state_hash_differences_total", "State hash mismatches: one of the two members is corrupt."),
     counter("raftkv_backups_total", "Snapshots that clients have downloaded completely."),

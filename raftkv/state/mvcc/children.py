@@ -41,6 +41,11 @@ class Child(NamedTuple):
     """Main revision of that event."""
 
 
+def has_entries(store: Store, read: Callable[[], ReadTxn], prefix: bytes) -> bool:
+    """Whether a key has this prefix. A tombstone counts too, so that one look-up decides."""
+    return next(iter(walk(read(), store.tables, prefix, prefix_end(prefix))), None) is not None
+
+
 def list_children(
     store: Store, read: Callable[[], ReadTxn], prefix: bytes, start: bytes, limit: int
 ) -> Steps[tuple[list[Child], bytes | None]]:

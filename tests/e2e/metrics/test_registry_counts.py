@@ -23,25 +23,28 @@ REQUESTS, RECEIVED, SENT = (f"raftkv_registry_{what}_total" for what in ("reques
         (POD, b"/registry/pods"),
         (b"/registry/pods/", b"/registry/pods"),
         (b"/registry/health", b"/registry/health"),
-        (b"/registry/", b"/registry/"),
+        (b"/registry/", b"other"),
+        (b"/registry/customer-acme/a", b"other"),
         (b"/registry/example.com/widgets/a", b"/registry/example.com"),
-        (b"/registry/" + b"x" * MAX_PREFIX_BYTES, b"other"),
+        (b"/registry/" + b"x" * MAX_PREFIX_BYTES + b".io", b"other"),
         ("/registry/m\u00fcll/a".encode(), b"other"),
     ],
 )
 def test_the_prefix_of_a_key(key: bytes, prefix: bytes) -> None:
-    counts = MethodCounts()
+    counts = MethodCounts(lambda _prefix: True)
     counts.note(key, 7)
     [(found, count)] = counts.by_prefix.items()
     assert (found, count.requests, count.received_bytes) == (prefix, 1, 7)
 
 
 def test_number_of_prefixes_is_bounded() -> None:
-    counts = MethodCounts()
+    counts = MethodCounts(lambda _prefix: True)
     for number in range(2 * MAX_PREFIXES):
-        counts.note(b"/registry/%d/a" % number, 1)
+        counts.note(b"/registry/%d.io/a" % number, 1)
     assert len(counts.by_prefix) == MAX_PREFIXES + 1
     assert counts.by_prefix[b"other"].requests == MAX_PREFIXES
+    counts.note(POD, 1)
+    assert counts.by_prefix[b"/registry/pods"].requests == 1
     assert set(new_registry_counts()) == set(METHODS)
 
 

@@ -84,6 +84,8 @@ MEMBER = (
     number("max-request-bytes", 1572864),
     number("max-list-bytes-in-flight", 268435456),
     number("list-cache-bytes", 67108864),
+    number("rate-limit", 0),
+    text("rate-limit-overrides", "", "batch=50"),
     number("max-concurrent-streams", 4294967295),
     duration("grpc-keepalive-min-time", 5 * S, "1m30s", 90 * S),
     duration("grpc-keepalive-interval", 7200 * S, "0", 0),
