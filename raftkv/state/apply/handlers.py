@@ -54,6 +54,8 @@ _USERS_ONLY: Final = (
 """Rejected without a user while authentication is enabled. A client may have proposed such a request just before it was
 enabled. Kinds that members also propose, without a user, stay allowed."""
 
+_OPERATION_WORK: Final = 2
+"""An operation of a transaction takes about as long as this many keys of an interval."""
 _FEW_OPERATIONS: Final = 4
 """The single values that a transaction of up to this size returns are charged afterwards, which saves a lookup."""
 
@@ -206,6 +208,8 @@ class Handlers:
         writer = scope.writer
         choice = yield from transactions.choose(writer, rpc_pb2.TxnRequest.FromString(message), scope.charge_compare)
         operations = transactions.operations(choice)
+        if len(operations) > _FEW_OPERATIONS:
+            scope.budget.charge(len(operations) * _OPERATION_WORK)
         transactions.check(writer, scope.store, self._lessor, operations)
         self._prepare_operations(scope, operations)
         if scope.store.quotas is not None:

@@ -259,6 +259,7 @@ def run(writer: Writer, choice: Choice, responder: Responder, flush: Flush) -> S
         else:
             body = yield from run(writer, each, responder, flush)
             parts += (responses.txn_op_head(len(body)), body)
+            yield  # --max-txn-ops limits only the operations of one level
         if responder.ends_step(BYTES_PER_STEP):
             yield
     return b"".join(parts) if responder.is_building else b""
