@@ -16,11 +16,13 @@ A job that is cancelled is closed immediately, so its `finally` and `with` block
 
 from __future__ import annotations
 
-import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable, Generator
 from time import perf_counter
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+
+if TYPE_CHECKING:
+    import asyncio
 
 FLOW_SHARE_S: Final = 0.003
 ITERATION_SHARE_S: Final = 0.015

@@ -87,7 +87,7 @@ def test_status_while_members_fail(cli: ForkedCli, tmp_path: Path) -> None:
         cluster.start()
         first, second, third = cluster.members
         argv = ("status", f"--endpoints={first.endpoint}")
-        assert cli.run(argv).returncode == 0
+        wait_until("it is healthy", lambda: cli.run(argv).returncode == 0)  # a busy machine has slow round trips
         cluster.kill9(third)
         cluster.leader()
         done = cli.run(argv)

@@ -233,8 +233,9 @@ def test_a_burst_of_calls_leaves_few_connections_open(client: Client, monkeypatc
     used: list[Connection] = []
 
     def wait_for_all(connection: Connection, *call: Any) -> bytes:
-        used.append(connection)
-        all_in_flight.wait(60)
+        if call[0].endswith(b"/Range"):  # leases of earlier tests may still be renewed
+            used.append(connection)
+            all_in_flight.wait(60)
         return unary(connection, *call)
 
     with monkeypatch.context() as patch, ThreadPoolExecutor(6) as pool:

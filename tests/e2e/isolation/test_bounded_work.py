@@ -18,12 +18,12 @@ from google.protobuf.json_format import MessageToDict
 
 from raftkv.api.gateway.paths import BINDINGS
 from raftkv.api.methods import method_rows
-from raftkv.client import Client
+from raftkv.client import Client, Refused
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.http2 import frames
 from raftkv.rpc.http2.headers import literal
 from raftkv.rpc.service import MethodKind
-from tests.e2e.isolation.cases import CASES, LEASE, MAX_TXN_OPS, content, largest
+from tests.e2e.isolation.cases import CASES, LEASE, MAX_TXN_OPS, content, largest, nested, put
 from tests.support.processes import Program, Server
 from tests.support.waiting import wait_until
 
@@ -39,7 +39,7 @@ MAX_COPIES, MAX_BYTES = 300, 3_200_000
 
 class CountedMember:
     def __init__(self, server: Server, counters: memoryview, victim: Client) -> None:
-        self._server, self._counters, self._victim = server, counters, victim
+        self._server, self._counters, self.victim = server, counters, victim
         self.pages = server.log_path.with_name("pages").read_text().split()
 
     def endure(self, *data: bytes) -> None:
@@ -50,8 +50,8 @@ class CountedMember:
             with suppress(ConnectionError):  # the member may drop such a client
                 each.sendall(sent)
         for _ in range(4):
-            self._victim.put("victim", "v")
-            assert self._victim.get("victim").value == b"v"
+            self.victim.put("victim", "v")
+            assert self.victim.get("victim").value == b"v"
         assert urlopen(f"{self._server.client_url}/livez", timeout=120).status == 200
         for each in sockets:
             each.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
@@ -66,7 +66,7 @@ class CountedMember:
         """Each read takes an iteration or more, in which any remaining work would advance."""
         before = self._counters[0]
         for _ in range(6):
-            self._victim.get("victim", serializable=True)
+            self.victim.get("victim", serializable=True)
         return self._counters[0] - before < 5000
 
 
@@ -123,6 +123,14 @@ def http_requests(verb: str, path: str, body: bytes = b"") -> list[bytes]:
 
 def test_every_method_has_a_case() -> None:
     assert sorted(CASES) == sorted(ROWS)
+
+
+def test_nested_transaction_over_the_limit_is_rejected(member: CountedMember) -> None:
+    txn = nested(lambda number: put(b"rejected/%d" % number))
+    txn.failure.extend(txn.success[:2])
+    with pytest.raises(Refused, match="too many operations in txn request"):
+        member.victim.call("etcdserverpb.KV/Txn", txn, rpc_pb2.TxnResponse)
+    assert member.victim.get("rejected/0") is None
 
 
 @pytest.mark.parametrize("method", sorted(CASES))
