@@ -282,9 +282,7 @@ def status(session: Session) -> None:
     ):
         found = snapshot_status(file, progress)
     if not found.verified:
-        write_stderr(
-            "raftkv: this file has no trailing checksum: it is readable, but corruption may go unnoticed\n"
-        )
+        write_stderr("raftkv: this file has no trailing checksum: it is readable, but corruption may go unnoticed\n")
     is_raftkv = program_name() == "raftkv"
     form = args["output"] or args["write-out"] or ("table" if is_raftkv and sys.stdout.isatty() else "simple")
     if form == "table" and is_raftkv:
