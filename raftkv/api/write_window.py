@@ -92,7 +92,9 @@ class WriteWindows:
         window = write.window
         window.in_flight -= write.weight
         if window.waiting:
-            self._advance(window, window.waiting, result if isinstance(result, NodeError) else None)
+            # An abandoned write fails because it is dropped, which says nothing about the others.
+            error = result if isinstance(result, NodeError) and not write.cancelled else None
+            self._advance(window, window.waiting, error)
         if not window.in_flight and self._windows.get(window.flow) is window:
             del self._windows[window.flow]
         write.finish(write.call, result)

@@ -75,3 +75,11 @@ def test_waiting_writes_time_out_with_the_one_before_them(pipeline: Pipeline) ->
     pipeline.complete_first(timeout)
     assert pipeline.results == {b"a": timeout, b"c": timeout, b"d": timeout}
     assert pipeline.names == [b"b"]
+
+
+def test_waiting_writes_do_not_fail_with_an_abandoned_one(pipeline: Pipeline) -> None:
+    """After an election, queued writes whose deadline has passed are dropped with this error."""
+    pipeline.calls[0].cancelled = True
+    pipeline.complete_first(RequestTimedOut())
+    assert list(pipeline.results) == [b"a"]
+    assert pipeline.names == [b"b", b"c"]
