@@ -355,7 +355,13 @@ class _ServerProtocol(asyncio.Protocol):
         flow, unread = self._flow, self._unread
         assert flow is not None, "only a flow defers input"
         while (connection := self._connection) is not None and (connection.has_backlog or unread):
-            connection.receive_data(b"" if connection.has_backlog else unread.popleft(), self._loop.time())
+            try:
+                connection.receive_data(b"" if connection.has_backlog else unread.popleft(), self._loop.time())
+            except Exception:  # a bug. In deferred work it would stop the member, and any client could repeat it
+                self._context.stats.handler_errors += 1
+                logger.exception("closing connection after failure to process its input")
+                self.abort()
+                return
             if (connection.has_backlog or unread) and flow.is_exhausted():
                 flow.receive(self._receive)
                 return

@@ -1,0 +1,36 @@
+"""Input that waits for its flow's turn is processed by the scheduler, where an exception stops the member."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from raftkv import scheduler
+from raftkv.rpc.http1.connection import Http1Connection
+from raftkv.rpc.listener import Listener
+from tests.unit.rpc.kit import bound_socket
+
+
+async def test_bug_in_deferred_input_closes_only_its_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    def receive_data(*_: object) -> None:
+        raise ValueError("on purpose")
+
+    monkeypatch.setattr(Http1Connection, "receive_data", receive_data)
+    monkeypatch.setattr(scheduler, "FLOW_SHARE_S", 0.0)  # all input is deferred
+    loop = asyncio.get_running_loop()
+    failures: list[Exception] = []
+
+    def stop(failure: Exception) -> None:
+        failures.append(failure)
+        listener.close()
+
+    listener = Listener(loop, {}, scheduler=scheduler.Scheduler(loop, stop))
+    sock, port = bound_socket()
+    await listener.start(sock)
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+    with suppress(ConnectionResetError):
+        assert await reader.read() == b""
+    writer.close()
+    listener.close()
+    assert (failures, listener.stats.handler_errors) == ([], 1)
