@@ -205,7 +205,10 @@ class Lessor:
             yield [user_key for _, user_key in entries]
 
     def keys_work(self, txn: ReadTxn, lease_id: int, limit: int) -> int:
-        """Number of attached keys, where long ones count as several. Stops reading at `limit`."""
+        """Number of attached keys, where long ones count as several. Stops reading at `limit`. 0 if the lease does
+        not exist."""
+        if lease_id not in self._leases:
+            return 0
         work = 0
         for _, user_key in self._entries(txn, lease_id):
             work += _key_work(user_key)

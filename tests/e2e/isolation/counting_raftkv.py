@@ -45,4 +45,6 @@ if __name__ == "__main__":
 
     daemon.Pages = ListedPages
     sys.setprofile(count)
-    raise SystemExit(run(sys.argv[2:]))
+    code = run(sys.argv[2:])
+    sys.setprofile(None)
+    raise SystemExit(code)
