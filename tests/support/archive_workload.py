@@ -118,6 +118,7 @@ def _add_and_remove_a_member(client: MemberClient) -> None:
     with socket.create_server(("127.0.0.1", 0)) as unused_listener:
         url = f"http://127.0.0.1:{unused_listener.getsockname()[1]}"
         learner = when_healthy(lambda: client.add_member(url, learner=True)).member
+        client.alarms()  # etcd 3.5.1 may drop a membership change that directly follows another
         when_healthy(lambda: client.remove_member(learner.ID))
 
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.pb import rpc_pb2
+from raftkv.pb import quota_pb2, rpc_pb2
 from tests.e2e.deploy.prometheus_support import JOB, Prometheus, alerts, dashboard_queries, records, tool
 from tests.support.backup_service import Backup
 from tests.support.cluster import Cluster, Member
@@ -101,6 +101,7 @@ def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]
         cluster.start()
         backup.start()
         server.start()
+        set_quota(cluster.leader())
         show_alarms(cluster, server)
         with Load(cluster.leader()):
             yield server
@@ -108,6 +109,13 @@ def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]
         server.stop()
         backup.kill()
         cluster.discard()
+
+
+def set_quota(member: Member) -> None:
+    request = quota_pb2.QuotaSetRequest(prefix=b"/registry/pods/", max_bytes=1 << 30, max_keys=10_000)
+    with connect(member.endpoint) as channel:
+        call = channel.unary_unary("/raftkvpb.Quota/Set")
+        wait_until("the cluster supports quotas", lambda: call(request.SerializeToString(), timeout=20))
 
 
 def show_alarms(cluster: Cluster, prometheus: Prometheus) -> None:

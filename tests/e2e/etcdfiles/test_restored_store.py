@@ -57,7 +57,7 @@ def test_an_unfinished_restore_is_not_started_as_an_empty_member(
 
     config = settings(tmp_path / "new")
     monkeypatch.setattr(restore_module, "own_store", dies)
-    monkeypatch.setattr(restore_module._Directory, "take_back", restore_module._Directory.release)
+    monkeypatch.setattr(restore_module._Directory, "roll_back", restore_module._Directory.release)
     with pytest.raises(KeyboardInterrupt):
         restore(config, files.snapshot)
     with pytest.raises(StartError, match="but no WAL in"):

@@ -16,7 +16,7 @@ from tests.support.processes import Server, clean_environment
 
 pytestmark = pytest.mark.slow  # the clients wait for leases to expire
 
-_DRIVERS = Path(__file__).parent
+_ROOT = Path(__file__).parents[3]
 _PACKAGES = {"aetcd": "aetcd", "pyetcd": "etcd-sdk-python"}
 _CASES = {
     "put_get_delete": "keys",
@@ -51,7 +51,8 @@ def _drive(client: str, case: str, order: str, server: Server) -> None:
     if importlib.util.find_spec(client) is None:
         pytest.skip(f"the client library {client} is not installed")
     done = subprocess.run(
-        [sys.executable, str(_DRIVERS / f"drive_{client}.py"), case, order, str(server.client_port)],
+        [sys.executable, "-m", f"{__package__}.drive_{client}", case, order, str(server.client_port)],
+        cwd=_ROOT,
         capture_output=True,
         text=True,
         env=clean_environment(),

@@ -85,7 +85,10 @@ class Guarded:
             Status(context, node, lazy("raft_status"), node.applier, node.backend, lazy("alarms"), node.space, None),
             Maintenance(context, lazy("defragment"), lazy("leadership"), lazy("spawn"), node.now),
             Hashes(context, node.store, node.backend, node.compactor, node.scheduler, node.durations),
-            Snapshots(SnapshotSender(node.backend, node.applier, node.durations.snapshot, node.counters, lazy("loop"))),
+            Snapshots(
+                SnapshotSender(node.backend, node.applier, node.durations.snapshot, node.counters, lazy("loop")),
+                node.store,
+            ),
             Downgrade(context, node.applier, lazy("linearizable")),
             Auth(context, lazy("authenticator"), lazy("spawn")),
         )

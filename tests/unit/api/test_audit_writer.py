@@ -228,7 +228,7 @@ async def test_failed_start_of_writer_is_retried(monkeypatch: pytest.MonkeyPatch
     audit._process.kill()
     await until(lambda: bool(failed))
     audit.add(record())
-    await until(lambda: (tmp_path / "log").exists() and (tmp_path / "log").read_text())
+    await until(lambda: audit.on_tick(0) or (tmp_path / "log").read_text())
     await audit.close()
 
     assert len((tmp_path / "log").read_text().splitlines()) == 1

@@ -14,6 +14,7 @@ from raftkv.pb import auth_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import MethodKind
 from raftkv.state.apply import CLIENT_KINDS, Kind, decode_as_user
+from raftkv.state.apply.batch import QUOTA_CHANGES
 from raftkv.state.auth import AuthStore, Identity
 from tests.support.fakes import FakeCall
 from tests.unit.api.auth_support import DENIED, EMPTY, INVALID, OLD, WRITE, Guarded
@@ -73,8 +74,7 @@ def test_call_waits_until_its_token_is_resolved(guarded: Guarded) -> None:
     assert calls[2].failure == DENIED
 
 
-# --- proposals
-# ---------------------------------------------------------------------------------------------------------
+# --- proposals --------------------------------------------------------------------------------------------------------
 
 PROPOSED = {
     Kind.PUT: ("KV/Put", rpc_pb2.PutRequest(key=b"b")),
@@ -106,7 +106,7 @@ PROPOSED = {
 
 
 def test_every_client_request_kind_is_covered() -> None:
-    assert PROPOSED.keys() == CLIENT_KINDS
+    assert PROPOSED.keys() == CLIENT_KINDS - QUOTA_CHANGES  # those are checked before they are proposed
 
 
 @pytest.mark.parametrize("kind", PROPOSED, ids=lambda kind: kind.name)

@@ -81,7 +81,7 @@ async def service(fake_node: FakeNode) -> AsyncIterator[Snapshots]:
     """Checks afterwards that no process and no pinned transaction is left."""
     node, loop = fake_node, asyncio.get_running_loop()
     sender = SnapshotSender(node.backend, node.applier, node.durations.snapshot, node.counters, loop)
-    yield Snapshots(sender)
+    yield Snapshots(sender, node.store)
     await until(lambda: sender.processes == 0)
     assert node.backend.pin_count == 0
 

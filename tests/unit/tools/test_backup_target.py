@@ -72,7 +72,8 @@ def test_a_signal_removes_the_scratch_directory(tmp_path: Path, number: signal.S
         "with scratch.scratch_directory('restore', pathlib.Path(sys.argv[1])) as made:\n"
         "    (made / 'store').touch()\n"
         "    print('ready', flush=True)\n"
-        "    time.sleep(60)\n"
+        "    for _ in range(6000):\n"  # a signal that arrives just before a sleep is handled only after it
+        "        time.sleep(0.01)\n"
     )
     with subprocess.Popen([sys.executable, "-c", work, str(tmp_path)], stdout=subprocess.PIPE) as process:
         assert process.stdout is not None

@@ -99,6 +99,7 @@ def test_hash_values_never_change() -> None:
 
 ERROR_NAMES = """
     ApplyError NoSpaceAlarm CorruptAlarm ResponseTooLarge
+    QuotaExceeded QuotaNotFound QuotasUnsupported TooManyQuotas
     MvccError CompactedError FutureRevisionError KeyNotFoundError WatchRangeEmptyError WatchStartError
     LeaseError LeaseNotFound LeaseExists LeaseTTLTooLarge LeaseExpired NotPrimaryLessor
     MembershipError MemberNotFound MemberRemoved MemberExists PeerURLExists MemberNotLearner DataDirectoryChanged
