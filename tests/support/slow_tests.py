@@ -1,8 +1,8 @@
 """A pytest plugin: which tests are too slow for `make test`.
 
-A test is slow if it has the mark `slow`, or uses one of the fixtures in SLOW_FIXTURES. `make test` leaves these out. At
-the end of every run there is a list of the other tests that took longer than LIMIT_S. It is only a list, because a busy
-machine makes every test slow.
+A test is slow if it has the mark `slow`, is in one of SLOW_FOLDERS, or uses one of SLOW_FIXTURES. `make test` leaves
+these out. At the end of every run there is a list of the other tests that took longer than LIMIT_S. It is only a list,
+because a busy machine makes every test slow.
 
 With `--time-limit=MINUTES`, tests that would begin later are skipped, and say so.
 """
@@ -16,6 +16,9 @@ from typing import Final
 import pytest
 
 LIMIT_S: Final = 5.0
+SLOW_FOLDERS: Final = ("tests/e2e/", "tests/differential/")
+FAST_FILES: Final = ("tests/e2e/cli/test_client_commands.py", "tests/e2e/client/test_kv.py")
+"""Exceptions, so that `make test` also runs the command line and the Python client."""
 SLOW_FIXTURES: Final = frozenset(
     {
         # start three members or more
@@ -49,7 +52,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 @pytest.hookimpl(tryfirst=True)  # before pytest chooses by marks
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
-        if not SLOW_FIXTURES.isdisjoint(getattr(item, "fixturenames", ())):
+        is_in_slow_folder = item.nodeid.startswith(SLOW_FOLDERS) and not item.nodeid.startswith(FAST_FILES)
+        if is_in_slow_folder or not SLOW_FIXTURES.isdisjoint(getattr(item, "fixturenames", ())):
             item.add_marker("slow")
 
 
