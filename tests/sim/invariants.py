@@ -136,7 +136,7 @@ class Invariants:
         for quota in node.store.all_quotas:
             try:
                 stored = node.store.states(node.backend.read(), quota.prefix, prefix_end(quota.prefix) or b"\0")
-                sizes = [len(each.key) + len(each.value) for each in stored]
+                sizes = [len(each.key) + len(each.value) for each in stored if each.version]
             except BackendError:
                 return  # the disk has failed, and the member is stopping
             if (quota.used_keys, quota.used_bytes) != (len(sizes), sum(sizes)):
