@@ -103,11 +103,24 @@ class BulkWorkload:
             async with client.watch(prefix=PREFIX, revision=self._next_revision) as watch:
                 while self._simulation.world.now_s < until_s and not self._stopped():
                     response = await watch.next_answer(POLL_S)
-                    if response is not None:
-                        self._check(response.events)
                     self._next_revision = watch.revision
+                    if response is None:
+                        watch.request_progress()
+                    elif response.events:
+                        self._check(response.events)
+                    else:
+                        await self._check_progress(client, watch.revision - 1)
         except Compacted:
             self._next_revision, self._version = 0, None
+
+    async def _check_progress(self, client: AsyncClient, revision: int) -> None:
+        """The events up to a progress notification must add up to the keys at its revision. A watch that misses every
+        change would otherwise go unnoticed, because the next one reads them from the history."""
+        found = await client.range(prefix=PREFIX, revision=revision)
+        version = max((kv.version for kv in found), default=0)
+        if self._version not in (None, version):
+            self._report(f"a watch reached revision {revision} with version {self._version}, but a read got {version}")
+        self._version = version
 
     def _check(self, events: Iterable[Event]) -> None:
         """Each revision must have one event per key, and no revision may be skipped."""
