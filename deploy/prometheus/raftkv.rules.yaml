@@ -170,8 +170,8 @@ groups:
           runbook: docs/operations/alerts.md#raftkvdatabasenearquota
       - alert: RaftkvPrefixNearQuota
         expr: >-
-          max by (job, prefix) (raftkv_prefix_quota_used_bytes / raftkv_prefix_quota_max_bytes >= 0.8
-          or raftkv_prefix_quota_used_keys / raftkv_prefix_quota_max_keys >= 0.8)
+          max by (job, prefix) (raftkv_prefix_quota_used_bytes / raftkv_prefix_quota_max_bytes) >= 0.8
+          or max by (job, prefix) (raftkv_prefix_quota_used_keys / raftkv_prefix_quota_max_keys) >= 0.8
         for: 5m
         labels: {severity: warning}
         annotations:

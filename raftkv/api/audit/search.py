@@ -125,8 +125,7 @@ def _bytes(text: Any) -> bytes | None:
         return None
 
 
-# --- subprocess
-# --------------------------------------------------------------------------------------------------------
+# --- subprocess -------------------------------------------------------------------------------------------------------
 
 
 async def search_log(file: str, key: bytes, deleted: Mapping[int, bool], timeout_s: float) -> dict[int, Author]:

@@ -314,8 +314,7 @@ def test_cleanup_stops_when_the_client_retries(services: Services) -> None:
     assert [key for _, key in services.queue()] == [b"n/2"]
 
 
-# --- failures and shutdown
-# ---------------------------------------------------------------------------------------------
+# --- failures and shutdown --------------------------------------------------------------------------------------------
 
 
 def test_failed_confirmation_deletes_the_claim(services: Services) -> None:
