@@ -65,6 +65,21 @@ def test_lease_survives_a_member_that_stalls_temporarily(monkeypatch: pytest.Mon
     assert not lease.is_lost
 
 
+def test_expired_lease_is_not_renewed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The renewal itself reports the loss, which wakes up `wait_lost`."""
+    now = 0.0
+    monkeypatch.setattr(sync_lease, "time", SimpleNamespace(clock_gettime=lambda _clock: now))
+    monkeypatch.setattr(sync_lease, "Background", lambda _work, _name: None)
+    monkeypatch.setattr(Leases, "grant", lambda *_: LeaseInfo(1, 9, 9, ()))
+    monkeypatch.setattr(Leases, "keep_alive", lambda *_: pytest.fail("renewed after it expired"))
+    lease = Client("127.0.0.1:1").lease(9)
+    lease.grant()
+    now = 9.0
+    assert lease._renew_once()
+    assert lease._ended.is_set()
+    assert lease.is_lost
+
+
 def test_lease_that_expired_during_suspend_is_lost_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
     """Not only at the next renewal: someone else may hold the lock by now."""
     clocks = {time.CLOCK_MONOTONIC: 5.0, time.CLOCK_BOOTTIME: 5.0}

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.client import Client, PermissionDenied, Refused, Unavailable
+from raftkv.client import AsyncClient, Client, PermissionDenied, Refused, Unavailable
 from tests.support.processes import Program, Server
 from tests.support.secure import SecureServer
 
@@ -44,6 +44,12 @@ def test_permissions_are_enforced(auth_server: Server) -> None:
 def test_missing_or_wrong_credentials_are_rejected(auth_server: Server, who: dict[str, str]) -> None:
     with Client(auth_server.endpoint, timeout=60, **who) as client, pytest.raises(PermissionDenied):
         client.get("ann/a")
+
+
+async def test_empty_user_name_in_a_request_is_not_mistaken_for_a_missing_login(auth_server: Server) -> None:
+    async with AsyncClient(auth_server.endpoint, user="root:secret", timeout=60) as root:
+        with pytest.raises(Refused, match="user name is empty"):
+            await root.auth.add_user("", "secret")
 
 
 def test_invalid_token_is_renewed(auth_server: Server) -> None:

@@ -222,6 +222,31 @@ def test_cancelled_observer_is_cleaned_up(services: Services, when: str) -> None
     assert not services.watchers
 
 
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_observer_follows_the_first_leader_unless_cancelled(services: Services, is_cancelled: bool) -> None:
+    call, _ = services.observe()
+    services.node.add(*put(b"n/1", b"first"))
+    services.node.commit()
+    if is_cancelled:
+        call.cancel()
+    services.node.add(*put(b"n/1", b"second"))
+    services.settle()
+    assert [value for _, _, value in observed(call)] == ([b"first"] if is_cancelled else [b"first", b"second"])
+    assert services.watchers == (0 if is_cancelled else 1)
+
+
+def test_observer_ignores_a_read_that_completes_after_it_closed(services: Services) -> None:
+    services.node.put(b"n/1")
+    services.node.held_reads = []
+    call, observer = services.observe()
+    observer.on_closed()
+    ((read, context),) = services.node.held_reads
+    read(context, None)
+    services.settle()
+    assert not call.sent
+    assert not services.watchers
+
+
 @settings(max_examples=100, deadline=None)
 @given(
     st.lists(

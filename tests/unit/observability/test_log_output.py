@@ -6,8 +6,10 @@ import fcntl
 import io
 import logging
 import os
+import select
 import threading
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import TextIO
 
 import pytest
@@ -168,6 +170,22 @@ def test_slow_pipe_reader_gets_every_line(blocking: bool) -> None:
     assert pipe.read(20_000).decode().split() == lines
     handler.close()
     assert handler.lost == 0
+
+
+def test_full_non_blocking_pipe_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The pipe is read only while the writer waits, so it is certain to fill up."""
+    pipe = Pipe(blocking=False)
+    capacity = fcntl.fcntl(pipe.reader, fcntl.F_GETPIPE_SZ)
+    line = b"a" * capacity + b"rest\n"
+    received: list[bytes] = []
+    events: dict[int, int] = {}
+    poller = SimpleNamespace(register=events.__setitem__, poll=lambda: received.append(pipe.read(capacity)))
+    monkeypatch.setattr(logoutput, "select", SimpleNamespace(poll=lambda: poller, POLLOUT=select.POLLOUT))
+    with pipe.stream, open(pipe.reader, "rb") as reader:
+        StreamOutput(pipe.stream).write(line)
+        assert events == {pipe.stream.fileno(): select.POLLOUT}
+        pipe.stream.close()
+        assert b"".join(received) + reader.read() == line
 
 
 def test_unread_pipe_does_not_block_later_output(monkeypatch: pytest.MonkeyPatch) -> None:

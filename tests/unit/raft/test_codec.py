@@ -134,6 +134,19 @@ def test_error_names_another_version(values: Any, encode: Any, decode: Any) -> N
         decode(b"\x02" + encode(value)[1:])
 
 
+@pytest.mark.parametrize("offset", [1, 2], ids=["type", "flags"])
+def test_message_with_unknown_type_or_flags_is_rejected(offset: int) -> None:
+    data = bytearray(encode_message(Message(MessageType.APP, 1)))
+    data[offset] = 0xFF
+    with pytest.raises(WireError, match="unknown type or flags"):
+        decode_message(bytes(data))
+
+
+def test_entry_with_truncated_data_is_rejected() -> None:
+    with pytest.raises(WireError, match="entry 7 has 4 bytes of data, but only 3 follow"):
+        decode_entries(encode_entries([Entry(1, 7, data=b"data")])[:-1])
+
+
 def test_huge_count_is_rejected_immediately() -> None:
     with pytest.raises(WireError):
         decode_entries(b"\x01\xff\xff\xff\xff" + bytes(100))

@@ -16,7 +16,7 @@ from raftkv.raft import (
     decode_conf_change,
     encode_conf_change,
 )
-from raftkv.raft.confchange import apply_change, check, enter_joint, leave_joint, simple
+from raftkv.raft.confchange import MAX_CHANGES, apply_change, check, enter_joint, leave_joint, simple
 
 ADD, REMOVE, LEARN = ConfChangeType.ADD_VOTER, ConfChangeType.REMOVE, ConfChangeType.ADD_LEARNER
 SINGLES = st.builds(ConfChangeSingle, st.sampled_from(ConfChangeType), st.integers(0, 6))
@@ -124,3 +124,14 @@ def test_random_bytes_are_a_change_or_rejected(data: bytes) -> None:
     except BadConfChange:
         return
     assert decode_conf_change(encode_conf_change(change)) == change
+
+
+def test_too_many_changes_are_rejected() -> None:
+    single = ConfChangeSingle(ADD, 1)
+    largest = ConfChange((single,) * MAX_CHANGES)
+    data = encode_conf_change(largest)
+    assert decode_conf_change(data) == largest
+    with pytest.raises(BadConfChange, match="the maximum is"):
+        encode_conf_change(ConfChange((single,) * (MAX_CHANGES + 1)))
+    with pytest.raises(BadConfChange, match="the maximum is"):
+        decode_conf_change(data[:2] + (MAX_CHANGES + 1).to_bytes(2) + data[4:] + data[-9:])

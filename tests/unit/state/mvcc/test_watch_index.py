@@ -131,6 +131,21 @@ def test_tree_stays_balanced_whatever_the_order(spans: list[tuple[int, int]], da
     assert not tree
 
 
+@pytest.mark.parametrize("size", [6, 7])
+@pytest.mark.parametrize("step", [1, -1])
+def test_removing_any_node_keeps_the_others(size: int, step: int) -> None:
+    """Covers a leaf, a node with either child, and one whose successor is not its child."""
+    for removed in range(size):
+        tree: IntervalTree[int] = IntervalTree()
+        for number in range(size)[::step]:
+            tree.add(b"%d" % number, b"z", number)
+        tree.remove(b"%d" % removed, b"z")
+        tree.check()
+        found: list[int] = []
+        tree.find(b"y", found)
+        assert sorted(found) == [number for number in range(size) if number != removed]
+
+
 def test_match_does_not_examine_unrelated_ranges() -> None:
     """Counts comparisons with range bounds, not time."""
 

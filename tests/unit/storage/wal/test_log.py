@@ -165,6 +165,15 @@ def test_large_stage_is_split_and_never_commits_missing_entries(
     assert read(directory).entries == entries(1, 50, term=3, size=100)
 
 
+def test_single_entry_above_the_unit_limit_is_not_split(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(wal_module, "MAX_UNIT_BYTES", 1000)
+    wal = create(directory)
+    large = entry(1, data=bytes(1500))
+    save(wal, large)
+    wal.close()
+    assert read(directory).entries == [large]
+
+
 def test_entries_that_belong_together_replace_all_or_nothing(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The power fails before the last segment is on disk. A first half in another one would already count."""
     monkeypatch.setattr(wal_module, "MAX_UNIT_BYTES", 1000)
