@@ -7,6 +7,8 @@ import subprocess
 import tempfile
 from pathlib import Path
 
+from raftkv.client import Client
+from raftkv.pb import quota_pb2
 from raftkv.storage.backend import SCHEMA_VERSION, Backend, Meta
 from raftkv.storage.backend.schema import unpack_u64
 from tests.e2e.releases.support import HERE, member_on
@@ -21,6 +23,7 @@ def make(directory: Path) -> Path:
     with member_on(directory, flags=_SLOW_COMPACTION) as member:
         write_before_restart(member.client)
     with member_on(directory, flags=_SLOW_COMPACTION) as member:
+        _set_quota(member.endpoint)
         write_before_kill(member.client)
         member.kill9()
         _pack(directory / "killed.tar", directory, "data")
@@ -35,6 +38,12 @@ def make(directory: Path) -> Path:
     archive = HERE / f"full-{SCHEMA_VERSION}-{commit}.tar.xz"
     _pack(archive, directory, "data", "answers.json")
     return archive
+
+
+def _set_quota(endpoint: str) -> None:
+    request = quota_pb2.QuotaSetRequest(prefix=b"large/", max_bytes=1 << 30, max_keys=1_000_000)
+    with Client(endpoint) as client:
+        client.call("raftkvpb.Quota/Set", request, quota_pb2.QuotaSetResponse)
 
 
 def _pack(archive: Path, directory: Path, *names: str) -> None:
@@ -57,4 +66,4 @@ def _check_compaction_in_progress(store: Path) -> None:
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as scratch:
         made = make(Path(scratch))
-        print(f"{made}: {made.stat().st_size:,} bytes. Name it in {HERE / 'README.md'}, and run `make test`.")
+        print(f"{made}: {made.stat().st_size:,} bytes. List it in {HERE / 'README.md'}, and run `make test`.")
