@@ -13,7 +13,6 @@ from raftkv.server.consensus.wal_syncer import WalSyncer
 from raftkv.server.maintenance.defragment import Defragmenter
 from raftkv.state.apply import applier
 from raftkv.state.apply.applier import Applier
-from raftkv.state.mvcc.codec import event_key
 from raftkv.state.mvcc.compaction import Compaction
 from raftkv.state.mvcc.userkeys import delete_record, get_record
 from raftkv.storage.backend.durability import checkpoint_file, datadir
@@ -134,11 +133,9 @@ def replaced_entries_come_back() -> Iterator[Replacement]:
 def live_key_compacted() -> Iterator[Replacement]:
     supersede = Compaction._supersede
 
-    def supersede_too_much(
-        compaction: Any, txn: Any, history: Any, revision: bytes, event: bytes, *, gone: bool
-    ) -> None:
-        supersede(compaction, txn, history, revision, event, gone=gone)
-        key, tables = event_key(event), compaction._state.tables
+    def supersede_too_much(compaction: Any, txn: Any, history: Any, revision: bytes, key: bytes, *, drop: bool) -> None:
+        supersede(compaction, txn, history, revision, key, drop=drop)
+        tables = compaction._state.tables
         record = get_record(txn, tables, key)
         if record is not None and record.startswith(revision) and revision[7] % 4 == 0:
             delete_record(txn, tables, key)
