@@ -40,8 +40,9 @@ class Responder:
         self._step_bytes += size_bytes
         return self.is_building
 
-    def ends_step(self, step_bytes: int) -> bool:
-        """Whether this much was taken since it last returned True."""
+    def ends_step(self, step_bytes: int, extra_bytes: int = 0) -> bool:
+        """Whether this much was taken since it last returned True. `extra_bytes` count as taken."""
+        self._step_bytes += extra_bytes
         if self._step_bytes < step_bytes:
             return False
         self._step_bytes = 0

@@ -42,6 +42,9 @@ ChargeCompare: TypeAlias = Callable[[rpc_pb2.Compare, int], None]
 Flush: TypeAlias = Callable[[], None]
 """Called after each step of a delete."""
 
+_OPERATION_BYTES: Final = 1024
+"""Charged to the step for each operation, because nested transactions can have thousands."""
+
 
 class View(Protocol):
     """Reads the state before the transaction, or within it."""
@@ -259,8 +262,7 @@ def run(writer: Writer, choice: Choice, responder: Responder, flush: Flush) -> S
         else:
             body = yield from run(writer, each, responder, flush)
             parts += (responses.txn_op_head(len(body)), body)
-            yield  # --max-txn-ops limits only the operations of one level
-        if responder.ends_step(BYTES_PER_STEP):
+        if responder.ends_step(BYTES_PER_STEP, _OPERATION_BYTES):
             yield
     return b"".join(parts) if responder.is_building else b""
 
