@@ -25,7 +25,7 @@ request's details (for a put, only the key)."""
 HEADER_BYTES: Final = 64
 """Enough to hold the header, with which every response starts."""
 MAX_TEXT_CHARS: Final = 256
-"""Of a user name, a common name or an error text."""
+"""Limits the length of a user name, a common name or an error text."""
 _DENIED: Final = b"code = "
 """Precedes the name of the status code in the cancel reason of a denied watch."""
 _CODES: Final = {name: code for code, name in GO_NAMES.items()}

@@ -19,7 +19,7 @@ Details: TypeAlias = "dict[str, Any]"
 
 class Limits(NamedTuple):
     name_bytes: int
-    """Of a key or another field."""
+    """Limits the length of a key or another field."""
     list_bytes: int
     """A list ends with the item that exceeds this."""
 

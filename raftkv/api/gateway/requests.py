@@ -37,7 +37,7 @@ _log = logging.getLogger(__name__)
 
 VALUES_PER_STEP: Final = 768
 MESSAGES_PER_STEP: Final = 64
-"""Of a stream, if they are empty."""
+"""One step delivers at most this many messages of a stream, even if they are empty."""
 VALUES_PER_OPERATION: Final = 32
 """Twice what an operation of a Txn has if every field is written."""
 MIN_TXN_OPS: Final = 128

@@ -1,4 +1,4 @@
-"""What is known about a cluster and its members at one point in time."""
+"""The observed state of a cluster and its members at one point in time."""
 
 from __future__ import annotations
 

@@ -268,7 +268,7 @@ class Outbox:
 
     @property
     def unbudgeted_bytes(self) -> int:
-        """What is queued outside a memory budget, without the longest queue: a single response has no size limit."""
+        """Bytes queued outside a memory budget. The longest queue is excluded, because one response may be any size."""
         longest = self._longest
         exempt_bytes = 0 if longest is None or longest.id in self._reports else longest.queued_bytes
         return self.queued_bytes - self.counted_bytes - exempt_bytes

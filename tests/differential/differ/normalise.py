@@ -228,7 +228,7 @@ def _normalise_ties_in_txn(request: Any, response: Any) -> None:
 
 
 def _normalise_ties(request: Any, response: Any) -> None:
-    """Sort ties by key. Of a tie that the limit may have cut, keep only the count and the sort field."""
+    """Sort ties by key. If the limit may have cut a tie, keep only its count and its sort field."""
     target = request.sort_target
     field = _SORT_FIELDS.get(target)
     if field is None or len(response.kvs) == 0:

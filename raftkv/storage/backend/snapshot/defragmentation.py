@@ -55,7 +55,7 @@ class _Round(NamedTuple):
 
 
 class Defragmentation:
-    """A compacted copy of the store, to take its place.
+    """A new database file without free pages, which will replace the current one.
 
     `Backend.begin_defragment` creates it with a first round to run, and `Backend.advance_defragment` adds the next. A
     round is either `run`, or `steps` and then `sync`. They raise NoSpaceError if the disk has no space for the copy,

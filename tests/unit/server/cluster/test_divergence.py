@@ -23,7 +23,7 @@ from tests.unit.server.support import new_core, raft_node
 
 ME = 1
 RIGHT, WRONG = 1000, 2000
-"""What is added to an index, for the hash after it."""
+"""The hash after an entry is its index plus one of these."""
 
 
 class Peer:
