@@ -32,6 +32,11 @@ class Linearizable(Protocol):
         """See `RaftNode.linearizable`."""
 
 
+def is_abandoned(context: object) -> bool:
+    """Whether `context` is a call whose client has gone, or whose deadline has passed."""
+    return getattr(context, "cancelled", None) is True
+
+
 def settle(waiter: asyncio.Future[Value], result: Value) -> None:
     """A callback for coroutines. Its context is a future, which gets the result unless it was cancelled."""
     if not waiter.done():

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.scheduler import Flow
+from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import (
     ApplyLags,
     Forwarded,
@@ -133,7 +134,7 @@ class LeaderCalls:
                 self._handlers[method](body, respond, context, until_s)
                 return
             left_s = until_s - self._clock()
-            if left_s <= 0 or _is_abandoned(context):
+            if left_s <= 0 or is_abandoned(context):
                 break
             leader = self._rawnode.lead
             link = self._links.get(leader) if leader else None
@@ -306,7 +307,7 @@ class LeaderCalls:
         parts = [response.SerializeToString()]
         try:
             for batch in self._lessor.keys_in_steps(pin.txn, response.ID):
-                if _is_abandoned(context):
+                if is_abandoned(context):
                     respond(context, RequestTimedOut())
                     return
                 parts.append(rpc_pb2.LeaseTimeToLiveResponse(keys=batch).SerializeToString())
@@ -328,11 +329,6 @@ def _respond_to_renewal(pending: tuple[rpc_pb2.LeaseKeepAliveResponse, Respond, 
     else:
         response.TTL = result
         respond(context, response.SerializeToString())
-
-
-def _is_abandoned(context: object) -> bool:
-    """Whether `context` is a call whose client has gone."""
-    return getattr(context, "cancelled", None) is True
 
 
 def _is_retryable(method: int, failure: PeerCallError) -> bool:

@@ -12,6 +12,7 @@ from itertools import compress
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from raftkv.observability.metrics import new_histogram
+from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import RequestTimedOut
 from raftkv.state.apply import HASHED_RESPONSES, ITEM_BYTES, encode_batch
 
@@ -187,7 +188,7 @@ class Proposals:
 
         Their context has an attribute `cancelled` that is True, as `rpc.service.Call` does.
         """
-        gone = [getattr(context, "cancelled", None) is True for _, context in self._waiters]
+        gone = [is_abandoned(context) for _, context in self._waiters]
         if any(gone):
             abandoned = list(compress(self._waiters, gone))
             kept = [not each for each in gone]

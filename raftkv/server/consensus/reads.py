@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import NodeError, RequestTimedOut
 
 if TYPE_CHECKING:
@@ -161,5 +162,4 @@ class Reads:
 
 def _is_abandoned(context: object) -> bool:
     """Whether the client is gone, or its deadline has passed. `context` is its call, or a tuple that starts with it."""
-    call = context[0] if isinstance(context, tuple) else context
-    return getattr(call, "cancelled", None) is True
+    return is_abandoned(context[0] if isinstance(context, tuple) else context)
