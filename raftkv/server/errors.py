@@ -116,3 +116,7 @@ class DataDirectoryMismatch(StopReason):
 
 class Diverged(StopReason):
     pass
+
+
+class Corrupt(StopReason):
+    """The stored data of this member is wrong, although its process can still transfer leadership and stop in order."""
