@@ -20,9 +20,12 @@ LOCAL_RESPONSES_VERSION: Final = "3.7.1"
 QUOTAS_VERSION: Final = "3.7.2"
 """From this protocol version on, prefixes may have quotas (state/apply/versions.py)."""
 
-PROTOCOL_VERSION: Final = QUOTAS_VERSION
+CHECKSUMS_VERSION: Final = "3.7.3"
+"""From this protocol version on, all members read stores of format 3 (server/maintenance/converter.py)."""
+
+PROTOCOL_VERSION: Final = CHECKSUMS_VERSION
 """The cluster version that this build offers to other members; a cluster uses the lowest of its members. The last
-number counts changes to raftkv's own Raft log format, and clients see 0 there."""
+number counts changes to raftkv's own formats, and clients see 0 there."""
 
 FIRST_CLUSTER_VERSION: Final = "3.6.0"
 """The cluster version of members that report none: those of the first release (storage format 1)."""

@@ -329,6 +329,8 @@ def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) ->
         raft_write_timeout_s=seconds("raft-write-timeout"),
         auto_compaction=take("auto-compaction"),
         compaction_batch_limit=take("compaction-batch-limit"),
+        scrub_interval_s=seconds("scrub-interval"),
+        scrub_bytes_per_s=take("scrub-rate-bytes"),
         compaction_sleep_interval_s=seconds("compaction-sleep-interval"),
         watch_progress_notify_interval_s=seconds("watch-progress-notify-interval"),
         corrupt_check_time_s=seconds("corrupt-check-time"),

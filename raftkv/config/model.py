@@ -199,6 +199,9 @@ class Config:
     """None: off."""
     compaction_batch_limit: int
     compaction_sleep_interval_s: float
+    scrub_interval_s: float
+    """0: the store is not scrubbed."""
+    scrub_bytes_per_s: int
     watch_progress_notify_interval_s: float
     corrupt_check_time_s: float
     """0: off."""

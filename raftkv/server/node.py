@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 import secrets
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2
@@ -54,6 +55,7 @@ from raftkv.server.maintenance.lease_keeper import LeaseKeeper
 from raftkv.server.maintenance.list_budget import ListBudget
 from raftkv.server.maintenance.loop_lag import LoopLag
 from raftkv.server.maintenance.quota import Quota
+from raftkv.server.maintenance.scrubber import Scrubber
 from raftkv.server.maintenance.space_watch import SpaceWatch
 from raftkv.server.maintenance.store_space import StoreSpace
 from raftkv.server.maintenance.watch_catchup import WatchCatchUp
@@ -202,8 +204,10 @@ class Node:
         self.compactor = Compactor(
             self.scheduler, backend, self.store, config.compaction_batch_limit, config.compaction_sleep_interval_s
         )
-        self._converter = Converter(self.scheduler, backend, self.store)
-        writers: tuple[Pausable, ...] = (self.apply_queue, self.compactor, self._converter)
+        self.scrubber = Scrubber(
+            self.scheduler, backend, self.loop.time, config.scrub_interval_s, config.scrub_bytes_per_s
+        )
+        writers: tuple[Pausable, ...] = (self.apply_queue, self.compactor)
         self._pausables: tuple[Pausable, ...] = (*writers, self.checkpoints)
         self._swap_lock = asyncio.Lock()
         """Held while the open store is being replaced."""
@@ -211,6 +215,8 @@ class Node:
         self.defragmenter = Defragmenter(
             backend, self.scheduler, writers, self.checkpoints, state_machines, fail, self._swap_lock
         )
+        converter = Converter(backend, self.applier.versions, partial(self.defragment, converts=True), self.lifecycle)
+        self._ticked.subscribe(converter.on_tick, self.scrubber.on_tick)
         self.lease_keeper = LeaseKeeper(
             self.lessor,
             self.propose,
@@ -377,7 +383,6 @@ class Node:
         self.authenticator.on_applied(self.applier.index)
         self.peer_manager.update_links()
         self.compactor.wake()
-        self._converter.wake()
         self.wake_watchers()
 
     # --- start and stop -----------------------------------------------------------------------------------------------
@@ -395,7 +400,6 @@ class Node:
         self.log_writer.is_full()  # starts allocating the next segment
         self.raft.wake()
         self.compactor.wake()
-        self._converter.wake()
         await self._publish()
 
     async def _publish(self) -> None:
@@ -461,7 +465,6 @@ class Node:
         self.installer.stop()
         self.defragmenter.halt()
         self.compactor.pause()
-        self._converter.pause()
         self.checkpoints.pause()
         self.scheduler.stop()
         self.apply_queue.stop()
@@ -493,9 +496,9 @@ class Node:
         """Seconds of the loop's monotonic clock, by which deadlines and leases are measured."""
         return self.loop.time()
 
-    async def defragment(self) -> None:
-        """Rewrite this member's store without its free pages. See `Defragmenter.run` for what it raises."""
-        await self.defragmenter.run()
+    async def defragment(self, *, converts: bool = False) -> None:
+        """Rewrite this member's store without its free pages. See `Defragmenter.run` for the details."""
+        await self.defragmenter.run(converts=converts)
         self.quota.update()
 
     def progress_interval_s(self) -> float:

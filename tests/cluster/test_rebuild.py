@@ -27,13 +27,13 @@ def _corrupt(member: Member) -> None:
     """Change a value in a stopped member's database, as faulty memory or a bug might."""
     backend = Backend.open(member.data_dir / "member" / "snap")
     try:
-        record = backend.read().get(KEY, db=backend.tables.current)
+        record = backend.tables.current.get(backend.read(), KEY)
         assert record is not None
         revision = record[:REVISION_BYTES]
-        event = backend.read().get(revision, db=backend.tables.events)
+        event = backend.tables.events.get(backend.read(), revision)
         assert event is not None
         assert VALUE in event
-        backend.begin_write().put(revision, event.replace(VALUE, WRONG), db=backend.tables.events)
+        backend.tables.events.put(backend.begin_write(), revision, event.replace(VALUE, WRONG))
         backend.commit()
     finally:
         backend.close()

@@ -1,4 +1,4 @@
-"""Checks every invariant between the store's tables, starting from their raw bytes.
+"""Checks every invariant between the store's tables, starting from their records.
 
 It reads the whole store. It avoids sharing code with what it checks, so that one bug cannot affect both: it reassembles
 the keys of `current_ext` itself, and recounts all counters.
@@ -8,13 +8,16 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator
+from itertools import takewhile
 from typing import TYPE_CHECKING
 
 from raftkv.state.mvcc.blocks import COUNTERS
 from raftkv.state.mvcc.codec import DELETE_TYPE, KeyState, delete_event, encode_kv, parse_event
 from raftkv.state.mvcc.compression import decompress_event
 from raftkv.state.mvcc.userkeys import FIRST_KEY
-from raftkv.storage.backend.errors import SchemaError
+from raftkv.storage.backend.checked_table import CheckedTable
+from raftkv.storage.backend.checksums import sum_records
+from raftkv.storage.backend.errors import CorruptionError, SchemaError
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.schema import (
     KEY_CHUNK,
@@ -40,6 +43,7 @@ def check(txn: ReadTxn, store: Store) -> list[str]:
         records = dict(_user_keys(txn, store.tables))
         history = _history(txn, store.tables)
         return [
+            *_check_digests(txn, store.tables),
             *_check_order(records),
             *_check_long_keys(txn, store.tables),
             *_check_events(txn, store.tables, records, history),
@@ -47,13 +51,13 @@ def check(txn: ReadTxn, store: Store) -> list[str]:
             *_check_blocks(txn, store, records),
             *_check_numbers(txn, store, records, history),
         ]
-    except SchemaError as error:
+    except (SchemaError, CorruptionError) as error:
         return [str(error)]
 
 
 def _user_keys(txn: ReadTxn, tables: Tables) -> Iterator[tuple[bytes, bytes]]:
     """Yield (user key, record) in table order, walking the trie of long keys with an explicit stack."""
-    for key, value in txn.cursor(tables.current):
+    for key, value in tables.current.items(txn):
         if len(key) != LONGER_KEY_BYTES:
             yield key, value
             continue
@@ -68,23 +72,22 @@ def _user_keys(txn: ReadTxn, tables: Tables) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _children(txn: ReadTxn, tables: Tables, node: bytes) -> list[tuple[bytes, bytes]]:
-    cursor = txn.cursor(tables.current_ext)
-    found = []
-    if cursor.set_range(node):
-        for entry, value in cursor.iternext():
-            if entry[:NODE_ID_BYTES] != node:
-                break
-            found.append((entry, value))
-    return found
+    return list(takewhile(lambda entry: entry[0][:NODE_ID_BYTES] == node, tables.current_ext.items(txn, node)))
 
 
 def _history(txn: ReadTxn, tables: Tables) -> dict[bytes, list[bytes]]:
     """Short form of a key -> its superseded revisions, ascending."""
     history: dict[bytes, list[bytes]] = {}
-    for short, revision in txn.cursor(tables.history):
+    for short, revision in tables.history.items(txn):
         unpack_revision(revision)
         history.setdefault(short, []).append(revision)
     return history
+
+
+def _check_digests(txn: ReadTxn, tables: Tables) -> Iterator[str]:
+    for table in tables if isinstance(tables.current, CheckedTable) else ():
+        if sum_records(table.name, list(txn.cursor(table.db)), b"") != table.digest:
+            yield f"{table.name}: the digest is not that of the records"
 
 
 def _check_order(records: dict[bytes, bytes]) -> Iterator[str]:
@@ -95,12 +98,12 @@ def _check_order(records: dict[bytes, bytes]) -> Iterator[str]:
 
 def _check_long_keys(txn: ReadTxn, tables: Tables) -> Iterator[str]:
     """Every node of `current_ext` has exactly one parent branch, and every branch leads to a non-empty node."""
-    nodes = {entry[:NODE_ID_BYTES] for entry, _ in txn.cursor(tables.current_ext)}
-    branches = [value for key, value in txn.cursor(tables.current) if len(key) == LONGER_KEY_BYTES]
-    branches += [value for entry, value in txn.cursor(tables.current_ext) if unpack_node_key(entry)[2]]
+    nodes = {entry[:NODE_ID_BYTES] for entry, _ in tables.current_ext.items(txn)}
+    branches = [value for key, value in tables.current.items(txn) if len(key) == LONGER_KEY_BYTES]
+    branches += [value for entry, value in tables.current_ext.items(txn) if unpack_node_key(entry)[2]]
     if sorted(branches) != sorted(nodes):
         yield "current_ext: branches and nodes do not match one to one"
-    raw_next = txn.get(Meta.NEXT_NODE_ID, None, tables.meta)
+    raw_next = tables.meta.get(txn, Meta.NEXT_NODE_ID)
     if nodes and (raw_next is None or max(nodes) >= raw_next):
         yield "current_ext: a node id is not below the next id to allocate"
 
@@ -111,7 +114,7 @@ def _check_events(
     """Every event is its key's newest revision or a superseded one, and every one of those has its event."""
     unseen = {(short, revision) for short, revisions in history.items() for revision in revisions}
     unseen |= {(short_key(key), record[: len(pack_revision(0, 0))]) for key, record in records.items()}
-    for revision, stored in txn.cursor(tables.events):
+    for revision, stored in tables.events.items(txn):
         event = decompress_event(stored)
         main, _ = unpack_revision(revision)
         state = parse_event(event)
@@ -160,7 +163,7 @@ def _check_blocks(txn: ReadTxn, store: Store, records: dict[bytes, bytes]) -> It
         live[at] += unpack_current(record).live
     if (live, entries) != (blocks.live, blocks.entries):
         yield "blocks: the counters in memory differ from current"
-    stored = {start: COUNTERS.unpack(raw) for start, raw in txn.cursor(store.tables.blocks)}
+    stored = {start: COUNTERS.unpack(raw) for start, raw in store.tables.blocks.items(txn)}
     expected = dict(zip(blocks.starts, zip(live, entries, strict=True), strict=True))
     if stored != expected and stored | {FIRST_KEY: (0, 0)} != expected:
         yield "blocks: the table differs from the counters in memory"
@@ -170,12 +173,12 @@ def _check_numbers(
     txn: ReadTxn, store: Store, records: dict[bytes, bytes], history: dict[bytes, list[bytes]]
 ) -> Iterator[str]:
     compaction = store.compaction
-    newest = max((unpack_revision(revision)[0] for revision, _ in txn.cursor(store.tables.events)), default=0)
+    newest = max((unpack_revision(revision)[0] for revision, _ in store.tables.events.items(txn)), default=0)
     if store.current_revision < max(1, newest, store.compacted_revision):
         yield f"current revision {store.current_revision} is below the newest one in the tables"
     if compaction.finished > store.compacted_revision:
         yield "the finished compaction is ahead of the scheduled one"
-    scheduled = txn.get(Meta.COMPACT_SCHEDULED, None, store.tables.meta)
+    scheduled = store.tables.meta.get(txn, Meta.COMPACT_SCHEDULED)
     if scheduled is not None and unpack_u64(scheduled) != store.compacted_revision:
         yield "the compact revision in memory is not the stored one"
     if compaction.pending:

@@ -108,7 +108,7 @@ class Keys:
                 read_bytes = 0
                 yield
             txn, tables = self._backend.read(), self._backend.tables  # the store may have been reopened
-            if txn.get(revision, None, tables.events) is None:
+            if tables.events.get(txn, revision) is None:
                 break  # compacted meanwhile
             state = parse_event(event_at(txn, tables, revision))
             read_bytes += max(len(key) + len(state.value), BYTES_PER_STEP // CHANGES_PER_STEP)

@@ -3,7 +3,7 @@
 from typing import Final
 
 from raftkv.config.capabilities import Capability
-from raftkv.config.kinds import BOOL, DURATION, INT, JSON, LIST, MEBIBYTES, STRING
+from raftkv.config.kinds import BOOL, BYTES, DURATION, INT, JSON, LIST, MEBIBYTES, STRING
 from raftkv.config.settings import Group, Setting
 
 DEFAULT_LOG_ROTATION: Final = '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
@@ -42,6 +42,23 @@ COMPACTION: Final = (
         "Pause between compaction steps. 0 means the default.",
         minimum=0,
         experimental=True,
+    ),
+    Setting(
+        "scrub-interval",
+        DURATION,
+        "1m",
+        Group.COMPACTION,
+        "Minimum pause between two background verifications of the whole store. After a long one the pause is 20 times "
+        "its duration. 0 disables them. raftkv only.",
+        minimum=0,
+    ),
+    Setting(
+        "scrub-rate-bytes",
+        BYTES,
+        "8388608",
+        Group.COMPACTION,
+        "Bytes per second that background verification may read. Each record counts as 512 bytes more. raftkv only.",
+        minimum=65536,
     ),
     Setting(
         "watch-progress-notify-interval",

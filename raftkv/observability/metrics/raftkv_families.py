@@ -54,6 +54,13 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
         "name.",
         ("limit",),
     ),
+    gauge("raftkv_store_format", "The format of the store. From format 3 on, its records have checksums."),
+    counter("raftkv_scrub_passes_total", "Background verifications of the whole store that found it intact."),
+    counter("raftkv_scrub_records_total", "Records verified in the background."),
+    gauge(
+        "raftkv_scrub_last_success_timestamp_seconds", "When the last such pass ended; 0 if none has since the start."
+    ),
+    gauge("raftkv_scrub_last_duration_seconds", "Duration of that pass."),
     counter("raftkv_state_hash_checks_total", "Comparisons of this member's state hash with a peer's."),
     counter("raftkv_state_hash_differences_total", "State hash mismatches: one of the two members is corrupt."),
     counter("raftkv_backups_total", "Snapshots that clients have downloaded completely."),

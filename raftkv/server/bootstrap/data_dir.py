@@ -227,11 +227,11 @@ def _open(config: Config, store_dir: Path, lock: DirectoryLock, initial: Initial
     applier.load()
     _check_same_member(config, store_dir, backend, ids)
     _check_store_matches_wal(contents, applier, config)
-    if backend.read().get(Meta.LOG_CREATED, db=tables.meta) is None:
+    if tables.meta.get(backend.read(), Meta.LOG_CREATED) is None:
         backend.reserve_batch(0, 1)
-        backend.begin_write().put(Meta.LOG_CREATED, b"\x01", db=tables.meta)
+        tables.meta.put(backend.begin_write(), Meta.LOG_CREATED, b"\x01")
         backend.make_durable()  # before the WAL has entries that the store does not have
-    if backend.read().get(Meta.CONF_STATE, db=tables.meta) is None:
+    if tables.meta.get(backend.read(), Meta.CONF_STATE) is None:
         raise StartError(
             f"the store in {store_dir} has no cluster membership", f"Do not delete anything. Instead, {_REPLACE}"
         )
@@ -272,7 +272,7 @@ def _defragment_if_due(config: Config, backend: Backend) -> None:
 
 def _check_same_member(config: Config, store_dir: Path, backend: Backend, ids: Ids) -> None:
     meta = backend.tables.meta
-    owner = [unpack_u64(backend.read().get(key, bytes(8), meta)) for key in (Meta.MEMBER_ID, Meta.CLUSTER_ID)]
+    owner = [unpack_u64(meta.get(backend.read(), key) or bytes(8)) for key in (Meta.MEMBER_ID, Meta.CLUSTER_ID)]
     if owner != [ids.member_id, ids.cluster_id]:
         raise StartError(
             f"the WAL in {config.wal_dir} and the store in {store_dir} belong to different members",
@@ -291,7 +291,7 @@ def _check_wal_not_lost(config: Config, store_dir: Path) -> None:
     if not exists(store_dir):
         return
     backend = Backend.open(store_dir)
-    had_log = backend.read().get(Meta.LOG_CREATED, db=backend.tables.meta) is not None
+    had_log = backend.tables.meta.get(backend.read(), Meta.LOG_CREATED) is not None
     backend.close()
     if had_log:
         raise StartError(
@@ -333,7 +333,7 @@ def write_initial_cluster(txn: WriteTxn, tables: Tables, initial: InitialCluster
     for each in initial.members:
         members.add(txn, each)
     for removed_id in initial.removed:
-        txn.put(pack_u64(removed_id), b"", db=tables.members_removed)
+        tables.members_removed.put(txn, pack_u64(removed_id), b"")
     conf_state = ConfState(voters=() if initial.joins else tuple(each.id for each in initial.members))
     meta = {
         Meta.CONF_STATE: encode_conf_state(conf_state),
@@ -343,7 +343,7 @@ def write_initial_cluster(txn: WriteTxn, tables: Tables, initial: InitialCluster
         Meta.CONSISTENT_INDEX: pack_consistent_index(base.index, base.term),
     }
     for key, value in meta.items():
-        txn.put(key, value, db=tables.meta)
+        tables.meta.put(txn, key, value)
     return conf_state
 
 

@@ -76,7 +76,7 @@ def force_new_cluster(
     wal.sync()
     txn = backend.begin_write()
     members.keep_only(txn, member_id)
-    txn.put(Meta.CONF_STATE, encode_conf_state(ConfState(voters=(member_id,))), db=backend.tables.meta)
+    backend.tables.meta.put(txn, Meta.CONF_STATE, encode_conf_state(ConfState(voters=(member_id,))))
     backend.make_durable()
     applier.load()
     fields = {"member": f"{member_id:x}", "dropped": [f"{each:x}" for each in others]}

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from raftkv.observability.metrics import new_histogram
-from raftkv.server.maintenance.background_writer import BackgroundWriter
+from raftkv.scheduler import Signal
 from raftkv.server.maintenance.compaction_hashes import CompactionHashes
 from raftkv.storage.backend import NoSpaceError
 
@@ -25,13 +25,17 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 RETRY_S: Final = 1.0
+HELD_RETRY_S: Final = 0.01
+"""Retry interval while an entry that is applied in several steps holds the write transaction (`Backend.hold`)."""
 PAGES_PER_EVENT: Final = 3
 """Tables that one superseded revision is deleted from; each may copy a page."""
 
 
-class Compactor(BackgroundWriter):
+class Compactor:
     def __init__(self, scheduler: Scheduler, backend: Backend, store: Store, batch_events: int, pause_s: float) -> None:
-        super().__init__(backend)
+        self._backend = backend
+        self._paused = False
+        self._resumed = Signal()
         self._scheduler = scheduler
         self._store = store
         self._batch_events = batch_events
@@ -59,6 +63,21 @@ class Compactor(BackgroundWriter):
             self._waiting.append(callback)
         else:
             callback()
+
+    def pause(self) -> None:
+        self._paused = True
+
+    async def settled(self) -> None:
+        """A step is never interrupted, so there is nothing to wait for."""
+
+    def resume(self) -> None:
+        self._paused = False
+        self._resumed.notify()
+
+    def _wait_for_store(self) -> Job:
+        """Must come before each step that touches the store."""
+        while self._paused or self._backend.is_held:
+            yield self._resumed if self._paused else HELD_RETRY_S
 
     def _compact(self) -> Job:
         started_s = time.perf_counter()
@@ -88,7 +107,12 @@ class Compactor(BackgroundWriter):
 
     def _delete_batch(self) -> None:
         began_s, compaction, events = time.perf_counter(), self._store.compaction, self._batch_events
-        self._write(PAGES_PER_EVENT * events, lambda txn: compaction.remove_batch(txn, events))
+        self._backend.reserve_batch(0, PAGES_PER_EVENT * events)
+        try:
+            compaction.remove_batch(self._backend.begin_write(), events)
+        except Exception as failure:
+            self._backend.poison(failure)
+            raise
         if self._backend.commit_due or (self._waiting and not compaction.pending):
             self._backend.commit()  # the response to `compact --physical` says that the deletion is committed
         self.steps_ms.observe((time.perf_counter() - began_s) * 1000)

@@ -1,63 +1,65 @@
-"""Converts a store of an earlier format to the current one in the background, in steps between apply batches."""
+"""Converts a store of format 1 or 2 to the current format in the background, by defragmenting it.
+
+It waits until every member can read the new format. Until then the store can be sent to any of them as a snapshot.
+"""
 
 from __future__ import annotations
 
 import logging
+import math
 from typing import TYPE_CHECKING, Final
 
-from raftkv.server.maintenance.background_writer import BackgroundWriter
-from raftkv.storage.backend import NoSpaceError
+from raftkv.server.maintenance.defragment import DefragmentRejected
+from raftkv.storage.backend import BackendError, CorruptionError
 
 if TYPE_CHECKING:
-    from raftkv.scheduler import Job, Scheduler
-    from raftkv.state.mvcc import Store
+    from collections.abc import Awaitable, Callable
+
+    from raftkv.server.lifecycle import Lifecycle
+    from raftkv.state.apply.versions import Versions
     from raftkv.storage.backend import Backend
 
 _log = logging.getLogger(__name__)
 
-PAUSE_S: Final = 0.005
-"""Between steps, so that clients have most of the loop."""
-RETRY_S: Final = 5.0
-"""After the disk was full."""
-PAGES_PER_STEP: Final = 1500
-"""Each record may copy a leaf page; large values need pages for their bytes too."""
+MIN_RETRY_S: Final = 1.0
+MAX_RETRY_S: Final = 600.0
+"""The wait doubles after each failure, because an attempt may copy the whole store."""
 
 
-class Converter(BackgroundWriter):
-    """`wake` starts it: at member startup, and after a snapshot was installed."""
+class Converter:
+    def __init__(
+        self, backend: Backend, versions: Versions, convert: Callable[[], Awaitable[None]], lifecycle: Lifecycle
+    ) -> None:
+        self._backend = backend
+        self._versions = versions
+        self._convert = convert
+        self._lifecycle = lifecycle
+        self._wait_s = 0.0
+        self._due_s: float | None = None
+        """None: `_wait_s` after the next tick."""
 
-    __slots__ = ("_scheduler", "_store", "_working")
+    def on_tick(self, now: float) -> None:
+        if self._backend.has_checksums or not self._versions.reads_checksums:
+            return
+        if self._due_s is None:
+            self._due_s = now + self._wait_s
+        if now >= self._due_s:
+            self._due_s = math.inf
+            self._lifecycle.spawn(self._run())
 
-    def __init__(self, scheduler: Scheduler, backend: Backend, store: Store) -> None:
-        super().__init__(backend)
-        self._scheduler = scheduler
-        self._store = store
-        self._working = False
-
-    def wake(self) -> None:
-        if self._store.conversion.pending and not self._working:
-            self._working = True
-            _log.info("converting store to the current format in the background")
-            self._scheduler.add(self._convert())
-
-    def resume(self) -> None:
-        super().resume()
-        self.wake()
-
-    def _convert(self) -> Job:
-        while True:
-            yield from self._wait_for_store()
-            conversion = self._store.conversion
-            try:
-                self._write(PAGES_PER_STEP, conversion.convert_batch)
-                if self._backend.commit_due or not conversion.pending:
-                    self._backend.commit()
-            except NoSpaceError as failure:
-                _log.warning("store conversion is waiting for disk space", extra={"kv": {"error": str(failure)}})
-                yield RETRY_S
-                continue
-            if not conversion.pending:
-                break
-            yield PAUSE_S
-        self._working = False
-        _log.info("finished converting store", extra={"kv": {"size_bytes": self._backend.size_bytes}})
+    async def _run(self) -> None:
+        _log.info("converting store to the current format in the background")
+        try:
+            await self._convert()
+        except CorruptionError as error:
+            self._backend.report_corruption(error)
+            return
+        except (DefragmentRejected, BackendError, OSError) as failure:
+            self._wait_s = min(max(2 * self._wait_s, MIN_RETRY_S), MAX_RETRY_S)
+            if not self._lifecycle.stopped.done():
+                fields = {"error": str(failure), "retry_in_s": self._wait_s}
+                _log.warning("store conversion failed, so the store has no checksums yet", extra={"kv": fields})
+        else:
+            self._wait_s = 0.0
+            _log.info("finished converting store", extra={"kv": {"size_bytes": self._backend.size_bytes}})
+        self._due_s = None

@@ -96,8 +96,9 @@ class Defragmenter:
     def running(self) -> bool:
         return self._running
 
-    async def run(self) -> None:
-        """Raises DefragmentRejected, NoSpaceError, BackendError or OSError; the store is then as it was."""
+    async def run(self, *, converts: bool = False) -> None:
+        """`converts`: a store of an earlier format gets the current one. Raises DefragmentRejected, NoSpaceError,
+        BackendError or OSError; the store is then as it was."""
         if self._running:
             raise DefragmentRejected("defragmentation is already in progress")
         if self._swap_lock.locked():
@@ -107,7 +108,7 @@ class Defragmenter:
         await self._swap_lock.acquire()
         before_bytes = self._backend.size_bytes
         try:
-            await self._copy_and_swap()
+            await self._copy_and_swap(converts)
         finally:
             self._running = False
             self._swap_lock.release()
@@ -128,9 +129,9 @@ class Defragmenter:
         while self._running:
             await asyncio.sleep(RETRY_S)
 
-    async def _copy_and_swap(self) -> None:
+    async def _copy_and_swap(self, converts: bool) -> None:
         self._reject_if_halted()
-        job = self._job = self._backend.begin_defragment()
+        job = self._job = self._backend.begin_defragment(converts=converts)
         try:
             if self._backend.in_use_bytes > SMALL_STORE_BYTES:
                 await self._copy_in_child(job)

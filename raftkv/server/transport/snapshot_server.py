@@ -18,7 +18,7 @@ import google_crc32c
 from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.transport.transfers import TransferTable
-from raftkv.storage.backend import SCHEMA_VERSION, BackendError
+from raftkv.storage.backend import BackendError
 
 if TYPE_CHECKING:
     from raftkv.observability.histogram import Histogram
@@ -120,7 +120,7 @@ class SnapshotServer:
 
     def open(self, call: Call, reader: int, request: peer_pb2.OpenCopyRequest) -> None:
         reads = request.schema_version or 1
-        if reads < SCHEMA_VERSION:
+        if reads < self._backend.version:
             self._reject_too_old(call, reader, reads)
             return
         for copy_id in [key for key, each in self._open.items() if each.reader == reader]:
@@ -161,7 +161,7 @@ class SnapshotServer:
         if reader in self._expected:
             self._expected[reader] = self._loop.time() + TOO_OLD_S
             self._too_old.add(reader)
-        fields = {"member": f"{reader:x}", "reads_format": reads, "store_format": SCHEMA_VERSION}
+        fields = {"member": f"{reader:x}", "reads_format": reads, "store_format": self._backend.version}
         _log.warning(
             "lagging peer does not support this store format: upgrade it so that it can catch up",
             extra={"kv": fields},
@@ -170,7 +170,7 @@ class SnapshotServer:
         call.fail(
             Code.FAILED_PRECONDITION,
             f"upgrade this member first: it reads stores of format {reads}, and the snapshot would have format "
-            f"{SCHEMA_VERSION}",
+            f"{self._backend.version}",
         )
 
     def read(self, call: Call, request: peer_pb2.ReadCopyRequest) -> None:

@@ -33,7 +33,7 @@ class Alarms:
         """Alarms raised by a member rather than a client. No entry's result depends on this."""
 
     def load(self, txn: ReadTxn) -> None:
-        stored = [(unpack_alarm(key), origin) for key, origin in txn.cursor(self._tables.alarms)]
+        stored = [(unpack_alarm(key), origin) for key, origin in self._tables.alarms.items(txn)]
         self._active = [alarm for alarm, _ in stored]
         self._by_member = {alarm for alarm, origin in stored if origin == _BY_MEMBER}
 
@@ -61,7 +61,7 @@ class Alarms:
             return []
         alarm = (member_id, alarm_type)
         if alarm not in self._active:
-            txn.put(pack_alarm(*alarm), b"" if by_client else _BY_MEMBER, db=self._tables.alarms)
+            self._tables.alarms.put(txn, pack_alarm(*alarm), b"" if by_client else _BY_MEMBER)
             self._active = sorted([*self._active, alarm])
             if not by_client:
                 self._by_member.add(alarm)
@@ -72,7 +72,7 @@ class Alarms:
         alarm = (member_id, alarm_type)
         if alarm not in self._active:
             return []
-        txn.delete(pack_alarm(*alarm), db=self._tables.alarms)
+        self._tables.alarms.delete(txn, pack_alarm(*alarm))
         self._active = [each for each in self._active if each != alarm]
         self._by_member.discard(alarm)
         return [alarm]

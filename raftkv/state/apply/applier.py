@@ -118,9 +118,9 @@ class Applier:
         Raises SchemaError.
         """
         txn, meta = self._backend.read(), self._backend.tables.meta
-        self.index, self.term = unpack_consistent_index(txn.get(Meta.CONSISTENT_INDEX, bytes(16), meta))
-        self.conf_state = _decode_conf_state(txn.get(Meta.CONF_STATE, None, meta))
-        self.state_hash = unpack_u64(txn.get(Meta.STATE_HASH, bytes(8), meta))
+        self.index, self.term = unpack_consistent_index(meta.get(txn, Meta.CONSISTENT_INDEX) or bytes(16))
+        self.conf_state = _decode_conf_state(meta.get(txn, Meta.CONF_STATE))
+        self.state_hash = unpack_u64(meta.get(txn, Meta.STATE_HASH) or bytes(8))
         self.hashes.clear()  # those of earlier entries are unknown now, or belong to another store
         if self.index:
             self.hashes.note(self.index, self.state_hash)
@@ -232,7 +232,7 @@ class Applier:
             result = rejection
         else:
             result = Response(0, body)
-            txn.put(Meta.CONF_STATE, encode_conf_state(self.conf_state), db=self._backend.tables.meta)
+            self._backend.tables.meta.put(txn, Meta.CONF_STATE, encode_conf_state(self.conf_state))
         self._end_entry(entry, NO_EVENTS, (result, Response(0, encode_conf_state(self.conf_state))))
         return Applied(request.proposer, request.number, [result], change if isinstance(result, Response) else None)
 
@@ -253,8 +253,8 @@ class Applier:
         counters."""
         self._store.flush(txn)
         meta = self._backend.tables.meta
-        txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(self.index, self.term), db=meta)
-        txn.put(Meta.STATE_HASH, pack_u64(self.state_hash), db=meta)
+        meta.put(txn, Meta.CONSISTENT_INDEX, pack_consistent_index(self.index, self.term))
+        meta.put(txn, Meta.STATE_HASH, pack_u64(self.state_hash))
 
 
 def _responder(batch: Batch, policy: Policy) -> Responder:

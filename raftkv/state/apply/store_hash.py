@@ -63,23 +63,23 @@ def hash_store(txn: ReadTxn, tables: Tables) -> Steps[int]:
 
 def _records(txn: ReadTxn, tables: Tables) -> Iterator[bytes]:
     yield from _with_lengths("current", _newest(txn, tables))
-    yield from _with_lengths("events", ((key, decompress_event(stored)) for key, stored in txn.cursor(tables.events)))
+    yield from _with_lengths("events", ((key, decompress_event(stored)) for key, stored in tables.events.items(txn)))
     for name in _WHOLE_TABLES:
-        yield from _with_lengths(name, txn.cursor(getattr(tables, name)))
+        yield from _with_lengths(name, getattr(tables, name).items(txn))
     # Without their origin, which members of the first release do not store.
-    yield from _with_lengths("alarms", ((key, b"") for key, _ in txn.cursor(tables.alarms)))
-    meta = ((key, txn.get(key, b"", tables.meta)) for key in _META)
+    yield from _with_lengths("alarms", ((key, b"") for key, _ in tables.alarms.items(txn)))
+    meta = ((key, tables.meta.get(txn, key) or b"") for key in _META)
     yield from _with_lengths("meta", meta)
     # Only if there are any, so that members of releases without quotas have the same checksum.
-    if txn.get(Meta.QUOTA_LIMITS, None, tables.meta) is not None:
-        quotas = ((key, txn.get(key, b"", tables.meta)) for key in (Meta.QUOTA_LIMITS, Meta.QUOTA_USAGE))
+    if tables.meta.get(txn, Meta.QUOTA_LIMITS) is not None:
+        quotas = ((key, tables.meta.get(txn, key) or b"") for key in (Meta.QUOTA_LIMITS, Meta.QUOTA_USAGE))
         yield from _with_lengths("quotas", quotas)
 
 
 def _newest(txn: ReadTxn, tables: Tables) -> Iterator[tuple[bytes, bytes]]:
     """The table `current` with the values, which only the first release stores there."""
     for key, record in walk(txn, tables, b"\x00", None):
-        stored = txn.get(record[:REVISION_BYTES], b"", tables.events) if is_live(record) else b""
+        stored = tables.events.get(txn, record[:REVISION_BYTES]) or b"" if is_live(record) else b""
         yield key, record[:HEADER_BYTES] + decompress_event(stored)
 
 

@@ -8,6 +8,7 @@ from raftkv.state.apply.batch import ENFORCED_QUOTAS, HASHED_RESPONSES, LOCAL_RE
 from raftkv.state.mvcc.prefix_quotas import delete_quotas
 from raftkv.storage.backend import Meta
 from raftkv.version import (
+    CHECKSUMS_VERSION,
     FIRST_CLUSTER_VERSION,
     LOCAL_RESPONSES_VERSION,
     QUOTAS_VERSION,
@@ -31,6 +32,8 @@ class Versions:
         """The same, as clients see it."""
         self.batch_format = HASHED_RESPONSES
         """The newest entry format that all members read."""
+        self.reads_checksums = False
+        """Whether all members read stores of format 3."""
 
     @property
     def has_quotas(self) -> bool:
@@ -39,7 +42,7 @@ class Versions:
 
     def load(self, txn: ReadTxn, store: Store) -> None:
         """Call this after `store.load`."""
-        self._adopt(store, txn.get(Meta.CLUSTER_VERSION, b"", store.tables.meta))
+        self._adopt(store, store.tables.meta.get(txn, Meta.CLUSTER_VERSION) or b"")
 
     def set(self, txn: WriteTxn, store: Store, version: bytes) -> None:
         """Quotas end when the version drops below QUOTAS_VERSION. An older release keeps their records, so they are
@@ -48,14 +51,15 @@ class Versions:
         self._adopt(store, version)
         if self.has_quotas != had_quotas:
             delete_quotas(txn, store.tables)
-        txn.put(Meta.CLUSTER_VERSION, version, db=store.tables.meta)
-        txn.put(Meta.STORAGE_VERSION, self.cluster.encode("ascii"), db=store.tables.meta)  # it follows, as in etcd
+        store.tables.meta.put(txn, Meta.CLUSTER_VERSION, version)
+        store.tables.meta.put(txn, Meta.STORAGE_VERSION, self.cluster.encode("ascii"))  # it follows, as in etcd
 
     def _adopt(self, store: Store, raw: bytes) -> None:
         version = self.protocol = raw.decode("ascii")
         self.cluster = version and etcd_version_of(version)
         store.follows_36 = version == FIRST_CLUSTER_VERSION
         parts = version_parts(version) if version else ()
+        self.reads_checksums = parts >= version_parts(CHECKSUMS_VERSION)
         supported = [batch_format for since, batch_format in _BATCH_FORMATS if parts >= version_parts(since)]
         self.batch_format = supported[0] if supported else HASHED_RESPONSES
         if not self.has_quotas:

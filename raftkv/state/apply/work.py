@@ -51,7 +51,7 @@ class WorkBudget:
         budget allows, or than a step if there is no limit. Raises OverBudget."""
         max_used = self.used + MEASURED_WORK if self.limit is None else self.limit
         self.charge(store.count_bounds(key, range_end)[1] if range_end else 0)
-        if self.used <= max_used and (with_values or txn.stat(store.tables.current_ext)["entries"]):
+        if self.used <= max_used and (with_values or store.tables.current_ext.count(txn)):
             start, end = interval(key, range_end)
             self.charge(size_work(txn, store.tables, start, end, max_used - self.used, with_values=with_values))
 
@@ -66,9 +66,8 @@ def interval_work(store: Store, txn: ReadTxn, key: bytes, range_end: bytes, *, w
     passed = store.count_bounds(key, range_end)[1]
     if not with_values or not passed:
         return passed
-    events = txn.stat(store.tables.events)
-    stored_bytes: int = events["psize"] * (events["leaf_pages"] + events["overflow_pages"])
-    return passed + passed * stored_bytes // (max(events["entries"], 1) * BYTES_PER_KEY)
+    events = store.tables.events
+    return passed + passed * events.size_bytes(txn) // (max(events.count(txn), 1) * BYTES_PER_KEY)
 
 
 def scans_too_much(store: Store, txn: ReadTxn, request: rpc_pb2.TxnRequest) -> bool:

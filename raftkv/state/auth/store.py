@@ -41,8 +41,9 @@ from raftkv.storage.backend.schema import Meta, pack_u64, short_key, unpack_u64
 
 if TYPE_CHECKING:
     from raftkv.state.auth.identity import Identity
-    from raftkv.storage.backend.handles import Db, ReadTxn, WriteTxn
+    from raftkv.storage.backend.handles import ReadTxn, WriteTxn
     from raftkv.storage.backend.schema import Tables
+    from raftkv.storage.backend.table import Table
 
 ROOT: Final = "root"
 """Name of the user that must exist while authentication is enabled, and of the role that allows everything."""
@@ -78,8 +79,8 @@ class AuthStore:
         known which, so all are removed.
         """
         tables, revision = self._tables, self.revision
-        self.enabled = _unpack_enabled(txn.get(Meta.AUTH_ENABLED, None, tables.meta))
-        self.revision = _unpack_revision(txn.get(Meta.AUTH_REVISION, None, tables.meta))
+        self.enabled = _unpack_enabled(tables.meta.get(txn, Meta.AUTH_ENABLED))
+        self.revision = _unpack_revision(tables.meta.get(txn, Meta.AUTH_REVISION))
         self._users = {_name_of(each): each for each in _records(txn, tables.auth_users, auth_pb2.User)}
         self._roles = {_name_of(each): each for each in _records(txn, tables.auth_roles, auth_pb2.Role)}
         self._permissions.clear()
@@ -101,14 +102,14 @@ class AuthStore:
             raise RootUserNotExist
         if ROOT not in root.roles:
             raise RootRoleNotExist
-        txn.put(Meta.AUTH_ENABLED, _ON, db=self._tables.meta)
+        self._tables.meta.put(txn, Meta.AUTH_ENABLED, _ON)
         self.enabled = True
 
     def disable(self, txn: WriteTxn) -> None:
         """Also removes all tokens. Does nothing if it is already disabled."""
         if not self.enabled:
             return
-        txn.delete(Meta.AUTH_ENABLED, db=self._tables.meta)
+        self._tables.meta.delete(txn, Meta.AUTH_ENABLED)
         self.enabled = False
         self.tokens.clear()
         self._changed(txn)
@@ -133,7 +134,7 @@ class AuthStore:
             raise InvalidAuthManagement
         self._must_get_user(name)
         del self._users[name]
-        txn.delete(_table_key(name), db=self._tables.auth_users)
+        self._tables.auth_users.delete(txn, _table_key(name))
         self.tokens.drop_user(name)
         self._changed(txn)
 
@@ -183,7 +184,7 @@ class AuthStore:
             raise InvalidAuthManagement
         self._must_get_role(name)
         del self._roles[name]
-        txn.delete(_table_key(name), db=self._tables.auth_roles)
+        self._tables.auth_roles.delete(txn, _table_key(name))
         for user in [each for each in self._users.values() if name in each.roles]:
             self._put_user_with(txn, user, [each for each in user.roles if each != name])
         self._changed(txn)
@@ -362,15 +363,15 @@ class AuthStore:
         self._put(txn, self._tables.auth_roles, name, role.SerializeToString())
         self._roles[name] = role
 
-    def _put(self, txn: WriteTxn, table: Db, name: str, record: bytes) -> None:
+    def _put(self, txn: WriteTxn, table: Table, name: str, record: bytes) -> None:
         if self._before_write is not None:
             self._before_write(len(record))
-        txn.put(_table_key(name), record, db=table)
+        table.put(txn, _table_key(name), record)
 
     def _changed(self, txn: WriteTxn) -> None:
         """A user or role has changed, so all computed permissions and earlier identities become invalid."""
         self.revision += 1
-        txn.put(Meta.AUTH_REVISION, pack_u64(self.revision), db=self._tables.meta)
+        self._tables.meta.put(txn, Meta.AUTH_REVISION, pack_u64(self.revision))
         self._permissions.clear()
 
 
@@ -399,18 +400,17 @@ def _copy_user(user: auth_pb2.User) -> auth_pb2.User:
 _Record = TypeVar("_Record", auth_pb2.User, auth_pb2.Role)
 
 
-def _records(txn: ReadTxn, table: Db, of_type: type[_Record]) -> Iterator[_Record]:
-    with txn.cursor(table) as cursor:
-        for key, raw in cursor.iternext():
-            record = of_type()
-            try:
-                record.ParseFromString(raw)
-                is_named = _table_key(_name_of(record)) == key
-            except (DecodeError, UnicodeDecodeError) as failure:
-                raise SchemaError(f"auth: a record of {len(raw)} bytes cannot be read") from failure
-            if not is_named:
-                raise SchemaError(f"auth: the record of {record.name!r} is stored under another name")
-            yield record
+def _records(txn: ReadTxn, table: Table, of_type: type[_Record]) -> Iterator[_Record]:
+    for key, raw in table.items(txn):
+        record = of_type()
+        try:
+            record.ParseFromString(raw)
+            is_named = _table_key(_name_of(record)) == key
+        except (DecodeError, UnicodeDecodeError) as failure:
+            raise SchemaError(f"auth: a record of {len(raw)} bytes cannot be read") from failure
+        if not is_named:
+            raise SchemaError(f"auth: the record of {record.name!r} is stored under another name")
+        yield record
 
 
 def _unpack_enabled(raw: bytes | None) -> bool:

@@ -45,7 +45,7 @@ def convert(database: EtcdDatabase, path: Path, progress: Progress | None = None
         def attach(key: bytes, lease: int) -> None:
             if lease in leases:  # etcd too keeps keys of a lease that is gone
                 entry = pack_lease_key(lease, key)
-                store.txn.put(*entry, db=store.tables.lease_keys)
+                store.tables.lease_keys.put(store.txn, *entry)
                 store.note(sum(map(len, entry)))
 
         load_history(store, _reported(database, progress), attach)
@@ -55,9 +55,9 @@ def convert(database: EtcdDatabase, path: Path, progress: Progress | None = None
         set_revisions(store, max(database.revision, compacted, 1), compacted, finished)
         _write_users(store, database)
         for alarm in database.alarms():
-            store.txn.put(pack_alarm(alarm.memberID, alarm.alarm), b"", db=store.tables.alarms)
+            store.tables.alarms.put(store.txn, pack_alarm(alarm.memberID, alarm.alarm), b"")
         index, term = database.position()
-        store.txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(index, term or min(index, 1)), db=store.tables.meta)
+        store.tables.meta.put(store.txn, Meta.CONSISTENT_INDEX, pack_consistent_index(index, term or min(index, 1)))
         store.finish()
     except SchemaError as error:
         store.discard()
@@ -84,7 +84,7 @@ def _write_leases(store: NewStore, database: EtcdDatabase) -> frozenset[int]:
     for lease in database.leases():
         ttl_s = granted_ttl_s(lease.TTL, _MIN_TTL_S)
         remaining_s = lease.RemainingTTL if 0 < lease.RemainingTTL < ttl_s else 0
-        store.txn.put(pack_lease_id(lease.ID), pack_lease(ttl_s, remaining_s), db=store.tables.leases)
+        store.tables.leases.put(store.txn, pack_lease_id(lease.ID), pack_lease(ttl_s, remaining_s))
         ids.append(lease.ID)
     return frozenset(ids)
 
@@ -93,12 +93,12 @@ def _write_users(store: NewStore, database: EtcdDatabase) -> None:
     txn, tables = store.txn, store.tables
     for user in database.users():
         user.roles.sort()
-        txn.put(short_key(user.name), user.SerializeToString(), db=tables.auth_users)
+        tables.auth_users.put(txn, short_key(user.name), user.SerializeToString())
     for role in database.roles():
         role.keyPermission.sort(key=lambda each: each.key)
-        txn.put(short_key(role.name), role.SerializeToString(), db=tables.auth_roles)
+        tables.auth_roles.put(txn, short_key(role.name), role.SerializeToString())
     is_on, revision = database.authentication()
     if is_on:
-        txn.put(Meta.AUTH_ENABLED, b"\x01", db=tables.meta)
+        tables.meta.put(txn, Meta.AUTH_ENABLED, b"\x01")
     if revision:
-        txn.put(Meta.AUTH_REVISION, pack_u64(revision), db=tables.meta)
+        tables.meta.put(txn, Meta.AUTH_REVISION, pack_u64(revision))

@@ -28,9 +28,10 @@ from raftkv.storage.backend.schema import (
 )
 
 if TYPE_CHECKING:
-    from raftkv.storage.backend.handles import Db, ReadTxn, ViewTxn
+    from raftkv.storage.backend.handles import ReadTxn, ViewTxn
     from raftkv.storage.backend.schema import Tables
     from raftkv.storage.backend.snapshot.live_store import LiveStore
+    from raftkv.storage.backend.table import Table
 
 FORMAT: Final = b"3.6.0"
 """The oldest storage version that describes the output. etcd 3.6 rejects a later version, although 3.7 has the same
@@ -67,20 +68,20 @@ class KeyBucket:
     name = buckets.KEY
     longest_key = REVISION_BYTES + len(TOMBSTONE)
 
-    def __init__(self, txn: ReadTxn, views: ViewTxn, events: Db) -> None:
+    def __init__(self, txn: ReadTxn, views: ViewTxn, events: Table) -> None:
         self._txn = txn
         self._views = views
         self._events = events
 
     def sizes(self) -> Iterator[Sequence[int]]:
-        """Overestimates by a few bytes at most. Reads only the start of a long value."""
+        """Overestimates by a few bytes at most. Reads only the start of a long value, which `items` verifies later."""
         more = REVISION_BYTES - _KV_HEAD_BYTES
-        events = self._views.cursor(self._events).iternext(keys=False)
+        events = self._views.cursor(self._events.db).iternext(keys=False)
         while batch := [event_bytes(event) + more for event in islice(events, _BATCH)]:
             yield batch
 
     def items(self) -> Iterator[Item]:
-        for revision, event in self._txn.cursor(self._events):
+        for revision, event in self._events.items(self._txn):
             key = revision[:8] + _SUB + revision[8:]
             first = event[0]
             if first == KV_TAG:
@@ -99,7 +100,7 @@ class LeaseBucket:
     name = buckets.LEASE
     longest_key = 8
 
-    def __init__(self, txn: ReadTxn, leases: Db) -> None:
+    def __init__(self, txn: ReadTxn, leases: Table) -> None:
         self._txn = txn
         self._leases = leases
 
@@ -109,13 +110,13 @@ class LeaseBucket:
             yield batch
 
     def items(self) -> Iterator[Item]:
-        for key, value in self._txn.cursor(self._leases):
+        for key, value in self._leases.items(self._txn):
             ttl_s, remaining_s = unpack_lease(value)
             yield key, Lease(ID=unpack_lease_id(key), TTL=ttl_s, RemainingTTL=remaining_s).SerializeToString()
 
 
-def _meta(txn: ReadTxn, meta: Db) -> Iterator[Item]:
-    index, term = unpack_consistent_index(txn.get(Meta.CONSISTENT_INDEX, bytes(16), meta))
+def _meta(txn: ReadTxn, meta: Table) -> Iterator[Item]:
+    index, term = unpack_consistent_index(meta.get(txn, Meta.CONSISTENT_INDEX) or bytes(16))
     yield buckets.Meta.CONSISTENT_INDEX, pack_u64(index)
     yield buckets.Meta.TERM, pack_u64(term)
     compaction = (
@@ -123,13 +124,13 @@ def _meta(txn: ReadTxn, meta: Db) -> Iterator[Item]:
         (buckets.Meta.FINISHED_COMPACTION, Meta.COMPACT_FINISHED),
     )
     for name, key in compaction:
-        revision = txn.get(key, None, meta)
+        revision = meta.get(txn, key)
         if revision is not None:
             yield name, REVISION.pack(unpack_u64(revision), b"_", 0)
-    conf_state = txn.get(Meta.CONF_STATE, None, meta)
+    conf_state = meta.get(txn, Meta.CONF_STATE)
     if conf_state is not None:
         yield buckets.Meta.CONF_STATE, _conf_state(conf_state)
-    if txn.get(Meta.STORAGE_VERSION, None, meta) is not None:
+    if meta.get(txn, Meta.STORAGE_VERSION) is not None:
         yield buckets.Meta.STORAGE_VERSION, FORMAT
 
 
@@ -144,29 +145,29 @@ def _conf_state(raw: bytes) -> bytes:
     return _as_json({**{name: each for name, each in ids.items() if each}, "auto_leave": conf.auto_leave})
 
 
-def _alarms(txn: ReadTxn, alarms: Db) -> Iterator[Item]:
-    for key, _ in txn.cursor(alarms):
+def _alarms(txn: ReadTxn, alarms: Table) -> Iterator[Item]:
+    for key, _ in alarms.items(txn):
         member_id, alarm = unpack_alarm(key)
         yield rpc_pb2.AlarmMember(memberID=member_id, alarm=alarm).SerializeToString(), b""  # type: ignore[arg-type]
 
 
-def _auth(txn: ReadTxn, meta: Db) -> Iterator[Item]:
-    yield buckets.Auth.ENABLED, b"\0" if txn.get(Meta.AUTH_ENABLED, None, meta) is None else b"\1"
-    yield buckets.Auth.REVISION, txn.get(Meta.AUTH_REVISION, pack_u64(1), meta)
+def _auth(txn: ReadTxn, meta: Table) -> Iterator[Item]:
+    yield buckets.Auth.ENABLED, b"\0" if meta.get(txn, Meta.AUTH_ENABLED) is None else b"\1"
+    yield buckets.Auth.REVISION, meta.get(txn, Meta.AUTH_REVISION) or pack_u64(1)
 
 
 def _users(txn: ReadTxn, tables: Tables) -> Iterator[Item]:
-    for _, user in txn.cursor(tables.auth_users):
+    for _, user in tables.auth_users.items(txn):
         yield auth_pb2.User.FromString(user).name, user
 
 
 def _roles(txn: ReadTxn, tables: Tables) -> Iterator[Item]:
-    for _, role in txn.cursor(tables.auth_roles):
+    for _, role in tables.auth_roles.items(txn):
         yield auth_pb2.Role.FromString(role).name, role
 
 
 def _members(txn: ReadTxn, tables: Tables) -> Iterator[Item]:
-    for _, raw in txn.cursor(tables.members):
+    for _, raw in tables.members.items(txn):
         member = Member.from_bytes(raw)
         fields: dict[str, object] = {"id": member.id, "peerURLs": member.peer_urls}
         if member.is_learner:
@@ -179,7 +180,7 @@ def _members(txn: ReadTxn, tables: Tables) -> Iterator[Item]:
 
 
 def _removed(txn: ReadTxn, tables: Tables) -> Iterator[Item]:
-    for key, _ in txn.cursor(tables.members_removed):
+    for key, _ in tables.members_removed.items(txn):
         yield b"%x" % unpack_u64(key), b"removed"
 
 

@@ -84,10 +84,9 @@ class Lessor:
         """
         self._clock = None
         self._leases = {}
-        with txn.cursor(self._tables.leases) as cursor:
-            for key, value in cursor.iternext():
-                lease_id = unpack_lease_id(key)
-                self._leases[lease_id] = Lease(lease_id, *unpack_lease(value))
+        for key, value in self._tables.leases.items(txn):
+            lease_id = unpack_lease_id(key)
+            self._leases[lease_id] = Lease(lease_id, *unpack_lease(value))
 
     def rebind(self, tables: Tables) -> None:
         """The database was reopened (Defragment, snapshot), so its old table handles are invalid."""
@@ -113,7 +112,7 @@ class Lessor:
         if lease_id in self._leases:
             raise LeaseExists(f"lease {lease_id:x} already exists")
         lease = Lease(lease_id, max(ttl_s, 1))
-        txn.put(pack_lease_id(lease_id), pack_lease(lease.ttl_s, 0), db=self._tables.leases)
+        self._tables.leases.put(txn, pack_lease_id(lease_id), pack_lease(lease.ttl_s, 0))
         self._leases[lease_id] = lease
         self.granted += 1
         if self.granted_ttls is not None:
@@ -128,9 +127,9 @@ class Lessor:
         lease = self._lease(lease_id)
         for entries in self._in_order(txn, lease_id, KEYS_PER_STEP):
             for key, _ in entries:
-                txn.delete(key, db=self._tables.lease_keys)
+                self._tables.lease_keys.delete(txn, key)
             yield [user_key for _, user_key in entries]
-        txn.delete(pack_lease_id(lease_id), db=self._tables.leases)
+        self._tables.leases.delete(txn, pack_lease_id(lease_id))
         del self._leases[lease_id]
         self.revoked += 1
         if self._clock is not None:
@@ -167,12 +166,12 @@ class Lessor:
         """Attach a key to a lease. The lease must exist; `raftkv.state.apply` checks that before the put."""
         assert lease_id in self._leases, "a key is attached to a lease that does not exist"
         key, value = pack_lease_key(lease_id, user_key)
-        txn.put(key, value, db=self._tables.lease_keys)
+        self._tables.lease_keys.put(txn, key, value)
 
     def detach(self, txn: WriteTxn, user_key: bytes, lease_id: int) -> None:
         """Detach a key from a lease. Does nothing if the lease was revoked in this transaction."""
         if lease_id in self._leases:
-            txn.delete(pack_lease_key(lease_id, user_key)[0], db=self._tables.lease_keys)
+            self._tables.lease_keys.delete(txn, pack_lease_key(lease_id, user_key)[0])
 
     def move(self, txn: WriteTxn, moves: Iterable[tuple[bytes, int, int]]) -> None:
         """Attach and detach keys after writes. moves: (user key, old lease, new lease) in order; 0 means none. A key
@@ -190,7 +189,7 @@ class Lessor:
         negative values and values above the TTL. Raises LeaseNotFound."""
         lease = self._lease(lease_id)
         lease.remaining_s = remaining_s if 0 < remaining_s < lease.ttl_s else 0
-        txn.put(pack_lease_id(lease_id), pack_lease(lease.ttl_s, lease.remaining_s), db=self._tables.leases)
+        self._tables.leases.put(txn, pack_lease_id(lease_id), pack_lease(lease.ttl_s, lease.remaining_s))
 
     # --- served by any member -------------------------------------------------------------------------------
 
@@ -327,15 +326,12 @@ class Lessor:
     def _entries(self, txn: ReadTxn, lease_id: int, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """(table key, user key) of every attached key whose short form is not before `start`."""
         prefix = pack_lease_id(lease_id)
-        with txn.cursor(self._tables.lease_keys) as cursor:
-            if not cursor.set_range(prefix + start):
+        for key, value in self._tables.lease_keys.items(txn, prefix + start):
+            if not key.startswith(prefix):
                 return
-            for key, value in cursor.iternext():
-                if not key.startswith(prefix):
-                    return
-                # A long key is truncated in the table, and the value then has the full key.
-                is_whole = not value and len(key) <= LEASE_ID.size + KEY_CHUNK
-                yield key, key[LEASE_ID.size :] if is_whole else unpack_lease_key(key, value)[1]
+            # A long key is truncated in the table, and the value then has the full key.
+            is_whole = not value and len(key) <= LEASE_ID.size + KEY_CHUNK
+            yield key, key[LEASE_ID.size :] if is_whole else unpack_lease_key(key, value)[1]
 
 
 def _key_work(user_key: bytes) -> int:

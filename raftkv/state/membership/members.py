@@ -104,9 +104,9 @@ class Members:
 
     def load(self, txn: ReadTxn) -> None:
         """Read all records. Raises SchemaError if one is corrupt."""
-        members = (Member.from_bytes(raw) for _, raw in txn.cursor(self._tables.members))
+        members = (Member.from_bytes(raw) for _, raw in self._tables.members.items(txn))
         self._by_id = {member.id: member for member in members}
-        self._removed = {unpack_u64(key) for key, _ in txn.cursor(self._tables.members_removed)}
+        self._removed = {unpack_u64(key) for key, _ in self._tables.members_removed.items(txn)}
 
     def rebind(self, tables: Tables) -> None:
         """The database was reopened, so its old table handles are invalid."""
@@ -152,8 +152,8 @@ class Members:
         """The id can never be reused. Raises MemberNotFound, also if the member was removed before."""
         self.check_remove(member_id)
         key = pack_u64(member_id)
-        txn.delete(key, db=self._tables.members)
-        txn.put(key, b"", db=self._tables.members_removed)
+        self._tables.members.delete(txn, key)
+        self._tables.members_removed.put(txn, key, b"")
         self._by_id = {each.id: each for each in self if each.id != member_id}
         self._removed.add(member_id)
 
@@ -213,5 +213,5 @@ class Members:
             raise PeerURLExists
 
     def _put(self, txn: WriteTxn, member: Member) -> None:
-        txn.put(pack_u64(member.id), member.to_record().SerializeToString(), db=self._tables.members)
+        self._tables.members.put(txn, pack_u64(member.id), member.to_record().SerializeToString())
         self._by_id = dict(sorted({**self._by_id, member.id: member}.items()))

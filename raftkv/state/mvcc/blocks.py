@@ -12,7 +12,6 @@ to the table `blocks` before each commit, in the same transaction as the keys. O
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
 from struct import Struct
 from typing import Final
 
@@ -57,7 +56,7 @@ class Blocks:
 
     def load(self, txn: ReadTxn) -> None:
         self.starts, self.live, self.entries = [FIRST_KEY], [0], [0]
-        for start, raw in txn.cursor(self._tables.blocks):
+        for start, raw in self._tables.blocks.items(txn):
             if len(raw) != COUNTERS.size:
                 raise SchemaError(f"blocks: expected {COUNTERS.size} bytes, got {len(raw)}")
             live, entries = COUNTERS.unpack(raw)
@@ -93,19 +92,6 @@ class Blocks:
         self.entries[at] += entries
         self._dirty.add(starts[at])
         self._changes += 1
-
-    def remove(self, keys: Sequence[bytes]) -> None:
-        """Counts these keys as deleted. `keys` must be ascending."""
-        starts, done = self.starts, 0
-        at = bisect_right(starts, keys[0]) - 1
-        while done < len(keys):
-            before = done
-            done = bisect_left(keys, starts[at + 1], before) if at + 1 < len(starts) else len(keys)
-            if done > before:
-                self.live[at] -= done - before
-                self._dirty.add(starts[at])
-            at += 1
-        self._changes += len(keys)
 
     @property
     def flush_due(self) -> bool:
@@ -182,7 +168,7 @@ class Blocks:
         return entries == 0 or (entries <= self._target // 4 and entries + self.entries[at - 1] <= self._target)
 
     def _merge_left(self, txn: WriteTxn, at: int) -> None:
-        txn.delete(self.starts[at], b"", self._tables.blocks)
+        self._tables.blocks.delete(txn, self.starts[at])
         self.live[at - 1] += self.live[at]
         self.entries[at - 1] += self.entries[at]
         for column in (self.starts, self.live, self.entries, self._split_above):
@@ -229,4 +215,4 @@ class Blocks:
 
     def _store(self, txn: WriteTxn, at: int) -> None:
         counters = COUNTERS.pack(self.live[at], self.entries[at])
-        txn.put(self.starts[at], counters, True, True, False, self._tables.blocks)
+        self._tables.blocks.put(txn, self.starts[at], counters)

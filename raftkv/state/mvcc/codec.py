@@ -8,7 +8,6 @@ delete is `08 01` and an encoded KeyValue with only key and mod_revision.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from google.protobuf.message import DecodeError
@@ -109,21 +108,6 @@ def delete_event(key: bytes, mod: int) -> bytes:
     """The event of a delete."""
     body = b"\x0a" + number(len(key)) + key + b"\x18" + number(mod)
     return b"\x08\x01\x12" + number(len(body)) + body
-
-
-def delete_events(keys: Sequence[bytes], mod: int) -> list[bytes]:
-    """`delete_event` for each key, in a third of the time: keys of equal length share the encoded head."""
-    tail = b"\x18" + number(mod)
-    heads: dict[int, bytes] = {}
-    events = []
-    for key in keys:
-        size = len(key)
-        head = heads.get(size)
-        if head is None:
-            key_head = b"\x0a" + number(size)
-            head = heads[size] = b"\x08\x01\x12" + number(len(key_head) + size + len(tail)) + key_head
-        events.append(head + key + tail)
-    return events
 
 
 def parse_event(event: bytes) -> KeyState:

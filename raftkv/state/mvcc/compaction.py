@@ -19,7 +19,7 @@ from raftkv.state.mvcc.codec import DELETE_TYPE, event_key
 from raftkv.state.mvcc.records import LAST_SUB
 from raftkv.state.mvcc.state import NEVER, StoreState
 from raftkv.state.mvcc.userkeys import delete_record, get_record, key_work
-from raftkv.storage.backend.handles import Cursor, ReadTxn, WriteTxn
+from raftkv.storage.backend.handles import ReadTxn, WriteTxn
 from raftkv.storage.backend.schema import (
     REVISION_BYTES,
     Meta,
@@ -59,9 +59,9 @@ class Compaction:
 
     def load(self, txn: ReadTxn) -> None:
         meta = self._state.tables.meta
-        scheduled = txn.get(Meta.COMPACT_SCHEDULED, None, meta)
-        finished = txn.get(Meta.COMPACT_FINISHED, None, meta)
-        position = txn.get(Meta.COMPACT_POSITION, None, meta)
+        scheduled = meta.get(txn, Meta.COMPACT_SCHEDULED)
+        finished = meta.get(txn, Meta.COMPACT_FINISHED)
+        position = meta.get(txn, Meta.COMPACT_POSITION)
         self._state.compacted_revision = NEVER if scheduled is None else unpack_u64(scheduled)
         self.finished = NEVER if finished is None else unpack_u64(finished)
         self._position = pack_revision(*unpack_revision(position)) if position else pack_revision(0, 0)
@@ -76,7 +76,7 @@ class Compaction:
         state = self._state
         # Go back to the tombstones exactly at the old compact revision, which had to stay until now.
         self._move(txn, min(self._position, pack_revision(max(state.compacted_revision, 0), 0)))
-        txn.put(Meta.COMPACT_SCHEDULED, pack_u64(revision), True, True, False, state.tables.meta)
+        state.tables.meta.put(txn, Meta.COMPACT_SCHEDULED, pack_u64(revision))
         self.unhashed = (state.compacted_revision, revision)
         state.compacted_revision = revision
 
@@ -91,12 +91,10 @@ class Compaction:
         tables, compacted = state.tables, state.compacted_revision
         end = pack_revision(compacted, LAST_SUB)
         tombstones_below = pack_revision(compacted, 0)
-        cursor, history = txn.cursor(tables.events), txn.cursor(tables.history)
         bytes_left = BYTES_PER_STEP
         done = True
-        found = cursor.set_range(self._position)
-        while found:
-            revision, event = cursor.item()
+        superseding: list[tuple[bytes, bytes, bool]] = []
+        for revision, event in tables.events.items(txn, self._position):
             if revision > end:
                 break
             if max_events <= 0 or bytes_left <= 0:
@@ -106,26 +104,28 @@ class Compaction:
             key = event_key(event)
             max_events -= key_work(key)
             bytes_left -= len(event)
-            self._supersede(txn, history, revision, key, drop=event[0] == DELETE_TYPE and revision < tombstones_below)
-            found = cursor.set_range(revision + b"\x00")
+            superseding.append((revision, key, event[0] == DELETE_TYPE and revision < tombstones_below))
+        for revision, key, drop in superseding:
+            self._supersede(txn, revision, key, drop=drop)
         if done:
             self._move(txn, end)
-            txn.put(Meta.COMPACT_FINISHED, pack_u64(compacted), True, True, False, tables.meta)
+            tables.meta.put(txn, Meta.COMPACT_FINISHED, pack_u64(compacted))
             self.finished = compacted
         state.blocks.flush(txn)
 
     def _move(self, txn: WriteTxn, position: bytes) -> None:
         self._position = position
-        txn.put(Meta.COMPACT_POSITION, position, True, True, False, self._state.tables.meta)
+        self._state.tables.meta.put(txn, Meta.COMPACT_POSITION, position)
 
-    def _supersede(self, txn: WriteTxn, history: Cursor, revision: bytes, key: bytes, *, drop: bool) -> None:
+    def _supersede(self, txn: WriteTxn, revision: bytes, key: bytes, *, drop: bool) -> None:
         """Removes the revisions of `key` before `revision`. `drop`: that one too, which is a tombstone."""
         tables = self._state.tables
         short = short_key(key)
         # A short loop: the key's event before this one has already removed all but one of them.
-        while history.set_key(short) and history.value() < revision:
-            txn.delete(history.value(), b"", tables.events)
-            history.delete()
+        while (oldest := tables.history.get(txn, short)) is not None and oldest < revision:
+            tables.events.delete(txn, oldest)
+            if not tables.history.delete(txn, short, oldest):
+                raise tables.history.corrupt(f"revision {oldest.hex()} is out of order")
             self.removed += 1
         if not drop:
             return
@@ -134,6 +134,6 @@ class Compaction:
             delete_record(txn, tables, key)
             self._state.blocks.change(key, 0, -1)
         else:
-            txn.delete(short, revision, tables.history)
-        txn.delete(revision, b"", tables.events)
+            tables.history.delete(txn, short, revision)
+        tables.events.delete(txn, revision)
         self.removed += 1

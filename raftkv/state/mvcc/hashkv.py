@@ -87,10 +87,7 @@ class _Sums:
         """Adds the events of one step. Returns where the next step starts, or None at the end."""
         end, compact_end = pack_revision(self._revision, LAST_SUB), pack_revision(max(self._compact, 0), LAST_SUB)
         self._events_left, bytes_left = EVENTS_PER_STEP, BYTES_PER_STEP
-        cursor = txn.cursor(self._state.tables.events)
-        if not cursor.set_range(position):
-            return None
-        for revision, event in cursor.iternext():
+        for revision, event in self._state.tables.events.items(txn, position):
             if revision > end:
                 break
             if self._events_left <= 0 or bytes_left <= 0:
@@ -134,4 +131,4 @@ class _Sums:
             return False
         if record < newer_than(bound):
             return record[:REVISION_BYTES] == revision
-        return older_revision(txn.cursor(tables.history), key, bound) == revision
+        return older_revision(txn, tables, key, record, bound) == revision

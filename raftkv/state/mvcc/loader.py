@@ -79,15 +79,15 @@ def load_history(
 def set_revisions(store: NewStore, current: int, compacted: int, finished: int) -> None:
     """`compacted`: the compact revision, -1 for never. `finished`: up to this one, everything superseded is already
     removed; the member removes the rest."""
-    meta, put = store.tables.meta, store.txn.put
-    put(Meta.CURRENT_REVISION, pack_u64(current), db=meta)
+    meta, txn = store.tables.meta, store.txn
+    meta.put(txn, Meta.CURRENT_REVISION, pack_u64(current))
     if compacted < 0:
         return
-    put(Meta.COMPACT_SCHEDULED, pack_u64(compacted), db=meta)
+    meta.put(txn, Meta.COMPACT_SCHEDULED, pack_u64(compacted))
     position = pack_revision(compacted, LAST_SUB) if finished == compacted else pack_revision(max(finished, 0), 0)
-    put(Meta.COMPACT_POSITION, position, db=meta)
+    meta.put(txn, Meta.COMPACT_POSITION, position)
     if finished >= 0:
-        put(Meta.COMPACT_FINISHED, pack_u64(finished), db=meta)
+        meta.put(txn, Meta.COMPACT_FINISHED, pack_u64(finished))
 
 
 def _write_events(
@@ -164,7 +164,7 @@ def _write_long_keys(store: NewStore, records: _Sorter, on_leased: Callable[[byt
     live = entries = 0
     for key, record, is_newest in _with_newest(records.sorted()):
         if not is_newest:
-            store.txn.put(short_key(key), record[:REVISION_BYTES], db=store.tables.history)
+            store.tables.history.put(store.txn, short_key(key), record[:REVISION_BYTES])
         else:
             put_record(store.txn, store.tables, key, record)
             entries += 1

@@ -42,13 +42,10 @@ class LongWriter(Writer):
         self._emit_changes()
         return prev
 
-    def _delete(self, key: bytes, old: bytes) -> None:
-        super()._delete(key, old)
+    def _delete_all(self, keys: Sequence[bytes]) -> list[bytes]:
+        revisions = super()._delete_all(keys)
         self._emit_changes()
-
-    def _delete_all(self, found: Sequence[tuple[bytes, bytes]]) -> None:
-        super()._delete_all(found)
-        self._emit_changes()
+        return revisions
 
     def _emit_changes(self) -> None:
         """Pass on the buffered changes and drop them. Their keys are ascending."""

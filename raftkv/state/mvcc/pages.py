@@ -125,7 +125,7 @@ class RangePages:
         """None if the key did not exist. An older KeyValue includes its value even if only keys are wanted."""
         tables = self._state.tables
         if record >= newer:
-            return older_kv(txn, tables, key, self.revision)
+            return older_kv(txn, tables, key, record, self.revision)
         if len(record) == HEADER_BYTES:
             return None
         if self._query.keys_only:

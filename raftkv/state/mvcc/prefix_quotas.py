@@ -79,7 +79,7 @@ class PrefixQuotas:
 
     def write_usage(self, txn: WriteTxn, tables: Tables, revision: int) -> None:
         usage = b"".join([_USAGE.pack(each.used_bytes, each.used_keys) for each in self.all])
-        txn.put(Meta.QUOTA_USAGE, pack_u64(revision) + usage, db=tables.meta)
+        tables.meta.put(txn, Meta.QUOTA_USAGE, pack_u64(revision) + usage)
 
 
 def write_quotas(
@@ -92,21 +92,21 @@ def write_quotas(
     new = PrefixQuotas(quotas)
     limits = b"".join([_LIMITS.pack(each.max_bytes, each.max_keys, len(each.prefix)) + each.prefix for each in new.all])
     reserve(len(limits))
-    txn.put(Meta.QUOTA_LIMITS, limits, db=tables.meta)
+    tables.meta.put(txn, Meta.QUOTA_LIMITS, limits)
     return new
 
 
 def delete_quotas(txn: WriteTxn, tables: Tables) -> None:
-    txn.delete(Meta.QUOTA_LIMITS, b"", tables.meta)
-    txn.delete(Meta.QUOTA_USAGE, b"", tables.meta)
+    tables.meta.delete(txn, Meta.QUOTA_LIMITS)
+    tables.meta.delete(txn, Meta.QUOTA_USAGE)
 
 
 def load_quotas(txn: ReadTxn, tables: Tables, revision: int) -> PrefixQuotas | None:
     """`revision`: the store's current one. Raises SchemaError."""
-    limits = txn.get(Meta.QUOTA_LIMITS, b"", tables.meta)
+    limits = tables.meta.get(txn, Meta.QUOTA_LIMITS) or b""
     if not limits:
         return None
-    usage = txn.get(Meta.QUOTA_USAGE, b"", tables.meta)
+    usage = tables.meta.get(txn, Meta.QUOTA_USAGE) or b""
     quotas: list[PrefixQuota] = []
     at = 0
     try:

@@ -9,18 +9,20 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from raftkv.state.mvcc.codec import DELETE_TYPE, KeyState, parse_event
+from raftkv.state.mvcc.codec import DELETE_TYPE, KeyState, event_key, live_change, parse_event
 from raftkv.state.mvcc.compression import decompress_event, event_bytes
 from raftkv.state.mvcc.userkeys import get_record, key_work, walk
-from raftkv.storage.backend.errors import SchemaError
-from raftkv.storage.backend.handles import Cursor, ReadTxn
+from raftkv.storage.backend.checksums import UNKNOWN_PREVIOUS
+from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.schema import (
     CURRENT_HEADER,
     CURRENT_HEADER_BYTES,
     REVISION_BYTES,
+    Meta,
     Tables,
     pack_revision,
     short_key,
+    unpack_u64,
 )
 
 LAST_SUB: Final = (1 << 32) - 1
@@ -52,52 +54,54 @@ def event_at(txn: ReadTxn, tables: Tables, revision: bytes) -> bytes:
 
 def stored_at(txn: ReadTxn, tables: Tables, revision: bytes) -> bytes:
     """The stored form of that event (compression.py)."""
-    stored = txn.get(revision, None, tables.events)
+    stored = tables.events.get(txn, revision)
     if stored is None:
-        raise SchemaError(f"events: revision {revision.hex()} is missing")
+        raise tables.events.corrupt(f"revision {revision.hex()} is missing")
     return stored
 
 
-def older_revision(history: Cursor, key: bytes, revision: int) -> bytes | None:
-    """The newest superseded revision (12B) of `key` up to the main revision `revision`; None if there is none.
+def older_revision(txn: ReadTxn, tables: Tables, key: bytes, record: bytes, revision: int) -> bytes | None:
+    """The newest revision (12B) of `key` up to the main revision `revision`, if its `record` is newer. None if there is
+    none.
 
-    Leaves `history`, a cursor on that table, at the result.
+    `history` has no checksums. The event after the result names its predecessor, which confirms it.
     """
-    short = short_key(key)
-    if history.set_range_dup(short, pack_revision(revision, LAST_SUB)):
-        found = history.prev_dup()
+    bound = pack_revision(revision, LAST_SUB)
+    found, after = tables.history.around(txn, short_key(key), bound)
+    after = after or record[:REVISION_BYTES]
+    previous, stored = tables.events.previous(txn, after)
+    if previous == UNKNOWN_PREVIOUS:
+        is_confirmed = found is None or (found < bound < after and event_key(stored_at(txn, tables, found)) == key)
     else:
-        found = history.set_key(short) and history.last_dup()
-    return history.value() if found else None
+        after_key, change = live_change(stored)
+        is_next = change == 1 if found is None else found == previous
+        is_confirmed = is_next and after_key == key and previous < bound < after
+    # A reader without a pin may have been overtaken by compaction.
+    if not is_confirmed and revision >= unpack_u64(tables.meta.get(txn, Meta.COMPACT_SCHEDULED) or bytes(8)):
+        raise tables.history.corrupt(f"the revisions before {after.hex()} do not match their events")
+    return found
 
 
 def revisions_of(txn: ReadTxn, tables: Tables, key: bytes, compacted: int) -> Iterator[bytes]:
     """The stored revisions (12B) of `key`, the newest first. `compacted`: the compact revision. What was superseded
     before it is left out, whether it has been removed yet or not."""
     record = get_record(txn, tables, key)
-    if record is None:
-        return
-    revision = record[:REVISION_BYTES]
+    revision = None if record is None else record[:REVISION_BYTES]
     oldest = pack_revision(compacted, LAST_SUB)
-    yield revision
-    history = txn.cursor(tables.history)
-    found = revision > oldest and history.set_key(short_key(key)) and history.last_dup()
-    while found:
-        revision = history.value()
+    while revision is not None:
         yield revision
-        found = revision > oldest and history.prev_dup()
+        revision = tables.history.around(txn, short_key(key), revision)[0] if revision > oldest else None
 
 
-def older_kv(txn: ReadTxn, tables: Tables, key: bytes, revision: int) -> bytes | None:
-    """The encoded KeyValue of `key` at `revision`, if its record in `current` is newer. None: the key did not exist
-    then."""
-    stored = older_stored(txn, tables, key, revision)
+def older_kv(txn: ReadTxn, tables: Tables, key: bytes, record: bytes, revision: int) -> bytes | None:
+    """The encoded KeyValue of `key` at `revision`, if its `record` is newer. None: the key did not exist then."""
+    stored = older_stored(txn, tables, key, record, revision)
     return None if stored is None else decompress_event(stored)
 
 
-def older_stored(txn: ReadTxn, tables: Tables, key: bytes, revision: int) -> bytes | None:
+def older_stored(txn: ReadTxn, tables: Tables, key: bytes, record: bytes, revision: int) -> bytes | None:
     """The stored form of that encoded KeyValue."""
-    superseded = older_revision(txn.cursor(tables.history), key, revision)
+    superseded = older_revision(txn, tables, key, record, revision)
     if superseded is None:
         return None
     stored = stored_at(txn, tables, superseded)
@@ -110,7 +114,7 @@ def encoded_kv_at(txn: ReadTxn, tables: Tables, key: bytes, revision: int) -> by
     if record is None:
         return None
     if record >= newer_than(revision):
-        return older_kv(txn, tables, key, revision)
+        return older_kv(txn, tables, key, record, revision)
     return event_at(txn, tables, record[:REVISION_BYTES]) if is_live(record) else None
 
 

@@ -17,7 +17,6 @@ from typing import Final, NamedTuple
 
 from raftkv.pb.responses import range_tail
 from raftkv.state.mvcc.codec import encode_kv, key_of, live_change, parse_event
-from raftkv.state.mvcc.compression import COMPRESSED
 from raftkv.state.mvcc.query import Fields, RangeQuery
 from raftkv.state.mvcc.range_cache import Run
 from raftkv.state.mvcc.records import HEADER_BYTES, event_at, newer_than, older_kv, older_stored
@@ -249,22 +248,20 @@ class RangeScan:
         Returns (the last key if the query has enough, else None; the end of the part that was read; `keys_left`).
         """
         tables, cache, start = self._state.tables, self._state.range_cache, self._resume
-        get, events, encoded_kvs = self.txn.get, tables.events, self._encoded_kvs
+        txn, encoded_kvs = self.txn, self._encoded_kvs
         self._join()
         stop = self.query.fetch - self._joined_count
         max_bytes = bytes_left
         newest, last, is_enough = b"", None, False
-        for key, record in walk(self.txn, tables, start, end):
+        for key, record in walk(txn, tables, start, end):
             if record > newest:
                 newest = record
             if record >= newer:
-                encoded_kv = self._older(key)
+                encoded_kv = self._older(key, record)
             elif len(record) == HEADER_BYTES:
                 encoded_kv = None
-            else:  # as `event_at`, but without a function call for each key
-                encoded_kv = get(record[:REVISION_BYTES], None, events)
-                if encoded_kv is None or encoded_kv[0] == COMPRESSED:
-                    encoded_kv = event_at(self.txn, tables, record[:REVISION_BYTES])
+            else:
+                encoded_kv = event_at(txn, tables, record[:REVISION_BYTES])
             if encoded_kv:
                 encoded_kvs.append(encoded_kv)
                 bytes_left -= len(encoded_kv)
@@ -295,7 +292,7 @@ class RangeScan:
         seen, found = 0, self._joined_count if order is None else order.found
         for key, record in walk(self.txn, self._state.tables, self._resume, query.end):
             is_older = record >= newer
-            encoded_kv = self._older(key) if is_older else None
+            encoded_kv = self._older(key, record) if is_older else None
             keys_left -= key_work(key)
             if encoded_kv or not (is_older or len(record) == HEADER_BYTES):
                 seen += 1
@@ -347,8 +344,8 @@ class RangeScan:
         mod, _, create, version, lease = CURRENT_HEADER.unpack_from(record)
         return Fields(key, create, mod, version, b""), lease
 
-    def _older(self, key: bytes) -> bytes | None:
-        return older_kv(self.txn, self._state.tables, key, self._revision)
+    def _older(self, key: bytes, record: bytes) -> bytes | None:
+        return older_kv(self.txn, self._state.tables, key, record, self._revision)
 
     def _reached_end(self, count: int) -> bool:
         """The walk reached the end of the interval, so nothing is left to count."""
@@ -391,7 +388,7 @@ class RangeScan:
                 if record < newer:
                     count += len(record) > HEADER_BYTES
                 else:
-                    stored = older_stored(self.txn, tables, key, self._revision)
+                    stored = older_stored(self.txn, tables, key, record, self._revision)
                     if stored is not None:
                         count += 1
                         bytes_left -= len(stored)
@@ -409,10 +406,8 @@ class RangeScan:
         """Corrects the count for a past revision: undoes how each event since then changed the number of live keys."""
         start, end = self.query.key, self.query.end
         events_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP
-        cursor = self.txn.cursor(self._state.tables.events)
-        if not cursor.set_range(self._resume_event):
-            return True
-        for revision, event in cursor.iternext():
+        events, compacted = self._state.tables.events, self._state.compacted_revision
+        for revision, event in events.since(self.txn, self._resume_event, compacted, self._newest):
             key, change = live_change(event)
             if key >= start and (end is None or key < end):
                 self._count -= change

@@ -18,7 +18,6 @@ from raftkv.pb.responses import COUNT_OF_ONE
 from raftkv.state.mvcc.blocks import TARGET_ENTRIES
 from raftkv.state.mvcc.codec import KeyState
 from raftkv.state.mvcc.compaction import Compaction
-from raftkv.state.mvcc.conversion import Conversion
 from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError
 from raftkv.state.mvcc.hashkv import HashResult, hash_kv
 from raftkv.state.mvcc.pages import RangePages
@@ -41,7 +40,7 @@ _COUNTERS: Final = ("puts", "deletes", "deletions", "ranges", "transactions")
 class Store(StoreState):
     """One store. `load` must be called before anything else, and again after an aborted write transaction."""
 
-    __slots__ = ("compaction", "conversion")
+    __slots__ = ("compaction",)
 
     def __init__(
         self, tables: Tables, *, block_entries: int = TARGET_ENTRIES, compress: bool = True, cache_bytes: int = 0
@@ -49,21 +48,19 @@ class Store(StoreState):
         """As StoreState."""
         super().__init__(tables, block_entries=block_entries, compress=compress, cache_bytes=cache_bytes)
         self.compaction = Compaction(self)
-        self.conversion = Conversion(self)
 
     def load(self, txn: ReadTxn) -> None:
         """Reads the state from disk. Raises SchemaError if it contradicts itself."""
         tables = self.tables
         self.range_cache.clear()
         self.compaction.load(txn)
-        self.conversion.load(txn)
-        newest = txn.cursor(tables.events)
+        newest = tables.events.last_before(txn)
         # Compaction may have removed the newest event, if it was a tombstone. The revision must not fall below it.
         self.current_revision = max(
             FIRST_REVISION,
-            unpack_revision(newest.key())[0] if newest.last() else 0,
+            0 if newest is None else unpack_revision(newest[0])[0],
             self.compacted_revision,
-            unpack_u64(txn.get(Meta.CURRENT_REVISION, bytes(8), tables.meta)),
+            unpack_u64(tables.meta.get(txn, Meta.CURRENT_REVISION) or bytes(8)),
         )
         self.blocks.load(txn)
         self.quotas = load_quotas(txn, tables, self.current_revision)
@@ -81,7 +78,6 @@ class Store(StoreState):
         fork.blocks = self.blocks.copy()
         fork.quotas = None if self.quotas is None else self.quotas.copy()
         fork.compaction.follow(self.compaction)
-        fork.conversion = self.conversion
         return fork
 
     def join(self, fork: Store, spans: Iterable[tuple[bytes, bytes]]) -> None:
@@ -123,7 +119,7 @@ class Store(StoreState):
         """Runs `query` to completion. Use `scan` if it may be long."""
         self.ranges += 1
         if query.point and len(query.key) <= KEY_CHUNK:
-            record = txn.get(query.key, None, self.tables.current)
+            record = self.tables.current.get(txn, query.key)
             if record is None or len(record) == HEADER_BYTES:
                 return RangeResult(b"", 0, 0, False, self.current_revision)
             encoded_kv = event_at(txn, self.tables, record[:REVISION_BYTES])

@@ -17,13 +17,17 @@ call of `mark` removes a few, because all members must remove the same ones.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from itertools import islice, takewhile
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.storage.backend.schema import Meta, pack_u64, unpack_u64
 
 if TYPE_CHECKING:
-    from raftkv.storage.backend.handles import Cursor, ReadTxn, WriteTxn
+    from collections.abc import Iterator
+
+    from raftkv.storage.backend.handles import ReadTxn, WriteTxn
     from raftkv.storage.backend.schema import Tables
+    from raftkv.storage.backend.table import Table
 
 WEEK_S: Final = 7 * 24 * 3600
 MINUTE_S: Final = 60
@@ -49,47 +53,45 @@ def mark(
     and the revisions until it has caught up count as written at the last time. `replaces_later`: the last times were
     wrong, so their records are removed. Their revisions count as written at the preceding time.
     """
-    cursor = txn.cursor(tables.times)
-    is_found = cursor.last()
+    table = tables.times
+    last = _last_before(txn, table)
     if replaces_later:
         for _ in range(MAX_REPLACED):
-            if not is_found or unpack_u64(cursor.value()) <= time_s:
+            if last is None or last.time_s <= time_s:
                 break
-            cursor.delete()
-            is_found = cursor.last()
-    if is_found and unpack_u64(cursor.value()) >= time_s:
+            table.delete(txn, pack_u64(last.revision))
+            last = _last_before(txn, table)
+    if last is not None and last.time_s >= time_s:
         return
     # The last record is overwritten if nothing has been written since.
-    txn.put(pack_u64(first_revision), pack_u64(time_s), db=tables.times)
-    _forget(cursor, compacted)
+    table.put(txn, pack_u64(first_revision), pack_u64(time_s))
+    _forget(txn, table, compacted)
     _thin(txn, tables, time_s - WEEK_S)
 
 
-def _forget(cursor: Cursor, compacted: int) -> None:
+def _forget(txn: WriteTxn, table: Table, compacted: int) -> None:
     """Remove the first records, up to the one that has the time of the compact revision."""
-    for _ in range(MAX_FORGOTTEN):
-        if not (cursor.first() and cursor.next()) or unpack_u64(cursor.key()) > compacted:
-            return
-        cursor.first()
-        cursor.delete()
+    old = takewhile(lambda each: each.revision <= compacted, _from(txn, table, 0))
+    for each in list(islice(old, MAX_FORGOTTEN + 1))[:-1]:
+        table.delete(txn, pack_u64(each.revision))
 
 
 def _thin(txn: WriteTxn, tables: Tables, before_s: int) -> None:
     """Continue removing all but the first record of each minute, up to `before_s`."""
-    position = unpack_u64(txn.get(Meta.TIMES_THINNED, bytes(8), tables.meta))
-    cursor = txn.cursor(tables.times)
-    if not cursor.set_range(pack_u64(position)) or unpack_u64(cursor.value()) >= before_s:
+    position = unpack_u64(tables.meta.get(txn, Meta.TIMES_THINNED) or bytes(8))
+    old = list(
+        islice(takewhile(lambda each: each.time_s < before_s, _from(txn, tables.times, position)), MAX_THINNED + 1)
+    )
+    if not old:
         return
-    kept, minute = unpack_u64(cursor.key()), unpack_u64(cursor.value()) // MINUTE_S
-    for _ in range(MAX_THINNED):
-        if not cursor.set_range(pack_u64(kept + 1)) or unpack_u64(cursor.value()) >= before_s:
-            break
-        if unpack_u64(cursor.value()) // MINUTE_S == minute:
-            cursor.delete()
+    kept = old[0]
+    for each in old[1:]:
+        if each.time_s // MINUTE_S == kept.time_s // MINUTE_S:
+            tables.times.delete(txn, pack_u64(each.revision))
         else:
-            kept, minute = unpack_u64(cursor.key()), unpack_u64(cursor.value()) // MINUTE_S
-    if kept != position:
-        txn.put(Meta.TIMES_THINNED, pack_u64(kept), db=tables.meta)
+            kept = each
+    if kept.revision != position:
+        tables.meta.put(txn, Meta.TIMES_THINNED, pack_u64(kept.revision))
 
 
 # --- queries ----------------------------------------------------------------------------------------------------------
@@ -97,34 +99,42 @@ def _thin(txn: WriteTxn, tables: Tables, before_s: int) -> None:
 
 def span_s(txn: ReadTxn, tables: Tables) -> tuple[int, int] | None:
     """The first and the last second with a record. None: there is no record."""
-    cursor = txn.cursor(tables.times)
-    if not cursor.first():
-        return None
-    first_s = unpack_u64(cursor.value())
-    cursor.last()
-    return first_s, unpack_u64(cursor.value())
+    last = _last_before(txn, tables.times)
+    return None if last is None else (next(_from(txn, tables.times, 0)).time_s, last.time_s)
 
 
 def revision_at(txn: ReadTxn, tables: Tables, time_s: int, current_revision: int) -> int:
     """The newest revision at the end of that second. Only for a second within or after `span_s`."""
-    cursor = txn.cursor(tables.times)
-    if not cursor.last() or unpack_u64(cursor.value()) <= time_s:
+    last = _last_before(txn, tables.times)
+    if last is None or last.time_s <= time_s:
         return current_revision
     # Every record from `high` on is later than `time_s`, and none before `low`.
-    low, high = 0, unpack_u64(cursor.key())
+    low, high = 0, last.revision
     while low < high:
         middle = (low + high) // 2
-        cursor.set_range(pack_u64(middle))
-        if unpack_u64(cursor.value()) > time_s:
+        found = next(_from(txn, tables.times, middle))
+        if found.time_s > time_s:
             high = middle
         else:
-            low = unpack_u64(cursor.key()) + 1
-    cursor.set_range(pack_u64(high))
-    return unpack_u64(cursor.key()) - 1
+            low = found.revision + 1
+    return next(_from(txn, tables.times, high)).revision - 1
 
 
 def time_of(txn: ReadTxn, tables: Tables, revision: int) -> int:
     """The second in which that revision was written; 0 if it is not known."""
-    cursor = txn.cursor(tables.times)
-    is_found = cursor.set_range(pack_u64(revision + 1))
-    return unpack_u64(cursor.value()) if (cursor.prev() if is_found else cursor.last()) else 0
+    found = _last_before(txn, tables.times, revision + 1)
+    return 0 if found is None else found.time_s
+
+
+class _Second(NamedTuple):
+    revision: int
+    time_s: int
+
+
+def _from(txn: ReadTxn, table: Table, revision: int) -> Iterator[_Second]:
+    return (_Second(*map(unpack_u64, record)) for record in table.items(txn, pack_u64(revision)))
+
+
+def _last_before(txn: ReadTxn, table: Table, revision: int = 1 << 63) -> _Second | None:
+    record = table.last_before(txn, pack_u64(revision))
+    return None if record is None else _Second(*map(unpack_u64, record))

@@ -67,7 +67,7 @@ def count_usage(txn: ReadTxn, tables: Tables, prefix: bytes, depth: int) -> Step
             keys_left = KEYS_PER_STEP
             yield
     events_left = bytes_left = 0
-    for _, stored in txn.cursor(tables.events):
+    for _, stored in tables.events.items(txn):
         if events_left <= 0 or bytes_left <= 0:
             yield
             events_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP

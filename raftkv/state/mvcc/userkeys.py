@@ -10,9 +10,10 @@ entry holds an 8-byte node id instead of a record. For short keys all this costs
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from raftkv.storage.backend.errors import SchemaError
-from raftkv.storage.backend.handles import Db, ReadTxn, WriteTxn
+from raftkv.storage.backend.handles import ReadTxn, WriteTxn
 from raftkv.storage.backend.schema import (
     KEY_CHUNK,
     LONGER,
@@ -22,9 +23,11 @@ from raftkv.storage.backend.schema import (
     pack_u64,
     unpack_u64,
 )
+from raftkv.storage.backend.table import Table
 
 FIRST_KEY = b"\x00"
 """The smallest possible user key; empty keys do not exist."""
+_NOTHING: Final = (b"", b"")
 
 
 def key_work(key: bytes) -> int:
@@ -35,26 +38,26 @@ def key_work(key: bytes) -> int:
 def get_record(txn: ReadTxn, tables: Tables, key: bytes) -> bytes | None:
     """The record of `key` in `current`, live or tombstone."""
     if len(key) <= KEY_CHUNK:
-        return txn.get(key, None, tables.current)
+        return tables.current.get(txn, key)
     path = _descend(txn, tables, key)
     if path is None:
         return None
-    return txn.get(path[-1][1], None, tables.current_ext)
+    return tables.current_ext.get(txn, path[-1][1])
 
 
 def put_record(txn: WriteTxn, tables: Tables, key: bytes, record: bytes) -> None:
     if len(key) <= KEY_CHUNK:
-        txn.put(key, record, True, True, False, tables.current)
+        tables.current.put(txn, key, record)
         return
-    db, entry, at = tables.current, key[:KEY_CHUNK] + LONGER, KEY_CHUNK
+    table, entry, at = tables.current, key[:KEY_CHUNK] + LONGER, KEY_CHUNK
     while True:
-        node = txn.get(entry, None, db)
+        node = table.get(txn, entry)
         if node is None:
             node = _new_node_id(txn, tables)
-            txn.put(entry, node, True, True, False, db)
-        db = tables.current_ext
+            table.put(txn, entry, node)
+        table = tables.current_ext
         if len(key) - at <= KEY_CHUNK:
-            txn.put(node + key[at:], record, True, True, False, db)
+            table.put(txn, node + key[at:], record)
             return
         entry = node + key[at : at + KEY_CHUNK] + LONGER
         at += KEY_CHUNK
@@ -63,16 +66,15 @@ def put_record(txn: WriteTxn, tables: Tables, key: bytes, record: bytes) -> None
 def delete_record(txn: WriteTxn, tables: Tables, key: bytes) -> None:
     """Removes the entry of `key`. For a long key, also removes the branches that are empty afterwards."""
     if len(key) <= KEY_CHUNK:
-        txn.delete(key, b"", tables.current)
+        tables.current.delete(txn, key)
         return
     path = _descend(txn, tables, key)
     if path is None:
         return
-    cursor = txn.cursor(tables.current_ext)
-    for db, entry in reversed(path):
-        txn.delete(entry, b"", db)
+    for table, entry in reversed(path):
+        table.delete(txn, entry)
         node = entry[:NODE_ID_BYTES]
-        if db is tables.current or (cursor.set_range(node) and cursor.key()[:NODE_ID_BYTES] == node):
+        if table is tables.current or next(table.items(txn, node), _NOTHING)[0][:NODE_ID_BYTES] == node:
             return
 
 
@@ -81,16 +83,13 @@ def walk(txn: ReadTxn, tables: Tables, start: bytes, end: bytes | None) -> Itera
 
     Keys in the interval may be overwritten during the walk, but not added or removed.
     """
-    cursor = txn.cursor(tables.current)
     if len(start) > KEY_CHUNK:
         branch = start[:KEY_CHUNK] + LONGER
-        node = cursor.get(branch)
+        node = tables.current.get(txn, branch)
         if node is not None:
             yield from _walk_below(txn, tables, branch, node, start, end)
         start = branch + LONGER
-    if not cursor.set_range(start or FIRST_KEY):
-        return
-    for key, record in cursor.iternext():
+    for key, record in tables.current.items(txn, start):
         if end is not None and key >= end:
             return
         if len(record) == NODE_ID_BYTES:
@@ -106,45 +105,44 @@ def _walk_below(
 
     Uses a stack instead of recursion, because a key of 1.5 MiB is 3,200 nodes deep.
     """
-    cursor = txn.cursor(tables.current_ext)
+    table = tables.current_ext
     nodes, chunks = [node], [branch[:KEY_CHUNK]]
     at = KEY_CHUNK
     while len(start) - at > KEY_CHUNK:
         chunk = start[at : at + KEY_CHUNK]
-        child = cursor.get(nodes[-1] + chunk + LONGER)
+        child = table.get(txn, nodes[-1] + chunk + LONGER)
         if child is None:
             break
         nodes.append(child)
         chunks.append(chunk)
         at += KEY_CHUNK
     # If the rest of `start` is still longer than a chunk, its branch does not exist. Continue where it would be.
-    found = cursor.set_range(nodes[-1] + start[at : at + KEY_CHUNK] + LONGER * (len(start) - at > KEY_CHUNK))
+    entries = table.items(txn, nodes[-1] + start[at : at + KEY_CHUNK] + LONGER * (len(start) - at > KEY_CHUNK))
     while True:
-        entry, record = cursor.item() if found else (b"", b"")
+        entry, record = next(entries, _NOTHING)
         if entry[:NODE_ID_BYTES] != nodes[-1]:
             nodes.pop()
             left = chunks.pop()
             if not nodes:
                 return
-            found = cursor.set_range(nodes[-1] + left + LONGER + LONGER)
+            entries = table.items(txn, nodes[-1] + left + LONGER + LONGER)
         elif len(record) == NODE_ID_BYTES:
             nodes.append(record)
             chunks.append(entry[NODE_ID_BYTES : NODE_ID_BYTES + KEY_CHUNK])
-            found = cursor.set_range(record)
+            entries = table.items(txn, record)
         else:
             key = b"".join(chunks) + entry[NODE_ID_BYTES:]
             if end is not None and key >= end:
                 return
             yield key, record
-            found = cursor.next()
 
 
-def _descend(txn: ReadTxn, tables: Tables, key: bytes) -> list[tuple[Db, bytes]] | None:
+def _descend(txn: ReadTxn, tables: Tables, key: bytes) -> list[tuple[Table, bytes]] | None:
     """The path to the record of a long key: (table, entry) from `current` down. None if a branch is missing."""
-    path: list[tuple[Db, bytes]] = [(tables.current, key[:KEY_CHUNK] + LONGER)]
+    path: list[tuple[Table, bytes]] = [(tables.current, key[:KEY_CHUNK] + LONGER)]
     at = KEY_CHUNK
     while True:
-        node = txn.get(path[-1][1], None, path[-1][0])
+        node = path[-1][0].get(txn, path[-1][1])
         if node is None:
             return None
         if len(node) != NODE_ID_BYTES:
@@ -157,7 +155,7 @@ def _descend(txn: ReadTxn, tables: Tables, key: bytes) -> list[tuple[Db, bytes]]
 
 
 def _new_node_id(txn: WriteTxn, tables: Tables) -> bytes:
-    raw = txn.get(Meta.NEXT_NODE_ID, None, tables.meta)
+    raw = tables.meta.get(txn, Meta.NEXT_NODE_ID)
     node_id = 1 if raw is None else unpack_u64(raw)
-    txn.put(Meta.NEXT_NODE_ID, pack_u64(node_id + 1), True, True, False, tables.meta)
+    tables.meta.put(txn, Meta.NEXT_NODE_ID, pack_u64(node_id + 1))
     return pack_u64(node_id)

@@ -15,13 +15,11 @@ existence of leases are checked by `apply`, not here.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from itertools import count, repeat
 from typing import Final, TypeAlias
 
 from raftkv.state.mvcc.codec import (
     KeyState,
     delete_event,
-    delete_events,
     encode_put,
     mod_field,
     put_head_bytes,
@@ -30,24 +28,23 @@ from raftkv.state.mvcc.codec import (
 from raftkv.state.mvcc.compression import MIN_COMPRESSED_BYTES, compress_event
 from raftkv.state.mvcc.errors import KeyNotFoundError
 from raftkv.state.mvcc.query import RangeQuery, interval
-from raftkv.state.mvcc.records import HEADER_BYTES, event_at, has_lease, newest_state, newest_states
+from raftkv.state.mvcc.records import HEADER_BYTES, event_at, newest_state, newest_states
 from raftkv.state.mvcc.scan import RangeResult, RangeScan
 from raftkv.state.mvcc.state import StoreState
 from raftkv.state.mvcc.userkeys import get_record, key_work, put_record, walk
+from raftkv.storage.backend.checksums import NO_PREVIOUS
 from raftkv.storage.backend.handles import WriteTxn
-from raftkv.storage.backend.schema import CURRENT_HEADER, KEY_CHUNK, LIVE, REVISION_BYTES, pack_u64, short_key
+from raftkv.storage.backend.schema import CURRENT_HEADER, KEY_CHUNK, LIVE, REVISION_BYTES, short_key
 
 _pack_header = CURRENT_HEADER.pack
 _unpack_header = CURRENT_HEADER.unpack_from
 
-LARGE_BYTES: Final = 4096
-"""A longer record is of format 1 and is stored in overflow pages. See `_free_pages`."""
 KEYS_PER_STEP: int = 500
 """Keys that a long delete reads in one step: 1 to 3 ms."""
-DELETE_BYTES: Final = 60
+DELETE_BYTES: Final = 76
 """Bytes that a deleted key adds to `history` and `events`, besides the key itself in both."""
 FEW_KEYS: Final = 4
-"""Below this count, deleting one by one is faster."""
+"""The pages that are reserved for each request are enough for deleting fewer short keys."""
 LONG_KEY_BYTES: Final = 200
 """See `key_growth`."""
 
@@ -76,17 +73,16 @@ class Writer:
     """The writes of one batch in `txn`. There may be only one at a time."""
 
     __slots__ = (
-        "_append_event",
         "_blocks",
         "_changes",
         "_compress",
         "_created",
-        "_get",
+        "_current",
+        "_events",
+        "_history",
         "_invalidate",
         "_main",
         "_mod",
-        "_put",
-        "_put_history",
         "_reserve",
         "_state",
         "_sub",
@@ -109,11 +105,9 @@ class Writer:
         self._blocks = state.blocks
         self._compress = state.compress
         self._invalidate = state.range_cache.invalidate
-        current = txn.cursor(tables.current)
-        self._get = current.get
-        self._put = current.put
-        self._put_history = txn.cursor(tables.history).put
-        self._append_event = txn.cursor(tables.events).put
+        self._current = tables.current.editor(txn)
+        self._history = txn.cursor(tables.history.db)
+        self._events = txn.cursor(tables.events.db)
         self._main = state.current_revision + 1
         self._sub = 0
         self._created = self._mod = b""
@@ -149,14 +143,10 @@ class Writer:
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> bytes | None:
         """Stores `value`. Returns the revision of the previous KeyValue, for `encoded_kv`; None if the key did not
-        exist.
-
-        Costs two LMDB puts for a new key, three for a known one.
-        """
-        is_short = len(key) <= KEY_CHUNK
+        exist."""
         if len(key) > LONG_KEY_BYTES:
             self._reserve(key_growth(len(key)))
-        old = self._get(key) if is_short else get_record(self._txn, self._tables, key)
+        old = self._find(key)
         main = self._main
         sub = self._sub
         if not self._mod:
@@ -172,28 +162,33 @@ class Writer:
             mod, create, version, old_lease, prev = 0, main, 1, 0, None
             encoded_kv = encode_put(key, self._created, value, lease)
             self._blocks.change(key, 1, old is None)
-        self._invalidate(key)
-        header = _pack_header(main, sub, create, version, lease)
-        if old is not None and len(old) > LARGE_BYTES:
-            self._free_pages(key)
-        if is_short:
-            self._put(key, header + LIVE)
-        else:
-            put_record(self._txn, self._tables, key, header + LIVE)
-        if old is not None:
-            self._put_history(key if is_short else short_key(key), old[:REVISION_BYTES])
-        # The header starts with the revision, in the bytes of a key of `events`.
         stored = encoded_kv
         if self._compress and len(encoded_kv) >= MIN_COMPRESSED_BYTES:
             stored = compress_event(encoded_kv, put_head_bytes(encoded_kv, value, lease))
-        is_new = self._append_event(header[:REVISION_BYTES], stored, True, True, True)
-        assert is_new, "a revision is used twice: the store was not loaded after an abort"
+        self._replace(key, old, _pack_header(main, sub, create, version, lease) + LIVE, stored)
         watched = prev if prev is None or mod != main else self._prev_before(key)
         self._changes.append((key, encoded_kv, watched))
         if lease != old_lease:
             self.lease_moves.append((key, old_lease, lease))
         self.puts += 1
         return prev
+
+    def _find(self, key: bytes) -> bytes | None:
+        return self._current.find(key) if len(key) <= KEY_CHUNK else get_record(self._txn, self._tables, key)
+
+    def _replace(self, key: bytes, old: bytes | None, record: bytes, event: bytes) -> None:
+        """Writes one change to the tables. Must directly follow the `_find` that returned `old`."""
+        tables = self._tables
+        self._invalidate(key)
+        if len(key) <= KEY_CHUNK:
+            self._current.store(key, record)
+        else:
+            put_record(self._txn, tables, key, record)
+        # A record starts with its revision, in the bytes of a key of `events`.
+        previous = NO_PREVIOUS if old is None else old[:REVISION_BYTES]
+        if old is not None:
+            tables.history.add(self._history, key if len(key) <= KEY_CHUNK else short_key(key), previous)
+        tables.events.add(self._events, record[:REVISION_BYTES], event, previous)
 
     def put_with(self, key: bytes, value: bytes | None, lease: int | None) -> bytes | None:
         """Like `put`; None keeps the key's value or lease. Raises KeyNotFoundError if there is no key."""
@@ -215,10 +210,8 @@ class Writer:
         """
         self._state.deletions += 1
         if not range_end:
-            record = self._get(key) if len(key) <= KEY_CHUNK else get_record(self._txn, self._tables, key)
-            if record is not None and len(record) > HEADER_BYTES:
-                self._delete(key, record)
-                yield [record[:REVISION_BYTES]]
+            if revisions := self._delete_all((key,)):
+                yield revisions
             return
         start: bytes | None = key
         while start is not None:
@@ -228,93 +221,50 @@ class Writer:
     def delete_keys(self, keys: Sequence[bytes]) -> None:
         """Deletes those of these keys that exist. `keys` must be ascending, without duplicates."""
         self._state.deletions += len(keys)
-        get, txn, tables = self._get, self._txn, self._tables
-        found = [(key, get(key) if len(key) <= KEY_CHUNK else get_record(txn, tables, key)) for key in keys]
-        self._delete_all([(key, record) for key, record in found if record is not None and len(record) > HEADER_BYTES])
+        self._delete_all(keys)
 
     def _delete_step(self, key: bytes, range_end: bytes) -> tuple[list[bytes], bytes | None]:
         """(revisions of the deleted keys, start of the next step or None)."""
         start, end = interval(key, range_end)
-        found: list[tuple[bytes, bytes]] = []
+        keys: list[bytes] = []
         resume: bytes | None = None
         keys_left = KEYS_PER_STEP
-        for entry in walk(self._txn, self._tables, start, end):
-            if len(entry[1]) > HEADER_BYTES:
-                found.append(entry)
-            keys_left -= key_work(entry[0])
+        for found, record in walk(self._txn, self._tables, start, end):
+            if len(record) > HEADER_BYTES:
+                keys.append(found)
+            keys_left -= key_work(found)
             if keys_left <= 0:
-                resume = entry[0] + b"\x00"
+                resume = found + b"\x00"
                 break
-        self._delete_all(found)
-        return [record[:REVISION_BYTES] for _, record in found], resume
+        return self._delete_all(keys), resume
 
-    def _delete_all(self, found: Sequence[tuple[bytes, bytes]]) -> None:
-        """Deletes these live keys. Faster than `_delete` for each: one table after the other, with many entries in one
-        call."""
-        if len(found) < FEW_KEYS:
-            for entry in found:
-                self._delete(*entry)
-            return
-        keys, records = [key for key, _ in found], [record for _, record in found]
-        self._reserve_deletes(keys)
-        is_put_now = self._sub and max(records) >= pack_u64(self._main)
-        if is_put_now or max(map(len, keys)) > KEY_CHUNK or max(map(len, records)) > LARGE_BYTES:
-            for entry in found:
-                self._delete(*entry)
-            return
-        size, main = len(found), self._main
-        headers = list(map(_pack_header, repeat(main, size), count(self._sub), repeat(0), repeat(0), repeat(0)))
-        revisions = [record[:REVISION_BYTES] for record in records]
-        events = delete_events(keys, main)
-        self._state.range_cache.invalidate_range(keys[0], keys[-1])
-        txn, tables = self._txn, self._tables
-        txn.cursor(tables.current).putmulti(zip(keys, headers, strict=True))
-        txn.cursor(tables.history).putmulti(zip(keys, revisions, strict=True))
-        entries = [(header[:REVISION_BYTES], event) for header, event in zip(headers, events, strict=True)]
-        _, added = txn.cursor(tables.events).putmulti(entries, append=True)
-        assert added == size, "a revision is used twice: the store was not loaded after an abort"
-        self._sub += size
-        self._blocks.remove(keys)
-        self._changes.extend(zip(keys, events, revisions, strict=True))
-        for key, record in found:
-            if has_lease(record):
-                self.lease_moves.append((key, _unpack_header(record)[4], 0))
-        self.deletes += size
+    def _delete_all(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Deletes those of these keys that are live, and returns their revisions."""
+        if len(keys) >= FEW_KEYS:
+            self._reserve_deletes(keys)
+        return [revision for key in keys if (revision := self._delete(key)) is not None]
 
     def _reserve_deletes(self, keys: Sequence[bytes]) -> None:
-        """Lets the backend reserve space for these deletes. Not needed for a few short keys."""
         self._reserve(2 * sum(map(len, keys)) + DELETE_BYTES * len(keys))
 
-    def _delete(self, key: bytes, old: bytes) -> None:
+    def _delete(self, key: bytes) -> bytes | None:
+        """Returns the revision of the deleted KeyValue; None if the key did not exist."""
+        old = self._find(key)
+        if old is None or len(old) == HEADER_BYTES:
+            return None
+        if len(key) > KEY_CHUNK:
+            self._reserve_deletes([key])
         main, sub = self._main, self._sub
         self._sub = sub + 1
-        header = _pack_header(main, sub, 0, 0, 0)
-        event = delete_event(key, main)
-        self._invalidate(key)
-        if len(old) > LARGE_BYTES:
-            self._free_pages(key)
-        if len(key) <= KEY_CHUNK:
-            self._put(key, header)
-            self._put_history(key, old[:REVISION_BYTES])
-        else:
-            self._reserve_deletes([key])
-            put_record(self._txn, self._tables, key, header)
-            self._put_history(short_key(key), old[:REVISION_BYTES])
-        is_new = self._append_event(header[:REVISION_BYTES], event, True, True, True)
-        assert is_new, "a revision is used twice: the store was not loaded after an abort"
+        event, revision = delete_event(key, main), old[:REVISION_BYTES]
+        self._replace(key, old, _pack_header(main, sub, 0, 0, 0), event)
         self._blocks.change(key, -1, 0)
         mod, _, _, _, old_lease = _unpack_header(old)
-        self._changes.append((key, event, old[:REVISION_BYTES] if mod != main else self._prev_before(key)))
+        self._changes.append((key, event, revision if mod != main else self._prev_before(key)))
         if old_lease:
             self.lease_moves.append((key, old_lease, 0))
         self.deletes += 1
-
-    def _free_pages(self, key: bytes) -> None:
-        """Deletes a large record of format 1 before a small one replaces it. LMDB would otherwise write the small one
-        into the same pages, if the open transaction wrote them, and keep them all. Long keys are rare, so not worth
-        it."""
-        if len(key) <= KEY_CHUNK:
-            self._txn.delete(key, b"", self._tables.current)
+        return revision
 
     def _prev_before(self, key: bytes) -> bytes | None:
         """The revision of a key before this request, which has already changed the key. Watchers get that as previous

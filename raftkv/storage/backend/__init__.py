@@ -3,9 +3,11 @@
 Read in this order:
 
     schema.py         every table, and the layout of its keys and values
+    table.py          access to records; checked_table.py verifies the checksums of checksums.py and header.py
     backend.py        the open store: transactions, checkpoints, snapshots
     pins.py           read transactions that outlive the next commit
     durability/       checkpoints and crash recovery
+    integrity/        checks of a whole store, at rest or in use
     space/            disk space, reserved before it is needed
     snapshot/         snapshots (sending, receiving, files) and defragmentation
     environment.py    LMDB's settings; lmdb_file.py is its file format, handles.py the names of its types
@@ -28,13 +30,14 @@ from raftkv.storage.backend.errors import (
     SchemaError,
     TooManyPinsError,
 )
-from raftkv.storage.backend.handles import Cursor, Db, ReadTxn, WriteTxn
+from raftkv.storage.backend.handles import ReadTxn, WriteTxn
 from raftkv.storage.backend.pins import MAX_PINS, ReadPin
 from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta, Tables
 from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
 from raftkv.storage.backend.snapshot.info import StoreInfo, store_info
 from raftkv.storage.backend.snapshot.reader import SnapshotReader
 from raftkv.storage.backend.snapshot.received import Expected, ReceivedSnapshot, resolve_received
+from raftkv.storage.backend.table import Table
 
 __all__ = [
     "MAX_PINS",
@@ -43,8 +46,6 @@ __all__ = [
     "BackendError",
     "Checkpoint",
     "CorruptionError",
-    "Cursor",
-    "Db",
     "Defragmentation",
     "Expected",
     "LimitError",
@@ -59,6 +60,7 @@ __all__ = [
     "SchemaError",
     "SnapshotReader",
     "StoreInfo",
+    "Table",
     "Tables",
     "TooManyPinsError",
     "WriteTxn",

@@ -30,9 +30,16 @@ from raftkv.storage.backend.durability import datadir
 from raftkv.storage.backend.durability.checkpoint_file import CheckpointRecord, read_boot_id, write_checkpoint
 from raftkv.storage.backend.durability.checkpoints import Checkpoint, Durability
 from raftkv.storage.backend.durability.recovery import Recovered, recover
-from raftkv.storage.backend.errors import BackendError, NoSpaceError, PinsOpenError, TooManyPinsError
+from raftkv.storage.backend.errors import (
+    REBUILD,
+    BackendError,
+    CorruptionError,
+    NoSpaceError,
+    PinsOpenError,
+    TooManyPinsError,
+)
 from raftkv.storage.backend.files import close_in_thread
-from raftkv.storage.backend.handles import Db, ReadTxn, WriteTxn
+from raftkv.storage.backend.handles import ReadTxn, WriteTxn
 from raftkv.storage.backend.lmdb_file import DATA_NAME, READER_TABLE_NAME, MetaPages, count_free_pages, read_metas
 from raftkv.storage.backend.pins import MAX_PINS, Pins, ReadPin
 from raftkv.storage.backend.schema import Tables
@@ -72,7 +79,7 @@ class Backend:
         "_held",
         "_lock",
         "_map_size_bytes",
-        "_meta",
+        "_open",
         "_page_size",
         "_partial_txn_id",
         "_path",
@@ -86,6 +93,7 @@ class Backend:
         "_write",
         "before_commit",
         "commit_durations",
+        "corrupted",
         "failed",
         "is_partially_applied",
         "recovered",
@@ -98,7 +106,7 @@ class Backend:
     _fd: int
     """A second descriptor of the data file, in addition to LMDB's, for meta pages, free list, fallocate and fdatasync.
     -1: closed."""
-    _meta: Db
+    _open: environment.OpenTables
     _page_size: int
     _read: ReadTxn | None
     """The shared read transaction on the newest commit; None until the first read after the commit."""
@@ -139,6 +147,8 @@ class Backend:
         """For metrics, in seconds."""
         self.failed: Final[Future[Exception]] = Future()
         """Resolved when a write has failed and writes are disabled. Its callbacks run inside `poison`."""
+        self.corrupted: Final[Future[CorruptionError]] = Future()
+        """Resolved when corruption is found. Its callbacks run inside that read or write, before it raises."""
         self._poisoned: BaseException | None = None
         self._write: WriteTxn | None = None
         """The open write transaction, with everything since the last commit."""
@@ -217,23 +227,45 @@ class Backend:
             self._space = SpaceTracker(reservation, self._page_size, lambda: self.disk_free_bytes, self._copy_on_write)
             self._note_commit()
             self._space.reserve_if_possible()
-            self._meta = environment.open_meta(self._env, self._path)
+            self._open_tables()
             # Before the first commit, which may reuse pages, the snapshot must be pinned, and saved as the rollback
             # target. Its pages are already synced, either when `record` was written or before the store was put in
             # place.
             pin = self._env.begin()
+            index, term = environment.consistent_index(pin, self.tables.meta)
+            if record.consistent_index not in {0, index}:
+                found = f"is at entry {index}, but its checkpoint is at entry {record.consistent_index}"
+                raise CorruptionError(self._path, found, REBUILD)
             if record.clean:
-                index, term = environment.consistent_index(pin, self._meta, self._path)
                 record = record._replace(consistent_index=index, term=term, clean=False)
                 write_checkpoint(self._directory, record)
             self._durability = Durability(self._directory, self._fd, record, pin)
-            if environment.lacks_tables(self._env, self._meta):
+            if self._open.is_outdated:
                 self._space.reserve(_NEW_TABLES_PAGES * self._page_size)
-            self.tables = environment.open_tables(self._env)
-            self._note_commit()
+                environment.upgrade(self._env)
+                self._open_tables()
+                self._note_commit()
         except BaseException:
             self._detach()
             raise
+
+    def _open_tables(self) -> None:
+        self._open = environment.OpenTables(self._env, self._path, self.report_corruption)
+        self.tables = self._open.tables
+
+    @property
+    def version(self) -> int:
+        """The format of the store. A defragmentation can convert it, and a received snapshot has that of its sender."""
+        return self._open.version
+
+    @property
+    def has_checksums(self) -> bool:
+        return self._open.has_checksums
+
+    def report_corruption(self, error: CorruptionError) -> None:
+        """For corruption of this store that was not found through its tables."""
+        if not self.corrupted.done():
+            self.corrupted.set_result(error)
 
     def _detach(self) -> None:
         """Closes the environment, which aborts all its transactions. Idempotent."""
@@ -317,7 +349,7 @@ class Backend:
             if self.before_commit is not None:
                 self.before_commit(txn)
             self._write = None
-            txn.commit()
+            self._open.commit(txn)
         except Exception as failure:
             # The caller (a long read, perhaps) may report this to its client and continue. All further writes must
             # fail.
@@ -349,6 +381,8 @@ class Backend:
     def abort(self) -> None:
         """Undoes everything since the last commit, perhaps several batches. State in memory must be loaded again."""
         self._abort_write()
+        if self._poisoned is None:
+            self._open.load_digests()
         self._space.note_end(self.size_bytes)
 
     def _abort_write(self) -> None:
@@ -486,7 +520,7 @@ class Backend:
 
     def _new_checkpoint(self, *, clean: bool) -> Checkpoint:
         txn = self._env.begin()
-        consistent = environment.consistent_index(txn, self._meta, self._path)
+        consistent = environment.consistent_index(txn, self.tables.meta)
         return self._durability.begin(txn, self._metas(), consistent, clean=clean)
 
     def make_durable(self) -> None:
@@ -515,7 +549,7 @@ class Backend:
         pin = self._pin(streaming=True)
         metas = self._metas()
         try:
-            consistent = environment.consistent_index(pin.txn, self._meta, self._path)
+            consistent = environment.consistent_index(pin.txn, self.tables.meta)
             return SnapshotReader(pin, os.dup(self._fd), metas, consistent)
         except BaseException:
             pin.close()
@@ -526,12 +560,15 @@ class Backend:
         is unknown, because a large write has started since."""
         return txn_id > self._partial_txn_id
 
-    def begin_defragment(self) -> Defragmentation:
-        """Commits, and pins the newest snapshot for the first round of the copy. Reads and writes continue."""
+    def begin_defragment(self, *, converts: bool = False) -> Defragmentation:
+        """Commits, and pins the newest snapshot for the first round of the copy. Reads and writes continue.
+
+        `converts`: the copy gets the current format, if the store has an earlier one."""
         assert self._defragmentation is None, "a defragmentation is in progress"
         self.commit()
         metas, in_use_bytes = self._metas(), self.in_use_bytes
-        self._defragmentation = Defragmentation(self._directory, self._env.begin(), metas, in_use_bytes)
+        converts = converts and not self.has_checksums
+        self._defragmentation = Defragmentation(self._directory, self._env.begin(), metas, in_use_bytes, converts)
         return self._defragmentation
 
     def advance_defragment(self, job: Defragmentation) -> bool:
@@ -560,7 +597,7 @@ class Backend:
         assert self._write is None, "a write after the copy would be lost"
         self._check_replaceable()
         before_bytes = self.size_bytes
-        consistent = environment.consistent_index(job.txn, self._meta, self._path)
+        consistent = environment.consistent_index(job.txn, self.tables.meta)
         self._defragmentation = None
         self._replace(job.path, consistent)
         fields = {"before_bytes": before_bytes, "after_bytes": self.size_bytes}

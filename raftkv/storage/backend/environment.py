@@ -1,30 +1,37 @@
-"""LMDB's environment: its settings, each with its reason, and the checks when it is opened.
+"""LMDB's environment: its settings, each with its reason, and how its tables are created and opened.
 
-Keeps no state, and knows nothing of checkpoints: the file is already the right snapshot when LMDB opens it.
+It knows nothing of checkpoints: the file is already the right snapshot when LMDB opens it.
 """
 
 from __future__ import annotations
 
 import errno
 import os
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
 import lmdb
 
+from raftkv.storage.backend.checked_table import CheckedEvents, CheckedTable
 from raftkv.storage.backend.errors import REBUILD, BackendError, CorruptionError, NoSpaceError, SchemaError
 from raftkv.storage.backend.handles import Db, ReadTxn, WriteTxn
+from raftkv.storage.backend.header import DIGESTS_KEY, HEADER_TABLE, VERSION_KEY, disk_name, pack_digests, parse_header
 from raftkv.storage.backend.lmdb_file import DATA_NAME
 from raftkv.storage.backend.schema import (
     DUP_TABLES,
-    READABLE_VERSIONS,
+    LATER_TABLES,
     SCHEMA_VERSION,
+    UNCHECKED_VERSIONS,
     Meta,
     Tables,
     pack_u64,
     unpack_consistent_index,
-    unpack_u64,
 )
+from raftkv.storage.backend.table import CORRUPTION, Events, History, Table
+
+OnCorrupt: TypeAlias = Callable[[CorruptionError], None]
 
 _NEW_STORE_BYTES: Final = 1 << 20
 """Space preallocated for a new store, so that the first writes of a new member need no further blocks."""
@@ -40,7 +47,7 @@ def open_environment(directory: Path, map_size_bytes: int, max_readers: int) -> 
             sync=False,
             metasync=False,
             readahead=True,  # the quota usually fits in memory; after a start, reading ahead warms the cache
-            max_dbs=len(Tables._fields),
+            max_dbs=len(Tables._fields) + 1,
             max_readers=max_readers,
             max_spare_txns=1,  # halves the cost of `read` after a commit
             create=False,
@@ -75,37 +82,108 @@ def open_file(path: Path, map_size_bytes: int, *, readonly: bool = True, readahe
         raise from_lmdb(error, path) from error
 
 
-def open_tables(env: lmdb.Environment) -> Tables:
-    """Opens all tables, and creates those that an older raftkv did not have.
+class OpenTables:
+    """The tables of one environment, and its header (header.py). Raises CorruptionError unless this raftkv can read the
+    store. Writes nothing. `path`: for messages."""
 
-    A store of an earlier format gets the current schema version: records of both formats are valid in it, and
-    `Meta.CONVERSION_POSITION` says that the old ones are still to be rewritten.
-    """
-    txn = env.begin(write=True)
-    try:
-        tables = Tables(*[_open_table(env, name, txn) for name in Tables._fields])
-        stored = txn.get(Meta.SCHEMA_VERSION, db=tables.meta)
-        if stored is not None and unpack_u64(stored) < SCHEMA_VERSION:
-            txn.put(Meta.SCHEMA_VERSION, pack_u64(SCHEMA_VERSION), db=tables.meta)
-            txn.put(Meta.CONVERSION_POSITION, b"\x00", db=tables.meta)
-    except BaseException:
-        txn.abort()
-        raise
-    txn.commit()
-    return tables
+    def __init__(self, env: lmdb.Environment, path: Path, on_corrupt: OnCorrupt | None = None) -> None:
+        self._env = env
+        self._path = path
+        self._on_corrupt = on_corrupt
+        try:
+            self._header = env.open_db(HEADER_TABLE, create=False)
+        except lmdb.NotFoundError as error:
+            found = "not a raftkv store (it has no meta table)"
+            raise CorruptionError(path, found, "check the data directory") from error
+        except lmdb.Error as error:
+            raise from_lmdb(error, path) from error
+        try:
+            self.version, _ = self._read_header()
+            self.tables = Tables(*map(self._open, Tables._fields))  # type: ignore[arg-type]
+            self.load_digests()
+        except lmdb.Error as error:
+            raise from_lmdb(error, path) from error
+
+    @property
+    def has_checksums(self) -> bool:
+        return self.version not in UNCHECKED_VERSIONS
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the store must be passed to `upgrade` before it is written."""
+        return self.version < max(UNCHECKED_VERSIONS) or None in self.tables
+
+    def load_digests(self) -> None:
+        """Takes the digests of the newest commit, at the start and after an abort."""
+        for table, digest in zip(self.tables, self._read_header()[1], strict=True):
+            if table is not None:
+                table.digest, table.scrubbed_to = digest, None
+
+    def commit(self, txn: WriteTxn) -> None:
+        """The only way to commit: the digests belong to the same transaction as the records."""
+        if self.has_checksums:
+            digests = pack_digests([table.digest for table in self.tables])
+            if digests != txn.get(DIGESTS_KEY, None, self._header):  # else an empty transaction stays empty
+                txn.put(DIGESTS_KEY, digests, db=self._header)
+        txn.commit()
+
+    def _read_header(self) -> tuple[int, Sequence[int]]:
+        with self._env.begin(db=self._header) as txn:
+            return parse_header(txn.get(VERSION_KEY), txn.get(DIGESTS_KEY), self._path)
+
+    def _open(self, name: str) -> Table | None:
+        """None for a table that a store of an earlier release lacks. It must not be read."""
+        try:
+            db = open_db(self._env, disk_name(name, self.version), has_duplicates=name in DUP_TABLES, create=False)
+        except lmdb.NotFoundError:
+            if name in LATER_TABLES and not self.has_checksums:
+                return None
+            raise self._report(f"not a complete raftkv store: the table {name} is missing") from None
+        return _table_class(name, self.version)(name, db, self._report)
+
+    def _report(self, found: str) -> CorruptionError:
+        error = CorruptionError(self._path, found, REBUILD)
+        if self._on_corrupt is not None:
+            self._on_corrupt(error)
+        return error
 
 
-def lacks_tables(env: lmdb.Environment, meta: Db) -> bool:
-    """Whether an older raftkv wrote the store. `open_tables` adds what it lacks."""
-    with env.begin() as txn:
-        names = {bytes(name).decode("ascii", "replace") for name, _ in txn.cursor()}
-        version = unpack_u64(txn.get(Meta.SCHEMA_VERSION, b"", db=meta))
-    return version < SCHEMA_VERSION or not names.issuperset(Tables._fields)
+def _table_class(name: str, version: int) -> type[Table]:
+    if name in DUP_TABLES:
+        return History
+    if version in UNCHECKED_VERSIONS:
+        return Events if name == "events" else Table
+    return CheckedEvents if name == "events" else CheckedTable
 
 
-def _open_table(env: lmdb.Environment, name: str, txn: WriteTxn) -> Db:
-    dup = name in DUP_TABLES
-    return env.open_db(name.encode("ascii"), txn=txn, dupsort=dup, dupfixed=dup)
+def open_db(
+    env: lmdb.Environment, name: bytes, txn: WriteTxn | None = None, *, has_duplicates: bool, create: bool = True
+) -> Db:
+    return env.open_db(name, txn=txn, dupsort=has_duplicates, dupfixed=has_duplicates, create=create)
+
+
+def create_tables(env: lmdb.Environment, path: Path) -> OpenTables:
+    """Makes an empty environment an empty store of the current format."""
+    digests = []
+    with env.begin(write=True) as txn:
+        for name in Tables._fields:
+            db = open_db(env, disk_name(name, SCHEMA_VERSION), txn, has_duplicates=name in DUP_TABLES)
+            table = _table_class(name, SCHEMA_VERSION)(name, db, partial(CorruptionError, path, remedy=REBUILD))
+            if isinstance(table, CheckedTable):
+                table.create(txn)
+            digests.append(table.digest)
+        header = env.open_db(HEADER_TABLE, txn=txn)
+        txn.put(VERSION_KEY, pack_u64(SCHEMA_VERSION), db=header)
+        txn.put(DIGESTS_KEY, pack_digests(digests), db=header)
+    return OpenTables(env, path)
+
+
+def upgrade(env: lmdb.Environment) -> None:
+    """Makes a store of format 1 one of format 2, in which its records are valid, and adds the tables that it lacks."""
+    with env.begin(write=True) as txn:
+        for name in LATER_TABLES:
+            env.open_db(name.encode("ascii"), txn=txn)
+        txn.put(VERSION_KEY, pack_u64(max(UNCHECKED_VERSIONS)), db=env.open_db(HEADER_TABLE, txn=txn))
 
 
 def make_data_file(directory: Path) -> None:
@@ -118,9 +196,7 @@ def make_data_file(directory: Path) -> None:
         try:
             # LMDB reports an I/O error if only a part of a write fits.
             os.posix_fallocate(fd, 0, _NEW_STORE_BYTES)
-            tables = open_tables(env)
-            with env.begin(write=True) as txn:
-                txn.put(Meta.SCHEMA_VERSION, pack_u64(SCHEMA_VERSION), db=tables.meta)
+            create_tables(env, path)
         finally:
             env.close()
         os.fsync(fd)
@@ -128,33 +204,12 @@ def make_data_file(directory: Path) -> None:
         os.close(fd)
 
 
-def open_meta(env: lmdb.Environment, path: Path) -> Db:
-    """The meta table. Raises CorruptionError unless this raftkv can read the store. `path`: for the message."""
-    try:
-        meta = env.open_db(b"meta", create=False)
-        with env.begin() as txn:
-            version = unpack_u64(txn.get(Meta.SCHEMA_VERSION, b"", db=meta))
-    except lmdb.Error as error:
-        if not isinstance(error, lmdb.NotFoundError):
-            raise from_lmdb(error, path) from error
-        raise CorruptionError(path, "not a raftkv store (it has no meta table)", "check the data directory") from error
-    except SchemaError as error:
-        raise CorruptionError(path, f"not a raftkv store ({error})", "check the data directory") from error
-    if version not in READABLE_VERSIONS:
-        found = f"schema version {version}, this raftkv supports {SCHEMA_VERSION}"
-        raise CorruptionError(path, found, "start the raftkv version that wrote it")
-    return meta
-
-
-def consistent_index(txn: ReadTxn, meta: Db, path: Path) -> tuple[int, int]:
+def consistent_index(txn: ReadTxn, meta: Table) -> tuple[int, int]:
     """(consistent index, term) of a snapshot; (0, 0) if nothing was applied yet."""
-    raw = txn.get(Meta.CONSISTENT_INDEX, db=meta)
-    if raw is None:
-        return 0, 0
     try:
-        return unpack_consistent_index(raw)
+        return unpack_consistent_index(meta.get(txn, Meta.CONSISTENT_INDEX) or bytes(16))
     except SchemaError as error:
-        raise CorruptionError(path, str(error), REBUILD) from error
+        raise meta.corrupt(error) from error
 
 
 def from_lmdb(error: lmdb.Error, path: Path) -> Exception:
@@ -164,6 +219,6 @@ def from_lmdb(error: lmdb.Error, path: Path) -> Exception:
         return NoSpaceError(f"{path}: the disk is full")
     if code is not None and code > 0:
         return OSError(code, os.strerror(code), str(path))
-    if isinstance(error, (lmdb.CorruptedError, lmdb.InvalidError, lmdb.PageNotFoundError, lmdb.VersionMismatchError)):
+    if isinstance(error, (*CORRUPTION, lmdb.InvalidError, lmdb.VersionMismatchError)):
         return CorruptionError(path, str(error), REBUILD)
     return BackendError(f"{path}: {error}")

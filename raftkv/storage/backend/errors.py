@@ -1,6 +1,6 @@
 """Errors of the backend. Each message names the file, what was found, and what to do.
 
-`lmdb.Error` is not wrapped on the hot path: after a successful open and `reserve()`, it can only be a bug in raftkv.
+On the hot path `lmdb.Error` is only wrapped if it means corruption. Any other is a bug in raftkv.
 """
 
 from __future__ import annotations

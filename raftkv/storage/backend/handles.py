@@ -1,6 +1,6 @@
 """Type names for LMDB's objects, so that other packages need not import lmdb.
 
-They are LMDB's own objects. A wrapper would cost more than most of the calls that it wraps.
+They are LMDB's own objects. Other packages only pass them to the methods of a `Table`.
 """
 
 from __future__ import annotations

@@ -11,7 +11,10 @@ checks it.
     tree 48B: pad 4 (page size, in the free-list tree), flags 2, depth 2, branch 8, leaf 8, overflow 8,
         entries 8, root 8
 
-The header of a tree page is followed by the offsets of its nodes, 2 bytes each, up to `lower`.
+    node: size of the value 4, flags 2, size of the key 2, key, value. In a branch the first 6B are a page number.
+
+The header of a tree page is followed by the offsets of its nodes, 2 bytes each, up to `lower`. The nodes fill the page
+from `upper` on.
 """
 
 from __future__ import annotations
@@ -40,6 +43,37 @@ _FLAGS_AT: Final = 10
 MIN_PAGE_BYTES: Final = 512
 MAX_PAGE_BYTES: Final = 1 << 16
 
+BRANCH_PAGE: Final = 0x01
+LEAF_PAGE: Final = 0x02
+OVERFLOW_PAGE: Final = 0x04
+FIXED_PAGE: Final = 0x20
+"""Flags of a page. The last marks a leaf of DUPFIXED values, which follow the header without nodes."""
+
+NODE: Final = Struct("<IHH")
+BIG_DATA: Final = 0x01
+SUBTREE: Final = 0x02
+DUPLICATES: Final = 0x04
+"""Flags of a node, whose value is then a page number; a tree; and, unless it is a tree, an embedded leaf."""
+
+TREE: Final = Struct("<IHH24xQQ")
+DUPSORT: Final = 0x04
+DUPFIXED: Final = 0x10
+"""Flags of a tree. raftkv uses no others, so all keys are in byte order."""
+_FREE_TREE_AT: Final = 40
+_MAIN_TREE_AT: Final = 88
+
+
+class Tree(NamedTuple):
+    value_bytes: int
+    """In a tree of DUPFIXED values."""
+    flags: int
+    depth: int
+    entries: int
+    root: int
+
+
+EMPTY: Final = Tree(0, 0, 0, 0, NO_PAGE)
+
 
 class MetaPage(NamedTuple):
     """The content of one meta page."""
@@ -63,6 +97,19 @@ class MetaPages(NamedTuple):
     def size_bytes(self) -> int:
         """Bytes from the start of the file to the end of the last used page."""
         return (self.newest.last_page + 1) * self.newest.page_size
+
+    @property
+    def main_tree(self) -> Tree:
+        """The tree that names the tables of the newest snapshot."""
+        return self._tree(_MAIN_TREE_AT)
+
+    @property
+    def free_tree(self) -> Tree:
+        return self._tree(_FREE_TREE_AT)
+
+    def _tree(self, offset: int) -> Tree:
+        start = 0 if parse_meta(self.raw) == self.newest else self.newest.page_size
+        return Tree(*TREE.unpack_from(self.raw, start + offset))
 
 
 def parse_meta(page: bytes) -> MetaPage | None:
@@ -105,9 +152,6 @@ def read_metas(fd: int, path: Path) -> MetaPages:
 
 _PAGE_HEADER: Final = Struct("<10xHH2x")
 """Flags, and `lower`, the offset after the last node offset."""
-_BRANCH_PAGE: Final = 0x01
-_BIG_DATA: Final = 0x01
-"""Flag of a leaf node whose value is in overflow pages."""
 
 _BRANCH_NODE: Final = Struct("<HHH")
 """Child page number, in three parts; then the key, which is not needed here."""
@@ -175,14 +219,14 @@ def _read_free_page(fd: int, size: int, number: int, last_page: int) -> tuple[li
     page = os.pread(fd, size, at)
     flags, lower = _PAGE_HEADER.unpack_from(page)
     offsets = memoryview(page)[_PAGE_HEADER.size : lower].cast("H")
-    if flags & _BRANCH_PAGE:
+    if flags & BRANCH_PAGE:
         parts = [_BRANCH_NODE.unpack_from(page, node) for node in offsets]
         return [low | middle << 16 | high << 32 for low, middle, high in parts], []
     lists = []
     for node in offsets:
         node_flags, _, _, count = _FREE_NODE.unpack_from(page, node)
         begin = at + node + _FREE_NODE.size
-        if node_flags & _BIG_DATA:
+        if node_flags & BIG_DATA:
             if count > last_page:
                 raise struct.error("the list is past the end of the file")
             begin = count * size + _PAGE_HEADER.size + _U64.size
@@ -191,11 +235,6 @@ def _read_free_page(fd: int, size: int, number: int, last_page: int) -> tuple[li
     return [], lists
 
 
-_MAIN_ROOT_AT: Final = 128
-"""Offset in the meta page of the root of the main tree, which names the tables."""
-_TREE_ROOT_AT: Final = 40
-_NODE: Final = Struct("<HHHH")
-"""Size of the value in two parts, flags, size of the key. In a branch the first three are the page number."""
 _MAX_PAGES: Final = 100
 """Small trees have a handful of pages. Corrupt ones may contain cycles."""
 
@@ -206,10 +245,9 @@ def find_value(fd: int, page_bytes: int, meta_page: bytes, table: bytes, key: by
     Reads plain bytes of the file, never through a map, so the pages may be corrupt. Raises LookupError, struct.error,
     OSError or OverflowError then.
     """
-    (main_root,) = _U64.unpack_from(meta_page, _MAIN_ROOT_AT)
-    tree = _find_in_tree(fd, page_bytes, main_root, table)
-    (root,) = _U64.unpack_from(tree, _TREE_ROOT_AT)
-    return _find_in_tree(fd, page_bytes, root, key)
+    main = Tree(*TREE.unpack_from(meta_page, _MAIN_TREE_AT))
+    tree = Tree(*TREE.unpack(_find_in_tree(fd, page_bytes, main.root, table)))
+    return _find_in_tree(fd, page_bytes, tree.root, key)
 
 
 def _find_in_tree(fd: int, page_bytes: int, root: int, wanted: bytes) -> bytes:
@@ -221,11 +259,11 @@ def _find_in_tree(fd: int, page_bytes: int, root: int, wanted: bytes) -> bytes:
         flags, lower = _PAGE_HEADER.unpack_from(page)
         for at in range(_PAGE_HEADER.size, lower, 2):
             (node,) = struct.unpack_from("<H", page, at)
-            low, high, node_flags, key_bytes = _NODE.unpack_from(page, node)
-            if flags & _BRANCH_PAGE:
-                todo.append(low | high << 16 | node_flags << 32)
+            size, node_flags, key_bytes = NODE.unpack_from(page, node)
+            if flags & BRANCH_PAGE:
+                todo.append(size | node_flags << 32)
                 continue
-            value = node + _NODE.size + key_bytes
-            if page[node + _NODE.size : value] == wanted and not node_flags & _BIG_DATA:
-                return page[value : value + (low | high << 16)]
+            value = node + NODE.size + key_bytes
+            if page[node + NODE.size : value] == wanted and not node_flags & BIG_DATA:
+                return page[value : value + size]
     raise LookupError(wanted)

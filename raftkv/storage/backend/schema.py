@@ -1,5 +1,7 @@
 """Every table of the store, and the layout of its keys and values. No other file names tables.
 
+The layouts are those of the values that a `Table` takes and returns; checksums.py has what format 3 adds in the file.
+
 This module does not interpret revisions or leases. state/mvcc/userkeys.py keeps keys longer than LMDB's limit of 511
 bytes in order; its constants are here.
 
@@ -15,14 +17,14 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from raftkv.storage.backend.errors import SchemaError
-from raftkv.storage.backend.handles import Db
+from raftkv.storage.backend.table import Events, History, Table
 
-SCHEMA_VERSION: Final = 2
-"""Increased whenever an older raftkv would misread what a newer one writes. Checked at open."""
+SCHEMA_VERSION: Final = 3
+"""Increased whenever an older raftkv would misread what a newer one writes. Checked at open (header.py)."""
 
-READABLE_VERSIONS: Final = frozenset({1, 2})
-"""Version 1 also kept the value of a live key in `current`. Such records stay valid. That copy of the value is never
-read, and the next write of the key, or state/mvcc/conversion.py, removes it."""
+UNCHECKED_VERSIONS: Final = frozenset({1, 2})
+"""Formats without checksums, which a defragmentation converts. Format 1 also kept the value of a live key in `current`.
+Such records are valid in format 2, where that copy of the value is never read."""
 
 MAX_TABLE_KEY_BYTES: Final = 511
 """LMDB's limit for a key, and for a value of a DUPSORT table."""
@@ -32,38 +34,38 @@ MAX_USER_KEY_BYTES: Final = 1 << 30
 
 
 class Tables(NamedTuple):
-    """Handles of all tables. Field names are the names on disk."""
+    """All tables. Field names are the names on disk, and their order is that of the digests (header.py)."""
 
-    current: Db
+    current: Table
     """user key (<= KEY_CHUNK bytes), or chunk + LONGER -> record, or child node id. See `pack_current`."""
-    current_ext: Db
+    current_ext: Table
     """node id 8B + chunk, or node id 8B + chunk + LONGER -> record, or child node id. See `pack_node_key`."""
-    events: Db
+    events: Events
     """revision (`pack_revision`) -> etcd `Event` protobuf bytes, perhaps compressed (state/mvcc/compression.py). New
     events are appended at the end. Values are stored only here."""
-    history: Db
+    history: History
     """`short_key` of the user key -> superseded revisions, 12B each, ascending. DUPSORT | DUPFIXED."""
-    blocks: Db
+    blocks: Table
     """first user key of a block -> live keys and all entries in it, 8B. A boundary is never longer than KEY_CHUNK
     bytes."""
-    leases: Db
+    leases: Table
     """lease id (`pack_lease_id`) -> ttl_s, remaining_s (`pack_lease`)."""
-    lease_keys: Db
+    lease_keys: Table
     """lease id 8B + `short_key` -> b"", or the full user key if `short_key` truncated it."""
-    auth_users: Db
+    auth_users: Table
     """`short_key` of the user name -> authpb.User bytes, which hold the whole name."""
-    auth_roles: Db
+    auth_roles: Table
     """`short_key` of the role name -> authpb.Role bytes, which hold the whole name."""
-    members: Db
+    members: Table
     """member id 8B -> raftkvpb.MemberRecord bytes. The first release wrote etcdserverpb.Member, which parses the
     same."""
-    members_removed: Db
+    members_removed: Table
     """member id 8B -> b"". An id is never reused."""
-    alarms: Db
+    alarms: Table
     """member id 8B + alarm type 4B -> 1 if a member has raised it, else b""."""
-    meta: Db
+    meta: Table
     """one of the `Meta` keys -> value as documented there."""
-    times: Db
+    times: Table
     """first revision of a second, U64 -> that second since 1970, U64. See state/mvcc/times.py."""
 
 
@@ -79,8 +81,6 @@ LATER_TABLES: Final = frozenset({"times"})
 class Meta:
     """Keys of the `meta` table, with the layout of their values."""
 
-    SCHEMA_VERSION: Final = b"schema_version"
-    """U64. Written when the file is created."""
     CONSISTENT_INDEX: Final = b"consistent_index"
     """index U64, term U64 of the last log entry that this store contains."""
     STATE_HASH: Final = b"state_hash"
@@ -99,7 +99,7 @@ class Meta:
     COMPACT_POSITION: Final = b"compact_position"
     """Revision key (12B). Where an unfinished compaction continues."""
     CONVERSION_POSITION: Final = b"conversion_position"
-    """Table number U8, then the key to resume from. Present while the store still has records of format 1."""
+    """Left by an earlier release that was converting from format 1. Not used."""
     NEXT_NODE_ID: Final = b"next_node_id"
     """U64. Next free node id of `current_ext`. No id is used twice."""
     LIVE_KEYS: Final = b"live_keys"

@@ -46,7 +46,7 @@ def describe(path: Path, generation: str, taken_s: int) -> Base:
         store.load(saved.txn)
         span = None if saved.tables.times is None else times.span_s(saved.txn, saved.tables)
         revision = store.current_revision
-        state_hash = unpack_u64(saved.txn.get(Meta.STATE_HASH, bytes(8), saved.tables.meta))
+        state_hash = unpack_u64(saved.tables.meta.get(saved.txn, Meta.STATE_HASH) or bytes(8))
     return Base(
         format=FORMAT,
         cluster_id=f"{info.cluster_id:x}",

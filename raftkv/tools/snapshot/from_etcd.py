@@ -156,6 +156,6 @@ def _forget_position(backend: Backend) -> None:
     hashed = run_to_end(store.hash_kv(backend.read, 0))
     backend.reserve(_RESERVE_BYTES)
     txn, meta = backend.begin_write(), backend.tables.meta
-    txn.put(Meta.STATE_HASH, pack_u64(hashed.hash), db=meta)
-    txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(*_POSITION), db=meta)
+    meta.put(txn, Meta.STATE_HASH, pack_u64(hashed.hash))
+    meta.put(txn, Meta.CONSISTENT_INDEX, pack_consistent_index(*_POSITION))
     backend.commit()

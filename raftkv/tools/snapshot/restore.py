@@ -210,7 +210,7 @@ class _Directory:
         self._lock = DirectoryLock(self._member_dir)
         backend = Backend.open(self.store_dir)
         try:
-            backend.begin_write().put(Meta.LOG_CREATED, b"\x01", db=backend.tables.meta)
+            backend.tables.meta.put(backend.begin_write(), Meta.LOG_CREATED, b"\x01")
             backend.commit()
         finally:
             backend.close()  # durable
@@ -309,13 +309,14 @@ def _replace_members(txn: WriteTxn, backend: Backend, initial: InitialCluster, r
     """Write the new members, as of the beginning of an empty log (see GENESIS)."""
     tables = backend.tables
     for table in (tables.members, tables.members_removed):
-        txn.drop(table, delete=False)
-    old_index = txn.get(Meta.CONSISTENT_INDEX, bytes(16), tables.meta)
-    old_hash = unpack_u64(txn.get(Meta.STATE_HASH, bytes(8), tables.meta))
+        for key, _ in list(table.items(txn)):
+            table.delete(txn, key)
+    old_index = tables.meta.get(txn, Meta.CONSISTENT_INDEX) or bytes(16)
+    old_hash = unpack_u64(tables.meta.get(txn, Meta.STATE_HASH) or bytes(8))
     conf_state = encode_conf_state(write_initial_cluster(txn, tables, initial, GENESIS))
     # Not zero as in a new cluster: members that were restored from different snapshots must detect the difference.
     results = (Response(revision, old_index + conf_state),)
     state_hash = mix(old_hash, GENESIS.index, GENESIS.term, revision, NO_EVENTS, results)
-    txn.put(Meta.STATE_HASH, pack_u64(state_hash), db=tables.meta)
+    tables.meta.put(txn, Meta.STATE_HASH, pack_u64(state_hash))
     # The WAL is created next. Until then a start must be rejected.
-    txn.put(Meta.LOG_CREATED, b"\x01", db=tables.meta)
+    tables.meta.put(txn, Meta.LOG_CREATED, b"\x01")

@@ -217,7 +217,7 @@ def snapshot_status(path: Path, progress: Progress | None = None) -> SnapshotSta
             compacted_revision=store.compacted_revision,
             total_keys=store.live_keys,
             size_bytes=saved.size_bytes,
-            version=txn.get(Meta.STORAGE_VERSION, b"", tables.meta).decode("ascii", "replace"),
+            version=(tables.meta.get(txn, Meta.STORAGE_VERSION) or b"").decode("ascii", "replace"),
             verified=saved.digest is not None,
         )
 

@@ -29,7 +29,7 @@ from tests.support.waiting import wait_until
 
 def _users(snapshot: Path) -> int:
     with SavedStore(snapshot) as saved:
-        return len(list(saved.txn.cursor(saved.tables.auth_users)))
+        return len(list(saved.tables.auth_users.items(saved.txn)))
 
 
 @pytest.mark.slow
@@ -108,7 +108,7 @@ def _state_of(data_dir: Path) -> bytes | None:
     """The state hash. Members with different hashes reject each other."""
     backend = Backend.open(data_dir / "member" / "snap")
     try:
-        return backend.read().get(Meta.STATE_HASH, None, backend.tables.meta)
+        return backend.tables.meta.get(backend.read(), Meta.STATE_HASH)
     finally:
         backend.close()
 

@@ -48,7 +48,7 @@ class Member:
         self.store.flush(txn)
         self.backend.make_durable()  # commits, and releases the pages of the last checkpoint
         txn = self.backend.read()
-        events = [parse_event(decompress_event(event)) for _, event in txn.cursor(self.backend.tables.events)]
+        events = [parse_event(decompress_event(event)) for _, event in self.backend.tables.events.items(txn)]
         self.states[txn.id()] = [(each.mod, each.key, each.value) for each in events]
 
 

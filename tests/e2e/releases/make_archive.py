@@ -55,7 +55,7 @@ def _check_compaction_in_progress(store: Path) -> None:
     backend = Backend.open(store)
     try:
         scheduled, finished = (
-            unpack_u64(backend.read().get(key, b"\0" * 8, db=backend.tables.meta))
+            unpack_u64(backend.tables.meta.get(backend.read(), key) or b"\0" * 8)
             for key in (Meta.COMPACT_SCHEDULED, Meta.COMPACT_FINISHED)
         )
     finally:

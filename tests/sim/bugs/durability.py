@@ -17,8 +17,9 @@ from raftkv.state.mvcc.compaction import Compaction
 from raftkv.state.mvcc.userkeys import delete_record, get_record
 from raftkv.storage.backend.durability import checkpoint_file, datadir
 from raftkv.storage.backend.durability.checkpoints import Checkpoint, Durability
+from raftkv.storage.backend.lmdb_file import EMPTY, Tree
 from raftkv.storage.backend.schema import pack_consistent_index
-from raftkv.storage.backend.snapshot.changes import EMPTY, Change, Pages, Tree
+from raftkv.storage.backend.snapshot.changes import Change, Pages
 from raftkv.storage.backend.space import reservation
 from raftkv.storage.wal import Wal, files, reader, wal
 from tests.sim.bugs import Replacement, bug
@@ -60,7 +61,7 @@ def _shifted_index(by: int) -> Iterator[Replacement]:
         before_commit(self, txn)
         if self.index > 10:
             raw = pack_consistent_index(self.index + by, self.term)
-            txn.put(applier.Meta.CONSISTENT_INDEX, raw, db=self._backend.tables.meta)
+            self._backend.tables.meta.put(txn, applier.Meta.CONSISTENT_INDEX, raw)
 
     yield Applier, "_before_commit", commit
 
@@ -133,8 +134,8 @@ def replaced_entries_come_back() -> Iterator[Replacement]:
 def live_key_compacted() -> Iterator[Replacement]:
     supersede = Compaction._supersede
 
-    def supersede_too_much(compaction: Any, txn: Any, history: Any, revision: bytes, key: bytes, *, drop: bool) -> None:
-        supersede(compaction, txn, history, revision, key, drop=drop)
+    def supersede_too_much(compaction: Any, txn: Any, revision: bytes, key: bytes, *, drop: bool) -> None:
+        supersede(compaction, txn, revision, key, drop=drop)
         tables = compaction._state.tables
         record = get_record(txn, tables, key)
         if record is not None and record.startswith(revision) and revision[7] % 4 == 0:

@@ -213,7 +213,7 @@ async def test_partially_applied_state_is_rejected(service: Snapshots, fake_node
     call = Caller(service)
     await until(lambda: children)
     backend = fake_node.backend
-    backend.begin_write().put(b"first part", b"", db=backend.tables.current)
+    backend.tables.current.put(backend.begin_write(), b"first part", b"")
     backend.hold(partially_applied=True)
     with backend._env.begin() as seen:
         partial = seen.id()

@@ -63,7 +63,7 @@ async def test_force_new_cluster_drops_the_other_members(tmp_path: Path) -> None
         for number in (77, 78):
             member.members.add(txn, Member(number, (f"http://127.0.0.1:{number}",)))
         voters = ConfState(voters=tuple(each.id for each in member.members))
-        txn.put(Meta.CONF_STATE, encode_conf_state(voters), db=member.backend.tables.meta)
+        member.backend.tables.meta.put(txn, Meta.CONF_STATE, encode_conf_state(voters))
         member.backend.commit()
 
     async with node(tmp_path, "--force-new-cluster") as member:

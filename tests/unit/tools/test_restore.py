@@ -57,7 +57,7 @@ def snapshot(directory: Path) -> Path:
     live(settings, requests(100))
     with booted(settings) as member:
         txn = member.backend.begin_write()
-        txn.put(bytes(7) + b"\x05", b"", db=member.backend.tables.members_removed)
+        member.backend.tables.members_removed.put(txn, bytes(7) + b"\x05", b"")
         member.members.publish(txn, member.member_id, "m2", ["http://127.0.0.1:1"], 77)
         member.auth.user_add(txn, "root", b"a hash", False)
         member.auth.role_add(txn, "root")

@@ -11,15 +11,15 @@ The hub, not this module, deals with synced watchers and full sinks. `txn` is pa
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
 from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from raftkv.state.mvcc.codec import is_creation, locate_key
 from raftkv.state.mvcc.compression import decompress_event, head
 from raftkv.state.mvcc.watch.events import SharedEvent
 from raftkv.state.mvcc.watch.watchers import Group, LongRevision, Watcher, WatcherSet, merged
-from raftkv.storage.backend.handles import Db, ReadTxn
+from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.schema import pack_revision
+from raftkv.storage.backend.table import Events
 
 REVISIONS_PER_STEP: Final = 1000
 """Maximum revisions in one step, and so in one response. Also how far ahead of a scan a watcher may be to join it."""
@@ -88,7 +88,7 @@ class Catchup:
 
     __slots__ = ("_events", "_history", "_scans", "_waiting")
 
-    def __init__(self, history: History, events: Db) -> None:
+    def __init__(self, history: History, events: Events) -> None:
         self._history = history
         self._events = events
         self._scans: deque[CatchupScan] = deque()
@@ -99,7 +99,7 @@ class Catchup:
     def __bool__(self) -> bool:
         return bool(self._scans)
 
-    def rebind(self, events: Db) -> None:
+    def rebind(self, events: Events) -> None:
         """Switches to the table handle of the reopened environment."""
         self._events = events
 
@@ -175,36 +175,34 @@ class Catchup:
         hits: Hits = {}
         match = scan.watcher_set.match
         revisions = scanned = size_bytes = reading = 0
-        with txn.cursor(self._events) as cursor:
-            events: Iterable[tuple[bytes, bytes]] = cursor.iternext() if cursor.set_range(start) else ()
-            for revision_key, stored in events:
-                revision = int.from_bytes(revision_key[:8], "big")
-                is_full = size_bytes >= BYTES_PER_STEP or scanned >= budget
-                if revision != reading:
-                    if revision >= beyond:
-                        break
-                    if revisions and (revisions == REVISIONS_PER_STEP or is_full):
-                        return StepResult(hits, revision, scanned + size_bytes // EVENT_BYTES)
-                    reading = revision
-                    revisions += 1
-                elif size_bytes >= BYTES_PER_STEP or scanned >= max(budget, LONG_REVISION):
-                    cost = scanned + size_bytes // EVENT_BYTES
-                    return self._stop_within(scan, revision, revision_key, hits, cost)
-                scanned += 1
-                size_bytes += len(stored)
-                event = head(stored)
-                begin, end = locate_key(event)
-                key = event[begin:end]
-                groups = match(key)
-                if groups:
-                    scanned += len(groups) // MATCHES_PER_EVENT
-                    shared = SharedEvent(revision, decompress_event(stored), None)
-                    size_bytes += len(shared.event) - len(stored)
-                    if any(group.wants_prev for group in groups):
-                        shared.prev_kv = self._prev_kv(txn, key, revision, is_creation(event, end))
-                        size_bytes += len(shared.prev_kv or b"")
-                    for group in groups:
-                        hits.setdefault(group, []).append(shared)
+        for revision_key, stored in self._events.since(txn, start, self._history.compacted_revision, newest):
+            revision = int.from_bytes(revision_key[:8], "big")
+            is_full = size_bytes >= BYTES_PER_STEP or scanned >= budget
+            if revision != reading:
+                if revision >= beyond:
+                    break
+                if revisions and (revisions == REVISIONS_PER_STEP or is_full):
+                    return StepResult(hits, revision, scanned + size_bytes // EVENT_BYTES)
+                reading = revision
+                revisions += 1
+            elif size_bytes >= BYTES_PER_STEP or scanned >= max(budget, LONG_REVISION):
+                cost = scanned + size_bytes // EVENT_BYTES
+                return self._stop_within(scan, revision, revision_key, hits, cost)
+            scanned += 1
+            size_bytes += len(stored)
+            event = head(stored)
+            begin, end = locate_key(event)
+            key = event[begin:end]
+            groups = match(key)
+            if groups:
+                scanned += len(groups) // MATCHES_PER_EVENT
+                shared = SharedEvent(revision, decompress_event(stored), None)
+                size_bytes += len(shared.event) - len(stored)
+                if any(group.wants_prev for group in groups):
+                    shared.prev_kv = self._prev_kv(txn, key, revision, is_creation(event, end))
+                    size_bytes += len(shared.prev_kv or b"")
+                for group in groups:
+                    hits.setdefault(group, []).append(shared)
         cost = scanned + size_bytes // EVENT_BYTES
         if long is None:
             return StepResult(hits, beyond, cost)

@@ -154,7 +154,8 @@ def roll_back(directory: Path, record: CheckpointRecord) -> None:
 
 
 def check_data_file(directory: Path, record: CheckpointRecord) -> None:
-    """Raises CorruptionError unless data.mdb is at the snapshot of this checkpoint."""
+    """Raises CorruptionError unless data.mdb is at the snapshot of this checkpoint. Meta pages have no checksum of
+    their own, so the saved ones replace any that differ."""
     path = directory / DATA_NAME
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
@@ -168,6 +169,9 @@ def check_data_file(directory: Path, record: CheckpointRecord) -> None:
     if metas.newest.txn_id != saved:
         found = f"is at transaction {metas.newest.txn_id}, but its checkpoint is at transaction {saved}"
         raise CorruptionError(path, found, REBUILD)
+    if metas.raw != record.metas.raw:
+        _log.warning("restoring corrupt meta pages from the checkpoint", extra={"kv": {"file": str(path)}})
+        roll_back(directory, record)
 
 
 def install(directory: Path, copy: Path) -> None:

@@ -17,11 +17,13 @@ import struct
 from pathlib import Path
 from typing import Final
 
+from raftkv.storage.backend.checksums import Mismatch, salt_of, value_of
 from raftkv.storage.backend.durability.checkpoint_file import CHECKPOINT_NAME, read_checkpoint
 from raftkv.storage.backend.durability.datadir import NEXT_NAME
 from raftkv.storage.backend.errors import BackendError
+from raftkv.storage.backend.header import HEADER_TABLE, disk_name
 from raftkv.storage.backend.lmdb_file import DATA_NAME, MetaPages, find_value, free_pages, parse_meta, read_metas
-from raftkv.storage.backend.schema import Meta, unpack_consistent_index
+from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta, unpack_consistent_index
 from raftkv.system.paths import exists
 
 _NO_IDS: Final[tuple[bytes, ...]] = (b"", b"")
@@ -97,6 +99,10 @@ def _index_of(fd: int, page_bytes: int, meta_page: bytes) -> int:
 def _find(fd: int, page_bytes: int, meta_page: bytes, key: bytes) -> bytes:
     """b"" if the commit of this meta page has no such value, or it cannot be read."""
     try:
-        return find_value(fd, page_bytes, meta_page, b"meta", key)
-    except (struct.error, OSError, OverflowError, LookupError):
+        try:
+            raw = find_value(fd, page_bytes, meta_page, disk_name("meta", SCHEMA_VERSION), key)
+        except LookupError:  # an earlier format
+            return find_value(fd, page_bytes, meta_page, HEADER_TABLE, key)
+        return value_of(salt_of("meta"), key, raw)
+    except (struct.error, OSError, OverflowError, LookupError, Mismatch):
         return b""

@@ -5,9 +5,6 @@ pinned. So a page number that occurs in both snapshots stands for the same subtr
 proportional to the pages that changed, whoever changed them, and memory to the depth of the trees.
 
 The older snapshot must have been pinned since before the newer one was committed, and both must stay pinned.
-
-    page header 16B: page number 8, size of fixed keys 2, flags 2, lower 2, upper 2; then 2B offsets up to `lower`
-    node: size of the value 4, flags 2, size of the key 2, key, value. In a branch the first 6B are a page number.
 """
 
 from __future__ import annotations
@@ -18,48 +15,31 @@ from collections.abc import Callable, Iterator
 from itertools import pairwise
 from pathlib import Path
 from struct import Struct
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, TypeAlias
 
 from raftkv.storage.backend.errors import REBUILD, CorruptionError
-from raftkv.storage.backend.lmdb_file import NO_PAGE, MetaPages, parse_meta
+from raftkv.storage.backend.lmdb_file import (
+    BIG_DATA,
+    BRANCH_PAGE,
+    DUPLICATES,
+    DUPSORT,
+    EMPTY,
+    FIXED_PAGE,
+    LEAF_PAGE,
+    NO_PAGE,
+    NODE,
+    SUBTREE,
+    TREE,
+    Tree,
+)
 
-DUPSORT: Final = 0x04
-DUPFIXED: Final = 0x10
-"""Flags of a tree. raftkv uses no others, so all keys are in byte order."""
-
-_TREE: Final = Struct("<4xHH24xQQ")
-_MAIN_TREE_AT: Final = 88
 _PAGE: Final = Struct("<8xHHH2x")
-_BRANCH_PAGE: Final = 0x01
-_LEAF_PAGE: Final = 0x02
-_FIXED_PAGE: Final = 0x20
-"""A leaf of DUPFIXED values, which follow the header without nodes."""
-_NODE: Final = Struct("<IHH")
-_OVERFLOW: Final = 0x01
-_SUBTREE: Final = 0x02
-_DUPLICATES: Final = 0x04
-"""Flags of a node, whose value is then a page number; a tree; and, unless it is a tree, an embedded leaf."""
+"""Size of DUPFIXED values, flags, and `lower`."""
 
 Change: TypeAlias = tuple[bytes, bytes, bool]
 """Key, value, and whether the entry was put or deleted. A deleted entry has a value only in a DUPSORT table."""
 _Difference: TypeAlias = tuple[bytes, bytes | None, bytes | None]
 """A key, its old node and its new node."""
-
-
-class Tree(NamedTuple):
-    flags: int
-    depth: int
-    entries: int
-    root: int
-
-
-EMPTY: Final = Tree(0, 0, 0, NO_PAGE)
-
-
-def main_tree(metas: MetaPages) -> Tree:
-    """The tree that names the tables of the newest snapshot."""
-    start = 0 if parse_meta(metas.raw) == metas.newest else metas.newest.page_size
-    return Tree(*_TREE.unpack_from(metas.raw, start + _MAIN_TREE_AT))
 
 
 class _Side:
@@ -95,7 +75,7 @@ class Pages:
     def tables(self, main: Tree) -> dict[bytes, Tree]:
         entries = filter(None, self.changes(EMPTY, main))
         try:
-            return {name: Tree(*_TREE.unpack(tree)) for name, tree, _ in entries}
+            return {name: Tree(*TREE.unpack(tree)) for name, tree, _ in entries}
         except struct.error:
             raise self._corrupt() from None
 
@@ -129,7 +109,7 @@ class Pages:
             page = self._read(number * self._page_size, self._page_size)
             yield None
             flags = _PAGE.unpack_from(page)[1]
-            if height < 1 or not flags & (_BRANCH_PAGE if height > 1 else _LEAF_PAGE):
+            if height < 1 or not flags & (BRANCH_PAGE if height > 1 else LEAF_PAGE):
                 raise self._corrupt()
             if height > 1:
                 side.unread += reversed(_children(page, low, height - 1))
@@ -144,9 +124,9 @@ class Pages:
         yield from _differences(old, new, None, key_of)
 
     def _value(self, node: bytes) -> bytes:
-        size, flags, key_size = _NODE.unpack_from(node)
-        start = _NODE.size + key_size
-        if flags & _OVERFLOW:
+        size, flags, key_size = NODE.unpack_from(node)
+        start = NODE.size + key_size
+        if flags & BIG_DATA:
             (number,) = struct.unpack_from("<Q", node, start)
             return self._read(number * self._page_size + _PAGE.size, size)
         if start + size > len(node):
@@ -183,8 +163,8 @@ def _offsets(page: bytes) -> list[int]:
 def _children(page: bytes, low: bytes, height: int) -> list[tuple[bytes, int, int]]:
     children: list[tuple[bytes, int, int]] = []
     for offset in _offsets(page):
-        number, high_bits, key_size = _NODE.unpack_from(page, offset)
-        start = offset + _NODE.size
+        number, high_bits, key_size = NODE.unpack_from(page, offset)
+        start = offset + NODE.size
         # The first key of a branch is not used.
         children.append((page[start : start + key_size] if children else low, height, number | high_bits << 32))
     return children
@@ -196,13 +176,13 @@ def _nodes(leaf: bytes) -> set[bytes]:
 
 
 def _key(node: bytes) -> bytes:
-    return node[_NODE.size : _NODE.size + _NODE.unpack_from(node)[2]]
+    return node[NODE.size : NODE.size + NODE.unpack_from(node)[2]]
 
 
 def _keys(leaf: bytes) -> set[bytes]:
     """The values of a key in a DUPSORT table are the keys of a nested tree."""
     size, flags, lower = _PAGE.unpack_from(leaf)
-    if not flags & _FIXED_PAGE:
+    if not flags & FIXED_PAGE:
         return {_key(node) for node in _nodes(leaf)}
     starts = (_PAGE.size + index * size for index in range((lower - _PAGE.size) // 2))
     return {leaf[start : start + size] for start in starts}
@@ -211,8 +191,8 @@ def _keys(leaf: bytes) -> set[bytes]:
 def _duplicates(node: bytes | None) -> _Side:
     if node is None:
         return _Side(EMPTY)
-    size, flags, key_size = _NODE.unpack_from(node)
-    value = node[_NODE.size + key_size : _NODE.size + key_size + size]
-    if flags & _SUBTREE:
-        return _Side(Tree(*_TREE.unpack(value)))
-    return _Side(EMPTY, _keys(value) if flags & _DUPLICATES else {value})
+    size, flags, key_size = NODE.unpack_from(node)
+    value = node[NODE.size + key_size : NODE.size + key_size + size]
+    if flags & SUBTREE:
+        return _Side(Tree(*TREE.unpack(value)))
+    return _Side(EMPTY, _keys(value) if flags & DUPLICATES else {value})

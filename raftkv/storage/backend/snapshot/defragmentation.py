@@ -5,6 +5,8 @@ already has and a newer one (changes.py). The first starts from nothing and appe
 are filled completely. LMDB's own compacting copy is not used: it cannot catch up, and it writes outside its buffers
 when a table has large pages of duplicates; one key with a few hundred revisions is enough for that.
 
+The same rounds convert a store of an earlier format: only the tables that receive the changes differ (copy_targets.py).
+
 A long round would hold the GIL, so a child process runs it. A short one takes less time than starting a process, and
 runs in steps on the event loop.
 """
@@ -25,10 +27,12 @@ from raftkv.storage.backend.durability.datadir import TMP_NAME
 from raftkv.storage.backend.environment import from_lmdb, open_file
 from raftkv.storage.backend.errors import BackendError, NoSpaceError
 from raftkv.storage.backend.files import FULL_ERRNOS, remove_large
-from raftkv.storage.backend.handles import Db, ReadTxn
-from raftkv.storage.backend.lmdb_file import DATA_NAME, MetaPages, read_metas
-from raftkv.storage.backend.snapshot.changes import DUPFIXED, DUPSORT, EMPTY, Pages, Tree, main_tree
+from raftkv.storage.backend.handles import ReadTxn
+from raftkv.storage.backend.lmdb_file import DATA_NAME, EMPTY, MetaPages, Tree, read_metas
+from raftkv.storage.backend.snapshot.changes import Pages
 from raftkv.storage.backend.snapshot.child_process import run_in_child
+from raftkv.storage.backend.snapshot.copy_targets import ConvertedCopy, ExactCopy
+from raftkv.storage.backend.table import Record, Table
 
 COMMIT_BYTES: Final = 16 << 20
 """Bytes of entries in one transaction, which holds its pages in memory."""
@@ -42,6 +46,7 @@ _ENTRY_BYTES: Final = 16
 """Approximate overhead of an entry, in addition to its key and value."""
 _SLACK_BYTES: Final = 1 << 20
 """For the pages that are copied and freed from one transaction to the next."""
+_OUT_OF_ORDER: Final = "the store's entries are not in key order"
 
 
 class _Round(NamedTuple):
@@ -52,6 +57,7 @@ class _Round(NamedTuple):
     page_size: int
     size_bytes: int
     in_use_bytes: int
+    converts: bool
 
 
 class Defragmentation:
@@ -66,11 +72,11 @@ class Defragmentation:
 
     __slots__ = ("_cancelled", "_child", "_directory", "_old_txn", "_round", "done", "txn")
 
-    def __init__(self, directory: Path, txn: ReadTxn, metas: MetaPages, in_use_bytes: int) -> None:
+    def __init__(self, directory: Path, txn: ReadTxn, metas: MetaPages, in_use_bytes: int, converts: bool) -> None:
         self._directory = directory
         self._child: subprocess.Popen[bytes] | None = None
         self._cancelled = False
-        self._round = _Round(EMPTY, main_tree(metas), metas.newest.page_size, metas.size_bytes, in_use_bytes)
+        self._round = _Round(EMPTY, metas.main_tree, metas.newest.page_size, metas.size_bytes, in_use_bytes, converts)
         self._old_txn: ReadTxn | None = None
         """Pins the snapshot that the round starts from."""
         self.txn = txn
@@ -81,7 +87,7 @@ class Defragmentation:
         if self._old_txn is not None:
             self._old_txn.abort()
         self._old_txn, self.txn, self.done = self.txn, txn, False
-        self._round = self._round._replace(old=self._round.new, new=main_tree(metas), size_bytes=metas.size_bytes)
+        self._round = self._round._replace(old=self._round.new, new=metas.main_tree, size_bytes=metas.size_bytes)
 
     def run(self) -> None:
         """Runs in a worker thread. Writes the round in a child process, and syncs it."""
@@ -137,8 +143,8 @@ class Defragmentation:
 
 def copy_tables(source: str, round_json: str, target_fd: str) -> None:
     """Runs in the child process."""
-    old, new, *sizes = json.loads(round_json)
-    for _ in _write_round(Path(source), _Round(Tree(*old), Tree(*new), *sizes), int(target_fd), COMMIT_BYTES):
+    old, new, *rest = json.loads(round_json)
+    for _ in _write_round(Path(source), _Round(Tree(*old), Tree(*new), *rest), int(target_fd), COMMIT_BYTES):
         pass
 
 
@@ -150,7 +156,8 @@ def _write_round(source: Path, work: _Round, target_fd: int, commit_bytes: int) 
         # The copy cannot need many more pages than the store has. The map is only address space.
         map_size_bytes = 2 * work.size_bytes + 4 * COMMIT_BYTES
         with closing(open_file(Path(f"/proc/self/fd/{target_fd}"), map_size_bytes, readonly=False)) as env:
-            yield from _Copier(Pages(source_fd, work.page_size, source), work, env, target_fd, commit_bytes).steps()
+            pages, path = Pages(source_fd, work.page_size, source), source.with_name(TMP_NAME)
+            yield from _Copier(pages, work, env, target_fd, commit_bytes).steps(path)
     except lmdb.Error as error:
         raise from_lmdb(error, source.with_name(TMP_NAME)) from error
     finally:
@@ -165,56 +172,53 @@ class _Copier:
         self._fd = fd
         self._commit_bytes = commit_bytes
         self._appends = work.old == EMPTY
-        self._txn = env.begin(write=True)
         self._open_bytes = 0
         """Estimated size of the pages that the transaction has changed."""
 
-    def steps(self) -> Iterator[None]:
+    def steps(self, path: Path) -> Iterator[None]:
         if self._appends:
             self._reserve(self._work.in_use_bytes)
         old, new = self._source.tables(self._work.old), self._source.tables(self._work.new)
-        for name in old.keys() - new.keys():
-            self._txn.drop(self._open_table(name, old[name]))
+        copy = (
+            ConvertedCopy(self._env, path, is_new=self._appends) if self._work.converts else ExactCopy(self._env, path)
+        )
         for name, tree in new.items():
-            table = self._open_table(name, tree)
-            yield from self._update(table, old.get(name, EMPTY), tree)
-            copied = self._txn.stat(table)["entries"]
-            if copied != tree.entries:
-                raise BackendError(f"the copy of table {name!r} has {copied} entries instead of {tree.entries}")
-        self._commit()
+            table = copy.table(name, tree)
+            yield from self._update(copy, table, old.get(name, EMPTY), tree)
+            copy.check_count(table, tree.entries)
+        self._commit(copy)
 
-    def _open_table(self, name: bytes, tree: Tree) -> Db:
-        if tree.flags & ~(DUPSORT | DUPFIXED):
-            raise BackendError(f"table {name!r} has the unknown flags {tree.flags:#x}")
-        dupsort, dupfixed = bool(tree.flags & DUPSORT), bool(tree.flags & DUPFIXED)
-        return self._env.open_db(name, txn=self._txn, dupsort=dupsort, dupfixed=dupfixed)
-
-    def _update(self, table: Db, old: Tree, new: Tree) -> Iterator[None]:
+    def _update(self, copy: ExactCopy, table: Table, old: Tree, new: Tree) -> Iterator[None]:
         page_size, appends = self._work.page_size, self._appends
         overhead_bytes = _ENTRY_BYTES if appends else page_size
-        cursor, step_bytes = self._txn.cursor(table), 0
+        appended: list[Record] = []
+        step_bytes = 0
         for change in self._source.changes(old, new):
             if change is None:
                 step_bytes += page_size
-            else:
-                key, value, is_put = change
-                if not (cursor.put(key, value, append=appends) if is_put else self._txn.delete(key, value, table)):
-                    raise BackendError("the store's entries are not in key order")
-                size_bytes = len(key) + len(value)
-                step_bytes += size_bytes + _ENTRY_STEP_BYTES
-                self._open_bytes += size_bytes + overhead_bytes
+            elif (value := copy.value(table, change[0], change[1])) is not None:
+                key, _, is_put = change
+                if appends:
+                    appended.append((key, value))
+                elif is_put:
+                    table.put(copy.txn, key, value)
+                elif not table.delete(copy.txn, key, value):
+                    raise BackendError(_OUT_OF_ORDER)
+                step_bytes += len(key) + len(value) + _ENTRY_STEP_BYTES
+                self._open_bytes += len(key) + len(value) + overhead_bytes
+            if step_bytes >= STEP_BYTES or self._open_bytes >= self._commit_bytes:
+                _append(copy, table, appended)
                 if self._open_bytes >= self._commit_bytes:
-                    self._commit()
-                    self._txn = self._env.begin(write=True)
-                    cursor, step_bytes = self._txn.cursor(table), STEP_BYTES
-            if step_bytes >= STEP_BYTES:
+                    self._commit(copy)
+                    copy.begin()
                 step_bytes = 0
                 yield
+        _append(copy, table, appended)
 
-    def _commit(self) -> None:
-        if not self._appends:
+    def _commit(self, copy: ExactCopy) -> None:
+        if not self._appends or self._work.converts:  # else the first reservation is enough
             self._reserve(2 * self._open_bytes)
-        self._txn.commit()
+        copy.commit()
         self._open_bytes = 0
 
     def _reserve(self, more_bytes: int) -> None:
@@ -227,3 +231,9 @@ class _Copier:
                 size_bytes = end_bytes + more_bytes + _SLACK_BYTES
                 raise NoSpaceError(f"not enough disk space for a defragmented copy ({size_bytes:,} bytes)") from error
             raise
+
+
+def _append(copy: ExactCopy, table: Table, records: list[Record]) -> None:
+    if records and not table.append(copy.txn, records):
+        raise BackendError(_OUT_OF_ORDER)
+    records.clear()

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 import lmdb
 
-from raftkv.storage.backend.environment import consistent_index, from_lmdb, open_file, open_meta
+from raftkv.storage.backend.environment import OpenTables, consistent_index, from_lmdb, open_file
 from raftkv.storage.backend.errors import CorruptionError, SchemaError
 from raftkv.storage.backend.lmdb_file import read_metas
 from raftkv.storage.backend.schema import Meta, pack_u64, unpack_u64
@@ -53,11 +53,11 @@ def store_info(path: Path) -> StoreInfo:
         raise CorruptionError(path, f"{found_bytes} bytes of {metas.size_bytes}", "fetch it again")
     env = open_file(path, metas.size_bytes, readahead=False)  # only a few pages are read
     try:
-        meta = open_meta(env, path)
+        meta = OpenTables(env, path).tables.meta
         with env.begin() as txn:
-            index, term = consistent_index(txn, meta, path)
-            raw_ids = [txn.get(key, db=meta) for key in (Meta.CLUSTER_ID, Meta.MEMBER_ID)]
-            conf_state = txn.get(Meta.CONF_STATE, db=meta)
+            index, term = consistent_index(txn, meta)
+            raw_ids = [meta.get(txn, key) for key in (Meta.CLUSTER_ID, Meta.MEMBER_ID)]
+            conf_state = meta.get(txn, Meta.CONF_STATE)
         cluster_id, member_id = (None if raw is None else unpack_u64(raw) for raw in raw_ids)
     except SchemaError as error:
         raise CorruptionError(path, f"an id in it cannot be read ({error})", "fetch it again") from error
@@ -83,10 +83,10 @@ def claim_store(path: Path, member_id: int) -> None:
         os.close(fd)
     env = open_file(path, size_bytes + _CLAIM_BYTES, readonly=False, readahead=False)
     try:
-        meta = open_meta(env, path)
-        with env.begin(write=True) as txn:
-            txn.put(Meta.MEMBER_ID, pack_u64(member_id), db=meta)
-            txn.put(Meta.LOG_CREATED, b"\x01", db=meta)
+        opened, txn = OpenTables(env, path), env.begin(write=True)
+        opened.tables.meta.put(txn, Meta.MEMBER_ID, pack_u64(member_id))
+        opened.tables.meta.put(txn, Meta.LOG_CREATED, b"\x01")
+        opened.commit(txn)
     except lmdb.Error as error:
         raise from_lmdb(error, path) from error
     finally:

@@ -12,9 +12,8 @@ from typing import TYPE_CHECKING
 
 import lmdb
 
-from raftkv.storage.backend.environment import from_lmdb, open_file, open_meta
+from raftkv.storage.backend.environment import OpenTables, from_lmdb, open_file
 from raftkv.storage.backend.errors import BackendError
-from raftkv.storage.backend.snapshot.saved_store import open_saved_tables
 
 if TYPE_CHECKING:
     from raftkv.storage.backend.handles import ReadTxn, ViewTxn
@@ -36,8 +35,7 @@ class LiveStore:
         path = Path(f"/proc/self/fd/{fd}")
         self._env = open_file(path, os.fstat(fd).st_size + _GROWTH_BYTES)
         try:
-            open_meta(self._env, path)
-            self.tables = open_saved_tables(self._env, path)
+            self.tables = OpenTables(self._env, path).tables
             self.txn, self.views = self._begin()
             """Both read the same snapshot. Values of `txn` are bytes. Those of `views` are memoryviews: getting their
             length reads nothing."""

@@ -14,13 +14,13 @@ from typing import Final
 
 import lmdb
 
-from raftkv.storage.backend.environment import from_lmdb, open_file, open_tables
+from raftkv.storage.backend.environment import create_tables, from_lmdb, open_file
 from raftkv.storage.backend.errors import BackendError, NoSpaceError
 from raftkv.storage.backend.files import FULL_ERRNOS
-from raftkv.storage.backend.handles import Db, WriteTxn
+from raftkv.storage.backend.handles import WriteTxn
 from raftkv.storage.backend.lmdb_file import read_metas
-from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta, Tables, pack_u64
 from raftkv.storage.backend.snapshot.defragmentation import COMMIT_BYTES
+from raftkv.storage.backend.table import Table
 
 _ENTRY_BYTES: Final = 16
 """Approximate overhead of an entry, in addition to its key and value."""
@@ -31,7 +31,7 @@ _RESERVED_BYTES: Final = 4 * COMMIT_BYTES
 class NewStore:
     """Not thread-safe. Call `finish` or `discard` at the end."""
 
-    __slots__ = ("_env", "_fd", "_left_bytes", "path", "tables", "txn")
+    __slots__ = ("_env", "_fd", "_left_bytes", "_open", "path", "tables", "txn")
 
     txn: WriteTxn
     """The open transaction. `append` and `note` may replace it."""
@@ -48,9 +48,9 @@ class NewStore:
             raise
         try:
             self._reserve()
-            self.tables: Tables = open_tables(self._env)
+            self._open = create_tables(self._env, path)
+            self.tables = self._open.tables
             self._begin()
-            self.txn.put(Meta.SCHEMA_VERSION, pack_u64(SCHEMA_VERSION), db=self.tables.meta)
         except BaseException:
             self.discard()
             raise
@@ -72,13 +72,13 @@ class NewStore:
                 ) from error
             raise
 
-    def append(self, table: Db, entries: Sequence[tuple[bytes, bytes]]) -> None:
+    def append(self, table: Table, entries: Sequence[tuple[bytes, bytes]]) -> None:
         """Appends entries to the table. They must be in key order, and a few MiB at most."""
         try:
-            _, added = self.txn.cursor(table).putmulti(entries, append=True)
+            is_in_order = table.append(self.txn, entries)
         except lmdb.Error as error:
             raise from_lmdb(error, self.path) from error
-        if added != len(entries):
+        if not is_in_order:
             raise BackendError(f"{self.path}: the entries are not in key order")
         self.note(sum(map(len, chain.from_iterable(entries))) + _ENTRY_BYTES * len(entries))
 
@@ -91,7 +91,7 @@ class NewStore:
 
     def _commit(self) -> None:
         try:
-            self.txn.commit()
+            self._open.commit(self.txn)
         except lmdb.Error as error:
             raise from_lmdb(error, self.path) from error
 

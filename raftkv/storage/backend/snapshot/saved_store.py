@@ -8,37 +8,20 @@ from __future__ import annotations
 
 import signal
 from pathlib import Path
-from typing import Final, Self, cast
+from typing import Final, Self
 
 import google_crc32c
 import lmdb
 
-from raftkv.storage.backend.environment import from_lmdb, open_file, open_meta
+from raftkv.storage.backend.environment import OpenTables, from_lmdb, open_file
 from raftkv.storage.backend.errors import CorruptionError
-from raftkv.storage.backend.handles import Db, ReadTxn
-from raftkv.storage.backend.schema import DUP_TABLES, LATER_TABLES, Tables
+from raftkv.storage.backend.handles import ReadTxn
+from raftkv.storage.backend.schema import Tables
 from raftkv.storage.backend.snapshot.child_process import KilledBySignal, run_in_child
 from raftkv.storage.backend.snapshot.snapshot_file import TAKE_ANOTHER, open_snapshot
 
 _SIGNALS_OF_CORRUPTION: Final = frozenset({signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE})
 """Signals that kill a process when a corrupt page number points outside the file."""
-_ABSENT: Final = cast("Db", None)
-"""In place of a table that a store of an earlier release lacks. It must not be read."""
-
-
-def open_saved_tables(env: lmdb.Environment, path: Path) -> Tables:
-    """Opens the tables without creating missing ones. Raises CorruptionError. `path`: for the message."""
-    return Tables(*(_open_table(env, name, path) for name in Tables._fields))
-
-
-def _open_table(env: lmdb.Environment, name: str, path: Path) -> Db:
-    dup = name in DUP_TABLES
-    try:
-        return env.open_db(name.encode("ascii"), dupsort=dup, dupfixed=dup, create=False)
-    except lmdb.NotFoundError:
-        if name in LATER_TABLES:
-            return _ABSENT
-        raise CorruptionError(path, f"not a complete raftkv store: the table {name} is missing", TAKE_ANOTHER) from None
 
 
 class SavedStore:
@@ -54,8 +37,7 @@ class SavedStore:
         self._path = path
         self._env = open_file(path, open_snapshot(path).size_bytes)
         try:
-            open_meta(self._env, path)
-            self.tables = open_saved_tables(self._env, path)
+            self.tables = OpenTables(self._env, path).tables
             self.txn = self._env.begin()
         except lmdb.Error as error:
             self._env.close()
@@ -84,11 +66,9 @@ class SavedStore:
         crc = 0
         extend = google_crc32c.extend
         try:
-            for name, table in sorted(zip(Tables._fields, self.tables, strict=True)):
-                if table is _ABSENT:
-                    continue
-                crc = extend(crc, name.encode("ascii"))
-                for key, value in self.txn.cursor(table):
+            for table in sorted(filter(None, self.tables), key=lambda each: each.name):
+                crc = extend(crc, table.name.encode("ascii"))
+                for key, value in table.items(self.txn):
                     crc = extend(extend(crc, key), value)
         except lmdb.Error as error:
             raise from_lmdb(error, self._path) from error

@@ -265,9 +265,9 @@ def _store_with_free_pages(directory: Path) -> int:
     create(directory)
     backend = Backend.open(directory / "member" / "snap")
     key, junk = b"junk", bytes(FREED_BYTES)
-    backend.begin_write().put(key, junk, db=backend.tables.meta)
+    backend.tables.meta.put(backend.begin_write(), key, junk)
     backend.commit()
-    backend.begin_write().delete(key, db=backend.tables.meta)
+    backend.tables.meta.delete(backend.begin_write(), key)
     backend.commit()
     size_bytes = backend.size_bytes
     backend.close()
@@ -312,7 +312,7 @@ def test_failed_defragmentation_does_not_prevent_startup(
     monkeypatch.setattr(Defragmentation, "run", fails)
     booted = boot(config(tmp_path, "--bootstrap-defrag-threshold-megabytes=3"))
     assert booted.backend.size_bytes == size_bytes
-    booted.backend.begin_write().put(b"goes on", b"1", db=booted.backend.tables.meta)
+    booted.backend.tables.meta.put(booted.backend.begin_write(), b"goes on", b"1")
     booted.backend.commit()
     close(booted)
 

@@ -48,11 +48,11 @@ class Harness:
         )
 
     def put(self, key: bytes, value: bytes) -> None:
-        self.backend.begin_write().put(key, value, db=self.backend.tables.current)
+        self.backend.tables.current.put(self.backend.begin_write(), key, value)
         self.backend.commit()
 
     def get(self, key: bytes) -> bytes | None:
-        return self.backend.read().get(key, db=self.tables.current)
+        return self.tables.current.get(self.backend.read(), key)
 
     def pause(self) -> None:
         self.log.append("pause")
@@ -131,7 +131,7 @@ async def test_writes_continue_while_the_swap_waits_for_a_long_read(harness: Har
     while not harness.checkpoints.is_paused:
         await asyncio.sleep(0)
     harness.put(b"meanwhile", b"v")
-    assert (harness.log, pin.txn.get(b"k", db=harness.tables.current)) == ([], b"small")
+    assert (harness.log, harness.tables.current.get(pin.txn, b"k")) == ([], b"small")
     pin.close()
     await run
     assert harness.get(b"meanwhile") == b"v"
@@ -169,7 +169,7 @@ async def test_defragmentation_is_rejected_if_readers_do_not_finish(
     pin = harness.backend.pin()
     with pytest.raises(DefragmentRejected, match="long reads"):
         await harness.defragmenter.run()
-    assert pin.txn.get(b"k", db=harness.tables.current) == b"small"
+    assert harness.tables.current.get(pin.txn, b"k") == b"small"
     assert (harness.log, harness.checkpoints.is_paused) == ([], False)
     assert harness.fatal == []
     harness.assert_usable()

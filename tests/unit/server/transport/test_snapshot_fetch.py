@@ -53,8 +53,8 @@ class Sender:
         self.backend = Backend.open(directory, map_size_bytes=64 << 20, reserve_step_bytes=64 << 10)
         txn = self.backend.begin_write()
         for number in range(40):
-            txn.put(b"k%d" % number, bytes([number]) * 50_000, db=self.backend.tables.current)
-        txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(INDEX, TERM), db=self.backend.tables.meta)
+            self.backend.tables.current.put(txn, b"k%d" % number, bytes([number]) * 50_000)
+        self.backend.tables.meta.put(txn, Meta.CONSISTENT_INDEX, pack_consistent_index(INDEX, TERM))
         self.backend.commit()
         self.ended: list[tuple[int, bool]] = []
         self.snapshots = SnapshotServer(loop, self.backend, lambda: b"conf", lambda *ended: self.ended.append(ended))
@@ -192,7 +192,7 @@ async def test_concurrent_writes_are_not_in_snapshot(sender: Sender, fetcher: Fe
     expected = await sender.whole()
 
     def write(number: int, _call: Any, _message: bytes) -> bool:
-        sender.backend.begin_write().put(b"new%d" % number, b"x" * 10_000, db=sender.backend.tables.current)
+        sender.backend.tables.current.put(sender.backend.begin_write(), b"new%d" % number, b"x" * 10_000)
         sender.backend.commit()
         return False
 

@@ -61,7 +61,7 @@ class Machine:
             Meta.LOG_CREATED: b"\x01",
         }
         for key, value in meta.items():
-            txn.put(key, value, db=self.backend.tables.meta)
+            self.backend.tables.meta.put(txn, key, value)
         self.backend.commit()
         self.applier.load()
 
@@ -95,7 +95,7 @@ class Machine:
         return decode_conf_state(self.stored(Meta.CONF_STATE))
 
     def stored(self, key: bytes) -> bytes:
-        value = self.backend.read().get(key, db=self.backend.tables.meta)
+        value = self.backend.tables.meta.get(self.backend.read(), key)
         assert value is not None
         return value
 

@@ -64,7 +64,7 @@ def test_alarm_records_whether_a_member_or_a_client_raised_it(machine: Machine) 
 def test_an_alarm_of_the_first_release_stays_until_a_client_disarms_it(machine: Machine) -> None:
     """That release stored nothing with it, and never disarmed one itself."""
     txn = machine.backend.begin_write()
-    txn.put(pack_alarm(1, NOSPACE), b"", db=machine.backend.tables.alarms)
+    machine.backend.tables.alarms.put(txn, pack_alarm(1, NOSPACE), b"")
     machine.backend.commit()
     machine.die()
     assert listed(machine) == [(1, NOSPACE)]

@@ -186,7 +186,7 @@ def _moved(each: Entry, by: int) -> Entry:
     [(Meta.CONF_STATE, b"\x07"), (Meta.STATE_HASH, b"\x01"), (Meta.CONSISTENT_INDEX, b"\x00" * 15)],
 )
 def test_corrupt_snapshot_is_rejected(machine: Machine, key: bytes, raw: bytes) -> None:
-    machine.backend.begin_write().put(key, raw, db=machine.backend.tables.meta)
+    machine.backend.tables.meta.put(machine.backend.begin_write(), key, raw)
     with pytest.raises(SchemaError):
         machine.applier.load()
 
@@ -196,7 +196,7 @@ def test_store_without_configuration_and_hash(machine: Machine) -> None:
     machine.apply(put(b"a"))
     machine.backend.commit()
     for key in (Meta.CONF_STATE, Meta.STATE_HASH):
-        machine.backend.begin_write().delete(key, db=machine.backend.tables.meta)
+        machine.backend.tables.meta.delete(machine.backend.begin_write(), key)
     machine.applier.load()
     applier: Applier = machine.applier
     assert (applier.conf_state, applier.state_hash, applier.hashes.span()) == (ConfState(), 0, (1, 1))

@@ -252,7 +252,7 @@ def test_removing_the_last_quota_leaves_no_trace(machine: Machine) -> None:
 def test_a_truncated_record_is_reported(machine: Machine, record: bytes) -> None:
     apply(machine, set_quota(b"a/", max_keys=1))
     machine.backend.commit()
-    machine.backend.begin_write().put(record, machine.stored(record)[:-1], db=machine.backend.tables.meta)
+    machine.backend.tables.meta.put(machine.backend.begin_write(), record, machine.stored(record)[:-1])
     with pytest.raises(SchemaError, match="the quotas"):
         machine.applier.load()
 
@@ -272,7 +272,7 @@ def test_quotas_need_the_cluster_version_and_end_with_it(machine: Machine) -> No
 
 def test_quotas_that_an_older_release_left_behind_do_not_return(machine: Machine) -> None:
     apply(machine, set_quota(b"a/", max_keys=1))
-    machine.backend.begin_write().put(Meta.CLUSTER_VERSION, b"3.7.0", db=machine.backend.tables.meta)
+    machine.backend.tables.meta.put(machine.backend.begin_write(), Meta.CLUSTER_VERSION, b"3.7.0")
     restart(machine)
     assert usage(machine) == {}
     apply(machine, version(QUOTAS_VERSION))

@@ -297,10 +297,10 @@ class Replicas:
         record = get_record(backend.read(), backend.tables, key)
         assert record is not None
         revision = record[:REVISION_BYTES]
-        event = backend.read().get(revision, db=backend.tables.events)
+        event = backend.tables.events.get(backend.read(), revision)
         assert event.count(old) == 1
         assert len(old) == len(new)
-        backend.begin_write().put(revision, event.replace(old, new), db=backend.tables.events)
+        backend.tables.events.put(backend.begin_write(), revision, event.replace(old, new))
 
     def close(self) -> None:
         self.one.close()

@@ -44,12 +44,12 @@ class Disk:
     def write(self, table: str, key: bytes, value: bytes) -> None:
         """Write a record directly, not through the store."""
         with self.env.begin(write=True) as txn:
-            txn.put(key, value, db=getattr(self.tables, table))
+            getattr(self.tables, table).put(txn, key, value)
 
     def content(self) -> list[list[tuple[bytes, bytes]]]:
         with self.env.begin() as txn:
             tables = (self.tables.auth_users, self.tables.auth_roles, self.tables.meta)
-            return [list(txn.cursor(table)) for table in tables]
+            return [list(table.items(txn)) for table in tables]
 
     # --- the store's own mutations ------------------------------------------------------------------------------------
 

@@ -129,6 +129,6 @@ def test_recreated_user_has_no_old_permissions(disk: Disk, auth: AuthStore) -> N
 def test_load_replaces_the_permissions(disk: Disk, auth: AuthStore) -> None:
     assert allows(auth.check_read, by("alice"), b"a")
     with disk.env.begin(write=True) as txn:
-        txn.delete(b"reads-a", db=disk.tables.auth_roles)
+        disk.tables.auth_roles.delete(txn, b"reads-a")
     disk.load_into(auth)
     assert not allows(auth.check_read, by("alice"), b"a")

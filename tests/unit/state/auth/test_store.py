@@ -215,8 +215,8 @@ def test_load_replaces_everything(disk: Disk) -> None:
     disk.add_role("r")
     with disk.env.begin(write=True) as txn:
         for table in (disk.tables.auth_users, disk.tables.auth_roles, disk.tables.meta):
-            for key, _ in list(txn.cursor(table)):
-                txn.delete(key, db=table)
+            for key, _ in list(table.items(txn)):
+                table.delete(txn, key)
     disk.load_into(disk.auth)
     assert (disk.auth.enabled, disk.auth.revision, disk.auth.user_names(), disk.auth.role_names()) == (False, 1, [], [])
 

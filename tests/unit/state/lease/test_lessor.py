@@ -151,7 +151,7 @@ def test_every_method_reports_an_unknown_lease(disk: Disk, lessor: Lessor) -> No
 
 
 def test_corrupt_tables_raise_schema_error(disk: Disk, lessor: Lessor) -> None:
-    disk.txn.put(b"short", b"", db=disk.tables.leases)
+    disk.tables.leases.put(disk.txn, b"short", b"")
     with pytest.raises(SchemaError):
         lessor.load(disk.txn)
 

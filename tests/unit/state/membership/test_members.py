@@ -60,7 +60,7 @@ class Disk:
 
     def put(self, table: str, key: bytes, value: bytes) -> None:
         with self.env.begin(write=True) as txn:
-            txn.put(key, value, db=getattr(self.tables, table))
+            getattr(self.tables, table).put(txn, key, value)
         self.load()
 
 

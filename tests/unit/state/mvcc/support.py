@@ -9,7 +9,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 import google_crc32c
-import lmdb
 
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.state.mvcc import RangeQuery, RangeResult, Store, Writer
@@ -18,9 +17,9 @@ from raftkv.state.mvcc.query import CREATE, DESCEND, KEY, MOD, NONE, VALUE, VERS
 from raftkv.state.mvcc.scan import RangeScan
 from raftkv.steps import run_to_end
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
-from raftkv.storage.backend.schema import DUP_TABLES, Tables
 from tests.support.store_check import check
 from tests.support.store_writes import delete_range, new_writer
+from tests.support.tables import open_tables
 
 SORT_FIELDS = {KEY: "key", VERSION: "version", CREATE: "create", MOD: "mod", VALUE: "value"}
 
@@ -40,12 +39,8 @@ class Disk:
         self.open()
 
     def open(self) -> None:
-        self.env = lmdb.open(self.directory, map_size=1 << 30, sync=False, metasync=False, max_dbs=len(Tables._fields))
-        handles = []
-        for name in Tables._fields:
-            is_dup = name in DUP_TABLES
-            handles.append(self.env.open_db(name.encode(), dupsort=is_dup, dupfixed=is_dup))
-        self.tables = Tables(*handles)
+        self.env, self.opened = open_tables(self.directory)
+        self.tables = self.opened.tables
 
     def load(self) -> Store:
         """Loads the store as after a restart."""
@@ -61,8 +56,19 @@ class Disk:
     def read(self) -> ReadTxn:
         return self.env.begin()
 
-    def write(self) -> WriteTxn:
+    def begin(self) -> WriteTxn:
         return self.env.begin(write=True)
+
+    @contextmanager
+    def write(self) -> Iterator[WriteTxn]:
+        txn = self.env.begin(write=True)
+        try:
+            yield txn
+        except BaseException:
+            txn.abort()
+            self.opened.load_digests()
+            raise
+        self.opened.commit(txn)
 
     @contextmanager
     def batch(self) -> Iterator[Writer]:
@@ -116,7 +122,7 @@ class Disk:
 
     def events(self) -> list[tuple[bytes, bytes]]:
         with self.read() as txn:
-            return list(txn.cursor(self.tables.events))
+            return list(self.tables.events.items(txn))
 
 
 def response(result: RangeResult) -> rpc_pb2.RangeResponse:

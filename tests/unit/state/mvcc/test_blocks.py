@@ -103,7 +103,7 @@ def test_keys_that_share_their_first_chunk_stay_in_one_block(small_blocks: Disk)
 @pytest.mark.parametrize("raw", [b"", b"1234567", b"\x00\x00\x00\x02\x00\x00\x00\x01"])
 def test_corrupt_counters_are_rejected(disk: Disk, raw: bytes) -> None:
     with disk.write() as txn:
-        txn.put(b"a", raw, db=disk.tables.blocks)
+        disk.tables.blocks.put(txn, b"a", raw)
     with pytest.raises(SchemaError):
         disk.load()
 

@@ -44,21 +44,21 @@ CORRUPTIONS: dict[str, tuple[str, bytes, bytes | None]] = {
 def test_corruption_is_found(filled: Disk, table: str, key: bytes, value: bytes | None) -> None:
     with filled.write() as txn:
         if value is None:
-            txn.delete(key, db=getattr(filled.tables, table))
+            getattr(filled.tables, table).delete(txn, key)
         else:
-            txn.put(key, value, db=getattr(filled.tables, table))
+            getattr(filled.tables, table).put(txn, key, value)
     assert filled.problems() != []
 
 
 def test_wrong_block_counter_is_found(filled: Disk) -> None:
     with filled.write() as txn:
-        start = next(iter(txn.cursor(filled.tables.blocks)))[0]
-        txn.put(start, (1).to_bytes(8, "big"), db=filled.tables.blocks)
+        start = next(iter(filled.tables.blocks.items(txn)))[0]
+        filled.tables.blocks.put(txn, start, (1).to_bytes(8, "big"))
     assert filled.problems() != []
 
 
 def test_leftovers_of_a_finished_compaction_are_found(filled: Disk) -> None:
     filled.store.compaction.finished = filled.store.compacted_revision = 10
     with filled.write() as txn:
-        txn.put(Meta.COMPACT_SCHEDULED, (10).to_bytes(8, "big"), db=filled.tables.meta)
+        filled.tables.meta.put(txn, Meta.COMPACT_SCHEDULED, (10).to_bytes(8, "big"))
     assert "compaction left superseded revisions of b'a'" in filled.problems()

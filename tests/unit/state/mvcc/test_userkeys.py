@@ -68,7 +68,7 @@ def test_branch_is_removed_only_with_its_last_key(disk: Disk) -> None:
         assert txn.stat(disk.tables.current_ext)["entries"] == 1
         delete_record(txn, disk.tables, chunk + b"1")
         assert txn.stat(disk.tables.current_ext)["entries"] == 0
-        assert [key for key, _ in txn.cursor(disk.tables.current)] == [chunk]
+        assert [key for key, _ in disk.tables.current.items(txn)] == [chunk]
 
 
 def test_deleting_a_missing_key_changes_nothing(disk: Disk) -> None:
@@ -82,6 +82,6 @@ def test_deleting_a_missing_key_changes_nothing(disk: Disk) -> None:
 
 def test_a_corrupt_branch_is_rejected(disk: Disk) -> None:
     with disk.write() as txn:
-        txn.put(b"c" * KEY_CHUNK + LONGER, b"not a node id", db=disk.tables.current)
+        disk.tables.current.put(txn, b"c" * KEY_CHUNK + LONGER, b"not a node id")
         with pytest.raises(SchemaError):
             get_record(txn, disk.tables, b"c" * 500)

@@ -96,7 +96,7 @@ class WatchedHistory:
             event = kv_pb2.Event(kv=kv).SerializeToString()
             self._live[key] = kv
         written = pack_revision(revision, sub)
-        txn.put(written, event, db=self.tables.events)
+        self.tables.events.put(txn, written, event)
         before = None if old is None else self._newest[key]
         if value is not None:
             self._newest[key], self._encoded_kvs[written] = written, event
@@ -121,7 +121,7 @@ class WatchedHistory:
             for raw, event in list(cursor.iternext()):
                 parsed = kv_pb2.Event.FromString(event)
                 if (int.from_bytes(raw[:8], "big"), parsed.kv.key) in removed:
-                    txn.delete(raw, db=self.tables.events)
+                    self.tables.events.delete(txn, raw)
 
 
 class RecordingSink:

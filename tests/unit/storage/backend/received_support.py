@@ -31,7 +31,7 @@ def identify(backend: Backend, position: tuple[int, int], member_id: int) -> Non
         Meta.CONF_STATE: CONF_STATE,
     }
     for key, value in meta.items():
-        backend.begin_write().put(key, value, db=backend.tables.meta)
+        backend.tables.meta.put(backend.begin_write(), key, value)
     backend.commit()
 
 

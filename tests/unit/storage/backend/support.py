@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import traceback
 from collections.abc import Callable
 from pathlib import Path
 
@@ -48,14 +49,14 @@ def fill(backend: Backend, items: dict[bytes, bytes]) -> None:
             break
     txn = backend.begin_write()
     for key, value in items.items():
-        txn.put(key, value, db=backend.tables.current)
+        backend.tables.current.put(txn, key, value)
     backend.commit()
 
 
 def content(backend: Backend) -> dict[bytes, bytes]:
     """All of `current`, read with a new transaction."""
     with backend._env.begin() as txn:
-        return dict(txn.cursor(db=backend.tables.current))
+        return dict(backend.tables.current.items(txn))
 
 
 def checkpoint(backend: Backend) -> None:
@@ -72,6 +73,7 @@ def in_child(work: Callable[[], None]) -> int:
         try:
             work()
         except BaseException:  # the child must not return into pytest
+            traceback.print_exc()
             os._exit(99)
         os._exit(0)
     return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])

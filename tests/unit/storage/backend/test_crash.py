@@ -58,8 +58,8 @@ def _commit_forever(directory: Path, writer: int) -> None:
             index += 1
             txn = backend.begin_write()
             for n in range(20):
-                txn.put(b"%05d" % n, b"v%d" % index * 50, db=backend.tables.current)
-            txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(index, 1), db=backend.tables.meta)
+                backend.tables.current.put(txn, b"%05d" % n, b"v%d" % index * 50)
+            backend.tables.meta.put(txn, Meta.CONSISTENT_INDEX, pack_consistent_index(index, 1))
             backend.commit()
             os.write(writer, index.to_bytes(8, "big"))
             if index % CHECKPOINT_EVERY == 0:
@@ -79,7 +79,7 @@ def _shrunk(directory: Path) -> Backend:
     checkpoint(backend)
     txn = backend.begin_write()
     for key in sorted(OLD.keys() - NEW.keys()):
-        txn.delete(key, db=backend.tables.current)
+        backend.tables.current.delete(txn, key)
     backend.commit()
     return backend
 

@@ -18,7 +18,7 @@ def everything(backend: Backend) -> dict[str, tuple[dict[str, bool], list[tuple[
     """Flags and entries of each table, duplicates included."""
     with backend._env.begin() as txn:
         return {
-            name: (dict(table.flags()), list(txn.cursor(table)))
+            name: (dict(table.flags()), list(table.items(txn)))
             for name, table in zip(Tables._fields, backend.tables, strict=True)
         }
 
@@ -29,7 +29,7 @@ def revisions(backend: Backend, counts: dict[bytes, int]) -> None:
     for n in range(max(counts.values())):
         for key, count in counts.items():
             if n < count:
-                txn.put(key, pack_revision(n + 1, 0), db=backend.tables.history)
+                backend.tables.history.put(txn, key, pack_revision(n + 1, 0))
     backend.commit()
 
 

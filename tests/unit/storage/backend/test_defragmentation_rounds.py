@@ -46,9 +46,9 @@ def change_randomly(backend: Backend, rng: Random, count: int) -> None:
                     b"" if deletes else rng.randbytes(rng.choice((0, 1, 7, 90, 2100, 9000)[: 6 if length < 9 else 4]))
                 )
             if deletes:
-                txn.delete(key, value, db=table)
+                table.delete(txn, key, value)
             else:
-                txn.put(key, value, db=table)
+                table.put(txn, key, value)
     backend.commit()
 
 
@@ -98,7 +98,7 @@ def test_work_depends_on_the_changes_not_on_the_store(tmp_path: Path, stores: St
     job = backend.begin_defragment()
     assert copy_round(backend, job) > 200
     fill(backend, {b"05000": b"new"})
-    backend.begin_write().put(b"hot", pack_revision(20_001, 0), db=backend.tables.history)
+    backend.tables.history.put(backend.begin_write(), b"hot", pack_revision(20_001, 0))
     assert copy_round(backend, job) == 0
     backend.finish_defragment(job)
     assert content(backend)[b"05000"] == b"new"
@@ -119,7 +119,7 @@ def test_write_after_the_last_round_prevents_the_swap(tmp_path: Path, stores: St
     backend = stores.open(tmp_path)
     job = backend.begin_defragment()
     copy_round(backend, job)
-    backend.begin_write().put(b"k", b"v", db=backend.tables.current)
+    backend.tables.current.put(backend.begin_write(), b"k", b"v")
     for _ in ("open", "committed"):
         with pytest.raises(AssertionError, match="would be lost"):
             backend.finish_defragment(job)

@@ -56,7 +56,7 @@ def test_the_file_grows_with_its_content(tmp_path: Path) -> None:
         backend.reserve_batch(4 * MIB, 100)
         txn = backend.begin_write()
         for part in range(3):
-            txn.put(b"%03d %d" % (n, part), os.urandom(MIB), db=backend.tables.current)
+            backend.tables.current.put(txn, b"%03d %d" % (n, part), os.urandom(MIB))
         backend.commit()
         quota.update()
         assert backend.size_bytes < length_bytes(tmp_path) < 2 * backend.size_bytes + 160 * MIB
@@ -207,7 +207,7 @@ def test_existing_blocks_are_not_allocated_again(tmp_path: Path, monkeypatch: py
     backend.reserve_batch(20 * MIB, 0)
     txn = backend.begin_write()
     for n in range(18):
-        txn.put(b"%d" % n, bytes(MIB), db=backend.tables.current)
+        backend.tables.current.put(txn, b"%d" % n, bytes(MIB))
     backend.close()
 
 

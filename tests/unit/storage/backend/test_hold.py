@@ -20,7 +20,7 @@ def backend(stores: Stores, tmp_path: Path) -> Backend:
     """Half of the change is written."""
     backend = stores.open(tmp_path)
     fill(backend, BEFORE)
-    backend.begin_write().put(b"a", b"1", db=backend.tables.current)
+    backend.tables.current.put(backend.begin_write(), b"a", b"1")
     backend.hold().put(b"a", b"2", db=backend.tables.current)
     return backend
 
@@ -32,7 +32,7 @@ def finish(backend: Backend) -> None:
 
 
 def visible(backend: Backend) -> dict[bytes, bytes]:
-    return dict(backend.read().cursor(db=backend.tables.current))
+    return dict(backend.tables.current.items(backend.read()))
 
 
 def test_held_change_is_visible_once_released(backend: Backend) -> None:
@@ -50,14 +50,14 @@ def test_pins_and_snapshots_see_the_state_before_it(backend: Backend, stores: St
     pin, copy = backend.pin(), backend.begin_snapshot()
     finish(backend)
     backend.commit()
-    assert dict(pin.txn.cursor(db=backend.tables.current)) == BEFORE
+    assert dict(backend.tables.current.items(pin.txn)) == BEFORE
     pin.close()
     path = tmp_path / "copy"
     with path.open("wb") as file:
         copy.write_to(file.fileno())
     copy.close()
     with lmdb.open(str(path), subdir=False, readonly=True, lock=False, max_dbs=99) as env, env.begin() as txn:
-        assert dict(txn.cursor(db=env.open_db(b"current", txn, create=False))) == BEFORE
+        assert dict(env.open_db(b"current", txn, create=False).items(txn)) == BEFORE
 
 
 def test_checkpoint_excludes_the_held_change(backend: Backend, stores: Stores, tmp_path: Path) -> None:

@@ -58,12 +58,12 @@ def test_received_snapshot_replaces_the_store(transfer: Transfer, stores: Stores
     """It has the new content, this member's id and the right durable index: immediately, after a restart, and after a
     reboot."""
     backend, old_tables = transfer.backend, transfer.backend.tables
-    assert backend.read().get(b"000", db=old_tables.current) == OLD[b"000"]
+    assert old_tables.current.get(backend.read(), b"000") == OLD[b"000"]
     backend.install(transfer.received)
     assert backend.tables is not old_tables
     assert content(backend) == NEW
-    assert backend.read().get(Meta.MEMBER_ID, db=backend.tables.meta) == pack_u64(OUR_ID)
-    assert backend.read().get(Meta.CONSISTENT_INDEX, db=backend.tables.meta) == pack_consistent_index(*POSITION)
+    assert backend.tables.meta.get(backend.read(), Meta.MEMBER_ID) == pack_u64(OUR_ID)
+    assert backend.tables.meta.get(backend.read(), Meta.CONSISTENT_INDEX) == pack_consistent_index(*POSITION)
     assert backend.durable_index == POSITION[0]
     assert {path.name for path in transfer.directory.iterdir()} == {
         "data.mdb", "checkpoint", "checkpoint.tmp", "lock.mdb", "backend.lock",
@@ -104,7 +104,7 @@ def test_open_transaction_is_discarded(transfer: Transfer) -> None:
 
 def fill_open(backend: Backend) -> None:
     for key, value in OPEN.items():
-        backend.begin_write().put(key, value, db=backend.tables.current)
+        backend.tables.current.put(backend.begin_write(), key, value)
 
 
 def test_snapshots_can_be_installed_repeatedly(tmp_path: Path, stores: Stores, transfer: Transfer) -> None:
@@ -114,7 +114,7 @@ def test_snapshots_can_be_installed_repeatedly(tmp_path: Path, stores: Stores, t
     fill(backend, AFTER)
     for iteration in range(3):
         received = receive(transfer.directory, transfer.data)
-        assert backend.read().get(b"after", db=backend.tables.current) == AFTER[b"after"]
+        assert backend.tables.current.get(backend.read(), b"after") == AFTER[b"after"]
         backend.install(received)
         assert content(backend) == NEW
         fill(backend, AFTER | {b"turn": b"%d" % iteration})
@@ -131,7 +131,7 @@ def test_open_pins_block_the_install(transfer: Transfer) -> None:
     assert (backend.pin_count, backend.blocking_pin_count) == (1, 1)
     with pytest.raises(PinsOpenError, match="1 snapshots"):
         backend.install(transfer.received)
-    assert dict(pin.txn.cursor(db=backend.tables.current)) == OLD
+    assert dict(backend.tables.current.items(pin.txn)) == OLD
     fill(backend, AFTER)
     pin.close()
     backend.install(transfer.received)
@@ -146,7 +146,7 @@ def test_new_pins_can_be_rejected(transfer: Transfer) -> None:
     for call in (backend.pin, backend.begin_snapshot):
         with pytest.raises(TooManyPinsError, match="about to be replaced"):
             call()
-    assert backend.read().get(b"000", db=backend.tables.current) == OLD[b"000"]
+    assert backend.tables.current.get(backend.read(), b"000") == OLD[b"000"]
     fill(backend, AFTER)
     checkpoint(backend)
     pin.close()

@@ -55,7 +55,7 @@ def make_member(member: Path, stores: Stores) -> Backend:
     checkpoint(backend)
     fill(backend, LATER)
     for key, value in OPEN.items():
-        backend.begin_write().put(key, value, db=backend.tables.current)
+        backend.tables.current.put(backend.begin_write(), key, value)
     return backend
 
 
@@ -77,7 +77,7 @@ def recover_and_check(member: Path, stores: Stores) -> str:
     recorded = read_log(member / "wal")
     backend = restart(member, stores, MAP_BYTES)
     found, index = content(backend), backend.recovered.consistent_index
-    member_id = backend.read().get(Meta.MEMBER_ID, db=backend.tables.meta)
+    member_id = backend.tables.meta.get(backend.read(), Meta.MEMBER_ID)
     assert member_id == pack_u64(OUR_ID)
     if recorded is None:
         # The log replays what is not in the checkpoint.

@@ -27,8 +27,8 @@ def apply(backend: Backend, index: int, keys: int = 20) -> None:
     """One commit with a few values."""
     txn = backend.begin_write()
     for number in range(keys):
-        txn.put(b"key%03d" % (index * 7 + number), bytes(900), db=backend.tables.current)
-    txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(index, 1), db=backend.tables.meta)
+        backend.tables.current.put(txn, b"key%03d" % (index * 7 + number), bytes(900))
+    backend.tables.meta.put(txn, Meta.CONSISTENT_INDEX, pack_consistent_index(index, 1))
     backend.commit()
 
 
@@ -104,7 +104,7 @@ def test_forgetting_old_commits_touches_only_free_pages(tmp_path: Path, stores: 
         checkpoint(backend)
     txn = backend.begin_write()
     for number in range(0, 3000, 2):
-        txn.delete(b"%05d" % number, db=backend.tables.current)
+        backend.tables.current.delete(txn, b"%05d" % number)
     backend.commit()
     stores.close(backend)
     data = tmp_path / "data.mdb"

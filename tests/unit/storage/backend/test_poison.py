@@ -13,12 +13,12 @@ from raftkv.storage.backend.schema import pack_consistent_index
 
 
 def _put(backend: Backend, key: bytes) -> None:
-    backend.begin_write().put(key, b"v", db=backend.tables.current)
+    backend.tables.current.put(backend.begin_write(), key, b"v")
 
 
 def _committed(directory: Path) -> list[bytes]:
     backend = Backend.open(directory, map_size_bytes=1 << 26, reserve_step_bytes=1 << 20)
-    keys = [key for key, _ in backend.read().cursor(backend.tables.current)]
+    keys = [key for key, _ in backend.tables.current.items(backend.read())]
     backend.close()
     return keys
 
@@ -53,9 +53,7 @@ def test_any_failed_commit_poisons_the_backend(backend: Backend, tmp_path: Path)
     with pytest.raises(BackendError, match="commit failed"):
         backend.pin()
     assert len(reported) == 1
-    backend.before_commit = lambda txn: txn.put(
-        Meta.CONSISTENT_INDEX, pack_consistent_index(9, 1), db=backend.tables.meta
-    )
+    backend.before_commit = lambda txn: backend.tables.meta.put(txn, Meta.CONSISTENT_INDEX, pack_consistent_index(9, 1))
     with pytest.raises(BackendError):
         backend.commit()
     backend.close()

@@ -34,11 +34,11 @@ def churn(backend: Backend, rng: random.Random, index: int) -> None:
     for _ in range(rng.randrange(1, 40)):
         key = b"key%03d" % rng.randrange(150)
         if rng.random() < 0.3:
-            txn.delete(key, db=backend.tables.current)
+            backend.tables.current.delete(txn, key)
         else:
             size = rng.choice((10, 200, 1500, 9000))
-            txn.put(key, rng.randbytes(size), db=backend.tables.current)
-    txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(index, 1), db=backend.tables.meta)
+            backend.tables.current.put(txn, key, rng.randbytes(size))
+    backend.tables.meta.put(txn, Meta.CONSISTENT_INDEX, pack_consistent_index(index, 1))
     backend.commit()
 
 
@@ -366,7 +366,7 @@ def test_files_of_different_stores_are_rejected(closed: Path, stores: Stores, tm
 def test_another_schema_version_is_rejected(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path)
     txn = backend.begin_write()
-    txn.put(Meta.SCHEMA_VERSION, (99).to_bytes(8, "big"), db=backend.tables.meta)
+    backend.tables.meta.put(txn, Meta.SCHEMA_VERSION, (99).to_bytes(8, "big"))
     backend.commit()
     stores.close(backend)
     assert "schema version 99" in open_error(stores, tmp_path, DATA)
@@ -376,7 +376,7 @@ def test_an_unreadable_consistent_index_is_rejected(tmp_path: Path, stores: Stor
     """RF-50: without it, it is unknown which entries are applied already."""
     backend = stores.open(tmp_path)
     txn = backend.begin_write()
-    txn.put(Meta.CONSISTENT_INDEX, b"nonsense", db=backend.tables.meta)
+    backend.tables.meta.put(txn, Meta.CONSISTENT_INDEX, b"nonsense")
     backend.commit()
     stores.drop(backend)
     install(tmp_path / "other", tmp_path / DATA)

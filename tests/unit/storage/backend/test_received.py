@@ -155,7 +155,7 @@ def test_file_that_is_not_a_store_is_rejected(tmp_path: Path, stores: Stores) ->
     with pytest.raises(CorruptionError, match="not a raftkv store"):
         receive(tmp_path / "snap", (tmp_path / "foreign" / "data.mdb").read_bytes())
     newer = sender(stores, tmp_path / "newer")
-    newer.begin_write().put(Meta.SCHEMA_VERSION, pack_u64(SCHEMA_VERSION + 1), db=newer.tables.meta)
+    newer.tables.meta.put(newer.begin_write(), Meta.SCHEMA_VERSION, pack_u64(SCHEMA_VERSION + 1))
     with pytest.raises(CorruptionError, match=f"schema version {SCHEMA_VERSION + 1}"):
         receive(tmp_path / "snap", snapshot_bytes(newer))
     nameless = stores.open(tmp_path / "nameless")
@@ -322,7 +322,7 @@ def test_store_info_rejects_unreadable_files(tmp_path: Path, stores: Stores, dat
         store_info(tmp_path / "cut")
     for key, found in ((Meta.MEMBER_ID, "an id in it"), (Meta.CONSISTENT_INDEX, "consistent index: expected")):
         odd = sender(stores, tmp_path / found)
-        odd.begin_write().put(key, b"odd", db=odd.tables.meta)
+        odd.tables.meta.put(odd.begin_write(), key, b"odd")
         odd.commit()
         shutil.copy(tmp_path / found / "data.mdb", tmp_path / "copy")
         with pytest.raises(CorruptionError, match=found):

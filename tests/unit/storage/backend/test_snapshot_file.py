@@ -37,7 +37,7 @@ def store(tmp_path: Path) -> Iterator[Path]:
     try:
         txn = backend.begin_write()
         for number in range(300):
-            txn.put(b"%05d" % number, b"value" * 20, db=backend.tables.current)
+            backend.tables.current.put(txn, b"%05d" % number, b"value" * 20)
         backend.commit()
     finally:
         backend.close()
@@ -78,7 +78,7 @@ def test_layout(snapshot: Path) -> None:
     assert b"".join(store_chunks(saved, verify=True, progress=lambda *each: reported.append(each))) == body
     assert reported[-1] == (len(body), len(body))
     with SavedStore(snapshot) as opened:
-        assert opened.txn.get(b"00299", db=opened.tables.current) == b"value" * 20
+        assert opened.tables.current.get(opened.txn, b"00299") == b"value" * 20
 
 
 def test_the_same_content_has_the_same_crc(snapshot: Path) -> None:

@@ -32,15 +32,15 @@ def test_new_store_is_empty_and_reported_as_created(tmp_path: Path, stores: Stor
     assert backend.recovered == (True, False, False, False, 0, 0)
     assert content(backend) == {}
     assert backend.durable_index == 0
-    raw = backend.read().get(Meta.SCHEMA_VERSION, db=backend.tables.meta)
+    raw = backend.tables.meta.get(backend.read(), Meta.SCHEMA_VERSION)
     assert raw == pack_u64(SCHEMA_VERSION)
 
 
 def test_clean_close_is_reported_and_keeps_everything(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path)
     txn = backend.begin_write()
-    txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(42, 3), db=backend.tables.meta)
-    txn.put(b"k", b"v", db=backend.tables.current)
+    backend.tables.meta.put(txn, Meta.CONSISTENT_INDEX, pack_consistent_index(42, 3))
+    backend.tables.current.put(txn, b"k", b"v")
     backend.commit()
     stores.close(backend)
     again = stores.open(tmp_path)
@@ -81,10 +81,10 @@ def test_shared_read_follows_commits(tmp_path: Path, stores: Stores) -> None:
     before = backend.read()
     assert backend.read() is before
     txn = backend.begin_write()
-    txn.put(b"a", b"2", db=backend.tables.current)
+    backend.tables.current.put(txn, b"a", b"2")
     assert before.get(b"a", db=backend.tables.current) == b"1"
     backend.commit()
-    assert backend.read().get(b"a", db=backend.tables.current) == b"2"
+    assert backend.tables.current.get(backend.read(), b"a") == b"2"
 
 
 def test_pin_keeps_its_snapshot(tmp_path: Path, stores: Stores) -> None:
@@ -96,7 +96,7 @@ def test_pin_keeps_its_snapshot(tmp_path: Path, stores: Stores) -> None:
     assert backend.pin_count == 1
     for iteration in range(20):
         fill(backend, dict.fromkeys(old, b"%d" % iteration * 600))
-    assert dict(pin.txn.cursor(db=backend.tables.current)) == old
+    assert dict(backend.tables.current.items(pin.txn)) == old
     pin.close()
     pin.close()
     assert backend.pin_count == 0
@@ -141,7 +141,7 @@ def test_sizes_add_up(tmp_path: Path, stores: Stores) -> None:
         fill(backend, values)
         txn = backend.begin_write()
         for key in sorted(values)[iteration::2]:
-            txn.delete(key, db=backend.tables.current)
+            backend.tables.current.delete(txn, key)
         backend.commit()
         if iteration % 10 == 0:
             checkpoint(backend)
@@ -208,7 +208,7 @@ def test_checkpoint_moves_the_durable_index(tmp_path: Path, stores: Stores) -> N
     assert checkpoint_after_tables is None, "nothing was committed since opening"
     for index in (5, 9):
         txn = backend.begin_write()
-        txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(index, 1), db=backend.tables.meta)
+        backend.tables.meta.put(txn, Meta.CONSISTENT_INDEX, pack_consistent_index(index, 1))
         backend.commit()
         point = backend.begin_checkpoint()
         assert point is not None
@@ -273,7 +273,7 @@ def grown(backend: Backend) -> dict[bytes, bytes]:
     fill(backend, {b"%04d" % n: b"x" * 1000 for n in range(1000)})
     txn = backend.begin_write()
     for n in range(10, 1000):
-        txn.delete(b"%04d" % n, db=backend.tables.current)
+        backend.tables.current.delete(txn, b"%04d" % n)
     backend.commit()
     return content(backend)
 
@@ -286,7 +286,7 @@ def test_defragment_shrinks_and_loses_nothing(tmp_path: Path, stores: Stores) ->
     job = backend.begin_defragment()
     thread = threading.Thread(target=job.run)
     thread.start()
-    assert backend.read().get(b"0001", db=backend.tables.current) == b"x" * 1000
+    assert backend.tables.current.get(backend.read(), b"0001") == b"x" * 1000
     thread.join()
     old_tables = backend.tables
     backend.finish_defragment(job)
@@ -369,4 +369,4 @@ def test_tables_of_a_later_version_are_added(tmp_path: Path, stores: Stores) -> 
     backend.commit()
     stores.close(backend)
     backend = stores.open(tmp_path)
-    assert backend.read().get(b"x", db=backend.tables.blocks) is None
+    assert backend.tables.blocks.get(backend.read(), b"x") is None

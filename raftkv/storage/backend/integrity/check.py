@@ -1,0 +1,103 @@
+"""Verifies one snapshot of a data file completely: its pages, and in format 3 every record and digest.
+
+Reads plain bytes and changes nothing, so it is safe for any file. The snapshot must be at rest, or pinned.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple, TypeAlias
+
+from raftkv.storage.backend.checksums import Mismatch, sum_records
+from raftkv.storage.backend.durability.datadir import NEXT_NAME, load_checkpoint
+from raftkv.storage.backend.errors import REBUILD, CorruptionError
+from raftkv.storage.backend.header import DIGESTS_KEY, HEADER_TABLE, VERSION_KEY, disk_name, parse_header
+from raftkv.storage.backend.integrity.pages import PageWalk
+from raftkv.storage.backend.lmdb_file import DATA_NAME, DUPFIXED, DUPSORT, TREE, MetaPages, Tree, read_metas
+from raftkv.storage.backend.schema import DUP_TABLES, LATER_TABLES, UNCHECKED_VERSIONS, Tables
+from raftkv.system.paths import exists
+
+Progress: TypeAlias = Callable[[int, int], None]
+"""progress(bytes done, total bytes)"""
+
+
+class Checked(NamedTuple):
+    """A store in which nothing is wrong, as far as its format can show."""
+
+    version: int
+    records: int
+    size_bytes: int
+
+    @property
+    def has_checksums(self) -> bool:
+        """Without them only the structure was verified, and a value may still be wrong."""
+        return self.version not in UNCHECKED_VERSIONS
+
+
+def check_store(fd: int, metas: MetaPages, path: Path, progress: Progress | None = None) -> Checked:
+    """Verifies the snapshot of `metas`. `path`: for the message. Raises CorruptionError and OSError."""
+    size_bytes = metas.size_bytes
+    if (found_bytes := os.fstat(fd).st_size) < size_bytes:
+        raise CorruptionError(path, f"truncated to {found_bytes} bytes; {size_bytes} are in use", REBUILD)
+    walk, part = PageWalk(fd, metas.newest), "the list of tables"
+    try:
+        trees = _trees(walk, metas.main_tree)
+        part = "table meta"
+        header = {key: value for run in walk.records(_tree(trees, HEADER_TABLE)) for key, value in run}
+        version, digests = parse_header(header.get(VERSION_KEY), header.get(DIGESTS_KEY), path)
+        is_checked, records = version not in UNCHECKED_VERSIONS, 0
+        for name, expected in zip(Tables._fields, digests, strict=True):
+            part, stored_as = f"table {name}", disk_name(name, version)
+            if stored_as == HEADER_TABLE or (name in LATER_TABLES and stored_as not in trees and not is_checked):
+                continue
+            digest, before = 0, b""
+            for run in filter(None, walk.records(_tree(trees, stored_as))):
+                digest += sum_records(name, run, before) if is_checked else 0
+                records, before = records + len(run), run[-1][0]
+                if progress is not None:
+                    progress(walk.seen_bytes, size_bytes)
+            if digest != expected:
+                raise Mismatch("its records do not match its digest: some are missing or outdated")
+        part = "the free list"
+        walk.check_free_list(metas.free_tree)
+    except Mismatch as mismatch:
+        raise CorruptionError(path, f"{part}: {mismatch}", REBUILD) from None
+    if progress is not None:
+        progress(size_bytes, size_bytes)
+    return Checked(version, records, size_bytes)
+
+
+def check_file(path: Path, progress: Progress | None = None, metas: MetaPages | None = None) -> Checked:
+    """Verifies a file that is not in use, by default its newest commit. Raises CorruptionError and OSError."""
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        return check_store(fd, metas or read_metas(fd, path), path, progress)
+    finally:
+        os.close(fd)
+
+
+def check_directory(directory: Path, progress: Progress | None = None) -> Checked | None:
+    """Verifies what the next `Backend.open` would use: after a crash, the last checkpoint. None if there is no store.
+    Raises CorruptionError and OSError."""
+    if exists(directory / NEXT_NAME):
+        return check_file(directory / NEXT_NAME, progress)
+    record = load_checkpoint(directory)
+    return None if record is None else check_file(directory / DATA_NAME, progress, record.metas)
+
+
+def _trees(walk: PageWalk, main: Tree) -> dict[bytes, Tree]:
+    named = [record for run in walk.records(main, is_main=True) for record in run]
+    if any(len(tree) != TREE.size for _, tree in named):
+        raise Mismatch("an entry is not a table")
+    return {name: Tree(*TREE.unpack(tree)) for name, tree in named}
+
+
+def _tree(trees: dict[bytes, Tree], name: bytes) -> Tree:
+    tree = trees.get(name)
+    if tree is None:
+        raise Mismatch("it is missing")
+    if tree.flags != (DUPSORT | DUPFIXED if name.decode() in DUP_TABLES else 0):
+        raise Mismatch(f"it has the flags {tree.flags:#x}")
+    return tree

@@ -1,0 +1,211 @@
+"""Corrupt bytes anywhere in a data file: no read returns a wrong result, and both kinds of check notice them."""
+
+import os
+import random
+import resource
+import shutil
+import signal
+from collections import Counter
+from functools import partial
+
+import lmdb.verify
+import pytest
+
+from raftkv.state.mvcc import RangeQuery, Store
+from raftkv.storage.backend import Backend, CorruptionError
+from raftkv.storage.backend.integrity import Scrub, check_directory
+from raftkv.storage.backend.schema import pack_revision
+from tests.support.store_writes import delete_range, new_writer
+from tests.unit.storage.backend.support import in_child
+
+PAGE = 4096
+KEYS = [b"/k/%03d" % n for n in range(240)] + [b"/long/" + b"x" * 1000 + bytes([n]) for n in range(4)]
+SMALL_TABLES = ("leases", "lease_keys", "auth_users", "times")
+NOTICED, WRONG, UNSCRUBBED = 10, 11, 12
+
+
+def open_store(directory):
+    backend = Backend.open(directory, map_size_bytes=64 << 20, reserve_step_bytes=1 << 20)
+    store = Store(backend.tables, block_entries=16)
+    store.load(backend.read())
+    backend.before_commit = store.flush
+    return backend, store
+
+
+def write_some(backend, store, rng, requests):
+    backend.reserve(8 << 20)
+    txn = backend.begin_write()
+    writer = new_writer(store, txn)
+    for _ in range(requests):
+        key = KEYS[0] if rng.random() < 0.3 else rng.choice(KEYS[::2] + KEYS[-4:])  # one key has pages of revisions
+        writer.begin()
+        if rng.random() < 0.2:
+            delete_range(writer, key, b"")
+        else:
+            writer.put(key, rng.randbytes(9000 if rng.random() < 0.005 else rng.randrange(40)))
+        writer.end()
+        table = getattr(backend.tables, rng.choice(SMALL_TABLES))
+        if rng.random() < 0.3:
+            table.delete(txn, b"%03d" % rng.randrange(150))
+        else:
+            table.put(txn, b"%03d" % rng.randrange(150), rng.randbytes(16))
+    writer.finish()
+
+
+def reads(backend, store):
+    """Functions that read the store in every way. Each must return the right result or raise."""
+    txn, tables, newest = backend.read(), backend.tables, store.current_revision
+    for revision in (0, newest - 5, newest // 2):
+        yield from (partial(store.range, txn, RangeQuery(key, b"", revision=revision)) for key in KEYS)
+        for start in KEYS[::40]:
+            for options in ({}, {"count_only": True}, {"limit": 5, "keys_only": True}):
+                yield partial(store.range, txn, RangeQuery(start, b"\0", revision=revision, **options))
+    for first in range(store.compacted_revision + 1, newest, 300):
+        yield lambda first=first: list(
+            tables.events.since(txn, pack_revision(first, 0), store.compacted_revision, newest)
+        )
+    for table in (getattr(tables, name) for name in SMALL_TABLES):
+        yield lambda table=table: list(table.items(txn))
+        for key in (b"%03d" % n for n in range(0, 150, 3)):
+            yield partial(table.get, txn, key)
+            yield partial(table.last_before, txn, key)
+
+
+def scrub(backend):
+    running = Scrub(backend)
+    while not running.is_done:
+        running.step(20_000)
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
+    """A closed store, and the results of `reads`."""
+    directory = tmp_path_factory.mktemp("original") / "snap"
+    backend, store = open_store(directory)
+    rng = random.Random(1)
+    for _ in range(4):
+        write_some(backend, store, rng, 450)
+        backend.make_durable()
+    store.schedule_compaction(backend.begin_write(), 100)
+    store.compaction.remove_batch(backend.begin_write())
+    expected = [read() for read in reads(backend, store)]
+    backend.commit()
+    size_bytes = backend.size_bytes
+    backend.close()
+    os.truncate(directory / "data.mdb", size_bytes)
+    return directory, expected
+
+
+def flip_bit(data, at, rng):
+    # Headers and offsets are few bytes, and have the most interesting effects.
+    at += rng.choice((rng.randrange(16), rng.randrange(128), rng.randrange(PAGE), rng.randrange(PAGE)))
+    data[at] ^= 1 << rng.randrange(8)
+
+
+def zero_sector(data, at, rng):
+    at += rng.randrange(0, PAGE, 512)
+    data[at : at + 512] = bytes(512)
+
+
+def misdirect_sector(data, at, rng):
+    at, source = at + rng.randrange(0, PAGE, 512), rng.randrange(0, len(data), 512)
+    data[at : at + 512] = data[source : source + 512]
+
+
+def misdirect_page(data, at, rng):
+    source = rng.randrange(0, len(data), PAGE)
+    data[at : at + PAGE] = data[source : source + PAGE]
+
+
+def read_everything(directory, expected):
+    """Runs in a child, which a corrupt page may kill. Exits with the outcome."""
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    for each in (signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT):
+        signal.signal(each, signal.SIG_DFL)
+    try:
+        backend, store = open_store(directory)
+    except CorruptionError:
+        os._exit(NOTICED)
+    for read, right in zip(reads(backend, store), expected, strict=True):
+        try:
+            if read() != right:
+                os._exit(WRONG)
+        except CorruptionError:
+            assert backend.corrupted.done()
+            break
+    has_failed = backend.corrupted.done()
+    try:
+        scrub(backend)
+    except CorruptionError:
+        os._exit(NOTICED)
+    os._exit(UNSCRUBBED if has_failed else 0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("corrupt", [flip_bit, zero_sector, misdirect_sector, misdirect_page])
+def test_corruption_is_noticed_and_never_returned(original, tmp_path, corrupt):
+    source, expected = original
+    directory, outcomes = tmp_path / "snap", Counter()
+    for seed in range(int(os.environ.get("RAFTKV_CORRUPTIONS", "40"))):
+        shutil.rmtree(directory, ignore_errors=True)
+        shutil.copytree(source, directory)
+        data, rng = bytearray((source / "data.mdb").read_bytes()), random.Random(seed)
+        corrupt(data, rng.randrange(2 * PAGE, len(data), PAGE), rng)
+        (directory / "data.mdb").write_bytes(data)
+        try:
+            check_directory(directory)
+        except CorruptionError:
+            is_rejected = True
+        else:
+            is_rejected = False
+        status = in_child(partial(read_everything, directory, expected))
+        assert status in {0, NOTICED} or status < 0, f"seed {seed}"
+        assert is_rejected or status == 0, f"seed {seed}: the offline check passed"
+        outcomes[status, is_rejected] += 1
+    assert outcomes[NOTICED, True], outcomes
+    print(outcomes)
+
+
+def test_an_intact_store_passes_every_check(original, tmp_path):
+    directory = shutil.copytree(original[0], tmp_path / "snap")
+    assert check_directory(directory).has_checksums
+    assert not lmdb.verify.verify(str(directory))
+
+
+def test_a_scrub_follows_the_writes_between_its_steps(tmp_path):
+    backend, store = open_store(tmp_path)
+    rng = random.Random(2)
+    write_some(backend, store, rng, 1500)
+    running, steps = Scrub(backend), 0
+    while not running.is_done:
+        running.step(15_000)
+        write_some(backend, store, rng, 10)
+        steps += 1
+        if steps % 7 == 0:
+            store.schedule_compaction(backend.begin_write(), max(store.compacted_revision, 0) + 60)
+            store.compaction.remove_batch(backend.begin_write())
+            backend.commit()
+    backend.close()
+    assert steps > 50
+    assert check_directory(tmp_path).records
+
+
+@pytest.mark.parametrize("name", ["current", "auth_users"])
+def test_a_page_that_has_reverted_is_found_by_the_digest(tmp_path, name):
+    """A lost write: every record in the page has a valid checksum and link."""
+    backend, _ = open_store(tmp_path)
+    for value in (b"old value", b"new value"):
+        getattr(backend.tables, name).put(backend.begin_write(), b"key", value)
+        backend.commit()
+    backend.close()
+    with (tmp_path / "data.mdb").open("r+b") as file:
+        data = file.read(1 << 20)
+        old, new = (data.index(value) // PAGE * PAGE for value in (b"old value", b"new value"))
+        file.seek(new + 8)  # after the page number
+        file.write(data[old + 8 : old + PAGE])
+    with pytest.raises(CorruptionError, match=f"table {name}: .* digest"):
+        check_directory(tmp_path)
+    backend, _ = open_store(tmp_path)
+    with pytest.raises(CorruptionError, match=f"table {name}: .* digest"):
+        scrub(backend)
+    backend.close()
