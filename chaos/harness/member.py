@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import shutil
 import signal
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from enum import StrEnum
 from pathlib import Path
 from typing import Final
@@ -17,6 +18,8 @@ from raftkv.system.launcher.process import Process
 
 LOG_TAIL_LINES: Final = 12
 LOG_LINE_CHARACTERS: Final = 240
+MAX_RESTARTS: Final = 2
+"""A corrupt member that exits more often is in a crash loop."""
 
 
 class State(StrEnum):
@@ -36,13 +39,13 @@ def free_port() -> int:
 class Member:
     """It keeps its name, ports and directory across restarts."""
 
-    def __init__(self, number: int, directory: Path) -> None:
+    def __init__(self, number: int, directory: Path, *, new_session: bool = True) -> None:
         self.number: Final = number
         self.name: Final = f"m{number}"
         self.endpoint: Final = f"{own_address(number)}:{free_port()}"
         self.peer_port: Final = free_port()
         self.directory: Final = directory / self.name
-        self.process: Final = Process(self.name, directory / f"{self.name}.log", cwd=REPOSITORY)
+        self.process: Final = Process(self.name, directory / f"{self.name}.log", cwd=REPOSITORY, new_session=new_session)
         self.command: Sequence[str] = ()
         self.state = State.DOWN
         self.crashes: list[str] = []
@@ -51,6 +54,9 @@ class Member:
         """Whether it is part of the cluster."""
         self.leaving = False
         """Whether it is being removed from the cluster, in which case it is expected to exit."""
+        self.exits: list[int] | None = None
+        """The codes of its exits since its files were corrupted. None: they are intact, and any exit is a crash."""
+        self._needs_restart = False
 
     @property
     def pid(self) -> int:
@@ -61,6 +67,7 @@ class Member:
         assert self.state is State.DOWN
         self.process.kill()  # a process that has just been killed may not have exited yet
         self.process.spawn(self.command, environment())
+        self._needs_restart = False
         self.state = State.RUNNING
 
     def kill9(self) -> None:
@@ -84,10 +91,29 @@ class Member:
         self.process.resume()
         self.state = State.RUNNING
 
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Keeps the process, if there is one, from changing its files."""
+        self.process.pause()
+        try:
+            yield
+        finally:
+            if self.state is not State.PAUSED:
+                self.process.resume()
+
+    def restart_if_exited(self) -> None:
+        """Restarts a corrupt member after an exit, as systemd would, up to MAX_RESTARTS times."""
+        self.detect_crash()
+        if self._needs_restart and self.state is State.DOWN:
+            self.start()
+
     def detect_crash(self) -> None:
         """Records an unexpected exit. The member can be started again, but the run has failed."""
         if self.state is not State.DOWN and not self.process.is_running:
-            if not self.leaving:
+            if self.exits is not None:
+                self.exits.append(self.process.exit_code or 0)
+                self._needs_restart = len(self.exits) <= MAX_RESTARTS
+            elif not self.leaving:
                 self.crashes.append(f"{self.name} crashed with exit code {self.process.exit_code}\n{self.log_tail()}")
             self.state = State.DOWN
 
