@@ -30,6 +30,8 @@ from raftkv.server.bootstrap.force_new_cluster import should_force
 from raftkv.server.bootstrap.peer_check import reject_if_peers_running
 from raftkv.server.bootstrap.readiness import Readiness
 from raftkv.server.errors import Removed, StopReason
+from raftkv.server.maintenance.disk_probe import DiskProbe
+from raftkv.server.maintenance.loop_watchdog import LoopWatchdog
 from raftkv.server.security.tls import load_tls
 from raftkv.state.etcdfiles.recognition import is_etcd_directory
 from raftkv.state.mvcc.children import has_entries
@@ -86,6 +88,7 @@ async def _run(config: Config) -> int:
         if sys.exc_info()[0] is not None or initial is None:
             listeners.close(bound_urls)
     node.stopped.add_done_callback(lambda _: stopping.set())
+    _watch_disks(node)
     server = listeners.Serving(loop, config, bound_urls, tls, node.scheduler)
     if recorder is not None:
         node.on_tick(recorder.on_tick)
@@ -131,6 +134,25 @@ async def _run(config: Config) -> int:
     # Do this right before closing the connections: on an open one, clients would reopen their streams here.
     services.end_streams()
     return await _stop(node, server, recorder)
+
+
+def _watch_disks(node: Node) -> None:
+    """Start the threads that detect a stalled disk where the event loop cannot. They end when the member stops."""
+    config = node.config
+    threads: list[DiskProbe | LoopWatchdog] = [LoopWatchdog(node.loop, node.disk_stall.limit_s)]
+    if not config.unsafe_no_fsync:
+        directories = {"the data directory": config.data_dir / "member"}
+        if config.wal_dir.stat().st_dev != (config.data_dir / "member").stat().st_dev:
+            directories["the WAL directory"] = config.wal_dir
+        for name, directory in directories.items():
+            threads.append(probe := DiskProbe(directory))
+            node.disk_stall.watch(f"a test write to {name}", probe.in_flight)
+
+    def stop(_stopped: object) -> None:
+        for each in threads:
+            each.stop()
+
+    node.stopped.add_done_callback(stop)
 
 
 def _open_audit_log(loop: asyncio.AbstractEventLoop, config: Config) -> AuditRecorder | None:

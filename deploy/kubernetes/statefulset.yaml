@@ -88,8 +88,8 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          # Alive: the member can read its own store, even without a quorum. It has ten minutes to replay a long WAL or to
-          # fetch a snapshot.
+          # Alive: the member can read its own store and its disk responds, even without a quorum. It has ten minutes to
+          # replay a long WAL or to fetch a snapshot.
           startupProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 5

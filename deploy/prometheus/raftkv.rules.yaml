@@ -272,6 +272,16 @@ groups:
             {{ $labels.instance }} has no space for more data and lags behind the others. If they lack a quorum without it,
             the cluster accepts no writes.
           runbook: docs/operations/alerts.md#raftkvdiskfull
+      - alert: RaftkvDiskStalled
+        expr: raftkv_disk_stalled == 1
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: The disk of a member does not respond.
+          description: >-
+            Writes to the disk of {{ $labels.instance }} do not return. The member fails its probes and rejects watches.
+            If the others lack a quorum without it, the cluster accepts no writes.
+          runbook: docs/operations/alerts.md#raftkvdiskstalled
       - alert: RaftkvCheckpointOld
         expr: raftkv_checkpoint_age_seconds > 60
         for: 5m

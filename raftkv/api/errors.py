@@ -85,6 +85,7 @@ PASSWORDLESS_USER: Final = Status(Code.UNKNOWN, "auth: authentication failed, pa
 NO_LEADER: Final = Status(Code.UNAVAILABLE, "etcdserver: no leader")
 LEADER_CHANGED: Final = Status(Code.UNAVAILABLE, "etcdserver: leader changed")
 STOPPED: Final = Status(Code.UNAVAILABLE, "etcdserver: server stopped")
+DISK_STALLED: Final = Status(Code.UNAVAILABLE, "raftkv: the disk of this member is stalled; use another member")
 TIMED_OUT: Final = Status(Code.UNAVAILABLE, "etcdserver: request timed out")
 TIMED_OUT_LEADER_FAILED: Final = Status(
     Code.UNAVAILABLE, "etcdserver: request timed out, possibly due to previous leader failure"

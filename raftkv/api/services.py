@@ -14,6 +14,7 @@ from raftkv.api.concurrency.local_client import LocalClient
 from raftkv.api.concurrency.lock import Lock
 from raftkv.api.concurrency.lock_queue import Claims
 from raftkv.api.context import ApiContext
+from raftkv.api.errors import DISK_STALLED
 from raftkv.api.grpc.auth import Auth
 from raftkv.api.grpc.backup import Backup
 from raftkv.api.grpc.cluster import Cluster
@@ -34,6 +35,7 @@ from raftkv.api.identity import Identifier
 from raftkv.api.inspect.service import Inspect
 from raftkv.api.leader_watch import LeaderWatch
 from raftkv.api.rate_limits import RateLimiter
+from raftkv.api.stalled_calls import KEEP_ALIVE, LONG_CALLS, rejected_while
 from raftkv.pb.responses import HeaderEncoder
 
 if TYPE_CHECKING:
@@ -112,14 +114,34 @@ class Services:
             node.alarms,
             node.space,
             config.quota_backend_bytes,
+            lambda: node.disk_stall.reason,
         )
         inspect = Inspect(context, node, status.status, metrics)
         self.peer_service: Final = node.peer_service.service(inspect.on_peer_request)
         """What the peer URLs serve."""
+
+        def is_stalled() -> bool:
+            return bool(node.disk_stall.reason)
+
+        def moves_keep_alives() -> bool:
+            """Renewals need no disk. If no other member can serve them, rejecting them would only expire leases."""
+            return is_stalled() and not node.raft.is_only_member()
+
+        def on_stall_changed(stalled: bool) -> None:
+            health.set_serving(is_serving=not stalled)
+            if moves_keep_alives():
+                lease.end_streams(DISK_STALLED)
+            if stalled:
+                for each in (watch, claims, election, backup):
+                    each.end_streams(DISK_STALLED)
+            elif claims.ending is DISK_STALLED:
+                claims.ending = None
+
+        node.disk_stall.changed.subscribe(on_stall_changed)
         services: list[Handlers] = [
             KV(context, reads, node.quota, node.compactor, max_txn_ops=config.max_txn_ops).handlers(),
             watch.handlers(),
-            lease.handlers(),
+            rejected_while(moves_keep_alives, KEEP_ALIVE, lease.handlers()),
             Cluster(context, node.members, node.reconfiguration, node.leader_calls, node.linearizable).handlers(),
             status.handlers(),
             *_maintenance(node, context),
@@ -132,6 +154,7 @@ class Services:
             backup.handlers(),
             inspect.handlers,
         ]
+        services = [rejected_while(is_stalled, LONG_CALLS, handlers) for handlers in services]
         self._recorder = recorder
         self._streaming: list[_Streaming] = [watch, lease, health, claims, election, backup]
         if config.enable_grpc_reflection:

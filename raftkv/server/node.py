@@ -49,6 +49,7 @@ from raftkv.server.maintenance.checkpoints import Checkpoints
 from raftkv.server.maintenance.compactor import Compactor
 from raftkv.server.maintenance.converter import Converter
 from raftkv.server.maintenance.defragment import Defragmenter
+from raftkv.server.maintenance.disk_stall import CHECKPOINT_LIMITS, DiskStall
 from raftkv.server.maintenance.free_memory import FreeMemory
 from raftkv.server.maintenance.full_members import FullMembers
 from raftkv.server.maintenance.lease_keeper import LeaseKeeper
@@ -128,6 +129,7 @@ class Node:
         self._make_peer_manager(booted, to_peers)
         self._make_cluster(status_of)
         self._make_space_watch()
+        self._make_disk_stall()
         self._make_ready_loop()
         self._make_peer_service()
         self.authenticator = Authenticator(
@@ -334,6 +336,23 @@ class Node:
         self._apply_stage.before_apply.subscribe(self.space.before_apply)
         self._apply_stage.before_respond.subscribe(self.space.after_apply)
         self._ticked.subscribe(self.space.on_tick)
+
+    def _make_disk_stall(self) -> None:
+        stall = self.disk_stall = DiskStall(
+            self.config.request_timeout_s,
+            self.config.heartbeat_interval_ms / 1000,
+            lambda: self._wal.staged_bytes,
+            self.leadership.start_transfer,
+        )
+        stall.watch("a write to the WAL", self.log_writer.in_flight)
+        # Entries wait for a checkpoint only before the store is replaced. Otherwise a restart would do harm, because
+        # it would replay everything since the last one.
+        stall.watch(
+            "a checkpoint",
+            lambda: self.checkpoints.in_flight() if self.apply_queue.is_paused else None,
+            CHECKPOINT_LIMITS,
+        )
+        self._ticked.subscribe(stall.on_tick)
 
     def _make_ready_loop(self) -> None:
         raft, log, links = self.raft, self.log_writer, self.peer_manager.links

@@ -45,6 +45,18 @@ tests:
         exp_samples: [{labels: '{alertname="RaftkvDiskFull", instance="a", severity="critical"}', value: 1}]
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 30m, exp_samples: []}
 
+  - name: a stalled disk
+    interval: 1m
+    input_series:
+      - {series: 'raftkv_disk_stalled{job="etcd", instance="a"}', values: 0x10 1x10 0x20}
+      - {series: 'raftkv_disk_stalled{job="etcd", instance="b"}', values: 0x40}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 10m, exp_samples: []}
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+        eval_time: 13m
+        exp_samples: [{labels: '{alertname="RaftkvDiskStalled", instance="a", severity="critical"}', value: 1}]
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 30m, exp_samples: []}
+
   - name: no checkpoint
     interval: 1m
     input_series:

@@ -101,9 +101,9 @@ class Election:
         self._observers[observer] = None
         return observer
 
-    def end_streams(self) -> None:
+    def end_streams(self, status: errors.Status = errors.STOPPED) -> None:
         for observer in list(self._observers):
-            observer.end(errors.STOPPED)
+            observer.end(status)
 
     def on_tick(self, now: float) -> None:
         """Close the streams that require a Raft leader and have had none for too long."""

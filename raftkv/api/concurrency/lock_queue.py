@@ -133,7 +133,7 @@ class SharedKey:
 class Claims:
     """The claims in progress on this member."""
 
-    __slots__ = ("_open", "_seen", "_seen_at", "hub", "local", "loop", "shared_keys", "stopping", "wake_hub")
+    __slots__ = ("_open", "_seen", "_seen_at", "ending", "hub", "local", "loop", "shared_keys", "wake_hub")
 
     def __init__(
         self, local: LocalClient, hub: WatchHub, wake_hub: Callable[[], None], loop: asyncio.AbstractEventLoop
@@ -151,7 +151,8 @@ class Claims:
         existed."""
         self._seen_at = 0
         """The hub's revision when `_seen` was last cleared."""
-        self.stopping = False
+        self.ending: Status | None = None
+        """While this is set, a call fails with it instead of waiting."""
 
     def claim(self, call: Call, name: bytes, lease: int, owned: OnOwned, *, value: bytes | None = None) -> None:
         """Call `owned(call, ownership)` when the claim is the oldest. If that fails, reject the call.
@@ -166,11 +167,11 @@ class Claims:
     def closed(self, claim: Claim) -> None:
         self._open.pop(claim, None)
 
-    def end_streams(self) -> None:
-        """The member is stopping: fail the waiting calls, so that their clients retry on another member."""
-        self.stopping = True
+    def end_streams(self, status: Status = errors.STOPPED) -> None:
+        """Fail the waiting calls, so that their clients retry on another member."""
+        self.ending = status
         for claim in list(self._open):
-            claim.on_stopping()
+            claim.end_wait(status)
 
     def find_older(self, name: bytes, key: bytes, created: int, revision: int) -> tuple[bytes, int] | None:
         """A claim before this one, and a revision at which it existed; None if the queue must be read.
@@ -288,7 +289,7 @@ class Claim:
             self._succeed(self._claimed)
         else:
             older = self._claims.find_older(self._name, self._shared.key, self._revision, self._claimed.revision)
-            if older is None or self._claims.stopping:
+            if older is None or self._claims.ending is not None:
                 self._find_predecessor()
             else:
                 self._wait_for(*older)
@@ -330,8 +331,8 @@ class Claim:
             return
         if isinstance(response, Status):
             self._abandon(response)
-        elif response.kvs and self._claims.stopping:
-            self._abandon(errors.STOPPED)
+        elif response.kvs and self._claims.ending is not None:
+            self._abandon(self._claims.ending)
         elif response.kvs:
             self._wait_for(response.kvs[0].key, response.header.revision)
         else:
@@ -420,9 +421,9 @@ class Claim:
         self._rejection = status
         self._delete()
 
-    def on_stopping(self) -> None:
+    def end_wait(self, status: Status) -> None:
         if self._is_waiting and not self._over:
-            self._abandon(errors.STOPPED)
+            self._abandon(status)
 
     def _on_closed(self) -> None:
         """The client has disconnected, or its call was rejected."""

@@ -1,4 +1,4 @@
-"""grpc.health.v1.Health: SERVING for the empty service name; every other name is unknown."""
+"""grpc.health.v1.Health: SERVING for the empty service name, unless the disk is stalled. Other names are unknown."""
 
 from __future__ import annotations
 
@@ -19,6 +19,12 @@ _Status = health_pb2.HealthCheckResponse
 class Health:
     def __init__(self) -> None:
         self._streams: dict[HealthWatch, None] = {}
+        self.status = _Status.SERVING
+
+    def set_serving(self, *, is_serving: bool) -> None:
+        self.status = _Status.SERVING if is_serving else _Status.NOT_SERVING
+        for stream in list(self._streams):
+            stream.on_changed()
 
     def handlers(self) -> Handlers:
         return {
@@ -28,7 +34,7 @@ class Health:
         }
 
     def watch(self, call: Call) -> HealthWatch:
-        stream = HealthWatch(call, self._streams.pop)
+        stream = HealthWatch(self, call, self._streams.pop)
         self._streams[stream] = None
         return stream
 
@@ -40,18 +46,20 @@ class Health:
         if request.service:
             call.fail(Code.NOT_FOUND, "unknown service")
         else:
-            call.reply(_Status(status=_Status.SERVING).SerializeToString())
+            call.reply(_Status(status=self.status).SerializeToString())
 
     def list(self, call: Call, _request: health_pb2.HealthListRequest, _message: bytes) -> None:
         """The status of each name that is known."""
-        statuses = {"": _Status(status=_Status.SERVING)}
+        statuses = {"": _Status(status=self.status)}
         call.reply(health_pb2.HealthListResponse(statuses=statuses).SerializeToString())
 
 
 class HealthWatch:
-    """Sends one status and keeps the stream open: the status does not change while the member serves."""
+    """Sends the status, and then each change of it."""
 
-    def __init__(self, call: Call, unregister: Callable[[HealthWatch, None], object]) -> None:
+    def __init__(self, health: Health, call: Call, unregister: Callable[[HealthWatch, None], object]) -> None:
+        self._health = health
+        self._is_following = False
         self._call = call
         self._unregister = unregister
 
@@ -64,8 +72,13 @@ class HealthWatch:
         except Exception as error:
             self._call.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
             return
-        status = _Status.SERVICE_UNKNOWN if request.service else _Status.SERVING
+        self._is_following = not request.service
+        status = self._health.status if self._is_following else _Status.SERVICE_UNKNOWN
         self._call.send(_Status(status=status).SerializeToString())
+
+    def on_changed(self) -> None:
+        if self._is_following:
+            self._call.send(_Status(status=self._health.status).SerializeToString())
 
     def on_half_close(self) -> None: ...
 

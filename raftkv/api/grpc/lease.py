@@ -135,9 +135,9 @@ class LeaseService:
             del self._streams[stream]
             self._backlogs.leave(call)
 
-    def end_streams(self) -> None:
+    def end_streams(self, status: Status = STOPPED) -> None:
         for stream in list(self._streams):
-            stream.end(STOPPED)
+            stream.end(status)
 
     def time_to_live(self, call: Call, request: rpc_pb2.LeaseTimeToLiveRequest, message: bytes) -> None:
         finish = self._finish_keys if request.keys else self._finish

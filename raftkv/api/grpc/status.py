@@ -34,7 +34,9 @@ class Status:
         alarms: Alarms,
         space: SpaceWatch,
         quota_bytes: int | None,
+        stall_reason: Callable[[], str],
     ) -> None:
+        self._stall_reason = stall_reason
         self._context = context
         self._member = member
         self._raft_status = raft_status
@@ -66,6 +68,8 @@ class Status:
 
     def _errors(self) -> list[str]:
         errors = [] if self._member.leader_id else [NO_LEADER.text]
+        if reason := self._stall_reason():
+            errors.append(reason)
         if self._space.is_left_behind:
             errors.append("the disk of this member is full, so it is falling behind")
         return errors + [_alarm_text(*alarm) for alarm in self._alarms.active()]

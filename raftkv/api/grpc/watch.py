@@ -80,9 +80,9 @@ class WatchService:
             stream.end(_TOO_MANY_STREAMS)
         return stream
 
-    def end_streams(self) -> None:
+    def end_streams(self, status: Status = STOPPED) -> None:
         for stream in list(self._streams):
-            stream.end(STOPPED)
+            stream.end(status)
 
     def on_tick(self, now: float) -> None:
         """Send progress notifications, and close the streams that have lost their leader."""

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from raftkv.api.http.request import Page, Request
     from raftkv.api.leader_watch import Member
     from raftkv.server.callbacks import Linearizable
+    from raftkv.server.maintenance.disk_stall import DiskStall
     from raftkv.state.apply import Alarms
     from raftkv.state.mvcc import Store
     from raftkv.storage.backend import Backend
@@ -63,8 +64,10 @@ class HealthPages:
         linearizable: Linearizable,
         loop: asyncio.AbstractEventLoop,
         timeout_s: float,
+        stall: DiskStall,
     ) -> None:
         """`timeout_s`: how long a read may take."""
+        self._stall = stall
         self._member = member
         self._alarms = alarms
         self._store = store
@@ -110,7 +113,7 @@ class HealthPages:
         report = partial(self._respond_read_health, request)
         if request.query.get("serializable", [""])[0] == "true":
             self._serializable_read(report)
-        elif not self._member.leader_id:
+        elif not self._member.leader_id and not self._stall.reason:
             self._respond_health(request, "RAFT NO LEADER")
         else:
             self._linearizable_read(report)
@@ -160,6 +163,10 @@ class HealthPages:
         report("alarm activated: CORRUPT" if self._alarms.active(CORRUPT) else "")
 
     def _serializable_read(self, report: Report) -> None:
+        """Fails on a stalled disk, as in etcd. Here the read itself would succeed, from the page cache."""
+        if self._stall.reason:
+            report(self._stall.reason)
+            return
         try:
             self._store.get(self._backend.read(), b"health")
         except Exception as failure:  # any error is what the probe has to report
@@ -170,6 +177,9 @@ class HealthPages:
     def _linearizable_read(self, report: Report) -> None:
         """Fails after the request timeout if there is no quorum. The read itself may take twice as long, because it
         waits for the previous round."""
+        if self._stall.reason:
+            report(self._stall.reason)
+            return
         waiting = _Waiting()
 
         def on_confirmed(_waiting: _Waiting, rejection: Exception | None) -> None:

@@ -383,6 +383,7 @@ def _own(node: Node, server: Serving) -> dict[str, Reader]:
         "raftkv_checkpoint_duration_seconds": lambda: checkpoints.durations,
         "raftkv_checkpoint_age_seconds": lambda: node.now() - checkpoints.durable_s,
         "raftkv_disk_full": lambda: int(node.quota.has_full_disk),
+        "raftkv_disk_stalled": lambda: int(bool(node.disk_stall.reason)),
         "raftkv_watch_lag_revisions": lambda: node.hub.statistics().backlog_revisions,
         "raftkv_mvcc_deleted_keys_total": lambda: node.store.deletes,
         "raftkv_slow_requests_total": lambda: node.slow_requests.total,

@@ -77,7 +77,9 @@ def _host_name(host: str) -> str:
 
 def health_pages(node: Node) -> HealthPages:
     timeout_s = node.config.request_timeout_s
-    return HealthPages(node, node.alarms, node.store, node.backend, node.linearizable, node.loop, timeout_s)
+    return HealthPages(
+        node, node.alarms, node.store, node.backend, node.linearizable, node.loop, timeout_s, node.disk_stall
+    )
 
 
 class Pages:

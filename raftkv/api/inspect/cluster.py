@@ -52,6 +52,7 @@ PLOTTED: Final = (
 FAMILIES: Final = (
     "raftkv_build_info",
     "raftkv_disk_full",
+    "raftkv_disk_stalled",
     "raftkv_tls_certificate_expiry_timestamp_seconds",
     "etcd_network_active_peers",
     "etcd_disk_wal_fsync_duration_seconds",

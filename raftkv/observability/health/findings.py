@@ -19,6 +19,7 @@ from raftkv.observability.health.readings import (
     certificate_expiry_s,
     entries_behind,
     has_full_disk,
+    has_stalled_disk,
     is_etcd,
     is_up,
     quota_bytes,
@@ -67,6 +68,7 @@ class Finding(NamedTuple):
 def findings(view: ClusterView, now_s: float, caller: Caller) -> list[Finding]:
     commands = Commands(supervisor_of(view), caller)
     found = [
+        *_stalled_disks(view),
         *_no_quorum(view, commands),
         *_alarms(view, commands),
         *(finding for member in view.members for finding in _of_member(view, member, now_s, commands)),
@@ -84,6 +86,19 @@ def _completed(found: Finding, commands: Commands) -> Finding:
         remedy=f"{found.remedy} {legend(found.command)}".strip(),
         is_there=found.is_there and commands.is_remote and bool(found.command),
     )
+
+
+def _stalled_disks(view: ClusterView) -> Iterator[Finding]:
+    working = sum((is_up(each) or each.is_connected) and not has_stalled_disk(each) for each in view.voters)
+    for member in filter(has_stalled_disk, view.members):
+        yield Finding(
+            Level.ATTENTION if working >= view.quorum else Level.DOWN,
+            f"The disk on {member.name} is stalled: writes to it do not return, so the member cannot apply changes.",
+            "Check the device and the kernel log there. The member recovers by itself when the disk responds. "
+            f"See {MANUAL}/maintenance.md, 'A stalled disk'.",
+            "",
+            member.name,
+        )
 
 
 def _no_quorum(view: ClusterView, commands: Commands) -> Iterator[Finding]:

@@ -49,6 +49,12 @@ def has_full_disk(member: MemberView) -> bool:
     return any("disk of this member is full" in each for each in errors) or metric(member, "raftkv_disk_full") == 1
 
 
+def has_stalled_disk(member: MemberView) -> bool:
+    errors = member.report.status.errors if member.report is not None else ()
+    is_reported = any("disk of this member is stalled" in each for each in errors)
+    return is_reported or metric(member, "raftkv_disk_stalled") == 1
+
+
 def version_of(member: MemberView) -> str:
     """Such as `raftkv 1.2.0` or `etcd 3.5.1`. Without the member's pages, only the API version is known."""
     assert member.report is not None, "only members that responded"

@@ -12,6 +12,7 @@ from raftkv.observability.health.readings import (
     certificate_expiry_s,
     entries_behind,
     has_full_disk,
+    has_stalled_disk,
     is_up,
     quota_bytes,
     round_trip_s,
@@ -57,11 +58,11 @@ def _summary(view: ClusterView) -> str:
 
 
 def _can_acknowledge(member: MemberView) -> bool:
-    """A member that is partitioned or has a full disk is up, but acknowledges no write."""
+    """A member that is partitioned or has a full or stalled disk is up, but acknowledges no write."""
     return (
         member.is_connected
         if member.report is None
-        else bool(member.report.status.leader) and not has_full_disk(member)
+        else bool(member.report.status.leader) and not has_full_disk(member) and not has_stalled_disk(member)
     )
 
 

@@ -42,6 +42,10 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
         "1 if there is no disk space for the backend or the WAL to grow. The member then lags behind, provided that "
         "a majority still has space.",
     ),
+    gauge(
+        "raftkv_disk_stalled",
+        "1 while a write or fsync does not return. The member then fails /livez, and rejects watches.",
+    ),
     gauge("raftkv_watch_lag_revisions", "Number of revisions by which the slowest watcher lags behind."),
     counter("raftkv_mvcc_deleted_keys_total", "Number of deleted keys."),
     counter("raftkv_slow_requests_total", "Requests that took longer than --warning-unary-request-duration."),

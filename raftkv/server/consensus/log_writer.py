@@ -47,6 +47,10 @@ class LogWriter:
     def is_syncing(self) -> bool:
         return self._syncer.busy
 
+    def in_flight(self) -> int | None:
+        """A number that identifies the disk operation in flight, if there is one."""
+        return self._syncer.in_flight()
+
     @property
     def is_backlogged(self) -> bool:
         """Nothing more may be staged until the fsync in flight has completed."""

@@ -39,6 +39,7 @@ class WalSyncer:
     """Call `kick()` on the event loop; `on_synced` or `on_failed` is called there later."""
 
     __slots__ = (
+        "_completed",
         "_jobs",
         "_kernel",
         "_loop",
@@ -75,6 +76,8 @@ class WalSyncer:
         self.failed = False
         """A sync has failed. The state on disk is unknown until it is read again."""
         self._stopped = False
+        self._completed = 0
+        """The number of syncs and maintenance steps that have ended."""
         self._syncing: tuple[int, float] | None = None
         """(descriptor, start time) of a sync in progress outside the thread."""
         self._jobs: SimpleQueue[Job | None] = SimpleQueue()
@@ -85,6 +88,10 @@ class WalSyncer:
         """Jobs given to the thread and not yet reported back."""
         self._thread = threading.Thread(target=self._run, name="wal", daemon=True)
         self._thread.start()
+
+    def in_flight(self) -> int | None:
+        """A number that identifies the sync or maintenance step in flight, if there is one."""
+        return self._completed if self.busy or self._thread_jobs else None
 
     def kick(self) -> None:
         """Write and fsync everything staged so far."""
@@ -198,6 +205,7 @@ class WalSyncer:
         """Called on the loop once for each report. `stop` may have taken it already."""
         if not self._reports.empty():
             self._thread_jobs -= 1
+            self._completed += 1
             self._reports.get()()
 
     def _fail(self, failure: Exception) -> None:
@@ -208,6 +216,7 @@ class WalSyncer:
 
     def _report(self, result: SyncResult) -> None:
         self.busy = False
+        self._completed += 1
         if not self._stopped:
             self._on_synced(result)
             self.maintain_log()

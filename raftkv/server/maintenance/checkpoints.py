@@ -42,6 +42,7 @@ class Checkpoints:
         "_loop",
         "_on_failed",
         "_paused",
+        "_started",
         "_syncing",
         "_threads",
         "_wal",
@@ -73,6 +74,7 @@ class Checkpoints:
         self._checkpoint: Checkpoint | None = None
         """The one being synced."""
         self._syncing: asyncio.Future[None] | None = None
+        self._started = 0
         self._paused = False
         self._last_s = loop.time()
         self.durable_s = self._last_s
@@ -92,10 +94,15 @@ class Checkpoints:
         checkpoint = self._backend.begin_checkpoint()
         if checkpoint is not None:
             self._checkpoint = checkpoint
+            self._started += 1
             self._syncing = self._loop.run_in_executor(self._threads, checkpoint.sync)
             self._syncing.add_done_callback(self._on_synced)
         else:
             self.durable_s = now
+
+    def in_flight(self) -> int | None:
+        """A number that identifies the checkpoint in flight, if there is one."""
+        return None if self._checkpoint is None else self._started
 
     @property
     def _much_was_applied(self) -> bool:

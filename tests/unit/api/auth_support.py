@@ -82,7 +82,9 @@ class Guarded:
             watch,
             node.leases(context),
             Cluster(context, node.members, lazy("reconfiguration"), lazy("leader_calls"), lazy("linearizable")),
-            Status(context, node, lazy("raft_status"), node.applier, node.backend, lazy("alarms"), node.space, None),
+            Status(
+                context, node, lazy("raft_status"), node.applier, node.backend, lazy("alarms"), node.space, None, str
+            ),
             Maintenance(context, lazy("defragment"), lazy("leadership"), lazy("spawn"), node.now),
             Hashes(context, node.store, node.backend, node.compactor, node.scheduler, node.durations),
             Snapshots(

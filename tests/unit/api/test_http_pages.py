@@ -23,6 +23,7 @@ class HealthNode:
     def __init__(self) -> None:
         self.config = SimpleNamespace(console="read-only", enable_grpc_gateway=True, request_timeout_s=7.0)
         self.loop = FakeLoop()
+        self.disk_stall = SimpleNamespace(reason="")
         self.raised: list[int] = []
         self.leader_id = 1
         self.member_id = 1
@@ -110,6 +111,16 @@ def test_probe_headers() -> None:
         "content-type": "text/plain; charset=utf-8",
         "x-content-type-options": "nosniff",
     }
+
+
+def test_stalled_disk_fails_every_probe_immediately() -> None:
+    node = HealthNode()
+    node.disk_stall.reason, node.hold_reads, node.leader_id = "stalled", True, 0
+    assert reply(node, "/livez") == (503, b"[-]serializable_read failed: stalled\n")
+    assert reply(node, "/readyz/linearizable_read") == (503, b"[-]linearizable_read failed: stalled\n")
+    for target in ("/health", "/health?serializable=true"):
+        assert reply(node, target) == (503, b'{"health":"false","reason":"RANGE ERROR:stalled"}\n')
+    assert reply(node, "/livez?exclude=serializable_read") == (200, b"ok\n")
 
 
 def test_without_quorum() -> None:

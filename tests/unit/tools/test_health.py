@@ -40,6 +40,7 @@ def test_a_healthy_cluster() -> None:
         (healthy(3, leader=0), "n3 has no leader, but other members do.", "raftkv doctor network http://10.0.0.1:2380"),
         (healthy(3, raftAppliedIndex=100), "n3 is 8,900 log entries behind.", "raftkv status"),
         (healthy(3, metrics="raftkv_disk_full 1.0\n"), "The disk on n3 is full", "df -h"),
+        (healthy(3, metrics="raftkv_disk_stalled 1.0\n"), "The disk on n3 is stalled", ""),
         (healthy(3, dbSizeInUse=850), "The store on n3 uses 85% of its quota.", "raftkv compact 70"),
         (
             healthy(3, page={"peers": [{"mean_rtt_s": 0.2}, {"mean_rtt_s": None}]}),
@@ -181,6 +182,14 @@ def test_only_settings_that_matter_are_compared(most, third, text) -> None:
 @pytest.mark.parametrize("member", [healthy(3, leader=0), healthy(3, metrics="raftkv_disk_full 1.0\n")])
 def test_member_that_cannot_acknowledge_writes_adds_no_fault_tolerance(member: MemberView) -> None:
     assert "It cannot tolerate another failure." in as_json(view(healthy(1), healthy(2), member), [])["text"]
+
+
+def test_stalled_disks_count_against_the_quorum() -> None:
+    second, third = (healthy(number, errors=["the disk of this member is stalled: ..."]) for number in (2, 3))
+    one = view(healthy(1), healthy(2), third)
+    assert only(findings(one, NOW_S, Caller())).level is Level.ATTENTION
+    assert "It cannot tolerate another failure." in as_json(one, [])["text"]
+    assert [each.level for each in findings(view(healthy(1), second, third), NOW_S, Caller())] == [Level.DOWN] * 2
 
 
 def test_advice_that_would_not_help_is_not_given() -> None:

@@ -85,7 +85,7 @@ async def test_batch_gets_responses_after_all_of_it_is_applied(node: Node) -> No
 async def test_member_with_hung_fsync_keeps_running_and_acknowledges_nothing(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The event loop also serves /livez. A probe that hung with the disk would have the member killed."""
+    """The event loop must keep running to report the stall, and to end the watches."""
     loop_thread = threading.current_thread()
     is_stuck, is_released = threading.Event(), threading.Event()
     fdatasync = os.fdatasync
