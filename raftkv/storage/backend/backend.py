@@ -38,7 +38,7 @@ from raftkv.storage.backend.errors import (
     PinsOpenError,
     TooManyPinsError,
 )
-from raftkv.storage.backend.files import close_in_thread
+from raftkv.storage.backend.files import close_in_thread, open_without_atime
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
 from raftkv.storage.backend.lmdb_file import DATA_NAME, READER_TABLE_NAME, MetaPages, count_free_pages, read_metas
 from raftkv.storage.backend.pins import MAX_PINS, Pins, ReadPin
@@ -202,7 +202,7 @@ class Backend:
     def _attach(self, record: CheckpointRecord) -> None:
         """Opens the environment. data.mdb is at the snapshot of `record`."""
         self._partial_txn_id = 0  # another file may have lower numbers
-        self._fd = os.open(self._path, os.O_RDWR | os.O_CLOEXEC)
+        self._fd = open_without_atime(self._path)
         try:
             map_size_bytes = self._map_size_bytes or choose_map_size(
                 self._directory, self._quota_bytes, record.metas.size_bytes

@@ -19,6 +19,15 @@ def write_all(fd: int, data: bytes) -> None:
         view = view[os.write(fd, view) :]
 
 
+def open_without_atime(path: Path) -> int:
+    """Opens a file for reading and writing. A read that updates the access time waits for the file system's journal,
+    so on a stalled disk it would block even if the data is cached."""
+    try:
+        return os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_NOATIME)
+    except PermissionError:  # only the owner of the file may use that flag
+        return os.open(path, os.O_RDWR | os.O_CLOEXEC)
+
+
 def close_in_thread(fd: int) -> None:
     """Closes what may be the last descriptor of a deleted file. The kernel then frees its blocks, 0.2 s per GiB."""
     try:
