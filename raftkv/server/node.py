@@ -352,6 +352,7 @@ class Node:
             lambda: self.checkpoints.in_flight() if self.apply_queue.is_paused else None,
             CHECKPOINT_LIMITS,
         )
+        stall.changed.subscribe(self.log_writer.on_stall_changed)
         self._ticked.subscribe(stall.on_tick)
 
     def _make_ready_loop(self) -> None:

@@ -51,6 +51,10 @@ class LogWriter:
         """A number that identifies the disk operation in flight, if there is one."""
         return self._syncer.in_flight()
 
+    def on_stall_changed(self, is_stalled: bool) -> None:
+        """On a stalled disk even a write to the page cache may block, so the loop leaves it to the thread."""
+        self._syncer.thread_only = is_stalled
+
     @property
     def is_backlogged(self) -> bool:
         """Nothing more may be staged until the fsync in flight has completed."""

@@ -53,6 +53,7 @@ class WalSyncer:
         "_wal",
         "busy",
         "failed",
+        "thread_only",
     )
 
     def __init__(
@@ -75,6 +76,8 @@ class WalSyncer:
         """A sync is in flight. Set by `kick`, cleared before `on_synced`; stays set after a failure."""
         self.failed = False
         """A sync has failed. The state on disk is unknown until it is read again."""
+        self.thread_only = False
+        """The loop does not write by itself."""
         self._stopped = False
         self._completed = 0
         """The number of syncs and maintenance steps that have ended."""
@@ -97,7 +100,7 @@ class WalSyncer:
         """Write and fsync everything staged so far."""
         assert not self.busy, "one sync at a time"
         self.busy = True
-        if self._kernel is not None and not self._thread_jobs:
+        if self._kernel is not None and not self._thread_jobs and not self.thread_only:
             try:
                 descriptor = self._wal.begin_sync()
             except Exception as failure:

@@ -129,6 +129,7 @@ async def test_idle_leader_transfers_leadership_and_ends_waiting_locks(cluster: 
     leader.node.disk_stall.watch("a test write", lambda: next(iter(test_write), None), limits=0)
     await until(lambda: waiter.failure)
     assert waiter.failure == DISK_STALLED
+    assert leader.node.log_writer._syncer.thread_only, "saving the new term must not block the loop"
     await until(lambda: leader.node.leader_id not in (0, leader.id), "another member leads")
     test_write.clear()
     await recovered(leader)
