@@ -8,13 +8,15 @@ from raftkv.storage.wal.errors import (
     WalCorruptError,
     WalError,
     WalExistsError,
+    WalFormatError,
     WalFullError,
     WalIoError,
     WalMetadataError,
     WalMissingError,
 )
+from raftkv.storage.wal.files import wal_files
 from raftkv.storage.wal.kernel_sync import UNSUPPORTED, KernelSync
-from raftkv.storage.wal.reader import SegmentReport, TornTail, WalContents, verify
+from raftkv.storage.wal.reader import SegmentReport, TornTail, WalContents, salvage_metadata, verify
 from raftkv.storage.wal.records import ORIGIN, LogPosition
 from raftkv.storage.wal.wal import SEGMENT_BYTES, SyncResult, Wal
 
@@ -32,9 +34,12 @@ __all__ = [
     "WalCorruptError",
     "WalError",
     "WalExistsError",
+    "WalFormatError",
     "WalFullError",
     "WalIoError",
     "WalMetadataError",
     "WalMissingError",
+    "salvage_metadata",
     "verify",
+    "wal_files",
 ]

@@ -4,6 +4,7 @@
     ├── WalMissingError      the directory has no WAL
     ├── WalExistsError       the directory already has a WAL
     ├── WalCorruptError      bytes that were on disk have changed or are missing
+    │   └── WalFormatError   the bytes are intact, but a newer release wrote them
     ├── WalMetadataError     the WAL belongs to another member or cluster
     └── WalIoError           a read, write or sync failed
         └── WalFullError     the disk is full, or a quota or the file size limit is reached
@@ -49,6 +50,10 @@ class WalCorruptError(WalError):
         self.file = file
         self.offset = offset
         self.reason = reason
+
+
+class WalFormatError(WalCorruptError):
+    """A frame has a valid checksum, but a version or a record type that this release does not know."""
 
 
 class WalIoError(WalError):

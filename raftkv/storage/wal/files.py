@@ -19,7 +19,8 @@ from typing import Final, NamedTuple
 
 from raftkv.storage.wal.errors import WalCorruptError, is_no_space
 from raftkv.storage.wal.records import MAX_SEGMENT_BYTES
-from raftkv.system.paths import files_with_suffix, sync_directory
+from raftkv.storage.wal.synced_mark import MARK_NAME
+from raftkv.system.paths import contents, files_with_suffix, sync_directory
 
 _log = logging.getLogger(__name__)
 
@@ -57,6 +58,11 @@ def list_segments(directory: Path) -> list[SegmentName]:
             raise WalCorruptError(path, 0, f"segment {names[-1].sequence + 1:016x} is missing, or exists twice")
         names.append(name)
     return names
+
+
+def wal_files(directory: Path) -> list[Path]:
+    """The files that make up the WAL, whether they are intact or not. Raises OSError."""
+    return [path for path in contents(directory) if path.suffix == ".wal" or path.name == MARK_NAME]
 
 
 def open_segment(path: Path, *, create: bool = False) -> int:

@@ -13,11 +13,12 @@ Torn tail or corruption?
         the last frame before it.
       - a valid frame after p in the same segment whose `synced` field is greater than p. This field is the offset up to
         which the writer had synced the segment. The SEAL frame of a clean close is an example.
+      - a mark beyond p in the file `synced` (see `synced_mark`). It covers the last write, which no later frame does.
     Otherwise, p belongs to writes that were not synced, and everything from p on is removed. That includes valid frames
     after p: their entries would follow a gap.
 
-    One case cannot be recognised: corruption in exactly the last synced write looks like a torn tail. It is removed and
-    reported. The server can still notice it, because the WAL then ends before the store's consistent index.
+    One case cannot be recognised: a power failure has lost the newest mark, and also corrupted a write that only this
+    mark covered. The server can still notice it if the WAL then ends before the store's consistent index.
 
 Where does a valid WAL end?
     Each write ends with zeros of the size of a frame header, even in a recycled file that has old data after them.
@@ -35,16 +36,18 @@ the bytes that are in it. A WAL cannot protect against disks without them, or ag
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftkv.raft import Entry, HardState
 from raftkv.storage.wal import records
-from raftkv.storage.wal.errors import WalCorruptError, WalMetadataError, WalMissingError, from_os_error
+from raftkv.storage.wal.errors import WalCorruptError, WalFormatError, WalMetadataError, WalMissingError, from_os_error
 from raftkv.storage.wal.files import SegmentName, list_segments
 from raftkv.storage.wal.records import Frame, Kind, LogPosition, MalformedRecord, SegmentHeader
-from raftkv.system.paths import is_directory
+from raftkv.storage.wal.synced_mark import read_mark
+from raftkv.system.paths import files_with_suffix, is_directory
 
 _BLOCK_BYTES: Final = 4096
 """Block size of file systems. A whole block can be written again without reading it first."""
@@ -151,6 +154,9 @@ class LogReader:
         needed = max(self.contents.hard_state.commit, self.contents.base.index)
         if self._replay.last_index < needed:
             self._reject(f"the log ends at entry {self._replay.last_index}, but entry {needed} was committed")
+        mark = read_mark(self._directory, self.tail.header.secret)
+        if mark is not None and mark > (self.tail.name.sequence, self.tail.offset):
+            self._reject(f"the log ends here, but it was synced up to offset {mark[1]} of segment {mark[0]:016x}")
 
     def _read(self, path: Path) -> bytes:
         try:
@@ -196,7 +202,7 @@ class LogReader:
         try:
             header = records.decode_segment_header(frame.payload)
         except MalformedRecord as error:
-            raise WalCorruptError(path, 0, str(error)) from error
+            raise _malformed(path, 0, error) from error
         if (header.sequence, header.first_index) != name:
             raise WalCorruptError(path, 0, "the file was renamed: its header names another segment")
         if self._replay is None:
@@ -228,11 +234,30 @@ class LogReader:
         try:
             self._replay.apply(frame.payload)
         except MalformedRecord as error:
-            raise WalCorruptError(path, frame.offset, str(error)) from error
+            raise _malformed(path, frame.offset, error) from error
 
     def _reject(self, reason: str) -> None:
         assert self._ended_at is not None
         raise WalCorruptError(*self._ended_at, reason)
+
+
+def _malformed(path: Path, offset: int, error: MalformedRecord) -> WalCorruptError:
+    kind = WalFormatError if isinstance(error, records.UnknownFormat) else WalCorruptError
+    return kind(path, offset, str(error))
+
+
+def salvage_metadata(directory: Path) -> bytes | None:
+    """The metadata in the first intact segment header. Empty if all are corrupt, None if there are no segments. Raises
+    OSError."""
+    paths = files_with_suffix(directory, ".wal") if is_directory(directory) else []
+    for path in paths:
+        with path.open("rb") as file:
+            data = file.read(_BLOCK_BYTES)
+        with suppress(ValueError, MalformedRecord):
+            frame = records.decode_frame(data, 0, int(path.name.partition("-")[0], 16), salt=0)
+            if frame is not None and frame.kind == Kind.HEADER:
+                return records.decode_segment_header(frame.payload).metadata
+    return b"" if paths else None
 
 
 def data_end(content: bytes) -> int:

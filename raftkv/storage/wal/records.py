@@ -110,6 +110,10 @@ class MalformedRecord(Exception):
     """A frame has a valid checksum, but contents that this version never writes."""
 
 
+class UnknownFormat(MalformedRecord):
+    """A newer version may have written the frame."""
+
+
 def padding(length: int) -> int:
     return -length % ALIGNMENT
 
@@ -190,7 +194,7 @@ def decode_segment_header(payload: bytes) -> SegmentHeader:
         raise MalformedRecord("the segment header is too short")
     version, sequence, first_index, last_term, size_bytes, secret, *state = _HEADER.unpack_from(payload)
     if version != FORMAT_VERSION:
-        raise MalformedRecord(f"the segment has format version {version}; this raftkv reads version {FORMAT_VERSION}")
+        raise UnknownFormat(f"the segment has format version {version}; this raftkv reads version {FORMAT_VERSION}")
     return SegmentHeader(
         sequence, first_index, last_term, size_bytes, secret, HardState(*state), payload[_HEADER.size :]
     )
@@ -234,7 +238,7 @@ def decode_records(payload: bytes) -> Iterator[Record]:
     while at < len(payload):
         decoder = _DECODERS.get(payload[at])
         if decoder is None:
-            raise MalformedRecord(f"unknown record type {payload[at]}")
+            raise UnknownFormat(f"unknown record type {payload[at]}")
         try:
             record, at = decoder(payload, at + 1)
         except (struct.error, wire.WireError) as error:

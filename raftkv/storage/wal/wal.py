@@ -30,6 +30,7 @@ from raftkv.storage.wal.errors import WalExistsError, WalIoError, from_os_error
 from raftkv.storage.wal.files import SegmentName, SegmentPool, list_segments, open_segment, remove_leftovers, write_at
 from raftkv.storage.wal.reader import LogReader, Tail, TornTail, WalContents
 from raftkv.storage.wal.records import ORIGIN, TERMINATOR, Kind, LogPosition, SegmentHeader
+from raftkv.storage.wal.synced_mark import open_mark, write_mark
 from raftkv.system.page_cache import drop_page_cache
 from raftkv.system.paths import sync_directory
 
@@ -84,6 +85,7 @@ class Wal:
         "_hard_state",
         "_in_flight",
         "_last",
+        "_mark",
         "_metadata",
         "_no_sync",
         "_offset",
@@ -132,6 +134,8 @@ class Wal:
         self._hard_state = header.hard_state
         self._written_bytes = 0
         self._descriptor = -1
+        self._mark = -1
+        """Descriptor of the file that records `_synced`: see `synced_mark`."""
         self._size_bytes = 0
         self._offset = 0
         """Offset of the next frame in the segment. The file holds zeros there."""
@@ -157,6 +161,7 @@ class Wal:
         metadata: bytes,
         *,
         base: LogPosition = ORIGIN,
+        hard_state: HardState | None = None,
         segment_bytes: int = SEGMENT_BYTES,
         unsafe_no_fsync: bool = False,
     ) -> Wal:
@@ -171,12 +176,13 @@ class Wal:
                 raise WalExistsError(f"there is already a write-ahead log in {directory}")
             remove_leftovers(directory)
             secret = int.from_bytes(os.urandom(4), "big")
-            header = SegmentHeader(0, base.index + 1, base.term, 0, secret, HardState(0, 0, 0), metadata)
+            header = SegmentHeader(0, base.index + 1, base.term, 0, secret, hard_state or HardState(0, 0, 0), metadata)
             wal = cls(directory, header, base, segment_bytes, unsafe_no_fsync)
             wal._start_segment(0)
             sync_directory(directory.parent)
         except OSError as error:
             raise from_os_error(error, f"creating the WAL in {directory}") from error
+        wal._open_mark()
         return wal
 
     @classmethod
@@ -208,7 +214,12 @@ class Wal:
             wal._resume(tail, contents.torn)
         except OSError as error:
             raise from_os_error(error, f"opening the WAL in {directory}") from error
+        wal._open_mark()
         return wal, contents
+
+    def _open_mark(self) -> None:
+        self._mark = open_mark(self._directory)
+        self._note_synced()
 
     def _resume(self, tail: Tail, torn: TornTail | None) -> None:
         """Continue after the last valid frame, once everything before it is on disk and zeros follow it.
@@ -375,7 +386,7 @@ class Wal:
         if error is not None:
             raise self._failed(error) from error
         self._unsynced = False
-        self._synced = self._offset
+        self._note_synced()
         self._broken = False
         return begun._replace(sync_s=sync_s)
 
@@ -425,6 +436,13 @@ class Wal:
             os.close(self._descriptor)
             self._descriptor = -1
             self._pool.close()
+            if self._mark >= 0:
+                os.close(self._mark)
+
+    def abandon(self) -> None:
+        """Close the files without writing to them."""
+        self._broken = True
+        self.close()
 
     def _begin_write(self) -> None:
         """Raise WalIoError if the WAL is broken. Otherwise mark it as broken until the caller's work has succeeded."""
@@ -484,7 +502,13 @@ class Wal:
         if self._unsynced:
             os.fdatasync(self._descriptor)
             self._unsynced = False
+        self._note_synced()
+
+    def _note_synced(self) -> None:
         self._synced = self._offset
+        # The loss of a SEAL is harmless, so the mark leaves it out.
+        offset = self._offset - records.frame_size(0) if self._sealed else self._offset
+        write_mark(self._mark, self._secret, self._segments[-1].sequence, offset)
 
     def _cut(self, length: int) -> None:
         """Start a new segment with space for a payload of `length` bytes."""
@@ -517,6 +541,7 @@ class Wal:
         self._segments.append(name)
         self._salt = records.segment_salt(self._secret, sequence)
         self._offset = self._synced = records.frame_size(len(payload))
+        self._sealed = False
         self._chain = crc
 
     def _release(self) -> None:

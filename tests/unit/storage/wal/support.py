@@ -5,6 +5,7 @@ from pathlib import Path
 
 from raftkv.raft import Entry, EntryType, HardState
 from raftkv.storage.wal import LogPosition, Wal, WalContents
+from raftkv.storage.wal.synced_mark import MARK_NAME
 
 SEGMENT_BYTES = 4096
 METADATA = b"node 1 of cluster 2"
@@ -40,8 +41,12 @@ def save(wal: Wal, *staged: Entry, state: HardState | None = None) -> None:
 
 def abandon(wal: Wal) -> None:
     """Close the files like a killed process: no SEAL, no final sync."""
-    wal._broken = True
-    wal.close()
+    wal.abandon()
+
+
+def lose_mark(directory: Path) -> None:
+    """As a power failure may. Then nothing proves that the last write was synced, so a test can tear it."""
+    (directory / MARK_NAME).unlink()
 
 
 def segments(directory: Path) -> list[Path]:

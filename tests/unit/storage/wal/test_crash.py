@@ -21,6 +21,7 @@ from raftkv.storage.wal import (
     verify,
 )
 from raftkv.storage.wal.reader import LogReader
+from raftkv.storage.wal.synced_mark import MARK_NAME
 from tests.unit.storage.wal.simulated_disk import SECTOR, PowerCut, SimulatedDisk
 from tests.unit.storage.wal.support import (
     SEGMENT_BYTES,
@@ -31,6 +32,7 @@ from tests.unit.storage.wal.support import (
     entries,
     entry,
     flip,
+    lose_mark,
     read,
     reopen,
     save,
@@ -193,6 +195,7 @@ def test_any_sectors_of_the_last_write_may_be_lost(directory: Path, tmp_path: Pa
     save(wal, *entries(3, 9, term=2, size=150), state=HardState(2, 1, 2))
     after = segments(directory)[0].read_bytes()
     abandon(wal)
+    lose_mark(directory)
     sectors = [at for at in range(0, SEGMENT_BYTES, SECTOR) if before[at : at + SECTOR] != after[at : at + SECTOR]]
     assert 3 <= len(sectors) <= 6
     for subset in range(1 << len(sectors)):
@@ -222,6 +225,7 @@ def test_file_may_end_within_the_last_record(directory: Path, kept: int) -> None
     end = wal._offset
     save(wal, entry(2, data=bytes(range(1, 256))))
     abandon(wal)
+    lose_mark(directory)
     os.truncate(segments(directory)[0], end + kept)
     contents = read(directory)
     assert contents.entries == [entry(1)]
@@ -276,6 +280,7 @@ def test_flipped_bit_after_a_crash_is_rejected_or_torn(directory: Path) -> None:
     save(wal, *entries(5, 6), state=HardState(1, 1, 5))
     end = wal._offset
     abandon(wal)
+    lose_mark(directory)
     file = segments(directory)[0]
     for offset, outcome in _flip_each(directory, file, end):
         if offset < last_record:
@@ -288,6 +293,65 @@ def test_flipped_bit_after_a_crash_is_rejected_or_torn(directory: Path) -> None:
             assert outcome.torn.offset == last_record
             assert outcome.entries == entries(1, 4)
             assert outcome.hard_state == HardState(1, 1, 3)
+
+
+@pytest.mark.parametrize("loss", ["flipped bit", "zeroed tail", "truncated file", "deleted segment", "zeroed segment"])
+@pytest.mark.parametrize("in_kernel", [False, True])
+def test_loss_of_the_last_synced_write_is_rejected(directory: Path, loss: str, in_kernel: bool) -> None:
+    """No later frame covers it, but the mark does. It holds a vote, whose loss the store cannot reveal."""
+    wal = create(directory)
+    while wal.segment_count < 2:
+        save(wal, entry(wal._last.index + 1, data=bytes(700)))
+    start = wal._offset
+    wal.stage(HardState(2, 3, 0), [])
+    if in_kernel:
+        assert wal.begin_sync() is not None
+        wal.end_sync(0.001, None)
+    else:
+        wal.sync()
+    abandon(wal)
+    last = segments(directory)[-1]
+    changes: dict[str, Callable[[], object]] = {
+        "flipped bit": lambda: flip(last, start + 40),
+        "zeroed tail": lambda: last.write_bytes(last.read_bytes()[:start].ljust(SEGMENT_BYTES, b"\0")),
+        "truncated file": lambda: os.truncate(last, start),
+        "deleted segment": last.unlink,
+        "zeroed segment": lambda: last.write_bytes(bytes(SEGMENT_BYTES)),
+    }
+    changes[loss]()
+    with pytest.raises(WalCorruptError, match="but it was synced up to offset"):
+        reopen(directory)
+
+
+@pytest.mark.parametrize("mark", ["corrupt", "empty", "of another WAL", "unsafe_no_fsync"])
+def test_a_mark_that_proves_nothing_leaves_a_torn_tail(directory: Path, tmp_path: Path, mark: str) -> None:
+    wal = create(directory, unsafe_no_fsync=mark == "unsafe_no_fsync")
+    save(wal, entry(1))
+    start = wal._offset
+    save(wal, entry(2))
+    abandon(wal)
+    if mark == "corrupt":
+        flip(directory / MARK_NAME, 8)
+    elif mark == "empty":
+        os.truncate(directory / MARK_NAME, 0)
+    elif mark == "of another WAL":
+        other = create(tmp_path / "other")
+        save(other, *entries(1, 20))
+        other.close()
+        (tmp_path / "other" / MARK_NAME).replace(directory / MARK_NAME)
+    flip(segments(directory)[0], start + 5)
+    assert read(directory).entries == [entry(1)]
+
+
+def test_the_mark_does_not_cover_a_sync_in_flight(directory: Path) -> None:
+    wal = create(directory)
+    save(wal, entry(1))
+    start = wal._offset
+    wal.stage(None, [entry(2)])
+    assert wal.begin_sync() is not None
+    abandon(wal)
+    flip(segments(directory)[0], start + 5)
+    assert read(directory).entries == [entry(1)]
 
 
 def test_flipped_bit_after_a_clean_close_is_rejected(directory: Path) -> None:
@@ -344,6 +408,7 @@ def test_unsynced_record_lost_before_another_unsynced_one_is_torn(directory: Pat
     following = wal._offset
     save(wal, entry(2))
     abandon(wal)
+    lose_mark(directory)
     with segments(directory)[0].open("r+b") as file:
         file.seek(start)
         file.write(bytes(following - start))
@@ -362,6 +427,7 @@ def test_value_that_looks_like_a_record_proves_nothing(directory: Path) -> None:
     start = wal._offset
     save(wal, entry(2, data=segments(directory)[0].read_bytes()[:512] * 3))
     abandon(wal)
+    lose_mark(directory)
     flip(segments(directory)[0], start + 5)
     contents = read(directory)
     assert contents.entries == [entry(1)]

@@ -14,7 +14,7 @@ import pytest
 from raftkv.raft import HardState
 from raftkv.storage.wal import WalFullError, WalIoError
 from raftkv.storage.wal import wal as wal_module
-from tests.unit.storage.wal.support import SEGMENT_BYTES, create, entry, flip, read, reopen, save, segments
+from tests.unit.storage.wal.support import SEGMENT_BYTES, create, entry, flip, lose_mark, read, reopen, save, segments
 
 
 @contextmanager
@@ -148,6 +148,7 @@ def test_torn_tail_is_removed_on_a_full_disk(directory: Path, monkeypatch: pytes
     offset = wal._offset
     save(wal, entry(2))
     wal.close()
+    lose_mark(directory)
     flip(segments(directory)[0], offset)
     os.truncate(segments(directory)[0], offset + 100)
     os.truncate(segments(directory)[0], SEGMENT_BYTES)

@@ -45,7 +45,7 @@ def test_new_log_is_small(tmp_path: Path) -> None:
     wal = Wal.create(tmp_path / "wal", b"")
     while wal.maintain():
         pass
-    assert sum(path.stat().st_blocks * 512 for path in (tmp_path / "wal").iterdir()) <= 12 << 20
+    assert sum(path.stat().st_blocks * 512 for path in (tmp_path / "wal").glob("*.*")) <= 12 << 20
     wal.close()
 
 

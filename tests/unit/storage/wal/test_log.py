@@ -28,6 +28,7 @@ from tests.unit.storage.wal.support import (
     entries,
     entry,
     flip,
+    lose_mark,
     read,
     reopen,
     save,
@@ -182,6 +183,7 @@ def test_entries_that_belong_together_replace_all_or_nothing(directory: Path, mo
     wal.stage(None, entries(1, 20, term=2, size=200), whole=True)
     wal.sync()
     abandon(wal)
+    lose_mark(directory)
     flip(segments(directory)[-1], [report.end_offset for report in verify(directory)][-1] - 1)
     contents = read(directory)
     assert contents.torn is not None
@@ -296,7 +298,7 @@ def test_two_segments_released_together_are_both_recycled(directory: Path, is_re
         released = [os.fstat(files.enter_context(path.open()).fileno()).st_ino for path in segments(directory)[:3]]
         wal.release_before(wal._last.index)
         assert not wal.maintain()
-        assert len(list(directory.iterdir())) == 3, "the third is deleted"
+        assert len(list(directory.glob("*.*"))) == 3, "the third is deleted"
         write_until(3)
         assert [path.stat().st_ino for path in segments(directory)[1:]] == released[:2]
     last = wal._last.index
@@ -471,7 +473,7 @@ def test_unfinished_files_are_removed(directory: Path) -> None:
     for name in ("next.tmp", "spare.tmp", "large.tmp"):
         (directory / name).write_bytes(bytes(100))
     read(directory)
-    assert [path.suffix for path in directory.iterdir()] == [".wal"]
+    assert [path.suffix for path in directory.glob("*.*")] == [".wal"]
 
 
 def test_verify_reports_each_segment_and_changes_nothing(directory: Path) -> None:
