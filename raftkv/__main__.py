@@ -12,6 +12,7 @@ def main() -> int:
         signal.signal(signal.SIGTERM, _exit_on_signal)
     if sys.platform != "linux":
         sys.exit("raftkv runs on Linux only")
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, (signal.SIGINT, signal.SIGTERM))  # `system.reexec` blocks them
     _open_missing_streams()
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout = _buffered(sys.stdout)

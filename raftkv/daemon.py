@@ -8,9 +8,11 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
+import os
 import signal
 import sys
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -20,27 +22,30 @@ from raftkv.api import errors, listeners
 from raftkv.api.gateway.gateway import Gateway
 from raftkv.api.gateway.requests import RequestParser
 from raftkv.api.http.metrics_page import MetricsPage
+from raftkv.api.http.offline import serve_offline
 from raftkv.api.http.router import Guard, Pages, health_pages
 from raftkv.api.registry_counts import new_registry_counts
 from raftkv.api.services import Services
 from raftkv.errors import StartError
-from raftkv.server import InitialCluster, Node, boot, find_initial_cluster
+from raftkv.server import Booted, Node
 from raftkv.server.bootstrap.etcd_data import is_conversion_committed
-from raftkv.server.bootstrap.force_new_cluster import should_force
-from raftkv.server.bootstrap.peer_check import reject_if_peers_running
 from raftkv.server.bootstrap.readiness import Readiness
-from raftkv.server.errors import Removed, StopReason
+from raftkv.server.errors import Corrupt, Removed, StopReason, as_corrupt
 from raftkv.server.maintenance.disk_probe import DiskProbe
 from raftkv.server.maintenance.loop_watchdog import LoopWatchdog
-from raftkv.server.security.tls import load_tls
+from raftkv.server.repair.marker import write_marker
+from raftkv.server.repair.startup import Startup, record
+from raftkv.server.security.tls import MemberTls, load_tls
 from raftkv.state.etcdfiles.recognition import is_etcd_directory
 from raftkv.state.mvcc.children import has_entries
+from raftkv.system.crash_file import forget_crash, read_crash, record_crashes
+from raftkv.system.reexec import STOP_SIGNALS, Restart
 from raftkv.system.systemd import STOPPING, notify
 
 if TYPE_CHECKING:
     from raftkv.api.audit.recorder import AuditRecorder
     from raftkv.config import Config
-    from raftkv.rpc.tls.contexts import Tls
+    from raftkv.rpc.service import Routes
     from raftkv.server.security.authenticator import SignedTokens
 
 _log = logging.getLogger(__name__)
@@ -49,7 +54,7 @@ SWITCH_INTERVAL_S: Final = 0.0005
 """How long the event loop may keep the GIL when a thread's system call has returned. With the default of 5 ms this wait
 would be most of a put's latency under load."""
 
-_STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
+CRASH_FILE: Final = "member/crash"
 
 Result = TypeVar("Result")
 
@@ -59,7 +64,7 @@ cycles, so it can run less often than by default (700)."""
 
 
 def run(config: Config) -> int:
-    """Serve until SIGINT, SIGTERM or a failure, and return the exit code. Raises StartError."""
+    """Serve until SIGINT, SIGTERM or a failure, and return the exit code. Raises StartError and Restart."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.set_threshold(GC_THRESHOLD)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
@@ -69,71 +74,127 @@ def run(config: Config) -> int:
 async def _run(config: Config) -> int:
     loop = asyncio.get_running_loop()
     stopping = asyncio.Event()
-    for each in _STOP_SIGNALS:
-        loop.add_signal_handler(each, stopping.set)
+    signals: list[int] = []
+
+    def on_signal(number: int) -> None:
+        signals.append(number)
+        stopping.set()
+
+    for each in STOP_SIGNALS:
+        loop.add_signal_handler(each, on_signal, each)
     signed_tokens = _load_signed_tokens(config)
     tls = load_tls(config)
     recorder = _open_audit_log(loop, config)
-    bound_urls = listeners.bind(config)
-    initial = None
+    opener = _Opener(config, tls)
+    node = None
     try:
         # After all validation of the settings, because etcd cannot start on a converted directory.
-        if not _convert_etcd_data(config):
+        opened = await _unless_stopping(stopping, opener.open()) if _convert_etcd_data(config) else None
+        if opened is None:
             return 0
-        initial = await _unless_stopping(stopping, _find_initial_cluster(config, tls.to_peers))
-        if initial is None:
-            return 0
-        node = Node(loop, config, boot(config, initial.result()), errors.status_of, signed_tokens, tls.to_peers)
+        node = _new_node(config, opened.result(), signed_tokens, tls)
     finally:
-        if sys.exc_info()[0] is not None or initial is None:
-            listeners.close(bound_urls)
+        if node is None:
+            listeners.close(opener.bound_urls)
+            if recorder is not None:
+                await recorder.close()
     node.stopped.add_done_callback(lambda _: stopping.set())
     _watch_disks(node)
-    server = listeners.Serving(loop, config, bound_urls, tls, node.scheduler)
+    server = listeners.Serving(loop, config, opener.bound_urls, tls, node.scheduler)
     if recorder is not None:
         node.on_tick(recorder.on_tick)
     health, registry = health_pages(node), new_registry_counts(partial(has_entries, node.store, node.backend.read))
     metrics = MetricsPage(node, server, health, registry, recorder)
     pages = Pages(node, Guard(config.host_whitelist, config.cors), {**health.pages(), MetricsPage.PATH: metrics.serve})
     services = Services(node, registry, metrics.excerpt, recorder)
+    stop = partial(_stop, node, server, recorder, signals)
     try:
         await server.open_probes(pages.handle_probe)
         await server.open_peers(services.peer_service, pages.handle_peer)
         readiness = Readiness(loop.time(), config.election_timeout_ms / 1000, lambda: node.leader_id)
         node.on_tick(readiness.on_tick)
-        if await _unless_stopping(stopping, node.start()) is None:
-            return await _stop(node, server, recorder)
-        routes = services.routes()
-        gateway = None
-        if config.enable_grpc_gateway:
-            gateway = Gateway(
-                routes,
-                server.stats,
-                node.auth,
-                node.scheduler,
-                loop,
-                RequestParser(node.scheduler, node.auth, node.authenticator, config.max_recv_bytes, config.max_txn_ops),
-                by_certificate=config.client_tls.client_cert_auth,
-            )
-        await server.open_clients(routes, partial(pages.handle, gateway=gateway))
+        is_started = await _unless_stopping(stopping, node.start()) is not None
+        if is_started:
+            routes = services.routes()
+            await server.open_clients(routes, partial(pages.handle, gateway=_gateway(node, routes, server)))
     except Exception as failure:
-        code = await _stop(node, server, recorder)
+        node.lifecycle.report_if_corrupt(failure)
+        code = await stop()
         if isinstance(failure, Removed):  # while it was down
             return code
         if isinstance(failure, StartError):
             raise
         raise StartError(f"failed to start member: {failure}") from failure
+    if not is_started:
+        return await stop()
     # Objects created during startup live until exit, so the garbage collector can skip them.
     gc.collect()
     gc.freeze()
     readiness.serves_clients()
     await stopping.wait()
-    notify(STOPPING)
+    if node.lifecycle.corruption is None:  # otherwise systemd would kill the repair after its stop timeout
+        notify(STOPPING)
     _log.info("stopping", extra={"kv": {"failed": node.stopped.done()}})
     await node.transfer_leadership()
     # Do this right before closing the connections: on an open one, clients would reopen their streams here.
     services.end_streams()
-    return await _stop(node, server, recorder)
+    return await stop()
+
+
+class _Opener:
+    """Opens the data directory. During a long check or a repair it responds to probes."""
+
+    def __init__(self, config: Config, tls: MemberTls) -> None:
+        """Binds the listen URLs. Raises StartError."""
+        self.bound_urls = listeners.bind(config)
+        self._config = config
+        self._tls = tls
+        self._startup = Startup(config, tls.to_peers, self._serve_probes)
+        self._server: listeners.Serving | None = None
+
+    async def open(self) -> Booted:
+        """Raises StartError."""
+        crash_file = self._config.data_dir / CRASH_FILE
+        crash = read_crash(crash_file)
+        if crash:
+            _log.error("the last process crashed, verifying the store", extra={"kv": {"crash": crash}})
+        if has_run := os.path.exists(crash_file.with_name("lock")):  # else the directory is new, or etcd's
+            record_crashes(crash_file)
+        try:
+            booted = await self._startup.open(crashed=bool(crash))
+        finally:
+            if self._server is not None:
+                await self._server.drain(briefly=True)
+        if not has_run:
+            record_crashes(crash_file)
+        forget_crash(crash_file)
+        if self._server is not None:  # a socket cannot stop listening, and clients must be refused until the start
+            self.bound_urls = listeners.bind(self._config)
+        return booted
+
+    async def _serve_probes(self) -> None:
+        notify(f"STATUS=Offline, {self._startup.activity}")
+        if self._server is None:
+            self._server = listeners.Serving(asyncio.get_running_loop(), self._config, self.bound_urls, self._tls)
+            await self._server.open_offline(partial(serve_offline, self._startup))
+
+
+def _new_node(config: Config, booted: Booted, signed_tokens: SignedTokens | None, tls: MemberTls) -> Node:
+    try:
+        return Node(asyncio.get_running_loop(), config, booted, errors.status_of, signed_tokens, tls.to_peers)
+    except Exception as failure:
+        if (found := as_corrupt(failure)) is not None:
+            _restart_to_repair(config, found, has_peers=len(tuple(booted.members)) > 1)
+        raise
+
+
+def _gateway(node: Node, routes: Routes, server: listeners.Serving) -> Gateway | None:
+    config = node.config
+    if not config.enable_grpc_gateway:
+        return None
+    parser = RequestParser(node.scheduler, node.auth, node.authenticator, config.max_recv_bytes, config.max_txn_ops)
+    by_certificate = config.client_tls.client_cert_auth
+    return Gateway(routes, server.stats, node.auth, node.scheduler, node.loop, parser, by_certificate=by_certificate)
 
 
 def _watch_disks(node: Node) -> None:
@@ -184,7 +245,7 @@ def _convert_etcd_data(config: Config) -> bool:
     from raftkv.tools.snapshot.in_place import convert_in_place
 
     # It blocks the event loop, which has nothing else to do yet. So a signal must raise an exception to stop it.
-    handlers = {each: signal.signal(each, signal.default_int_handler) for each in _STOP_SIGNALS}
+    handlers = {each: signal.signal(each, signal.default_int_handler) for each in STOP_SIGNALS}
     try:
         convert_in_place(config)
     except KeyboardInterrupt:
@@ -197,16 +258,6 @@ def _convert_etcd_data(config: Config) -> bool:
         for each, handler in handlers.items():
             signal.signal(each, handler)
     return True
-
-
-async def _find_initial_cluster(config: Config, tls: Tls | None) -> InitialCluster | None:
-    """The cluster that a new member starts in. None for a member with data, which ignores the --initial-* flags.
-
-    Also raises StartError if --force-new-cluster is not safe to use.
-    """
-    if should_force(config):
-        await reject_if_peers_running(config, tls)
-    return None if config.has_data() else await find_initial_cluster(config, tls)
 
 
 async def _unless_stopping(stopping: asyncio.Event, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result] | None:
@@ -222,15 +273,28 @@ async def _unless_stopping(stopping: asyncio.Event, work: Coroutine[Any, Any, Re
     return None
 
 
-async def _stop(node: Node, server: listeners.Serving, recorder: AuditRecorder | None) -> int:
-    """Shut down and return the exit code. It is 0 for a removed member too, so that a supervisor does not restart
-    it."""
-    await server.drain()
+async def _stop(node: Node, server: listeners.Serving, recorder: AuditRecorder | None, signals: Sequence[int]) -> int:
+    """Shut down and return the exit code. It is 0 for a removed member too, so that a supervisor does not restart it.
+    If the data is corrupt, raises Restart or StartError. `signals`: the stop signals that have arrived."""
+    await server.drain(briefly=node.lifecycle.corruption is not None)
+    if (found := node.lifecycle.corruption) is not None:
+        with suppress(OSError):  # now, because stopping may hang on this disk. A failure is reported below
+            write_marker(node.config.data_dir, found)
     await node.stop()
     if recorder is not None:
         await recorder.close()
+    if (found := node.lifecycle.corruption) is not None:
+        _restart_to_repair(node.config, found, has_peers=node.has_peers, is_stopping=bool(signals))
     reason = node.stopped.result()  # the final fsync may have failed just now
     if isinstance(reason, StopReason):
         _log.warning(str(reason))
     _log.info("stopped")
     return 0 if reason is None or isinstance(reason, Removed) else 1
+
+
+def _restart_to_repair(config: Config, found: Corrupt, *, has_peers: bool, is_stopping: bool = False) -> None:
+    """Raises Restart, or StartError if the member cannot repair itself. `is_stopping`: leave it to the next start."""
+    record(config, found, has_peers=has_peers)
+    if not is_stopping:
+        _log.warning("restarting to repair the data")
+        raise Restart

@@ -124,6 +124,23 @@ groups:
             The data of member {{ $labels.server_id }} of {{ $labels.job }} differs from that of the majority. The member has
             stopped. Rebuild its store from another member with `raftkv rebuild`, then disarm the alarm.
           runbook: docs/operations/alerts.md#raftkvcorrupt
+      - alert: RaftkvRepeatedRepairs
+        expr: sum by (job, instance) (raftkv_repairs_total - min_over_time(raftkv_repairs_total[7d])) >= 2
+        labels: {severity: warning}
+        annotations:
+          summary: The data of a member keeps getting corrupt.
+          description: >-
+            {{ $labels.instance }} has repaired corrupt data {{ $value }} times within a week. Its disk or memory is probably
+            failing.
+          runbook: docs/operations/alerts.md#raftkvrepeatedrepairs
+      - alert: RaftkvRepairSlow
+        expr: raftkv_repair_in_progress == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A member is offline for a repair.
+          description: "{{ $labels.instance }} has been repairing corrupt data for 15 minutes, and serves no clients."
+          runbook: docs/operations/alerts.md#raftkvrepairslow
       - alert: RaftkvStateDiffers
         expr: increase(raftkv_state_hash_differences_total[1h]) > 0
         labels: {severity: critical}

@@ -1,7 +1,7 @@
 """The checks that run before each handler, built at startup from the table in `methods`.
 
 A unary call is checked in this order: whether a learner may serve it; whether there is a leader, if the caller requires
-one; the caller's identity and permissions; the request itself. On a voter without authentication, this costs two
+one; the caller's identity and permissions; the request itself. On a voter without authentication, this costs three
 attribute reads and the parsing.
 """
 
@@ -12,7 +12,15 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from raftkv.api.errors import INVALID_CLIENT_API_VERSION, NO_LEADER, NOT_FOR_LEARNERS, Status, reject, status_of
+from raftkv.api.errors import (
+    INVALID_CLIENT_API_VERSION,
+    NO_LEADER,
+    NOT_FOR_LEARNERS,
+    STOPPED,
+    Status,
+    reject,
+    status_of,
+)
 from raftkv.api.leader_watch import Member
 from raftkv.api.methods import Access, MethodRow, OnLearner, method_rows
 from raftkv.pb import rpc_pb2
@@ -22,6 +30,7 @@ from raftkv.state.auth import AuthError, AuthStore, Identity
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handler, Handlers
     from raftkv.api.methods import Check
+    from raftkv.rpc.codes import Code
     from raftkv.rpc.service import Call, Routes, StreamHandler, StreamReceiver, UnaryHandler
 
 _ACCESS_CHECKS: Final[Mapping[Access, Callable[[AuthStore, Identity], None]]] = {
@@ -36,6 +45,10 @@ class Admission:
     def __init__(self, context: ApiContext, member: Member, max_txn_ops: int, *services: Handlers) -> None:
         self._context = context
         self._member = member
+        self.is_closed = False
+        """Set when the store turns out to be corrupt. All further calls are rejected."""
+        self.report_if_corrupt: Callable[[Exception], bool] = _never
+        """Gets what a handler raises: see `Lifecycle.report_if_corrupt`."""
         self.rows: Final = method_rows(max_txn_ops)
         handlers = {name: handler for service in services for name, handler in service.items()}
         assert handlers.keys() <= self.rows.keys(), "every method has a row"
@@ -55,7 +68,10 @@ class Admission:
 
     def _admitted(self, name: str, row: MethodRow, handler: Any) -> Method:
         admit = self._unary(row, handler) if row.kind is MethodKind.UNARY else self._stream(row, handler)
-        return Method(f"/{name}", row.kind, admit, check_client_version)
+        return Method(f"/{name}", row.kind, admit, check_client_version, self._on_error)
+
+    def _on_error(self, error: Exception) -> tuple[Code, str] | None:
+        return (STOPPED.code, STOPPED.text) if self.report_if_corrupt(error) else None
 
     # --- unary calls --------------------------------------------------------------------------------------------------
 
@@ -70,6 +86,9 @@ class Admission:
         tallies = traffic.tallies
 
         def admit(call: Call, message: bytes) -> None:
+            if self.is_closed:
+                reject(call, STOPPED)
+                return
             if not member.leader_id and needs_leader and _wants_leader(call):
                 reject(call, NO_LEADER)
                 return
@@ -102,6 +121,9 @@ class Admission:
         traffic = self._context.traffic
 
         def admit(call: Call) -> StreamReceiver:
+            if self.is_closed:
+                reject(call, STOPPED)
+                return RejectedStream()
             if row.wants_leader and not self._member.leader_id and _wants_leader(call):
                 reject(call, NO_LEADER)
                 return RejectedStream()
@@ -167,6 +189,10 @@ class Admission:
             return RejectedStream()
 
         return admit_on_learner
+
+
+def _never(_error: Exception) -> bool:
+    return False
 
 
 def _checked(check: Check, handler: Handler) -> Handler:

@@ -200,12 +200,23 @@ def status_of(error: Exception) -> Status:
             f'raftkv: quota exceeded: prefix "{visible_prefix(error.prefix)}" would hold '
             f"{counted(error.needed, error.unit)}, and its limit is {error.limit:,}; delete keys, or raise the quota",
         )
-    return _BY_TYPE.get(type(error)) or Status(Code.UNKNOWN, str(error) or type(error).__name__)
+    status = _BY_TYPE.get(type(error))
+    if status is None and node.as_corrupt(error) is not None:
+        return STOPPED  # clients fail over, and cannot conclude that a write was not applied
+    return status or Status(Code.UNKNOWN, str(error) or type(error).__name__)
 
 
 def _too_large(what: str, limit_bytes: int) -> Status:
     remedy = "read the data with range requests, or raise --max-list-bytes-in-flight"
     return Status(Code.RESOURCE_EXHAUSTED, f"raftkv: {what} would exceed {limit_bytes} bytes; {remedy}")
+
+
+def reject_if_corrupt(call: Call, error: Exception) -> bool:
+    """If this returns True, the caller must raise the error again, so that the member stops."""
+    is_corrupt = node.as_corrupt(error) is not None
+    if is_corrupt:
+        reject(call, STOPPED)
+    return is_corrupt
 
 
 def reject(call: Call, status: Status) -> None:

@@ -56,6 +56,7 @@ RESERVED_FDS: Final = 150
 """File descriptors that clients cannot use up, so that the WAL can always open its next segment."""
 PEER_DRAIN_S: Final = 0.5
 """How long a stopping member waits for calls from peers to finish. Their streams never close on their own."""
+BRIEF_DRAIN_S: Final = 0.2
 
 
 class Purpose(Enum):
@@ -217,6 +218,8 @@ class _Server(Protocol):
 
     def drain(self) -> Awaitable[None]: ...
 
+    def close(self) -> Awaitable[None] | None: ...
+
 
 class Serving:
     """The servers of one member. Call `open_probes` and `open_peers`, then `open_clients`, and `drain` at the end."""
@@ -275,9 +278,23 @@ class Serving:
         fields = {name: urls for name, purpose in names if (urls := self.urls(purpose))}
         _log.info("ready to serve client requests", extra={"kv": fields})
 
-    async def drain(self) -> None:
-        """Stop accepting, wait for the calls in flight, then close."""
-        await asyncio.gather(*(server.drain() for server in self._servers))
+    async def open_offline(self, handler: HttpHandler) -> None:
+        """Instead of the other `open_` methods, for a member that has no store to serve. Only probes get a response;
+        connections of peers and gRPC clients fail at once."""
+        await self.open_probes(handler)
+        pages = Purpose.HTTP if self.urls(Purpose.HTTP) else Purpose.CLIENT
+        await self._open_listener(pages, {}, handler, self._limits._replace(serves_http2=False))
+
+    async def drain(self, *, briefly: bool = False) -> None:
+        """Stop accepting, wait for the calls in flight, then close. `briefly`: those calls cannot succeed, so wait only
+        until their errors are sent."""
+        drained = asyncio.gather(*(server.drain() for server in self._servers))
+        if briefly:
+            await asyncio.wait((drained,), timeout=BRIEF_DRAIN_S)
+            for server in self._servers:
+                if (closed := server.close()) is not None:
+                    await closed
+        await drained
         close(self._bound_urls)
 
     async def _open_listener(

@@ -5,11 +5,11 @@ from __future__ import annotations
 import operator
 from typing import TYPE_CHECKING
 
-from raftkv.api.errors import reject, status_of
+from raftkv.api.errors import reject, reject_if_corrupt, status_of
 from raftkv.server.errors import TooManyRequests
 from raftkv.state.apply.read_only_txn import TooManyRanges
 from raftkv.state.mvcc import MvccError
-from raftkv.storage.backend import BackendError, SchemaError
+from raftkv.storage.backend import BackendError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -37,7 +37,8 @@ def rejecting(call: Call, job: Job) -> Job:
     """Run `job`, and send the expected errors of a read to the client."""
     try:
         yield from job
-    except SchemaError:
-        raise  # the store is corrupt, so the member must stop
-    except (MvccError, BackendError, TooManyRanges, TooManyRequests) as error:
+    except Exception as error:
+        is_expected = isinstance(error, MvccError | BackendError | TooManyRanges | TooManyRequests)
+        if reject_if_corrupt(call, error) or not is_expected:
+            raise
         reject(call, status_of(error))

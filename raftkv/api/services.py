@@ -170,6 +170,11 @@ class Services:
         if limiter is not None:  # Lock and Election keep the routes without limits: their callers are charged once
             limited = (limiter.limited(handlers, self._admission.rows) for handlers in services)
             self._admission = Admission(context, node, config.max_txn_ops, *limited)
+        self._admission.report_if_corrupt = node.lifecycle.report_if_corrupt
+        node.lifecycle.corrupted.subscribe(self._reject_new_calls)
+
+    def _reject_new_calls(self) -> None:
+        self._admission.is_closed = True
 
     def routes(self) -> Routes:
         """Every method of every service. Call again after startup: a learner gets different routes."""

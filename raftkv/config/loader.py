@@ -290,6 +290,8 @@ def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) ->
         initial_election_tick_advance=take("initial-election-tick-advance"),
         quota_backend_bytes=_quota(take("quota-backend-bytes")),
         auto_disarm=take("auto-disarm"),
+        auto_repair=take("auto-repair"),
+        auto_repair_timeout_s=seconds("auto-repair-timeout"),
         value_compression=take("value-compression"),
         feature_gates=take("feature-gates"),
         rpc_server=take("rpc-server"),

@@ -18,6 +18,8 @@ from raftkv.system.remedies import remedy_for
 
 RECV_OVERHEAD_BYTES: Final = 512 * 1024
 """How much larger a gRPC message may be than the largest request, as in etcd."""
+IDENTITY_FILE: Final = "member/identity"
+"""In the data directory of a member that has run: see `server/repair/identity.py`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +142,9 @@ class Config:
     """None means no quota. The default is already filled in."""
     auto_disarm: bool
     """Clear the NOSPACE alarm when there is space again."""
+    auto_repair: bool
+    """Replace a corrupt store or WAL with data from the peers."""
+    auto_repair_timeout_s: float
     value_compression: str
     """zstd or none."""
     feature_gates: Mapping[str, bool]

@@ -17,6 +17,8 @@ PLAIN: Final = (
     "initial-election-tick-advance",
     "quota-backend-bytes",
     "auto-disarm",
+    "auto-repair",
+    "auto-repair-timeout",
     "value-compression",
     "feature-gates",
     "rpc-server",

@@ -273,6 +273,7 @@ class ProbeResponse(_message.Message):
     TERM_FIELD_NUMBER: _builtins.int
     CLUSTER_VERSION_FIELD_NUMBER: _builtins.int
     CLOCK_MS_FIELD_NUMBER: _builtins.int
+    LAST_INDEX_FIELD_NUMBER: _builtins.int
     version: _builtins.str
     leader: _builtins.int
     term: _builtins.int
@@ -280,6 +281,8 @@ class ProbeResponse(_message.Message):
     """The highest cluster version that the member supports, such as 3.7.0; absent (first release): 3.6.0."""
     clock_ms: _builtins.int
     """The member's clock, as Unix time in milliseconds. Absent: the member does not store when revisions were written."""
+    last_index: _builtins.int
+    """The end of the member's Raft log, including entries that are not synced yet. Absent from earlier releases."""
     def __init__(
         self,
         *,
@@ -288,10 +291,11 @@ class ProbeResponse(_message.Message):
         term: _builtins.int = ...,
         cluster_version: _builtins.str = ...,
         clock_ms: _builtins.int = ...,
+        last_index: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["clock_ms", b"clock_ms", "cluster_version", b"cluster_version", "leader", b"leader", "term", b"term", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clock_ms", b"clock_ms", "cluster_version", b"cluster_version", "last_index", b"last_index", "leader", b"leader", "term", b"term", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -382,6 +382,9 @@ class _ServerProtocol(asyncio.Protocol):
         else:
             is_http2 = True
         transport, context = self._transport, self._context
+        if is_http2 and not context.limits.serves_http2:
+            transport.abort()
+            return None
         peer, is_tls, common_name = (
             address_of(transport.get_extra_info("peername")),
             session is not None,

@@ -154,6 +154,11 @@ class Method(NamedTuple):
     handler: UnaryHandler | StreamHandler
     admit: Admit | None = None
     """Called before the handler."""
+    on_error: Callable[[Exception], tuple[Code, str] | None] | None = None
+    """Gets what the handler raises, and returns the status for the call. None: the exception is a bug."""
+
+    def status_for(self, error: Exception) -> tuple[Code, str] | None:
+        return None if self.on_error is None else self.on_error(error)
 
 
 Routes = Mapping[bytes, Method]

@@ -22,7 +22,9 @@ They are passed to the callback of a request as its result; `api` gives each its
     StopReason
     ├── Removed                        this member was removed from the cluster
     ├── DataDirectoryMismatch          its data directory is not the one with which it joined
-    └── Diverged                       its state differs from that of the other members
+    ├── Diverged                       its state differs from that of the other members
+    └── Corrupt                        its store is corrupt; it restarts to repair it
+        └── CorruptWal                 its WAL has lost entries or votes
 
 These stop the member; the text says what happened and what to do.
 """
@@ -30,6 +32,10 @@ These stop the member; the text says what happened and what to do.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
+
+from raftkv.raft import WalCorrupt
+from raftkv.storage.backend.corruption import corruption_in
+from raftkv.storage.wal import WalCorruptError, WalFormatError
 
 if TYPE_CHECKING:
     from raftkv.rpc.codes import Code
@@ -119,4 +125,23 @@ class Diverged(StopReason):
 
 
 class Corrupt(StopReason):
-    """The stored data of this member is wrong, although its process can still transfer leadership and stop in order."""
+    """The stored data of this member is wrong. The text only says what was found; `server.repair` adds what to do."""
+
+    part = "store"
+    """For file names, metrics and logs."""
+    name = "store"
+
+
+class CorruptWal(Corrupt):
+    part = "wal"
+    name = "WAL"
+
+
+def as_corrupt(error: BaseException) -> Corrupt | None:
+    """The corruption that this error reports, if any."""
+    if isinstance(error, Corrupt):
+        return error
+    if isinstance(error, WalCorrupt | WalCorruptError) and not isinstance(error, WalFormatError):
+        return CorruptWal(str(error))
+    found = corruption_in(error)
+    return Corrupt(found) if found else None

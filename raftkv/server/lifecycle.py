@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any
+from typing import Any, Final
 
-if TYPE_CHECKING:
-    from raftkv.server.errors import StopReason
+from raftkv.server.errors import Corrupt, StopReason, as_corrupt
+from raftkv.server.hooks import Hook
 
 _log = logging.getLogger(__name__)
 
@@ -23,6 +23,10 @@ class Lifecycle:
         """Done when the member must stop: with None after `Node.stop`, with the reason otherwise."""
         self.failed = False
         """Nothing may be written any more."""
+        self.corruption: Corrupt | None = None
+        """Set if the member stops because its data is corrupt. Then nothing may be read for a client either."""
+        self.corrupted: Final[Hook[[]]] = Hook()
+        """Emitted when the corruption is found, which may be in the middle of a read or a write."""
         self._loop = loop
         self._stop_writing = stop_writing
         self._fail_waiting = fail_waiting
@@ -32,20 +36,36 @@ class Lifecycle:
     def fail(self, failure: Exception) -> None:
         """The disk failed, or the code has a bug: from now on nothing may be acknowledged or written. What is in memory
         is ahead of the disk, or the disk cannot be trusted."""
-        if not self.failed:
-            self.failed = True
+        if self.failed:
+            return
+        self.failed = True
+        self.corruption = found = as_corrupt(failure)
+        if found is None:
             _log.critical("fatal error, stopping member", exc_info=failure, extra={"kv": {"error": str(failure)}})
-            self._stop_writing()
-            self._fail_waiting()
-            if not self.stopped.done():
-                self.stopped.set_result(failure)
+        else:
+            fields = {"part": found.part, "reason": str(found)}
+            _log.critical("data is corrupt, no longer serving", extra={"kv": fields})
+            self.corrupted.emit()
+        self._stop_writing()
+        self._fail_waiting()
+        if not self.stopped.done():
+            self.stopped.set_result(found or failure)
 
     def end(self, reason: StopReason) -> None:
         """Stop this member although nothing has failed. The message of `reason` says why, and what to do."""
-        if not self.stopped.done():
+        if isinstance(reason, Corrupt):
+            self.fail(reason)  # what it would write may be derived from the corrupt data
+        elif not self.stopped.done():
             _log.critical(str(reason), extra={"kv": {"reason": type(reason).__name__}})
             self._fail_waiting()
             self.stopped.set_result(reason)
+
+    def report_if_corrupt(self, error: Exception) -> bool:
+        """For code that survives errors of the store: stop this member if the error means corruption."""
+        found = as_corrupt(error)
+        if found is not None:
+            self.fail(found)
+        return found is not None
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run a coroutine in the background. It handles its own errors; an unexpected one stops the member, so that

@@ -60,6 +60,8 @@ from raftkv.server.maintenance.scrubber import Scrubber
 from raftkv.server.maintenance.space_watch import SpaceWatch
 from raftkv.server.maintenance.store_space import StoreSpace
 from raftkv.server.maintenance.watch_catchup import WatchCatchUp
+from raftkv.server.repair.history import read_history
+from raftkv.server.repair.identity import IdentityKeeper
 from raftkv.server.security.authenticator import Authenticator
 from raftkv.server.slow_requests import SlowRequests
 from raftkv.server.transport import PeerService
@@ -137,6 +139,7 @@ class Node:
         )
         self._apply_stage.applied.subscribe(self.authenticator.on_applied)
         self._ticked.subscribe(self.authenticator.on_tick, self.slow_requests.on_tick)
+        self._prepare_repairs(booted)
 
     # --- building the parts -------------------------------------------------------------------------------------------
 
@@ -372,6 +375,17 @@ class Node:
         peer_manager.members_updated.subscribe(self.peer_service.check_streams)
         peer_manager.link_closed.subscribe(self.peer_service.drop)
 
+    def _prepare_repairs(self, booted: Booted) -> None:
+        self.repairs = read_history(self.config.data_dir)
+        self._identity_keeper = IdentityKeeper(self.config, booted, self.lifecycle)
+        self.peer_manager.members_updated.subscribe(self._identity_keeper.update)
+        self.lifecycle.corrupted.subscribe(self._on_corrupted)
+        self.backend.corrupted.add_done_callback(lambda found: self.lifecycle.fail(found.result()))
+
+    def _on_corrupted(self) -> None:
+        self.backend.reject_pins = True  # no snapshot may leave this member
+        self.peer_manager.links.send(self.leadership.abdicate())
+
     def _on_wal_synced(self, result: SyncResult) -> None:
         self.checkpoints.log_bytes += result.bytes_written
         self.counters.wal_bytes += result.bytes_written
@@ -460,6 +474,7 @@ class Node:
         await self.peer_manager.stop()
         await self.defragmenter.settled()
         await self.checkpoints.stop()
+        await self._identity_keeper.settled()
         if not self.lifecycle.failed:
             try:
                 self._wal.close()
@@ -518,7 +533,12 @@ class Node:
 
     async def defragment(self, *, converts: bool = False) -> None:
         """Rewrite this member's store without its free pages. See `Defragmenter.run` for the details."""
-        await self.defragmenter.run(converts=converts)
+        try:
+            await self.defragmenter.run(converts=converts)
+        except Exception as failure:
+            if self.lifecycle.report_if_corrupt(failure):
+                raise Stopped from failure
+            raise
         self.quota.update()
 
     def progress_interval_s(self) -> float:
@@ -544,6 +564,10 @@ class Node:
 
     def raft_status(self) -> RaftStatus:
         return self.rawnode.status()
+
+    @property
+    def has_peers(self) -> bool:
+        return any(each.id != self.member_id for each in self.members)
 
     @property
     def is_learner(self) -> bool:

@@ -16,7 +16,9 @@ from raftkv.api.services import Services
 from raftkv.config import load
 from raftkv.errors import StartError
 from raftkv.rpc.service import build_routes
-from raftkv.server import Node, boot, find_initial_cluster
+from raftkv.server import Node
+from raftkv.server.errors import as_corrupt
+from raftkv.server.repair.startup import Startup, record
 from tests.sim.disk import Disk
 from tests.sim.loop import settle
 from tests.sim.process import Process
@@ -227,8 +229,13 @@ class Machine:
         """Like `raftkv.daemon`, without sockets and HTTP endpoints."""
         loop = asyncio.get_running_loop()
         config = self.config()
-        initial = None if config.has_data() else await find_initial_cluster(config)
-        node = self.node = Node(loop, config, boot(config, initial), status_of)
+        booted = await Startup(config).open()
+        try:
+            node = self.node = Node(loop, config, booted, status_of)
+        except Exception as failure:
+            if (found := as_corrupt(failure)) is not None:
+                record(config, found, has_peers=len(tuple(booted.members)) > 1)
+            raise
         self._monitors.check_store(node)
         self._monitors.watch_reads(node)
         stop_requested = self._stop_requested
@@ -250,6 +257,8 @@ class Machine:
             starting.cancel()
             await asyncio.wait((starting,))
         await node.stop()
+        if node.lifecycle.corruption is not None:  # the supervisor's restart stands in for the exec
+            record(config, node.lifecycle.corruption, has_peers=node.has_peers)
         reason = node.stopped.result()
         if reason is not None:
             raise reason

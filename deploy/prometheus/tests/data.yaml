@@ -2,6 +2,28 @@
 rule_files: [../raftkv.rules.yaml]
 evaluation_interval: 1m
 tests:
+  - name: one repair is no alert, a second one is
+    interval: 1m
+    input_series:
+      - {series: 'raftkv_repairs_total{job="etcd", instance="a", part="store"}', values: 5x5 6x25}
+      - {series: 'raftkv_repairs_total{job="etcd", instance="a", part="wal"}', values: 0x15 1x15}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 12m, exp_samples: []}
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="RaftkvRepeatedRepairs", instance="a", severity="warning"}', value: 1}]
+
+  - name: a long repair
+    interval: 1m
+    input_series:
+      - {series: 'raftkv_repair_in_progress{job="etcd", instance="a"}', values: 1x20 0x10}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 12m, exp_samples: []}
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples: [{labels: '{alertname="RaftkvRepairSlow", instance="a", severity="warning"}', value: 1}]
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 25m, exp_samples: []}
+
   - name: alarms are raised and cleared
     interval: 1m
     input_series:

@@ -374,7 +374,10 @@ class GatewayCall:
         """Call a handler. An exception is a bug in raftkv, and fails only this call."""
         try:
             function(*args)
-        except Exception:
+        except Exception as error:
+            if (status := self.method.status_for(error)) is not None:
+                self.fail(*status)
+                return
             _log.exception(
                 "request handler raised an exception", extra={"kv": {"method": self.method.path, "peer": self.peer}}
             )

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from raftkv.api.errors import TXN_SCANS_TOO_MUCH, reject, status_of
+from raftkv.api.errors import TXN_SCANS_TOO_MUCH, reject, reject_if_corrupt, status_of
 from raftkv.api.grpc.long_read import KeyRead, LongRead
 from raftkv.api.grpc.range_stream import RangeStream
 from raftkv.api.long_call import start_unary
@@ -204,6 +204,9 @@ class KV:
         except MvccError as rejection:
             reject(call, status_of(rejection))
             return
+        except Exception as failure:
+            reject_if_corrupt(call, failure)
+            raise
         call.reply(header + body)
         if count is not None:
             count.sent_bytes += len(header) + len(body)
@@ -266,6 +269,9 @@ class KV:
         except MvccError as rejection:
             reject(call, status_of(rejection))
             return
+        except Exception as failure:
+            reject_if_corrupt(call, failure)
+            raise
         if scan.is_done and scan.held_bytes <= LARGE_BYTES:
             call.reply(header + b"".join(scan.chunks()))
         else:

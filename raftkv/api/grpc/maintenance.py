@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from raftkv.api.errors import reject, status_of
 from raftkv.rpc.codes import Code
-from raftkv.server.errors import NodeError
+from raftkv.server.errors import NodeError, Stopped
 from raftkv.state.apply import Kind
 from raftkv.storage.backend import BackendError
 
@@ -56,6 +56,8 @@ class Maintenance:
     async def _defragment(self, call: Call) -> None:
         try:
             await self._rewrite_store()
+        except Stopped as stopped:
+            reject(call, status_of(stopped))
         except (NodeError, BackendError, OSError) as failure:
             call.fail(Code.UNKNOWN, str(failure))
         else:

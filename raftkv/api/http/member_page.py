@@ -70,6 +70,8 @@ def describe(node: Node) -> dict[str, Any]:
             for each in node.members
         ],
         "supervisor": supervisor(),
+        "last_scrub_time_s": round(node.scrubber.last_finished_s, 3) or None,
+        "repairs": [each._asdict() for each in node.repairs.recent],
     }
 
 

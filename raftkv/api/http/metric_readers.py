@@ -12,6 +12,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import status_of
+from raftkv.api.http.offline import repair_readers
 from raftkv.api.methods import MethodRow, served_rows
 from raftkv.api.registry_counts import METHODS, READS
 from raftkv.config.tables import FEATURE_GATES
@@ -393,6 +394,7 @@ def _own(node: Node, server: Serving) -> dict[str, Reader]:
         "raftkv_backups_total": lambda: node.counters.backups,
         "raftkv_list_bytes_in_flight": lambda: budget.in_flight_bytes,
         "raftkv_store_format": lambda: node.backend.version,
+        **repair_readers(node.repairs, is_repairing=False),
         "raftkv_scrub_passes_total": lambda: node.scrubber.passes,
         "raftkv_scrub_records_total": lambda: node.scrubber.records,
         "raftkv_scrub_last_success_timestamp_seconds": lambda: node.scrubber.last_finished_s,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from raftkv.api.errors import Status, reject
+from raftkv.api.errors import Status, reject, reject_if_corrupt
 from raftkv.api.long_call import rejecting, start_unary
 from raftkv.rpc.codes import Code
 
@@ -48,5 +48,7 @@ def _guarded(call: Call, job: Job) -> Job:
     try:
         yield from rejecting(call, job)
     except Exception as failure:
+        if reject_if_corrupt(call, failure):
+            raise
         _log.exception("inspect request failed")
         reject(call, Status(Code.INTERNAL, f"{_FAILED}: {failure}"))

@@ -44,7 +44,9 @@ def _peer_url(text: str) -> Url:
 def _report(rebuilt: Rebuilt) -> str:
     replay = rebuilt.last.index - rebuilt.snapshot.index
     log = "Its log was kept."
-    if rebuilt.log_restarted:
+    if rebuilt.wal_replaced:
+        log = f"Its WAL was corrupt or lost; a new one starts after entry {rebuilt.snapshot.index}."
+    elif rebuilt.log_restarted:
         log = f"Its log now starts after entry {rebuilt.snapshot.index}."
     elif replay:
         log = f"Its log was kept; the next start applies {replay} more entr{'y' if replay == 1 else 'ies'} from it."

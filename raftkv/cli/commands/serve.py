@@ -21,10 +21,11 @@ from raftkv.config.effective import effective_settings
 from raftkv.config.flags import read_flags
 from raftkv.config.inputs import Inputs
 from raftkv.config.loader import build_config, gather_inputs
-from raftkv.config.model import Config
+from raftkv.config.model import IDENTITY_FILE, Config
 from raftkv.errors import StartError
 from raftkv.observability.logging import setup
 from raftkv.system.compiled import IS_COMPILED
+from raftkv.system.reexec import Restart, inherited_descriptors, reexec
 from raftkv.version import ETCD_VERSION, RAFTKV_VERSION
 
 _log: Final = logging.getLogger(__name__)
@@ -49,9 +50,23 @@ def run(argv: Sequence[str], command: Command = SERVE, defaults: Sequence[str] =
         _check_before_start(config)
         _print_config(inputs, config, line.print_config)
         return EXIT_OK
+    inherited = inherited_descriptors()
+    try:
+        return _start_with_logs(config)
+    except Restart:
+        file = inputs.values.get("config-file")
+        if file is not None and not os.path.isfile(file.value):  # a pipe would be empty, which means all defaults
+            text = f"this member must restart to repair its data, but --config-file {file.value} cannot be read again"
+            raise StartError(text, "Start it again") from None
+        reexec(inherited)
+
+
+def _start_with_logs(config: Config) -> int:
     handlers = setup.setup(config.log)
     try:
         return _start(config)
+    except Restart:
+        raise
     except Exception as failure:
         if "stderr" not in config.log.outputs:  # `main` prints it to stderr
             _log.critical("raftkv exited with an error", extra={"kv": {"reason": str(failure) or repr(failure)}})
@@ -73,7 +88,7 @@ def _start(config: Config) -> int:
 
 def _check_before_start(config: Config) -> None:
     """Raises StartError."""
-    if not config.has_data():
+    if not config.has_data() and not os.path.exists(config.data_dir / IDENTITY_FILE):  # a lost WAL can be repaired
         verify_bootstrap(config)
     if config.rpc_server == "grpcio" and importlib.util.find_spec("grpc") is None:
         raise StartError("--rpc-server=grpcio needs the grpcio library", "Install it with: pip install grpcio")

@@ -16,8 +16,10 @@ from raftkv.observability.health.quotas import prefix_quotas
 from raftkv.observability.health.readings import (
     certificate_expiry_s,
     entries_behind,
+    last_scrub_s,
     quota_bytes,
     quota_fraction,
+    repairs,
     round_trip_s,
     sync_p99_s,
     used_bytes,
@@ -30,6 +32,7 @@ if TYPE_CHECKING:
     from raftkv.observability.health.view import ClusterView, MemberView, Report
 
 _PIPE_COLUMNS: Final = 100
+_UNITS: Final = ((86400, "d"), (3600, "h"), (60, "m"))
 _NO_BREAK: Final = "\N{NO-BREAK SPACE}"
 
 
@@ -76,6 +79,8 @@ def print_table(view: ClusterView, now_s: float) -> None:
         Column("RTT", is_number=True, is_optional=True, hides_if_empty=True),
         Column("CERTIFICATE", is_number=True, is_optional=True, hides_if_empty=True),
         Column("VERSION", is_optional=True, hides_if_empty=True),
+        Column("SCRUBBED", is_number=True, is_optional=True, hides_if_empty=True),
+        Column("REPAIRED", is_number=True, hides_if_empty=True),
     )
     screen = console() if sys.stdout.isatty() else Screen(highlight=False, width=_PIPE_COLUMNS)
     with screen:  # buffers the output
@@ -88,7 +93,7 @@ def print_table(view: ClusterView, now_s: float) -> None:
 def _row(view: ClusterView, member: MemberView, now_s: float) -> list[str]:
     state = state_of(view, member)
     if member.report is None:
-        return [member.name, state, *["-"] * 6]
+        return [member.name, state, *["-"] * 8]
     expiry_s = certificate_expiry_s(member)
     return [
         member.name,
@@ -99,7 +104,17 @@ def _row(view: ClusterView, member: MemberView, now_s: float) -> list[str]:
         _milliseconds(round_trip_s(member)),
         "-" if expiry_s is None else _days((expiry_s - now_s) / 86400),
         version_of(member),
+        _ago(last_scrub_s(member), now_s),
+        _ago(max((each["time_s"] for each in repairs(member)), default=None), now_s),
     ]
+
+
+def _ago(time_s: float | None, now_s: float) -> str:
+    if time_s is None:
+        return "-"
+    age_s = max(now_s - time_s, 0)
+    unit_s, unit = next((each for each in _UNITS if age_s >= each[0]), (1, "s"))
+    return f"{age_s // unit_s:.0f}{unit} ago"
 
 
 def _days(days: float) -> str:

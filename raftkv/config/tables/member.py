@@ -103,6 +103,22 @@ MEMBER: Final = (
         "in etcd. raftkv only.",
     ),
     Setting(
+        "auto-repair",
+        BOOL,
+        "true",
+        Group.MEMBER,
+        "Replace a corrupt store or WAL with data from the other members. If false, a corrupt member stops until "
+        "`raftkv rebuild` is run. raftkv only.",
+    ),
+    Setting(
+        "auto-repair-timeout",
+        DURATION,
+        "5m",
+        Group.MEMBER,
+        "How long a corrupt member retries while no peer can repair it. It does not limit a transfer. raftkv only.",
+        minimum=0,
+    ),
+    Setting(
         "value-compression",
         STRING,
         "zstd",

@@ -24,6 +24,7 @@ from raftkv.observability.health.readings import (
     is_up,
     quota_bytes,
     quota_fraction,
+    repairs,
     round_trip_s,
     sync_p99_s,
     version_of,
@@ -37,6 +38,7 @@ MAX_ENTRIES_BEHIND: Final = 5000
 """Committed entries that a member has not applied yet."""
 QUOTA_FRACTION: Final = 0.8
 CERTIFICATE_DAYS: Final = 14
+REPAIR_DAYS: Final = 7
 SLOW_SYNC_S: Final = 0.5
 SLOW_ROUND_TRIP_S: Final = 0.15
 MANUAL: Final = "docs/operations"
@@ -72,6 +74,7 @@ def findings(view: ClusterView, now_s: float, caller: Caller) -> list[Finding]:
         *_no_quorum(view, commands),
         *_alarms(view, commands),
         *(finding for member in view.members for finding in _of_member(view, member, now_s, commands)),
+        *_repeated_repairs(view, now_s),
         *_full_prefixes(view, commands),
         *_foreign_endpoints(view),
         *_unused_endpoints(view),
@@ -99,6 +102,19 @@ def _stalled_disks(view: ClusterView) -> Iterator[Finding]:
             "",
             member.name,
         )
+
+
+def _repeated_repairs(view: ClusterView, now_s: float) -> Iterator[Finding]:
+    for member in view.members:
+        count = sum(now_s - each["time_s"] < REPAIR_DAYS * 86400 for each in repairs(member))
+        if count > 1:
+            yield Finding(
+                Level.ATTENTION,
+                f"{member.name} has repaired corrupt data {count} times within {REPAIR_DAYS} days.",
+                f"Its disk or memory is probably failing: {MANUAL}/alerts.md, 'RaftkvRepeatedRepairs'.",
+                "",
+                member.name,
+            )
 
 
 def _no_quorum(view: ClusterView, commands: Commands) -> Iterator[Finding]:

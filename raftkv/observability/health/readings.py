@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.observability.health.view import BUILD
 
@@ -53,6 +53,20 @@ def has_stalled_disk(member: MemberView) -> bool:
     errors = member.report.status.errors if member.report is not None else ()
     is_reported = any("disk of this member is stalled" in each for each in errors)
     return is_reported or metric(member, "raftkv_disk_stalled") == 1
+
+
+def last_scrub_s(member: MemberView) -> float | None:
+    """Unix time. None if no pass has finished since the member started."""
+    time_s = member.pages.member.get("last_scrub_time_s") if member.pages is not None else None
+    return time_s if isinstance(time_s, int | float) else None
+
+
+def repairs(member: MemberView) -> list[dict[str, Any]]:
+    """Its recent repairs as /raftkv/member lists them, oldest first."""
+    listed = member.pages.member.get("repairs") if member.pages is not None else None
+    if not isinstance(listed, list):
+        return []
+    return [each for each in listed if isinstance(each, dict) and isinstance(each.get("time_s"), int | float)]
 
 
 def version_of(member: MemberView) -> str:

@@ -14,7 +14,9 @@ from raftkv.observability.health.readings import (
     has_full_disk,
     has_stalled_disk,
     is_up,
+    last_scrub_s,
     quota_bytes,
+    repairs,
     round_trip_s,
     sync_p99_s,
     version_of,
@@ -120,6 +122,8 @@ def _json_member(view: ClusterView, member: MemberView) -> dict[str, Any]:
         "quota_bytes": quota_bytes(report) if report is not None else None,
         "sync_p99_s": sync_p99_s(member),
         "round_trip_s": round_trip_s(member),
+        "last_scrub_time_s": last_scrub_s(member),
+        "repairs": repairs(member),
         "certificate_ends": None if expiry_s is None else datetime.fromtimestamp(expiry_s, UTC).isoformat(),
     }
 

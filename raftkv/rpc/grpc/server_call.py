@@ -267,8 +267,8 @@ class ServerCall(ServerStream):
             return
         try:
             self._receiver = cast(StreamHandler, method.handler)(self)
-        except Exception:
-            self._on_handler_error()
+        except Exception as error:
+            self._on_handler_error(error)
             return
         if self.done:
             # The handler finished the call before it returned the receiver.
@@ -287,8 +287,8 @@ class ServerCall(ServerStream):
                         return
                 try:
                     head.method.handler(self, bytes(payload[5:]))  # type: ignore[union-attr, call-arg]  # fast: unary
-                except Exception:
-                    self._on_handler_error()
+                except Exception as error:
+                    self._on_handler_error(error)
                 return
         self._on_data_slow(bytes(payload), end_stream)
 
@@ -323,8 +323,8 @@ class ServerCall(ServerStream):
             self.connection.refill(self)
         try:
             self._receiver.on_writable()
-        except Exception:
-            self._on_handler_error()
+        except Exception as error:
+            self._on_handler_error(error)
 
     def expire_at(self, deadline: float) -> None:
         self.deadline = deadline
@@ -354,8 +354,8 @@ class ServerCall(ServerStream):
                 self._read()
         except RpcError as error:
             self.fail(error.code, error.text)
-        except Exception:
-            self._on_handler_error()
+        except Exception as error:
+            self._on_handler_error(error)
 
     def _read(self) -> None:
         """Raises RpcError when the request violates the gRPC protocol."""
@@ -424,10 +424,13 @@ class ServerCall(ServerStream):
         except Exception:
             self._log_handler_error()
 
-    def _on_handler_error(self) -> None:
-        """A handler raised an exception. That is a bug, but must not affect other calls on the connection."""
-        self._log_handler_error()
-        self.fail(Code.INTERNAL, "internal error")
+    def _on_handler_error(self, error: Exception) -> None:
+        """A handler raised an exception. That is usually a bug, but must not affect other calls on the connection."""
+        status = self.method.status_for(error)
+        if status is None:
+            self._log_handler_error()
+            status = (Code.INTERNAL, "internal error")
+        self.fail(status[0], status[1])
 
     def _log_handler_error(self) -> None:
         self.connection.stats.handler_errors += 1

@@ -317,7 +317,10 @@ class _GrpcioCall:
         """Call a handler. An exception from it is a bug, and fails only this call."""
         try:
             return function(*args)
-        except Exception:
+        except Exception as error:
+            if (status := self.method.status_for(error)) is not None:
+                self.fail(*status)
+                return None
             self._server.stats.handler_errors += 1
             logger.exception("request handler raised an exception", extra={"kv": {"method": self.method.path}})
             self.fail(Code.INTERNAL, "internal error")

@@ -19,14 +19,16 @@ from pathlib import Path
 from struct import Struct
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from raftkv.config.model import IDENTITY_FILE
 from raftkv.errors import StartError
 from raftkv.observability.metrics import new_histogram
 from raftkv.raft import ConfState, HardState, Snapshot
-from raftkv.raft.codec import encode_conf_state
+from raftkv.raft.codec import WireError, encode_conf_state
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
 from raftkv.server.bootstrap.force_new_cluster import force_new_cluster, should_force, write_marker
 from raftkv.server.bootstrap.initial_cluster import InitialCluster, static_initial_cluster
 from raftkv.server.consensus.replica_log import ReplicaLog
+from raftkv.server.errors import Corrupt, CorruptWal, as_corrupt
 from raftkv.state.apply import Alarms, Applier, reserve_record
 from raftkv.state.auth import AuthStore
 from raftkv.state.lease import Lessor
@@ -41,15 +43,17 @@ from raftkv.storage.backend import (
     last_applied,
     resolve_received,
 )
-from raftkv.storage.backend.durability.datadir import make_directory
+from raftkv.storage.backend.durability.checkpoint_file import CHECKPOINT_NAME
+from raftkv.storage.backend.durability.datadir import NEXT_NAME, make_directory
+from raftkv.storage.backend.lmdb_file import DATA_NAME
 from raftkv.storage.backend.schema import pack_consistent_index, pack_u64, unpack_u64
 from raftkv.storage.wal import (
     ORIGIN,
     LogPosition,
     Wal,
     WalContents,
-    WalCorruptError,
     WalError,
+    WalFormatError,
     WalFullError,
     WalMissingError,
 )
@@ -104,6 +108,18 @@ _IDS: Final = Struct(">BQQQ")
 _METADATA_FORMAT: Final = 2
 _OLD_IDS: Final = Struct(">BQQ")
 """Format 1: without a data id."""
+
+
+class CorruptData(StartError):
+    """The store or the WAL is corrupt, so peers can repair it. Wrong settings and system errors are not corruption."""
+
+    def __init__(self, found: Corrupt) -> None:
+        super().__init__(
+            str(found),
+            "Nothing was changed. Do not delete anything. Repair this member from a peer with raftkv rebuild, or "
+            + _REPLACE,
+        )
+        self.found = found
 
 
 class Booted(NamedTuple):
@@ -180,22 +196,30 @@ def boot(config: Config, initial: InitialCluster | None = None) -> Booted:
 
 def _open_or_raise(config: Config, store_dir: Path, lock: DirectoryLock, initial: InitialCluster | None) -> Booted:
     try:
-        return _open(config, store_dir, lock, initial)
-    except WalCorruptError as error:
-        raise StartError(
-            str(error),
-            f"Nothing was changed. Do not delete the file. Instead, {_REPLACE}",
-        ) from error
+        with ExitStack() as on_failure:  # a repair may follow in this process
+            booted = _open(config, store_dir, lock, initial, on_failure)
+            on_failure.pop_all()
+            return booted
+    except WalFormatError as error:
+        raise StartError(str(error), "Nothing was changed. Use the version of raftkv that wrote it") from error
+    except WireError as error:
+        raise CorruptData(Corrupt(f"the store in {store_dir} is corrupt: {error}")) from error
     except WalFullError as failure:
         raise StartError(str(failure), "Free up disk space: the WAL and the store need 64 MiB each") from failure
     except LimitError as limit:
         raise StartError(limit.reason, f"{limit.remedy[0].upper()}{limit.remedy[1:]}") from limit
-    except (WalError, BackendError, OSError, MemoryError) as failure:
+    except Exception as failure:
+        if (found := as_corrupt(failure)) is not None:
+            raise CorruptData(found) from failure
+        if not isinstance(failure, WalError | BackendError | OSError | MemoryError):
+            raise
         reason = str(failure) or "out of memory"
         raise StartError(f"the data in {config.data_dir} cannot be opened: {reason}", remedy_for(failure)) from failure
 
 
-def _open(config: Config, store_dir: Path, lock: DirectoryLock, initial: InitialCluster | None) -> Booted:
+def _open(
+    config: Config, store_dir: Path, lock: DirectoryLock, initial: InitialCluster | None, on_failure: ExitStack
+) -> Booted:
     try:
         wal, contents = Wal.open(config.wal_dir, unsafe_no_fsync=config.unsafe_no_fsync)
     except WalMissingError:
@@ -203,6 +227,7 @@ def _open(config: Config, store_dir: Path, lock: DirectoryLock, initial: Initial
         _check_wal_not_lost(config, store_dir)
         _create(config, store_dir, initial or static_initial_cluster(config))
         wal, contents = Wal.open(config.wal_dir, unsafe_no_fsync=config.unsafe_no_fsync)
+    on_failure.callback(wal.abandon)
     _report_log(contents)
     ids = Ids.decode(contents.metadata)
     if ids is None:
@@ -214,8 +239,10 @@ def _open(config: Config, store_dir: Path, lock: DirectoryLock, initial: Initial
     if not config.unsafe_no_fsync:  # with that flag, the store may be ahead of the WAL after a crash
         # Checked before the store is reset to its last checkpoint, which would hide the problem.
         _check_wal_not_behind(contents, last_applied(store_dir), config)
+    _check_store_not_lost(config, store_dir)
     commit_durations = new_histogram("etcd_disk_backend_commit_duration_seconds")
     backend = Backend.open(store_dir, quota_bytes=config.quota_backend_bytes, commit_durations=commit_durations)
+    on_failure.callback(_abandon, backend)
     _defragment_if_due(config, backend)
     tables = backend.tables
     compress = config.value_compression == "zstd"
@@ -232,9 +259,7 @@ def _open(config: Config, store_dir: Path, lock: DirectoryLock, initial: Initial
         tables.meta.put(backend.begin_write(), Meta.LOG_CREATED, b"\x01")
         backend.make_durable()  # before the WAL has entries that the store does not have
     if tables.meta.get(backend.read(), Meta.CONF_STATE) is None:
-        raise StartError(
-            f"the store in {store_dir} has no cluster membership", f"Do not delete anything. Instead, {_REPLACE}"
-        )
+        raise Corrupt(f"the store in {store_dir} has no cluster membership")
     if should_force(config):
         if members.get(ids.member_id) is None:
             raise StartError(
@@ -250,6 +275,22 @@ def _open(config: Config, store_dir: Path, lock: DirectoryLock, initial: Initial
         )
     storage = _load_raft_log(contents, applier)
     return Booted(*ids, applier.conf_state, backend, wal, storage, store, lessor, members, alarms, auth, applier, lock)
+
+
+def _abandon(backend: Backend) -> None:
+    """Close the store without writing to it."""
+    backend.poison(BackendError("the member failed to start"))
+    backend.close()
+
+
+def _check_store_not_lost(config: Config, store_dir: Path) -> None:
+    """Raise if there is a WAL but no store. Opening it would create an empty one."""
+    if any(exists(store_dir / name) for name in (DATA_NAME, CHECKPOINT_NAME, NEXT_NAME)):
+        return
+    text = f"there is a WAL in {config.wal_dir} but no store in {store_dir}"
+    if config.wal_dir.parent == store_dir.parent or exists(config.data_dir / IDENTITY_FILE):
+        raise Corrupt(text)
+    raise StartError(text, f"If --data-dir or --wal-dir was changed, change it back; otherwise {_REPLACE}")
 
 
 def _defragment_if_due(config: Config, backend: Backend) -> None:
@@ -357,24 +398,22 @@ def _report_log(contents: WalContents) -> None:
 
 
 def _check_store_matches_wal(contents: WalContents, applier: Applier, config: Config) -> None:
-    """Raise StartError unless the applied index of the store lies within the log."""
+    """Raise Corrupt unless the applied index of the store lies within the log."""
     if applier.index < contents.base.index:
-        raise StartError(
+        raise Corrupt(
             f"the store has applied entry {applier.index}, but the WAL in {config.wal_dir} starts after entry "
-            f"{contents.base.index}",
-            f"They do not belong together. Do not delete anything. Instead, {_REPLACE}",
+            f"{contents.base.index}"
         )
     _check_wal_not_behind(contents, applier.index, config)
 
 
 def _check_wal_not_behind(contents: WalContents, applied: int, config: Config) -> None:
-    """Raise StartError if the store is ahead of the log. Only durable entries are applied, so entries must have been
+    """Raise CorruptWal if the store is ahead of the log. Only durable entries are applied, so entries must have been
     lost, and new entries at those indexes would never be applied."""
     if applied > contents.last.index:
-        raise StartError(
+        raise CorruptWal(
             f"the store has applied entry {applied}, but the WAL in {config.wal_dir} ends at entry "
-            f"{contents.last.index}",
-            f"Entries are missing from the WAL. Do not delete anything. Instead, {_REPLACE}",
+            f"{contents.last.index}. Entries are missing from the WAL"
         )
 
 

@@ -114,6 +114,7 @@ class Inbox:
             leader=self._raft.core.lead,
             term=self._raft.core.term,
             cluster_version=PROTOCOL_VERSION,
+            last_index=self._raft.core.last_index,
             clock_ms=int(time.time() * 1000),
         )
 

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from raftkv.raft import NOBODY
+from raftkv.raft import NOBODY, Message, MessageType
 from raftkv.server.errors import BadTransferee, NodeError, NotLeader, Stopped, TransferTooSlow
 
 if TYPE_CHECKING:
@@ -75,6 +75,18 @@ class Leadership:
         until_s = loop.time() + election_timeout_s
         while self._rawnode.is_leader and loop.time() < until_s:
             await asyncio.sleep(POLL_S)
+
+    def abdicate(self) -> list[Message]:
+        """For a leader whose Ready loop has stopped, so that the core cannot transfer leadership. Returns the message
+        that makes the voter with the longest log campaign now. If it loses, the election timeout applies."""
+        status = self._rawnode.status()
+        voters = status.conf_state.voters
+        others = [each for each in voters if each != status.id and self._connected_since(each) is not None]
+        if not self._rawnode.is_leader or not others:
+            return []
+        # `next` includes the appends in flight, which arrive before this message.
+        target = max(others, key=lambda each: (status.progress[each].next, status.progress[each].match, each))
+        return [Message(MessageType.TIMEOUT_NOW, target, sender=status.id, term=status.term)]
 
     def start_transfer(self) -> bool:
         """Start a transfer to the longest-connected voter, preferring those that have all committed entries. Returns

@@ -63,3 +63,10 @@ class CorruptionError(BackendError):
         self.path = path
         self.found = found
         self.remedy = remedy
+
+
+class NewerFormatError(CorruptionError):
+    """The file is intact, but a newer release wrote it. So it must not be repaired."""
+
+    def __init__(self, path: Path, found: str) -> None:
+        super().__init__(path, found, "start the raftkv version that wrote it")

@@ -15,7 +15,7 @@ from struct import Struct
 from typing import Final
 
 from raftkv.storage.backend.checksums import crc
-from raftkv.storage.backend.errors import REBUILD, CorruptionError
+from raftkv.storage.backend.errors import REBUILD, CorruptionError, NewerFormatError
 from raftkv.storage.backend.schema import SCHEMA_VERSION, U64, UNCHECKED_VERSIONS, Tables
 
 HEADER_TABLE: Final = b"meta"
@@ -50,5 +50,5 @@ def parse_header(version: bytes | None, digests: bytes | None, path: Path) -> tu
         return SCHEMA_VERSION, parsed
     if not is_intact and number is not None and number > SCHEMA_VERSION:
         found = f"schema version {number}, this raftkv supports {SCHEMA_VERSION}"
-        raise CorruptionError(path, found, "start the raftkv version that wrote it")
+        raise NewerFormatError(path, found)
     raise CorruptionError(path, "its schema version and digests do not match their checksum", REBUILD)

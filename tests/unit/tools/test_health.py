@@ -10,7 +10,7 @@ from raftkv.observability.health.commands import Caller
 from raftkv.observability.health.findings import Level, findings
 from raftkv.observability.health.metrics import Metrics
 from raftkv.observability.health.summary import as_json
-from raftkv.observability.health.view import OLDER_RELEASE, Alarm, MemberView, Pages, Unreachable
+from raftkv.observability.health.view import OLDER_RELEASE, Alarm, ClusterView, MemberView, Pages, Unreachable
 from raftkv.pb import rpc_pb2
 from tests.support.health_views import NOW_S, down, healthy, only, view
 
@@ -190,6 +190,16 @@ def test_stalled_disks_count_against_the_quorum() -> None:
     assert only(findings(one, NOW_S, Caller())).level is Level.ATTENTION
     assert "It cannot tolerate another failure." in as_json(one, [])["text"]
     assert [each.level for each in findings(view(healthy(1), second, third), NOW_S, Caller())] == [Level.DOWN] * 2
+
+
+def test_only_repeated_recent_repairs_need_attention() -> None:
+    def repaired(*days_ago: int) -> ClusterView:
+        page: dict[str, object] = {"repairs": [{"time_s": NOW_S - days * 86400} for days in days_ago]}
+        return view(healthy(1), healthy(2), healthy(3, page=page))
+
+    assert findings(repaired(8, 1), NOW_S, Caller()) == []
+    assert "n3 has repaired corrupt data 2 times" in only(findings(repaired(8, 6, 1), NOW_S, Caller())).text
+    assert as_json(repaired(1), [])["members"][2]["repairs"] == [{"time_s": NOW_S - 86400}]
 
 
 def test_advice_that_would_not_help_is_not_given() -> None:

@@ -25,11 +25,12 @@ from raftkv.rpc.codes import Code
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import build_routes
 from raftkv.server.bootstrap.data_dir import Booted, DirectoryLock, boot
+from raftkv.server.repair.rebuild import must_restart
 from raftkv.server.transport import Identity, SnapshotServer
 from raftkv.server.transport.snapshot_server import IDLE_S
 from raftkv.state.apply import Kind, encode_batch
 from raftkv.storage.wal import LogPosition, Wal, WalContents
-from raftkv.tools.snapshot.rebuild import Rebuilt, must_restart, rebuild
+from raftkv.tools.snapshot.rebuild import Rebuilt, rebuild
 from tests.support.stopped_member import booted, close
 from tests.unit.server.peers_support import no_inspection, peer_service
 
@@ -99,6 +100,9 @@ class _Host:
 
     def accepts(self, _peer_id: int, _data_id: int) -> bool:
         return True
+
+    def probed(self) -> peer_pb2.ProbeResponse:
+        return peer_pb2.ProbeResponse(leader=self.identity.member_id, term=1, last_index=6)
 
     def on_forwarded(self, call: Any, _request: Any) -> None:
         call.fail(Code.UNAVAILABLE, "no forwarding here")
@@ -392,8 +396,8 @@ def _no_space(_fd: int, _offset: int, _size: int) -> None:
 # --- crashes ----------------------------------------------------------------------------------------------------------
 
 FINISH = "raftkv.storage.backend.snapshot.received:ReceivedSnapshot.finish"
-RECORD = "raftkv.tools.snapshot.rebuild:_Rebuild._restart_log"
-INSTALL = "raftkv.tools.snapshot.rebuild:install"
+RECORD = "raftkv.server.repair.rebuild:_restart_log"
+INSTALL = "raftkv.server.repair.rebuild:install"
 SWAP = "raftkv.storage.backend.durability.datadir:finish_swap"
 
 _DIES_AT = """
@@ -451,9 +455,8 @@ async def test_crash_with_the_log_restarted(where: str, new: bool, directories: 
     assert leftovers(ours) == []
 
 
-@pytest.mark.crash
-async def test_crash_while_replacing_a_store_that_was_ahead_of_its_log(directories: tuple[Path, Path]) -> None:
-    """The log had lost its end, which is why the store is replaced. What the old store had applied no longer counts."""
+async def test_a_lost_wal_is_not_replaced_without_a_quorum_of_peers(directories: tuple[Path, Path]) -> None:
+    """The store is ahead of the log, so the log has lost entries. The only peer cannot know which were committed."""
     ours, peers = directories
     MemberState(name=OURS, terms=[1], applied=2).write(ours)
     short = ours.with_name("short")
@@ -469,9 +472,9 @@ async def test_crash_while_replacing_a_store_that_was_ahead_of_its_log(directori
     with pytest.raises(StartError, match="Entries are missing"):
         boot(settings)
     MemberState(name=PEER, terms=[1] * 5, applied=6).write(peers)
-    await _run_and_die(INSTALL, ours, peers)
-    with booted(settings) as again:
-        assert (value(again), again.applier.index, again.storage.last_index()) == (b"right 6", 6, 6)
+    with pytest.raises(StartError, match=r"the other members are no quorum.*--force-new-cluster"):
+        await run(ours, peers)
+    assert leftovers(ours) == []
 
 
 @pytest.mark.crash

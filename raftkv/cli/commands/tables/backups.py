@@ -270,9 +270,9 @@ REBUILD: Final = Command(
     "rebuild:run",
     (_DATA_DIR, _WAL_DIR, Flag("from", "peer URL of another member", TEXT, metavar="URL"), *TLS_FLAGS),
     """Use it if the member stopped because its state diverged from its peers' (it logs that, and the cluster raises the
-CORRUPT alarm), or if its store is corrupt but its WAL is intact. The member keeps its Raft log, its vote and its
-identity, so Raft's safety guarantees hold. It gets the entries after the snapshot from its WAL and from its peers. If
-the command is interrupted, run it again.
+CORRUPT alarm), or if it is corrupt and has not repaired itself. The member keeps its identity, and its Raft log and
+vote if its WAL is intact. A corrupt or lost WAL is replaced too; for that, all other members must be running and have
+a leader. If the command is interrupted, run it again.
 
 Afterwards start the member as usual, and clear the alarm with `raftkv alarm disarm`.""",
     ("raftkv rebuild --data-dir=/var/lib/raftkv --from=http://10.0.0.2:2380",),

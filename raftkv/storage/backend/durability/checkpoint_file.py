@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 
 import google_crc32c
 
-from raftkv.storage.backend.errors import REBUILD, CorruptionError
+from raftkv.storage.backend.errors import REBUILD, CorruptionError, NewerFormatError
 from raftkv.storage.backend.files import write_all
 from raftkv.storage.backend.lmdb_file import MetaPages, parse_metas
 from raftkv.system.paths import sync_directory
@@ -88,7 +88,7 @@ def read_checkpoint(path: Path) -> CheckpointRecord | None:
         raise CorruptionError(path, "the checksum does not match", REBUILD)
     _, version, flags, index, term, txn_id, boot_id, pages_bytes = _HEADER.unpack_from(raw)
     if version != _FORMAT:
-        raise CorruptionError(path, f"unknown format {version}", "start the raftkv version that wrote it")
+        raise NewerFormatError(path, f"unknown format {version}")
     metas = parse_metas(raw[_HEADER.size : -_CRC.size])
     if metas is None or len(metas.raw) != pages_bytes or metas.newest.txn_id != txn_id:
         raise CorruptionError(path, "the saved pages are not LMDB meta pages", REBUILD)

@@ -7,7 +7,14 @@ scrub.py   verifies the open store in steps, while it changes
 
 from __future__ import annotations
 
-from raftkv.storage.backend.integrity.check import Checked, check_directory, check_file, check_store
+from raftkv.storage.backend.integrity.check import (
+    Checked,
+    check_directory,
+    check_file,
+    check_store,
+    directory_bytes,
+    salvage_table,
+)
 from raftkv.storage.backend.integrity.scrub import Scrub
 
-__all__ = ["Checked", "Scrub", "check_directory", "check_file", "check_store"]
+__all__ = ["Checked", "Scrub", "check_directory", "check_file", "check_store", "directory_bytes", "salvage_table"]

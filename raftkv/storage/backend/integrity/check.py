@@ -7,15 +7,25 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
-from raftkv.storage.backend.checksums import Mismatch, sum_records
+from raftkv.storage.backend.checksums import END, TRAILER_BYTES, Mismatch, sum_records
 from raftkv.storage.backend.durability.datadir import NEXT_NAME, load_checkpoint
 from raftkv.storage.backend.errors import REBUILD, CorruptionError
 from raftkv.storage.backend.header import DIGESTS_KEY, HEADER_TABLE, VERSION_KEY, disk_name, parse_header
 from raftkv.storage.backend.integrity.pages import PageWalk
-from raftkv.storage.backend.lmdb_file import DATA_NAME, DUPFIXED, DUPSORT, TREE, MetaPages, Tree, read_metas
+from raftkv.storage.backend.lmdb_file import (
+    DATA_NAME,
+    DUPFIXED,
+    DUPSORT,
+    TREE,
+    MetaPages,
+    Tree,
+    count_free_pages,
+    read_metas,
+)
 from raftkv.storage.backend.schema import DUP_TABLES, LATER_TABLES, UNCHECKED_VERSIONS, Tables
 from raftkv.system.paths import exists
 
@@ -85,6 +95,40 @@ def check_directory(directory: Path, progress: Progress | None = None) -> Checke
         return check_file(directory / NEXT_NAME, progress)
     record = load_checkpoint(directory)
     return None if record is None else check_file(directory / DATA_NAME, progress, record.metas)
+
+
+def directory_bytes(directory: Path) -> int:
+    """About how much `check_directory` would read. Raises CorruptionError and OSError."""
+    if exists(directory / NEXT_NAME):
+        return (directory / NEXT_NAME).stat().st_size
+    record = load_checkpoint(directory)
+    if record is None:
+        return 0
+    newest = record.metas.newest
+    with (directory / DATA_NAME).open("rb") as file:
+        free_pages = count_free_pages(file.fileno(), newest, directory / DATA_NAME)
+    return record.metas.size_bytes - free_pages * newest.page_size
+
+
+def salvage_table(directory: Path, name: str) -> dict[bytes, bytes]:
+    """A small table as of the last checkpoint, whatever is wrong with the others. Empty unless it is intact."""
+    path = directory / DATA_NAME
+    with suppress(Mismatch, CorruptionError, OSError), path.open("rb") as file:
+        if (record := load_checkpoint(directory)) is None:
+            return {}
+        walk = PageWalk(file.fileno(), record.metas.newest)
+        trees = _trees(walk, record.metas.main_tree)
+        header = {key: value for run in walk.records(_tree(trees, HEADER_TABLE)) for key, value in run}
+        version, _ = parse_header(header.get(VERSION_KEY), header.get(DIGESTS_KEY), path)
+        stored_as = disk_name(name, version)
+        if stored_as == HEADER_TABLE:
+            return header
+        records = [each for run in walk.records(_tree(trees, stored_as)) for each in run]
+        if version in UNCHECKED_VERSIONS:
+            return dict(records)
+        sum_records(name, records, b"")
+        return {key: raw[:-TRAILER_BYTES] for key, raw in records if key != END}
+    return {}
 
 
 def _trees(walk: PageWalk, main: Tree) -> dict[bytes, Tree]:

@@ -167,14 +167,10 @@ def test_crash_between_wal_and_store_leaves_old_or_new_cluster(
     def crash(*_: Any) -> None:
         raise Crash
 
-    opened: list[Any] = []
     with monkeypatch.context() as patch:
         patch.setattr(Members, "keep_only", crash)
-        for kind in (Wal, Backend):
-            patch.setattr(kind, "open", _recording(kind.open, opened))
         with pytest.raises(Crash):
             forced(tmp_path)
-    _release(*opened)
 
     booted = boot(config(tmp_path, flag))
     if flag == "--force-new-cluster":
@@ -197,24 +193,14 @@ def test_crash_between_two_segments_loses_no_entry(tmp_path: Path, monkeypatch: 
     def crash(*_: Any) -> None:
         raise Crash
 
-    opened: list[Any] = []
     with monkeypatch.context() as patch:
         patch.setattr(Wal, "_start_segment", crash)
-        for kind in (Wal, Backend):
-            patch.setattr(kind, "open", _recording(kind.open, opened))
         with pytest.raises(Crash):
             forced(tmp_path)
-    _release(*opened)
 
     again = forced(tmp_path)
     assert again.storage.last_index() == large[-1].index
     close(again)
-
-
-def _release(read: tuple[Wal, Any], backend: Backend) -> None:
-    """Release what a dead process would no longer hold."""
-    read[0].close()
-    _drop(backend)
 
 
 def _drop(backend: Backend) -> None:
@@ -222,17 +208,7 @@ def _drop(backend: Backend) -> None:
     backend._lock.release()
 
 
-def _recording(real: Any, opened: list[Any]) -> Any:
-    """Record what is opened, so that the test can release it."""
-
-    def remember(*args: Any, **kwargs: Any) -> Any:
-        opened.append(real(*args, **kwargs))
-        return opened[-1]
-
-    return remember
-
-
-def test_removed_member_cannot_force_new_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_removed_member_cannot_force_new_cluster(tmp_path: Path) -> None:
     """F-73, CL-06."""
     before = create_minority(tmp_path)
     booted = boot(config(tmp_path))
@@ -241,14 +217,9 @@ def test_removed_member_cannot_force_new_cluster(tmp_path: Path, monkeypatch: py
     booted.applier.apply([change(index, MemberChange.REMOVE, before.member_id)])
     log = entries(booted)
     close(booted)
-    opened: list[Any] = []
-    with monkeypatch.context() as patch:
-        for kind in (Wal, Backend):
-            patch.setattr(kind, "open", _recording(kind.open, opened))
-        with pytest.raises(StartError, match=f"{before.member_id:x} was removed") as rejected:
-            forced(tmp_path)
+    with pytest.raises(StartError, match=f"{before.member_id:x} was removed") as rejected:
+        forced(tmp_path)
     assert "data directory of a member that was not removed" in rejected.value.hint
-    _release(*opened)
     again = boot(config(tmp_path))
     assert (len(again.members), again.members.removed) == (3, [before.member_id])
     assert entries(again) == log

@@ -1,0 +1,47 @@
+"""The pages of a member that is verifying or repairing its data, and so has no store to serve.
+
+It is alive, so that no supervisor interrupts the repair, and it is not ready.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING
+
+from raftkv.api.http.request import JSON, TEXT
+from raftkv.observability.metrics.exposition import CONTENT_TYPE, Exposition, Reader
+from raftkv.observability.metrics.raftkv_families import OWN_FAMILIES
+
+if TYPE_CHECKING:
+    from raftkv.rpc.http_exchange import HttpExchange
+    from raftkv.server.repair.history import History
+    from raftkv.server.repair.startup import Startup
+
+
+def repair_readers(history: History, *, is_repairing: bool) -> dict[str, Reader]:
+    """The metrics that need no store."""
+    return {
+        "raftkv_repairs_total": lambda: [((part,), count) for part, count in history.counts.items()],
+        "raftkv_repair_last_timestamp_seconds": lambda: history.recent[-1].time_s if history.recent else 0,
+        "raftkv_repair_in_progress": lambda: int(is_repairing),
+    }
+
+
+def serve_offline(startup: Startup, exchange: HttpExchange) -> None:
+    path, activity = exchange.path, startup.activity
+    if path == "/livez" or path.startswith("/livez/"):
+        exchange.respond(200, TEXT, b"ok\n")
+    elif path == "/readyz" or path.startswith("/readyz/"):
+        exchange.respond(503, TEXT, f"[-]data_corruption failed: {activity}\n".encode())
+    elif path == "/health":
+        exchange.respond(503, TEXT, _json({"health": "false", "reason": activity}))
+    elif path == "/metrics":
+        readers = repair_readers(startup.history, is_repairing=startup.is_repairing)
+        text = "".join(Exposition((each for each in OWN_FAMILIES if each.name in readers), readers).chunks())
+        exchange.respond(200, [("content-type", CONTENT_TYPE)], text.encode())
+    else:  # in the form of the gateway's errors, with the code UNAVAILABLE
+        exchange.respond(503, JSON, _json({"code": 14, "message": f"raftkv: this member is {activity}"}))
+
+
+def _json(value: object) -> bytes:
+    return json.dumps(value, separators=(",", ":")).encode() + b"\n"

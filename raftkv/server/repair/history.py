@@ -1,0 +1,50 @@
+"""The repairs of this data directory. They are on disk, because every repair restarts the process."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftkv.server.errors import Corrupt, CorruptWal
+from raftkv.server.repair.checked_file import read_checked, write_checked
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+_log = logging.getLogger(__name__)
+
+MAX_REPAIRS: Final = 20
+_FILE: Final = "member/repairs"
+
+
+class Repair(NamedTuple):
+    time_s: float
+    """When it finished, in Unix time."""
+    part: str
+    """`Corrupt.part`: store or wal."""
+    source: str
+    """The name of the member that sent the snapshot."""
+    size_bytes: int
+    took_s: float
+
+
+class History(NamedTuple):
+    counts: dict[str, int]
+    """All repairs, by part."""
+    recent: tuple[Repair, ...]
+    """At most MAX_REPAIRS, oldest first."""
+
+
+def read_history(data_dir: Path) -> History:
+    counts, recent = read_checked(data_dir / _FILE) or ({Corrupt.part: 0, CorruptWal.part: 0}, ())
+    return History(counts, tuple(Repair(*each) for each in recent))
+
+
+def add_to_history(data_dir: Path, repair: Repair) -> None:
+    """Blocks. A failure is only logged, because the repair has succeeded."""
+    counts, recent = read_history(data_dir)
+    counts[repair.part] += 1
+    try:
+        write_checked(data_dir / _FILE, History(counts, (*recent, repair)[-MAX_REPAIRS:]))
+    except OSError as failure:
+        _log.warning("failed to record the repair", extra={"kv": {"reason": str(failure)}})

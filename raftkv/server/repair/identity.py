@@ -1,0 +1,105 @@
+"""A copy of the member's ids and of its peers' URLs. A repair needs them when the store or the WAL cannot be read."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from typing import TYPE_CHECKING, NamedTuple
+
+from raftkv.config.model import IDENTITY_FILE
+from raftkv.server.bootstrap.data_dir import Ids
+from raftkv.server.repair.checked_file import read_checked, write_checked
+from raftkv.state.membership import Member
+from raftkv.storage.backend import Meta, SchemaError
+from raftkv.storage.backend.integrity import salvage_table
+from raftkv.storage.backend.schema import unpack_u64
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from pathlib import Path
+
+    from raftkv.config import Config
+    from raftkv.server.bootstrap.data_dir import Booted
+    from raftkv.server.lifecycle import Lifecycle
+
+_log = logging.getLogger(__name__)
+
+
+class SavedIdentity(NamedTuple):
+    ids: Ids
+    wal_location: str
+    """Distinguishes a lost WAL from a wrong --wal-dir. See `wal_location`."""
+    peer_urls: tuple[str, ...]
+    """The URLs of all other members."""
+
+
+def wal_location(data_dir: Path, wal_dir: Path) -> str:
+    """Empty for the default, which moves with the data directory."""
+    path = os.path.abspath(wal_dir)
+    return "" if path == os.path.abspath(data_dir / "member" / "wal") else path
+
+
+def other_urls(members: Iterable[Member], own_id: int) -> tuple[str, ...]:
+    return tuple(url for each in members if each.id != own_id for url in each.peer_urls)
+
+
+def read_identity(data_dir: Path) -> SavedIdentity | None:
+    """None if it is missing or corrupt. Earlier releases did not write it."""
+    saved = read_checked(data_dir / IDENTITY_FILE)
+    return None if saved is None else SavedIdentity(Ids(*saved[0]), saved[1], tuple(saved[2]))
+
+
+def salvage_identity(data_dir: Path) -> SavedIdentity | None:
+    """The same from the store's last checkpoint, if those tables are intact. The store does not know where the WAL is,
+    and has the data id only once the member has published it."""
+    store_dir = data_dir / "member" / "snap"
+    meta = salvage_table(store_dir, "meta")
+    try:
+        member_id, cluster_id = (unpack_u64(meta.get(key, b"")) for key in (Meta.MEMBER_ID, Meta.CLUSTER_ID))
+        members = [Member.from_bytes(raw) for raw in salvage_table(store_dir, "members").values()]
+    except SchemaError:
+        return None
+    data_id = next((each.data_id for each in members if each.id == member_id), 0)
+    return SavedIdentity(Ids(member_id, cluster_id, data_id), "", other_urls(members, member_id)) if members else None
+
+
+def write_identity(data_dir: Path, identity: SavedIdentity) -> None:
+    """Blocks until it is durable. Raises OSError."""
+    write_checked(data_dir / IDENTITY_FILE, identity)
+
+
+class IdentityKeeper:
+    """Keeps the copy up to date while the member runs."""
+
+    def __init__(self, config: Config, booted: Booted, lifecycle: Lifecycle) -> None:
+        self._data_dir = config.data_dir
+        self._ids = Ids(booted.member_id, booted.cluster_id, booted.data_id)
+        self._wal_location = wal_location(config.data_dir, config.wal_dir)
+        self._members = booted.members
+        self._lifecycle = lifecycle
+        self._saved = read_identity(config.data_dir)
+        self._writer: asyncio.Task[None] | None = None
+
+    def update(self) -> None:
+        """Call this when the members may have changed."""
+        if self._writer is None and self._current() != self._saved and not self._lifecycle.stopped.done():
+            self._writer = self._lifecycle.spawn(self._write())
+
+    async def settled(self) -> None:
+        if self._writer is not None:
+            await asyncio.wait((self._writer,))
+
+    def _current(self) -> SavedIdentity:
+        return SavedIdentity(self._ids, self._wal_location, other_urls(self._members, self._ids.member_id))
+
+    async def _write(self) -> None:
+        loop = asyncio.get_running_loop()
+        try:
+            while (current := self._current()) != self._saved and not self._lifecycle.failed:
+                await loop.run_in_executor(None, write_identity, self._data_dir, current)
+                self._saved = current
+        except OSError as failure:  # only a repair needs the file, and it has other sources
+            _log.warning("failed to save the peer URLs for repairs", extra={"kv": {"reason": str(failure)}})
+        finally:
+            self._writer = None

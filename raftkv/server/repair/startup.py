@@ -1,0 +1,267 @@
+"""Opens a member's data directory. If it is corrupt, repairs it from the peers first.
+
+Every repair takes this route. A running member that finds corruption only calls `record`, and starts again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+from functools import partial
+from shlex import quote
+from typing import TYPE_CHECKING, Final
+
+from raftkv.config.bootstrap import verify_bootstrap
+from raftkv.errors import StartError
+from raftkv.rpc.codes import RpcError
+from raftkv.server.bootstrap.data_dir import CorruptData, DirectoryLock, boot
+from raftkv.server.bootstrap.etcd_data import reject_etcd_data
+from raftkv.server.bootstrap.force_new_cluster import should_force
+from raftkv.server.bootstrap.initial_cluster import fetch_members, find_initial_cluster
+from raftkv.server.bootstrap.peer_check import reject_if_peers_running
+from raftkv.server.errors import Corrupt, CorruptWal, as_corrupt
+from raftkv.server.repair.history import read_history
+from raftkv.server.repair.identity import read_identity, salvage_identity, wal_location
+from raftkv.server.repair.marker import clear_marker, read_marker, write_marker
+from raftkv.server.repair.rebuild import is_wal_lost, open_rebuild
+from raftkv.server.repair.survey import Unrepairable
+from raftkv.server.repair.threads import run_detached
+from raftkv.storage.backend import CorruptionError
+from raftkv.storage.backend.integrity import check_directory, directory_bytes
+from raftkv.system.paths import is_directory
+from raftkv.system.remedies import remedy_for
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+
+    from raftkv.config import Config
+    from raftkv.pb import peer_pb2
+    from raftkv.rpc.tls.contexts import Tls
+    from raftkv.server.bootstrap.data_dir import Booted
+    from raftkv.server.repair.rebuild import Rebuild, Rebuilt
+
+_log = logging.getLogger(__name__)
+
+SMALL_STORE_BYTES: Final = 32 << 20
+"""A store up to this size is verified at every start."""
+MAX_REPAIRS: Final = 3
+"""For one start. If the files are corrupt again and again before the member has even started, the disk is broken."""
+RETRY_S: Final = (0.1, 5.0)
+"""The first and the longest wait after all peers were tried."""
+PROGRESS_S: Final = 5.0
+
+_RESTORE: Final = "restore it from a backup: raftkv snapshot restore"
+
+
+def record(config: Config, found: Corrupt, *, has_peers: bool) -> None:
+    """Make the corruption that a running member has found durable. Blocks. If this returns, the member should start
+    again in order to repair itself; otherwise it raises StartError."""
+    try:
+        write_marker(config.data_dir, found)
+    except OSError as failure:
+        hint = ". ".join(filter(None, (remedy_for(failure), _hint(config, has_peers=has_peers))))
+        raise StartError(f"{found}. That cannot be recorded in the data directory: {failure}", hint) from failure
+    if not (has_peers and config.auto_repair):
+        raise StartError(str(found), _hint(config, has_peers=has_peers))
+
+
+class Startup:
+    def __init__(
+        self, config: Config, tls: Tls | None = None, on_busy: Callable[[], Awaitable[None]] | None = None
+    ) -> None:
+        """`tls`: for calling members over https. `on_busy` is called before work that may take minutes."""
+        self._config = config
+        self._tls = tls
+        self._on_busy = on_busy
+        self.activity = ""
+        """What keeps the member from serving. It has no paths or keys, because probes need no login."""
+        self.is_repairing = False
+        self.history = read_history(config.data_dir)
+
+    async def open(self, *, crashed: bool = False) -> Booted:
+        """`crashed`: a fault killed the last process, so the store is verified whatever its size. May be cancelled.
+        Raises StartError."""
+        for _ in range(MAX_REPAIRS):
+            try:
+                return await self._open(verify=crashed)
+            except CorruptData as error:
+                await self._repair(error.found)
+            crashed = False
+        return await self._open(verify=False)
+
+    async def _open(self, *, verify: bool) -> Booted:
+        config = self._config
+        reject_etcd_data(config.data_dir, config.wal_dir)
+        has_data = config.has_data()
+        try:
+            if not has_data and is_wal_lost(config.data_dir, config.wal_dir, read_identity(config.data_dir)):
+                raise CorruptData(CorruptWal(f"the WAL in {config.wal_dir} is missing"))
+            if has_data:
+                marked = read_marker(config.data_dir)
+                # Without peers, files that verify are the best there is: memory was at fault, or they were put back.
+                if marked is not None and self._peer_urls() and not should_force(config):
+                    raise CorruptData(marked)
+                await self._verify(always=verify or marked is not None)
+            else:
+                verify_bootstrap(config)
+            if should_force(config):
+                await reject_if_peers_running(config, self._tls)
+            booted = boot(config, None if has_data else await find_initial_cluster(config, self._tls))
+            clear_marker(config.data_dir)
+        except OSError as failure:
+            text = f"the data directory {config.data_dir} cannot be used: {failure.strerror}"
+            raise StartError(text, remedy_for(failure)) from failure
+        return booted
+
+    async def _verify(self, *, always: bool) -> None:
+        """LMDB may crash on a corrupt page, so the store is read without it first, unless that would take long."""
+        config = self._config
+        store_dir = config.data_dir / "member" / "snap"
+        if not is_directory(store_dir):
+            return
+        lock = DirectoryLock(store_dir.parent)
+        try:
+            if (size_bytes := directory_bytes(store_dir)) <= SMALL_STORE_BYTES:
+                check_directory(store_dir)
+            elif always or config.feature_gates["InitialCorruptCheck"]:
+                _log.info("verifying the store", extra={"kv": {"size_bytes": size_bytes}})
+                await self._begin("verifying its store")
+                await run_detached(partial(check_directory, store_dir))
+                _log.info("verified the store")
+        except CorruptionError as error:
+            if (found := as_corrupt(error)) is not None:  # otherwise `boot` explains it
+                raise CorruptData(found) from error
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            raise CorruptData(Corrupt(f"the store in {store_dir} cannot be read: {error.strerror}")) from error
+        finally:
+            lock.release()
+
+    async def _begin(self, activity: str) -> None:
+        self.activity = activity
+        if self._on_busy is not None:
+            await self._on_busy()
+
+    def _peer_urls(self) -> Sequence[str]:
+        """Empty for the only member of a cluster."""
+        config = self._config
+        initial = [str(url) for name, urls in config.initial_cluster.items() if name != config.name for url in urls]
+        # The saved copy is at least as recent as the store's checkpoint, and both are more recent than the flag.
+        known = [each.peer_urls for each in (read_identity(config.data_dir), salvage_identity(config.data_dir)) if each]
+        if known and not known[0]:
+            return ()
+        return list(dict.fromkeys(url for urls in (*known, initial) for url in urls))
+
+    # --- repairing ----------------------------------------------------------------------------------------------------
+
+    async def _repair(self, found: Corrupt) -> None:
+        config, urls = self._config, self._peer_urls()
+        if not (urls and config.auto_repair) or should_force(config):
+            raise StartError(str(found), f"Nothing was changed. {_hint(config, has_peers=bool(urls))}")
+        with open_rebuild(config.data_dir, config.wal_dir, self._tls, found) as rebuild:
+            found = rebuild.found or found
+            _log.error(
+                "data is corrupt, repairing from peers", extra={"kv": {"part": found.part, "reason": str(found)}}
+            )
+            self.is_repairing = True
+            await self._begin(f"repairing a corrupt {found.name}")
+            try:
+                rebuilt = await self._try_peers(rebuild, urls, self.activity)
+            except Unrepairable as failure:
+                raise StartError(f"{found}. It cannot be repaired: {failure.text}", failure.hint) from failure
+        self.is_repairing = False
+        fields = {
+            "part": found.part,
+            "from": rebuilt.peer_name,
+            "index": rebuilt.snapshot.index,
+            "size_bytes": rebuilt.size_bytes,
+        }
+        _log.warning("repaired corrupt data from a peer; check the disk", extra={"kv": fields})
+
+    async def _try_peers(self, rebuild: Rebuild, urls: Sequence[str], activity: str) -> Rebuilt:
+        """Try one peer after the other, because some may be down, behind or corrupt. Raises Unrepairable."""
+        loop = asyncio.get_running_loop()
+        timeout_s = self._config.auto_repair_timeout_s
+        until_s, wait_s = loop.time() + timeout_s, RETRY_S[0]
+        logged: set[str] = set()
+        while True:
+            self.activity = f"{activity}: waiting for peers"
+            reasons: list[str] = []
+            for url in await self._find_sources(rebuild, urls, reasons):
+                try:
+                    return await rebuild.run(url, self._progress(activity))
+                except Unrepairable:
+                    raise
+                except StartError as failure:
+                    reasons.append(failure.text)
+            reasons = list(dict.fromkeys(reasons))
+            if loop.time() >= until_s:
+                text = f"no peer could help within {timeout_s:g} s: {'; '.join(reasons)}"
+                raise Unrepairable(text, _hint_after_timeout(self._config, rebuild.found))
+            if logged != set(reasons):
+                logged = set(reasons)
+                _log.warning("repair failed, retrying", extra={"kv": {"reasons": reasons}})
+            await asyncio.sleep(min(wait_s, until_s - loop.time()))
+            wait_s = min(2 * wait_s, RETRY_S[1])
+
+    async def _find_sources(self, rebuild: Rebuild, urls: Sequence[str], reasons: list[str]) -> list[str]:
+        """The peer URLs of running members, the most up-to-date first. The members at `urls` may know of more. Adds to
+        `reasons` why a URL is left out."""
+
+        async def ask(url: str) -> peer_pb2.MembersResponse | None:
+            try:
+                response = await fetch_members(url, tls=self._tls)
+            except RpcError as failure:
+                reasons.append(f"no member responds at {url}: {failure.text}")
+                return None
+            if response.cluster_id == rebuild.ids.cluster_id:
+                return response
+            reasons.append(f"the member at {url} belongs to another cluster")
+            return None
+
+        responses: dict[str, peer_pb2.MembersResponse | None] = {}
+        while urls:
+            responses |= zip(urls, await asyncio.gather(*map(ask, urls)), strict=True)
+            members = [each for response in responses.values() if response is not None for each in response.members]
+            listed = (url for each in members if rebuild.ids.member_id != each.ID for url in each.peerURLs)
+            urls = [url for url in dict.fromkeys(listed) if url not in responses]
+        applied = {url: response.committed for url, response in responses.items() if response is not None}
+        return sorted(applied, key=lambda url: -applied[url])
+
+    def _progress(self, activity: str) -> Callable[[int, int], None]:
+        loop = asyncio.get_running_loop()
+        logged_s = loop.time()
+
+        def progress(done_bytes: int, size_bytes: int) -> None:
+            nonlocal logged_s
+            percent = 100 * done_bytes // size_bytes
+            step = f"fetched {percent}% of a snapshot" if done_bytes < size_bytes else "verifying a snapshot"
+            self.activity = f"{activity}: {step}"
+            if loop.time() - logged_s >= PROGRESS_S:
+                logged_s = loop.time()
+                _log.info("repair in progress", extra={"kv": {"percent": percent, "bytes": done_bytes}})
+
+        return progress
+
+
+def _command(config: Config) -> str:
+    location = wal_location(config.data_dir, config.wal_dir)
+    wal_flag = f" --wal-dir {quote(location)}" if location else ""
+    return f"raftkv rebuild --data-dir {quote(str(config.data_dir))}{wal_flag} --from <peer URL of another member>"
+
+
+def _hint(config: Config, *, has_peers: bool) -> str:
+    if not has_peers:
+        return f"This is the only member, so no peer can repair it. Keep its files, and {_RESTORE}"
+    if should_force(config):
+        return f"Use --force-new-cluster on another member. If there is none, {_RESTORE}"
+    return f"Repair this member from a peer: {_command(config)}"
+
+
+def _hint_after_timeout(config: Config, found: Corrupt | None) -> str:
+    retry = f"Start this member again when the others are running, or run: {_command(config)}"
+    if isinstance(found, CorruptWal):
+        return f"{retry}. If one of them is lost, replace this member: raftkv member replace"
+    return f"{retry}. If no member of the cluster has intact data, {_RESTORE}"

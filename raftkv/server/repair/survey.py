@@ -1,0 +1,108 @@
+"""Asks the peers for upper bounds on what a member that has lost its WAL may have promised them.
+
+The member is offline, so it promises nothing new. Every vote that it cast went to a candidate that is still in that
+term or a later one. Every entry that it acknowledged is in the log of the leader of the highest term, or will never be
+committed. docs/internals/design.md has the whole argument.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from raftkv.errors import StartError
+from raftkv.pb import peer_pb2
+from raftkv.rpc.codes import RpcError
+from raftkv.server.bootstrap.initial_cluster import REQUEST_TIMEOUT_S
+from raftkv.server.transport.link import peer_channel
+from raftkv.server.transport.protocol import MEMBERS, PROBE
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from raftkv.rpc.tls.contexts import Tls
+    from raftkv.server.transport import Identity
+
+REPLACE: Final = "Replace this member: raftkv member replace"
+
+
+class Unrepairable(StartError):
+    """Neither waiting nor another peer would help."""
+
+
+class Promises(NamedTuple):
+    term: int
+    """The member has not voted in a later term."""
+    last_index: int
+    """It has acknowledged no later entry that can still be committed."""
+    asked: frozenset[int]
+    """The ids of the members that responded."""
+
+
+class _Reply(NamedTuple):
+    probe: peer_pb2.ProbeResponse
+    cluster: peer_pb2.MembersResponse
+
+
+def name_of(member: peer_pb2.MemberRecord) -> str:
+    return member.name or f"{member.ID:x}"
+
+
+async def survey(identity: Identity, members: Iterable[peer_pb2.MemberRecord], tls: Tls | None) -> Promises:
+    """Ask these members, and all that they know of. Raises StartError unless all respond and the highest term has a
+    leader."""
+    replies: dict[int, _Reply] = {}
+    known = {each.ID: each for each in members}
+    while unasked := [each for each in known.values() if each.ID not in (identity.member_id, *replies)]:
+        results = await asyncio.gather(*(_ask(identity, each, tls) for each in unasked))
+        if silent := [each for each in results if isinstance(each, str)]:
+            raise StartError(
+                f"the votes in the lost WAL are unknown until all other members respond, but {'; '.join(silent)}",
+                f"Start that member, or remove it from the cluster. Otherwise {REPLACE[0].lower()}{REPLACE[1:]}",
+            )
+        for member, reply in zip(unasked, results, strict=True):
+            assert isinstance(reply, _Reply)
+            replies[member.ID] = reply
+            known |= {each.ID: each for each in reply.cluster.members}
+    if replies and not any(_has_quorum_without(identity.member_id, each.cluster) for each in replies.values()):
+        raise Unrepairable(
+            "the other members are no quorum, so they cannot tell which entries of the lost WAL were committed",
+            "Restart the surviving voter with --force-new-cluster, then add this member again: raftkv member add",
+        )
+    term = max((each.probe.term for each in replies.values()), default=0)
+    for member_id, (probe, cluster) in replies.items():
+        if (probe.term, probe.leader) == (term, member_id) and _has_quorum_without(identity.member_id, cluster):
+            if not probe.last_index:
+                text = f"the leader, {name_of(known[member_id])}, runs a release that cannot help to repair a WAL"
+                raise Unrepairable(text, f"Upgrade the other members. Otherwise {REPLACE[0].lower()}{REPLACE[1:]}")
+            return Promises(term, probe.last_index, frozenset(replies))
+    raise StartError(f"the other members have no leader in term {term}", "Try again when `raftkv status` shows one")
+
+
+def _has_quorum_without(member_id: int, cluster: peer_pb2.MembersResponse) -> bool:
+    voters = {each.ID for each in cluster.members if not each.isLearner}
+    return 2 * len(voters - {member_id}) > len(voters)
+
+
+async def _ask(identity: Identity, member: peer_pb2.MemberRecord, tls: Tls | None) -> _Reply | str:
+    """Its responses, or why there are none."""
+    reason = "it has no peer URL"
+    for url in member.peerURLs:
+        try:
+            channel = peer_channel(asyncio.get_running_loop(), url, tls=tls)
+        except ValueError as failure:
+            reason = str(failure)
+            continue
+        try:
+            probe = await channel.unary_future(PROBE, b"", REQUEST_TIMEOUT_S, identity.metadata(member.ID))
+            cluster = await channel.unary_future(MEMBERS, b"", REQUEST_TIMEOUT_S)
+            return _Reply(peer_pb2.ProbeResponse.FromString(probe), peer_pb2.MembersResponse.FromString(cluster))
+        except RpcError as failure:
+            reason = failure.text
+        except DecodeError:
+            reason = "its response is malformed"
+        finally:
+            channel.close()
+    return f"{name_of(member)} does not: {reason}"

@@ -1,0 +1,21 @@
+"""Distinguishes corruption from the other reasons for which the store may fail."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import lmdb
+
+from raftkv.storage.backend.errors import CorruptionError, NewerFormatError, SchemaError
+
+_CORRUPTION: Final = (CorruptionError, SchemaError, lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError)
+
+
+def corruption_in(error: BaseException | None) -> str:
+    """What is corrupt according to this error or its cause, without a remedy. Empty if the error means something
+    else."""
+    while error is not None and not isinstance(error, _CORRUPTION):
+        error = error.__cause__
+    if not isinstance(error, CorruptionError):
+        return "" if error is None else f"the store is corrupt: {error}"
+    return "" if isinstance(error, NewerFormatError) else f"the store is corrupt: {error.path}: {error.found}"

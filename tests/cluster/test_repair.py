@@ -1,0 +1,136 @@
+"""A real member with a corrupt store or WAL returns by itself, in the same process, while the others keep serving."""
+
+import json
+import os
+import signal
+import urllib.error
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import grpc
+import pytest
+
+from raftkv.storage.wal import verify
+from tests.support.cluster import Cluster, Member
+from tests.support.member_client import rejection_of
+from tests.support.waiting import wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.beyond_etcd("etcd does not repair itself")]
+
+NewCluster = Callable[..., Cluster]
+
+KEY, VALUE, WRONG = b"balance", b"1000 coins", b"9000 coins"
+
+
+def _get(member: Member, path: str) -> tuple[int, str]:
+    """(0, "") if the connection fails."""
+    try:
+        with urllib.request.urlopen(f"{member.client_url}{path}", timeout=10) as response:
+            return response.status, response.read().decode()
+    except urllib.error.HTTPError as error:
+        with error:
+            return error.code, error.read().decode()
+    except OSError:
+        return 0, ""
+
+
+def _wait_repaired(member: Member, count: int) -> list[dict[str, Any]]:
+    def repairs() -> list[dict[str, Any]] | None:
+        assert member.is_running()
+        status, body = _get(member, "/raftkv/member")
+        found = json.loads(body)["repairs"] if status == 200 else []
+        return found if len(found) == count else None
+
+    found = wait_until(f"{member.name} is repaired", repairs)
+    member.wait_serving()
+    return found
+
+
+def _rot(member: Member) -> None:
+    """Change the value in the data file. A running member sees that through its memory map."""
+    with (member.data_dir / "member" / "snap" / "data.mdb").open("r+b") as file:
+        content, at = file.read(4 << 20), -1
+        assert VALUE in content
+        while (at := content.find(VALUE, at + 1)) >= 0:
+            os.pwrite(file.fileno(), WRONG, at)
+
+
+def _open_files(member: Member) -> list[str]:
+    paths = (os.path.realpath(each) for each in Path(f"/proc/{member.pid}/fd").iterdir())
+    return sorted(path for path in paths if "data.mdb" in path or "lock" in os.path.basename(path))
+
+
+def test_store_and_wal_are_repaired_without_an_operator(new_cluster: NewCluster) -> None:
+
+    cluster = new_cluster().start()
+    victim = cluster.leader()
+    other = cluster.others(victim)[0]
+    victim.client.put(KEY, VALUE)
+    cluster.wait_same_hash()
+    files = _open_files(victim)
+
+    _rot(victim)
+    with pytest.raises(grpc.RpcError) as rejected:
+        victim.client.value(KEY)
+    assert rejection_of(rejected.value)[0] is grpc.StatusCode.UNAVAILABLE
+    assert [each["part"] for each in _wait_repaired(victim, 1)] == ["store"]
+    assert victim.client.value(KEY, serializable=True) == VALUE
+    assert cluster.leader() is not victim
+    assert not other.client.alarms()
+    assert _open_files(victim) == files
+    assert WRONG in (victim.data_dir / "member" / "snap" / "corrupt" / "data.mdb").read_bytes()
+
+    # The last write of the WAL is corrupt, and one peer is down, so the lost vote is unknown.
+    victim.client.put(b"acknowledged", b"yes")
+    victim.kill9()
+    *_, last = verify(victim.data_dir / "member" / "wal")
+    content = last.file.read_bytes()
+    start = content.rindex(b"rkvF", 0, content.index(b"acknowledged"))
+    last.file.write_bytes(content[:start].ljust(len(content), b"\0"))
+    absent = cluster.followers()[0]
+    absent.pause()
+    victim.spawn()
+    wait_until("the repair has begun", lambda: "repairing a corrupt WAL" in _get(victim, "/readyz")[1])
+    assert [_get(victim, path)[0] for path in ("/livez", "/readyz", "/health")] == [200, 503, 503]
+    assert "raftkv_repair_in_progress 1" in _get(victim, "/metrics")[1]
+    with pytest.raises(grpc.RpcError) as rejected:
+        victim.client.value(KEY, serializable=True)
+    assert rejection_of(rejected.value)[0] is grpc.StatusCode.UNAVAILABLE
+    assert victim.terminate() == 0
+    absent.resume()
+    victim.spawn()
+    assert [each["part"] for each in _wait_repaired(victim, 2)] == ["store", "wal"]
+    assert victim.client.value(b"acknowledged", serializable=True) == b"yes"
+    assert 'raftkv_repairs_total{part="wal"} 1' in _get(victim, "/metrics")[1]
+    cluster.wait_same_hash()
+
+
+def test_a_single_member_stops_until_its_files_are_intact(new_cluster: NewCluster) -> None:
+    cluster = new_cluster(1).start()
+    (member,) = cluster.members
+    member.client.put(KEY, VALUE)
+    cluster.wait_same_hash()
+    member.send_signal(signal.SIGSEGV)
+    member.wait_exit()
+    cluster.restart(member)
+    assert "the last process crashed, verifying the store" in member.log_text()
+    member.terminate()
+    data = member.data_dir / "member" / "snap" / "data.mdb"
+    cluster.restart(member)
+    assert "the last process crashed" not in member.log_text()
+
+    _rot(member)
+    with pytest.raises(grpc.RpcError):
+        member.client.value(KEY)
+    assert member.wait_exit() == 1
+    assert "raftkv snapshot restore" in member.tail()
+    corrupt = data.read_bytes()
+    member.spawn()
+    assert member.wait_exit() == 1
+    assert data.read_bytes() == corrupt
+
+    data.write_bytes(corrupt.replace(WRONG, VALUE))
+    cluster.restart(member)
+    assert member.client.value(KEY) == VALUE
