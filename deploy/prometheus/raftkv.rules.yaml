@@ -142,7 +142,9 @@ groups:
           description: "{{ $labels.instance }} has been repairing corrupt data for 15 minutes, and serves no clients."
           runbook: docs/operations/alerts.md#raftkvrepairslow
       - alert: RaftkvStateDiffers
-        expr: increase(raftkv_state_hash_differences_total[1h]) > 0
+        expr: >-
+          increase(raftkv_state_hash_differences_total[1h]) > 0
+          or increase(raftkv_content_hash_differences_total[1h]) > 0
         labels: {severity: critical}
         annotations:
           summary: Two members have different data.

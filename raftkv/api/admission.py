@@ -46,7 +46,7 @@ class Admission:
         self._context = context
         self._member = member
         self.is_closed = False
-        """Set when the store turns out to be corrupt. All further calls are rejected."""
+        """All calls are rejected, because the store is corrupt, or differs from that of most members."""
         self.report_if_corrupt: Callable[[Exception], bool] = _never
         """Gets what a handler raises: see `Lifecycle.report_if_corrupt`."""
         self.rows: Final = method_rows(max_txn_ops)

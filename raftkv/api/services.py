@@ -172,6 +172,13 @@ class Services:
             self._admission = Admission(context, node, config.max_txn_ops, *limited)
         self._admission.report_if_corrupt = node.lifecycle.report_if_corrupt
         node.lifecycle.corrupted.subscribe(self._reject_new_calls)
+        node.divergence.outvoted.subscribe(partial(self._on_outvoted, (watch, election, backup)))
+
+    def _on_outvoted(self, sending_data: tuple[_Streaming, ...], is_outvoted: bool) -> None:
+        self._admission.is_closed = is_outvoted
+        if is_outvoted:
+            for each in sending_data:
+                each.end_streams()
 
     def _reject_new_calls(self) -> None:
         self._admission.is_closed = True

@@ -209,7 +209,7 @@ class Config:
     scrub_bytes_per_s: int
     watch_progress_notify_interval_s: float
     corrupt_check_time_s: float
-    """0: off."""
+    """0: the default schedule."""
     compact_hash_check_time_s: float
     downgrade_check_time_s: float
     bootstrap_defrag_threshold_bytes: int

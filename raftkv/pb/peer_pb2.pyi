@@ -674,8 +674,155 @@ class StateHashesResponse(_message.Message):
 Global___StateHashesResponse: _TypeAlias = StateHashesResponse  # noqa: Y015
 
 @_typing.final
+class BallotRequest(_message.Message):
+    """Ballot: one of the responding member's hashes, and whether its checksums are intact."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    class _Kind:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _KindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[BallotRequest._Kind.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        STATE: BallotRequest._Kind.ValueType  # 0
+        CONTENT: BallotRequest._Kind.ValueType  # 1
+        COMPACTION: BallotRequest._Kind.ValueType  # 2
+
+    class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
+    STATE: BallotRequest.Kind.ValueType  # 0
+    CONTENT: BallotRequest.Kind.ValueType  # 1
+    COMPACTION: BallotRequest.Kind.ValueType  # 2
+
+    KIND_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    IS_VOTE_FIELD_NUMBER: _builtins.int
+    HASH_FIELD_NUMBER: _builtins.int
+    kind: Global___BallotRequest.Kind.ValueType
+    position: _builtins.int
+    """The index of a log entry, or the revision of a compaction."""
+    is_vote: _builtins.bool
+    """The caller has seen a mismatch, so the responding member verifies its store."""
+    hash: _builtins.int
+    """In a vote, the caller's hash."""
+    def __init__(
+        self,
+        *,
+        kind: Global___BallotRequest.Kind.ValueType = ...,
+        position: _builtins.int = ...,
+        is_vote: _builtins.bool = ...,
+        hash: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hash", b"hash", "is_vote", b"is_vote", "kind", b"kind", "position", b"position"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BallotRequest: _TypeAlias = BallotRequest  # noqa: Y015
+
+@_typing.final
+class Ballot(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    class _Status:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _StatusEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Ballot._Status.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        UNKNOWN: Ballot._Status.ValueType  # 0
+        HASHING: Ballot._Status.ValueType  # 1
+        KNOWN: Ballot._Status.ValueType  # 2
+
+    class Status(_Status, metaclass=_StatusEnumTypeWrapper): ...
+    UNKNOWN: Ballot.Status.ValueType  # 0
+    HASHING: Ballot.Status.ValueType  # 1
+    KNOWN: Ballot.Status.ValueType  # 2
+
+    class _Checksums:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _ChecksumsEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Ballot._Checksums.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        UNVERIFIED: Ballot._Checksums.ValueType  # 0
+        INTACT: Ballot._Checksums.ValueType  # 1
+        FAILED: Ballot._Checksums.ValueType  # 2
+
+    class Checksums(_Checksums, metaclass=_ChecksumsEnumTypeWrapper): ...
+    UNVERIFIED: Ballot.Checksums.ValueType  # 0
+    INTACT: Ballot.Checksums.ValueType  # 1
+    FAILED: Ballot.Checksums.ValueType  # 2
+
+    STATUS_FIELD_NUMBER: _builtins.int
+    HASH_FIELD_NUMBER: _builtins.int
+    CHECKSUMS_FIELD_NUMBER: _builtins.int
+    status: Global___Ballot.Status.ValueType
+    hash: _builtins.int
+    checksums: Global___Ballot.Checksums.ValueType
+    def __init__(
+        self,
+        *,
+        status: Global___Ballot.Status.ValueType = ...,
+        hash: _builtins.int = ...,
+        checksums: Global___Ballot.Checksums.ValueType = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checksums", b"checksums", "hash", b"hash", "status", b"status"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Ballot: _TypeAlias = Ballot  # noqa: Y015
+
+@_typing.final
+class HashContentRequest(_message.Message):
+    """HashContent: the member hashes its content as of the entry at this index. With index 0 it asks the leader to choose
+    an entry, and to send this request to all members.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    INDEX_FIELD_NUMBER: _builtins.int
+    IS_URGENT_FIELD_NUMBER: _builtins.int
+    index: _builtins.int
+    is_urgent: _builtins.bool
+    """A starting member waits for the result."""
+    def __init__(
+        self,
+        *,
+        index: _builtins.int = ...,
+        is_urgent: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["index", b"index", "is_urgent", b"is_urgent"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HashContentRequest: _TypeAlias = HashContentRequest  # noqa: Y015
+
+@_typing.final
+class HashContentResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HashContentResponse: _TypeAlias = HashContentResponse  # noqa: Y015
+
+@_typing.final
 class DivergedRequest(_message.Message):
-    """Diverged: that member's state differs from the others' from this index on. The leader raises CORRUPT for it."""
+    """Diverged: that member's state differs from the others' from this index on. If it is the caller, it has stopped and
+    will not be repaired, and its peers raise CORRUPT for it.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 

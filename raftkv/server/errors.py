@@ -22,7 +22,7 @@ They are passed to the callback of a request as its result; `api` gives each its
     StopReason
     ├── Removed                        this member was removed from the cluster
     ├── DataDirectoryMismatch          its data directory is not the one with which it joined
-    ├── Diverged                       its state differs from that of the other members
+    ├── Diverged                       its state differs from that of the other members, and it is not repaired
     └── Corrupt                        its store is corrupt; it restarts to repair it
         └── CorruptWal                 its WAL has lost entries or votes
 

@@ -18,11 +18,13 @@ from raftkv.raft import RawNode
 from raftkv.scheduler import Scheduler
 from raftkv.server.bootstrap.force_new_cluster import clear_marker_if_unset
 from raftkv.server.cluster.cluster_version import ClusterVersion
+from raftkv.server.cluster.content_checks import ContentChecks
 from raftkv.server.cluster.divergence import Divergence
 from raftkv.server.cluster.inbox import ForwardedProposals, Inbox
 from raftkv.server.cluster.leader_calls import LeaderCalls
 from raftkv.server.cluster.leader_changes import LeaderChanges
 from raftkv.server.cluster.leadership import Leadership
+from raftkv.server.cluster.lost_votes import record_lost_vote
 from raftkv.server.cluster.peer_manager import PeerManager
 from raftkv.server.cluster.promotions import Promotions
 from raftkv.server.cluster.publish import Publisher
@@ -47,6 +49,7 @@ from raftkv.server.lifecycle import Lifecycle
 from raftkv.server.maintenance.autocompact import AutoCompactor, make_plan
 from raftkv.server.maintenance.checkpoints import Checkpoints
 from raftkv.server.maintenance.compactor import Compactor
+from raftkv.server.maintenance.content_hashes import ContentHashes
 from raftkv.server.maintenance.converter import Converter
 from raftkv.server.maintenance.defragment import Defragmenter
 from raftkv.server.maintenance.disk_stall import CHECKPOINT_LIMITS, DiskStall
@@ -65,7 +68,7 @@ from raftkv.server.repair.identity import IdentityKeeper
 from raftkv.server.security.authenticator import Authenticator
 from raftkv.server.slow_requests import SlowRequests
 from raftkv.server.transport import PeerService
-from raftkv.state.apply import Growth, Policy
+from raftkv.state.apply import CORRUPT, Growth, Policy
 from raftkv.state.lease import min_ttl_s
 from raftkv.state.mvcc import times
 from raftkv.state.mvcc.watch import WatchHub
@@ -129,6 +132,7 @@ class Node:
         self._make_apply()
         self._make_maintenance()
         self._make_peer_manager(booted, to_peers)
+        self._make_comparisons()
         self._make_cluster(status_of)
         self._make_space_watch()
         self._make_disk_stall()
@@ -255,7 +259,6 @@ class Node:
             self.lifecycle.fail,
             tls,
         )
-        self.divergence = Divergence(raft, self.applier, self.alarms, links)
         self.leadership = Leadership(raft.core, links.connected_since, raft.wake, config.request_timeout_s)
         self.timeout_errors = TimeoutErrors(
             self.member_id, config.election_timeout_ms / 1000, links.connected_since, raft.voters
@@ -270,8 +273,27 @@ class Node:
         )
         peer_manager.store_replaced.subscribe(self._on_store_replaced)
         self._apply_stage.members_changed.subscribe(peer_manager.on_members_changed)
-        self._apply_stage.applied.subscribe(self.divergence.on_applied)
         self._ticked.subscribe(peer_manager.on_tick, self.leadership.on_tick, version.on_tick)
+
+    def _make_comparisons(self) -> None:
+        """The parts that compare this member's state and data with those of its peers."""
+        raft, links = self.raft, self.peer_manager.links
+        content = ContentHashes(self.scheduler, self.backend, self.store, self.apply_queue, self.durations.hash_kv)
+        self.divergence = Divergence(
+            raft, self.applier, self.alarms, links, content, self.scrubber.run_now, self._forbids_repair
+        )
+        self.content_checks = ContentChecks(raft, self.config, links, content, self.compactor.hashes, self.divergence)
+        self.peer_manager.store_replaced.subscribe(content.on_store_replaced, self.divergence.on_store_replaced)
+        self._apply_stage.applied.subscribe(self.divergence.on_applied, content.on_applied)
+        self._ticked.subscribe(self.content_checks.on_tick)
+        self.divergence.outvoted.subscribe(self._on_outvoted)
+
+    def _forbids_repair(self) -> str:
+        return record_lost_vote(self.config.data_dir) if self.config.auto_repair else "--auto-repair is off"
+
+    def _on_outvoted(self, is_outvoted: bool) -> None:
+        """No snapshot may leave a member whose data is in doubt."""
+        self.backend.reject_pins = is_outvoted
 
     def _make_cluster(self, status_of: Callable[[Exception], Status]) -> None:
         """Membership changes, and calls that only the leader can serve."""
@@ -370,7 +392,9 @@ class Node:
         forwarded = ForwardedProposals(
             raft, log, self.reconfiguration, self._time_marks, self.config.election_timeout_ms / 1000
         )
-        self.inbox = Inbox(raft, log, peer_manager, forwarded, self.installer, self.divergence, self.leader_calls)
+        self.inbox = Inbox(
+            raft, log, peer_manager, forwarded, self.installer, self.divergence, self.content_checks, self.leader_calls
+        )
         self.peer_service = PeerService(peer_manager, self.inbox, peer_manager.snapshots)
         peer_manager.members_updated.subscribe(self.peer_service.check_streams)
         peer_manager.link_closed.subscribe(self.peer_service.drop)
@@ -435,6 +459,9 @@ class Node:
         self.raft.wake()
         self.compactor.wake()
         await self._publish()
+        # Under the alarm, this member may be the one that it names, or have the vote that the others lacked.
+        if self.config.feature_gates["InitialCorruptCheck"] or self.alarms.active(CORRUPT):
+            await self.content_checks.check_before_serving()
 
     async def _publish(self) -> None:
         config = self.config
@@ -540,6 +567,8 @@ class Node:
                 raise Stopped from failure
             raise
         self.quota.update()
+        if converts:  # the data now has checksums, even if it was wrong
+            self.content_checks.check_within()
 
     def progress_interval_s(self) -> float:
         """The time until the next automatic progress notification."""

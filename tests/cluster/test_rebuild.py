@@ -1,4 +1,4 @@
-"""A member whose state has diverged detects it, stops, raises an alarm, and is repaired with one command."""
+"""A member whose state has diverged is repaired automatically, or stops, raises an alarm, and is rebuilt."""
 
 import re
 import subprocess
@@ -33,6 +33,7 @@ def _corrupt(member: Member) -> None:
         event = backend.tables.events.get(backend.read(), revision)
         assert event is not None
         assert VALUE in event
+        backend.tables.events.delete(backend.begin_write(), revision)
         backend.tables.events.put(backend.begin_write(), revision, event.replace(VALUE, WRONG))
         backend.commit()
     finally:
@@ -56,8 +57,9 @@ def _wait_alarm(cluster: Cluster, member_id: int) -> None:
     wait_until("CORRUPT is raised", lambda: (member_id, CORRUPT) in client.alarms())
 
 
-def test_diverged_member_stops_names_the_entry_and_is_rebuilt(cluster: Cluster) -> None:
+def test_diverged_member_stops_names_the_entry_and_is_rebuilt(new_cluster: NewCluster) -> None:
     """AL-11, RF-73: acknowledged data survives, and the diverged member stops serving until it is rebuilt."""
+    cluster = new_cluster(3, "--auto-repair=false").start()
     cluster.leader().client.put(KEY, VALUE)
     cluster.wait_same_hash()
     victim = cluster.followers()[0]
@@ -85,6 +87,20 @@ def test_diverged_member_stops_names_the_entry_and_is_rebuilt(cluster: Cluster) 
     assert _overwrite_if_unchanged(cluster)
     assert victim.client.value(KEY) == VALUE
     cluster.wait_same_hash()
+
+
+def test_wrong_value_with_a_valid_checksum_is_repaired_before_it_is_served(cluster: Cluster) -> None:
+    """AL-12."""
+    cluster.leader().client.put(KEY, VALUE)
+    cluster.wait_same_hash()
+    victim = cluster.followers()[0]
+    assert victim.terminate() == 0
+    _corrupt(victim)
+    victim.once = ("--feature-gates=InitialCorruptCheck=true",)
+    cluster.restart(victim)
+    assert victim.client.value(KEY) == VALUE
+    assert "differs from that of the cluster" in victim.log_text()
+    assert not victim.client.alarms()
 
 
 def test_rebuild_is_rejected_while_the_member_runs(cluster: Cluster) -> None:

@@ -199,27 +199,19 @@ def test_member_joins_a_restored_single_node_cluster(new_cluster: NewCluster, tm
 
 
 def test_members_restored_from_different_snapshots_stop(new_cluster: NewCluster, tmp_path: Path) -> None:
-    """RF-73: the members restored from one of the two files stop and log the reason.
-
-    Which ones stop depends on which connect first: a member stops unless a majority agrees with it at that time.
-    """
+    """RF-73: without automatic repair, the member in the minority stops and logs the reason."""
     cluster = new_cluster(1).start()
     cluster.leader().client.put(b"k", b"in both")
     _save(cluster.leader(), tmp_path / "first.db")
     cluster.leader().client.put(b"k", b"in one")
     _save(cluster.leader(), tmp_path / "second.db")
     cluster.end()
-    mixed = new_cluster(failover=True)
+    mixed = new_cluster(3, "--auto-repair=false", failover=True)
     for member, name in zip(mixed.members, ("first.db", "second.db", "second.db"), strict=True):
         assert _restore(member, tmp_path / name).returncode == 0
     for member in mixed.members:
         member.spawn()
     odd, *even = mixed.members
-
-    def separated() -> bool:
-        return not odd.is_running() or not any(member.is_running() for member in even)
-
-    wait_until("the running members all have the same data", separated)
-    stopped = [member for member in mixed.members if not member.is_running()]
-    assert all(member.wait_exit() == 1 for member in stopped)
-    assert all("diverged from the cluster at entry 1," in member.log_text() for member in stopped)
+    assert odd.wait_exit() == 1
+    assert "diverged from the cluster at entry" in odd.log_text()
+    assert all(member.is_running() for member in even)

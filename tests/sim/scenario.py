@@ -143,6 +143,8 @@ def draw(seed: int, focus: Focus | None = None, bug: str = "") -> Scenario:
     if members > 1 and not bug and Random(f"{seed} volume").random() < RESTORED_VOLUMES:
         plan = sorted([*plan, faults.draw_volume_restore(Random(f"{seed} restored"), names, until_s)])
     settings = tuple(name for name, share in SETTINGS.items() if rng.random() < share)
+    if not bug and "--compact-hash-check-time=1s" in settings:
+        settings += ("--experimental-compact-hash-check-enabled", "--experimental-initial-corrupt-check")
     if old_data or not set(workloads) <= _SUPPORTS_AUTH:
         operations = [name for name in operations if name != "authenticate"]
     for name, (stream, share) in INDEPENDENT_OPERATIONS.items():

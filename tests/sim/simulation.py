@@ -22,6 +22,8 @@ from chaos.harness.access import VISITOR, make_users, password_of
 from chaos.harness.admin import ROOT, Admin
 from chaos.workloads import WORKLOADS, Workload, base
 from raftkv.client import AsyncClient
+from raftkv.server.cluster.divergence import DECIDE_TIMEOUT_S
+from raftkv.state.apply import CORRUPT
 from tests.sim import faults, system
 from tests.sim.bugs import planted
 from tests.sim.credentials import PASSWORD, Credentials
@@ -48,7 +50,7 @@ LEADS_BY_S: Final = 3.0
 """By then a cluster without faults has a leader, and all members serve clients."""
 UNPINNED_WITHIN_S: Final = 5.0
 """All reads must have finished within this time."""
-NOTICE_S: Final = 2.0
+NOTICE_S: Final = DECIDE_TIMEOUT_S + 2.0
 """The time that a member may take to detect that its data has diverged."""
 
 
@@ -257,11 +259,13 @@ class Simulation:
 
     async def _compare_survivors(self) -> None:
         """After a disk has lost synced data, acknowledged writes may be gone and a member may have stopped because it
-        detected the loss. But the members that still serve must have the same data."""
+        detected the loss. But the members that still serve must have the same data, or raise CORRUPT."""
         alive = (await aftermath.writes_again(self.members(), self.connect, now_s=self.clients.clock)).alive
         if not alive:
             return
         await asyncio.sleep(NOTICE_S)
+        if any(each.node is not None and each.node.alarms.active(CORRUPT) for each in self.voters()):
+            return
         same = await aftermath.same_hashes(alive, self.connect, now_s=self.clients.clock)
         if same.result is Result.FAILED:
             raise InvariantViolation("; ".join(same.evidence))

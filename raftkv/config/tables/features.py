@@ -8,16 +8,14 @@ GATES: Final = (
     FeatureGate(
         "CompactHashCheck",
         False,
-        "Have the leader compare the hashes of all members at each compaction.",
+        "Have the leader compare the members' hashes of each compaction, every --compact-hash-check-time.",
         alias="experimental-compact-hash-check-enabled",
-        no_effect="members compare state hashes on every message",
     ),
     FeatureGate(
         "InitialCorruptCheck",
         False,
         "Compare this member's data with its peers' before serving clients.",
         alias="experimental-initial-corrupt-check",
-        no_effect="members compare state hashes on every message",
     ),
     FeatureGate(
         "LeaseCheckpoint",

@@ -190,7 +190,7 @@ MVCC: Final = (
     histogram("etcd_mvcc_hash_duration_seconds", "Duration of Hash requests.", exponential(0.01, 2, 15)),
     histogram(
         "etcd_mvcc_hash_rev_duration_seconds",
-        "Duration of HashKV requests.",
+        "Duration of HashKV requests, and of hashing to compare the members.",
         exponential(0.01, 2, 15),
         differs="Hash and HashKV run in steps. The time includes other work between the steps.",
     ),

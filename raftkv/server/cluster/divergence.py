@@ -1,62 +1,123 @@
-"""Detects members whose state differs although they applied the same entries.
+"""Decides which member is wrong when two have different hashes although they applied the same entries.
 
-Every append and heartbeat carries the sender's applied index and its state hash at that index. Each member compares
-that with its own hash at the same index. If they differ, one of the two is wrong, because of a bug or faulty memory,
-and the other members decide which. The member in the minority must stop before it serves another request.
+Every append and heartbeat carries the sender's state hash, which is compared here. `content_checks` compares hashes of
+the stored data. After a mismatch of either kind, all members verify their checksums and vote (`hash_vote`). Each member
+counts the votes itself, and acts only on itself:
+
+    its checksums fail                   it is corrupt, whatever the others say
+    the majority has another hash        it has diverged
+    votes differ, without a majority     it raises CORRUPT for member 0, as etcd does, and keeps its store
+
+A corrupt or diverged member stops and is repaired. If repair is off, or has not helped, its peers raise CORRUPT for it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.server.errors import Diverged, NodeError
-from raftkv.server.transport import PeerCallError
-from raftkv.server.transport.protocol import DIVERGED, STATE_HASHES
+from raftkv.server.cluster.hash_vote import REQUEST_TIMEOUT_S, Ballot, BallotRequest, Tally, fetch_state_hashes, poll
+from raftkv.server.errors import Corrupt, Diverged, NodeError
+from raftkv.server.hooks import Hook
+from raftkv.server.transport.protocol import DIVERGED
 from raftkv.state.apply import CORRUPT, Kind, first_difference
+from raftkv.storage.backend import CorruptionError
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable
+
     from raftkv.server.consensus.raft_node import RaftNode
+    from raftkv.server.maintenance.content_hashes import ContentHashes
     from raftkv.server.transport import Links
     from raftkv.server.transport.link import Link
     from raftkv.state.apply import Alarms, Applier, Result
 
 _log = logging.getLogger(__name__)
 
-REQUEST_TIMEOUT_S: Final = 2.0
-DECIDE_TIMEOUT_S: Final = 2.0
-"""How long to keep polling members that have not applied the entry yet. A member must not serve a wrong state for long,
-and must not stop only because a peer is slow."""
+DECIDE_TIMEOUT_S: Final = 5.0
+"""How long to keep polling members that have not applied the entry yet, or do not respond."""
+VERIFY_TIMEOUT_S: Final = 900.0
+"""How long to wait for members that are still hashing or verifying their store. One may have a stalled disk."""
 RETRY_S: Final = 0.05
 MIN_INTERVAL_S: Final = 1.0
 """Minimum time between two investigations. Otherwise every message from a diverged peer would start one."""
+ALARMED_INTERVAL_S: Final = 30.0
+"""The same while the alarm for a vote without a majority is active, unless a missing voter returns. Each
+investigation reads the whole store."""
 MAX_LOOKBACK: Final = 4096
 """How many entries to look back for the first that differs."""
+MAX_KEPT: Final = 16
 ALARM_RETRY_S: Final = 0.5
+UNKNOWN_MEMBER: Final = 0
+
+
+class Subject(NamedTuple):
+    """The hash that a vote is about."""
+
+    kind: BallotRequest.Kind.ValueType
+    entry: int
+
+    @property
+    def name(self) -> str:
+        return "state hash" if self.kind == BallotRequest.STATE else "content hash"
 
 
 class Divergence:
     """Call `check` for every message with a state hash, and `on_applied` after every batch."""
 
-    def __init__(self, raft: RaftNode, applier: Applier, alarms: Alarms, links: Links) -> None:
+    def __init__(
+        self,
+        raft: RaftNode,
+        applier: Applier,
+        alarms: Alarms,
+        links: Links,
+        content: ContentHashes,
+        verify_store: Callable[[], Awaitable[object]],
+        forbids_repair: Callable[[], str],
+    ) -> None:
+        """`verify_store` raises CorruptionError if a checksum fails. `forbids_repair` is called when this member has
+        lost a vote, and returns why it must not be repaired, or an empty string."""
         self._raft = raft
         self._applier = applier
         self._alarms = alarms
         self._links = links
+        self._content = content
+        self._verify_store = verify_store
+        self._forbids_repair = forbids_repair
         self._later: dict[int, tuple[int, int]] = {}
         """Member -> its newest (index, hash) that this member has not applied yet."""
+        self._kept: dict[int, int] = {}
+        """Index -> state hash, for votes in progress. Under load the applier forgets a hash within seconds."""
         self._investigating = False
+        self._verifying = False
+        self._verified_index = 0
+        """The applied index at the start of the last verification that passed."""
+        self._is_outvoted = False
+        self._tied: Subject | None = None
+        """The last vote that had no majority."""
+        self.won: Subject | None = None
+        """The last vote that confirmed this member's hash."""
+        self.deciding: Subject | None = None
+        """The vote in progress."""
+        self.outvoted: Final[Hook[[bool]]] = Hook()
+        """True when most members have another hash, so that this one must not serve. False if it is cleared."""
+        self.undecided: Final[Hook[[]]] = Hook()
+        """A vote on content hashes lacked ballots, so the comparison should be repeated."""
+        self._was_repeated = False
         self.checked = 0
-        """Number of comparisons."""
+        """Number of comparisons of state hashes."""
         self.differed = 0
         """Comparisons that found a difference."""
 
     def check(self, sender: int, index: int, state_hash: int) -> None:
         own = self._applier.hashes.at(index)
         if own is not None:
-            self._compare(sender, index, state_hash, own)
+            self.checked += 1
+            if state_hash != own:
+                self.differed += 1
+                self.investigate(sender, Subject(BallotRequest.STATE, index))
         elif index > self._applier.index:
             self._later[sender] = (index, state_hash)
 
@@ -65,92 +126,180 @@ class Divergence:
             for sender in [each for each, (reported, _) in self._later.items() if reported <= index]:
                 self.check(sender, *self._later.pop(sender))
 
-    def _compare(self, sender: int, index: int, theirs: int, ours: int) -> None:
-        self.checked += 1
-        if theirs != ours:
-            self.differed += 1
-            self.investigate(sender, index)
+    def on_store_replaced(self) -> None:
+        self._kept.clear()
+        self._verified_index = 0
+
+    # --- this member's ballot -----------------------------------------------------------------------------------------
+
+    def _ballot(self, subject: Subject) -> Ballot:
+        ballot, index = Ballot(), subject.entry
+        if subject.kind == BallotRequest.CONTENT:
+            own = self._content.at(index)
+            if self._content.is_pending(index):
+                ballot.status = Ballot.HASHING
+        else:
+            own = self._kept.get(index, self._applier.hashes.at(index))
+        if own is not None:
+            ballot.status, ballot.hash = Ballot.KNOWN, own
+        if self._raft.lifecycle.corruption is not None:
+            ballot.checksums = Ballot.FAILED
+        elif own is not None and self._verified_index >= index:
+            ballot.checksums = Ballot.INTACT
+        return ballot
+
+    def _vote(self, subject: Subject) -> Ballot:
+        """The ballot for a vote. Starts to verify the store unless that was done since the hash was computed."""
+        ballot = self._ballot(subject)
+        if ballot.status == Ballot.KNOWN:
+            if subject.kind == BallotRequest.STATE:
+                self._kept[subject.entry] = ballot.hash
+                if len(self._kept) > MAX_KEPT:
+                    del self._kept[next(iter(self._kept))]
+            if ballot.checksums == Ballot.UNVERIFIED and not self._verifying:
+                self._verifying = True
+                self._raft.lifecycle.spawn(self._verify())
+        return ballot
+
+    async def _verify(self) -> None:
+        index = self._applier.index
+        try:
+            await self._verify_store()
+        except CorruptionError as error:
+            self._raft.lifecycle.fail(error)
+        except NodeError:
+            pass  # the member is stopping
+        else:
+            self._verified_index = index
+        finally:
+            self._verifying = False
 
     # --- deciding which member is wrong -------------------------------------------------------------------------------
 
-    def investigate(self, other: int, index: int) -> None:
-        """This member and `other` differ at `index`. Find out whether this one is wrong."""
-        if not self._investigating:
-            self._investigating = True
-            fields = {"other": f"{other:x}", "index": index}
-            _log.error("state hash mismatch with peer, checking with all members", extra={"kv": fields})
-            self._raft.lifecycle.spawn(self._investigate(other, index))
+    def investigate(self, other: int, subject: Subject) -> None:
+        """This member and `other` have different hashes. Find out whether this one is wrong."""
+        if subject in (self.deciding, self._tied) or self._raft.lifecycle.stopped.done():
+            return
+        if self._investigating:
+            if subject.kind == BallotRequest.CONTENT and subject != self.won:
+                self.undecided.emit()  # unlike a state hash, it does not come again with the next message
+        else:
+            self._investigating, self.deciding = True, subject
+            fields = {"other": f"{other:x}", "index": subject.entry}
+            _log.error(f"{subject.name} mismatch with peer, checking with all members", extra={"kv": fields})
+            self._raft.lifecycle.spawn(self._investigate(subject))
 
-    async def _investigate(self, other: int, index: int) -> None:
-        try:
-            own = self._applier.hashes.at(index)
-            if own is None or await self._majority_agrees(own, index, other):
-                if own is not None:  # else the entry is too old to compare
-                    await self._broadcast(other, index)
-                await asyncio.sleep(MIN_INTERVAL_S)
-                self._investigating = False
-                return
-            first = await self._first_difference(other, index)
-        except Exception as failure:
-            # As long as this member may be wrong, it must not serve.
-            _log.error("state hash comparison failed, stopping member", extra={"kv": {"error": str(failure)}})
-            first = index
-        await self._broadcast(self._raft.member_id, first)
-        self._raft.lifecycle.end(_diverged(self._raft.member_id, first))
+    async def _investigate(self, subject: Subject) -> None:
+        tally = await self._hold_vote(subject)
+        if tally is not None:
+            await self._conclude(subject, tally)
+        self.deciding = None
+        if self._raft.lifecycle.stopped.done():
+            return
+        self._set_outvoted(False)
+        absent = [each for each in self._raft.voters() if tally is not None and each not in tally.ballots]
+        await self._pause(MIN_INTERVAL_S)
+        until_s = self._raft.loop.time() + ALARMED_INTERVAL_S
+        while (UNKNOWN_MEMBER, CORRUPT) in self._alarms.active() and self._raft.loop.time() < until_s:
+            if any(self._links.reaches(each) for each in absent) or not await self._pause(MIN_INTERVAL_S):
+                break
+        self._investigating = False
 
-    async def _majority_agrees(self, own: int, index: int, other: int) -> bool:
-        """Whether a majority has the same hash as this member.
+    async def _hold_vote(self, subject: Subject) -> Tally | None:
+        """Poll the members until one hash has a majority, or no more ballots are expected. None if this member has no
+        such hash any more, or is stopping."""
+        raft, tally = self._raft, Tally()
+        started_s = waited_s = raft.loop.time()
+        while (own := self._vote(subject)).status == Ballot.KNOWN:
+            request = BallotRequest(kind=subject.kind, position=subject.entry, is_vote=True, hash=own.hash)
+            ballots = await poll(self._links, request)
+            own, voters, now_s = self._ballot(subject), raft.voters(), raft.loop.time()
+            if own.status != Ballot.KNOWN or raft.lifecycle.stopped.done():
+                break
+            tally.update({**ballots, raft.member_id: own})
+            is_verified = own.checksums == Ballot.INTACT
+            self._set_outvoted(tally.favorite(voters) not in (None, own.hash))
+            if is_verified and tally.winner(voters) is not None:
+                return tally
+            if not is_verified or (tally.is_waiting(voters) and now_s < started_s + VERIFY_TIMEOUT_S):
+                waited_s = now_s
+            elif len(tally.votes(voters)) == len(voters) or now_s >= waited_s + DECIDE_TIMEOUT_S:
+                return tally
+            await self._pause(RETRY_S)
+        return None
 
-        Members that have not applied the entry or do not respond are polled again. Otherwise a diverged member could
-        make a correct one stop, although a third, slower one would have confirmed it.
-        """
-        loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + DECIDE_TIMEOUT_S
-        while True:
-            reported = await self._fetch_all_hashes(index, index)
-            voters = self._raft.voters()
-            votes = [reported.get(each) for each in voters if each not in (self._raft.member_id, other)]
-            agree = (self._raft.member_id in voters) + votes.count([own])
-            undecided = sum(not hashes for hashes in votes)
-            if agree > len(voters) // 2:
-                return True
-            if agree + undecided <= len(voters) // 2 or loop.time() >= deadline_s:
-                return False
-            await asyncio.sleep(RETRY_S)
+    def _set_outvoted(self, is_outvoted: bool) -> None:
+        if is_outvoted != self._is_outvoted:
+            self._is_outvoted = is_outvoted
+            if is_outvoted:
+                _log.warning("most members have another hash, rejecting requests until all have verified their stores")
+            self.outvoted.emit(is_outvoted)
 
-    async def _first_difference(self, other: int, index: int) -> int:
-        first = max(self._applier.hashes.span()[0], index - MAX_LOOKBACK)
-        begin, ours = self._applier.hashes.between(first, index)
-        link = self._links.get(other)
-        if link is None:
-            return index
-        theirs = await self._fetch_hashes(link, begin, index)
-        if theirs is None:
-            return index
-        return first_difference((begin, ours), theirs) or index
-
-    async def _fetch_all_hashes(self, first: int, last: int) -> dict[int, list[int]]:
-        links = list(self._links)
-        responses = await asyncio.gather(*(self._fetch_hashes(link, first, last) for link in links))
-        return {
-            link.peer_id: response[1] for link, response in zip(links, responses, strict=True) if response is not None
-        }
-
-    async def _fetch_hashes(self, link: Link, first: int, last: int) -> tuple[int, list[int]] | None:
-        request = peer_pb2.StateHashesRequest(first=first, last=last).SerializeToString()
-        try:
-            response = peer_pb2.StateHashesResponse.FromString(
-                await link.request(STATE_HASHES, request, REQUEST_TIMEOUT_S)
+    async def _conclude(self, subject: Subject, tally: Tally) -> None:
+        voters, own = self._raft.voters(), tally.ballots[self._raft.member_id].hash
+        winner, votes = tally.winner(voters), tally.votes(voters)
+        others = [each for each, theirs in tally.hashes(tally.ballots).items() if theirs != own]
+        links = [link for link in self._links if link.peer_id in others]
+        was_repeated, self._was_repeated = self._was_repeated, False
+        if winner == own:
+            self.won = subject
+            if subject.kind == BallotRequest.STATE:  # a peer of an older release has not seen the vote
+                await asyncio.gather(*(self._report([link], link.peer_id, subject.entry) for link in links))
+        elif winner is not None:
+            await self._stop(subject, [link for link in links if votes.get(link.peer_id) == winner])
+        elif subject.kind == BallotRequest.CONTENT and len(votes) < len(voters) and not was_repeated:
+            self._was_repeated = True
+            self.undecided.emit()
+        elif len(set(votes.values())) > 1:
+            self._tied = subject
+            _log.critical(
+                "members have different data and no majority agrees, raising CORRUPT alarm. Start any member that is "
+                "down. If that does not decide it, choose the member whose data is right, run raftkv rebuild --from "
+                "<its peer URL> on the others or restore a backup, and clear the alarm: raftkv alarm disarm",
+                extra={"kv": {"index": subject.entry, "hashes": [f"{each:x}={votes[each]:x}" for each in votes]}},
             )
-        except PeerCallError:
-            return None
-        return response.first, list(response.hashes)
+            self._raise_alarm(UNKNOWN_MEMBER)
 
-    async def _broadcast(self, member_id: int, index: int) -> None:
-        """Notify all members that the state of `member_id` differs. See `on_report`."""
+    async def _stop(self, subject: Subject, majority: list[Link]) -> None:
+        """This member has lost the vote."""
+        member_id, index = self._raft.member_id, subject.entry
+        if subject.kind == BallotRequest.STATE:
+            if majority:
+                index = await self._first_difference(majority[0], index)
+            text = f"the state of this member ({member_id:x}) diverged from the cluster at entry {index}"
+        else:
+            text = f"the stored data of this member ({member_id:x}) differs from that of the cluster at entry {index}"
+        text += ", although its checksums are intact"
+        obstacle = self._forbids_repair()
+        if not obstacle:
+            self._raft.lifecycle.end(Corrupt(text))
+            return
+        await self._report(self._links, member_id, index)
+        self._raft.lifecycle.end(
+            Diverged(
+                f"{text}. It is stopping, because {obstacle}. The cluster has lost no data. Rebuild the store from "
+                "another member: raftkv rebuild --data-dir <directory> --from <peer URL of another member>; then start "
+                "this member and clear the alarm: raftkv alarm disarm"
+            )
+        )
+
+    async def _first_difference(self, link: Link, index: int) -> int:
+        ours = self._applier.hashes.between(index - MAX_LOOKBACK, index)
+        if not ours[1]:
+            return index
+        return first_difference(ours, await fetch_state_hashes(link, ours[0], index)) or index
+
+    async def _report(self, links: Iterable[Link], member_id: int, index: int) -> None:
+        """Tell these peers that `member_id` has diverged. See `on_report`."""
         request = peer_pb2.DivergedRequest(member_id=member_id, index=index).SerializeToString()
-        calls = (link.request(DIVERGED, request, REQUEST_TIMEOUT_S) for link in self._links)
+        calls = [link.request(DIVERGED, request, REQUEST_TIMEOUT_S) for link in links]
         await asyncio.gather(*calls, return_exceptions=True)
+
+    async def _pause(self, seconds: float) -> bool:
+        """Returns False, perhaps early, if the member is stopping."""
+        stopped = self._raft.lifecycle.stopped
+        await asyncio.wait((stopped,), timeout=seconds)
+        return not stopped.done()
 
     # --- requests from peers ------------------------------------------------------------------------------------------
 
@@ -158,12 +307,22 @@ class Divergence:
         begin, hashes = self._applier.hashes.between(first, last)
         return peer_pb2.StateHashesResponse(first=begin, hashes=hashes)
 
+    def on_poll(self, caller: int, request: BallotRequest) -> Ballot:
+        """A caller with another hash makes this member hold the vote too. A diverged leader learns of it that way."""
+        subject = Subject(request.kind, request.position)
+        if not request.is_vote or self._raft.lifecycle.stopped.done():
+            return self._ballot(subject)
+        ballot = self._vote(subject)
+        if ballot.status == Ballot.KNOWN and ballot.hash != request.hash and not self._investigating:
+            self.investigate(caller, subject)
+        return ballot
+
     def on_report(self, reporter: int, request: peer_pb2.DivergedRequest) -> None:
-        """A peer reports a divergence. If it names this member, verify the claim. If it names itself, raise the CORRUPT
-        alarm for it. Every member does that, because the diverged one may be the leader; a second alarm changes
-        nothing."""
+        """A peer reports a divergence. If it names this member, verify the claim. If it names itself, it will not be
+        repaired, so raise the CORRUPT alarm for it. Every member does that, because the diverged one may be the leader;
+        a second alarm changes nothing."""
         if request.member_id == self._raft.member_id:
-            self.investigate(reporter, request.index)
+            self.investigate(reporter, Subject(BallotRequest.STATE, request.index))
         elif request.member_id == reporter:
             fields = {"member": f"{reporter:x}", "first_index": request.index}
             _log.critical("peer state diverged from the cluster, raising CORRUPT alarm", extra={"kv": fields})
@@ -178,11 +337,3 @@ class Divergence:
         """The proposal may have been lost when the leader stopped, so retry until the alarm is raised."""
         if isinstance(result, NodeError) and not self._raft.lifecycle.stopped.done():
             self._raft.loop.call_later(ALARM_RETRY_S, self._raise_alarm, member_id)
-
-
-def _diverged(member_id: int, index: int) -> Diverged:
-    return Diverged(
-        f"the state of this member ({member_id:x}) diverged from the cluster at entry {index}, so it is stopping. "
-        "The cluster has lost no data. Rebuild the store from another member: raftkv rebuild --data-dir <directory> "
-        "--from <peer URL of another member>; then start this member and clear the alarm: raftkv alarm disarm"
-    )

@@ -13,6 +13,7 @@ from raftkv.version import PROTOCOL_VERSION, RAFTKV_VERSION
 
 if TYPE_CHECKING:
     from raftkv.rpc.service import Call
+    from raftkv.server.cluster.content_checks import ContentChecks
     from raftkv.server.cluster.divergence import Divergence
     from raftkv.server.cluster.leader_calls import LeaderCalls
     from raftkv.server.cluster.peer_manager import PeerManager
@@ -71,6 +72,7 @@ class Inbox:
         proposals: ForwardedProposals,
         installer: Installer,
         divergence: Divergence,
+        content_checks: ContentChecks,
         leader_calls: LeaderCalls,
     ) -> None:
         self._raft = raft
@@ -79,6 +81,7 @@ class Inbox:
         self._proposals = proposals
         self._installer = installer
         self._divergence = divergence
+        self._content_checks = content_checks
         self._leader_calls = leader_calls
 
     def on_peer_message(self, message: Message) -> None:
@@ -123,6 +126,12 @@ class Inbox:
 
     def state_hashes(self, first: int, last: int) -> peer_pb2.StateHashesResponse:
         return self._divergence.state_hashes(first, last)
+
+    def ballot(self, caller: int, request: peer_pb2.BallotRequest) -> peer_pb2.Ballot:
+        return self._content_checks.on_poll(caller, request)
+
+    def hash_content(self, request: peer_pb2.HashContentRequest) -> None:
+        self._content_checks.on_request(request)
 
     def on_diverged(self, reporter: int, request: peer_pb2.DivergedRequest) -> None:
         self._divergence.on_report(reporter, request)

@@ -41,6 +41,8 @@ class ApplyQueue:
         self._in_long_entry = False
         self.is_paused = False
         """Nothing is applied or proposed."""
+        self.end_batch_at = 0
+        """The index of an entry that must be the last of its batch, so that the state right after it can be read."""
 
     @property
     def applied(self) -> int:
@@ -90,6 +92,8 @@ class ApplyQueue:
             if entries and (requests > MAX_WORK or size_bytes > MAX_BYTES):
                 break
             entries.append(entry)
+            if entry.index == self.end_batch_at:
+                break
         return entries
 
     def _finish(self, long_entry: Steps[None]) -> Steps[None]:

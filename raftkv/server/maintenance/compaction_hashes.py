@@ -38,6 +38,10 @@ class CompactionHashes:
         """The kept hash of that revision, or None. 0 means the current revision, which has none."""
         return self._results.get(revision) if revision > 0 else None
 
+    @property
+    def newest(self) -> HashResult | None:
+        return self._results[max(self._results)] if self._results else None
+
     def awaits(self, revision: int) -> bool:
         """Whether `find` will know it when the compaction has finished."""
         unhashed = self._store.compaction.unhashed

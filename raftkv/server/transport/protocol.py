@@ -41,6 +41,8 @@ OPEN_COPY: Final = b"/raftkvpb.Peer/OpenCopy"
 READ_COPY: Final = b"/raftkvpb.Peer/ReadCopy"
 CLOSE_COPY: Final = b"/raftkvpb.Peer/CloseCopy"
 STATE_HASHES: Final = b"/raftkvpb.Peer/StateHashes"
+BALLOT: Final = b"/raftkvpb.Peer/Ballot"
+HASH_CONTENT: Final = b"/raftkvpb.Peer/HashContent"
 DIVERGED: Final = b"/raftkvpb.Peer/Diverged"
 INSPECT: Final = b"/raftkvpb.Peer/Inspect"
 

@@ -76,6 +76,10 @@ class Inbox(Protocol):
 
     def state_hashes(self, first: int, last: int) -> peer_pb2.StateHashesResponse: ...
 
+    def ballot(self, caller: int, request: peer_pb2.BallotRequest) -> peer_pb2.Ballot: ...
+
+    def hash_content(self, request: peer_pb2.HashContentRequest) -> None: ...
+
     def on_diverged(self, reporter: int, request: peer_pb2.DivergedRequest) -> None: ...
 
 
@@ -108,6 +112,8 @@ class PeerService:
             .unary("ReadCopy", self._checked(peer_pb2.ReadCopyRequest.FromString, snapshots.read))
             .unary("CloseCopy", self._checked(peer_pb2.CloseCopyRequest.FromString, snapshots.close))
             .unary("StateHashes", self._checked(peer_pb2.StateHashesRequest.FromString, self._state_hashes))
+            .unary("Ballot", self._checked(peer_pb2.BallotRequest.FromString, self._ballot))
+            .unary("HashContent", self._checked(peer_pb2.HashContentRequest.FromString, self._hash_content))
             .unary("Diverged", self._checked(peer_pb2.DivergedRequest.FromString, self._diverged))
             .unary("Inspect", self._checked(peer_pb2.InspectRequest.FromString, inspect))
         )
@@ -213,6 +219,13 @@ class PeerService:
 
     def _state_hashes(self, call: Call, request: peer_pb2.StateHashesRequest) -> None:
         call.reply(self._inbox.state_hashes(request.first, request.last).SerializeToString())
+
+    def _ballot(self, call: Call, request: peer_pb2.BallotRequest) -> None:
+        call.reply(self._inbox.ballot(caller_of(call), request).SerializeToString())
+
+    def _hash_content(self, call: Call, request: peer_pb2.HashContentRequest) -> None:
+        self._inbox.hash_content(request)
+        call.reply(peer_pb2.HashContentResponse().SerializeToString())
 
     def _diverged(self, call: Call, request: peer_pb2.DivergedRequest) -> None:
         self._inbox.on_diverged(caller_of(call), request)

@@ -104,6 +104,11 @@ class FakeHost:
     def state_hashes(self, first: int, last: int) -> peer_pb2.StateHashesResponse:
         return peer_pb2.StateHashesResponse(first=first, hashes=range(first, last + 1))
 
+    def ballot(self, caller: int, request: peer_pb2.BallotRequest) -> peer_pb2.Ballot:
+        return peer_pb2.Ballot(hash=caller + request.position)
+
+    def hash_content(self, request: peer_pb2.HashContentRequest) -> None: ...
+
     def on_diverged(self, reporter: int, request: peer_pb2.DivergedRequest) -> None:
         self.diverged.append((reporter, request.member_id, request.index))
 

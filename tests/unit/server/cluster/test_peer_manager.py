@@ -302,13 +302,13 @@ async def test_alarm_is_retried_if_proposal_is_lost(harness: Harness, monkeypatc
 
 
 async def test_only_accused_member_investigates_a_report(harness: Harness) -> None:
-    investigations: list[tuple[int, int]] = []
+    investigations: list[tuple[int, divergence.Subject]] = []
     node: Any = harness.node
     node.divergence.investigate = lambda *about: investigations.append(about)
     harness.inbox.on_diverged(harness.other, diverged(harness.peer))
     assert (harness.proposed(), investigations) == ([], [])
     harness.inbox.on_diverged(harness.other, diverged(harness.node.member_id))
-    assert (harness.proposed(), investigations) == ([], [(harness.other, 3)])
+    assert (harness.proposed(), investigations) == ([], [(harness.other, (peer_pb2.BallotRequest.STATE, 3))])
 
 
 # --- the first election -----------------------------------------------------------------------------------------------

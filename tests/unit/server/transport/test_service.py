@@ -126,7 +126,7 @@ def test_caller_with_wrong_identity_is_rejected(harness: Harness, changes: dict[
         [],
         [],
     )
-    assert len(calls) == 8
+    assert len(calls) == 10
 
 
 @pytest.mark.parametrize(
@@ -188,7 +188,17 @@ def test_requests_reach_their_handlers(harness: Harness) -> None:
 
 
 def test_malformed_request_is_rejected(harness: Harness) -> None:
-    for path in (p.FORWARD, p.OPEN_COPY, p.READ_COPY, p.CLOSE_COPY, p.STATE_HASHES, p.DIVERGED, p.PROBE):
+    for path in (
+        p.FORWARD,
+        p.OPEN_COPY,
+        p.READ_COPY,
+        p.CLOSE_COPY,
+        p.STATE_HASHES,
+        p.BALLOT,
+        p.HASH_CONTENT,
+        p.DIVERGED,
+        p.PROBE,
+    ):
         call = harness.call(path, b"\xff\xff\xff")
         assert call.status is not None
         assert call.status[0] is Code.INVALID_ARGUMENT
