@@ -19,6 +19,7 @@ from raftkv.scheduler import Scheduler
 from raftkv.server.bootstrap.force_new_cluster import clear_marker_if_unset
 from raftkv.server.cluster.cluster_version import ClusterVersion
 from raftkv.server.cluster.content_checks import ContentChecks
+from raftkv.server.cluster.content_hashes import ContentHashes
 from raftkv.server.cluster.divergence import Divergence
 from raftkv.server.cluster.inbox import ForwardedProposals, Inbox
 from raftkv.server.cluster.leader_calls import LeaderCalls
@@ -49,7 +50,6 @@ from raftkv.server.lifecycle import Lifecycle
 from raftkv.server.maintenance.autocompact import AutoCompactor, make_plan
 from raftkv.server.maintenance.checkpoints import Checkpoints
 from raftkv.server.maintenance.compactor import Compactor
-from raftkv.server.maintenance.content_hashes import ContentHashes
 from raftkv.server.maintenance.converter import Converter
 from raftkv.server.maintenance.defragment import Defragmenter
 from raftkv.server.maintenance.disk_stall import CHECKPOINT_LIMITS, DiskStall

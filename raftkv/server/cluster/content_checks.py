@@ -30,10 +30,10 @@ from raftkv.state.apply import Kind
 
 if TYPE_CHECKING:
     from raftkv.config import Config
+    from raftkv.server.cluster.content_hashes import ContentHashes
     from raftkv.server.cluster.divergence import Divergence
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.maintenance.compaction_hashes import CompactionHashes
-    from raftkv.server.maintenance.content_hashes import ContentHashes
     from raftkv.server.transport import Links
 
 _log = logging.getLogger(__name__)

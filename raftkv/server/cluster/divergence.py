@@ -28,8 +28,8 @@ from raftkv.storage.backend import CorruptionError
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
 
+    from raftkv.server.cluster.content_hashes import ContentHashes
     from raftkv.server.consensus.raft_node import RaftNode
-    from raftkv.server.maintenance.content_hashes import ContentHashes
     from raftkv.server.transport import Links
     from raftkv.server.transport.link import Link
     from raftkv.state.apply import Alarms, Applier, Result

@@ -10,8 +10,8 @@ import pytest
 
 from raftkv.pb import auth_pb2, rpc_pb2
 from raftkv.server import Node
+from raftkv.server.cluster import content_hashes
 from raftkv.server.errors import Corrupt, Diverged
-from raftkv.server.maintenance import content_hashes
 from raftkv.state.apply import Kind, content_hash
 from raftkv.state.mvcc import hashkv
 from raftkv.storage.backend.schema import REVISION_BYTES, pack_lease, pack_lease_id, pack_u64
