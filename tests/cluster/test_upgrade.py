@@ -1,9 +1,7 @@
 """Rolling upgrades from the first release lose no acknowledged write, and clients keep working."""
 
 import subprocess
-import sys
 from collections.abc import Callable
-from pathlib import Path
 
 import grpc
 import pytest
@@ -22,15 +20,14 @@ NewCluster = Callable[..., Cluster]
 
 _SHORT_LOGS = "--snapshot-catchup-entries=50"
 _MISSED_ENTRIES = 300
-_WITH_A_NEWER_STORE = Program("raftkv", (sys.executable, str(Path(__file__).with_name("newer_raftkv.py")), "serve"))
 _UPGRADE_HINT = "upgrade this member first"
 _CATCH_UP_S = 60.0
 
 
-def _upgrade(cluster: Cluster, member: Member, program: Program = RAFTKV) -> None:
+def _upgrade(cluster: Cluster, member: Member) -> None:
     if member.is_running():
         assert member.terminate() == 0, member.tail()
-    member.program = program
+    member.program = RAFTKV
     cluster.restart(member)
 
 
@@ -144,7 +141,7 @@ def test_old_member_gets_a_newer_snapshot_only_after_its_upgrade(new_cluster: Ne
     away.client.put(b"before")
     away.pause()
     for member in cluster.serving():
-        _upgrade(cluster, member, _WITH_A_NEWER_STORE)
+        _upgrade(cluster, member)
     missed = _miss_entries(cluster, "missed")
     away.resume()
     wait_until("the old member logs why", lambda: _UPGRADE_HINT in away.log_text())
@@ -154,7 +151,7 @@ def test_old_member_gets_a_newer_snapshot_only_after_its_upgrade(new_cluster: Ne
     assert away.client.value(b"before", serializable=True) == b"v"
     assert away.log_text().count(_UPGRADE_HINT) == 1, "it must be logged only once"
 
-    _upgrade(cluster, away, _WITH_A_NEWER_STORE)
+    _upgrade(cluster, away)
     _check_has(away, missed)
     assert "installed snapshot from leader" in away.log_text()
     cluster.wait_same_hash()

@@ -38,7 +38,7 @@ def export(directory: Path, items: dict[str, dict[bytes, bytes]]) -> Buckets:
     txn = backend.begin_write()
     for table, records in items.items():
         for key, value in records.items():
-            txn.put(key, value, db=getattr(backend.tables, table))
+            getattr(backend.tables, table).put(txn, key, value)
     backend.close()  # LMDB opens a file only once in a process
     fd = os.open(directory / "data.mdb", os.O_RDONLY)
     store = LiveStore(fd)

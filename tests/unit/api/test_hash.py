@@ -13,6 +13,7 @@ from raftkv.state.apply import Kind, store_hash
 from raftkv.storage.backend import Meta
 from raftkv.storage.backend.schema import pack_u64
 from tests.support.fakes import FakeCall
+from tests.support.tables import overwrite
 from tests.unit.api.support import FakeNode, raw
 
 LONG = b"long" * 400
@@ -76,7 +77,7 @@ def test_members_may_store_values_differently(fake_node: FakeNode, twin: FakeNod
 
 def _put(table: str, key: bytes, value: bytes) -> Callable[[FakeNode], None]:
     def change(node: FakeNode) -> None:
-        node.backend.begin_write().put(key, value, db=getattr(node.backend.tables, table))
+        overwrite(getattr(node.backend.tables, table), node.backend.begin_write(), key, value)
 
     return change
 

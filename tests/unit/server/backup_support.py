@@ -14,7 +14,6 @@ from raftkv.raft import Entry, HardState
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.state.apply import Kind, encode_batch
 from raftkv.storage.backend import Backend
-from raftkv.storage.backend.schema import Tables
 from raftkv.storage.backend.snapshot.saved_store import SavedStore
 from tests.support.stopped_member import close
 
@@ -83,9 +82,9 @@ def live(
 def dump_file(path: Path) -> Dump:
     """The tables of a snapshot file."""
     with SavedStore(path) as store:
-        return {name: list(store.txn.cursor(table)) for name, table in zip(Tables._fields, store.tables, strict=True)}
+        return {table.name: list(table.items(store.txn)) for table in store.tables}
 
 
 def dump_backend(backend: Backend) -> Dump:
     txn = backend.read()
-    return {name: list(txn.cursor(table)) for name, table in zip(Tables._fields, backend.tables, strict=True)}
+    return {table.name: list(table.items(txn)) for table in backend.tables}

@@ -84,6 +84,7 @@ class Harness:
     def __init__(self) -> None:
         self.loop = ThreadLoop()
         self.applied = 50
+        self.version = SCHEMA_VERSION
         self.failure: Exception | None = None
         self.created: list[FakeSnapshot] = []
         self.ended: list[tuple[int, bool]] = []
@@ -307,11 +308,9 @@ def test_unfetched_offer_times_out(harness: Harness) -> None:
 # --- members that read an older format --------------------------------------------------------------------------------
 
 
-def test_member_with_older_format_is_told_to_upgrade(
-    harness: Harness, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_member_with_older_format_is_told_to_upgrade(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
     """The first release does not send its format, which is 1."""
-    monkeypatch.setattr(module, "SCHEMA_VERSION", 2)
+    harness.version = 2
     harness.snapshots.expect(READER)
     rejected = harness.open(reads=0)
     assert rejected.status is not None
@@ -323,9 +322,9 @@ def test_member_with_older_format_is_told_to_upgrade(
         assert harness.open(OTHER, reads=reads).status == (Code.OK, "")
 
 
-def test_outdated_member_gets_new_offer_when_it_reconnects(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_outdated_member_gets_new_offer_when_it_reconnects(harness: Harness) -> None:
     """An upgrade is a restart. Until then offers are rare, because each rejection is logged on both members."""
-    monkeypatch.setattr(module, "SCHEMA_VERSION", 2)
+    harness.version = 2
     for _ in range(2):
         harness.snapshots.expect(READER)
         harness.open(reads=1)
@@ -385,11 +384,9 @@ def test_reconnected_reader_must_resume_soon(harness: Harness, resumes: bool) ->
     assert len(harness.snapshots) == 1, "it may only be slow"
 
 
-def test_upgraded_member_with_open_snapshot_gets_no_new_offer(
-    harness: Harness, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_upgraded_member_with_open_snapshot_gets_no_new_offer(harness: Harness) -> None:
     """`raftkv rebuild` fetches without an offer."""
-    monkeypatch.setattr(module, "SCHEMA_VERSION", 2)
+    harness.version = 2
     harness.snapshots.expect(READER)
     harness.open(reads=1)
     assert harness.open(reads=2).status == (Code.OK, "")

@@ -109,7 +109,7 @@ class Machine:
         assert check(self.backend.read(), self.store) == []
         txn = self.backend.read()
         names = [name for name in Tables._fields if name != "blocks"]
-        return {name: list(txn.cursor(getattr(self.backend.tables, name))) for name in names}
+        return {name: list(getattr(self.backend.tables, name).items(txn)) for name in names}
 
     def hash(self) -> tuple[int, int, int]:
         """HashKV of the newest revision: (hash, compact revision, hash revision)."""

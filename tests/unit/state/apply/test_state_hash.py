@@ -23,6 +23,7 @@ from raftkv.state.mvcc import Writer
 from raftkv.state.mvcc.userkeys import get_record
 from raftkv.storage.backend import Meta
 from raftkv.storage.backend.schema import REVISION_BYTES, pack_u64
+from tests.support.tables import overwrite
 from tests.unit.state.apply.logs import logs
 from tests.unit.state.apply.support import (
     MEMBER_ID,
@@ -300,7 +301,7 @@ class Replicas:
         event = backend.tables.events.get(backend.read(), revision)
         assert event.count(old) == 1
         assert len(old) == len(new)
-        backend.tables.events.put(backend.begin_write(), revision, event.replace(old, new))
+        overwrite(backend.tables.events, backend.begin_write(), revision, event.replace(old, new))
 
     def close(self) -> None:
         self.one.close()

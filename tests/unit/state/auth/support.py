@@ -6,11 +6,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import lmdb
-
 from raftkv.pb import auth_pb2
 from raftkv.state.auth import ROOT, AuthStore, Identity, PermissionDenied
-from raftkv.storage.backend.schema import Tables
+from tests.support.tables import open_tables
 
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
 NEVER_STALE = 1 << 60
@@ -21,10 +19,8 @@ class Disk:
     """The tables and an AuthStore. Each change is a transaction, which is undone if the change is rejected."""
 
     def __init__(self, directory: Path) -> None:
-        self.env = lmdb.open(str(directory), max_dbs=3, map_size=1 << 26, sync=False)
-        users, roles, meta = (self.env.open_db(name) for name in (b"auth_users", b"auth_roles", b"meta"))
-        named = {"auth_roles": roles, "meta": meta}
-        self.tables = Tables(**dict.fromkeys(Tables._fields, users) | named)
+        self.env, opened = open_tables(directory)
+        self.tables = opened.tables
         self.auth = self.load()
 
     def load(self) -> AuthStore:

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
 
-import lmdb
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -26,17 +25,16 @@ from raftkv.state.lease import (
 from raftkv.state.lease import lessor as module
 from raftkv.steps import run_to_end
 from raftkv.storage.backend.errors import SchemaError
-from raftkv.storage.backend.schema import Tables
 from tests.support.store_writes import revoke_lease
+from tests.support.tables import open_tables
 
 
 class Disk:
-    """The two tables of the lessor, and a write transaction that commits on request."""
+    """The tables, and a write transaction that commits on request."""
 
     def __init__(self, directory: Path) -> None:
-        self.env = lmdb.open(str(directory), max_dbs=2, map_size=1 << 26, sync=False)
-        leases, lease_keys = self.env.open_db(b"leases"), self.env.open_db(b"lease_keys")
-        self.tables = Tables(**dict.fromkeys(Tables._fields, leases) | {"lease_keys": lease_keys})
+        self.env, opened = open_tables(directory)
+        self.tables = opened.tables
         self.txn = self.env.begin(write=True)
 
     def commit(self) -> None:

@@ -8,7 +8,6 @@ import shutil
 import tempfile
 from pathlib import Path
 
-import lmdb
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -17,8 +16,8 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from raftkv.state.lease import LeaseExists, LeaseExpired, LeaseNotFound, Lessor
 from raftkv.state.lease.expiry import REVOKE_RETRY_S
 from raftkv.steps import run_to_end
-from raftkv.storage.backend.schema import Tables
 from tests.support.store_writes import revoke_lease
+from tests.support.tables import open_tables
 
 IDS = st.sampled_from([1, 2, 3, -1, -(2**63), 2**63 - 1])
 LONG = b"p" * 600
@@ -32,10 +31,8 @@ class LessorModel(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.directory = Path(tempfile.mkdtemp())
-        self.env = lmdb.open(str(self.directory), max_dbs=2, map_size=1 << 24, sync=False)
-        leases, lease_keys = self.env.open_db(b"leases"), self.env.open_db(b"lease_keys")
-        fields = dict.fromkeys(Tables._fields, leases) | {"lease_keys": lease_keys}
-        self.tables = Tables(**fields)
+        self.env, opened = open_tables(self.directory)
+        self.tables = opened.tables
         self.lessor = Lessor(self.tables)
         self.ttls: dict[int, int] = {}
         self.remaining: dict[int, int] = {}
@@ -237,7 +234,7 @@ class LessorModel(RuleBasedStateMachine):
                 assert lease_id in self.lessor
                 assert self.lessor.ttl_s(lease_id) == ttl_s
                 assert self.lessor.keys(txn, lease_id) == self.keys_of(lease_id)
-            assert txn.stat(self.tables.lease_keys)["entries"] == len(self.attached), "a key on no lease, or two"
+            assert self.tables.lease_keys.count(txn) == len(self.attached), "a key on no lease, or two"
 
     @invariant()
     def leadership_is_known(self) -> None:

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-import lmdb
 import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
@@ -20,7 +19,8 @@ from raftkv.state.membership import (
     PeerURLExists,
 )
 from raftkv.storage.backend import SchemaError
-from raftkv.storage.backend.schema import Tables, pack_u64
+from raftkv.storage.backend.schema import pack_u64
+from tests.support.tables import open_tables
 
 ONE = Member(1, ("http://one:2380",))
 TWO = Member(2, ("http://two:2380", "http://two:2382"), "two", ("http://two:2379",), data_id=22)
@@ -28,12 +28,11 @@ HUGE = Member(2**64 - 1, ("http://huge:2380",), is_learner=True)
 
 
 class Disk:
-    """The two tables, and the members in them."""
+    """The tables, and the members in them."""
 
     def __init__(self, directory: Path) -> None:
-        self.env = lmdb.open(str(directory), max_dbs=2, map_size=1 << 20, sync=False)
-        members, removed = self.env.open_db(b"members"), self.env.open_db(b"members_removed")
-        self.tables = Tables(**dict.fromkeys(Tables._fields, members) | {"members_removed": removed})
+        self.env, opened = open_tables(directory)
+        self.tables = opened.tables
         self.members = self.load()
 
     def load(self) -> Members:
@@ -189,8 +188,8 @@ def test_error_for_a_corrupt_record_names_the_table(disk: Disk) -> None:
 def test_rebind_after_the_database_was_reopened(disk: Disk) -> None:
     """Defragment: the state in memory stays, with the new table handles."""
     disk.add(ONE)
-    moved = disk.env.open_db(b"members_removed")
+    moved = disk.tables.members_removed
     disk.members.rebind(disk.tables._replace(members=moved))
     disk.add(HUGE)
     with disk.env.begin() as txn:
-        assert [key for key, _ in txn.cursor(moved)] == [pack_u64(HUGE.id)]
+        assert [key for key, _ in moved.items(txn)] == [pack_u64(HUGE.id)]

@@ -6,6 +6,7 @@ import pytest
 
 from raftkv.state.mvcc.codec import delete_event, encode_kv
 from raftkv.storage.backend.schema import LONGER, Meta, pack_current, pack_revision
+from tests.support.tables import overwrite
 from tests.unit.state.mvcc.support import Disk
 
 LONG = b"l" * 500
@@ -43,10 +44,11 @@ CORRUPTIONS: dict[str, tuple[str, bytes, bytes | None]] = {
 @pytest.mark.parametrize(("table", "key", "value"), CORRUPTIONS.values(), ids=CORRUPTIONS)
 def test_corruption_is_found(filled: Disk, table: str, key: bytes, value: bytes | None) -> None:
     with filled.write() as txn:
+        records = getattr(filled.tables, table)
         if value is None:
-            getattr(filled.tables, table).delete(txn, key)
+            assert records.delete(txn, key, records.get(txn, key))
         else:
-            getattr(filled.tables, table).put(txn, key, value)
+            overwrite(records, txn, key, value)
     assert filled.problems() != []
 
 

@@ -61,9 +61,9 @@ def test_cmp08_compaction_resumes_after_a_crash(disk: Disk) -> None:
     disk.compact(21, finish=False)
     assert not disk.compact_step(5)
     left = len(kept(disk))
-    aborted = disk.write()
+    aborted = disk.begin()
     disk.store.compaction.remove_batch(aborted, 5)
-    aborted.abort()
+    disk.abort(aborted)
     disk.load()
     assert len(kept(disk)) == left
     assert disk.store.compaction.pending

@@ -52,4 +52,4 @@ def test_range_delete_equals_single_deletes(
 def content(disk: Disk) -> dict[str, list[tuple[bytes, bytes]]]:
     """Everything except the block counters, because blocks may be divided differently."""
     with disk.read() as txn:
-        return {name: list(txn.cursor(getattr(disk.tables, name))) for name in Tables._fields if name != "blocks"}
+        return {name: list(getattr(disk.tables, name).items(txn)) for name in Tables._fields if name != "blocks"}

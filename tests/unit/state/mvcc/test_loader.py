@@ -63,9 +63,8 @@ def test_a_loaded_store_equals_one_that_was_written(
     assert [path.name for path in tmp_path.iterdir()] == ["new"]
     with SavedStore(tmp_path / "new") as opened, disk.read() as txn:
         for name in ("events", "history"):
-            assert list(opened.txn.cursor(getattr(opened.tables, name))) == list(
-                txn.cursor(getattr(disk.tables, name))
-            ), name
+            loaded, written = getattr(opened.tables, name), getattr(disk.tables, name)
+            assert list(loaded.items(opened.txn)) == list(written.items(txn)), name
         records = list(walk(txn, disk.tables, b"\0", None))
         assert list(walk(opened.txn, opened.tables, b"\0", None)) == records
         store = Store(opened.tables)

@@ -90,10 +90,12 @@ some_range = st.fixed_dictionaries(
 class StoreModel(RuleBasedStateMachine):
     """At every revision not yet compacted, the store behaves like the full list of writes."""
 
+    has_checksums = True
+
     def __init__(self) -> None:
         super().__init__()
         self.patch = pytest.MonkeyPatch()
-        self.disk = Disk(block_entries=2)
+        self.disk = Disk(block_entries=2, has_checksums=self.has_checksums)
         self.model = Model()
 
     @initialize(
@@ -128,12 +130,12 @@ class StoreModel(RuleBasedStateMachine):
     def write_and_crash(self, batch: list[list[tuple]]) -> None:
         """A batch that is not committed leaves no trace, on disk or after loading."""
         before = (len(self.model.writes), self.model.revision)
-        txn = self.disk.write()
+        txn = self.disk.begin()
         writer = new_writer(self.disk.store, txn)
         for ops in batch:
             self._request(writer, ops)
         writer.finish()
-        txn.abort()
+        self.disk.abort(txn)
         self.disk.load()
         del self.model.writes[before[0] :]
         self.model.revision = before[1]
@@ -263,13 +265,13 @@ class StoreModel(RuleBasedStateMachine):
     @precondition(lambda self: self.disk.store.compaction.pending)
     @rule(events=st.integers(1, 20), crash=st.sampled_from([False, False, True]))
     def compact_some(self, events: int, crash: bool) -> None:
-        txn = self.disk.write()
+        txn = self.disk.begin()
         self.disk.store.compaction.remove_batch(txn, events)
         if crash:
-            txn.abort()
+            self.disk.abort(txn)
             self.disk.load()
         else:
-            txn.commit()
+            self.disk.opened.commit(txn)
 
     @rule()
     def restart(self) -> None:
@@ -296,6 +298,12 @@ class StoreModel(RuleBasedStateMachine):
         assert [pack_revision(*r) for r in there] == sorted(pack_revision(*r) for r in there)
 
 
+class UncheckedStoreModel(StoreModel):
+    """Format 2, which a member keeps until all members are upgraded."""
+
+    has_checksums = False
+
+
 def _after_put(old: KeyState | None, key: bytes, main: int, value: bytes | None, lease: int | None) -> KeyState:
     if old is None:
         assert value is not None
@@ -313,3 +321,5 @@ TestStoreModel.settings = settings(
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much],
 )
+TestUncheckedStoreModel = UncheckedStoreModel.TestCase
+TestUncheckedStoreModel.settings = settings(TestStoreModel.settings, max_examples=25)

@@ -169,6 +169,6 @@ def test_removed_large_value_frees_its_pages(disk: Disk, shrink: str) -> None:
         writer.end()
     disk.compact(disk.store.current_revision)
     with disk.read() as txn:
-        pages = [txn.stat(db)["overflow_pages"] for db in (disk.tables.current, disk.tables.events)]
+        pages = [txn.stat(table.db)["overflow_pages"] for table in (disk.tables.current, disk.tables.events)]
     assert pages == [0, 0]
     assert disk.problems() == []

@@ -41,7 +41,7 @@ class Clock:
 
     def records(self) -> list[tuple[int, int]]:
         with self.disk.read() as txn:
-            found = txn.cursor(self.disk.tables.times)
+            found = self.disk.tables.times.items(txn)
             return [(int.from_bytes(key, "big"), int.from_bytes(value, "big")) for key, value in found]
 
 

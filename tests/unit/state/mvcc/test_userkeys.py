@@ -54,8 +54,8 @@ def test_the_longest_key_a_request_can_carry(disk: Disk) -> None:
     disk.put(b"l", b"4")
     disk.compact(6)
     with disk.read() as txn:
-        assert txn.stat(disk.tables.current_ext)["entries"] == 0
-        assert txn.stat(disk.tables.current)["entries"] == 1
+        assert disk.tables.current_ext.count(txn) == 0
+        assert disk.tables.current.count(txn) == 1
 
 
 def test_branch_is_removed_only_with_its_last_key(disk: Disk) -> None:
@@ -65,9 +65,9 @@ def test_branch_is_removed_only_with_its_last_key(disk: Disk) -> None:
             put_record(txn, disk.tables, key, RECORD)
         delete_record(txn, disk.tables, chunk * 2 + b"3")
         delete_record(txn, disk.tables, chunk + b"2")
-        assert txn.stat(disk.tables.current_ext)["entries"] == 1
+        assert disk.tables.current_ext.count(txn) == 1
         delete_record(txn, disk.tables, chunk + b"1")
-        assert txn.stat(disk.tables.current_ext)["entries"] == 0
+        assert disk.tables.current_ext.count(txn) == 0
         assert [key for key, _ in disk.tables.current.items(txn)] == [chunk]
 
 

@@ -15,7 +15,9 @@ import lmdb
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.state.mvcc import Change as StoredChange
 from raftkv.state.mvcc.watch import EventBatch, RevisionEvents, Watcher
-from raftkv.storage.backend.schema import Tables, pack_revision
+from raftkv.storage.backend.checksums import NO_PREVIOUS
+from raftkv.storage.backend.schema import pack_revision
+from tests.support.tables import open_tables
 
 PUT, DELETE = 0, 1
 
@@ -41,9 +43,8 @@ class WatchedHistory:
     """`commit` records writes and returns the events for the hub to publish."""
 
     def __init__(self, directory: Path) -> None:
-        self.env = lmdb.open(str(directory), max_dbs=1, map_size=1 << 26, sync=False)
-        handle = self.env.open_db(b"events")
-        self.tables = Tables(*[handle] * len(Tables._fields))
+        self.env, opened = open_tables(directory)
+        self.tables = opened.tables
         self.current_revision = 1
         self.compacted_revision = -1
         self.changes: list[Change] = []
@@ -95,8 +96,8 @@ class WatchedHistory:
             kv = kv_pb2.KeyValue(key=key, create_revision=create, mod_revision=revision, version=version, value=value)
             event = kv_pb2.Event(kv=kv).SerializeToString()
             self._live[key] = kv
-        written = pack_revision(revision, sub)
-        self.tables.events.put(txn, written, event)
+        written, events = pack_revision(revision, sub), self.tables.events
+        events.add(txn.cursor(events.db), written, event, NO_PREVIOUS)
         before = None if old is None else self._newest[key]
         if value is not None:
             self._newest[key], self._encoded_kvs[written] = written, event
@@ -110,7 +111,7 @@ class WatchedHistory:
         """CMP-07: of each key, the newest change up to `revision` stays, a tombstone only at `revision`
         itself."""
         self.compacted_revision = revision
-        with self.env.begin(write=True) as txn, txn.cursor(self.tables.events) as cursor:
+        with self.env.begin(write=True) as txn:
             past = [change for change in self.changes if change.revision <= revision]
             newest = {change.key: change.revision for change in past}
             removed = {
@@ -118,7 +119,7 @@ class WatchedHistory:
                 for change in past
                 if change.revision < newest[change.key] or (change.kind == DELETE and change.revision < revision)
             }
-            for raw, event in list(cursor.iternext()):
+            for raw, event in list(self.tables.events.items(txn)):
                 parsed = kv_pb2.Event.FromString(event)
                 if (int.from_bytes(raw[:8], "big"), parsed.kv.key) in removed:
                     self.tables.events.delete(txn, raw)

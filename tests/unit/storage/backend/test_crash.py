@@ -192,7 +192,7 @@ try:
             backend.reserve_batch(30 * 1000, 3 * 30)
         txn = backend.begin_write()
         for n in range(30):
-            txn.put(b"%08d" % (done + n), b"v" * 1000, db=backend.tables.current)
+            backend.tables.current.put(txn, b"%08d" % (done + n), b"v" * 1000)
         backend.commit()
         done += 30
 except NoSpaceError:
@@ -205,11 +205,11 @@ try:
 except OSError:
     pass
 # Reads, a commit inside the reservation, and checkpoints still work.
-assert backend.read().stat(backend.tables.current)["entries"] == done
+assert backend.tables.current.count(backend.read()) == done
 for turn in range(5):
     backend.reserve(64 << 10)
     txn = backend.begin_write()
-    txn.put(b"turn", b"%d" % turn, db=backend.tables.current)
+    backend.tables.current.put(txn, b"turn", b"%d" % turn)
     backend.commit()
     point = backend.begin_checkpoint()
     point.sync()
@@ -221,7 +221,7 @@ except NoSpaceError:
     # Opening again finds all of it, and still rejects the reservation.
     backend = Backend.open(Path(sys.argv[1]))
     assert not backend.recovered.rolled_back
-    assert backend.read().stat(backend.tables.current)["entries"] == done + 1
+    assert backend.tables.current.count(backend.read()) == done + 1
     try:
         backend.reserve(64 << 20)
     except NoSpaceError:

@@ -18,7 +18,7 @@ def everything(backend: Backend) -> dict[str, tuple[dict[str, bool], list[tuple[
     """Flags and entries of each table, duplicates included."""
     with backend._env.begin() as txn:
         return {
-            name: (dict(table.flags()), list(table.items(txn)))
+            name: (dict(table.db.flags()), list(table.items(txn)))
             for name, table in zip(Tables._fields, backend.tables, strict=True)
         }
 
@@ -80,8 +80,8 @@ def test_pages_are_filled_completely(tmp_path: Path, stores: Stores) -> None:
         fill(backend, {b"%05d" % n: b"x" * 100 for n in range(first, 20_000, 7)})
     defragment(backend)
     with backend._env.begin() as txn:
-        stat = txn.stat(backend.tables.current)
-    entry_bytes = 2 + 8 + 5 + 1 + 100  # its pointer, its header, key, padding, value
+        stat = txn.stat(backend.tables.current.db)
+    entry_bytes = 2 + 8 + 5 + 1 + 100 + 8  # its pointer, its header, key, padding, value, checksum and link
     assert stat["leaf_pages"] <= 20_000 / ((4096 - 16) // entry_bytes) + 1
 
 

@@ -36,15 +36,15 @@ def change_randomly(backend: Backend, rng: Random, count: int) -> None:
         first, length, deletes = rng.randrange(1500), rng.choice((1, 1, 3, 40, 600)), rng.random() < 0.45
         hot_key = b"%d" % rng.randrange(12)
         if rng.random() < 0.01:
-            txn.drop(table, delete=False)
+            for record in list(table.items(txn)):
+                table.delete(txn, *record)
         for number in range(first, first + length):
             key = b"%04d" % number * (1 + number % 5 * 25)
             if table is tables.history:
                 key, value = (hot_key, pack_revision(number, 0)) if first % 3 else (key, pack_revision(first % 4, 0))
             else:
-                value = (
-                    b"" if deletes else rng.randbytes(rng.choice((0, 1, 7, 90, 2100, 9000)[: 6 if length < 9 else 4]))
-                )
+                sizes = (0, 1, 7, 90, 2100, 9000)[: 6 if length < 9 else 4]
+                value = b"" if deletes else rng.randbytes(rng.choice(sizes))
             if deletes:
                 table.delete(txn, key, value)
             else:
@@ -111,7 +111,7 @@ def test_missed_entry_is_detected(tmp_path: Path, stores: Stores, monkeypatch: p
     fill(backend, {b"k": b"v"})
     nodes = changes._nodes
     monkeypatch.setattr(changes, "_nodes", lambda leaf: {node for node in nodes(leaf) if changes._key(node) != b"k"})
-    with pytest.raises(BackendError, match="has 0 entries instead of 1"):
+    with pytest.raises(BackendError, match="has 1 entries instead of 2"):
         copy_round(backend, job)
 
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import lmdb
 import pytest
 
 from raftkv.steps import run_to_end
 from raftkv.storage.backend import Backend, BackendError, TooManyPinsError
+from raftkv.storage.backend.snapshot.saved_store import SavedStore
 from tests.unit.storage.backend.support import Stores, checkpoint, content, fill
 
 BEFORE = {b"a": b"1"}
@@ -21,13 +21,13 @@ def backend(stores: Stores, tmp_path: Path) -> Backend:
     backend = stores.open(tmp_path)
     fill(backend, BEFORE)
     backend.tables.current.put(backend.begin_write(), b"a", b"1")
-    backend.hold().put(b"a", b"2", db=backend.tables.current)
+    backend.tables.current.put(backend.hold(), b"a", b"2")
     return backend
 
 
 def finish(backend: Backend) -> None:
     assert backend._held is not None
-    backend._held.put(b"b", b"2", db=backend.tables.current)
+    backend.tables.current.put(backend._held, b"b", b"2")
     backend.release()
 
 
@@ -56,8 +56,8 @@ def test_pins_and_snapshots_see_the_state_before_it(backend: Backend, stores: St
     with path.open("wb") as file:
         copy.write_to(file.fileno())
     copy.close()
-    with lmdb.open(str(path), subdir=False, readonly=True, lock=False, max_dbs=99) as env, env.begin() as txn:
-        assert dict(env.open_db(b"current", txn, create=False).items(txn)) == BEFORE
+    with SavedStore(path) as saved:
+        assert dict(saved.tables.current.items(saved.txn)) == BEFORE
 
 
 def test_checkpoint_excludes_the_held_change(backend: Backend, stores: Stores, tmp_path: Path) -> None:
@@ -90,7 +90,7 @@ def test_partially_applied_entry_does_not_survive_a_restart(stores: Stores, tmp_
 
 def test_partially_applied_entry_is_durable_once_released(stores: Stores, tmp_path: Path) -> None:
     backend = stores.open(tmp_path)
-    backend.hold(partially_applied=True).put(b"a", b"1", db=backend.tables.current)
+    backend.tables.current.put(backend.hold(partially_applied=True), b"a", b"1")
     backend.release()
     backend.begin_snapshot().close()
     stores.close(backend)

@@ -20,6 +20,7 @@ from raftkv.storage.backend.durability.checkpoint_file import (
     write_checkpoint,
 )
 from raftkv.storage.backend.schema import pack_consistent_index
+from tests.support.tables import pose_as_format
 from tests.unit.storage.backend.power_disk import PowerDisk
 from tests.unit.storage.backend.support import Stores, checkpoint, content, fill
 
@@ -365,9 +366,7 @@ def test_files_of_different_stores_are_rejected(closed: Path, stores: Stores, tm
 
 def test_another_schema_version_is_rejected(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path)
-    txn = backend.begin_write()
-    backend.tables.meta.put(txn, Meta.SCHEMA_VERSION, (99).to_bytes(8, "big"))
-    backend.commit()
+    pose_as_format(backend, 99)
     stores.close(backend)
     assert "schema version 99" in open_error(stores, tmp_path, DATA)
 

@@ -26,9 +26,10 @@ from raftkv.storage.backend import (
     resolve_received,
     store_info,
 )
-from raftkv.storage.backend.schema import SCHEMA_VERSION, pack_u64
+from raftkv.storage.backend.schema import SCHEMA_VERSION
 from raftkv.storage.backend.snapshot import received as received_module
 from raftkv.storage.backend.snapshot.received import received_name
+from tests.support.tables import pose_as_format
 from tests.unit.storage.backend.received_support import (
     CLUSTER_ID,
     CONF_STATE,
@@ -155,7 +156,7 @@ def test_file_that_is_not_a_store_is_rejected(tmp_path: Path, stores: Stores) ->
     with pytest.raises(CorruptionError, match="not a raftkv store"):
         receive(tmp_path / "snap", (tmp_path / "foreign" / "data.mdb").read_bytes())
     newer = sender(stores, tmp_path / "newer")
-    newer.tables.meta.put(newer.begin_write(), Meta.SCHEMA_VERSION, pack_u64(SCHEMA_VERSION + 1))
+    pose_as_format(newer, SCHEMA_VERSION + 1)
     with pytest.raises(CorruptionError, match=f"schema version {SCHEMA_VERSION + 1}"):
         receive(tmp_path / "snap", snapshot_bytes(newer))
     nameless = stores.open(tmp_path / "nameless")

@@ -23,7 +23,8 @@ from raftkv.storage.backend import (
 )
 from raftkv.storage.backend.lmdb_file import count_free_pages, free_pages, read_metas
 from raftkv.storage.backend.pins import MAX_PINS
-from raftkv.storage.backend.schema import SCHEMA_VERSION, pack_consistent_index, pack_u64
+from raftkv.storage.backend.schema import SCHEMA_VERSION, pack_consistent_index
+from tests.support.tables import make_old_data_file
 from tests.unit.storage.backend.support import Stores, checkpoint, content, fill
 
 
@@ -32,8 +33,7 @@ def test_new_store_is_empty_and_reported_as_created(tmp_path: Path, stores: Stor
     assert backend.recovered == (True, False, False, False, 0, 0)
     assert content(backend) == {}
     assert backend.durable_index == 0
-    raw = backend.tables.meta.get(backend.read(), Meta.SCHEMA_VERSION)
-    assert raw == pack_u64(SCHEMA_VERSION)
+    assert (backend.version, backend.has_checksums) == (SCHEMA_VERSION, True)
 
 
 def test_clean_close_is_reported_and_keeps_everything(tmp_path: Path, stores: Stores) -> None:
@@ -82,7 +82,7 @@ def test_shared_read_follows_commits(tmp_path: Path, stores: Stores) -> None:
     assert backend.read() is before
     txn = backend.begin_write()
     backend.tables.current.put(txn, b"a", b"2")
-    assert before.get(b"a", db=backend.tables.current) == b"1"
+    assert backend.tables.current.get(before, b"a") == b"1"
     backend.commit()
     assert backend.tables.current.get(backend.read(), b"a") == b"2"
 
@@ -153,7 +153,8 @@ def test_sizes_add_up(tmp_path: Path, stores: Stores) -> None:
     newest_at = meta.page_size if raw[meta.page_size + 144 :][:8] == meta.txn_id.to_bytes(8, "little") else 0
     tree = raw[newest_at + 40 + 8 :][:24]
     free_tree_pages = sum(int.from_bytes(tree[at : at + 8], "little") for at in (0, 8, 16))
-    stats = [backend._env.stat(), *(backend.read().stat(db) for db in backend.tables)]
+    dbs = [backend._open._header, *(table.db for table in backend.tables)]
+    stats = [backend._env.stat(), *map(backend.read().stat, dbs)]
     used = sum(s["branch_pages"] + s["leaf_pages"] + s["overflow_pages"] for s in stats)
     assert free > 100
     assert 2 + used + free_tree_pages + free == meta.last_page + 1
@@ -363,10 +364,7 @@ def test_nearly_full_disk_reserves_less_than_a_full_step(
 
 
 def test_tables_of_a_later_version_are_added(tmp_path: Path, stores: Stores) -> None:
-    backend = stores.open(tmp_path)
-    txn = backend.begin_write()
-    txn.drop(backend.tables.blocks)
-    backend.commit()
-    stores.close(backend)
-    backend = stores.open(tmp_path)
-    assert backend.tables.blocks.get(backend.read(), b"x") is None
+    install(tmp_path / "snap", make_old_data_file(tmp_path, 1))
+    backend = stores.open(tmp_path / "snap")
+    assert backend.tables.times.get(backend.read(), b"x") is None
+    assert (backend.version, backend.has_checksums) == (2, False)
