@@ -75,17 +75,31 @@ def subject_program(tmp_path_factory: pytest.TempPathFactory) -> "Program":
     return RAFTKV
 
 
-@pytest.fixture(scope="session")
-def old_program(subject_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Program":
-    """The first release of raftkv. Needs the repository's history."""
+def _release(commit: str, subject_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Program":
     from tests.support.old_releases import HistoryMissingError, first_release
 
     if subject_program.kind != "raftkv":
         pytest.skip("about releases of raftkv")
     try:
-        return first_release(tmp_path_factory.mktemp("first-release"))
+        return first_release(tmp_path_factory.mktemp(f"release-{commit}"), commit)
     except HistoryMissingError as reason:
-        pytest.skip(f"the first release is not in this repository's history: {reason}")
+        pytest.skip(f"the release {commit} is not in this repository's history: {reason}")
+
+
+@pytest.fixture(scope="session")
+def old_program(subject_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Program":
+    """The first release of raftkv. Needs the repository's history."""
+    from tests.support.old_releases import COMMIT
+
+    return _release(COMMIT, subject_program, tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def second_program(subject_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Program":
+    """The release that wrote format 2. Needs the repository's history."""
+    from tests.support.old_releases import SECOND_COMMIT
+
+    return _release(SECOND_COMMIT, subject_program, tmp_path_factory)
 
 
 @pytest.fixture

@@ -5,7 +5,6 @@ import pytest
 from raftkv.client import Refused
 from tests.cluster.conftest import NewCluster
 from tests.support.endpoints import client_of
-from tests.support.old_releases import SECOND_COMMIT, HistoryMissingError, first_release
 from tests.support.processes import RAFTKV, Program
 from tests.support.quotas import quotas_of, set_quota
 from tests.support.waiting import wait_until
@@ -13,19 +12,10 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture
-def without_quotas(tmp_path_factory: pytest.TempPathFactory) -> Program:
-    """It has the current storage format, so it opens a store with quotas."""
-    try:
-        return first_release(tmp_path_factory.mktemp("release"), SECOND_COMMIT)
-    except HistoryMissingError as missing:
-        pytest.skip(str(missing))
-
-
 def test_quotas_wait_for_the_last_upgrade_and_stop_an_older_member(
-    new_cluster: NewCluster, without_quotas: Program
+    new_cluster: NewCluster, second_program: Program
 ) -> None:
-    cluster = new_cluster(3, program=without_quotas).start()
+    cluster = new_cluster(3, program=second_program).start()
     *first, last = (*cluster.followers(), cluster.leader())
     for member in first:
         member.terminate()
@@ -50,14 +40,15 @@ def test_quotas_wait_for_the_last_upgrade_and_stop_an_older_member(
         client.put("t/1", "v")
         cluster.wait_same_hash()
 
+        last.wait_converted()
         last.terminate()
         client.put("t/2", "v")
         with pytest.raises(Refused, match="quota exceeded"):
             client.put("t/3", "v")
-        last.program = without_quotas
+        last.program = second_program
         last.spawn()
         assert last.wait_exit(60) != 0
-        assert "has format 3" in last.log_text()
+        assert "start the raftkv version that wrote it" in last.log_text()
 
         last.program = RAFTKV
         cluster.restart(last)

@@ -6,7 +6,6 @@ import grpc
 import pytest
 
 from raftkv.pb.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
-from tests.support.old_releases import SECOND_COMMIT, HistoryMissingError, first_release
 from tests.support.processes import RAFTKV
 from tests.support.waiting import wait_until
 
@@ -44,12 +43,8 @@ def test_huge_response_is_rejected_and_never_built_even_in_a_replay(new_cluster)
     cluster.wait_same_hash()
 
 
-def test_members_agree_throughout_the_upgrade_that_makes_responses_local(new_cluster, tmp_path):
-    try:
-        old = first_release(tmp_path / "old", SECOND_COMMIT)
-    except HistoryMissingError as reason:
-        pytest.skip(f"that release is not in this repository's history: {reason}")
-    cluster = new_cluster(3, program=old).start()
+def test_members_agree_throughout_the_upgrade_that_makes_responses_local(new_cluster, second_program):
+    cluster = new_cluster(3, program=second_program).start()
     cluster.leader().client.put(b"app/1", b"value")
 
     def query_every_member():

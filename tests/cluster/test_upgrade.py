@@ -1,4 +1,4 @@
-"""Rolling upgrades from the first release lose no acknowledged write, and clients keep working."""
+"""Rolling upgrades from earlier releases lose no acknowledged write, and clients keep working."""
 
 import subprocess
 from collections.abc import Callable
@@ -7,6 +7,7 @@ import grpc
 import pytest
 
 from raftkv.pb import rpc_pb2
+from raftkv.storage.backend.integrity import check_directory
 from tests.cluster.cluster_load import ClusterLoad, check_all_members_have
 from tests.cluster.load import History, value_of
 from tests.support.cluster import Cluster, Member
@@ -24,10 +25,10 @@ _UPGRADE_HINT = "upgrade this member first"
 _CATCH_UP_S = 60.0
 
 
-def _upgrade(cluster: Cluster, member: Member) -> None:
+def _upgrade(cluster: Cluster, member: Member, program: Program = RAFTKV) -> None:
     if member.is_running():
         assert member.terminate() == 0, member.tail()
-    member.program = RAFTKV
+    member.program = program
     cluster.restart(member)
 
 
@@ -67,7 +68,44 @@ def test_rolling_upgrade_under_load_loses_nothing(new_cluster: NewCluster, old_p
         load.wait_more(100)
         _upgrade(cluster, last)
         load.wait_more(100)
+        for member in cluster.members:
+            member.wait_converted()
     check_all_members_have(cluster, history)
+
+
+@pytest.mark.slow
+def test_stores_keep_format_2_until_the_last_upgrade_and_are_converted_under_load(
+    new_cluster: NewCluster, second_program: Program
+) -> None:
+    """Until then a member can simply go back, and an old member can install a snapshot of a new one."""
+    cluster, history = new_cluster(3, _SHORT_LOGS, program=second_program, failover=True).start(), History()
+    last = cluster.leader()
+    first, second = cluster.others(last)
+    with ClusterLoad(cluster.members, "upgrade", history=history) as load:
+        for member, program in ((first, RAFTKV), (second, RAFTKV), (first, second_program), (first, RAFTKV)):
+            load.wait_more(50)
+            _upgrade(cluster, member, program)
+        cluster.let_lead(first)
+        last.kill9()
+        load.wait_more(_MISSED_ENTRIES, _CATCH_UP_S)
+        for member in (first, second):
+            member.client.calls.Maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=_CATCH_UP_S)
+        log_start = len(last.log_text())
+        cluster.restart(last)
+        cluster.wait_same_hash()
+        assert "the store was replaced by a copy" in last.log_text()[log_start:], "it caught up from the log"
+        assert [first.store_format(), second.store_format()] == [2, 2]
+
+        _upgrade(cluster, last)
+        wait_until("a conversion starts", lambda: "converting store" in second.log_text(), _CATCH_UP_S)
+        second.kill9()
+        cluster.restart(second)
+        for member in cluster.members:
+            member.wait_converted()
+        load.wait_more(50)
+    check_all_members_have(cluster, history)
+    cluster.kill9(*cluster.members)
+    assert all(check_directory(member.data_dir / "member" / "snap").has_checksums for member in cluster.members)
 
 
 def test_members_of_both_releases_agree_under_every_leader(new_cluster: NewCluster, old_program: Program) -> None:

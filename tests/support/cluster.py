@@ -10,10 +10,12 @@ import signal
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final, TypeVar
+from urllib.request import urlopen
 
 import grpc
 
 from raftkv.pb import rpc_pb2
+from raftkv.storage.backend import SCHEMA_VERSION
 from raftkv.system.launcher.command import MemberConfig, initial_cluster
 from raftkv.system.launcher.process import tail
 from tests.support.member_client import NOT_IN_SYNC, UNHEALTHY, MemberClient, Rejection, rejection_of
@@ -98,6 +100,13 @@ class Member(Server):
             if rejection_of(rejection)[0] in _AUTH_REQUIRED and self._id:
                 return self._id
             raise
+
+    def store_format(self) -> int:
+        with urlopen(f"{self.client_url}/metrics", timeout=WAIT_TIMEOUT_S) as page:
+            return next(int(float(line.split()[1])) for line in page if line.startswith(b"raftkv_store_format "))
+
+    def wait_converted(self) -> None:
+        wait_until(f"{self.name} has format {SCHEMA_VERSION}", lambda: self.store_format() == SCHEMA_VERSION, START_S)
 
     def pause(self) -> None:
         """Send SIGSTOP and wait until the process is stopped."""

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.releases.support import ARCHIVES, NAME, member_on
+from raftkv.storage.backend.integrity import check_directory
+from tests.e2e.releases.support import ARCHIVES, HERE, NAME, member_on
 from tests.support.archive_workload import continue_workload, write_before_kill, write_before_restart
 from tests.support.archives import differences, unpack
 from tests.support.auth_calls import AuthCalls
@@ -24,11 +25,13 @@ FULL = [archive for archive in ARCHIVES if archive.name.startswith("full-")]
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=_name)
 def test_archived_directory_has_its_original_state(archive: Path, directory: Path) -> None:
-    """Checked after two starts, because the second must read whatever the first one writes."""
+    """Checked after two starts, because the second must read the store that the first one has converted."""
     expected = unpack(archive, directory)
     for start in ("first start", "second start"):
         with member_on(directory) as member:
             assert not differences(expected, dump_state(member.client)), start
+            member.wait_converted()
+    assert check_directory(directory / "data" / "member" / "snap").has_checksums
 
 
 @pytest.mark.crash
@@ -50,14 +53,20 @@ def test_archived_directory_can_be_modified_like_a_new_one(archive: Path, direct
         _check_old_passwords(old.client)
 
 
-def test_a_backup_of_the_first_release_is_restored(old_program: Program, directory: Path) -> None:
+@pytest.mark.parametrize(
+    ("release", "archive"), [("old_program", "full-1-fa5b51d.tar.xz"), ("second_program", "full-2-b8ac794.tar.xz")]
+)
+def test_snapshot_of_an_earlier_release_is_restored_and_converted(
+    release: str, archive: str, directory: Path, request: pytest.FixtureRequest
+) -> None:
     """A backup from before an upgrade must remain usable for disaster recovery."""
-    expected, backup, name = unpack(FULL[0], directory / "old"), directory / "backup.db", f"--name={NAME}"
-    _run(old_program, "save", str(backup), f"--data-dir={directory / 'old' / 'data'}")
+    expected, backup, name = unpack(HERE / archive, directory / "old"), directory / "backup.db", f"--name={NAME}"
+    _run(request.getfixturevalue(release), "save", str(backup), f"--data-dir={directory / 'old' / 'data'}")
     cluster = f"--initial-cluster={NAME}=http://localhost:2380"
     (directory / "new").mkdir()
     _run(RAFTKV, "restore", str(backup), f"--data-dir={directory / 'new' / 'data'}", name, cluster)
     with member_on(directory / "new") as member:
+        member.wait_converted()
         assert not differences(_without_ids(expected), dump_state(member.client))
 
 

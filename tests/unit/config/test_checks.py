@@ -85,6 +85,18 @@ def test_zero_means_the_default(flag: str, default: float) -> None:
     assert getattr(config, field, None) == default or getattr(config, f"{field}_s", None) == default
 
 
+def test_scrub_settings() -> None:
+    default, given = load([], {}), load(["--scrub-interval=0"], {"ETCD_SCRUB_RATE_BYTES": "65536"})
+    assert (default.scrub_interval_s, default.scrub_bytes_per_s) == (60.0, 8 << 20)
+    assert (given.scrub_interval_s, given.scrub_bytes_per_s) == (0.0, 65536)
+
+
+@pytest.mark.parametrize("flag", ["--scrub-interval=-1s", "--scrub-rate-bytes=0", "--scrub-rate-bytes=65535"])
+def test_scrub_settings_have_minimums(flag: str) -> None:
+    with pytest.raises(ConfigError, match=flag.partition("=")[0][2:]):
+        load([flag], {})
+
+
 def test_peer_timeouts_are_at_least_5s() -> None:
     assert load_all("--raft-read-timeout=1s").raft_read_timeout_s == 5.0
     assert load_all("--raft-write-timeout=6s").raft_write_timeout_s == 6.0

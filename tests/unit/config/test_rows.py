@@ -175,10 +175,13 @@ OPERATIONS = (
     duration("corrupt-check-time", 0, "1h", 3600 * S),
     duration("compact-hash-check-time", 60 * S, "1h", 3600 * S),
     number("compaction-batch-limit", 1000),
+    duration("scrub-interval", 60 * S, "1h", 3600 * S),
+    Row("scrub-rate-bytes", 8 << 20, "65536", 65536, "65536"),
     duration("compaction-sleep-interval", 10 * MS, "1us", 1000),
     duration("watch-progress-notify-interval", 600 * S, "5s", 5 * S),
     number("bootstrap-defrag-threshold-megabytes", 0),
     duration("downgrade-check-time", 5 * S, "1s", S),
+    switch("auto-repair", default=True),
     switch("force-new-cluster"),
     switch("unsafe-no-fsync"),
 )

@@ -65,8 +65,8 @@ class ConvertedCopy(ExactCopy):
         raise BackendError(f"the store has the unknown table {name!r}")
 
     def value(self, table: Table, key: bytes, value: bytes) -> bytes | None:
-        if table.name in {"current", "current_ext"}:
-            return value[: CURRENT_HEADER_BYTES + len(LIVE)]  # format 1 had the key's value here too
+        if table.name in {"current", "current_ext"} and len(value) > CURRENT_HEADER_BYTES:
+            return value[:CURRENT_HEADER_BYTES] + LIVE  # format 1 had the key's value here too
         return None if table.name == "meta" and key in _OBSOLETE else value
 
     def check_count(self, table: Table, expected: int) -> None:

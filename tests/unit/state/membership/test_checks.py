@@ -69,10 +69,10 @@ class NoDisk:
 
 
 def members_of(states: dict[int, MemberState]) -> Members:
-    members = Members(cast("Any", type("Tables", (), {"members": None})))
+    members = Members(cast("Any", type("Tables", (), {"members": NoDisk()})))
     for each, state in states.items():
         name = f"m{each}" if state.started else ""
-        members.add(cast("Any", NoDisk()), Member(each, (f"http://m{each}:2380",), name, is_learner=not state.voter))
+        members.add(cast("Any", None), Member(each, (f"http://m{each}:2380",), name, is_learner=not state.voter))
     return members
 
 

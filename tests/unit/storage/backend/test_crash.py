@@ -17,6 +17,7 @@ import pytest
 from raftkv.storage.backend import Backend, Meta, NoSpaceError, install
 from raftkv.storage.backend.schema import pack_consistent_index
 from raftkv.storage.backend.snapshot.new_store import NewStore
+from tests.support.tables import make_old_data_file
 from tests.unit.storage.backend.support import CRASHED, CrashAt, Stores, checkpoint, content, fill, in_child
 
 
@@ -288,9 +289,10 @@ def test_bulk_load_fails_cleanly_on_a_full_disk(small_disk: Path, pages: int) ->
 def test_adding_tables_fails_cleanly_on_a_full_disk(small_disk: Path, stores: Stores) -> None:
     """Once there is space, it opens."""
     snap = small_disk / "snap"
+    install(snap, make_old_data_file(small_disk, 2))
     backend = stores.open(snap)
     fill(backend, {b"k": b"v"})
-    backend.begin_write().drop(backend.tables.times)
+    backend.begin_write().drop(backend.tables.times.db)
     backend.commit()
     job = backend.begin_defragment()
     job.run()

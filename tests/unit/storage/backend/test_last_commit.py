@@ -97,11 +97,12 @@ def test_later_commits_of_the_snapshot_sender_are_ignored(tmp_path: Path, stores
 
 def test_forgetting_old_commits_touches_only_free_pages(tmp_path: Path, stores: Stores) -> None:
     """Here the list of free pages is so long that it has pages of its own."""
-    backend = stores.open(tmp_path)
+    backend = stores.open(tmp_path, map_size_bytes=32 << 20)
     fill(backend, {b"%05d" % number: bytes(3000) for number in range(3000)})
     for index in range(1, 30):
         apply(backend, index)
         checkpoint(backend)
+    backend.reserve(8 << 20)  # each delete rewrites the next record
     txn = backend.begin_write()
     for number in range(0, 3000, 2):
         backend.tables.current.delete(txn, b"%05d" % number)

@@ -1,0 +1,194 @@
+"""The scrubber on a real store, with a manual clock."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from raftkv.scheduler import Scheduler
+from raftkv.server.errors import Stopped
+from raftkv.server.maintenance.scrubber import REST_FACTOR, STEP_BYTES, Scrubber
+from raftkv.storage.backend import Backend, CorruptionError, install
+from raftkv.storage.backend.integrity.scrub import RECORD_BYTES
+from tests.support.fakes import FakeLoop
+from tests.support.tables import make_old_data_file
+from tests.unit.storage.backend.support import Stores, fill
+from tests.unit.storage.backend.test_defragmentation_rounds import copy_round
+
+ITEMS = {b"%04d" % number: b"value %04d " % number * 40 for number in range(1200)}
+COST_BYTES = sum(len(value) + RECORD_BYTES for value in ITEMS.values())
+INTERVAL_S = 60.0
+
+
+class Harness:
+    def __init__(self, backend: Backend, interval_s: float = INTERVAL_S, bytes_per_s: int = 1 << 20) -> None:
+        self.backend = backend
+        self.loop = FakeLoop()
+        self.scheduler = Scheduler(self.loop, pytest.fail)  # type: ignore[arg-type]
+        self.scrubber = Scrubber(self.scheduler, backend, self.loop.time, interval_s, bytes_per_s)
+
+    def tick(self, after_s: float = 0.0) -> bool:
+        """Whether a pass is in progress afterwards."""
+        self.loop.advance(after_s)
+        self.scrubber.on_tick(self.loop.now)
+        return not self.loop.idle
+
+    def step(self) -> None:
+        self.loop.now += self.loop.delays[0] + 1e-9
+        self.loop.run_once()
+
+    def finish_pass(self) -> None:
+        while not self.loop.idle:
+            self.step()
+
+    async def start_now(self) -> asyncio.Task[None]:
+        task = asyncio.create_task(self.scrubber.run_now())
+        await asyncio.sleep(0)
+        return task
+
+    async def run_now(self) -> None:
+        """The clock stands still, so a pass that pauses does not finish."""
+        task = await self.start_now()
+        self.loop.run()
+        await asyncio.sleep(0)
+        assert task.done()
+        await task
+
+    def replace_store(self) -> None:
+        job = self.backend.begin_defragment(converts=True)
+        copy_round(self.backend, job)
+        self.backend.finish_defragment(job)
+
+    def corrupt(self, key: bytes) -> None:
+        data = os.pread(self.backend._fd, self.backend.size_bytes, 0)
+        os.pwrite(self.backend._fd, b"V", data.index(ITEMS[key]))
+
+
+@pytest.fixture
+def stores() -> Iterator[Stores]:
+    opener = Stores()
+    yield opener
+    for backend in list(opener.opened):
+        opener.drop(backend)
+
+
+@pytest.fixture
+def backend(stores: Stores, tmp_path: Path) -> Backend:
+    backend = stores.open(tmp_path)
+    fill(backend, ITEMS)
+    return backend
+
+
+@pytest.mark.parametrize("bytes_per_s", [1 << 16, 1 << 23])
+def test_pass_keeps_to_the_rate_in_short_steps(backend: Backend, bytes_per_s: int) -> None:
+    harness = Harness(backend, bytes_per_s=bytes_per_s)
+    assert harness.tick(), "the first pass starts immediately"
+    assert harness.loop.delays == [pytest.approx(STEP_BYTES / bytes_per_s, rel=0.01)]
+    assert 0 < harness.scrubber.records < len(ITEMS) / 3
+    assert (harness.scrubber.passes, harness.scrubber.last_finished_s) == (0, 0)
+    harness.finish_pass()
+    assert harness.scrubber.passes == 1
+    assert harness.scrubber.records >= len(ITEMS)
+    assert harness.scrubber.last_finished_s > 0
+    assert harness.scrubber.last_duration_s == pytest.approx(COST_BYTES / bytes_per_s, rel=0.05)
+
+
+@pytest.mark.parametrize(("bytes_per_s", "is_long"), [(1 << 23, False), (1 << 16, True)])
+def test_pause_is_the_interval_or_longer_after_a_long_pass(backend: Backend, bytes_per_s: int, is_long: bool) -> None:
+    harness = Harness(backend, bytes_per_s=bytes_per_s)
+    harness.tick()
+    harness.tick()
+    assert len(harness.loop.delays) == 1, "one pass at a time"
+    harness.finish_pass()
+    pause_s = REST_FACTOR * harness.scrubber.last_duration_s if is_long else INTERVAL_S
+    assert not harness.tick(pause_s - 1)
+    assert harness.tick(2)
+
+
+async def test_interval_0_means_only_on_demand(backend: Backend) -> None:
+    harness = Harness(backend, interval_s=0)
+    assert not harness.tick(1e6)
+    await harness.run_now()
+    assert not harness.tick(1e6)
+    assert harness.scrubber.passes == 1
+
+
+async def test_run_now_starts_over_without_the_rate_limit(backend: Backend) -> None:
+    harness = Harness(backend)
+    harness.tick()
+    harness.corrupt(b"0000")  # the background pass is beyond it
+    with pytest.raises(CorruptionError, match="'0000' does not match its checksum") as caught:
+        await harness.run_now()
+    with pytest.raises(CorruptionError) as again:
+        await harness.run_now()
+    assert again.value is caught.value is backend.corrupted.result(0)
+
+
+async def test_callers_share_a_pass_that_survives_a_cancellation(backend: Backend) -> None:
+    harness = Harness(backend)
+    cancelled, waiting = await harness.start_now(), await harness.start_now()
+    cancelled.cancel()
+    await harness.run_now()
+    await waiting
+    assert harness.scrubber.passes == 1
+
+
+async def test_run_now_fails_when_the_member_stops(backend: Backend) -> None:
+    harness = Harness(backend)
+    task = await harness.start_now()
+    harness.scheduler.stop()
+    with pytest.raises(Stopped):
+        await task
+    assert harness.scrubber.passes == 0
+
+
+def test_corruption_is_reported_and_ends_the_scrubbing(backend: Backend) -> None:
+    harness = Harness(backend)
+    harness.corrupt(b"1100")
+    harness.tick()
+    harness.finish_pass()
+    assert "table current" in str(backend.corrupted.result(0))
+    assert not harness.tick(1e6)
+    assert (harness.scrubber.passes, harness.scrubber.last_finished_s) == (0, 0)
+
+
+def test_pass_continues_in_a_store_that_replaces_the_old_one(backend: Backend) -> None:
+    harness = Harness(backend)
+    harness.tick()
+    harness.step()
+    fill(backend, {b"0000": b"changed behind the scrub"})
+    harness.replace_store()
+    harness.finish_pass()
+    assert (harness.scrubber.passes, backend.corrupted.done()) == (1, False)
+    assert harness.scrubber.records > 1.3 * len(ITEMS), "the table starts over"
+
+
+@pytest.mark.parametrize("end", [Backend.release, Backend.abort])
+def test_pass_waits_for_a_held_transaction(backend: Backend, end) -> None:
+    """The digests include its writes, which readers do not see yet."""
+    harness = Harness(backend)
+    harness.tick()
+    txn, records = backend.hold(), harness.scrubber.records
+    for key in (b"0000", b"1100", b"new"):
+        backend.tables.current.put(txn, key, b"held")
+    for _ in range(50):
+        harness.step()
+    assert harness.scrubber.records == records
+    end(backend)
+    harness.finish_pass()
+    assert (harness.scrubber.passes, backend.corrupted.done()) == (1, False)
+
+
+async def test_store_without_checksums_is_scrubbed_once_it_is_converted(stores: Stores, tmp_path: Path) -> None:
+    install(tmp_path / "snap", make_old_data_file(tmp_path, 2))
+    harness = Harness(stores.open(tmp_path / "snap"))
+    await harness.run_now()
+    assert not harness.tick(1e6)
+    harness.replace_store()
+    harness.tick()
+    harness.finish_pass()
+    assert harness.scrubber.passes == 1
