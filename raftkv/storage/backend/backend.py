@@ -252,6 +252,12 @@ class Backend:
     def _open_tables(self) -> None:
         self._open = environment.OpenTables(self._env, self._path, self.report_corruption)
         self.tables = self._open.tables
+        if self.has_checksums:
+            for table in self.tables:
+                table.reserve = self._reserve_copy
+
+    def _reserve_copy(self, size_bytes: int) -> None:
+        self.reserve_more(size_bytes // self._page_size + 1)
 
     @property
     def version(self) -> int:

@@ -24,6 +24,8 @@ from raftkv.storage.backend.checksums import (
 from raftkv.storage.backend.handles import Cursor, ReadTxn, WriteTxn
 from raftkv.storage.backend.table import CORRUPTION, Editor, Events, Record, Table
 
+_SMALL_RECORD_BYTES: Final = 1024
+"""A larger value may have pages of its own, which the writer of its neighbor has not reserved."""
 _pack_trailer: Final = TRAILER.pack
 _unpack_revision: Final = struct.Struct(">QI").unpack
 
@@ -189,6 +191,8 @@ class CheckedEditor(Editor):
         self._table.account(key, -self._checksum)
 
     def _relink(self, key: bytes, raw: bytes, before_crc: int) -> None:
+        if len(raw) > _SMALL_RECORD_BYTES and self._table.reserve is not None:
+            self._table.reserve(len(raw))
         trailer = _pack_trailer(trailer_of(key, raw)[0], link(before_crc, crc(self._table.salt, key)))
         self._cursor.put(key, raw[:-TRAILER_BYTES] + trailer)
 

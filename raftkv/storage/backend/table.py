@@ -41,6 +41,8 @@ class Table:
         self.db: Final = db
         self.salt: Final = salt_of(name)
         self._report: Final = report
+        self.reserve: Callable[[int], None] | None = None
+        """Called with the size of a large record before it is rewritten because its neighbor changes."""
         self.digest = 0
         """As of the newest write, committed or not. Stored in format 3 only."""
         self.scrubbed_to: Record | None = None

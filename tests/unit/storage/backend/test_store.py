@@ -368,3 +368,19 @@ def test_tables_of_a_later_version_are_added(tmp_path: Path, stores: Stores) -> 
     backend = stores.open(tmp_path / "snap")
     assert backend.tables.times.get(backend.read(), b"x") is None
     assert (backend.version, backend.has_checksums) == (2, False)
+
+
+@pytest.mark.parametrize("deletes", [False, True])
+def test_space_is_reserved_for_a_large_record_whose_link_changes(tmp_path: Path, stores: Stores, deletes: bool) -> None:
+    """Such as a long key of a lease. Writing past the end of the file would kill the process."""
+    backend = stores.open(tmp_path, map_size_bytes=64 << 20)
+    small = {b"%02d" % number: b"" for number in range(12)}
+    fill(backend, {key + b"large": bytes(500_000) for key in small} | (small if deletes else {}))
+    backend.reserve_batch(0, len(small))
+    for key in small:
+        if deletes:
+            backend.tables.current.delete(backend.begin_write(), key)
+        else:
+            backend.tables.current.put(backend.begin_write(), key, b"")
+    backend.commit()
+    assert 12_000_000 < backend.size_bytes <= backend._space.reserved_bytes
