@@ -59,10 +59,6 @@ class Subject(NamedTuple):
     kind: BallotRequest.Kind.ValueType
     entry: int
 
-    @property
-    def name(self) -> str:
-        return "state hash" if self.kind == BallotRequest.STATE else "content hash"
-
 
 class Divergence:
     """Call `check` for every message with a state hash, and `on_applied` after every batch."""
@@ -186,7 +182,10 @@ class Divergence:
         else:
             self._investigating, self.deciding = True, subject
             fields = {"other": f"{other:x}", "index": subject.entry}
-            _log.error(f"{subject.name} mismatch with peer, checking with all members", extra={"kv": fields})
+            if subject.kind == BallotRequest.STATE:
+                _log.error("state hash mismatch with peer, checking with all members", extra={"kv": fields})
+            else:
+                _log.error("content hash mismatch with peer, checking with all members", extra={"kv": fields})
             self._raft.lifecycle.spawn(self._investigate(subject))
 
     async def _investigate(self, subject: Subject) -> None:
