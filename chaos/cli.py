@@ -44,6 +44,7 @@ examples:
   python -m chaos --faults kill,pause --seconds 20     only these faults
   python -m chaos --members 5 --hours 2                a long run: checked every two minutes, stops at the first failure
   python -m chaos --seed 4711 --keep /tmp/run          repeat a run, and keep its histories, logs and data
+  python -m chaos.campaign --help                      hundreds of disk corruptions, counted by outcome
 
 exit codes: 0 passed; 1 a rule was violated or could not be checked; 2 usage error; 3 cannot run here; 130 interrupted
 """
@@ -83,13 +84,7 @@ def build_parser() -> argparse.ArgumentParser:
         help="determines the faults and the requests; 0: choose one and print it (default)",
     )
     add("--members", type=_members, default=3, metavar="N", help="2 to 8; default %(default)s")
-    add(
-        "--faults",
-        type=_groups,
-        default=tuple(plan.DESCRIPTIONS),
-        metavar="A,B",
-        help="which faults, or none; default all",
-    )
+    add("--faults", type=_groups, metavar="A,B", help="which faults, or none; default all")
     add("--plain", action="store_true", help="disable TLS and authentication")
     clients = f"what clients do; default {','.join(DEFAULT)}"
     add("--workloads", type=_workloads, default=DEFAULT, metavar="A,B", help=clients)
@@ -137,6 +132,11 @@ def _groups(text: str) -> tuple[str, ...]:
     return () if text == "none" else _parse_names(text, plan.DESCRIPTIONS)
 
 
+def _default_groups(subject: str) -> tuple[str, ...]:
+    """etcd does not claim to survive corruption."""
+    return tuple(group for group in plan.DESCRIPTIONS if (subject, group) != ("etcd", "corruption"))
+
+
 def _workloads(text: str) -> tuple[str, ...]:
     return _parse_names(text, WORKLOADS)
 
@@ -152,6 +152,8 @@ def _parse_names(text: str, known: Mapping[str, object]) -> tuple[str, ...]:
 
 def main(argv: Sequence[str] | None = None) -> int:
     arguments = build_parser().parse_args(argv)
+    if arguments.faults is None:
+        arguments.faults = _default_groups(arguments.subject)
     seed = arguments.seed or random.SystemRandom().randrange(1, 1 << 31)
     try:
         directory = _make_directory(arguments.keep, seed)
@@ -262,7 +264,7 @@ def repeat_command(arguments: argparse.Namespace, seed: int) -> str:
     if arguments.etcd is not None:
         words += ["--etcd", str(arguments.etcd)]
     words += ["--seconds", f"{arguments.seconds:g}", "--members", str(arguments.members)]
-    if arguments.faults != tuple(plan.DESCRIPTIONS):
+    if arguments.faults != _default_groups(arguments.subject):
         words += ["--faults", ",".join(arguments.faults) or "none"]
     if arguments.plain:
         words.append("--plain")

@@ -100,7 +100,8 @@ class Round:
         for each in self._workloads:
             report.add_counts(each.name, each.counts())
             report.add_calls(each.ops())
-        return [*verdicts, *harness.operator.backups(), *await asyncio.to_thread(self._check)]
+        verdicts += [*harness.operator.backups(), *harness.operator.repairs()]
+        return [*verdicts, *await asyncio.to_thread(self._check)]
 
     async def _clear_store(self) -> int:
         """Deletes the keys of the previous round. Returns the resulting revision."""

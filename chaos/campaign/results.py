@@ -9,17 +9,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from chaos.faults.corruption import Kind
-from chaos.faults.disk import Damage, Part
+from chaos.faults.disk import Damage, Moment, Part
 from chaos.report import record
 
 BEGIN: Final = "<!-- recorded, corruption: begin; `python -m chaos.campaign --write` replaces its subject's column -->"
 COLUMNS: Final = ("raftkv", "etcd")
-
-
-class Moment(StrEnum):
-    RUNNING = "while running"
-    STOPPED = "after a clean stop"
-    KILLED = "after kill -9"
 
 
 class Outcome(StrEnum):

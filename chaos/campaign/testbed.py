@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 import re
 import signal
@@ -54,8 +55,8 @@ class Testbed:
         directory.mkdir()
         self.program: Final = program
         self.clock: Final = FairClock()
-        # Linux shares the CPU equally between sessions, so `nice` has no effect on a member that has its own.
-        self.members: Final = [Member(number, directory, new_session=False) for number in (1, 2, 3)]
+        # Linux shares the CPU equally between sessions, so under `nice` the members must not have their own.
+        self.members: Final = [Member(number, directory, new_session=os.nice(0) <= 0) for number in (1, 2, 3)]
         self.writer = Writer(random.Random())
         peers = {member.name: f"http://{own_address(member.number)}:{member.peer_port}" for member in self.members}
         for member in self.members:

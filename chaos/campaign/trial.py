@@ -10,9 +10,10 @@ from typing import Final
 
 from chaos.campaign.model import KEPT_REVISIONS, SETUP_TIMEOUT_S
 from chaos.campaign.reads import WrongResponseError, read_everything, read_keys
-from chaos.campaign.results import Moment, Outcome, Result
+from chaos.campaign.results import Outcome, Result
 from chaos.campaign.testbed import CHECK_INTERVAL_S, RECOVERY_TIMEOUT_S, Testbed
 from chaos.faults import disk
+from chaos.faults.disk import Moment
 from chaos.harness.admin import Admin, GaveUpError
 from chaos.harness.member import Member
 from raftkv.client import AsyncClient, EtcdError
@@ -22,7 +23,7 @@ WRITES_BEFORE: Final = 10
 WRITE_INTERVAL_S: Final = 0.15
 WRITE_TIMEOUT_S: Final = 2.0
 _POLL_S: Final = 0.5
-_REPAIR: Final = re.compile(r"^.*\b(repair|torn\b).*$", re.MULTILINE)
+_REPAIR: Final = re.compile(r"^.*\b(repair|torn\b|restoring corrupt).*$", re.MULTILINE)
 """A line in the log of raftkv or etcd that shows that it noticed the corruption, and acted."""
 _GO_SIGNAL: Final = "[signal SIG"
 """Go catches a fatal signal, prints this, and exits with code 2."""
@@ -103,7 +104,7 @@ class Trial:
         victim.exits = []
         if not self._is_control:
             with victim.frozen():
-                self._result.damage = disk.corrupt(self._rng, victim.directory, earlier)
+                self._result.damage = disk.corrupt(self._rng, victim.directory, earlier, moment)
         if moment is not Moment.RUNNING:
             victim.start()
 

@@ -14,7 +14,8 @@ from typing import Final, NamedTuple
 
 from chaos.faults import corruption
 from chaos.faults.corruption import SECTOR_BYTES, Kind
-from raftkv.storage.backend import lmdb_file
+from raftkv.storage.backend import integrity, lmdb_file
+from raftkv.storage.backend.durability.datadir import load_checkpoint
 from raftkv.storage.backend.errors import CorruptionError
 
 AIMED_FRACTION: Final = 0.9
@@ -25,6 +26,12 @@ _BOLT_NAME: Final = "db"
 
 Image = Mapping[Path, bytes]
 """The content of each file, by its path in the data directory."""
+
+
+class Moment(StrEnum):
+    RUNNING = "while running"
+    STOPPED = "after a clean stop"
+    KILLED = "after kill -9"
 
 
 class Part(StrEnum):
@@ -69,7 +76,7 @@ def _read(path: Path) -> bytes:
     return content[: end + _TAIL_BYTES]
 
 
-def corrupt(rng: random.Random, directory: Path, earlier: Image) -> Damage | None:
+def corrupt(rng: random.Random, directory: Path, earlier: Image, moment: Moment) -> Damage | None:
     """Corrupts one file. None if there is none. The member must not be writing.
 
     `earlier` is the content to which a lost write reverts.
@@ -83,7 +90,7 @@ def corrupt(rng: random.Random, directory: Path, earlier: Image) -> Damage | Non
         paths = [path for path in image if _part_of(path) is part]
         for path in rng.sample(paths, len(paths)):
             content = image[path]
-            used = _sectors_in_use(directory / path, content)
+            used = _sectors_in_use(directory / path, content, moment)
             sectors = used if is_aimed else range(0, len(content), SECTOR_BYTES)
             others = [data for other, data in image.items() if other != path]
             patch = corruption.corrupt(rng, kind, content, sectors, earlier.get(path, b""), others)
@@ -106,21 +113,22 @@ def _part_of(path: Path) -> Part:
     return Part.WAL if path.suffix == ".wal" else Part.OTHER
 
 
-def _sectors_in_use(path: Path, content: bytes) -> list[int]:
+def _sectors_in_use(path: Path, content: bytes, moment: Moment) -> list[int]:
     sectors = corruption.nonzero_sectors(content)
     if _part_of(path) is not Part.DATABASE:
         return sectors
     try:
-        page_bytes, pages = _bolt_pages(content) if path.name == _BOLT_NAME else _lmdb_pages(path)
+        page_bytes, pages = _bolt_pages(content) if path.name == _BOLT_NAME else _lmdb_pages(path, moment)
     except (CorruptionError, struct.error):
         return sectors  # the member was killed while it created the file
     return [at for at in sectors if at // page_bytes in pages]
 
 
-def _lmdb_pages(path: Path) -> tuple[int, set[int]]:
-    """The page size, and the pages of the newest commit."""
+def _lmdb_pages(path: Path, moment: Moment) -> tuple[int, set[int]]:
+    """The page size, and the pages of the newest commit. After kill -9 raftkv uses its last checkpoint instead."""
+    checkpoint = load_checkpoint(path.parent) if moment is Moment.KILLED else None
     with path.open("rb") as file:
-        meta = lmdb_file.read_metas(file.fileno(), path).newest
+        meta = (checkpoint.metas if checkpoint else lmdb_file.read_metas(file.fileno(), path)).newest
         return meta.page_size, set(range(meta.last_page + 1)) - set(lmdb_file.free_pages(file.fileno(), meta, path))
 
 
@@ -149,4 +157,8 @@ def _bolt_pages(content: bytes) -> tuple[int, set[int]]:
 
 def offline_check(directory: Path) -> str:
     """The corruption in raftkv's database, or an empty string. The member must not be writing."""
+    try:
+        integrity.check_file(directory / "member" / "snap" / lmdb_file.DATA_NAME)
+    except (CorruptionError, OSError) as error:
+        return str(error)
     return ""

@@ -53,6 +53,10 @@ class Context:
     drills: list[int] = field(default_factory=list)
     """Revisions of the backups that were restored."""
     backup_violations: list[str] = field(default_factory=list)
+    corrupt: dict[str, str] = field(default_factory=dict)
+    """A member that has not recovered from a corruption yet -> what was corrupted."""
+    recovered: list[str] = field(default_factory=list)
+    """A member's name for each corruption from which it recovered."""
 
 
 Operation = Callable[[Context, Step, Member], Awaitable[str]]

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from chaos.checkers.verdict import Result, Verdict, verdict
-from chaos.faults import operations
+from chaos.faults import operations, rot
 from chaos.faults.drill import restore_backup
 from chaos.faults.nemesis import Nemesis
 from chaos.faults.operations import Context, Operation
@@ -19,6 +19,7 @@ OPERATIONS: Final[Mapping[str, Operation]] = {
     "lose": operations.lose,
     "learn": operations.learn,
     "move-leader": operations.move_leader,
+    "corrupt": rot.corrupt,
     "compact": operations.compact,
     "defragment": operations.defragment,
     "fill": operations.fill,
@@ -70,6 +71,18 @@ class Operator:
         except GaveUpError as error:
             return Verdict("cluster", law, Result.FAILED, "after the faults", (str(error),))
         return Verdict("cluster", law, Result.PASSED, found)
+
+    def repairs(self) -> list[Verdict]:
+        """One verdict if a member was corrupted since the last call."""
+        context = self.context
+        violations = [
+            f"{name} did not recover from: {damage}\n{context.cluster.member(name).log_tail()}"
+            for name, damage in context.corrupt.items()
+        ]
+        count = len(context.recovered) + len(violations)
+        context.recovered.clear()
+        law = "a corrupt member comes back by itself"
+        return [verdict("cluster", law, f"{count} corruptions", violations)] if count else []
 
     def backups(self) -> list[Verdict]:
         """One verdict if a backup was restored since the last call."""

@@ -63,6 +63,8 @@ OPERATIONS: Final = (
     FaultSpec("members", "lose", Target.FOLLOWER, _OPERATION_S),
     FaultSpec("members", "learn", Target.FOLLOWER, _OPERATION_S),
     FaultSpec("members", "move-leader", Target.LEADER, _OPERATION_S),
+    FaultSpec("corruption", "corrupt", Target.LEADER, _OPERATION_S),
+    FaultSpec("corruption", "corrupt", Target.FOLLOWER, _OPERATION_S),
     FaultSpec("compaction", "compact", Target.ALL, _OPERATION_S),
     FaultSpec("compaction", "defragment", Target.LEADER, _OPERATION_S),
     FaultSpec("compaction", "defragment", Target.FOLLOWER, _OPERATION_S),
@@ -82,6 +84,7 @@ DESCRIPTIONS: Final = {
     "kill": "kill -9 of the leader, a follower, or all members; then a restart",
     "pause": "SIGSTOP of the leader or a follower; then SIGCONT",
     "members": "members are replaced, lose their disk, or join as learners; leadership is transferred",
+    "corruption": "flipped bits, zeroed sectors, misdirected or lost writes on one member; by default not for etcd",
     "compaction": "old revisions are compacted, members defragmented",
     "quota": "the store is filled until it rejects writes, then space is freed",
     "certificates": "every member gets a new certificate",
@@ -119,10 +122,11 @@ def generate(seed: int | str, seconds: float, groups: Collection[str]) -> list[S
 
 
 def generate_operations(seed: int | str, seconds: float, groups: Collection[str]) -> tuple[list[Step], list[Step]]:
-    """Membership changes, and all other operations. Each list runs in order; `at_s` is the earliest time."""
+    """The operations that cost a member its data, and all others. Each list runs in order; `at_s` is the earliest
+    time."""
     specs = [spec for spec in OPERATIONS if spec.group in groups]
-    members = [spec for spec in specs if spec.group == "members"]
-    others = [spec for spec in specs if spec.group != "members"]
+    members = [spec for spec in specs if spec.group in ("members", "corruption")]
+    others = [spec for spec in specs if spec not in members]
     return (
         _generate(random.Random(f"{seed}/members"), seconds, members, BETWEEN_OPERATIONS_S),
         _generate(random.Random(f"{seed}/operations"), seconds, others, BETWEEN_OPERATIONS_S),

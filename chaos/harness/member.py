@@ -45,7 +45,9 @@ class Member:
         self.endpoint: Final = f"{own_address(number)}:{free_port()}"
         self.peer_port: Final = free_port()
         self.directory: Final = directory / self.name
-        self.process: Final = Process(self.name, directory / f"{self.name}.log", cwd=REPOSITORY, new_session=new_session)
+        self.process: Final = Process(
+            self.name, directory / f"{self.name}.log", cwd=REPOSITORY, new_session=new_session
+        )
         self.command: Sequence[str] = ()
         self.state = State.DOWN
         self.crashes: list[str] = []
