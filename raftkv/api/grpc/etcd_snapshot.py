@@ -34,6 +34,7 @@ class EtcdSnapshotStream:
 
     __slots__ = (
         "_call",
+        "_has_exited",
         "_is_closed",
         "_is_reading",
         "_parser",
@@ -57,7 +58,7 @@ class EtcdSnapshotStream:
         self._is_reading = False
         """Whether the event loop reads the pipe."""
         self._is_closed = False
-
+        self._has_exited = False
         self._timer: asyncio.TimerHandle | None = None
         self._sent_bytes = 0
         self._sent_early = 0
@@ -135,6 +136,8 @@ class EtcdSnapshotStream:
     def on_closed(self) -> None:
         self._is_closed = True
         self._stop()
+        if self._has_exited:
+            self._end_snapshot()
 
     def _stop(self) -> None:
         """The child has closed the pipe, or is no longer needed."""
@@ -147,21 +150,24 @@ class EtcdSnapshotStream:
             ending.add_done_callback(lambda ended: self._on_exit(ended.exception()))
 
     def _on_exit(self, failure: BaseException | None) -> None:
-
         assert self._snapshot is not None
         if self._timer is not None:
             self._timer.cancel()
-        self._sender.end_snapshot(self._snapshot)
         self._sender.processes -= 1
+        self._has_exited = True
         if self._is_closed:
+            self._end_snapshot()
             return
         try:
             if failure is not None:
                 raise failure
             digest = self._parser.digest()
         except (BackendError, OSError) as reason:
-            self._call.fail(Code.INTERNAL, f"{SNAPSHOT_FAILED}: {reason}")
-            return
-        self._sender.send_blob(self._call, digest, 0)
-        self._sender.note_sent(self._started_s, self._sent_bytes)
-        self._call.finish()
+            self._sender.fail(self._call, reason)
+        else:
+            self._sender.finish(self._call, self._snapshot, digest, self._started_s, self._sent_bytes)
+
+    def _end_snapshot(self) -> None:
+        if self._snapshot is not None:
+            self._sender.end_snapshot(self._snapshot)
+            self._snapshot = None

@@ -98,9 +98,8 @@ class SnapshotStream:
             return
         chunk = reading.result()
         if not chunk:
-            self._sender.send_blob(self._call, self._hash.digest(), 0)
-            self._sender.note_sent(self._started_s, self._offset)
-            self._call.finish()
+            assert self._snapshot is not None
+            self._sender.finish(self._call, self._snapshot, self._hash.digest(), self._started_s, self._offset)
         elif self._send_chunk(chunk):
             self._read()
         else:

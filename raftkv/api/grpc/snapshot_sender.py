@@ -1,15 +1,16 @@
-"""The part of Maintenance.Snapshot that both formats share: pin the store, send blobs, and count finished snapshots."""
+"""The part of Maintenance.Snapshot that both formats share: pin the store, verify it, and send blobs."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 from time import perf_counter
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
-from raftkv.storage.backend import BackendError
+from raftkv.server.snapshot_checks import SnapshotChecks
+from raftkv.storage.backend import BackendError, CorruptionError
 
 if TYPE_CHECKING:
     from raftkv.observability.histogram import Histogram
@@ -33,6 +34,11 @@ class Counters(Protocol):
     """Snapshots that clients have received in full."""
 
 
+class _Open(NamedTuple):
+    flow: Flow | None
+    check: asyncio.Task[Exception | None]
+
+
 class SnapshotSender:
     """Shared by all Snapshot calls of a member."""
 
@@ -45,18 +51,19 @@ class SnapshotSender:
         loop: asyncio.AbstractEventLoop,
     ) -> None:
         self.backend = backend
+        self._checks = SnapshotChecks(loop, backend)
         self.applier = applier
         self.durations = durations
         self.counters = counters
         self.loop = loop
         self.processes = 0
         """Child processes that are writing snapshots."""
-        self._open: dict[SnapshotReader, Flow | None] = {}
+        self._open: dict[SnapshotReader, _Open] = {}
 
     def begin_snapshot(self, call: Call) -> SnapshotReader | None:
         """Returns None, after failing the call, if the store cannot be pinned. Otherwise call `end_snapshot`."""
         flow = call.flow
-        if flow is not None and sum(each is flow for each in self._open.values()) >= MAX_PER_CONNECTION:
+        if flow is not None and sum(each.flow is flow for each in self._open.values()) >= MAX_PER_CONNECTION:
             text = f"{MAX_PER_CONNECTION} snapshots are already in progress on this connection; retry later"
             call.fail(Code.RESOURCE_EXHAUSTED, text)
             return None
@@ -65,12 +72,32 @@ class SnapshotSender:
         except (BackendError, OSError) as failure:
             call.fail(Code.INTERNAL, f"{SNAPSHOT_FAILED}: {failure}")
             return None
-        self._open[snapshot] = flow
+        self._open[snapshot] = _Open(flow, self._checks.start(snapshot))
         return snapshot
 
     def end_snapshot(self, snapshot: SnapshotReader) -> None:
-        del self._open[snapshot]
+        self._open.pop(snapshot).check.cancel()
         snapshot.close()
+
+    def finish(self, call: Call, snapshot: SnapshotReader, digest: bytes, started_s: float, size_bytes: int) -> None:
+        """Send the SHA-256 once the snapshot is verified. Without it, no client takes the file for a good one."""
+
+        def on_checked(check: asyncio.Task[Exception | None]) -> None:
+            if check.cancelled() or snapshot not in self._open:
+                return
+            if (failure := check.result()) is not None:
+                self.fail(call, failure)
+                return
+            self.send_blob(call, digest, 0)
+            self._note_sent(started_s, size_bytes)
+            call.finish()
+
+        self._open[snapshot].check.add_done_callback(on_checked)
+
+    def fail(self, call: Call, failure: BaseException) -> None:
+        if isinstance(failure, CorruptionError):
+            self.backend.report_corruption(failure)
+        call.fail(Code.UNAVAILABLE if self.backend.corrupted.done() else Code.INTERNAL, f"{SNAPSHOT_FAILED}: {failure}")
 
     def send(self, call: Call, data: bytes, sent_bytes: int, size_bytes: int) -> bool:
         """Send the next bytes of the file. Returns whether the stream is still writable."""
@@ -86,8 +113,7 @@ class SnapshotSender:
         response = rpc_pb2.SnapshotResponse(remaining_bytes=max(remaining_bytes, 0), blob=blob, version=version)
         return call.send(response.SerializeToString())
 
-    def note_sent(self, started_s: float, size_bytes: int) -> None:
-        """Record a completed snapshot."""
+    def _note_sent(self, started_s: float, size_bytes: int) -> None:
         took_s = perf_counter() - started_s
         self.counters.backups += 1
         self.durations.observe(took_s)

@@ -301,6 +301,7 @@ def _defragment_if_due(config: Config, backend: Backend) -> None:
         return
     job = backend.begin_defragment()
     try:
+        job.verify()
         job.run()
     except CorruptionError:
         raise

@@ -10,7 +10,7 @@ import math
 from typing import TYPE_CHECKING, Final
 
 from raftkv.server.maintenance.defragment import DefragmentRejected
-from raftkv.storage.backend import BackendError, CorruptionError
+from raftkv.storage.backend import BackendError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -51,9 +51,6 @@ class Converter:
         _log.info("converting store to the current format in the background")
         try:
             await self._convert()
-        except CorruptionError as error:
-            self._backend.report_corruption(error)
-            return
         except (DefragmentRejected, BackendError, OSError) as failure:
             self._wait_s = min(max(2 * self._wait_s, MIN_RETRY_S), MAX_RETRY_S)
             if not self._lifecycle.stopped.done():

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from raftkv.observability.metrics import new_histogram
 from raftkv.server.errors import NodeError
+from raftkv.storage.backend import CorruptionError
 
 if TYPE_CHECKING:
     from raftkv.scheduler import Job, Scheduler
@@ -109,6 +110,9 @@ class Defragmenter:
         before_bytes = self._backend.size_bytes
         try:
             await self._copy_and_swap(converts)
+        except CorruptionError as error:
+            self._backend.report_corruption(error)
+            raise
         finally:
             self._running = False
             self._swap_lock.release()
@@ -133,6 +137,7 @@ class Defragmenter:
         self._reject_if_halted()
         job = self._job = self._backend.begin_defragment(converts=converts)
         try:
+            await asyncio.get_running_loop().run_in_executor(None, job.verify)
             if self._backend.in_use_bytes > SMALL_STORE_BYTES:
                 await self._copy_in_child(job)
             await self._catch_up(job)

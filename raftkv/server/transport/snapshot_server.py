@@ -11,12 +11,14 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import google_crc32c
 
 from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import Code
+from raftkv.server.snapshot_checks import SnapshotChecks
 from raftkv.server.transport.transfers import TransferTable
 from raftkv.storage.backend import BackendError
 
@@ -81,6 +83,10 @@ class SnapshotServer:
         """Members of `_expected` that cannot read the format of this store."""
         self._kept: list[tuple[float, int]] = []
         """(expiry, index): the log from this index on is kept for a member that has received a snapshot."""
+        self._receivers: set[int] = set()
+        """Members that have received a whole snapshot."""
+        self._checks = SnapshotChecks(loop, backend)
+        self._check: asyncio.Task[Exception | None] | None = None
         self.sent = 0
         """Snapshots that were received completely."""
         self.failed = 0
@@ -155,6 +161,16 @@ class SnapshotServer:
             conf_state=self._conf_state(),
         )
         call.reply(response.SerializeToString())
+        if reader in self._receivers:
+            self._verify_own_store()
+
+    def _verify_own_store(self) -> None:
+        """A receiver verifies each snapshot. One that asks again may have rejected the last, and would reject all."""
+        if self._check is None or self._check.done():
+            with suppress(BackendError, OSError):  # the next request tries again
+                snapshot = self._backend.begin_snapshot()  # its own pin, because the transfer may end first
+                self._check = self._checks.start(snapshot)
+                self._check.add_done_callback(lambda _: snapshot.close())
 
     def _reject_too_old(self, call: Call, reader: int, reads: int) -> None:
         """Reject before the transfer, because the member could not read the store afterwards."""
@@ -235,6 +251,7 @@ class SnapshotServer:
         transfers.in_flight -= 1
         if received:
             self.sent += 1
+            self._receivers.add(opened.reader)
             transfers.succeeded += 1
             transfers.durations.observe(self._loop.time() - opened.started_s)
             if self._durations is not None:
@@ -249,6 +266,9 @@ class SnapshotServer:
 
     async def stop(self) -> None:
         """Wait for the reads in progress, then close all snapshots."""
+        if self._check is not None:
+            self._check.cancel()
+            await asyncio.wait((self._check,))
         while any(each.reading for each in self._open.values()):
             await asyncio.sleep(0.01)
         for opened in self._open.values():

@@ -556,7 +556,7 @@ class Backend:
         metas = self._metas()
         try:
             consistent = environment.consistent_index(pin.txn, self.tables.meta)
-            return SnapshotReader(pin, os.dup(self._fd), metas, consistent)
+            return SnapshotReader(pin, os.dup(self._fd), self._path, metas, consistent)
         except BaseException:
             pin.close()
             raise

@@ -101,15 +101,17 @@ class MetaPages(NamedTuple):
     @property
     def main_tree(self) -> Tree:
         """The tree that names the tables of the newest snapshot."""
-        return self._tree(_MAIN_TREE_AT)
+        return Tree(*TREE.unpack_from(self.newest_raw, _MAIN_TREE_AT))
 
     @property
     def free_tree(self) -> Tree:
-        return self._tree(_FREE_TREE_AT)
+        return Tree(*TREE.unpack_from(self.newest_raw, _FREE_TREE_AT))
 
-    def _tree(self, offset: int) -> Tree:
+    @property
+    def newest_raw(self) -> bytes:
+        """The used bytes of the newer page."""
         start = 0 if parse_meta(self.raw) == self.newest else self.newest.page_size
-        return Tree(*TREE.unpack_from(self.raw, start + offset))
+        return self.raw[start : start + _META.size]
 
 
 def parse_meta(page: bytes) -> MetaPage | None:

@@ -36,6 +36,7 @@ def _defragment(backend: Backend) -> tuple[int, int]:
     before_bytes = backend.size_bytes
     job = backend.begin_defragment()
     try:
+        job.verify()
         job.run()
     except BaseException:
         backend.abandon_defragment(job)

@@ -42,7 +42,7 @@ from raftkv.storage.backend import (
 )
 from raftkv.storage.backend.durability.datadir import make_directory
 from raftkv.storage.backend.schema import pack_u64, unpack_u64
-from raftkv.storage.backend.snapshot.saved_store import check_by_reading
+from raftkv.storage.backend.snapshot.saved_store import check_saved
 from raftkv.storage.backend.snapshot.snapshot_file import TAKE_ANOTHER, open_snapshot, store_chunks
 from raftkv.storage.wal import Wal
 from raftkv.system.paths import contents, exists, is_directory, sync_directory
@@ -135,8 +135,6 @@ def _open_saved(path: Path, skip_hash_check: bool) -> SnapshotFile:
             f"{path} has no trailing checksum, so `snapshot save` did not write it, or it is incomplete",
             "If it is a copy of the data file of a stopped member, add --skip-hash-check",
         )
-    if saved.digest is None or skip_hash_check:
-        check_by_reading(path)
     return saved
 
 
@@ -263,11 +261,12 @@ def copy_store(
     try:
         for chunk in store_chunks(saved, verify=verify, progress=progress):
             received.write(received.received_bytes, chunk)
+        check_saved(saved.path, progress)
         info = store_info(saved.path)
         if info.cluster_id is None or info.conf_state is None:
             raise CorruptionError(saved.path, "it does not name its cluster", TAKE_ANOTHER)
         expect = Expected(info.consistent_index, info.term, info.cluster_id, info.conf_state, member_id)
-        received.finish(expect)
+        received.finish(expect, is_verified=True)
     except BaseException:
         received.discard()
         raise

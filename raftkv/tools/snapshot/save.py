@@ -27,7 +27,7 @@ from raftkv.state.etcdfiles.snapshot_pipe import SnapshotPipeParser
 from raftkv.state.mvcc import Store
 from raftkv.steps import run_to_end
 from raftkv.storage.backend import BackendError, Meta
-from raftkv.storage.backend.snapshot.saved_store import SavedStore, check_by_reading
+from raftkv.storage.backend.snapshot.saved_store import SavedStore, check_saved
 from raftkv.storage.backend.snapshot.snapshot_file import CHUNK_BYTES, SnapshotWriter, open_snapshot, verify_snapshot
 from raftkv.tools.snapshot.from_etcd import is_of_etcd, open_database, verify_database
 from raftkv.tools.snapshot.ownership import keeping_owner
@@ -147,6 +147,7 @@ def save_store(
     writer = SnapshotWriter(path, recipients)
     reader = backend.begin_snapshot()
     try:
+        reader.verification().run()
         write = _convert if format_ == ETCD_FORMAT else _copy
         write(reader, writer, progress)
         return writer.finish()
@@ -261,10 +262,8 @@ def _hash(path: Path, revision: int) -> HashResult:
 
 
 def _verified(path: Path, progress: Progress | None) -> SnapshotFile:
-    """Check the checksum, or without one whether the whole file can be read."""
     saved = open_snapshot(path)
-    if saved.digest is None:
-        check_by_reading(path)
-    else:
+    if saved.digest is not None:
         verify_snapshot(saved, progress)
+    check_saved(path, progress)
     return saved

@@ -92,9 +92,9 @@ def test_renewals_of_a_connection_are_bounded_across_its_streams(fake_node: Any)
     assert (len(at_leader), len(flood[-1].sent)) == (MAX_RENEWALS + 1 + MAX_IN_FLIGHT, MAX_IN_FLIGHT)
 
 
-def test_snapshots_of_a_connection_are_limited(fake_node: FakeNode) -> None:
+async def test_snapshots_of_a_connection_are_limited(fake_node: FakeNode) -> None:
     unused: Any = None
-    sender = SnapshotSender(fake_node.backend, fake_node.applier, unused, unused, unused)
+    sender = SnapshotSender(fake_node.backend, fake_node.applier, unused, unused, asyncio.get_running_loop())
     calls = [call_on(flow) for flow in [GREEDY] * (MAX_PER_CONNECTION + 1) + [OTHER]]
     for snapshot in filter(None, [sender.begin_snapshot(call) for call in calls]):
         sender.end_snapshot(snapshot)

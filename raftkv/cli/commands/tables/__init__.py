@@ -24,6 +24,7 @@ RAFTKV: Final = Program(
             cluster.ALARM,
             cluster.QUOTA,
             cluster.DEFRAG,
+            backups.CHECK,
             backups.REBUILD,
             cluster.DOWNGRADE,
         ),

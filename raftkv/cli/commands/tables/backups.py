@@ -263,6 +263,17 @@ file, with `raftkv snapshot restore`.""",
 
 _DATA_DIR: Final = Flag("data-dir", "data directory of the member", DIRECTORY)
 
+CHECK: Final = Command(
+    "check",
+    "DIRECTORY|FILE",
+    "Verify a stopped member's data directory, or a snapshot file",
+    "check:run",
+    (_DATA_DIR, _WAL_DIR, OUTPUT),
+    """It reads every page and record, and changes nothing. Each part is reported as verified, corrupt, or unverified if
+it has no checksums. The exit code is 1 if a part is corrupt or cannot be read.""",
+    ("raftkv check /var/lib/raftkv", "raftkv check backup.db -o json"),
+    is_admin=True,
+)
 REBUILD: Final = Command(
     "rebuild",
     "",

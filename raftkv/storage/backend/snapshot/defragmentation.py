@@ -32,6 +32,7 @@ from raftkv.storage.backend.lmdb_file import DATA_NAME, EMPTY, MetaPages, Tree, 
 from raftkv.storage.backend.snapshot.changes import Pages
 from raftkv.storage.backend.snapshot.child_process import run_in_child
 from raftkv.storage.backend.snapshot.copy_targets import ConvertedCopy, ExactCopy
+from raftkv.storage.backend.snapshot.verification import Verification
 from raftkv.storage.backend.table import Record, Table
 
 COMMIT_BYTES: Final = 16 << 20
@@ -70,12 +71,14 @@ class Defragmentation:
     `txn`: the snapshot of the latest round. `done`: the copy equals that snapshot, and is synced.
     """
 
-    __slots__ = ("_cancelled", "_child", "_directory", "_old_txn", "_round", "done", "txn")
+    __slots__ = ("_cancelled", "_child", "_directory", "_metas", "_old_txn", "_round", "_verification", "done", "txn")
 
     def __init__(self, directory: Path, txn: ReadTxn, metas: MetaPages, in_use_bytes: int, converts: bool) -> None:
         self._directory = directory
         self._child: subprocess.Popen[bytes] | None = None
         self._cancelled = False
+        self._metas = metas
+        self._verification: Verification | None = None
         self._round = _Round(EMPTY, metas.main_tree, metas.newest.page_size, metas.size_bytes, in_use_bytes, converts)
         self._old_txn: ReadTxn | None = None
         """Pins the snapshot that the round starts from."""
@@ -88,6 +91,16 @@ class Defragmentation:
             self._old_txn.abort()
         self._old_txn, self.txn, self.done = self.txn, txn, False
         self._round = self._round._replace(old=self._round.new, new=metas.main_tree, size_bytes=metas.size_bytes)
+
+    def verify(self) -> None:
+        """Runs in a worker thread, before the first round. The copy would hide what a corrupt page has lost. Raises
+        CorruptionError too."""
+        path = self._directory / DATA_NAME
+        with path.open("rb") as file:
+            self._verification = Verification(file.fileno(), self._metas, path)
+        if self._cancelled:
+            self._verification.cancel()
+        self._verification.run()
 
     def run(self) -> None:
         """Runs in a worker thread. Writes the round in a child process, and syncs it."""
@@ -124,8 +137,10 @@ class Defragmentation:
             child.kill()
 
     def cancel(self) -> None:
-        """Interrupts `run`, which then raises BackendError unless it has already finished."""
+        """Interrupts `verify` or `run`, which then raises BackendError unless it has already finished."""
         self._cancelled = True
+        if self._verification is not None:
+            self._verification.cancel()
         if self._child is not None:
             self._child.kill()
 

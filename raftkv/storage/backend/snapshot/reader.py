@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
 from typing import Final
 
 from raftkv.storage.backend.errors import BackendError
 from raftkv.storage.backend.files import close_in_thread, write_all
 from raftkv.storage.backend.lmdb_file import MetaPages
 from raftkv.storage.backend.pins import ReadPin
+from raftkv.storage.backend.snapshot.verification import Verification
 
 CHUNK_BYTES: Final = 1 << 20
 
@@ -23,12 +25,13 @@ class SnapshotReader:
     because nothing writes to the old file after that.
     """
 
-    __slots__ = ("_fd", "_metas", "_pin", "consistent_index", "size_bytes", "term")
+    __slots__ = ("_fd", "_metas", "_path", "_pin", "consistent_index", "size_bytes", "term")
 
-    def __init__(self, pin: ReadPin, fd: int, metas: MetaPages, consistent: tuple[int, int]) -> None:
+    def __init__(self, pin: ReadPin, fd: int, path: Path, metas: MetaPages, consistent: tuple[int, int]) -> None:
         """`fd`: a descriptor of the data file. The reader closes it."""
         self._pin = pin
         self._fd = fd
+        self._path = path
         self._metas = metas
         self.size_bytes: int = metas.size_bytes
         self.consistent_index, self.term = consistent
@@ -43,6 +46,10 @@ class SnapshotReader:
         if not data and offset < self.size_bytes and size > 0:
             raise BackendError(f"the data file ends at {offset} bytes, but {self.size_bytes} are in use")
         return data
+
+    def verification(self) -> Verification:
+        """It must have ended, or be cancelled, before `close`. Raises OSError."""
+        return Verification(self._fd, self._metas, self._path)
 
     def fileno(self) -> int:
         """The descriptor of the data file, for a child process that reads it concurrently (live_store.py)."""

@@ -27,8 +27,9 @@ from typing import Final, NamedTuple
 from raftkv.storage.backend.durability.datadir import INCOMING_DIR_NAME, DirectoryLock, make_directory, stage_next
 from raftkv.storage.backend.errors import BackendError, CorruptionError, NoSpaceError
 from raftkv.storage.backend.files import FULL_ERRNOS
-from raftkv.storage.backend.lmdb_file import DATA_NAME
+from raftkv.storage.backend.lmdb_file import DATA_NAME, read_metas
 from raftkv.storage.backend.snapshot.info import StoreInfo, claim_store, store_info
+from raftkv.storage.backend.snapshot.verification import Verification
 from raftkv.system.paths import is_directory, sync_directory
 
 _log = logging.getLogger(__name__)
@@ -158,16 +159,16 @@ class ReceivedSnapshot:
         if sync_due:
             os.fdatasync(fd)
 
-    def finish(self, expect: Expected) -> None:
-        """Runs in a worker thread. Checks that the snapshot is complete and as announced, writes this member's id into
-        it, and syncs it.
+    def finish(self, expect: Expected, *, is_verified: bool = False) -> None:
+        """Runs in a worker thread. Checks that the snapshot is complete, intact and as announced, writes this member's
+        id into it, and syncs it. `is_verified`: the caller has verified the records of its source.
 
         From here on it survives a crash, until `resolve_received` decides. Raises CorruptionError with every
         difference, BackendError if a write has failed, NoSpaceError, OSError.
         """
         assert self._fd >= 0, "finished or discarded"
         assert not self._writers, "chunks are being written"
-        self._check(expect)
+        self._check(expect, is_verified)
         index, term = expect.consistent_index, expect.term
         path = self._directory / received_name(index, term)
         try:
@@ -188,11 +189,16 @@ class ReceivedSnapshot:
         self.done = True
         _log.info("received snapshot", extra={"kv": {"path": str(path), "size_bytes": self.size_bytes}})
 
-    def _check(self, expect: Expected) -> None:
+    def _check(self, expect: Expected, is_verified: bool) -> None:
         if self._failure is not None:
             raise BackendError(f"{self._incoming}: writing it failed: {self._failure}") from self._failure
         if self._arrived != [(0, self.size_bytes)]:
             raise CorruptionError(self._incoming, f"{self.received_bytes} bytes of {self.size_bytes}", SEND_AGAIN)
+        try:
+            if not is_verified:
+                Verification(self._fd, read_metas(self._fd, self._incoming), self._incoming).run()
+        except CorruptionError as error:
+            raise CorruptionError(self._incoming, error.found, SEND_AGAIN) from error
         differences = _differences(store_info(self._incoming), self.size_bytes, expect)
         if differences:
             raise CorruptionError(self._incoming, "; ".join(differences), SEND_AGAIN)

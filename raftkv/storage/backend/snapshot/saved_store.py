@@ -1,27 +1,22 @@
 """Reads the store in a snapshot, or in a copy of a data file. Changes nothing, and takes no lock.
 
-LMDB trusts its pages: a corrupt one can kill the process. So verify a file by its checksum first (snapshot_file.py).
-For a file without one, `check_by_reading` lets a child process read it all.
+LMDB trusts its pages: a corrupt one can kill the process. So call `check_saved` first.
 """
 
 from __future__ import annotations
 
-import signal
 from pathlib import Path
-from typing import Final, Self
+from typing import Self
 
 import google_crc32c
 import lmdb
 
 from raftkv.storage.backend.environment import OpenTables, from_lmdb, open_file
-from raftkv.storage.backend.errors import CorruptionError
+from raftkv.storage.backend.errors import REBUILD, CorruptionError
 from raftkv.storage.backend.handles import ReadTxn
+from raftkv.storage.backend.integrity.check import Checked, Progress, check_file
 from raftkv.storage.backend.schema import Tables
-from raftkv.storage.backend.snapshot.child_process import KilledBySignal, run_in_child
 from raftkv.storage.backend.snapshot.snapshot_file import TAKE_ANOTHER, open_snapshot
-
-_SIGNALS_OF_CORRUPTION: Final = frozenset({signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE})
-"""Signals that kill a process when a corrupt page number points outside the file."""
 
 
 class SavedStore:
@@ -75,25 +70,13 @@ class SavedStore:
         return int(crc)
 
 
-def read_through(path: str) -> None:
-    """Runs in the child. Reads every page in use; a corrupt one may kill the process."""
-    with SavedStore(Path(path)) as store:
-        store.crc()
-
-
-def check_by_reading(path: Path) -> None:
-    """For a file without a checksum: raises CorruptionError if it cannot be read to its end, OSError.
-
-    A child process does it, because a corrupt page can kill the process that reads it. No error means that the store
-    can be read, not that the values are right: without a checksum that cannot be known.
-    """
+def check_saved(path: Path, progress: Progress | None = None) -> Checked:
+    """Verifies the store in a file, whatever its SHA-256 says: it may have been corrupt when it was saved. Raises
+    CorruptionError, OSError."""
+    open_snapshot(path)
     try:
-        run_in_child(f"reading {path}", read_through, str(path))
-    except KilledBySignal as end:
-        if end.signal_number not in _SIGNALS_OF_CORRUPTION:
-            raise  # an operator killed it, or there was too little memory
-        raise CorruptionError(
-            path, f"corrupt: reading it crashed with signal {end.signal_number}", TAKE_ANOTHER
-        ) from end
+        return check_file(path, progress)
     except CorruptionError as error:
-        raise CorruptionError(path, f"corrupt: reading it failed ({error.found})", TAKE_ANOTHER) from error
+        if error.remedy != REBUILD:
+            raise
+        raise CorruptionError(path, f"corrupt: {error.found}", TAKE_ANOTHER) from error

@@ -152,9 +152,10 @@ async def test_long_read_that_starts_during_the_pause_ends_the_pause(
 
 
 async def test_stopping_the_scheduler_ends_a_round(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Defragmentation, "steps", lambda _job: (None for _ in iter(int, 1)))
+    started = asyncio.Event()
+    monkeypatch.setattr(Defragmentation, "steps", lambda _job: (started.set() for _ in iter(int, 1)))
     running = asyncio.ensure_future(harness.defragmenter.run())
-    await asyncio.sleep(0)
+    await started.wait()
     harness.scheduler.stop()
     with pytest.raises(DefragmentRejected, match="this member is stopping"):
         await running

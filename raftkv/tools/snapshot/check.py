@@ -1,0 +1,118 @@
+"""Verifies the data directory of a stopped member, or a snapshot file. Changes nothing."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Literal, NamedTuple
+
+from raftkv.errors import StartError
+from raftkv.storage.backend import CorruptionError
+from raftkv.storage.backend.integrity import check_directory
+from raftkv.storage.backend.snapshot.saved_store import check_saved
+from raftkv.storage.backend.snapshot.snapshot_file import open_snapshot, verify_snapshot
+from raftkv.storage.wal import WalCorruptError, WalMetadataError, WalMissingError, verify
+from raftkv.system.paths import is_directory
+from raftkv.tools.snapshot.from_etcd import is_of_etcd, open_database, verify_database
+
+if TYPE_CHECKING:
+    from raftkv.storage.backend.integrity import Checked
+    from raftkv.storage.backend.snapshot.snapshot_file import Progress
+
+Status = Literal["verified", "unverified", "corrupt"]
+"""Unverified: nothing is wrong, but there are no checksums that would show a changed value."""
+
+
+class Finding(NamedTuple):
+    part: str
+    status: Status
+    detail: str
+
+
+def check(path: Path, wal_dir: Path | None = None, progress: Progress | None = None) -> list[Finding]:
+    """Raises StartError if `path` cannot be checked, OSError."""
+    if not is_directory(path):
+        if is_of_etcd(path):
+            return [_finding("snapshot", partial(_etcd_snapshot, path, progress))]
+        return [
+            _finding("SHA-256", partial(_digest, path, progress)),
+            _finding("store", lambda: _describe(check_saved(path, progress))),
+        ]
+    member_dir = path / "member"
+    if not is_directory(member_dir) or is_of_etcd(path):
+        raise StartError(f"{path} is not the data directory of a raftkv member", "Pass the member's --data-dir")
+    with _stopped(member_dir):
+        return [
+            _finding("WAL", partial(_wal, wal_dir or member_dir / "wal")),
+            _finding("store", partial(_store, member_dir / "snap", progress)),
+        ]
+
+
+def _finding(part: str, examine: Callable[[], tuple[Status, str]]) -> Finding:
+    try:
+        return Finding(part, *examine())
+    except CorruptionError as error:
+        return Finding(part, "corrupt", f"{error.path}: {error.found}")
+    except (WalCorruptError, WalMetadataError) as error:
+        return Finding(part, "corrupt", str(error))
+
+
+@contextmanager
+def _stopped(member_dir: Path) -> Iterator[None]:
+    """Keeps the member from starting. Unlike its own lock, this works on a read-only volume."""
+    try:
+        fd = os.open(member_dir / "lock", os.O_RDONLY | os.O_CLOEXEC)
+    except FileNotFoundError:
+        yield
+        return
+    try:
+        try:
+            fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            hint = "Stop it first. A running member verifies its store by itself: see raftkv status"
+            raise StartError(f"a member is using {member_dir.parent}", hint) from None
+        yield
+    finally:
+        os.close(fd)
+
+
+def _wal(directory: Path) -> tuple[Status, str]:
+    try:
+        segments = list(verify(directory))
+    except WalMissingError as error:
+        raise StartError(
+            str(error), "Pass --wal-dir if the member is started with one. Otherwise it is lost"
+        ) from error
+    torn = "" if segments[-1].torn is None else ", then an unfinished write that the next start removes"
+    return "verified", f"up to entry {segments[-1].last_index:,}{torn}"
+
+
+def _store(directory: Path, progress: Progress | None) -> tuple[Status, str]:
+    checked = check_directory(directory, progress)
+    return ("corrupt", f"{directory}: there is no store") if checked is None else _describe(checked)
+
+
+def _describe(checked: Checked) -> tuple[Status, str]:
+    content = f"{checked.records:,} records in {checked.size_bytes:,} bytes"
+    if checked.has_checksums:
+        return "verified", content
+    return "unverified", f"{content}; the pages are intact, but format {checked.version} has no checksums"
+
+
+def _digest(path: Path, progress: Progress | None) -> tuple[Status, str]:
+    saved = open_snapshot(path)
+    if saved.digest is None:
+        return "unverified", "there is none, as in a copy of a data file"
+    verify_snapshot(saved, progress)
+    return "verified", saved.digest.hex()
+
+
+def _etcd_snapshot(path: Path, progress: Progress | None) -> tuple[Status, str]:
+    with open_database(path) as database:
+        has_digest = verify_database(path, progress)
+        content = f"{database.summary().live_keys:,} keys in etcd's format"
+    return ("verified", f"{content}; its SHA-256 matches") if has_digest else ("unverified", f"{content}; no SHA-256")
