@@ -45,6 +45,7 @@ from raftkv.storage.backend import (
 )
 from raftkv.storage.backend.durability.checkpoint_file import CHECKPOINT_NAME
 from raftkv.storage.backend.durability.datadir import NEXT_NAME, make_directory
+from raftkv.storage.backend.integrity import Scrub
 from raftkv.storage.backend.lmdb_file import DATA_NAME
 from raftkv.storage.backend.schema import pack_consistent_index, pack_u64, unpack_u64
 from raftkv.storage.wal import (
@@ -77,6 +78,8 @@ _REPLACE: Final = (
     "writes could be lost. Only a single-node cluster has to be restored from a backup: raftkv snapshot restore"
 )
 """An old copy has the same data ID as this directory, so peers cannot reject it."""
+
+_LOADED_TABLES: Final = ("meta", "members", "members_removed", "alarms", "auth_users", "auth_roles", "leases", "blocks")
 
 _DELETING_NAME: Final = "snap.tmp"
 """A partially created store that is being deleted."""
@@ -243,6 +246,7 @@ def _open(
     commit_durations = new_histogram("etcd_disk_backend_commit_duration_seconds")
     backend = Backend.open(store_dir, quota_bytes=config.quota_backend_bytes, commit_durations=commit_durations)
     on_failure.callback(_abandon, backend)
+    _verify_loaded_tables(backend)
     _defragment_if_due(config, backend)
     tables = backend.tables
     compress = config.value_compression == "zstd"
@@ -291,6 +295,13 @@ def _check_store_not_lost(config: Config, store_dir: Path) -> None:
     if config.wal_dir.parent == store_dir.parent or exists(config.data_dir / IDENTITY_FILE):
         raise Corrupt(text)
     raise StartError(text, f"If --data-dir or --wal-dir was changed, change it back; otherwise {_REPLACE}")
+
+
+def _verify_loaded_tables(backend: Backend) -> None:
+    """Only a digest reveals an outdated page, and what is loaded from one would stay in memory."""
+    scrub = Scrub(backend, _LOADED_TABLES if backend.has_checksums else ())
+    while not scrub.is_done:
+        scrub.step(1 << 20)
 
 
 def _defragment_if_due(config: Config, backend: Backend) -> None:

@@ -122,8 +122,8 @@ def test_online_copies_of_a_corrupt_store_fail(raftkv, tmp_path, copy):
             client.put(f"filler/{number}", bytes(1 << 20))
         rot(server.data_dir / STORE)
         argv = ("defrag",) if copy == "defrag" else ("snapshot", "save", tmp_path / "new", "--format", copy)
-        assert raftkv(*argv, "--endpoints", server.endpoint, "--command-timeout=30s").returncode != 0
-        wait_until("it notices", lambda: "does not match its checksum" in server.log())
+        assert raftkv(*argv, "--endpoints", server.endpoint).returncode != 0
+        wait_until("it notices", lambda: "does not match its checksum" in server.log)
     assert not (tmp_path / "new").exists()
 
 
@@ -146,7 +146,7 @@ def test_a_lagging_follower_does_not_install_a_corrupt_snapshot():
             except EtcdError:
                 return None
 
-        wait_until("it notices", lambda: "does not match its checksum" in leader.log(), timeout_s=60)
-        assert "does not match its checksum" in away.log()
+        wait_until("it notices", lambda: "does not match its checksum" in leader.log, timeout_s=60)
+        assert "does not match its checksum" in away.log
         for member in cluster:
             wait_until("the right value", lambda member=member: balance(member) == GOOD, timeout_s=60)

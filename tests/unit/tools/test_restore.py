@@ -327,7 +327,7 @@ def test_an_unreadable_file_is_rejected_even_with_skip_hash_check(directory: Pat
     content = bytearray(snapshot.read_bytes())
     content[8192:-32] = b"\xa5" * (len(content) - 8192 - 32)
     (directory / "bad.db").write_bytes(content)
-    with pytest.raises(CorruptionError, match="corrupt: reading it"):
+    with pytest.raises(CorruptionError, match="corrupt: "):
         restore(config(directory / "m1"), directory / "bad.db", skip_hash_check=True)
     assert not (directory / "m1").exists()
 

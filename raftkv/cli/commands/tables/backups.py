@@ -265,7 +265,7 @@ _DATA_DIR: Final = Flag("data-dir", "data directory of the member", DIRECTORY)
 
 CHECK: Final = Command(
     "check",
-    "DIRECTORY|FILE",
+    "[DIRECTORY|FILE]",
     "Verify a stopped member's data directory, or a snapshot file",
     "check:run",
     (_DATA_DIR, _WAL_DIR, OUTPUT),
