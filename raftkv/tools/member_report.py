@@ -11,7 +11,7 @@ from raftkv.client import Code, EtcdError, PermissionDenied
 from raftkv.client._methods import LOCAL_MEMBER_LIST, SETTINGS, STATUS
 from raftkv.observability.health.member_page import PATH, report_from_page
 from raftkv.observability.health.metrics import Metrics
-from raftkv.observability.health.view import Pages, Report, Unreachable
+from raftkv.observability.health.view import REPAIRING, Pages, Report, Unreachable
 from raftkv.pb import inspect_pb2, rpc_pb2
 from raftkv.tools.http_client import HTTP_ERRORS, BadResponse, HttpClient
 from raftkv.tools.remedies import described
@@ -42,8 +42,11 @@ def fetch_report(
     except EtcdError as failure:
         # A login goes through the Raft log, so it fails without a leader and on a learner. The pages need no login.
         error = described(failure)
-        found = pages() if logs_in else None
-        return (found and report_from_page(endpoint, found, error)) or Unreachable(endpoint, error)
+        # A member that is being repaired closes gRPC connections. One that hangs is not worth a second timeout.
+        found = pages() if logs_in or not (failure.code is Code.DEADLINE_EXCEEDED or "timed out" in error) else None
+        if found is not None and any(each.value for each in found.metrics.all("raftkv_repair_in_progress")):
+            return Unreachable(endpoint, REPAIRING)
+        return (found and logs_in and report_from_page(endpoint, found, error)) or Unreachable(endpoint, error)
     return Report(endpoint, status, members, pages(), settings)
 
 

@@ -12,8 +12,10 @@ from typing import Any
 import grpc
 import pytest
 
+from raftkv.cli.main import run
 from raftkv.storage.wal import verify
 from tests.support.cluster import Cluster, Member
+from tests.support.etcd_names import EtcdNames
 from tests.support.member_client import rejection_of
 from tests.support.waiting import wait_until
 
@@ -62,9 +64,17 @@ def _open_files(member: Member) -> list[str]:
     return sorted(path for path in paths if "data.mdb" in path or "lock" in os.path.basename(path))
 
 
-def test_store_and_wal_are_repaired_without_an_operator(new_cluster: NewCluster) -> None:
+def _member_status(cluster: Cluster, member: Member, capsys: pytest.CaptureFixture[str]) -> dict[str, Any]:
+    capsys.readouterr()
+    run(["status", "-o", "json", f"--endpoints={','.join(each.endpoint for each in cluster.serving())}"])
+    return next(each for each in json.loads(capsys.readouterr().out)["members"] if each["name"] == member.name)
 
-    cluster = new_cluster().start()
+
+def test_store_and_wal_are_repaired_without_an_operator(
+    new_cluster: NewCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Through the link named etcd, which changes the process title, and with a child process for the audit log."""
+    cluster = new_cluster(3, "--audit-log=audit.log", program=EtcdNames(tmp_path).etcd).start()
     victim = cluster.leader()
     other = cluster.others(victim)[0]
     victim.client.put(KEY, VALUE)
@@ -80,6 +90,8 @@ def test_store_and_wal_are_repaired_without_an_operator(new_cluster: NewCluster)
     assert cluster.leader() is not victim
     assert not other.client.alarms()
     assert _open_files(victim) == files
+    assert len(Path(f"/proc/{victim.pid}/task/{victim.pid}/children").read_text().split()) == 1
+    assert Path(f"/proc/{victim.pid}/cmdline").read_bytes().startswith(b"etcd\0")
     assert WRONG in (victim.data_dir / "member" / "snap" / "corrupt" / "data.mdb").read_bytes()
 
     # The last write of the WAL is corrupt, and one peer is down, so the lost vote is unknown.
@@ -90,7 +102,7 @@ def test_store_and_wal_are_repaired_without_an_operator(new_cluster: NewCluster)
     start = content.rindex(b"rkvF", 0, content.index(b"acknowledged"))
     last.file.write_bytes(content[:start].ljust(len(content), b"\0"))
     absent = cluster.followers()[0]
-    absent.pause()
+    absent.kill9()
     victim.spawn()
     wait_until("the repair has begun", lambda: "repairing a corrupt WAL" in _get(victim, "/readyz")[1])
     assert [_get(victim, path)[0] for path in ("/livez", "/readyz", "/health")] == [200, 503, 503]
@@ -98,13 +110,16 @@ def test_store_and_wal_are_repaired_without_an_operator(new_cluster: NewCluster)
     with pytest.raises(grpc.RpcError) as rejected:
         victim.client.value(KEY, serializable=True)
     assert rejection_of(rejected.value)[0] is grpc.StatusCode.UNAVAILABLE
+    assert _member_status(cluster, victim, capsys)["state"] == "repairing"
     assert victim.terminate() == 0
-    absent.resume()
+    absent.spawn()
     victim.spawn()
     assert [each["part"] for each in _wait_repaired(victim, 2)] == ["store", "wal"]
     assert victim.client.value(b"acknowledged", serializable=True) == b"yes"
     assert 'raftkv_repairs_total{part="wal"} 1' in _get(victim, "/metrics")[1]
+    absent.wait_serving()
     cluster.wait_same_hash()
+    assert len(_member_status(cluster, victim, capsys)["repairs"]) == 2
 
 
 def test_a_single_member_stops_until_its_files_are_intact(new_cluster: NewCluster) -> None:

@@ -29,7 +29,7 @@ from raftkv.observability.health.readings import (
     sync_p99_s,
     version_of,
 )
-from raftkv.observability.health.view import OLDER_RELEASE
+from raftkv.observability.health.view import OLDER_RELEASE, REPAIRING
 
 if TYPE_CHECKING:
     from raftkv.observability.health.view import ClusterView, MemberView
@@ -367,6 +367,14 @@ def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> F
             member.name,
         )
     name, hosts = member.name, {_host(url) for url in member.info.peerURLs}
+    if REPAIRING in member.error:
+        return Finding(
+            Level.ATTENTION,
+            f"{name} is offline to repair corrupt data from its peers.",
+            f"Keep the other members running. Its /readyz shows the progress: {MANUAL}/corruption.md.",
+            "",
+            name,
+        )
     if _fails_with_tls(member):
         return Finding(
             Level.ATTENTION,

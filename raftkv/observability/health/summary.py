@@ -21,6 +21,7 @@ from raftkv.observability.health.readings import (
     sync_p99_s,
     version_of,
 )
+from raftkv.observability.health.view import REPAIRING
 
 if TYPE_CHECKING:
     from raftkv.observability.health.view import ClusterView, MemberView
@@ -71,6 +72,8 @@ def _can_acknowledge(member: MemberView) -> bool:
 def state_of(view: ClusterView, member: MemberView) -> str:
     if not member.info.name:
         return "not started"
+    if member.report is None and REPAIRING in member.error:
+        return "repairing"
     if member.report is None:
         return "unreachable" if member.is_connected else "down"
     if view.leader_id == member.id:

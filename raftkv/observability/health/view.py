@@ -13,6 +13,8 @@ BUILD: Final = "raftkv_build_info"
 """A metric that only raftkv has."""
 OLDER_RELEASE: Final = "it runs an older release of raftkv, which does not report its health"
 """The error for a peer that does not implement the Inspect RPC."""
+REPAIRING: Final = "it is offline to repair corrupt data"
+"""The error for a member that serves only its probes and a few metrics."""
 
 
 class Pages(NamedTuple):

@@ -20,7 +20,7 @@ from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.snapshot_checks import SnapshotChecks
 from raftkv.server.transport.transfers import TransferTable
-from raftkv.storage.backend import BackendError
+from raftkv.storage.backend import BackendError, CorruptionError
 
 if TYPE_CHECKING:
     from raftkv.observability.histogram import Histogram
@@ -137,6 +137,8 @@ class SnapshotServer:
         try:
             snapshot = self._backend.begin_snapshot()
         except (BackendError, OSError) as failure:
+            if isinstance(failure, CorruptionError):
+                self._backend.report_corruption(failure)
             call.fail(Code.UNAVAILABLE, f"cannot create a snapshot: {failure}")
             return
         if snapshot.consistent_index < request.min_index:

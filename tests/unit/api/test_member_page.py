@@ -11,6 +11,7 @@ from raftkv.api.http import member_page
 from raftkv.api.http.router import Guard, Pages
 from raftkv.raft import ConfState, PeerStatus, ProgressState, Role, Status
 from raftkv.rpc.http_exchange import HttpExchange
+from raftkv.server.repair.history import History, Repair
 from raftkv.state.apply import CORRUPT
 from raftkv.state.membership import Member
 from raftkv.version import RAFTKV_VERSION
@@ -70,6 +71,8 @@ def node(**status: Any) -> Any:
         alarms=SimpleNamespace(active=lambda: [(AWAY, CORRUPT)]),
         members=Members([Member(OTHER, ("http://m2:2380",), "m2", ("http://m2:2379",))]),
         peer_manager=SimpleNamespace(links=links),
+        scrubber=SimpleNamespace(last_finished_s=0.0),
+        repairs=History({}, (Repair(1.8e9, "wal", "m2", 4096, 0.5),)),
         now=lambda: 100.5,
         raft_status=lambda: Status(**plain | status),
     )
@@ -125,6 +128,8 @@ def test_page_of_a_leader() -> None:
             }
         ],
         "supervisor": None,
+        "last_scrub_time_s": None,
+        "repairs": [{"time_s": 1.8e9, "part": "wal", "source": "m2", "size_bytes": 4096, "took_s": 0.5}],
     }
     assert peers[0] == {
         "id": "a1",

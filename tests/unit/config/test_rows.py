@@ -76,6 +76,8 @@ MEMBER = (
     number("max-wals", 5),
     Row("quota-backend-bytes", 0, "-1", -1, "-1"),
     switch("auto-disarm", True),
+    switch("auto-repair", True),
+    duration("auto-repair-timeout", 300_000 * MS, "100ms", 100 * MS),
     duration("backend-batch-interval", 0, "100ms", 100 * MS),
     number("backend-batch-limit", 0),
     text("backend-bbolt-freelist-type", "map", "array"),
