@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
-import os
 import signal
 import sys
 from collections.abc import Coroutine, Sequence
@@ -39,6 +38,7 @@ from raftkv.server.security.tls import MemberTls, load_tls
 from raftkv.state.etcdfiles.recognition import is_etcd_directory
 from raftkv.state.mvcc.children import has_entries
 from raftkv.system.crash_file import forget_crash, read_crash, record_crashes
+from raftkv.system.paths import exists
 from raftkv.system.reexec import STOP_SIGNALS, Restart
 from raftkv.system.systemd import STOPPING, notify
 
@@ -158,7 +158,10 @@ class _Opener:
         crash = read_crash(crash_file)
         if crash:
             _log.error("the last process crashed, verifying the store", extra={"kv": {"crash": crash}})
-        if has_run := os.path.exists(crash_file.with_name("lock")):  # else the directory is new, or etcd's
+        has_run = False
+        with suppress(OSError):  # `Startup` explains it
+            has_run = exists(crash_file.with_name("lock"))
+        if has_run:  # else the directory is new, or etcd's
             record_crashes(crash_file)
         try:
             booted = await self._startup.open(crashed=bool(crash))

@@ -70,7 +70,7 @@ class SnapshotSender:
         try:
             snapshot = self.backend.begin_snapshot()
         except (BackendError, OSError) as failure:
-            call.fail(Code.INTERNAL, f"{SNAPSHOT_FAILED}: {failure}")
+            self.fail(call, failure)
             return None
         self._open[snapshot] = _Open(flow, self._checks.start(snapshot))
         return snapshot

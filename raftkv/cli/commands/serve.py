@@ -8,6 +8,7 @@ import logging
 import os
 import resource
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Final
 
 from raftkv.cli.commands import version
@@ -25,6 +26,7 @@ from raftkv.config.model import IDENTITY_FILE, Config
 from raftkv.errors import StartError
 from raftkv.observability.logging import setup
 from raftkv.system.compiled import IS_COMPILED
+from raftkv.system.paths import exists, is_file
 from raftkv.system.reexec import Restart, inherited_descriptors, reexec
 from raftkv.version import ETCD_VERSION, RAFTKV_VERSION
 
@@ -55,7 +57,7 @@ def run(argv: Sequence[str], command: Command = SERVE, defaults: Sequence[str] =
         return _start_with_logs(config)
     except Restart:
         file = inputs.values.get("config-file")
-        if file is not None and not os.path.isfile(file.value):  # a pipe would be empty, which means all defaults
+        if file is not None and not is_file(Path(file.value)):  # a pipe would be empty, which means all defaults
             text = f"this member must restart to repair its data, but --config-file {file.value} cannot be read again"
             raise StartError(text, "Start it again") from None
         reexec(inherited)
@@ -88,7 +90,7 @@ def _start(config: Config) -> int:
 
 def _check_before_start(config: Config) -> None:
     """Raises StartError."""
-    if not config.has_data() and not os.path.exists(config.data_dir / IDENTITY_FILE):  # a lost WAL can be repaired
+    if not config.has_data() and not exists(config.data_dir / IDENTITY_FILE):  # a lost WAL can be repaired
         verify_bootstrap(config)
     if config.rpc_server == "grpcio" and importlib.util.find_spec("grpc") is None:
         raise StartError("--rpc-server=grpcio needs the grpcio library", "Install it with: pip install grpcio")

@@ -21,6 +21,7 @@ from raftkv.server import boot
 from raftkv.state.etcdfiles.directory import EtcdDirectory
 from raftkv.state.etcdfiles.recognition import DATABASE, is_converted, is_etcd_directory
 from raftkv.steps import run_to_end
+from raftkv.storage.wal.synced_mark import MARK_NAME
 from raftkv.tools.snapshot.in_place import convert_in_place
 from tests.e2e.etcdfiles.support import EtcdFiles, copied, crash_images, digests, settings
 from tests.e2e.etcdfiles.test_etcd_log import bootstrap_log, segment, with_log
@@ -119,7 +120,7 @@ def test_everything_is_durable_before_the_commit_point(
     checked = []
 
     def names(path: Path) -> list[str] | None:
-        return sorted(os.listdir(path)) if path.is_dir() else None
+        return sorted({*os.listdir(path)} - {MARK_NAME}) if path.is_dir() else None  # the mark may be lost
 
     def recording(sync: Callable[[int], None]) -> Callable[[int], None]:
         def record(fd: int) -> None:
