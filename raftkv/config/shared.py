@@ -41,6 +41,8 @@ PLAIN: Final = (
     "auto-compaction-retention",
     "compaction-batch-limit",
     "compaction-sleep-interval",
+    "scrub-interval",
+    "scrub-rate-bytes",
     "watch-progress-notify-interval",
     "bootstrap-defrag-threshold-megabytes",
     "client-cert-auth",

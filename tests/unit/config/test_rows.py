@@ -183,7 +183,6 @@ OPERATIONS = (
     duration("watch-progress-notify-interval", 600 * S, "5s", 5 * S),
     number("bootstrap-defrag-threshold-megabytes", 0),
     duration("downgrade-check-time", 5 * S, "1s", S),
-    switch("auto-repair", default=True),
     switch("force-new-cluster"),
     switch("unsafe-no-fsync"),
 )

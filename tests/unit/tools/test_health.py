@@ -18,10 +18,8 @@ from tests.support.health_views import NOW_S, down, healthy, only, view
 def test_a_healthy_cluster() -> None:
     whole = view(healthy(1), healthy(2), healthy(3))
     assert findings(whole, NOW_S, Caller()) == []
-    assert (
-        as_text(whole, [])
-        == "The cluster is healthy. 3 of 3 members are up. n1 is the leader. It can tolerate\n1 more failure."
-    )
+    text = as_text(whole, []).replace("\n", " ")  # the terminal's width decides where it wraps
+    assert text == "The cluster is healthy. 3 of 3 members are up. n1 is the leader. It can tolerate 1 more failure."
     assert as_json(whole, [])["verdict"] == "healthy"
 
 

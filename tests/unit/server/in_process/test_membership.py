@@ -322,6 +322,7 @@ class BusyStore:
 
     def __init__(self, store: Any) -> None:
         self.store = store
+        self.version = store.version
         self.rejections = 0
 
     def begin_snapshot(self) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -65,7 +66,8 @@ class Harness:
 
     def corrupt(self, key: bytes) -> None:
         data = os.pread(self.backend._fd, self.backend.size_bytes, 0)
-        os.pwrite(self.backend._fd, b"V", data.index(ITEMS[key]))
+        for found in re.finditer(ITEMS[key], data):  # a page split leaves a stale copy
+            os.pwrite(self.backend._fd, b"V", found.start())
 
 
 @pytest.fixture
