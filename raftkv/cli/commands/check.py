@@ -12,6 +12,7 @@ from raftkv.cli.output.stdio import write_stdout
 from raftkv.display.escape import visible_line
 from raftkv.errors import StartError, UsageError
 from raftkv.storage.wal import WalError
+from raftkv.system.paths import is_directory
 from raftkv.system.remedies import remedy_for
 from raftkv.tools.snapshot.check import check
 
@@ -43,5 +44,5 @@ def run(session: Session) -> int:
         for each in findings:
             write_stdout(f"{each.part:<9} {each.status:<11} {visible_line(each.detail)}\n")
         if is_corrupt:
-            write_stdout(f"{_REPAIR if path.is_dir() else 'Use another snapshot.'}\n")
+            write_stdout(f"{_REPAIR if is_directory(path) else 'Use another snapshot.'}\n")
     return EXIT_CORRUPT if is_corrupt else 0
