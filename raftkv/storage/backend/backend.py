@@ -268,6 +268,10 @@ class Backend:
     def has_checksums(self) -> bool:
         return self._open.has_checksums
 
+    def verify_header(self) -> None:
+        """Raises CorruptionError."""
+        self._open.verify_header()
+
     def report_corruption(self, error: CorruptionError) -> None:
         """For corruption of this store that was not found through its tables."""
         if not self.corrupted.done():

@@ -9,12 +9,14 @@ import errno
 import os
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Final, TypeAlias
 
 import lmdb
 
 from raftkv.storage.backend.checked_table import CheckedEvents, CheckedTable
+from raftkv.storage.backend.checksums import Mismatch
 from raftkv.storage.backend.errors import REBUILD, BackendError, CorruptionError, NoSpaceError, SchemaError
 from raftkv.storage.backend.handles import Db, ReadTxn, WriteTxn
 from raftkv.storage.backend.header import DIGESTS_KEY, HEADER_TABLE, VERSION_KEY, disk_name, pack_digests, parse_header
@@ -126,6 +128,17 @@ class OpenTables:
             if digests != txn.get(DIGESTS_KEY, None, self._header):  # else an empty transaction stays empty
                 txn.put(DIGESTS_KEY, digests, db=self._header)
         txn.commit()
+
+    def verify_header(self) -> None:
+        """For a store with checksums. Nothing else reads the header while it is open, but the next start would."""
+        try:
+            with self._env.begin(db=self._header) as txn:
+                header = list(islice(txn.cursor(), 3))
+            if [key for key, _ in header] != [DIGESTS_KEY, VERSION_KEY]:
+                raise Mismatch("its keys are wrong")
+            parse_header(header[1][1], header[0][1], self._path)
+        except (*CORRUPTION, CorruptionError) as error:
+            raise self._report("its schema version or its digests are corrupt") from error
 
     def _read_header(self) -> tuple[int, Sequence[int]]:
         with self._env.begin(db=self._header) as txn:

@@ -23,6 +23,8 @@ VERSION_KEY: Final = b"schema_version"
 DIGESTS_KEY: Final = b"digests"
 
 _DIGESTS: Final = Struct(f">{len(Tables._fields)}Q")
+_MAX_VERSION: Final = 99
+"""A higher number is corrupt bytes, not a newer format."""
 _MASK: Final = (1 << 64) - 1
 
 
@@ -48,7 +50,7 @@ def parse_header(version: bytes | None, digests: bytes | None, path: Path) -> tu
     is_intact = parsed is not None and pack_digests(parsed) == digests
     if parsed is not None and is_intact and number == SCHEMA_VERSION:
         return SCHEMA_VERSION, parsed
-    if not is_intact and number is not None and number > SCHEMA_VERSION:
+    if not is_intact and number is not None and SCHEMA_VERSION < number <= _MAX_VERSION:
         found = f"schema version {number}, this raftkv supports {SCHEMA_VERSION}"
         raise NewerFormatError(path, found)
     raise CorruptionError(path, "its schema version and digests do not match their checksum", REBUILD)

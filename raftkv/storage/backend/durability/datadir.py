@@ -18,6 +18,7 @@ This module owns the order of renames. It does not use LMDB.
 from __future__ import annotations
 
 import fcntl
+import fnmatch
 import logging
 import os
 import shutil
@@ -44,6 +45,7 @@ TMP_NAME: Final = "data.mdb.tmp"
 NEW_DIR_NAME: Final = "new.tmp"
 INCOMING_DIR_NAME: Final = "incoming.tmp"
 LOCK_NAME: Final = "backend.lock"
+_RECEIVED_GLOB: Final = "received-*.mdb"
 
 
 class DirectoryLock:
@@ -79,6 +81,11 @@ def remove_leftovers(directory: Path) -> None:
         (directory / name).unlink(missing_ok=True)
     for name in (NEW_DIR_NAME, INCOMING_DIR_NAME):
         shutil.rmtree(directory / name, ignore_errors=True)
+
+
+def received_files(directory: Path) -> list[Path]:
+    """Not with `Path.glob`, which hides permission errors."""
+    return [directory / name for name in sorted(fnmatch.filter(os.listdir(directory), _RECEIVED_GLOB))]
 
 
 def stage_next(directory: Path, whole: Path) -> None:

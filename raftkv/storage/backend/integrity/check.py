@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
 from raftkv.storage.backend.checksums import END, TRAILER_BYTES, Mismatch, sum_records
-from raftkv.storage.backend.durability.datadir import NEXT_NAME, load_checkpoint
+from raftkv.storage.backend.durability.datadir import NEXT_NAME, load_checkpoint, received_files
 from raftkv.storage.backend.errors import REBUILD, CorruptionError
 from raftkv.storage.backend.header import DIGESTS_KEY, HEADER_TABLE, VERSION_KEY, disk_name, parse_header
 from raftkv.storage.backend.integrity.pages import PageWalk
@@ -91,6 +91,8 @@ def check_file(path: Path, progress: Progress | None = None, metas: MetaPages | 
 def check_directory(directory: Path, progress: Progress | None = None) -> Checked | None:
     """Verifies what the next `Backend.open` would use: after a crash, the last checkpoint. None if there is no store.
     Raises CorruptionError and OSError."""
+    for path in received_files(directory) if exists(directory) else ():  # it may be about to replace the store
+        check_file(path)
     if exists(directory / NEXT_NAME):
         return check_file(directory / NEXT_NAME, progress)
     record = load_checkpoint(directory)
@@ -99,15 +101,16 @@ def check_directory(directory: Path, progress: Progress | None = None) -> Checke
 
 def directory_bytes(directory: Path) -> int:
     """About how much `check_directory` would read. Raises CorruptionError and OSError."""
+    received_bytes = sum(path.stat().st_size for path in received_files(directory))
     if exists(directory / NEXT_NAME):
-        return (directory / NEXT_NAME).stat().st_size
+        return received_bytes + (directory / NEXT_NAME).stat().st_size
     record = load_checkpoint(directory)
     if record is None:
-        return 0
+        return received_bytes
     newest = record.metas.newest
     with (directory / DATA_NAME).open("rb") as file:
         free_pages = count_free_pages(file.fileno(), newest, directory / DATA_NAME)
-    return record.metas.size_bytes - free_pages * newest.page_size
+    return received_bytes + record.metas.size_bytes - free_pages * newest.page_size
 
 
 def salvage_table(directory: Path, name: str) -> dict[bytes, bytes]:

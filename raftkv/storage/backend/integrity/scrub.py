@@ -43,6 +43,8 @@ class Scrub:
         assert not self._backend.is_held, "the digests include writes that readers do not see"
         table: Table = getattr(self._backend.tables, self._names[0])
         if table.scrubbed_to is None:
+            if table.name == "meta":
+                self._backend.verify_header()
             table.scrubbed_to, table.scrubbed_digest = (b"", b""), 0
         try:
             return self._verify(table, self._backend.read(), table.scrubbed_to, max_bytes)

@@ -16,7 +16,6 @@ This module does not depend on the transport or the WAL format.
 
 from __future__ import annotations
 
-import fnmatch
 import logging
 import os
 import shutil
@@ -24,7 +23,13 @@ import threading
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raftkv.storage.backend.durability.datadir import INCOMING_DIR_NAME, DirectoryLock, make_directory, stage_next
+from raftkv.storage.backend.durability.datadir import (
+    INCOMING_DIR_NAME,
+    DirectoryLock,
+    make_directory,
+    received_files,
+    stage_next,
+)
 from raftkv.storage.backend.errors import BackendError, CorruptionError, NoSpaceError
 from raftkv.storage.backend.files import FULL_ERRNOS
 from raftkv.storage.backend.lmdb_file import DATA_NAME, read_metas
@@ -37,7 +42,6 @@ _log = logging.getLogger(__name__)
 SEND_AGAIN: Final = "fetch the snapshot again, or from another member"
 SYNC_STEP_BYTES: Final = 32 << 20
 """Synced after this many bytes, because one sync of gigabytes at the end would delay the WAL's own syncs."""
-_RECEIVED_GLOB: Final = "received-*.mdb"
 
 
 class Expected(NamedTuple):
@@ -245,9 +249,7 @@ def resolve_received(directory: Path, decided: tuple[int, int] | None) -> bool:
     try:
         chosen = None if decided is None else directory / received_name(*decided)
         staged = False
-        # Not `Path.glob`, which hides permission errors.
-        for name in sorted(fnmatch.filter(os.listdir(directory), _RECEIVED_GLOB)):
-            path = directory / name
+        for path in received_files(directory):
             if path == chosen:
                 # Not synced again: it was durable before the WAL named it.
                 stage_next(directory, path)

@@ -13,8 +13,10 @@ import pytest
 
 from raftkv.state.mvcc import RangeQuery, Store
 from raftkv.storage.backend import Backend, CorruptionError
+from raftkv.storage.backend.corruption import corruption_in
 from raftkv.storage.backend.integrity import Scrub, check_directory
-from raftkv.storage.backend.schema import pack_revision
+from raftkv.storage.backend.schema import SCHEMA_VERSION, pack_revision, pack_u64
+from raftkv.storage.backend.snapshot.received import received_name
 from tests.support.store_writes import delete_range, new_writer
 from tests.unit.storage.backend.support import in_child
 
@@ -209,3 +211,47 @@ def test_a_page_that_has_reverted_is_found_by_the_digest(tmp_path, name):
     with pytest.raises(CorruptionError, match=f"table {name}: .* digest"):
         scrub(backend)
     backend.close()
+
+
+def overwrite_all(path, old, new):
+    with path.open("r+b") as file:
+        data = file.read(1 << 20)
+        assert old in data
+        file.seek(0)
+        file.write(data.replace(old, new))
+
+
+VERSION = b"schema_version" + pack_u64(SCHEMA_VERSION)
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [(VERSION, VERSION[:-1] + b"\x07"), (VERSION, b"r" + VERSION[1:]), (b"digests", b"digesus")],
+    ids=["version", "its key", "key of the digests"],
+)
+def test_a_scrub_verifies_the_header(tmp_path, old, new):
+    backend, _ = open_store(tmp_path)
+    overwrite_all(tmp_path / "data.mdb", old, new)
+    with pytest.raises(CorruptionError, match="schema version or its digests"):
+        scrub(backend)
+    assert backend.corrupted.done()
+    backend.close()
+
+
+def test_a_corrupt_header_is_not_taken_for_a_newer_format(tmp_path):
+    """That would stop the member instead of repairing it."""
+    open_store(tmp_path)[0].close()
+    overwrite_all(tmp_path / "data.mdb", VERSION, b"schema_version" + b"any data")
+    overwrite_all(tmp_path / "data.mdb", b"digests", b"digesus")
+    with pytest.raises(CorruptionError) as raised:
+        check_directory(tmp_path)
+    assert corruption_in(raised.value)
+
+
+def test_a_received_snapshot_is_verified_before_a_start_can_install_it(original, tmp_path):
+    open_store(tmp_path)[0].close()
+    received = shutil.copy(original[0] / "data.mdb", tmp_path / received_name(7, 2))
+    assert check_directory(tmp_path)
+    overwrite_all(received, KEYS[0], b"/k/00/")
+    with pytest.raises(CorruptionError, match=received.name):
+        check_directory(tmp_path)
