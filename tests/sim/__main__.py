@@ -127,7 +127,7 @@ def _search_planted(arguments: argparse.Namespace) -> int:
     missing = [arguments.bug] if arguments.bug else list(known)
     seeds = arguments.seeds or range(1, BUG_SEEDS + 1)
     if record is not None:
-        missing = [name for name in missing if not any(is_detection(run.failure) for run in record.runs(name))]
+        missing = [name for name in missing if not any(is_detection(name, run.failure) for run in record.runs(name))]
     print(f"{'found by seed':>13}  planted bug", flush=True)
     try:
         for outcome in find_bugs(missing, seeds, run_some):

@@ -75,6 +75,10 @@ class Disk:
         """Restricts the failures to files with this name. Empty: any file."""
         self.read_only = False
         self.hangs_until_s = 0.0
+        self.stalled_until_s = 0.0
+        """Only fsyncs hang: the page cache still takes writes."""
+        self.stalled_syncs: list[str] = []
+        """The files whose fsync is waiting for the end of the stall."""
         self.space = Space()
         self.ignores_syncs = False
         """The disk reports fsyncs as successful without writing anything."""
@@ -139,6 +143,8 @@ class Disk:
         if self.hangs_until_s > self._world.now_s:
             self._world.sleep(self.hangs_until_s - self._world.now_s)
         paths = [path for path, each in names.items() if each == inode]
+        if self.stalled_until_s > self._world.now_s:
+            self._await_stall(paths)
         if self.cuts_in_sync_of and any(path.endswith(self.cuts_in_sync_of) for path in paths):
             self._world.sleep(self._rng.uniform(0, SLOWEST_SYNC_S))  # the member keeps writing meanwhile
             if self.cuts_in_sync_of:
@@ -166,6 +172,14 @@ class Disk:
             file.durable = content
             file.confirmed = False
 
+    def _await_stall(self, paths: list[str]) -> None:
+        self.stalled_syncs += paths
+        try:
+            self._world.sleep(self.stalled_until_s - self._world.now_s)
+        finally:
+            for path in paths:
+                self.stalled_syncs.remove(path)
+
     def _on_names_synced(self, names: Names) -> None:
         self._confirmed_names = None
         at = next((at for at, each in enumerate(self._names) if each is names), 0)  # 0: a later sync was faster
@@ -186,7 +200,7 @@ class Disk:
     def durable_files(self, folder: str) -> dict[str, bytes] | None:
         """The contents in `folder` that survive any power cut. None if the disk has ignored an fsync there."""
         certain = {name: self._files[inode] for name, inode in self._names[0].items() if inode}
-        files = {name: file for name, file in certain.items() if name.startswith(f"{folder}/")}
+        files = {name: file for name, file in certain.items() if os.path.dirname(name) == folder}
         if self._confirmed_names is not None or any(file.confirmed for file in files.values()):
             return None
         return {name: file.durable for name, file in files.items()}
@@ -221,6 +235,25 @@ class Disk:
         """The kernel writes back a random subset of the dirty sectors."""
         for file in self._files.values():
             file.durable = self._survivor(file)
+
+    def persist(self, name: str) -> None:
+        """The kernel writes back one file, if it exists, and all names."""
+        self.on_names_changed()
+        self._on_names_synced(self._names[-1])
+        if inode := self._names[-1].get(name):
+            self._files[inode].replace(self._files[inode].content())
+
+    def read_files(self) -> dict[str, bytes]:
+        return {name: self._files[inode].content() for name, inode in self._scan().items() if inode}
+
+    def overwrite(self, name: str, offset: int, data: bytes) -> None:
+        """Change bytes on the disk. The page cache has read them again."""
+        self.check_blocks()
+        file = self._files[self._scan()[name]]
+        _pwrite(file.descriptor, data, offset)
+        file.durable = (file.durable[:offset] + data + file.durable[offset + len(data) :])[: len(file.durable)]
+        if self.space.is_full:
+            self.space.fill(self._contents())
 
     def cut_power(self) -> None:
         """Reset all files to their durable state."""

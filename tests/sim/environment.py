@@ -14,7 +14,7 @@ from raftkv import scheduler
 from raftkv.api import write_window
 from raftkv.client._io import dial
 from raftkv.server.consensus import apply_queue
-from raftkv.server.maintenance import checkpoints, free_memory, watch_catchup
+from raftkv.server.maintenance import checkpoints, disk_stall, free_memory, watch_catchup
 from raftkv.server.transport import link
 from raftkv.state.apply import prefix_quotas
 from raftkv.state.lease import Lessor
@@ -72,6 +72,7 @@ def small_limits() -> AbstractContextManager[None]:
             (base, "THINK_S", (0.05, 0.3)),
             (watch, "PROGRESS_EVERY_S", 0.2),
             (checkpoints, "INTERVAL_S", 1.0),
+            (disk_stall, "REQUEST_TIMEOUTS", 0.3),
             (free_memory, "INTERVAL_S", inf),
             (watch_catchup, "EVENTS_PER_STEP", 5),
             (catchup, "LONG_REVISION", 10),

@@ -7,6 +7,8 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from chaos.faults.corruption import Kind
+
 if TYPE_CHECKING:
     from tests.sim.machine import Machine
     from tests.sim.simulation import Simulation
@@ -23,6 +25,17 @@ POLL_S: Final = 0.001
 
 WRONG_CLOCKS_S: Final = (-1e9, -3600, -5, -0.5, 0, 0.5, 5, 3600, 1e8)
 """Offsets of the wall clock. Every change is a jump."""
+STALL_S: Final = (3.0, 8.0)
+"""Longer than a member takes to report a stall: see `environment.small_limits`."""
+LAG_S: Final = 2.5
+"""A member that was cut off for this long usually needs a snapshot."""
+
+CORRUPTIONS: Final = (1, 2, 4, 8)
+STATES: Final = ("running", "running", "running", "sending", "stopped", "power cut")
+"""What the member does when its disk corrupts a file. It may be a leader that is sending a snapshot."""
+KINDS: Final = (Kind.FLIPPED_BITS, Kind.ZEROED_SECTOR, Kind.MISDIRECTED_WRITE)
+TARGETS: Final = ("store", "store", "store", "WAL", "WAL", "WAL", "other", "other", "record", "record", "key", "value")
+"""A page of the store, a WAL segment, or any other file. Or bits in a record of any table, in a key, or in a value."""
 
 
 class Fault(NamedTuple):
@@ -112,6 +125,22 @@ def draw_volume_restore(rng: Random, members: Sequence[str], until_s: float) -> 
     return Fault(at_s, "restore_volume", _member_for(0.01, 0.95 * until_s - at_s)(rng, members))
 
 
+def draw_stall(rng: Random, members: Sequence[str], until_s: float) -> Fault:
+    return Fault(round(rng.uniform(QUIET_S, until_s / 2), 3), "stall_disk", _member_for(*STALL_S)(rng, members))
+
+
+def draw_corruptions(rng: Random, members: Sequence[str], until_s: float, wanted: str = "") -> list[Fault]:
+    """`wanted`: "state: target", if all must have these. That target may also be a table."""
+    plan = []
+    for _ in range(rng.choice(CORRUPTIONS)):
+        state, target = wanted.split(": ") if wanted else (rng.choice(STATES), rng.choice(TARGETS))
+        kind = rng.choice(KINDS) if target in ("store", "WAL", "other") else Kind.FLIPPED_BITS
+        span_s = (QUIET_S, until_s - LAG_S) if state == "sending" else (2 * QUIET_S if wanted else QUIET_S, until_s)
+        at_s = round(rng.uniform(*span_s), 3)
+        plan.append(Fault(at_s, "corrupt", (rng.choice(members), state, kind.value, target)))
+    return plan
+
+
 class Nemesis:
     """Injects the faults of a plan, and heals them."""
 
@@ -119,6 +148,8 @@ class Nemesis:
         self._machines = simulation.machines
         self._network = simulation.network
         self._world = simulation.world
+        self._corrupter = simulation.corrupter
+        self._monitors = simulation.monitors
         self._rng = simulation.world.rng("nemesis")
         self._stopped = False
 
@@ -133,12 +164,13 @@ class Nemesis:
     def heal(self) -> None:
         """Heal all faults and cancel those that are still pending."""
         self._stopped = True
+        self._corrupter.stop()
         self._network.heal()
         for machine in self._machines.values():
             disk = machine.disk
             disk.read_only = disk.ignores_syncs = False
             disk.free_space()
-            disk.hangs_until_s = 0.0
+            disk.hangs_until_s = disk.stalled_until_s = 0.0
             disk.failing_syncs = 0
             disk.calls_left = -1
             disk.cuts_in_sync_of = ""
@@ -276,6 +308,23 @@ class Nemesis:
     def hang_disk(self, name: str, duration_s: float) -> None:
         self._machines[name].disk.hangs_until_s = self._world.now_s + duration_s
 
+    def stall_disk(self, name: str, duration_s: float) -> None:
+        self._machines[name].disk.stalled_until_s = self._world.now_s + duration_s
+
+    def corrupt(self, name: str, state: str, kind: str, target: str) -> None:
+        """Hits another member if the corrupt ones would no longer be a minority."""
+        if state != "sending":
+            self._corrupter.corrupt(self._corrupter.victim(self._machines[name]), state, kind, target)
+            return
+        if (leader := self._leader()) is None:
+            self._world.after(LAG_S / 10, self._inject, self.corrupt, name, state, kind, target)
+            return
+        victim = self._corrupter.victim(leader)
+        lagging = next(each for each in self._machines if each != victim.name)
+        self.partition(lagging, LAG_S)
+        self.kill(lagging)  # an open connection would deliver the entries afterwards
+        self._monitors.on_snapshot[victim.name] = partial(self._corrupter.corrupt, victim, "running", kind, target)
+
     def make_read_only(self, name: str, duration_s: float) -> None:
         """As after a file system error, or while a network volume is detached. Recovers without a reboot."""
         disk = self._machines[name].disk
@@ -297,4 +346,4 @@ class Nemesis:
         """The disk reports fsyncs as successful but keeps the data in a volatile cache."""
         disk = self._machines[name].disk
         disk.ignores_syncs = True
-        self._world.after(duration_s, setattr, disk, "swallows_syncs", False)
+        self._world.after(duration_s, setattr, disk, "ignores_syncs", False)

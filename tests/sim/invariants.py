@@ -65,6 +65,11 @@ class Invariants:
             known.clear()  # type: ignore[attr-defined]
         self.newest = 0
 
+    @property
+    def leader_term(self) -> int:
+        """The highest term that has had a leader."""
+        return max(self._leaders, default=0)
+
     def on_iteration(self, machine: Machine) -> None:
         node = machine.node
         if node is None or not self.enabled or machine.disk.is_replaced:
@@ -138,7 +143,7 @@ class Invariants:
                 stored = node.store.states(node.backend.read(), quota.prefix, prefix_end(quota.prefix) or b"\0")
                 sizes = [len(each.key) + len(each.value) for each in stored if each.version]
             except BackendError:
-                return  # the disk has failed, and the member is stopping
+                return  # the disk has failed or the store is corrupt, and the member is stopping
             if (quota.used_keys, quota.used_bytes) != (len(sizes), sum(sizes)):
                 raise InvariantViolation(
                     f"{name} counts {quota.used_keys} keys of {quota.used_bytes} bytes under {quota.prefix!r}, "

@@ -18,14 +18,17 @@ from raftkv.errors import StartError
 from raftkv.rpc.service import build_routes
 from raftkv.server import Node
 from raftkv.server.errors import as_corrupt
+from raftkv.server.repair.history import read_history
 from raftkv.server.repair.startup import Startup, record
 from tests.sim.disk import Disk
+from tests.sim.invariants import InvariantViolation
 from tests.sim.loop import settle
 from tests.sim.process import Process
 from tests.sim.scenario import name_of
 
 if TYPE_CHECKING:
     from raftkv.config import Config
+    from raftkv.server import Booted
     from tests.sim.disk import VolumeSnapshot
     from tests.sim.invariants import Invariants
     from tests.sim.monitors import Monitors
@@ -77,6 +80,10 @@ class Machine:
         """A voter, as far as the operator knows."""
         self.may_fail = False
         """The member is joining or was removed, so it may legitimately exit."""
+        self.has_bad_disk = False
+        """Its disk has corrupted a file at some time. No other member may find corruption."""
+        self.has_corrupt_wal = False
+        """Until its next successful start."""
         self.on_new_term: Callable[[], None] | None = None
         """Called shortly after the member sees the next term."""
         self.on_commit: Callable[[], None] | None = None
@@ -153,6 +160,7 @@ class Machine:
         """Start a member that was added to a cluster."""
         self.settings = (f"--initial-cluster={cluster}", "--initial-cluster-state=existing")
         self.may_fail = True
+        self._monitors.forget_promises(self.name)
         self.disk.is_replaced = False
         self.start()
 
@@ -187,10 +195,15 @@ class Machine:
 
     def _end_with(self, change: Callable[[], None]) -> None:
         """Kill the process and apply `change` to the disk once its files are closed."""
-        process = self.process
-        if process is not None and not process.is_gone:
-            process.on_end.append(change)
+        is_up = self.process is not None and not self.process.is_gone
+        self.when_down(change)
+        if is_up:
             self._end()
+
+    def when_down(self, change: Callable[[], None]) -> None:
+        """Apply `change` to the disk as soon as no process has its files open."""
+        if self.process is not None and not self.process.is_gone:
+            self.process.on_end.append(change)
         else:
             change()
 
@@ -215,8 +228,13 @@ class Machine:
             await self._serve(process)
         except StartError as failure:
             self._check_exit("failed to start", failure, errors)
+        except InvariantViolation as failure:  # an I/O error does not excuse it
+            self.world.violations.append(str(failure))
         except Exception as failure:
-            self._check_exit("failed", failure, errors)
+            if as_corrupt(failure) is None:
+                self._check_exit("failed", failure, errors)
+            else:
+                self._check_corruption(str(failure))
         process.loop.call_soon(self.kill)  # it has exited on its own
 
     def _check_exit(self, how: str, failure: Exception, errors: int) -> None:
@@ -225,11 +243,36 @@ class Machine:
             text = "".join(traceback.format_exception(failure)) if how == "failed" else str(failure)
             self.world.violations.append(f"{self.name} {how}: {text}")
 
+    def _check_corruption(self, found: str) -> None:
+        """A repair would hide that a member has corrupted its own files, or has received corrupt ones."""
+        if not self.has_bad_disk and not self.disk.is_replaced and self._invariants.enabled:
+            text = f"{self.name} has corrupt data although its disk has corrupted nothing: {found}"
+            self.world.violations.append(text)
+
+    async def _open(self, config: Config) -> Booted:
+        """Open the data directory. A repair must show in the history, from which metrics and status are made."""
+        errors, repairs = self.disk.errors, 0
+
+        async def on_busy() -> None:
+            nonlocal repairs
+            if startup.is_repairing:
+                repairs += 1
+                self._check_corruption(startup.activity)
+
+        startup = Startup(config, on_busy=on_busy)
+        booted = await startup.open()
+        self.has_corrupt_wal = False
+        if repairs and self.disk.errors == errors:
+            recorded = sum(read_history(config.data_dir).counts.values()) - sum(startup.history.counts.values())
+            if recorded != repairs:
+                self.world.violations.append(f"{self.name} does not report that it was repaired")
+        return booted
+
     async def _serve(self, process: Process) -> None:
         """Like `raftkv.daemon`, without sockets and HTTP endpoints."""
         loop = asyncio.get_running_loop()
         config = self.config()
-        booted = await Startup(config).open()
+        booted = await self._open(config)
         try:
             node = self.node = Node(loop, config, booted, status_of)
         except Exception as failure:
@@ -237,7 +280,9 @@ class Machine:
                 record(config, found, has_peers=len(tuple(booted.members)) > 1)
             raise
         self._monitors.check_store(node)
+        self._monitors.check_promises(node)
         self._monitors.watch_reads(node)
+        self._monitors.watch_stalls(node, process)
         stop_requested = self._stop_requested
         node.stopped.add_done_callback(lambda _: stop_requested.set())
         services = Services(node, new_registry_counts(), lambda _families: "")
@@ -246,7 +291,9 @@ class Machine:
         starting, stopping = loop.create_task(node.start()), loop.create_task(stop_requested.wait())
         await asyncio.wait((starting, stopping), return_when=asyncio.FIRST_COMPLETED)
         if starting.done():
-            if starting.exception() is None:
+            if isinstance(error := starting.exception(), Exception):
+                node.lifecycle.report_if_corrupt(error)
+            else:
                 routes = services.routes()
                 self._network.listen(self.client_address, process, lambda: routes, node.scheduler)
                 await stopping

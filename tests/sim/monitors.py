@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.raft import Message, MessageType
+from raftkv.raft import NOBODY, Message, MessageType
 from raftkv.server.transport.protocol import unseal
 from raftkv.storage.backend.space.reservation import SpaceTracker
 from raftkv.storage.wal.reader import LogReader
@@ -21,8 +21,9 @@ from tests.support import store_check
 
 if TYPE_CHECKING:
     from raftkv.server import Node
-    from tests.sim.disk import Disk
     from tests.sim.invariants import Invariants
+    from tests.sim.machine import Machine
+    from tests.sim.network import Network
     from tests.sim.process import Process
     from tests.sim.world import World
 
@@ -30,14 +31,26 @@ _TYPE_AT: Final = 5
 """Offset of the type in a sealed Raft message."""
 _COUNTED: Final = frozenset({MessageType.VOTE_RESP, MessageType.APP_RESP})
 _LOG: Final = "member/wal"
+_WATCH: Final = "/etcdserverpb.Watch/Watch"
+SPARE_TICKS: Final = 3
+"""How much later than its limit a member may report a stall."""
 
 
 class Monitors:
-    def __init__(self, world: World, invariants: Invariants, disks: Callable[[str], Disk]) -> None:
-        """`disks(name)` returns the disk of a machine."""
+    def __init__(
+        self, world: World, invariants: Invariants, network: Network, machines: Callable[[str], Machine]
+    ) -> None:
+        """`machines(name)` returns a machine."""
         self._world = world
         self._invariants = invariants
-        self._disks = disks
+        self._network = network
+        self._machines = machines
+        self.on_snapshot: dict[str, Callable[[], None]] = {}
+        """By machine: called when it next offers a snapshot."""
+        self._votes: dict[str, Message] = {}
+        """Machine -> the last vote that it granted."""
+        self._acks: dict[str, bytes] = {}
+        """Machine -> its last response to entries, still sealed."""
         self._readers: dict[tuple[str, bytes], Process] = {}
         """(machine, id of a forwarded read) -> the process that forwarded it."""
 
@@ -45,14 +58,19 @@ class Monitors:
 
     def on_message(self, sender: Process, sealed: bytes) -> None:
         # It sends nothing to a peer that rejects it. The message is decoded last, because that is slowest.
-        is_wiped = self._invariants.enabled and self._disks(sender.name).is_replaced
+        is_wiped = self._invariants.enabled and self._machines(sender.name).disk.is_replaced
         if is_wiped and sealed[_TYPE_AT] in _COUNTED and not unseal(sealed).reject:
             self._world.violations.append(f"{sender.name} lost its disk but still grants votes or acks entries")
         if sealed[_TYPE_AT] == MessageType.VOTE_RESP and self._invariants.enabled:
             message = unseal(sealed)
             if not message.reject:
+                self._votes[sender.name] = message
                 with self._world.outside():
                     self._check_vote(sender.name, message)
+        elif sealed[_TYPE_AT] == MessageType.APP_RESP:
+            self._acks[sender.name] = sealed
+        elif sealed[_TYPE_AT] == MessageType.SNAP and sender.name in self.on_snapshot:
+            self.on_snapshot.pop(sender.name)()
         elif sealed[_TYPE_AT] == MessageType.READ_INDEX:
             self._check_read(sender, unseal(sealed).context)
 
@@ -63,9 +81,9 @@ class Monitors:
 
     def _check_vote(self, sender: str, message: Message) -> None:
         """A vote must be on disk before the candidate learns of it."""
-        disk = self._disks(sender)
+        disk = self._machines(sender).disk
         files = disk.durable_files(_LOG)
-        if files is None:
+        if files is None or self._machines(sender).has_corrupt_wal:
             return
         copy = disk.root.with_name(f"{sender}-log")
         copy.mkdir()
@@ -80,6 +98,24 @@ class Monitors:
             shutil.rmtree(copy)
         if state.term < message.term or (state.term == message.term and state.vote != message.to):
             self._world.violations.append(f"{sender} sent a vote in term {message.term} that is not on its disk")
+
+    def forget_promises(self, name: str) -> None:
+        self._votes.pop(name, None)
+        self._acks.pop(name, None)
+
+    def check_promises(self, node: Node) -> None:
+        """After a restart, with or without a repair, a member must stand by its last vote and acknowledgement."""
+        name, raft = node.config.name, node.rawnode._raft
+        if node.config.force_new_cluster or self._machines(name).disk.is_replaced or not self._invariants.enabled:
+            self.forget_promises(name)
+        term, voted_for, _ = raft.hard_state
+        vote = self._votes.get(name)
+        if vote is not None and (term < vote.term or (term == vote.term and voted_for == NOBODY)):
+            raise InvariantViolation(f"{name} forgot its vote in term {vote.term}")
+        ack = unseal(self._acks[name]) if name in self._acks else None
+        # A later leader may have replaced the entry.
+        if ack and not ack.reject and raft.log.last_index < ack.index and self._invariants.leader_term <= ack.term:
+            raise InvariantViolation(f"{name} has lost entry {ack.index} that it acknowledged in term {ack.term}")
 
     # --- responses to clients -----------------------------------------------------------------------------------------
 
@@ -99,6 +135,28 @@ class Monitors:
             linearizable(confirmed, context)
 
         node.linearizable = checked  # type: ignore[method-assign]
+
+    def watch_stalls(self, node: Node, process: Process) -> None:
+        """A member whose WAL cannot be synced for long must say so, and must not leave watchers waiting."""
+        name, stalled_ticks = node.config.name, 0
+        disk = self._machines(name).disk
+        max_ticks = node.disk_stall.limit_s * 1000 / node.config.heartbeat_interval_ms + SPARE_TICKS
+
+        def on_tick(_now: float) -> None:
+            nonlocal stalled_ticks
+            stalled_ticks = stalled_ticks + 1 if any(each.endswith(".wal") for each in disk.stalled_syncs) else 0
+            if stalled_ticks <= max_ticks:
+                return
+            calls = (
+                call for each in self._network.connections if each.server is process for call in each.calls.values()
+            )
+            if not node.disk_stall.reason:
+                self._world.violations.append(f"{name} does not report that its disk is stalled")
+            elif any(call.method.path == _WATCH for call in calls):
+                self._world.violations.append(f"{name} still serves a watch although its disk is stalled")
+            stalled_ticks = 0
+
+        node.on_tick(on_tick)
 
     # --- storage ------------------------------------------------------------------------------------------------------
 

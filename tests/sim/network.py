@@ -439,26 +439,26 @@ def _serve(
     call = ServerCall(connection, client, method, metadata, timeout_s)
     connection.calls[client] = call
     if method.kind is MethodKind.UNARY:
-        method.handler(call, message)  # type: ignore[call-arg]
+        call.handle(method.handler, call, message)
     else:
-        call.receiver = method.handler(call)  # type: ignore[call-arg]
-        if call.ended:
+        call.receiver = call.handle(method.handler, call)
+        if not call.ended and message is not None:
+            _on_message(connection, client, message)
+            _on_half_close(connection, client)
+        elif call.ended and call.receiver is not None:
             call.receiver.on_closed()
-        elif message is not None:
-            call.receiver.on_message(message)
-            call.receiver.on_half_close()
 
 
 def _on_message(connection: Connection, client: ClientCall, message: bytes) -> None:
     call = connection.calls.get(client)
     if call is not None and not call.ended:
-        call.receiver.on_message(message)
+        call.handle(call.receiver.on_message, message)
 
 
 def _on_half_close(connection: Connection, client: ClientCall) -> None:
     call = connection.calls.get(client)
     if call is not None and not call.ended:
-        call.receiver.on_half_close()
+        call.handle(call.receiver.on_half_close)
 
 
 def _on_reset(connection: Connection, client: ClientCall) -> None:
@@ -508,6 +508,16 @@ class ServerCall:
         self.queued_bytes = 0
         self.receiver: Any = None
 
+    def handle(self, handler: Callable[..., Any], *arguments: Any) -> Any:
+        """An exception fails the simulation, unless the method has a status for it."""
+        try:
+            return handler(*arguments)
+        except Exception as error:
+            if (status := self.method.status_for(error)) is None:
+                raise
+            self.fail(*status)
+            return None
+
     def metadata(self, key: str) -> Any:
         return next((value for name, value in self._metadata if name == key), None)
 
@@ -550,7 +560,7 @@ class ServerCall:
     def _on_read(self) -> None:
         self._unread -= 1
         if self._unread == MAX_UNREAD - 1 and not self.ended:
-            self.receiver.on_writable()
+            self.handle(self.receiver.on_writable)
 
     def send_counted(self, message: bytes, release: Callable[[int], None]) -> bool:
         self.send(message)

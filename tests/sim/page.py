@@ -72,7 +72,7 @@ def resume_seeds(path: Path, record: Record) -> None:
 
 def write_bugs(path: Path, record: Record, bugs: Iterable[Bug], command: str) -> None:
     names = [bug.name for bug in bugs]
-    missed = [f"`{name}`" for name in names if not any(is_detection(run.failure) for run in record.runs(name))]
+    missed = [f"`{name}`" for name in names if not any(is_detection(name, run.failure) for run in record.runs(name))]
     summary = f"**{len(names) - len(missed)} of {len(names)} planted bugs were found.** {_when()}"
     _write(path, BUGS, [f"{summary} Not found: {', '.join(missed)}." if missed else summary], command)
 

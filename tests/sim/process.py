@@ -35,8 +35,8 @@ class Process:
         """The source of the program's random numbers."""
         self.threads: dict[Thread, None] = {}
         self.descriptors: set[int] = set()
-        self.stores: list[Any] = []
-        """Open LMDB environments."""
+        self.files: list[Any] = []
+        """LMDB environments and file objects, some of which are still open."""
         self.on_end: list[Callable[[], None]] = []
         self._clock_s = clock_s
         self._busy_s = 0.0
@@ -92,8 +92,8 @@ class Process:
             except BaseException:  # its `finally` block tried to await, or to change a file
                 continue
         self.world.process = None
-        for store in self.stores:
-            store.close()
+        for file in self.files:
+            file.close()
         for descriptor in self.descriptors:
             close(descriptor)
         self.descriptors.clear()

@@ -96,9 +96,9 @@ def run_all(scenarios: Iterable[Scenario], jobs: int) -> Iterator[Outcome]:
             worker.end()
 
 
-def is_detection(failure: str) -> bool:
+def is_detection(bug: str, failure: str) -> bool:
     """Whether a run has detected its planted bug. A patch that no longer fits raftkv fails too, but proves nothing."""
-    return bool(failure) and not _STALE_PATCH.search(failure)
+    return bool(failure) and not _STALE_PATCH.search(failure) and bool(re.search(bugs.load()[bug].symptom, failure))
 
 
 def find_bugs(planted: Iterable[str], seeds: Iterable[int], run_all: RunAll) -> Iterator[Outcome]:
@@ -109,6 +109,6 @@ def find_bugs(planted: Iterable[str], seeds: Iterable[int], run_all: RunAll) -> 
     missing = dict.fromkeys(planted)
     scenarios = (bugs.draw_with(bug, seed) for seed in seeds for bug in list(missing) if bug in missing)
     for outcome in run_all(scenarios):
-        if is_detection(outcome.failure) and outcome.scenario.bug in missing:
+        if is_detection(outcome.scenario.bug, outcome.failure) and outcome.scenario.bug in missing:
             del missing[outcome.scenario.bug]
             yield outcome

@@ -68,6 +68,12 @@ TRANSPARENT_OPERATIONS: Final = (
 """Operations that must be invisible to clients."""
 RESTORED_VOLUMES: Final = 0.04
 """The fraction of seeds in which a member's volume is restored from an older snapshot."""
+CORRUPTED: Final = 0.3
+"""The fraction of seeds in which the disks of a minority corrupt files."""
+SCRUB_INTERVALS: Final = ("1s", "3s")
+STALLED: Final = 0.1
+"""The fraction of seeds in which a disk stalls for so long that its member has to report it."""
+_LOSING_DATA: Final = ("ignore_syncs", "restore_volume")
 OTHER_SIZES: Final = (2, 2, 5)
 """Replace the default of three in some runs: two members tolerate no failure, five tolerate two."""
 RECOVERIES: Final = ("rebuild", "force_new_cluster", "restore")
@@ -82,6 +88,8 @@ class Focus(NamedTuple):
     operations: str = ""
     faults: str = ""
     """Kinds of faults, or "none" for a run without faults."""
+    corruption: str = ""
+    """See `faults.draw_corruptions`."""
 
 
 @dataclass(frozen=True)
@@ -124,7 +132,7 @@ class Scenario:
 def draw(seed: int, focus: Focus | None = None, bug: str = "") -> Scenario:
     focus = focus or Focus()
     rng = Random(f"{seed} scenario")
-    members = 1 if rng.random() < 0.08 and not focus.operations else 3
+    members = 1 if rng.random() < 0.08 and not (focus.operations or focus.corruption) else 3
     size = Random(f"{seed} size")
     if members > 1 and not bug and size.random() < 0.15:
         members = size.choice(OTHER_SIZES)
@@ -152,7 +160,23 @@ def draw(seed: int, focus: Focus | None = None, bug: str = "") -> Scenario:
             operations.append(name)
     if "lose_disk" in operations:  # one replacement at a time: two could lose the quorum
         operations = [name for name in operations if not name.startswith("replace_")]
-    if focus.faults == "none" or (not focus.faults and Random(f"{seed} calm").random() < FAULT_FREE):
+    if focus.corruption or focus.faults == "stall_disk":
+        plan, operations = [], wanted  # a crash or a compaction would cut short what these bugs need
+    stall = Random(f"{seed} stall")
+    if focus.faults == "stall_disk" or (not bug and stall.random() < STALLED):
+        plan = sorted([*plan, faults.draw_stall(stall, names, until_s)])
+    rot = Random(f"{seed} corruption")
+    if focus.corruption or (not bug and members > 2 and not old_data and rot.random() < CORRUPTED):
+        # Data that another member loses meanwhile would be gone on a majority.
+        operations = [name for name in operations if name != "lose_disk"]
+        plan = [each for each in plan if each.name not in _LOSING_DATA]
+        plan = sorted([*plan, *faults.draw_corruptions(rot, names, until_s, focus.corruption)])
+        settings += (f"--scrub-interval={rot.choice(SCRUB_INTERVALS)}",)
+        if "sending" in focus.corruption:
+            settings += ("--snapshot-catchup-entries=5",)
+    if focus.faults == "none" or (
+        not (focus.faults or focus.corruption) and Random(f"{seed} calm").random() < FAULT_FREE
+    ):
         plan, operations = [], [name for name in operations if name in TRANSPARENT_OPERATIONS]
     return Scenario(
         seed, tuple(plan), workloads, tuple(operations), recovery, old_data, members, settings, until_s=until_s, bug=bug

@@ -26,6 +26,7 @@ from raftkv.server.cluster.divergence import DECIDE_TIMEOUT_S
 from raftkv.state.apply import CORRUPT
 from tests.sim import faults, system
 from tests.sim.bugs import planted
+from tests.sim.corruption import Corrupter
 from tests.sim.credentials import PASSWORD, Credentials
 from tests.sim.environment import LogSink, capture_logs, network_of, small_limits
 from tests.sim.invariants import Invariants, InvariantViolation
@@ -72,11 +73,12 @@ class Simulation:
         self.world = World(scenario.seed)
         self.network = Network(self.world)
         self.invariants = Invariants()
-        self.monitors = Monitors(self.world, self.invariants, lambda name: self.machines[name].disk)
+        self.monitors = Monitors(self.world, self.invariants, self.network, lambda name: self.machines[name])
         self.network.on_raft_message = self.monitors.on_message
         self.machines: dict[str, Machine] = {}
         self._root = root
         self.add_cluster(scenario.members)
+        self.corrupter = Corrupter(self)
         self.clients = Process(self.world, "clients")
         self.credentials = Credentials()
         self.workloads: list[Workload] = []
@@ -164,7 +166,9 @@ class Simulation:
         loop = self.clients.loop
         loop.call_soon(lambda: loop.create_task(self._work(nemesis)).add_done_callback(self._on_end))
         loop.start()
-        self.world.run(END_S, lambda: self.ended)
+        self.world.run(END_S, lambda: self.ended or bool(self.world.violations))
+        if self.world.violations:
+            raise InvariantViolation("\n".join(self.world.violations))
         if not self.ended:
             raise InvariantViolation(f"the run did not finish within {END_S:g} s")
 
@@ -223,6 +227,7 @@ class Simulation:
     async def _check(self, operator: Operator, stopping: asyncio.Event, working: asyncio.Future[Any]) -> None:
         """The checks after the fault phase."""
         await operator.finish()
+        await self.corrupter.await_repairs()
         alive = await self._written_by_all()
         stopping.set()
         await asyncio.shield(working)  # this task may be cancelled
@@ -271,9 +276,7 @@ class Simulation:
             raise InvariantViolation("; ".join(same.evidence))
 
     def check_results(self) -> None:
-        """Raises InvariantViolation if a client history is invalid or a member exited unexpectedly."""
-        if self.world.violations:
-            raise InvariantViolation("\n".join(self.world.violations))
+        """Raises InvariantViolation if a client history is invalid."""
         if not self.invariants.enabled:
             return
         if not self.scenario.faults and set(self.scenario.operations) <= set(TRANSPARENT_OPERATIONS):

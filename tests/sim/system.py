@@ -118,6 +118,17 @@ class _Calls:
 
         return duplicated
 
+    def fdopen(self, real: Call) -> Call:
+        def wrapped(descriptor: int, *args: Any, **kwargs: Any) -> Any:
+            process = self._process()
+            file = real(descriptor, *args, **kwargs)
+            if process is not None:  # the file object closes it, without going through `os`
+                process.descriptors.discard(descriptor)
+                process.files.append(file)
+            return file
+
+        return wrapped
+
     def close(self, real: Call) -> Call:
         def closed(descriptor: int) -> None:
             process = self._process()
@@ -212,6 +223,7 @@ _OF_TWO_NAMES: Final = (os.rename, os.link)
 _CALLS: Final[dict[str, Callable[[_Calls, Call], Call]]] = {
     "open": _Calls.open,
     "dup": _Calls.dup,
+    "fdopen": _Calls.fdopen,
     "close": _Calls.close,
     "write": _Calls.write,
     "pwrite": _Calls.write,
@@ -462,7 +474,7 @@ class _Lmdb:
                 raise
             with self._world.outside():
                 store = _open_copy(path, process.disk.root.parent, settings)
-        process.stores.append(store)
+        process.files.append(store)
         return store
 
     def __getattr__(self, name: str) -> Any:

@@ -2,6 +2,7 @@
 
 import gc
 import os
+import re
 import subprocess
 import sys
 from dataclasses import replace
@@ -14,6 +15,7 @@ import pytest
 from raftkv.system.compiled import IS_COMPILED
 from tests.sim import bugs, page, regressions
 from tests.sim.disk import Disk
+from tests.sim.faults import Fault
 from tests.sim.machine import Machine
 from tests.sim.operations import Operator
 from tests.sim.record import Record, code_of
@@ -70,6 +72,20 @@ def test_operator_actions_succeed() -> None:
     assert outcome.operations_done == set(jobs)
 
 
+@pytest.mark.slow
+def test_corruptions_lead_to_repairs() -> None:
+    """Otherwise they would test nothing. The second is aimed at a second member of three, so it hits the first."""
+    plan = (
+        Fault(2.5, "corrupt", ("10.0.0.2", "running", "flipped bits", "members")),
+        Fault(6.0, "corrupt", ("10.0.0.1", "power cut", "zeroed sector", "WAL")),
+    )
+    lines: list[str] = []
+    outcome = run(Scenario(1, plan, ("register",), (), settings=("--scrub-interval=1s",), until_s=7.0), lines.append)
+    assert not outcome.failure
+    repairs = re.findall(r"(\S+) warning: repaired corrupt data .* part=(\w+)", "\n".join(lines))
+    assert repairs == [("10.0.0.2", "store"), ("10.0.0.2", "wal")]
+
+
 def test_overtaken_directory_sync_does_not_revert_names(tmp_path: Path) -> None:
     """Even if a file was created and removed again, so that the names equal the earlier ones."""
     disk = Disk(World(1), "disk", tmp_path / "disk")
@@ -94,6 +110,7 @@ def test_unexpected_exit_of_a_newly_joined_member_fails_the_run(monkeypatch: pyt
 
 
 def test_same_seed_gives_same_trace_in_another_process() -> None:
+    assert any(each.name == "corrupt" for each in draw(7).faults)
     assert trace_of(7, "1") == trace_of(7, "2")
 
 

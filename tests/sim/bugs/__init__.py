@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from tests.sim.replacement import Replacement, replaced
 from tests.sim.scenario import Focus, Scenario, draw
 
-_MODULES: Final = ("consensus", "durability", "leases", "quotas", "requests", "watches")
+_MODULES: Final = ("consensus", "corruption", "durability", "leases", "quotas", "requests", "watches")
 
 
 Replacements = Callable[[], Iterator[Replacement]]
@@ -27,20 +27,28 @@ class Bug(NamedTuple):
     focus: Focus
     """What a run needs to trigger it."""
     replacements: Replacements
+    symptom: str
+    """A regular expression that the failure must contain."""
 
 
 BUGS: Final[dict[str, Bug]] = {}
 
 
 def bug(
-    description: str, *, workloads: str = "", operations: str = "", faults: str = ""
+    description: str,
+    *,
+    workloads: str = "",
+    operations: str = "",
+    faults: str = "",
+    corruption: str = "",
+    symptom: str = "",
 ) -> Callable[[Replacements], Replacements]:
-    """Register a bug. The keyword arguments are the fields of `Focus`."""
+    """Register a bug. The keyword arguments are `Bug.symptom` and the fields of `Focus`."""
 
     def register(function: Replacements) -> Replacements:
         kind = function.__module__.rpartition(".")[2]
         BUGS[function.__name__] = Bug(
-            function.__name__, kind, description, Focus(workloads, operations, faults), function
+            function.__name__, kind, description, Focus(workloads, operations, faults, corruption), function, symptom
         )
         return function
 

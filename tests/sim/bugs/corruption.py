@@ -1,0 +1,144 @@
+"""Bugs in finding, containing, repairing and reporting corruption.
+
+Corrupt bytes can fail a run in many ways, so each of these bugs names the check that has to catch it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from raftkv.api.errors import DISK_STALLED, STOPPED
+from raftkv.api.grpc.watch import WatchService
+from raftkv.raft import NOBODY, HardState
+from raftkv.server.maintenance import scrubber
+from raftkv.server.repair import rebuild
+from raftkv.server.repair.startup import Startup
+from raftkv.storage.backend import ReceivedSnapshot, checked_table, checksums
+from raftkv.storage.backend.checksums import Mismatch
+from raftkv.storage.backend.integrity import Scrub
+from tests.sim.bugs import Replacement, bug
+
+_WRONG_RESPONSE: Final = "InvariantViolation: (register: |append: |watch: |after entry .* differs)"
+_NOT_NOTICED: Final = "has not noticed that its store is corrupt"
+_ENTRY_LOST: Final = "has lost entry .* that it acknowledged"
+
+
+@bug(
+    "the checksum of an event is not verified when it is read",
+    workloads="register",
+    corruption="running: value",
+    symptom=_WRONG_RESPONSE,
+)
+def checksum_not_verified() -> Iterator[Replacement]:
+    yield checked_table, "is_intact_event", lambda _crc, _raw: True
+
+
+@bug(
+    "records are not linked, so a corrupt key reads as deleted",
+    workloads="register",
+    corruption="running: key",
+    symptom=_WRONG_RESPONSE,
+)
+def link_not_verified() -> Iterator[Replacement]:
+    for module in (checked_table, checksums):
+        yield module, "link", lambda _before, _key: 0
+
+
+@bug("the scrubber verifies only the tables of keys", corruption="running: members", symptom=_NOT_NOTICED)
+def scrubber_skips_tables() -> Iterator[Replacement]:
+    yield scrubber, "Scrub", lambda backend: Scrub(backend, ("current", "current_ext", "events", "history"))
+
+
+@bug(
+    "the scrubber does not compare a table with its digest",
+    workloads="register",
+    corruption="running: history",
+    symptom=f"{_NOT_NOTICED}: table history",
+)
+def digest_not_verified() -> Iterator[Replacement]:
+    verify = Scrub._verify
+
+    def without_digest(scrub: Scrub, *arguments: Any) -> int:
+        try:
+            return verify(scrub, *arguments)
+        except Mismatch as mismatch:
+            if "digest" not in str(mismatch):
+                raise
+        del scrub._names[0]
+        return 0
+
+    yield Scrub, "_verify", without_digest
+
+
+@bug(
+    "a snapshot from a peer is installed without verifying its records",
+    workloads="register",
+    corruption="sending: members",
+    symptom="has corrupt data although its disk has corrupted nothing",
+)
+def snapshot_not_verified() -> Iterator[Replacement]:
+    check = ReceivedSnapshot._check
+    yield ReceivedSnapshot, "_check", lambda received, expect, _is_verified: check(received, expect, True)
+
+
+@bug("a member whose WAL was repaired may vote again in its term", corruption="stopped: WAL", symptom="forgot its vote")
+def repair_forgets_vote() -> Iterator[Replacement]:
+    yield rebuild, "HardState", lambda term, _vote, commit: HardState(term, NOBODY, commit)
+
+
+@bug(
+    "a WAL is repaired from a peer that has not applied the leader's last entry",
+    workloads="register",
+    faults="stall_disk",
+    corruption="stopped: WAL",
+    symptom=_ENTRY_LOST,
+)
+def repair_ignores_last_index() -> Iterator[Replacement]:
+    fetch = rebuild.Rebuild._fetch_when_applied
+    yield rebuild.Rebuild, "_fetch_when_applied", lambda self, source, _index: fetch(self, source, 1)
+    yield _slowest_source_first()
+
+
+@bug(
+    "the repair of a store drops the entries after the snapshot",
+    workloads="register",
+    faults="stall_disk",
+    corruption="stopped: record",
+    symptom=_ENTRY_LOST,
+)
+def repair_drops_log() -> Iterator[Replacement]:
+    must_restart = rebuild.must_restart
+    yield rebuild, "must_restart", lambda contents, snapshot: must_restart(contents, snapshot) or True
+    yield _slowest_source_first()
+
+
+def _slowest_source_first() -> Replacement:
+    """Any order is correct. With this one, a snapshot is often behind the member's log."""
+    find = Startup._find_sources
+
+    async def find_reversed(*arguments: Any) -> list[str]:
+        return (await find(*arguments))[::-1]
+
+    return Startup, "_find_sources", find_reversed
+
+
+@bug(
+    "a member whose disk is stalled keeps its watches open",
+    workloads="watch",
+    faults="stall_disk",
+    symptom="still serves a watch",
+)
+def stalled_member_keeps_watches() -> Iterator[Replacement]:
+    end_streams = WatchService.end_streams
+
+    def unless_stalled(service: WatchService, status: Any = STOPPED) -> None:
+        if status is not DISK_STALLED:
+            end_streams(service, status)
+
+    yield WatchService, "end_streams", unless_stalled
+
+
+@bug("a repair is not recorded, so no metric shows it", corruption="stopped: record", symptom="does not report")
+def repair_not_recorded() -> Iterator[Replacement]:
+    yield rebuild, "add_to_history", lambda _data_dir, _repair: None
