@@ -17,7 +17,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from hashlib import sha512
 from pathlib import Path
 from queue import SimpleQueue
@@ -29,6 +29,7 @@ import lmdb
 from greenlet import GreenletExit
 
 from raftkv.storage.backend.snapshot import child_process
+from raftkv.storage.backend.space import reader_table
 from raftkv.storage.wal import KernelSync
 from raftkv.system.compiled import IS_COMPILED
 from tests.sim.replacement import Replacement, replaced
@@ -268,7 +269,13 @@ def _fakes(world: World) -> dict[object, object]:
         lmdb: _Lmdb(world),
         bcrypt: SimpleNamespace(gensalt=lambda rounds, prefix: b"$2b$%02d$" % rounds, hashpw=_hashpw, checkpw=_checkpw),
         child_process.run_in_child: _in_child(world),
+        reader_table.placed: _reader_table_on_disk,
     }
+
+
+def _reader_table_on_disk(directory: Path, slots: int) -> AbstractContextManager[tuple[Path, int]]:
+    """A simulated machine has no /dev/shm."""
+    return nullcontext((directory, reader_table._allocate(directory / "lock.mdb", slots)))
 
 
 def _in_child(world: World) -> Call:

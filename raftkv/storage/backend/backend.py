@@ -40,7 +40,7 @@ from raftkv.storage.backend.errors import (
 )
 from raftkv.storage.backend.files import close_in_thread, open_without_atime
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
-from raftkv.storage.backend.lmdb_file import DATA_NAME, READER_TABLE_NAME, MetaPages, count_free_pages, read_metas
+from raftkv.storage.backend.lmdb_file import DATA_NAME, MetaPages, count_free_pages, read_metas
 from raftkv.storage.backend.pins import MAX_PINS, Pins, ReadPin
 from raftkv.storage.backend.schema import Tables
 from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
@@ -209,9 +209,9 @@ class Backend:
             )
             kept_bytes = blocks_end(self._fd)
             readers = MAX_PINS + _OWN_READERS
-            table_path = self._directory / READER_TABLE_NAME
-            self._pins.limit = reader_table.allocate(table_path, readers) - _OWN_READERS
-            self._env = environment.open_environment(self._directory, map_size_bytes, readers)
+            with reader_table.placed(self._directory, readers) as (place, possible):
+                self._pins.limit = possible - _OWN_READERS
+                self._env = environment.open_environment(place, self._path, map_size_bytes, readers)
         except BaseException:
             os.close(self._fd)
             self._fd = -1

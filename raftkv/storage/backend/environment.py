@@ -39,8 +39,8 @@ _NEW_STORE_BYTES: Final = 1 << 20
 """Space preallocated for a new store, so that the first writes of a new member need no further blocks."""
 
 
-def open_environment(directory: Path, map_size_bytes: int, max_readers: int) -> lmdb.Environment:
-    """Raises CorruptionError if LMDB does not recognise the file, OSError if a system call fails."""
+def open_environment(directory: Path, path: Path, map_size_bytes: int, max_readers: int) -> lmdb.Environment:
+    """`path`: for messages. Raises CorruptionError if LMDB does not recognise the file, OSError."""
     try:
         return lmdb.open(
             os.fsencode(directory),
@@ -57,7 +57,7 @@ def open_environment(directory: Path, map_size_bytes: int, max_readers: int) -> 
             lib_version=0,  # 1.0 aborts under churn with a writable map
         )
     except lmdb.Error as error:
-        raise from_lmdb(error, directory / DATA_NAME) from error
+        raise from_lmdb(error, path) from error
 
 
 def open_file(path: Path, map_size_bytes: int, *, readonly: bool = True, readahead: bool = True) -> lmdb.Environment:

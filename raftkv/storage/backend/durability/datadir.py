@@ -9,7 +9,7 @@
     new.tmp/        a store being created for the first time; deleted after a crash
     incoming.tmp/   a snapshot being received from a peer; deleted after a crash
     received-*.mdb  a complete snapshot from a peer; the WAL decides whether it is used (see received.py)
-    lock.mdb        LMDB's reader table; its content is needed only while a process has it open, its blocks always
+    lock.mdb        LMDB's reader table, if it cannot be kept in memory (space/reader_table.py)
     backend.lock    locked with flock while a Backend is open
 
 This module owns the order of renames. It does not use LMDB.

@@ -1,21 +1,30 @@
-"""Reserves disk blocks for LMDB's reader table, the file `lock.mdb`.
+"""Chooses the place of LMDB's reader table, the file `lock.mdb`, and reserves its blocks.
 
-LMDB creates it as a sparse file and maps it into memory. On a full disk a reader whose slot gets no block would kill
-the process.
+The table holds LMDB's mutexes and the pins, and has no checksums. If a disk returned wrong bytes for it, the member
+could deadlock, or overwrite a pinned snapshot. No other process needs it, so it is kept in memory where that is
+possible.
+
+LMDB creates it as a sparse file and maps it. A reader whose slot gets no block would kill the process.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
 from raftkv.storage.backend.errors import NoSpaceError
 from raftkv.storage.backend.files import FULL_ERRNOS
+from raftkv.storage.backend.lmdb_file import DATA_NAME, READER_TABLE_NAME
 from raftkv.storage.backend.space.extents import blocks_end
 
 _log = logging.getLogger(__name__)
+
+MEMORY_DIRECTORY = "/dev/shm"
 
 _SLOT_BYTES: Final = 64
 _HEADER_SLOTS: Final = 2
@@ -23,7 +32,21 @@ _HEADER_SLOTS: Final = 2
 _BLOCK_BYTES: Final = 4096
 
 
-def allocate(path: Path, slots: int) -> int:
+@contextmanager
+def placed(directory: Path, slots: int) -> Iterator[tuple[Path, int]]:
+    """The directory that LMDB must open within this block for the store in `directory`, and how many readers there can
+    be. LMDB puts the table next to the data file, so that is a temporary directory with a link. Raises NoSpaceError."""
+    with ExitStack() as stack:
+        try:
+            place = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-", dir=MEMORY_DIRECTORY)))
+            (place / DATA_NAME).symlink_to((directory / DATA_NAME).absolute())
+            readers = _allocate(place / READER_TABLE_NAME, slots)
+        except (OSError, NoSpaceError):
+            place, readers = directory, _allocate(directory / READER_TABLE_NAME, slots)
+        yield place, readers
+
+
+def _allocate(path: Path, slots: int) -> int:
     """How many readers there can be: `slots`, or fewer on a full disk. Raises NoSpaceError if there is no space at all.
 
     Call it before LMDB opens the file. LMDB locks it, and that lock is released when this process closes any descriptor

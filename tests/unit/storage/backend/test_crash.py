@@ -117,7 +117,7 @@ def _reopen(directory: Path, stores: Stores) -> AfterCrash:
     fill(backend, {b"after": b"1"})
     checkpoint(backend)
     names = {path.name for path in directory.iterdir()}
-    assert names == {"data.mdb", "checkpoint", "checkpoint.tmp", "lock.mdb", "backend.lock"}
+    assert names == {"data.mdb", "checkpoint", "checkpoint.tmp", "backend.lock"}
     stores.drop(backend)
     return found
 

@@ -14,7 +14,7 @@ import pytest
 from raftkv.server.maintenance.quota import AHEAD_BYTES, Quota
 from raftkv.storage.backend import Backend, NoSpaceError, install
 from raftkv.storage.backend.pins import MAX_PINS
-from raftkv.storage.backend.space import volume
+from raftkv.storage.backend.space import reader_table, volume
 from raftkv.storage.backend.space.extents import blocks_end, has_shared_blocks
 from tests.unit.storage.backend.support import Stores, checkpoint, content, fill
 
@@ -103,6 +103,19 @@ def test_reserved_blocks_survive_a_restart(tmp_path: Path) -> None:
     backend.close()
 
 
+@pytest.fixture
+def no_shared_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reader_table, "MEMORY_DIRECTORY", "/nonexistent")
+
+
+def test_the_reader_table_leaves_no_file(tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "shm").mkdir()
+    monkeypatch.setattr(reader_table, "MEMORY_DIRECTORY", str(tmp_path / "shm"))
+    stores.open(tmp_path / "store").pin().close()
+    assert not [*(tmp_path / "shm").iterdir(), *tmp_path.rglob("lock.mdb")]
+
+
+@pytest.mark.usefixtures("no_shared_memory")
 def test_every_slot_of_the_reader_table_has_a_block(tmp_path: Path, stores: Stores) -> None:
     """On a full disk, a slot without a block kills the process as soon as a reader uses it."""
     backend = stores.open(tmp_path)
@@ -119,6 +132,8 @@ _READ_ON_A_FULL_DISK = """
 import sys
 from pathlib import Path
 from raftkv.storage.backend import Backend, TooManyPinsError
+from raftkv.storage.backend.space import reader_table
+reader_table.MEMORY_DIRECTORY = "/nonexistent"
 disk = Path(sys.argv[1])
 def eat():
     with open(disk / "others", "ab", buffering=0) as file:
@@ -141,6 +156,7 @@ backend.close()
 """
 
 
+@pytest.mark.usefixtures("no_shared_memory")
 @pytest.mark.parametrize(("when", "pins"), [("after", MAX_PINS), ("before", 38)])
 def test_read_transactions_work_on_a_full_disk(small_disk: Path, when: str, pins: int) -> None:
     """In an old directory the reader table has only one block, so fewer read transactions can be open concurrently."""

@@ -66,7 +66,7 @@ def test_received_snapshot_replaces_the_store(transfer: Transfer, stores: Stores
     assert backend.tables.meta.get(backend.read(), Meta.CONSISTENT_INDEX) == pack_consistent_index(*POSITION)
     assert backend.durable_index == POSITION[0]
     assert {path.name for path in transfer.directory.iterdir()} == {
-        "data.mdb", "checkpoint", "checkpoint.tmp", "lock.mdb", "backend.lock",
+        "data.mdb", "checkpoint", "checkpoint.tmp", "backend.lock",
     }  # fmt: skip
     fill(backend, AFTER)
     checkpoint(backend)

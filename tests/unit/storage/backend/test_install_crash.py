@@ -40,7 +40,7 @@ pytestmark = pytest.mark.usefixtures("no_waiting")
 
 MAP_BYTES = 1 << 20
 LATER = {b"later": b"committed, not in a checkpoint"}
-OLD_NAMES = {"data.mdb", "checkpoint", "checkpoint.tmp", "lock.mdb", "backend.lock"}
+OLD_NAMES = {"data.mdb", "checkpoint", "checkpoint.tmp", "backend.lock"}
 
 
 @pytest.fixture

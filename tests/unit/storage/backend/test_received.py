@@ -245,7 +245,7 @@ def test_leftovers_of_an_earlier_transfer_are_removed(tmp_path: Path, stores: St
     ReceivedSnapshot(snap, 1 << 20).write(0, b"x" * 4096)
     assert names(snap) == {NAME, "incoming.tmp"}
     stores.open(snap)
-    assert names(snap) == {NAME, "data.mdb", "checkpoint", "checkpoint.tmp", "lock.mdb", "backend.lock"}
+    assert names(snap) == {NAME, "data.mdb", "checkpoint", "checkpoint.tmp", "backend.lock"}
     assert store_info(received.path).consistent_index == POSITION[0]
 
 
