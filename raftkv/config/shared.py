@@ -43,6 +43,8 @@ PLAIN: Final = (
     "compaction-sleep-interval",
     "scrub-interval",
     "scrub-rate-bytes",
+    "corrupt-check-time",
+    "compact-hash-check-time",
     "watch-progress-notify-interval",
     "bootstrap-defrag-threshold-megabytes",
     "client-cert-auth",

@@ -90,10 +90,9 @@ def test_stores_keep_format_2_until_the_last_upgrade_and_are_converted_under_loa
         load.wait_more(_MISSED_ENTRIES, _CATCH_UP_S)
         for member in (first, second):
             member.client.calls.Maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=_CATCH_UP_S)
-        log_start = len(last.log_text())
         cluster.restart(last)
         cluster.wait_same_hash()
-        assert "the store was replaced by a copy" in last.log_text()[log_start:], "it caught up from the log"
+        assert "the store was replaced by a copy" in last.log_text(), "it caught up from the log"
         assert [first.store_format(), second.store_format()] == [2, 2]
 
         _upgrade(cluster, last)

@@ -95,6 +95,13 @@ def test_later_commits_of_the_snapshot_sender_are_ignored(tmp_path: Path, stores
         assert last_applied(store) == index
 
 
+def _pages_with_an_index(path: Path) -> int:
+    """Leaf pages only: the unused end of a large value's page keeps its earlier bytes, which are never parsed."""
+    data = path.read_bytes()
+    pages = (data[at : at + PAGE_BYTES] for at in range(0, len(data), PAGE_BYTES))
+    return sum(page[10] == 0x02 and Meta.CONSISTENT_INDEX in page for page in pages)
+
+
 def test_forgetting_old_commits_touches_only_free_pages(tmp_path: Path, stores: Stores) -> None:
     """Here the list of free pages is so long that it has pages of its own."""
     backend = stores.open(tmp_path, map_size_bytes=32 << 20)
@@ -111,9 +118,9 @@ def test_forgetting_old_commits_touches_only_free_pages(tmp_path: Path, stores: 
     data = tmp_path / "data.mdb"
     with SavedStore(data) as saved:
         before = saved.crc()
-    assert data.read_bytes().count(Meta.CONSISTENT_INDEX) > 1
+    assert _pages_with_an_index(data) > 1
     forget_commits(tmp_path)
-    assert data.read_bytes().count(Meta.CONSISTENT_INDEX) == 1
+    assert _pages_with_an_index(data) == 1
     with SavedStore(data) as saved:
         assert saved.crc() == before
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.storage.backend import Backend, CorruptionError, LimitError
-from raftkv.storage.backend.snapshot.saved_store import check_by_reading
+from raftkv.storage.backend.snapshot.saved_store import check_saved
 from raftkv.storage.backend.space.map_size import DEFAULT_BYTES, MAX_BYTES, choose_map_size
 from tests.unit.storage.backend.support import Stores, content, fill, in_child
 
@@ -138,13 +138,13 @@ def test_too_many_open_files_is_not_reported_as_corruption(tmp_path: Path, store
 
 
 def test_out_of_memory_in_the_reader_is_not_reported_as_corruption(tmp_path: Path, stores: Stores) -> None:
-    backend = stores.open(tmp_path)
-    fill(backend, {b"%d" % n: bytes(1_000_000) for n in range(10)})
+    backend = stores.open(tmp_path, map_size_bytes=256 << 20)
+    fill(backend, {b"larger than the limit": bytes(70 << 20)})
     stores.close(backend)
 
     def work() -> None:
         try:
-            check_by_reading(tmp_path / "data.mdb")
+            check_saved(tmp_path / "data.mdb")
         except CorruptionError as error:
             raise AssertionError from error
         except Exception:

@@ -16,7 +16,7 @@ import pytest
 import zstandard
 
 from raftkv.storage.backend import Backend, CorruptionError
-from raftkv.storage.backend.snapshot.saved_store import SavedStore, check_by_reading
+from raftkv.storage.backend.snapshot.saved_store import SavedStore, check_saved
 from raftkv.storage.backend.snapshot.snapshot_file import (
     SnapshotFile,
     SnapshotWriter,
@@ -125,7 +125,7 @@ def test_a_data_file_is_a_plain_copy(store: Path) -> None:
     saved = open_snapshot(store / "data.mdb")
     assert saved.digest is None
     assert saved.size_bytes < 1 << 20 < (store / "data.mdb").stat().st_size
-    check_by_reading(store / "data.mdb")
+    check_saved(store / "data.mdb")
 
 
 @pytest.mark.parametrize(
@@ -166,8 +166,8 @@ def test_corrupt_pages_do_not_crash_the_caller(snapshot: Path) -> None:
     bad = snapshot.with_name("bad.db")
     content[2 * 4096 :] = os.urandom(len(content) - 2 * 4096)
     bad.write_bytes(content)
-    with pytest.raises(CorruptionError, match="corrupt: reading it"):
-        check_by_reading(bad)
+    with pytest.raises(CorruptionError, match="corrupt: "):
+        check_saved(bad)
 
 
 # --- writing ----------------------------------------------------------------------------------------------------------
