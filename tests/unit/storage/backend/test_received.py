@@ -142,7 +142,7 @@ def test_another_store_than_announced_is_rejected(
 def test_a_longer_or_shorter_store_than_announced_is_rejected(tmp_path: Path, data: bytes) -> None:
     with pytest.raises(CorruptionError, match=f"its size_bytes is {len(data)}, not {len(data) + 4096}"):
         receive(tmp_path / "longer", data + bytes(4096))
-    with pytest.raises(CorruptionError, match=f"{len(data) - 4096} bytes of {len(data)}"):
+    with pytest.raises(CorruptionError, match=f"truncated to {len(data) - 4096} bytes; {len(data)} are in use"):
         receive(tmp_path / "shorter", data[:-4096])
 
 
@@ -153,7 +153,7 @@ def test_file_that_is_not_a_store_is_rejected(tmp_path: Path, stores: Stores) ->
     with env.begin(write=True) as txn:
         txn.put(b"a", b"b")
     env.close()
-    with pytest.raises(CorruptionError, match="not a raftkv store"):
+    with pytest.raises(CorruptionError, match="the list of tables"):
         receive(tmp_path / "snap", (tmp_path / "foreign" / "data.mdb").read_bytes())
     newer = sender(stores, tmp_path / "newer")
     pose_as_format(newer, SCHEMA_VERSION + 1)
