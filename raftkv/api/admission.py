@@ -68,9 +68,10 @@ class Admission:
 
     def _admitted(self, name: str, row: MethodRow, handler: Any) -> Method:
         admit = self._unary(row, handler) if row.kind is MethodKind.UNARY else self._stream(row, handler)
-        return Method(f"/{name}", row.kind, admit, check_client_version, self._on_error)
+        return Method(f"/{name}", row.kind, admit, check_client_version, self.on_error)
 
-    def _on_error(self, error: Exception) -> tuple[Code, str] | None:
+    def on_error(self, error: Exception) -> tuple[Code, str] | None:
+        """See `Method.on_error`."""
         return (STOPPED.code, STOPPED.text) if self.report_if_corrupt(error) else None
 
     # --- unary calls --------------------------------------------------------------------------------------------------

@@ -171,6 +171,8 @@ class Services:
             limited = (limiter.limited(handlers, self._admission.rows) for handlers in services)
             self._admission = Admission(context, node, config.max_txn_ops, *limited)
         self._admission.report_if_corrupt = node.lifecycle.report_if_corrupt
+        peer_methods = self.peer_service.methods  # they read the store too
+        peer_methods[:] = [each._replace(on_error=self._admission.on_error) for each in peer_methods]
         node.lifecycle.corrupted.subscribe(self._reject_new_calls)
         node.divergence.outvoted.subscribe(partial(self._on_outvoted, (watch, election, backup)))
 
