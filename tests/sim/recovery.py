@@ -48,8 +48,9 @@ class Recovery:
         voters = self._simulation.voters()
         survivor, *lost = self._rng.sample(voters, len(voters))
         before = await self._hash(survivor)
-        for each in lost:
-            each.destroy()
+        for each in self._simulation.machines.values():  # learners too: the flag is rejected while one runs
+            if each is not survivor:
+                each.destroy()
         await self._stop(survivor)
         settings = survivor.settings
         survivor.settings = (*settings, "--force-new-cluster")
