@@ -15,8 +15,8 @@ from raftkv.cli.framework.flags import Flag, ParsedArgs, first_positional, read,
 from raftkv.cli.framework.help import command_help, program_help
 from raftkv.cli.framework.program import EXIT_OK, program_name
 from raftkv.cli.framework.session import Session
+from raftkv.cli.framework.suggestions import did_you_mean
 from raftkv.cli.output.stdio import write_stderr, write_stdout
-from raftkv.config.nearest import nearest
 from raftkv.errors import StartError, UsageError
 
 _SHORTHANDS: Final = {"-h": "help", "-help": "help", "--help": "help", "--version": "version"}
@@ -67,8 +67,7 @@ def _top_level(program: Program, name: str) -> Command | Group:
     if command is not None:
         return command
     if not name.startswith("-"):
-        match = nearest(name, [each.name for each in program.listed], 0.6)
-        raise UsageError(f"unknown command {name!r}", f"Did you mean {match}?" if match else "")
+        raise UsageError(f"unknown command {name!r}", did_you_mean(name, program.listed))
     hint = f"To start a member, run: raftkv serve {name} …" if program_name() == "raftkv" else ""
     raise UsageError(f"unknown flag {name}, or no command follows it", hint)
 
@@ -77,8 +76,7 @@ def _subcommand(group: Group, name: str) -> Command | Group:
     """Raises ArgumentError."""
     command = find(name, group.commands)
     if command is None:
-        match = nearest(name, [each.name for each in group.commands], 0.6)
-        hint = f"Did you mean {match}?" if match else see_help(group.name)
+        hint = did_you_mean(name, group.commands, group.name) or see_help(group.name)
         raise ArgumentError(f"unknown command {name!r} for `{program_name()} {group.name}`", hint)
     return command
 
