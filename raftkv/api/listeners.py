@@ -25,6 +25,7 @@ from enum import Enum
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
+from raftkv.config import Url
 from raftkv.config.lookup import look_up
 from raftkv.config.urls import is_wildcard
 from raftkv.errors import StartError
@@ -38,13 +39,16 @@ from raftkv.server.transport.link import PEER_LIMITS
 from raftkv.system.remedies import remedy_for
 
 if TYPE_CHECKING:
-    from raftkv.config import Config, Url
+    from raftkv.config import Config
     from raftkv.rpc.http_exchange import HttpHandler
     from raftkv.rpc.service import Routes, Service
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.security.tls import MemberTls
 
 _log = logging.getLogger(__name__)
+
+_LOOPBACK: Final = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}
+"""Wildcard address -> an address at which it can be reached."""
 
 MAX_PEER_MESSAGE_BYTES: Final = 1 << 30
 """For calls between members. An append holds at least one entry, whose requests may be as large as clients may send."""
@@ -277,6 +281,17 @@ class Serving:
         names = ("client_urls", Purpose.CLIENT), ("http_urls", Purpose.HTTP), ("metrics_urls", Purpose.PROBES)
         fields = {name: urls for name, purpose in names if (urls := self.urls(purpose))}
         _log.info("ready to serve client requests", extra={"kv": fields})
+        if url := self._console_url():
+            _log.info("serving the web console", extra={"kv": {"url": url}})
+
+    def _console_url(self) -> str:
+        """A URL for a browser on this machine. Empty if the console is disabled, or no TCP port serves HTTP pages."""
+        config = self._config
+        urls = self.urls(Purpose.HTTP) or ([] if config.rpc_server == "grpcio" else self.urls(Purpose.CLIENT))
+        url = next((each for each in map(Url.parse, urls) if not each.is_unix), None)
+        if url is None or config.console == "off" or not config.enable_grpc_gateway:
+            return ""
+        return f"{replace(url, host=_LOOPBACK.get(url.host, url.host))}/console"
 
     async def open_offline(self, handler: HttpHandler) -> None:
         """Instead of the other `open_` methods, for a member that has no store to serve. Only probes get a response;

@@ -37,3 +37,7 @@ class Request:
 
 
 Page: TypeAlias = Callable[[Request], None]
+
+
+def not_found(request: Request) -> None:
+    request.respond(404, TEXT, b"404 page not found\n")

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.api.gateway.gateway import PREFIXES
 from raftkv.api.http import debug_vars, member_page
 from raftkv.api.http.health import HealthPages
-from raftkv.api.http.request import JSON, TEXT, Request
+from raftkv.api.http.request import JSON, TEXT, Request, not_found
 from raftkv.version import ETCD_VERSION
 
 if TYPE_CHECKING:
@@ -161,9 +161,10 @@ def _dispatch(pages: Mapping[str, Page], exchange: HttpExchange, common_headers:
         return
     request = Request(exchange, common_headers)
     page = pages.get(request.path)
-    if page is None:
-        request.respond(404, TEXT, b"404 page not found\n")
-    elif exchange.method not in ("GET", "HEAD"):  # the HTTP server leaves out the body for HEAD
+    is_read = exchange.method in ("GET", "HEAD")  # the HTTP server leaves out the body for HEAD
+    if page is None or (request.path == "/" and not is_read):
+        not_found(request)
+    elif not is_read:
         request.respond(405, [*TEXT, ("allow", "GET")], b"Method Not Allowed\n")
     else:
         page(request)

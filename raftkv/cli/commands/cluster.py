@@ -118,6 +118,8 @@ def _start_members(cluster: LocalCluster, wanted: Sequence[LocalMember], join: b
     with _progress() as progress:
         view = launcher.wait_serving(cluster, dead, progress)
     _say(f"{table.headline(view)}.")
+    if serving := next((row for row in view.rows if row.page is not None), None):
+        _say(f"Console: {_named(cluster, [serving.name])[0].client_url}/console")
     if len(dead) == len(cluster.members):
         _say(what_next(cluster))
 

@@ -82,6 +82,7 @@ def test_failover_on_a_laptop(shell: Shell) -> None:
     assert output.count("clients http://127.0.0.1:") == 3
     assert "3 of 3 members serving." in output
     assert "cluster kill leader" in output
+    assert f"Console: {shell.status()['members'][0]['client_url']}/console\n" in output
 
     status = shell.status()
     first, rows = status["leader"], {each["name"]: each for each in status["members"]}

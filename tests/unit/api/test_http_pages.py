@@ -329,10 +329,25 @@ def test_the_console_loads_nothing_from_elsewhere() -> None:
         assert (again.status, again.body) == (304, b"")
 
 
+BROWSER: dict[str, Any] = {"accept": "text/html,*/*;q=0.8", "upgrade-insecure-requests": "1"}
+
+
+def test_root_leads_a_browser_to_the_console() -> None:
+    (response,) = fetch(HealthNode(), "/", **BROWSER)
+    assert (response.status, response.headers["location"]) == (302, "console")
+
+
+@pytest.mark.parametrize("method", ["GET", "HEAD", "POST", "DELETE"])
+@pytest.mark.parametrize("accept", ["*/*", "application/json", "text/html, image/gif, image/jpeg, */*; q=.2"])
+def test_root_is_not_found_for_programs(method: str, accept: str) -> None:
+    assert fetch(HealthNode(), "/", method, accept=accept) == fetch(HealthNode(), "/nothing", method)
+
+
 def test_console_can_be_disabled() -> None:
     node = HealthNode()
     node.config.console = "off"
     assert fetch(node, "/console")[0].status == 404
+    assert fetch(node, "/", **BROWSER)[0].status == 404
     assert fetch(node, "/console/main.js")[0].status == 404
     node.config.console = "read-write"
     assert json.loads(fetch(node, "/console/settings.json")[0].body) == {"may_write": True, "has_gateway": True}

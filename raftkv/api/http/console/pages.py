@@ -8,6 +8,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from raftkv.api.http.request import not_found
+
 if TYPE_CHECKING:
     from raftkv.api.http.request import Headers, Page, Request
 
@@ -41,6 +43,7 @@ def console_pages(*, may_write: bool, has_gateway: bool) -> dict[str, Page]:
             pages[f"{PATH}/{file.name}"] = _page(kind, file.read_bytes())
     pages[PATH] = pages.pop(f"{PATH}/index.html")
     pages[f"{PATH}/"] = _redirect
+    pages["/"] = _root
     return pages
 
 
@@ -59,3 +62,12 @@ def _serve(tag: str, headers: Headers, body: bytes, request: Request) -> None:
 def _redirect(request: Request) -> None:
     """The links in the page are relative to its folder, so that it also works behind a proxy with a prefix."""
     request.respond(308, [("location", "../console")], b"")
+
+
+def _root(request: Request) -> None:
+    """Leads a browser to the console. Programs get 404, as from etcd, even those that accept HTML, such as Java's."""
+    is_browser = "text/html" in (request.header("accept") or "") and request.header("upgrade-insecure-requests") == "1"
+    if is_browser:
+        request.respond(302, [("location", "console"), ("cache-control", "no-store")], b"")
+    else:
+        not_found(request)
