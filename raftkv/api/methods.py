@@ -152,6 +152,7 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         "raftkvpb.Quota/Remove": MethodRow(unary, quota_pb2.QuotaRemoveRequest, root, check_quota_prefix),
         "raftkvpb.Quota/List": MethodRow(unary, quota_pb2.QuotaListRequest, root),
         "raftkvpb.Inspect/Cluster": inspect_row(inspect_pb2.ClusterRequest),
+        "raftkvpb.Inspect/Samples": inspect_row(inspect_pb2.SamplesRequest),
         "raftkvpb.Inspect/Settings": inspect_row(inspect_pb2.SettingsRequest, user),
         "raftkvpb.Inspect/Usage": inspect_row(inspect_pb2.UsageRequest),
         "raftkvpb.Inspect/Watchers": inspect_row(inspect_pb2.WatchersRequest),

@@ -36,6 +36,7 @@ from raftkv.api.inspect.service import Inspect
 from raftkv.api.leader_watch import LeaderWatch
 from raftkv.api.rate_limits import RateLimiter
 from raftkv.api.stalled_calls import KEEP_ALIVE, LONG_CALLS, rejected_while
+from raftkv.display import units
 from raftkv.pb.responses import HeaderEncoder
 
 if TYPE_CHECKING:
@@ -223,11 +224,11 @@ def _context(node: Node, registry: RegistryCounts) -> ApiContext:
 
 def _maintenance(node: Node, context: ApiContext) -> list[Handlers]:
     """The methods of etcdserverpb.Maintenance except Status."""
+    sender = SnapshotSender(node.backend, node.applier, node.durations.snapshot, node.counters, node.loop)
+    sender.sent.subscribe(lambda size: node.events.add("snapshot", f"sent a client a snapshot of {units.size(size)}"))
     return [
         Maintenance(context, node.defragment, node.leadership, node.spawn, node.now).handlers(),
         Hashes(context, node.store, node.backend, node.compactor, node.scheduler, node.durations).handlers(),
-        Snapshots(
-            SnapshotSender(node.backend, node.applier, node.durations.snapshot, node.counters, node.loop), node.store
-        ).handlers(),
+        Snapshots(sender, node.store).handlers(),
         Downgrade(context, node.applier, node.linearizable).handlers(),
     ]

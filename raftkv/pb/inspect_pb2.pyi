@@ -46,10 +46,14 @@ class ClusterResponse(_message.Message):
     FINDINGS_FIELD_NUMBER: _builtins.int
     MEMBERS_FIELD_NUMBER: _builtins.int
     QUOTAS_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    TIME_FIELD_NUMBER: _builtins.int
     verdict: _builtins.str
     """healthy, attention or down."""
     text: _builtins.str
     """The verdict as a sentence."""
+    time: _builtins.int
+    """The clock of this member, as Unix time in seconds."""
     @_builtins.property
     def header(self) -> _rpc_pb2.ResponseHeader: ...
     @_builtins.property
@@ -60,6 +64,10 @@ class ClusterResponse(_message.Message):
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___MemberState]: ...
     @_builtins.property
     def quotas(self) -> _containers.RepeatedCompositeFieldContainer[Global___QuotaState]: ...
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___TimelineEvent]:
+        """What the responding members have witnessed since they started: at most 100 events, the newest first."""
+
     def __init__(
         self,
         *,
@@ -69,14 +77,44 @@ class ClusterResponse(_message.Message):
         findings: _abc.Iterable[Global___Finding] | None = ...,
         members: _abc.Iterable[Global___MemberState] | None = ...,
         quotas: _abc.Iterable[Global___QuotaState] | None = ...,
+        events: _abc.Iterable[Global___TimelineEvent] | None = ...,
+        time: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["findings", b"findings", "header", b"header", "members", b"members", "quotas", b"quotas", "text", b"text", "verdict", b"verdict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "findings", b"findings", "header", b"header", "members", b"members", "quotas", b"quotas", "text", b"text", "time", b"time", "verdict", b"verdict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ClusterResponse: _TypeAlias = ClusterResponse  # noqa: Y015
+
+@_typing.final
+class TimelineEvent(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TIME_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    time: _builtins.float
+    """Unix time in seconds."""
+    kind: _builtins.str
+    """Such as election, membership, alarm, snapshot, defragmentation or start."""
+    text: _builtins.str
+    """A sentence."""
+    def __init__(
+        self,
+        *,
+        time: _builtins.float = ...,
+        kind: _builtins.str = ...,
+        text: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "text", b"text", "time", b"time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TimelineEvent: _TypeAlias = TimelineEvent  # noqa: Y015
 
 @_typing.final
 class QuotaState(_message.Message):
@@ -156,6 +194,8 @@ class MemberState(_message.Message):
     ID_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
     STATE_FIELD_NUMBER: _builtins.int
+    CLIENT_URLS_FIELD_NUMBER: _builtins.int
+    PEER_URLS_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
@@ -166,6 +206,7 @@ class MemberState(_message.Message):
     ROUND_TRIP_S_FIELD_NUMBER: _builtins.int
     CERTIFICATE_END_S_FIELD_NUMBER: _builtins.int
     FIGURES_FIELD_NUMBER: _builtins.int
+    CLOCK_AHEAD_S_FIELD_NUMBER: _builtins.int
     ID: _builtins.int
     name: _builtins.str
     state: _builtins.str
@@ -185,6 +226,12 @@ class MemberState(_message.Message):
     """To the farthest peer; 0: unknown."""
     certificate_end_s: _builtins.int
     """The earliest expiry of its certificates, as Unix time in seconds; 0: it has none."""
+    clock_ahead_s: _builtins.int
+    """How far its clock is ahead of the responding member's."""
+    @_builtins.property
+    def client_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def peer_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def figures(self) -> _containers.RepeatedCompositeFieldContainer[Global___Figure]:
         """Some counters and gauges of /metrics."""
@@ -195,6 +242,8 @@ class MemberState(_message.Message):
         ID: _builtins.int = ...,
         name: _builtins.str = ...,
         state: _builtins.str = ...,
+        client_urls: _abc.Iterable[_builtins.str] | None = ...,
+        peer_urls: _abc.Iterable[_builtins.str] | None = ...,
         error: _builtins.str = ...,
         version: _builtins.str = ...,
         revision: _builtins.int = ...,
@@ -205,10 +254,11 @@ class MemberState(_message.Message):
         round_trip_s: _builtins.float = ...,
         certificate_end_s: _builtins.int = ...,
         figures: _abc.Iterable[Global___Figure] | None = ...,
+        clock_ahead_s: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ID", b"ID", "certificate_end_s", b"certificate_end_s", "entries_behind", b"entries_behind", "error", b"error", "figures", b"figures", "name", b"name", "quota_bytes", b"quota_bytes", "revision", b"revision", "round_trip_s", b"round_trip_s", "state", b"state", "store_bytes", b"store_bytes", "sync_p99_s", b"sync_p99_s", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ID", b"ID", "certificate_end_s", b"certificate_end_s", "client_urls", b"client_urls", "clock_ahead_s", b"clock_ahead_s", "entries_behind", b"entries_behind", "error", b"error", "figures", b"figures", "name", b"name", "peer_urls", b"peer_urls", "quota_bytes", b"quota_bytes", "revision", b"revision", "round_trip_s", b"round_trip_s", "state", b"state", "store_bytes", b"store_bytes", "sync_p99_s", b"sync_p99_s", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -235,6 +285,97 @@ class Figure(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Figure: _TypeAlias = Figure  # noqa: Y015
+
+@_typing.final
+class SamplesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    AFTER_FIELD_NUMBER: _builtins.int
+    MEMBER_ID_FIELD_NUMBER: _builtins.int
+    after: _builtins.int
+    """Only samples after this Unix time in seconds. 0: all."""
+    member_id: _builtins.int
+    """The member to query. 0: the one that receives the call."""
+    def __init__(
+        self,
+        *,
+        after: _builtins.int = ...,
+        member_id: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "member_id", b"member_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SamplesRequest: _TypeAlias = SamplesRequest  # noqa: Y015
+
+@_typing.final
+class SamplesResponse(_message.Message):
+    """The lists have one element for each sample, the oldest first. A latency of 0 means that there was nothing to measure."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    INTERVAL_S_FIELD_NUMBER: _builtins.int
+    TIME_FIELD_NUMBER: _builtins.int
+    WRITES_PER_S_FIELD_NUMBER: _builtins.int
+    READS_PER_S_FIELD_NUMBER: _builtins.int
+    WRITE_P99_S_FIELD_NUMBER: _builtins.int
+    READ_P99_S_FIELD_NUMBER: _builtins.int
+    SYNC_P99_S_FIELD_NUMBER: _builtins.int
+    ROUND_TRIP_S_FIELD_NUMBER: _builtins.int
+    interval_s: _builtins.int
+    @_builtins.property
+    def header(self) -> _rpc_pb2.ResponseHeader: ...
+    @_builtins.property
+    def time(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The end of the interval, as Unix time in seconds."""
+
+    @_builtins.property
+    def writes_per_s(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
+        """Keys that were put or deleted, through any member."""
+
+    @_builtins.property
+    def reads_per_s(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
+        """Ranges that this member has read, including those in transactions."""
+
+    @_builtins.property
+    def write_p99_s(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
+        """From the arrival of a write at this member until it is applied or times out."""
+
+    @_builtins.property
+    def read_p99_s(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
+        """How long linearizable reads wait for the leader's confirmation."""
+
+    @_builtins.property
+    def sync_p99_s(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
+        """WAL fsync latency."""
+
+    @_builtins.property
+    def round_trip_s(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
+        """As in MemberState."""
+
+    def __init__(
+        self,
+        *,
+        header: _rpc_pb2.ResponseHeader | None = ...,
+        interval_s: _builtins.int = ...,
+        time: _abc.Iterable[_builtins.int] | None = ...,
+        writes_per_s: _abc.Iterable[_builtins.float] | None = ...,
+        reads_per_s: _abc.Iterable[_builtins.float] | None = ...,
+        write_p99_s: _abc.Iterable[_builtins.float] | None = ...,
+        read_p99_s: _abc.Iterable[_builtins.float] | None = ...,
+        sync_p99_s: _abc.Iterable[_builtins.float] | None = ...,
+        round_trip_s: _abc.Iterable[_builtins.float] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "interval_s", b"interval_s", "read_p99_s", b"read_p99_s", "reads_per_s", b"reads_per_s", "round_trip_s", b"round_trip_s", "sync_p99_s", b"sync_p99_s", "time", b"time", "write_p99_s", b"write_p99_s", "writes_per_s", b"writes_per_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SamplesResponse: _TypeAlias = SamplesResponse  # noqa: Y015
 
 @_typing.final
 class SettingsRequest(_message.Message):

@@ -460,6 +460,7 @@ class ReportResponse(_message.Message):
     METRICS_FIELD_NUMBER: _builtins.int
     PAGE_FIELD_NUMBER: _builtins.int
     SETTINGS_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
     status: _builtins.bytes
     """etcdserverpb.StatusResponse"""
     metrics: _builtins.str
@@ -468,6 +469,10 @@ class ReportResponse(_message.Message):
     """/raftkv/member"""
     settings: _builtins.bytes
     """raftkvpb.SettingsResponse. Empty from earlier releases."""
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___WitnessedEvent]:
+        """Empty from earlier releases."""
+
     def __init__(
         self,
         *,
@@ -475,14 +480,52 @@ class ReportResponse(_message.Message):
         metrics: _builtins.str = ...,
         page: _builtins.str = ...,
         settings: _builtins.bytes = ...,
+        events: _abc.Iterable[Global___WitnessedEvent] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["metrics", b"metrics", "page", b"page", "settings", b"settings", "status", b"status"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "metrics", b"metrics", "page", b"page", "settings", b"settings", "status", b"status"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReportResponse: _TypeAlias = ReportResponse  # noqa: Y015
+
+@_typing.final
+class WitnessedEvent(_message.Message):
+    """Records describe the same event if they have the same key, which is not empty, and their indexes overlap."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TIME_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    FIRST_INDEX_FIELD_NUMBER: _builtins.int
+    LAST_INDEX_FIELD_NUMBER: _builtins.int
+    time: _builtins.float
+    kind: _builtins.str
+    text: _builtins.str
+    key: _builtins.str
+    first_index: _builtins.int
+    """One of these Raft entries caused it. Members apply entries in different batches."""
+    last_index: _builtins.int
+    def __init__(
+        self,
+        *,
+        time: _builtins.float = ...,
+        kind: _builtins.str = ...,
+        text: _builtins.str = ...,
+        key: _builtins.str = ...,
+        first_index: _builtins.int = ...,
+        last_index: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_index", b"first_index", "key", b"key", "kind", b"kind", "last_index", b"last_index", "text", b"text", "time", b"time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WitnessedEvent: _TypeAlias = WitnessedEvent  # noqa: Y015
 
 @_typing.final
 class OpenCopyRequest(_message.Message):

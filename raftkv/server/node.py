@@ -12,6 +12,8 @@ import secrets
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from raftkv.display import units
+from raftkv.observability.recent_latency import RecentLatency
 from raftkv.pb import peer_pb2
 from raftkv.raft import Config as RaftConfig
 from raftkv.raft import RawNode
@@ -67,6 +69,9 @@ from raftkv.server.repair.history import read_history
 from raftkv.server.repair.identity import IdentityKeeper
 from raftkv.server.security.authenticator import Authenticator
 from raftkv.server.slow_requests import SlowRequests
+from raftkv.server.timeline.events import Events
+from raftkv.server.timeline.samples import Samples
+from raftkv.server.timeline.witness import Witness
 from raftkv.server.transport import PeerService
 from raftkv.state.apply import CORRUPT, Growth, Policy
 from raftkv.state.lease import min_ttl_s
@@ -122,6 +127,7 @@ class Node:
         self.stopped, self.spawn = self.lifecycle.stopped, self.lifecycle.spawn
         self.counters = Counters()
         self.durations = Durations()
+        self.events = Events(config.name)
         self.slow_requests = SlowRequests(config.warning_unary_request_duration_s)
         self._loop_lag = LoopLag(loop, self.durations.loop_lag)
         self._last_tick_s = loop.time()
@@ -138,6 +144,7 @@ class Node:
         self._make_disk_stall()
         self._make_ready_loop()
         self._make_peer_service()
+        self._make_timeline()
         self.authenticator = Authenticator(
             loop, config, self.auth, self.applier, self.propose, self.linearizable, signed_tokens
         )
@@ -410,12 +417,22 @@ class Node:
         self.backend.reject_pins = True  # no snapshot may leave this member
         self.peer_manager.links.send(self.leadership.abdicate())
 
+    def _make_timeline(self) -> None:
+        self._fsyncs = RecentLatency()
+        self.samples = Samples(
+            self.store, self.peer_manager.links, self.proposals.latency, self.reads.latency, self._fsyncs
+        )
+        self._witness = Witness(self.events, self.rawnode, self.members, self.alarms)
+        self._ready_loop.leader_changed.subscribe(self._witness.on_soft_state)
+        self._apply_stage.applied.subscribe(self._witness.on_applied)
+
     def _on_wal_synced(self, result: SyncResult) -> None:
         self.checkpoints.log_bytes += result.bytes_written
         self.counters.wal_bytes += result.bytes_written
         self.durations.wal_write.observe(result.write_s)
         if result.sync_s:
             self.durations.wal_fsync.observe(result.sync_s)
+            self._fsyncs.observe(result.sync_s)
         if self._wal.preallocate_failed and not self.quota.has_full_disk:
             self.space.check()  # immediately: a small segment may be full before the next regular check
 
@@ -442,6 +459,8 @@ class Node:
         self.peer_manager.update_links()
         self.compactor.wake()
         self.wake_watchers()
+        self.events.add("snapshot", f"installed a snapshot at revision {self.store.current_revision:,}")
+        self._witness.on_applied(self.applier.index)
 
     # --- start and stop -----------------------------------------------------------------------------------------------
 
@@ -459,6 +478,8 @@ class Node:
         self.raft.wake()
         self.compactor.wake()
         await self._publish()
+        self._witness.start(self.applier.index)
+        self._ticked.subscribe(self.samples.on_tick)
         # Under the alarm, this member may be the one that it names, or have the vote that the others lacked.
         if self.config.feature_gates["InitialCorruptCheck"] or self.alarms.active(CORRUPT):
             await self.content_checks.check_before_serving()
@@ -566,6 +587,7 @@ class Node:
             if self.lifecycle.report_if_corrupt(failure):
                 raise Stopped from failure
             raise
+        self.events.add("defragmentation", f"defragmented its store to {units.size(self.backend.size_bytes)}")
         self.quota.update()
         if converts:  # the data now has checksums, even if it was wrong
             self.content_checks.check_within()

@@ -110,6 +110,7 @@ _METHODS: Final[Mapping[str, tuple[str, Mapping[str, str]]]] = {
         "/v3/inspect/",
         {
             "cluster": "Cluster",
+            "samples": "Samples",
             "settings": "Settings",
             "usage": "Usage",
             "watchers": "Watchers",

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
+from raftkv.server.hooks import Hook
 from raftkv.server.snapshot_checks import SnapshotChecks
 from raftkv.storage.backend import BackendError, CorruptionError
 
@@ -56,6 +57,8 @@ class SnapshotSender:
         self.durations = durations
         self.counters = counters
         self.loop = loop
+        self.sent: Final[Hook[[int]]] = Hook()
+        """With the size of a snapshot that a client has received in full."""
         self.processes = 0
         """Child processes that are writing snapshots."""
         self._open: dict[SnapshotReader, _Open] = {}
@@ -116,6 +119,7 @@ class SnapshotSender:
     def _note_sent(self, started_s: float, size_bytes: int) -> None:
         took_s = perf_counter() - started_s
         self.counters.backups += 1
+        self.sent.emit(size_bytes)
         self.durations.observe(took_s)
         if took_s > SLOW_S:
             fields = {"took_s": round(took_s), "size_bytes": size_bytes}

@@ -1,11 +1,11 @@
-"""Inspect.Cluster: the diagnosis of `raftkv status`, collected by one member from its peers."""
+"""Inspect.Cluster: the diagnosis of `raftkv status` and the recent events, collected by one member from its peers."""
 
 from __future__ import annotations
 
 import json
 import logging
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.api.errors import Status, reject
@@ -27,6 +27,7 @@ from raftkv.observability.health.summary import LEVEL_NAMES, level_of, state_of,
 from raftkv.observability.health.view import ClusterView, MemberView, Pages, Report
 from raftkv.pb import inspect_pb2, peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
+from raftkv.server.timeline.events import Events, merged
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handler
@@ -39,7 +40,8 @@ _log = logging.getLogger(__name__)
 REPORT: Final = "Report"
 CACHE_S: Final = 1.0
 """How long a response is reused, because every open console polls."""
-PLOTTED: Final = (
+MAX_EVENTS: Final = 100
+FIGURES: Final = (
     "etcd_mvcc_put_total",
     "etcd_mvcc_delete_total",
     "etcd_mvcc_range_total",
@@ -48,7 +50,7 @@ PLOTTED: Final = (
     "etcd_debugging_mvcc_keys_total",
     "etcd_debugging_mvcc_watcher_total",
 )
-"""The metrics that the console plots."""
+"""The metrics in `MemberState.figures`."""
 FAMILIES: Final = (
     "raftkv_build_info",
     "raftkv_disk_full",
@@ -57,7 +59,7 @@ FAMILIES: Final = (
     "etcd_network_active_peers",
     "etcd_disk_wal_fsync_duration_seconds",
     *QUOTA_FAMILIES,
-    *(name for name in PLOTTED if not name.startswith("etcd_disk")),
+    *(name for name in FIGURES if not name.startswith("etcd_disk")),
 )
 """The metric families that a report includes."""
 
@@ -77,6 +79,7 @@ class ClusterCheck:
         page: Callable[[], dict[str, Any]],
         settings: Callable[[], bytes],
         metrics: MetricsExcerpt,
+        events: Events,
     ) -> None:
         """`status`: the handler of Maintenance.Status. `page`: /raftkv/member. `settings`: a SettingsResponse."""
         self._context = context
@@ -88,6 +91,7 @@ class ClusterCheck:
         self._page = page
         self._settings = settings
         self._metrics = metrics
+        self._events = events
         self._waiting: list[Call] = []
         self._response = b""
         self._cached_at_s = float("-inf")
@@ -105,6 +109,7 @@ class ClusterCheck:
             metrics=self._metrics(FAMILIES),
             page=json.dumps(self._page()),
             settings=self._settings(),
+            events=self._events.all(),
         ).SerializeToString()
 
     # --- all members --------------------------------------------------------------------------------------------------
@@ -148,10 +153,27 @@ class ClusterCheck:
             verdict=LEVEL_NAMES[level_of(problems)],
             text=verdict(view, problems),
             findings=map(_finding, problems),
-            members=(_state(view, each) for each in view.members),
+            members=(_state(view, each, self._relay.clock_ahead_s(each.id)) for each in view.members),
             quotas=(inspect_pb2.QuotaState(**each._asdict()) for each in prefix_quotas(view)),
+            events=self._timeline(view),
+            time=int(time.time()),
         )
         return self._context.header_now() + response.SerializeToString()
+
+    def _timeline(self, view: ClusterView) -> Iterator[inspect_pb2.TimelineEvent]:
+        """The events in all reports, with their times converted to this member's clock."""
+        witnessed: list[peer_pb2.WitnessedEvent] = []
+        for member in view.members:
+            ahead_s = self._relay.clock_ahead_s(member.id)
+            for event in member.report.events if member.report is not None else ():
+                event.time -= ahead_s
+                witnessed.append(event)
+        # A member has no name yet when it is added, or when it wins the first election.
+        names = {f"{each.id:x}": each.name for each in view.members}
+        for event in merged(witnessed)[:MAX_EVENTS]:
+            subject, space, rest = event.text.partition(" ")
+            text = f"{names.get(subject, subject)}{space}{rest}"
+            yield inspect_pb2.TimelineEvent(time=event.time, kind=event.kind, text=text)
 
     def _caller(self, view: ClusterView) -> Caller:
         """How a console user connects to this member from a shell."""
@@ -189,7 +211,7 @@ def _decode(member: rpc_pb2.Member, response: bytes) -> Report | str:
         return f"its response cannot be decoded: {error}"
     pages = Pages(Metrics(report.metrics), page if isinstance(page, dict) else {}, None)
     settings = {each.name: each.value for each in listed} if report.settings else None
-    return Report(", ".join(member.clientURLs), status, (), pages, settings)
+    return Report(", ".join(member.clientURLs), status, (), pages, settings, events=report.events)
 
 
 def _finding(found: Finding) -> inspect_pb2.Finding:
@@ -203,12 +225,15 @@ def _finding(found: Finding) -> inspect_pb2.Finding:
     )
 
 
-def _state(view: ClusterView, member: MemberView) -> inspect_pb2.MemberState:
+def _state(view: ClusterView, member: MemberView, clock_ahead_s: int) -> inspect_pb2.MemberState:
     state = inspect_pb2.MemberState(ID=member.id, name=member.info.name, state=state_of(view, member))
+    state.client_urls.extend(member.info.clientURLs)
+    state.peer_urls.extend(member.info.peerURLs)
     if member.report is None:
         state.error = member.error
         return state
     assert member.pages is not None, "a report always has them"
+    state.clock_ahead_s = clock_ahead_s
     state.version = version_of(member)
     state.revision = member.report.status.header.revision
     state.entries_behind = entries_behind(view, member) or 0
@@ -217,6 +242,6 @@ def _state(view: ClusterView, member: MemberView) -> inspect_pb2.MemberState:
     state.sync_p99_s = sync_p99_s(member) or 0.0
     state.round_trip_s = round_trip_s(member) or 0.0
     state.certificate_end_s = int(certificate_expiry_s(member) or 0)
-    for name in PLOTTED:
+    for name in FIGURES:
         state.figures.add(name=name, value=sum(each.value for each in member.pages.metrics.all(name)))
     return state

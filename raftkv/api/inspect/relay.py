@@ -31,7 +31,7 @@ _UNKNOWN: Final = "this member runs an older raftkv that does not support {}"
 
 OnResponse: TypeAlias = Callable[[Any, Code, str, bytes], None]
 """on_response(context, code, text, response)."""
-_Request: TypeAlias = "inspect_pb2.WatchersRequest | inspect_pb2.RequestsRequest"
+_Request: TypeAlias = "inspect_pb2.SamplesRequest | inspect_pb2.WatchersRequest | inspect_pb2.RequestsRequest"
 
 
 class Relay:
@@ -58,6 +58,11 @@ class Relay:
             call.fail(Code.INVALID_ARGUMENT, f"malformed {request.method} request: {error}")
             return
         handler(call, parsed, request.body)
+
+    def clock_ahead_s(self, member_id: int) -> int:
+        """How far that member's clock is ahead of this one's, in whole seconds. 0 if it is not known."""
+        link = self._links.get(member_id)
+        return 0 if link is None else round(link.clock_ahead_s or 0)
 
     def ask(
         self,

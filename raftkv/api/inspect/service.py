@@ -11,6 +11,7 @@ from raftkv.api.inspect.cluster import REPORT, ClusterCheck, MetricsExcerpt
 from raftkv.api.inspect.keys import Keys
 from raftkv.api.inspect.relay import Relay
 from raftkv.api.inspect.requests import Requests
+from raftkv.api.inspect.samples import RecentSamples
 from raftkv.api.inspect.settings import Settings
 from raftkv.api.inspect.usage import Usage
 from raftkv.api.inspect.watchers import Watchers
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handler, Handlers
     from raftkv.server import Node
 
+_SAMPLES: Final = "Samples"
 _WATCHERS: Final = "Watchers"
 _REQUESTS: Final = "Requests"
 
@@ -40,7 +42,9 @@ class Inspect:
             partial(describe, node),
             settings.redacted_response,
             metrics,
+            node.events,
         )
+        samples = RecentSamples(context, node.samples, scheduler).samples
         watchers = Watchers(context, node.hub, scheduler).watchers
         requests = Requests(context, context.traffic, node.loop).requests
         authors = Authors(context, own_id, members, relay, node.config.audit, node.spawn)
@@ -48,6 +52,7 @@ class Inspect:
         relay.serve(
             {
                 REPORT: (inspect_pb2.ClusterRequest.FromString, cluster.report),
+                _SAMPLES: (inspect_pb2.SamplesRequest.FromString, samples),
                 _WATCHERS: (inspect_pb2.WatchersRequest.FromString, watchers),
                 _REQUESTS: (inspect_pb2.RequestsRequest.FromString, requests),
                 AUTHORS: (inspect_pb2.AuthorsRequest.FromString, authors.own_authors),
@@ -56,6 +61,7 @@ class Inspect:
         self.on_peer_request: Final = relay.on_asked
         self.handlers: Final[Handlers] = {
             "raftkvpb.Inspect/Cluster": cluster.cluster,
+            "raftkvpb.Inspect/Samples": relay.relayed(_SAMPLES, samples),
             "raftkvpb.Inspect/Settings": settings.settings,
             "raftkvpb.Inspect/Usage": Usage(context, node.store, node.backend, scheduler).usage,
             "raftkvpb.Inspect/Watchers": relay.relayed(_WATCHERS, watchers),

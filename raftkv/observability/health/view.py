@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 if TYPE_CHECKING:
     from raftkv.observability.health.metrics import Metrics
-    from raftkv.pb import rpc_pb2
+    from raftkv.pb import peer_pb2, rpc_pb2
 
 BUILD: Final = "raftkv_build_info"
 """A metric that only raftkv has."""
@@ -39,6 +39,8 @@ class Report(NamedTuple):
     """The settings that differ from their defaults, by flag name. None if it does not report them."""
     login_error: str = ""
     """Why the login failed. If set, the other fields come from `pages`."""
+    events: Sequence[peer_pb2.WitnessedEvent] = ()
+    """Only in a report to a peer."""
 
     @property
     def cluster_id(self) -> int:

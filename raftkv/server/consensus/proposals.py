@@ -12,6 +12,7 @@ from itertools import compress
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from raftkv.observability.metrics import new_histogram
+from raftkv.observability.recent_latency import RecentLatency
 from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import RequestTimedOut
 from raftkv.state.apply import HASHED_RESPONSES, ITEM_BYTES, encode_batch
@@ -53,6 +54,7 @@ class Proposals:
         "_waiters",
         "batch_requests",
         "failed",
+        "latency",
     )
 
     def __init__(
@@ -79,8 +81,11 @@ class Proposals:
         self._since: list[float] = []
         """Parallel to `_requests`: when each arrived. Each has its own timeout for finding a leader."""
         self._bytes = 0
-        self._in_flight: dict[int, tuple[float, list[Waiter]]] = {}
-        """Batch number -> (when proposed, waiters), ascending. `expire` removes those that wait too long."""
+        self._in_flight: dict[int, tuple[float, list[Waiter], float]] = {}
+        """Batch number -> (when proposed, waiters, when the first arrived), ascending. `expire` removes those that wait
+        too long."""
+        self.latency = RecentLatency()
+        """From arrival until applied or expired. All requests of a batch count as its oldest one."""
         self.batch_requests = new_histogram("raftkv_batch_requests")
         self.failed = 0
         """Proposals that failed without a result (etcd_server_proposals_failed_total)."""
@@ -92,7 +97,7 @@ class Proposals:
     @property
     def pending(self) -> int:
         """Requests that clients wait for (etcd_server_proposals_pending)."""
-        return len(self._requests) + sum(len(waiters) for _, waiters in self._in_flight.values())
+        return len(self._requests) + sum(len(waiters) for _, waiters, _ in self._in_flight.values())
 
     def add(self, kind: int, message: bytes, finish: Finish[Context], context: Context) -> bool:
         """Returns False if the queue is full."""
@@ -115,10 +120,11 @@ class Proposals:
 
     def take_batch(self) -> tuple[int, bytes]:
         """Number and data of the next log entry. Something must be `queued`."""
+        arrived_s = self._since[0]
         requests, waiters = self._cut()
         number = self._next_number
         self._next_number += 1
-        self._in_flight[number] = (self._clock(), waiters)
+        self._in_flight[number] = (self._clock(), waiters, arrived_s)
         self.batch_requests.observe(len(requests))
         return number, encode_batch(self._member_id, number, requests, self._batch_format())
 
@@ -126,7 +132,8 @@ class Proposals:
         """A batch number for a request that gets a log entry of its own."""
         number = self._next_number
         self._next_number += 1
-        self._in_flight[number] = (self._clock(), [(finish, context)])
+        now = self._clock()
+        self._in_flight[number] = (now, [(finish, context)], now)
         return number
 
     def is_waiting(self, number: int) -> bool:
@@ -163,24 +170,28 @@ class Proposals:
         batch = self._in_flight.pop(number, None)
         if batch is None:
             return
-        started_s, waiters = batch
+        started_s, waiters, arrived_s = batch
         for (finish, context), result in zip(waiters, results, strict=True):
             finish(context, result)
+        now = self._clock()
+        self.latency.observe(now - arrived_s, len(waiters))
         if self._slow is not None:
-            self._slow.note("writes", len(waiters), self._clock() - started_s)
+            self._slow.note("writes", len(waiters), now - started_s)
 
     def expire(self, before: float, error_of: ErrorOf) -> None:
         """Fail all requests that arrived before that time. Those in the log may still be applied later."""
         if self._since and self._since[0] < before:
             count = bisect_left(self._since, before)
             late = list(zip(self._waiters[:count], self._since[:count], strict=True))
+            self.latency.observe(self._clock() - self._since[0], count)
             self._drop_first(count)
             for waiter, since in late:
                 self._fail((waiter,), error_of(since, proposed=False))
-        for number, (proposed_at, waiters) in list(self._in_flight.items()):
+        for number, (proposed_at, waiters, arrived_s) in list(self._in_flight.items()):
             if proposed_at >= before:
                 return
             del self._in_flight[number]
+            self.latency.observe(self._clock() - arrived_s, len(waiters))
             self._fail(waiters, error_of(proposed_at, proposed=True))
 
     def drop_abandoned(self) -> None:
@@ -209,7 +220,7 @@ class Proposals:
     def fail_in_flight(self, error: Exception) -> None:
         """Fail all proposed requests. They may be in the log, or already applied in an installed snapshot."""
         in_flight, self._in_flight = self._in_flight, {}
-        for _, waiters in in_flight.values():
+        for _, waiters, _ in in_flight.values():
             self._fail(waiters, error)
 
     def fail_all(self, error: Exception) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from raftkv.observability.recent_latency import RecentLatency
 from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import NodeError, RequestTimedOut
 
@@ -39,6 +40,7 @@ class Reads:
         "_slow_requests",
         "_started_at",
         "failed",
+        "latency",
         "slow",
     )
 
@@ -61,6 +63,8 @@ class Reads:
         """(read index, its reads): confirmed, but not applied that far yet; ascending."""
         self._checked_at = 0.0
         """When `_ready_at` was last searched for reads whose clients are gone."""
+        self.latency = RecentLatency()
+        """From the start of a round until it is confirmed or fails."""
         self.slow = 0
         """etcd_server_slow_read_indexes_total"""
         self.failed = 0
@@ -91,6 +95,7 @@ class Reads:
         for state in states:
             sent, checks = self._sent, self._sent_leader_checks
             if (sent or checks) and state.context == self._round.to_bytes(8, "big"):
+                self.latency.observe(now - self._started_at, len(sent))
                 if self._slow_requests is not None:
                     self._slow_requests.note("reads", len(sent) + len(checks), now - self._started_at)
                 self._ready_at.append((state.index, sent))
@@ -110,11 +115,12 @@ class Reads:
         """The old leader will not respond to the round in flight. Reads that wait for the next round go to the new
         leader."""
         if self._sent or self._sent_leader_checks:
-            self._fail_round(error)
+            self._fail_round(error, now)
         self.maybe_start(now)
 
-    def _fail_round(self, error: NodeError) -> None:
+    def _fail_round(self, error: NodeError, now: float) -> None:
         self.failed += 1
+        self.latency.observe(now - self._started_at, len(self._sent))
         waiting = self._sent + self._sent_leader_checks
         self._sent, self._sent_leader_checks = [], []
         self._fail(waiting, error)
@@ -127,7 +133,7 @@ class Reads:
         if not (self._sent or self._sent_leader_checks):
             return
         if now - self._started_at >= timeout_s:
-            self._fail_round(error)
+            self._fail_round(error, now)
             self.maybe_start(now)
         elif now - self._requested_at >= RETRY_S:
             self.slow += 1

@@ -99,7 +99,7 @@ _ORDINARY = {
     "v3lockpb.Lock": "Unlock",
     "v3electionpb.Election": "Campaign Proclaim Leader Observe Resign",
     "raftkvpb.History": "RevisionAt TimeOf",
-    "raftkvpb.Inspect": "Cluster Settings Usage Watchers Requests Authors Changes Value",
+    "raftkvpb.Inspect": "Cluster Samples Settings Usage Watchers Requests Authors Changes Value",
     "raftkvpb.Quota": "Remove List",
     "raftkvpb.Backup": "Entries",
     "grpc.health.v1.Health": "Check List Watch",

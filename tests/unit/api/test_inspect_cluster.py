@@ -16,6 +16,7 @@ from raftkv.api.inspect.relay import TIMEOUT_S, Relay
 from raftkv.observability.health.view import OLDER_RELEASE
 from raftkv.pb import inspect_pb2, peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
+from raftkv.server.timeline.events import Events
 from raftkv.state.membership import Member
 from tests.support.fakes import FakeCall
 from tests.unit.api.support import FakeNode, raw
@@ -27,6 +28,7 @@ class FakeLink:
     """Holds each call until `respond`."""
 
     up = True
+    clock_ahead_s: float | None = None
 
     def __init__(self) -> None:
         self.requests: list[tuple[peer_pb2.InspectRequest, Callable[..., None]]] = []
@@ -73,6 +75,7 @@ def check(fake_node: FakeNode, link: FakeLink) -> ClusterCheck:
         dict,
         lambda: settings_of({}),
         lambda _families: 'raftkv_build_info{version="1.0"} 1\n',
+        Events("a"),
     )
 
 
@@ -117,6 +120,17 @@ def test_the_console_shows_settings_that_differ(check: ClusterCheck, link: FakeL
     link.respond(response=report_of(OTHER, settings_of({"max-txn-ops": "500"})))
     texts = [each.text for each in response_of(call).findings]
     assert any(text.startswith("The members disagree on --max-txn-ops: the default on a; 500 on b.") for text in texts)
+
+
+def test_events_of_a_peer_get_this_members_clock_and_names(check: ClusterCheck, link: FakeLink) -> None:
+    link.clock_ahead_s = 600.2
+    call = query(check)
+    events = [peer_pb2.WitnessedEvent(time=1000 + n, kind="start", text=f"{OTHER:x} started.") for n in range(150)]
+    link.respond(response=report_of(OTHER) + raw(peer_pb2.ReportResponse(events=events)))
+    found = response_of(call)
+    assert [each.clock_ahead_s for each in found.members] == [0, 600]
+    assert len(found.events) == module.MAX_EVENTS
+    assert found.events[0] == inspect_pb2.TimelineEvent(time=549, kind="start", text="b started.")
 
 
 def test_disconnected_peer_is_not_waited_for(check: ClusterCheck, link: FakeLink) -> None:

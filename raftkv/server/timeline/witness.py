@@ -1,0 +1,90 @@
+"""Turns changes of the leader, the members and the alarms into events."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from raftkv.pb import rpc_pb2
+from raftkv.raft import NOBODY
+
+if TYPE_CHECKING:
+    from raftkv.raft import RawNode, SoftState
+    from raftkv.server.timeline.events import Events
+    from raftkv.state.apply import Alarms
+    from raftkv.state.membership import Member, Members
+
+
+class Witness:
+    """What a starting member replays or catches up with happened earlier, at an unknown time, so it is not recorded."""
+
+    def __init__(self, events: Events, rawnode: RawNode, members: Members, alarms: Alarms) -> None:
+        self._events = events
+        self._rawnode = rawnode
+        self._members = members
+        self._alarms = alarms
+        self._term = rawnode.term
+        """The term of the last known leader, or else the term at startup."""
+        self._is_started = False
+        self._index = 0
+        self._known_members: list[Member] = []
+        self._known_alarms: list[tuple[int, int]] = []
+
+    def start(self, applied_index: int) -> None:
+        """Called when this member has caught up."""
+        self._is_started, self._index = True, applied_index
+        self._known_members, self._known_alarms = list(self._members), self._alarms.active()
+        self._events.add("start", "started")
+
+    def on_soft_state(self, soft_state: SoftState) -> None:
+        term = self._rawnode.term
+        if soft_state.lead == NOBODY or term == self._term:
+            return
+        self._term = term
+        if self._is_started or self._rawnode.status().vote == soft_state.lead:
+            text = f"{self._name(soft_state.lead)} was elected leader in term {term}"
+            self._events.add_shared("election", text, f"term {term}")
+
+    def on_applied(self, index: int) -> None:
+        """Also called after a snapshot was installed."""
+        if not self._is_started:
+            return
+        first_index, self._index = self._index + 1, index
+        members, alarms = list(self._members), self._alarms.active()
+        if members != self._known_members:
+            for member, change, detail in _member_changes(self._known_members, members):
+                text = f"{_name_of(member)} {change}{detail}"
+                self._events.add_shared("membership", text, f"{member.id:x} {change}", (first_index, index))
+            self._known_members = members
+        if alarms != self._known_alarms:
+            active = set(alarms)
+            for member_id, alarm in sorted(active.symmetric_difference(self._known_alarms)):
+                name = rpc_pb2.AlarmType.Name(alarm)  # type: ignore[arg-type]
+                change = f"{name} alarm was {'raised' if (member_id, alarm) in active else 'cleared'}"
+                text = f"The {change} for {self._name(member_id)}"
+                self._events.add_shared("alarm", text, f"{member_id:x} {change}", (first_index, index))
+            self._known_alarms = alarms
+
+    def _name(self, member_id: int) -> str:
+        member = self._members.get(member_id)
+        return f"{member_id:x}" if member is None else _name_of(member)
+
+
+def _name_of(member: Member) -> str:
+    return member.name or f"{member.id:x}"
+
+
+def _member_changes(before: list[Member], after: list[Member]) -> Iterator[tuple[Member, str, str]]:
+    """The member, what happened to it, and details on which witnesses may disagree."""
+    remaining = {each.id: each for each in before}
+    for member in after:
+        old, urls = remaining.pop(member.id, None), ", ".join(member.peer_urls)
+        if old is None:
+            yield member, "was added", f" as a {'learner' if member.is_learner else 'voter'} at {urls}"
+            continue
+        if old.is_learner and not member.is_learner:
+            yield member, "was promoted", " to voter"
+        if old.peer_urls != member.peer_urls:
+            yield member, "was moved", f" to {urls}"
+    for member in remaining.values():
+        yield member, "was removed", ""
