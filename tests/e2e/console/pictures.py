@@ -6,16 +6,17 @@ import json
 import sys
 import threading
 import time
+from contextlib import suppress
 from pathlib import Path
 
-from raftkv.client import Client
+from raftkv.client import Client, EtcdError
 from raftkv.display.kube.schema import message_type
 from raftkv.pb import kubernetes_pb2
 from raftkv.testing import Cluster
 from tests.e2e.console.browser_support import Browser, url_of
 
 DEPLOYMENT = "/registry/deployments/shop/web"
-WARM_UP_S = 40
+WARM_UP_S = 65
 
 
 def deployment(image: str, replicas: int, manager: str) -> bytes:
@@ -51,8 +52,9 @@ def work(cluster: Cluster, done: threading.Event) -> None:
     with cluster.client(timeout=30) as client:
         while not done.is_set():
             for number in range(20):
-                client.put(f"/registry/leases/kube-node-lease/node-{number}", bytes(300))
-                client.get(f"/registry/pods/shop/web-{number}")
+                with suppress(EtcdError):  # the leader is killed
+                    client.put(f"/registry/leases/kube-node-lease/node-{number}", bytes(300))
+                    client.get(f"/registry/pods/shop/web-{number}")
                 time.sleep(0.01)
 
 
@@ -83,8 +85,15 @@ def main(directory: Path) -> None:
             browser.click(f"{revision:,}")
             browser.wait_for("replicas: 5")
             browser.driver.save_screenshot(str(directory / "console-key.png"))
-            cluster.members[2].kill()
+            leader = cluster.wait_for_leader()
+            browser.open(next(each for each in cluster if each is not leader).endpoint)
+            leader.kill()
             take("attention", "#/", "needs attention.")
+            leader.start()
+            time.sleep(WARM_UP_S / 2)
+            browser.driver.set_window_size(1200, 1080)
+            browser.driver.execute_script("document.querySelector('.heading').scrollIntoView(); scrollBy(0, -16)")
+            take("timeline", "#/", "was elected")
         finally:
             browser.close()
             done.set()

@@ -62,9 +62,10 @@ def test_overview_recovers_when_its_member_restarts(browser: Browser) -> None:
         browser.open(cluster.members[0].endpoint)
         browser.wait_for("Leader: orders all writes")
         cluster.members[0].kill()
-        assert "Leader: orders all writes" not in browser.wait_for("This member is not responding.")
+        assert "Leader: orders all writes" in browser.wait_for("This member is not responding.")
         cluster.members[0].start()
-        browser.wait_for("Leader: orders all writes")
+        wait_until("the notice is gone", lambda: "This member is not responding." not in browser.text)
+        browser.wait_for("m1 was elected leader")
 
 
 def test_one_login_is_enough_for_the_overview(browser: Browser) -> None:

@@ -17,21 +17,29 @@ export class ApiError extends Error {
   }
 }
 
+// The member that serves this page has not responded.
+export class Unreachable extends ApiError {
+  constructor() {
+    super(14, "This member is not responding. If it is down, open another member's console.");
+  }
+}
+
 export async function call(path, body, signal) {
   const headers = { "content-type": "application/json" };
   if (token) headers.authorization = token;
-  let response;
+  let response, text;
   try {
     response = await fetch(`v3/${path}`, { method: "POST", headers, body: JSON.stringify(body ?? {}), signal });
+    text = await response.text();
   } catch (failure) {
     if (failure.name === "AbortError") throw failure;
-    throw new ApiError(14, "This member is not responding. If it is down, open another member's console.");
+    throw new Unreachable();
   }
-  const text = await response.text();
   let result;
   try {
     result = JSON.parse(text);
   } catch {
+    if (response.status >= 502 && response.status <= 504) throw new Unreachable(); // from a proxy in front of it
     throw new ApiError(2, text.trim() || `The member responded with status ${response.status}.`);
   }
   if (!response.ok) throw new ApiError(result.code ?? 2, result.message ?? result.error ?? text);

@@ -1,36 +1,89 @@
-// A small line chart of the last few minutes.
+// A line chart over time. Pointing at it, or pressing the arrow keys, shows the values of that moment.
 
-import { h, svg } from "./dom.js";
+import { h, show, svg } from "./dom.js";
+import { timeOfDay } from "./text.js";
 
-const WIDTH = 300;
-const HEIGHT = 72;
+const SIZE = 1000; // the plot's coordinates, which are stretched to fit
+const TIME_STEPS_S = [30, 60, 120, 300, 600, 900];
+const MAX_TIME_LABELS = 5;
+const RECENT_S = 60;
 
-// lines: [{name, values}], where a value may be null. `shown` formats a value.
-export function chart(title, explanation, lines, shown) {
-  const highest = Math.max(...lines.flatMap((line) => line.values.filter((value) => value !== null)), 0);
-  const top = highest * 1.1 || 1;
-  const drawn = lines.map((line, at) => svg("path", { d: path(line.values, top), class: `line line-${at % 5}` }));
-  const now = lines.map((line) => line.values.at(-1) ?? null);
-  const legend = lines.length > 1 && h("ul", { class: "legend" },
-    lines.map((line, at) => h("li", { class: `line-${at % 5}` }, `${line.name} `, h("b", null, shown(now[at])))));
-  const label = `${title}: ${lines.map((line, at) => `${line.name} ${shown(now[at])}`).join(", ")}`;
-  return h("section", { class: "card chart" },
-    h("h3", null, title, lines.length === 1 && h("b", { class: "now" }, shown(now[0]))),
-    svg("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img", "aria-label": label }, drawn),
-    legend,
-    h("p", { class: "quiet" }, explanation, highest > 0 && ` Scale: 0 to ${shown(top)}.`));
+// The last value that was measured during the minute before `now`, or undefined. points: Map(time -> value).
+export const latest = (points, now) => [...points].findLast(([time]) => time > now - RECENT_S)?.[1];
+
+// `format` turns a value into text. `least`: the lowest top of the value axis. `select(time)` is called with the moment
+// that the user points at, or with null.
+export function chart({ title, explanation, format, least }, select) {
+  const [moment, values, times, legend] = [
+    h("span", { class: "moment" }), h("div", { class: "values" }), h("div", { class: "times" }), h("ul", { class: "legend" })];
+  const picture = svg("svg", { viewBox: `0 0 ${SIZE} ${SIZE}`, preserveAspectRatio: "none" });
+  const cursor = h("div", { class: "cursor", hidden: true });
+  let [lines, span, selected] = [[], null, null];
+  const share = (time) => (time - span.start) / (span.end - span.start);
+  const selectNear = (time) => select(Math.min(span.end, Math.max(span.start, Math.round(time / span.step) * span.step)));
+  const onPointer = (event) => {
+    const box = plot.getBoundingClientRect();
+    if (span) selectNear(span.start + ((event.clientX - box.left) / box.width) * (span.end - span.start));
+  };
+  const onKey = (event) => {
+    const steps = { ArrowLeft: -1, ArrowRight: 1 }[event.key];
+    if (steps && span && !event.altKey) selectNear((selected ?? span.end + span.step) + steps * span.step);
+  };
+  const plot = h("div", {
+    class: "plot", tabindex: 0, role: "img", "aria-label": `${title}. The arrow keys select a time.`,
+    onpointermove: onPointer, onpointerdown: onPointer, onkeydown: onKey, onblur: () => select(null),
+    onpointerleave: (event) => event.pointerType === "touch" || select(null),
+  }, picture, cursor);
+
+  function showValuesAt(time) {
+    selected = time;
+    cursor.hidden = time === null;
+    if (time !== null) place(cursor, "left", share(time));
+    show(moment, time !== null && timeOfDay(time));
+    show(legend, lines.map((line, at) => h("li", { class: `line-${at % 5}` }, `${line.name} `,
+      h("b", null, format(time !== null ? line.points.get(time) : line.isCurrent ? latest(line.points, span.end) : undefined)))));
+  }
+
+  // newLines: [{name, points, isCurrent}]. newSpan: {start, end, step} in seconds. marks: times to mark.
+  function draw(newLines, newSpan, marks) {
+    [lines, span] = [newLines, newSpan];
+    const visible = lines.map((line) => [...line.points].filter(([time]) => time >= span.start && time <= span.end));
+    const top = roundUp(Math.max(least, ...visible.flat().map(([, value]) => value)));
+    const x = (time) => (share(time) * SIZE).toFixed(1);
+    const y = (value) => (SIZE - (value / top) * SIZE).toFixed(1);
+    // After a gap, "h0" draws a dot, so that a lone sample is visible.
+    const path = (points) => points.map(([time, value], at) =>
+      (time - points[at - 1]?.[0] === span.step ? `L${x(time)} ${y(value)}` : `M${x(time)} ${y(value)}h0`)).join("");
+    const levels = [0, top / 2, top];
+    show(picture,
+      levels.map((value) => svg("path", { class: "rule", d: `M0 ${y(value)}H${SIZE}` })),
+      marks.filter((time) => time >= span.start).map((time) => svg("path", { class: "mark", d: `M${x(Math.min(time, span.end))} 0V${SIZE}` })),
+      visible.map((points, at) => svg("path", { class: `line line-${at % 5}`, d: path(points) })));
+    show(values, levels.map((value) => place(h("span", null, value ? format(value) : "0"), "bottom", value / top)));
+    show(times, labelledTimes(span).map(([time, text]) => place(h("span", null, text), "left", share(time))));
+    showValuesAt(selected !== null && selected >= span.start ? selected : null);
+  }
+
+  const element = h("section", { class: "card chart" },
+    h("h3", null, title, moment), h("div", { class: "axes" }, values, plot, times), legend,
+    h("p", { class: "quiet" }, explanation));
+  return { element, draw, showValuesAt };
 }
 
-function path(values, top) {
-  const step = WIDTH / Math.max(values.length - 1, 1);
-  let begins = true;
-  return values.map((value, at) => {
-    if (value === null) {
-      begins = true;
-      return "";
-    }
-    const point = `${begins ? "M" : "L"}${(at * step).toFixed(1)} ${(HEIGHT - (value / top) * HEIGHT).toFixed(1)}`;
-    begins = false;
-    return point;
-  }).join("");
+function place(element, side, share) {
+  element.style[side] = `${share * 100}%`;
+  return element;
+}
+
+// The next number that, like its half, is round.
+function roundUp(value) {
+  const power = 10 ** Math.floor(Math.log10(value));
+  return [1, 2, 4, 6, 8, 10].find((each) => each * power >= value * 0.999) * power;
+}
+
+function labelledTimes({ start, end }) {
+  const step = TIME_STEPS_S.find((each) => (end - start) / each < MAX_TIME_LABELS) ?? TIME_STEPS_S.at(-1);
+  const labels = [];
+  for (let time = Math.ceil(start / step) * step; time <= end; time += step) labels.push([time, timeOfDay(time, step < 60)]);
+  return labels;
 }

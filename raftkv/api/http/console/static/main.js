@@ -1,10 +1,11 @@
 // Routes the URL to a view, and prompts for a login when one is needed.
 
-import { decode, isLoggedIn, login, logout, ApiError, settings as readSettings } from "./api.js";
+import { decode, isLoggedIn, login, logout, ApiError, Unreachable, settings as readSettings } from "./api.js";
 import { follow, refresh, state } from "./cluster.js";
 import { h, show } from "./dom.js";
 import { keyLink, keys, prefixLink } from "./keys.js";
 import { leases } from "./leases.js";
+import { drawOutage } from "./outage.js";
 import { overview } from "./overview.js";
 import { bytesOf } from "./text.js";
 import { traffic } from "./traffic.js";
@@ -26,8 +27,11 @@ const health = document.getElementById("health");
 const footer = document.getElementById("footer");
 let settings = {};
 let leave = () => {};
+let isInterrupted = false; // the view has stopped because the member did not respond
 
 function route() {
+  isInterrupted = false;
+  drawOutage(state.error instanceof Unreachable);
   leave();
   leave = () => {};
   const hash = location.hash;
@@ -50,11 +54,14 @@ function route() {
   leave = (hash.startsWith("#/key/") ? value : keys)(main, fail, name, settings);
 }
 
-// Replaces the view when a call fails.
+// Replaces the view when a call fails, unless the member is unreachable: then its last view is better than none.
 function fail(failure) {
   leave();
   leave = () => {};
-  if (failure.needsLogin) {
+  if (failure instanceof Unreachable) {
+    isInterrupted = true;
+    drawOutage(true);
+  } else if (failure.needsLogin) {
     show(main, loginForm(isLoggedIn() ? "Your session has expired." : "This cluster requires you to log in."));
     main.querySelector("input").focus();
   } else {
@@ -94,6 +101,12 @@ function drawFooter() {
     isLoggedIn() ? h("button", { type: "button", class: "link", onclick: () => { logout(); location.reload(); } }, "Log out") : "");
 }
 
+function followOutage() {
+  const isOut = state.error instanceof Unreachable;
+  if (isInterrupted && !isOut) route();
+  else drawOutage(isOut);
+}
+
 function drawHealth() {
   const verdict = state.error ? null : state.response?.verdict;
   health.hidden = !verdict;
@@ -122,6 +135,7 @@ window.addEventListener("hashchange", () => { route(); main.focus(); });
 settings = await readSettings();
 if (settings.has_gateway) {
   follow(drawHealth);
+  follow(followOutage);
   refresh();
   route();
   drawFooter();

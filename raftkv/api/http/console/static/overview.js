@@ -1,9 +1,12 @@
-// Cluster health, suggested actions, and the members.
+// Cluster health, suggested actions, the members, and their recent past.
 
-import { chart } from "./chart.js";
-import { metric, follow, state, total } from "./cluster.js";
+import { Unreachable } from "./api.js";
+import { latest } from "./chart.js";
+import { metric, follow, nameOf, state, total } from "./cluster.js";
 import { bar, h, show, table, withCode } from "./dom.js";
-import { counted, duration, hex, inert, milliseconds, rate, size, integer } from "./text.js";
+import { fetchSamples, points } from "./samples.js";
+import { counted, duration, inert, milliseconds, size, integer } from "./text.js";
+import { charts, events, MEASURES } from "./timeline.js";
 
 const STATES = {
   leader: "Leader: orders all writes",
@@ -19,46 +22,44 @@ const STATES = {
 const wantsUser = (failure) => failure?.needsLogin || failure?.isDenied;
 
 export function overview(root, fail) {
-  const [verdict, figures, members, quotas, drawn] = [
+  const [verdict, figures, members, quotas] = [
     h("section", { role: "status" }),
     h("section", { class: "figures", "aria-label": "The cluster in numbers" }),
     h("div", { class: "grid" }),
     h("div"),
-    h("div", { class: "grid" }),
   ];
+  const timeline = [charts(), events()];
   let message = "";
   const draw = () => {
-    if (wantsUser(state.error)) return fail(state.error);
-    if (state.error) {
-      // Keep the view, because the member may recover, but clear the stale metrics.
-      if (message !== state.error.message) {
-        message = state.error.message;
-        verdict.className = "verdict attention";
-        show(verdict, h("h1", null, message));
-      }
-      for (const each of [figures, members, quotas, drawn]) show(each);
-      return;
-    }
     const response = state.response;
-    if (!response) return;
+    const error = state.error instanceof Unreachable ? null : state.error; // outage.js reports that one
     // Redraw only on a change: the user may be about to copy a command, and a screen reader would read it again.
-    const text = JSON.stringify([response.text, response.findings]);
-    if (text !== message) {
+    const text = JSON.stringify([error?.message, response?.text, response?.findings]);
+    if (text !== message && (error || response)) {
       message = text;
-      verdict.className = `verdict ${response.verdict}`;
-      show(verdict, h("h1", null, response.text), findings(response.findings ?? []));
+      verdict.className = `verdict ${error ? "attention" : response.verdict}`;
+      show(verdict, h("h1", null, error?.message ?? response.text), !error && findings(response.findings ?? []));
     }
+    if (!response) return;
     show(figures, facts(response.members ?? []));
-    show(members, (response.members ?? []).map(memberCard));
+    show(members, (response.members ?? []).map((member) => memberCard(member, Number(response.time))));
     show(quotas, quotaTable(response.quotas ?? []));
-    show(drawn, charts(response.members ?? []));
+    for (const each of timeline) each.draw(response);
   };
-  show(root, verdict, figures, h("h2", null, "Members"), members, quotas, h("h2", null, "The last five minutes"), drawn,
+  const update = async () => {
+    if (wantsUser(state.error)) return fail(state.error);
+    draw();
+    if (state.error) return;
+    const { members: all = [], time } = state.response ?? {};
+    const news = await Promise.all(all.map((member) => fetchSamples(member, Number(time))));
+    if (news.includes(true) && !wantsUser(state.error)) draw();
+  };
+  show(root, verdict, figures, h("h2", null, "Members"), members, quotas, timeline.map((each) => each.element),
     h("details", null, h("summary", null, "What am I looking at?"),
       h("p", null, "raftkv is a replicated key-value store. Every member has all the data. The leader orders writes, and a write is committed once a majority of members has it on disk. The cluster therefore works while a majority is up, and no acknowledged write is lost.")));
   // The error may predate the login, so wait for the next response.
-  if (!wantsUser(state.error)) draw();
-  return follow(draw);
+  if (!wantsUser(state.error)) update();
+  return follow(update);
 }
 
 function facts(members) {
@@ -90,13 +91,17 @@ const copyButton = (text) => navigator.clipboard && h("button", {
   },
 }, "Copy");
 
-function memberCard(member) {
+function memberCard(member, now) {
   const quota = Number(member.quota_bytes ?? 0);
   const store = Number(member.store_bytes ?? 0);
   const row = (name, value, title) => [h("dt", { title }, name), h("dd", null, value)];
+  const urls = (name, list) => list?.length > 0 && row(name, list.map((url) => h("div", null, url)));
+  const sampled = (name, otherwise) =>
+    row(MEASURES[name].title, milliseconds(latest(points(member, name), now) ?? otherwise), MEASURES[name].explanation);
   return h("section", { class: `card member ${member.state.replaceAll(" ", "-")}` },
-    h("h3", null, member.name || hex(member.ID)),
+    h("h3", null, nameOf(member)),
     h("p", null, STATES[member.state] ?? member.state),
+    h("dl", { class: "addresses" }, urls("Client URL", member.client_urls), urls("Peer URL", member.peer_urls)),
     member.error
       ? h("p", { class: "quiet" }, member.error)
       : h("dl", null,
@@ -104,8 +109,8 @@ function memberCard(member) {
           "At the quota, the cluster rejects puts"),
         row("Apply lag", Number(member.entries_behind ?? 0) ? `${integer(member.entries_behind)} entries` : "up to date",
           "Committed entries that this member has not applied yet"),
-        row("WAL fsync", milliseconds(member.sync_p99_s), "99th percentile. Every write waits for an fsync"),
-        row("Round trip", milliseconds(member.round_trip_s), "To the farthest peer"),
+        sampled("sync_p99_s"),
+        sampled("round_trip_s", member.round_trip_s),
         Number(member.certificate_end_s ?? 0) > 0 && row("Certificate", expiry(member.certificate_end_s), "Renew it before it expires"),
         row("Version", member.version.split("+")[0], member.version)));
 }
@@ -127,18 +132,3 @@ const expiry = (seconds) => {
   const left = Number(seconds) - Date.now() / 1000;
   return left > 0 ? `expires in ${duration(left)}` : "expired";
 };
-
-function charts(members) {
-  const lines = (name) => members.map((member) => ({
-    name: member.name || hex(member.ID),
-    values: state.members.get(member.ID)?.rows[name] ?? [],
-  }));
-  const leader = members.find((member) => member.state === "leader") ?? members[0];
-  const writes = lines("writes").filter((_, at) => members[at] === leader);
-  return [
-    chart("Writes per second", "Keys that clients changed.", writes.map((line) => ({ ...line, name: "writes" })), rate),
-    chart("Reads per second", "By the member that served them.", lines("reads"), rate),
-    chart("WAL fsync", "Mean latency. Below 10 ms is good.", lines("sync"), milliseconds),
-    chart("Round trip", "From each member to its farthest peer.", lines("trip"), milliseconds),
-  ];
-}

@@ -36,13 +36,17 @@ export function size(bytes) {
 
 export const counted = (number, name) => `${integer(number)} ${name}${Number(number) === 1 ? "" : "s"}`;
 export const rate = (value) => (value === null || value === undefined ? "–" : value >= 10 || value === 0 ? integer(value) : value.toFixed(1));
-export const milliseconds = (seconds) => (seconds ? `${(seconds * 1000).toFixed(seconds < 0.01 ? 1 : 0)} ms` : "–");
+export const milliseconds = (seconds) =>
+  (!seconds ? "–" : seconds >= 1 ? `${seconds.toFixed(1)} s` : `${(seconds * 1000).toFixed(seconds < 0.01 ? 1 : 0)} ms`);
 export const hex = (id) => BigInt(id ?? 0).toString(16);
 
 export function timestamp(seconds) {
   if (!Number(seconds)) return "–";
-  return new Date(Number(seconds) * 1000).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium" });
+  return new Date(Number(seconds) * 1000).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium", hourCycle: "h23" });
 }
+
+export const timeOfDay = (seconds, withSeconds = true) => new Date(seconds * 1000).toLocaleTimeString(undefined,
+  { hour: "2-digit", minute: "2-digit", second: withSeconds ? "2-digit" : undefined, hourCycle: "h23" });
 
 export function duration(seconds) {
   const value = Number(seconds);

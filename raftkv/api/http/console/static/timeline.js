@@ -1,0 +1,85 @@
+// The charts and the events on the overview.
+
+import { chart } from "./chart.js";
+import { nameOf } from "./cluster.js";
+import { h, show, table } from "./dom.js";
+import { points, sampling } from "./samples.js";
+import { duration, milliseconds, rate, timestamp } from "./text.js";
+
+const RATE = { format: rate, least: 2 };
+const LATENCY = { format: milliseconds, least: 0.002 };
+export const MEASURES = {
+  writes_per_s: { ...RATE, title: "Writes per second", explanation: "Keys put or deleted in the cluster." },
+  write_p99_s: { ...LATENCY, title: "Write latency, p99", explanation: "From arrival until applied or timed out." },
+  sync_p99_s: { ...LATENCY, title: "WAL fsync, p99", explanation: "Every write waits for it. Below 10 ms is good." },
+  reads_per_s: { ...RATE, title: "Reads per second", explanation: "By the member that served them." },
+  read_p99_s: { ...LATENCY, title: "Read latency, p99", explanation: "The wait for the leader to confirm a read.", needsPeers: true },
+  round_trip_s: { ...LATENCY, title: "Round trip", explanation: "The recent mean, to the farthest peer.", needsPeers: true },
+};
+const PERIODS = [["5 min", 300], ["15 min", 900], ["1 hour", 3600]];
+const MIN_PERIOD_S = 60;
+const FIRST_EVENTS = 8;
+
+export function charts() {
+  let [period, response] = [3600, null];
+  const select = (time) => all.forEach(([, each]) => each.showValuesAt(time));
+  const all = Object.entries(MEASURES).map(([name, measure]) => [name, chart(measure, select)]);
+  const buttons = PERIODS.map(([name, seconds]) =>
+    h("button", { type: "button", onclick: () => { period = seconds; if (response) draw(response); } }, name));
+
+  function draw(newResponse) {
+    response = newResponse;
+    const [members, step] = [response.members ?? [], sampling.step];
+    const times = members.flatMap((member) => [...points(member, "reads_per_s").keys()]);
+    const now = Math.floor(Number(response.time) / step) * step;
+    const end = times.includes(now) ? now : now - step; // the newest samples may not have arrived yet
+    // The axis is no longer than the data, so that the lines of a new cluster are not squeezed into a corner.
+    const span = { start: Math.max(end - period, Math.min(end - MIN_PERIOD_S, ...times)), end, step };
+    const elections = (response.events ?? []).filter((each) => each.kind === "election").map((each) => each.time);
+    for (const [name, each] of all) {
+      const lines = members.map((member) => ({ name: nameOf(member), points: points(member, name), isCurrent: !member.error }));
+      each.element.hidden = members.length === 1 && MEASURES[name].needsPeers === true;
+      each.draw(name === "writes_per_s" ? [median(lines)] : lines, span, elections);
+    }
+    buttons.forEach((button, at) => button.setAttribute("aria-pressed", PERIODS[at][1] === period));
+  }
+
+  const element = h("div", null,
+    h("div", { class: "heading" }, h("h2", null, "Load and latency"), h("span", { class: "quiet" }, "Dashed lines mark elections."),
+      h("div", { class: "periods", role: "group", "aria-label": "Period" }, buttons)),
+    h("div", { class: "grid charts" }, all.map(([, each]) => each.element)));
+  return { element, draw };
+}
+
+// Every member applies every write. The median ignores one that has stalled or is catching up.
+function median(lines) {
+  const times = [...new Set(lines.flatMap((line) => [...line.points.keys()]))].sort((a, b) => a - b);
+  const middle = (time) => {
+    const values = lines.flatMap((line) => line.points.get(time) ?? []).sort((a, b) => a - b);
+    return values[(values.length - 1) >> 1];
+  };
+  return { name: "cluster", points: new Map(times.map((time) => [time, middle(time)])), isCurrent: true };
+}
+
+export function events() {
+  let [showsAll, response, drawn] = [false, null, ""];
+  const list = h("div", { class: "events" });
+  const more = h("button", { type: "button", hidden: true, onclick: () => { showsAll = !showsAll; draw(response); } });
+
+  function draw(newResponse) {
+    response = newResponse;
+    const found = response.events ?? [];
+    const age = (event) => (response.time - event.time < 120 ? "just now" : `${duration(response.time - event.time)} ago`);
+    const rows = found.slice(0, showsAll ? undefined : FIRST_EVENTS).map((each) => [timestamp(each.time), age(each), each.kind, each.text]);
+    more.hidden = found.length <= FIRST_EVENTS;
+    more.textContent = showsAll ? "Show fewer" : `Show all ${found.length}`;
+    // Redraw only on a change: the user may be selecting text.
+    if (drawn === JSON.stringify(rows)) return;
+    drawn = JSON.stringify(rows);
+    show(list, table("What the responding members have seen since they started, the newest first",
+      [{ title: "Time" }, { title: "Kind" }, { title: "Event" }],
+      rows.map(([time, ago, kind, text]) => [[time, " ", h("span", { class: "quiet" }, ago)], h("span", { class: "kind", "data-kind": kind }, kind), text])));
+  }
+
+  return { element: h("div", null, h("h2", null, "Events"), list, more), draw };
+}

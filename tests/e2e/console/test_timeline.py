@@ -1,0 +1,149 @@
+"""The charts and events of real members, and the console when its member dies."""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftkv.client import Client
+from raftkv.testing import Cluster, Member
+from tests.e2e.console.browser_support import Browser, url_of
+from tests.support.processes import RAFTKV, Server
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+NOT_RESPONDING = "This member is not responding."
+
+
+def post(member: Member, path: str, **request: object) -> Any:
+    with urllib.request.urlopen(f"http://{member.endpoint}/v3/{path}", json.dumps(request).encode(), 30) as response:
+        return json.load(response)
+
+
+def texts(browser: Browser, selector: str) -> list[str]:
+    script = "return [...document.querySelectorAll(arguments[0])].map((each) => each.innerText)"
+    return list(browser.driver.execute_script(script, selector))
+
+
+def test_charts_show_what_happened_before_the_page_was_opened(browser: Browser, cluster: Cluster) -> None:
+    serving, _, busy = cluster.members
+    busy_id = post(busy, "maintenance/status")["header"]["member_id"]
+
+    def busy_sample() -> dict[str, float] | None:
+        post(busy, "kv/put", key=base64.b64encode(b"charted").decode())
+        post(busy, "kv/range", key=base64.b64encode(b"charted").decode())
+        found = post(serving, "inspect/samples", member_id=busy_id)
+        last = {name: float(column[-1]) for name, column in found.items() if isinstance(column, list)}
+        return last if len(last) == 7 and all(last.values()) else None
+
+    sample = wait_until("a sample has every measure", busy_sample)
+    wait_until("the sample is past", lambda: int(post(serving, "inspect/cluster")["time"]) >= sample["time"])
+    browser.driver.execute_cdp_cmd("Emulation.setTimezoneOverride", {"timezoneId": "UTC"})
+    browser.driver.get(f"http://{serving.endpoint}/")
+    browser.wait_for("Write latency, p99")
+    assert browser.driver.current_url.endswith("/console")
+    wait_until("the charts have lines", lambda: re.search(r"m3 [\d.]+ m?s", texts(browser, ".legend")[1]))
+    assert all(f"http://{member.endpoint}" in browser.text for member in cluster)
+    assert all(re.fullmatch(r"0\n[\d.]+ m?s\n[\d.]+ m?s", texts(browser, ".values")[at]) for at in (1, 2, 4, 5))
+    assert all(re.match(r"\d\d:\d\d", each) for each in texts(browser, ".times"))
+
+    # In one script, so that no poll redraws the page in between.
+    card, legend = browser.driver.execute_script(
+        "return [document.querySelectorAll('.member')[2].innerText, document.querySelectorAll('.legend')[2].innerText]"
+    )
+    assert f"WAL fsync, p99\n{legend.rpartition('m3 ')[2]}\n" in card
+
+    from selenium.webdriver import ActionChains, Keys
+
+    plot = browser.driver.find_elements("css selector", ".plot")[1]
+    ActionChains(browser.driver).move_to_element(plot).perform()
+    wait_until("every chart shows the time under the pointer", lambda: all(texts(browser, ".moment")))
+    ActionChains(browser.driver).move_to_element(browser.driver.find_element("css selector", ".heading")).perform()
+    wait_until("the time is hidden again", lambda: not any(texts(browser, ".moment")))
+
+    minutes, seconds = divmod(int(sample["time"]) % 3600, 60)
+
+    def step_back() -> bool:
+        plot.send_keys(Keys.ARROW_LEFT)
+        return texts(browser, ".moment")[1].endswith(f":{minutes:02}:{seconds:02}")
+
+    wait_until("the sample is selected", step_back)
+    value, unit = texts(browser, ".legend")[1].rpartition("m3 ")[2].split()
+    assert float(value) / (1000 if unit == "ms" else 1) == pytest.approx(sample["write_p99_s"], abs=6e-5)
+    assert browser.errors() == []
+
+
+def test_events_survive_the_leader_and_the_page_survives_its_member(browser: Browser, tmp_path: Path) -> None:
+    with Cluster(3, flags=["--strict-reconfig-check=false"]) as cluster:
+        leader = cluster.wait_for_leader()
+        survivor = next(each for each in cluster if each is not leader)
+        with Client(survivor.endpoint, timeout=30) as client:
+            client.put("kept", "still here")
+            survivor_id = post(survivor, "maintenance/status")["header"]["member_id"]
+            for action in ("ACTIVATE", "DEACTIVATE") * 2:
+                post(survivor, "maintenance/alarm", action=action, memberID=survivor_id, alarm="NOSPACE")
+            added = post(survivor, "cluster/member/add", peerURLs=["unix://new.sock"], isLearner=True)["member"]
+            client.members.remove(int(added["ID"]))
+            client.maintenance.snapshot(tmp_path / "snapshot.db")
+            client.maintenance.defragment()
+
+        browser.open(leader.endpoint)
+        browser.wait_for("was removed.")
+        leader.kill()
+        seen = browser.wait_for(NOT_RESPONDING)
+        assert all(each in seen for each in ("Leader: orders all writes", "WAL fsync, p99", "was removed."))
+        links = {f"{each.name} {each.endpoint}" for each in cluster if each is not leader}
+        assert set(texts(browser, "#outage a")) == links
+
+        elected = f"{cluster.wait_for_leader().name} was elected leader"
+        term = post(survivor, "maintenance/status")["raftTerm"]
+        browser.click(f"{survivor.name} {survivor.endpoint}")
+        assert NOT_RESPONDING not in browser.wait_for(f"{leader.name} is down")
+        browser.wait_for(f"was elected leader in term {term}.")
+        browser.driver.execute_script("document.querySelector('.events + button').click()")
+        events = texts(browser, ".events td:last-child")[::-1]
+        elections = [each for each in events if "was elected" in each]
+        assert len(elections) == len(set(elections))
+        assert any(each.startswith(elected) for each in elections)
+        new, name = f"{int(added['ID']):x}", survivor.name
+        others = [re.sub(r"[\d.]+ .?B", "SIZE", each) for each in events if not re.search("elected|started", each)]
+        assert sorted(others) == sorted(
+            [
+                *(f"The NOSPACE alarm was {change} for {name}." for change in ("raised", "cleared") * 2),
+                f"{new} was added as a learner at unix://new.sock.",
+                f"{new} was removed.",
+                f"{name} sent a client a snapshot of SIZE.",
+                f"{name} defragmented its store to SIZE.",
+            ]
+        )
+
+        leader.start()
+        browser.go("#/traffic")
+        browser.wait_for("Prefix")
+        before = texts(browser, "main h1")
+        survivor.kill()
+        browser.wait_for(NOT_RESPONDING)
+        assert texts(browser, "main h1") == before == ["Traffic"]
+        assert browser.driver.execute_script("return document.querySelector('#outage a').hash") == "#/traffic"
+        browser.go(url_of("kept"))
+        survivor.start()
+        assert NOT_RESPONDING not in browser.wait_for("still here")
+
+
+@pytest.mark.parametrize("flag", ["--console=read-only", "--console=off", "--enable-grpc-gateway=false"])
+def test_serve_logs_the_url_of_a_console_that_works(flag: str, tmp_path: Path) -> None:
+    server = Server(RAFTKV, tmp_path, (flag,))
+    server.start()
+    try:
+        server.terminate()
+        urls = re.findall(r"http://[\d.:]+/console", server.log_text())
+        assert urls == ([f"http://{server.endpoint}/console"] if flag == "--console=read-only" else [])
+    finally:
+        server.stop()
