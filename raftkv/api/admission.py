@@ -130,9 +130,7 @@ class Admission:
                 return RejectedStream()
             if not opens_with_request:
                 return handler(call)
-            if traffic.tallies:
-                return traffic.counted_stream(call, identify, row.request.FromString)
-            return identify(call)
+            return traffic.counted_stream(call, identify, row.request.FromString)
 
         def identify(call: Call) -> StreamReceiver:
             return _IdentifiedStream(self._context, call, partial(self._has_access, row, call), handler(call))

@@ -159,6 +159,7 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         "raftkvpb.Inspect/Requests": inspect_row(inspect_pb2.RequestsRequest),
         "raftkvpb.Inspect/Authors": inspect_row(inspect_pb2.AuthorsRequest),
         "raftkvpb.Inspect/Children": inspect_row(inspect_pb2.ChildrenRequest, Access.IDENTITY),
+        "raftkvpb.Inspect/Find": inspect_row(inspect_pb2.FindRequest, Access.IDENTITY),
         "raftkvpb.Inspect/Changes": inspect_row(inspect_pb2.ChangesRequest, Access.IDENTITY),
         "raftkvpb.Inspect/Value": inspect_row(inspect_pb2.ValueRequest, Access.IDENTITY),
         "raftkvpb.Backup/Entries": MethodRow(

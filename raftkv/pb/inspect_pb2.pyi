@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 import builtins as _builtins
 from raftkv.pb import kv_pb2 as _kv_pb2
 from raftkv.pb import quota_pb2 as _quota_pb2
@@ -446,21 +447,44 @@ Global___Setting: _TypeAlias = Setting  # noqa: Y015
 class UsageRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    class _Measure:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _MeasureEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[UsageRequest._Measure.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        BYTES: UsageRequest._Measure.ValueType  # 0
+        KEYS: UsageRequest._Measure.ValueType  # 1
+        REVISIONS: UsageRequest._Measure.ValueType  # 2
+
+    class Measure(_Measure, metaclass=_MeasureEnumTypeWrapper): ...
+    BYTES: UsageRequest.Measure.ValueType  # 0
+    KEYS: UsageRequest.Measure.ValueType  # 1
+    REVISIONS: UsageRequest.Measure.ValueType  # 2
+
     PREFIX_FIELD_NUMBER: _builtins.int
     DEPTH_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    MEASURE_FIELD_NUMBER: _builtins.int
     prefix: _builtins.bytes
     """Only keys with this prefix."""
     depth: _builtins.int
     """The number of slash-terminated segments that form a prefix in the response. At least 1."""
+    limit: _builtins.int
+    """If there are more prefixes than this, the smallest are counted in their parents. 0 or more than 100,000: 100,000."""
+    measure: Global___UsageRequest.Measure.ValueType
+    """The measure that decides which are the smallest."""
     def __init__(
         self,
         *,
         prefix: _builtins.bytes = ...,
         depth: _builtins.int = ...,
+        limit: _builtins.int = ...,
+        measure: Global___UsageRequest.Measure.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["depth", b"depth", "prefix", b"prefix"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["depth", b"depth", "limit", b"limit", "measure", b"measure", "prefix", b"prefix"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -473,10 +497,15 @@ class UsageResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     PREFIXES_FIELD_NUMBER: _builtins.int
     QUOTAS_FIELD_NUMBER: _builtins.int
+    ROLLED_UP_FIELD_NUMBER: _builtins.int
+    rolled_up: _builtins.int
+    """The number of prefixes that are counted in their parents."""
     @_builtins.property
     def header(self) -> _rpc_pb2.ResponseHeader: ...
     @_builtins.property
-    def prefixes(self) -> _containers.RepeatedCompositeFieldContainer[Global___PrefixUsage]: ...
+    def prefixes(self) -> _containers.RepeatedCompositeFieldContainer[Global___PrefixUsage]:
+        """A prefix does not include those below it that are listed, so all add up to the total."""
+
     @_builtins.property
     def quotas(self) -> _containers.RepeatedCompositeFieldContainer[_quota_pb2.PrefixQuota]:
         """The quotas that apply to keys with the requested prefix."""
@@ -487,10 +516,11 @@ class UsageResponse(_message.Message):
         header: _rpc_pb2.ResponseHeader | None = ...,
         prefixes: _abc.Iterable[Global___PrefixUsage] | None = ...,
         quotas: _abc.Iterable[_quota_pb2.PrefixQuota] | None = ...,
+        rolled_up: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "prefixes", b"prefixes", "quotas", b"quotas"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "prefixes", b"prefixes", "quotas", b"quotas", "rolled_up", b"rolled_up"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -664,7 +694,9 @@ class RequestsResponse(_message.Message):
     def header(self) -> _rpc_pb2.ResponseHeader: ...
     @_builtins.property
     def prefixes(self) -> _containers.RepeatedCompositeFieldContainer[Global___PrefixRequests]:
-        """Busiest first, at most 1000 of each kind."""
+        """Busiest first. Beyond 1000, small prefixes are counted in their parents, and small clients under the address
+        "(other clients)". A prefix does not include those below it that are listed.
+        """
 
     @_builtins.property
     def clients(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClientRequests]: ...
@@ -686,7 +718,7 @@ Global___RequestsResponse: _TypeAlias = RequestsResponse  # noqa: Y015
 
 @_typing.final
 class PrefixRequests(_message.Message):
-    """Requests that failed are not counted."""
+    """A range or a watch counts for the longest prefix that contains all its keys. Requests that failed are not counted."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -695,14 +727,17 @@ class PrefixRequests(_message.Message):
     WRITES_FIELD_NUMBER: _builtins.int
     READ_BYTES_FIELD_NUMBER: _builtins.int
     WRITTEN_BYTES_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
     prefix: _builtins.bytes
     reads: _builtins.int
     """Each operation of a transaction counts."""
     writes: _builtins.int
     read_bytes: _builtins.int
-    """Response bytes."""
+    """Responses and watch events, as protobuf."""
     written_bytes: _builtins.int
     """Keys and values."""
+    events: _builtins.int
+    """Events sent to watchers and to observers of elections."""
     def __init__(
         self,
         *,
@@ -711,10 +746,11 @@ class PrefixRequests(_message.Message):
         writes: _builtins.int = ...,
         read_bytes: _builtins.int = ...,
         written_bytes: _builtins.int = ...,
+        events: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["prefix", b"prefix", "read_bytes", b"read_bytes", "reads", b"reads", "writes", b"writes", "written_bytes", b"written_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "prefix", b"prefix", "read_bytes", b"read_bytes", "reads", b"reads", "writes", b"writes", "written_bytes", b"written_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -733,6 +769,7 @@ class ClientRequests(_message.Message):
     READ_BYTES_FIELD_NUMBER: _builtins.int
     WRITTEN_BYTES_FIELD_NUMBER: _builtins.int
     OTHERS_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     """host:port, or only the host if it has several connections; empty for Unix sockets."""
     connections: _builtins.int
@@ -744,7 +781,8 @@ class ClientRequests(_message.Message):
     read_bytes: _builtins.int
     written_bytes: _builtins.int
     others: _builtins.int
-    """Requests for leases, members, users and the like."""
+    """Lease renewals, created and cancelled watchers, and requests for leases, members, users and the like."""
+    events: _builtins.int
     def __init__(
         self,
         *,
@@ -757,10 +795,11 @@ class ClientRequests(_message.Message):
         read_bytes: _builtins.int = ...,
         written_bytes: _builtins.int = ...,
         others: _builtins.int = ...,
+        events: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "certificate", b"certificate", "connections", b"connections", "others", b"others", "read_bytes", b"read_bytes", "reads", b"reads", "user", b"user", "writes", b"writes", "written_bytes", b"written_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "certificate", b"certificate", "connections", b"connections", "events", b"events", "others", b"others", "read_bytes", b"read_bytes", "reads", b"reads", "user", b"user", "writes", b"writes", "written_bytes", b"written_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -881,21 +920,32 @@ class ChildrenRequest(_message.Message):
     PREFIX_FIELD_NUMBER: _builtins.int
     START_FIELD_NUMBER: _builtins.int
     LIMIT_FIELD_NUMBER: _builtins.int
+    MEASURE_FIELD_NUMBER: _builtins.int
+    LARGEST_FIRST_FIELD_NUMBER: _builtins.int
     prefix: _builtins.bytes
+    """It need not end with a slash."""
     start: _builtins.bytes
     """Where to continue: `next` of the previous response."""
     limit: _builtins.int
     """0: 500. At most 5000."""
+    measure: _builtins.bool
+    """Also return the sizes of prefixes, and `stored_bytes`. This reads all keys of the returned children."""
+    largest_first: _builtins.bool
+    """Measure all children, and return those with the most `stored_bytes`, even if their keys are deleted. There is only
+    one page, and `start` is ignored.
+    """
     def __init__(
         self,
         *,
         prefix: _builtins.bytes = ...,
         start: _builtins.bytes = ...,
         limit: _builtins.int = ...,
+        measure: _builtins.bool = ...,
+        largest_first: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["limit", b"limit", "prefix", b"prefix", "start", b"start"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["largest_first", b"largest_first", "limit", b"limit", "measure", b"measure", "prefix", b"prefix", "start", b"start"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -908,22 +958,35 @@ class ChildrenResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     CHILDREN_FIELD_NUMBER: _builtins.int
     NEXT_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    STORED_BYTES_FIELD_NUMBER: _builtins.int
+    READABLE_FIELD_NUMBER: _builtins.int
     next: _builtins.bytes
     """Empty on the last page."""
+    count: _builtins.int
+    """With `largest_first`: the number of all children, and their `stored_bytes`."""
+    stored_bytes: _builtins.int
     @_builtins.property
     def header(self) -> _rpc_pb2.ResponseHeader: ...
     @_builtins.property
     def children(self) -> _containers.RepeatedCompositeFieldContainer[Global___Child]: ...
+    @_builtins.property
+    def readable(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeyRange]:
+        """If the caller may read only some keys with this prefix: their ranges, at most 1000."""
+
     def __init__(
         self,
         *,
         header: _rpc_pb2.ResponseHeader | None = ...,
         children: _abc.Iterable[Global___Child] | None = ...,
         next: _builtins.bytes = ...,
+        count: _builtins.int = ...,
+        stored_bytes: _builtins.int = ...,
+        readable: _abc.Iterable[Global___KeyRange] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["children", b"children", "header", b"header", "next", b"next"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["children", b"children", "count", b"count", "header", b"header", "next", b"next", "readable", b"readable", "stored_bytes", b"stored_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -938,14 +1001,18 @@ class Child(_message.Message):
     KEYS_FIELD_NUMBER: _builtins.int
     BYTES_FIELD_NUMBER: _builtins.int
     MOD_REVISION_FIELD_NUMBER: _builtins.int
+    STORED_BYTES_FIELD_NUMBER: _builtins.int
     name: _builtins.bytes
     """A prefix ends with a slash. So may a key."""
     is_prefix: _builtins.bool
     keys: _builtins.int
-    """Live keys; 1 for a key."""
+    """Live keys."""
     bytes: _builtins.int
-    """Only for a key: key and value."""
+    """The newest revisions of these keys. For a prefix only if measured."""
     mod_revision: _builtins.int
+    """Only for a key that was not measured."""
+    stored_bytes: _builtins.int
+    """Only if measured: all stored revisions, as in PrefixUsage."""
     def __init__(
         self,
         *,
@@ -954,14 +1021,104 @@ class Child(_message.Message):
         keys: _builtins.int = ...,
         bytes: _builtins.int = ...,
         mod_revision: _builtins.int = ...,
+        stored_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "is_prefix", b"is_prefix", "keys", b"keys", "mod_revision", b"mod_revision", "name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "is_prefix", b"is_prefix", "keys", b"keys", "mod_revision", b"mod_revision", "name", b"name", "stored_bytes", b"stored_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Child: _TypeAlias = Child  # noqa: Y015
+
+@_typing.final
+class KeyRange(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    START_FIELD_NUMBER: _builtins.int
+    END_FIELD_NUMBER: _builtins.int
+    start: _builtins.bytes
+    end: _builtins.bytes
+    """The first key after the range. Empty: it has no end."""
+    def __init__(
+        self,
+        *,
+        start: _builtins.bytes = ...,
+        end: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end", b"end", "start", b"start"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___KeyRange: _TypeAlias = KeyRange  # noqa: Y015
+
+@_typing.final
+class FindRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TEXT_FIELD_NUMBER: _builtins.int
+    START_FIELD_NUMBER: _builtins.int
+    END_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    text: _builtins.bytes
+    """The case of ASCII letters is ignored."""
+    start: _builtins.bytes
+    """Where to begin, or `next` of the previous response."""
+    end: _builtins.bytes
+    """The first key that is not searched. Empty: search to the end."""
+    limit: _builtins.int
+    """0: 500. At most 5000."""
+    def __init__(
+        self,
+        *,
+        text: _builtins.bytes = ...,
+        start: _builtins.bytes = ...,
+        end: _builtins.bytes = ...,
+        limit: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end", b"end", "limit", b"limit", "start", b"start", "text", b"text"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FindRequest: _TypeAlias = FindRequest  # noqa: Y015
+
+@_typing.final
+class FindResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    NEXT_FIELD_NUMBER: _builtins.int
+    SEARCHED_FIELD_NUMBER: _builtins.int
+    next: _builtins.bytes
+    """Empty on the last page."""
+    searched: _builtins.int
+    """The number of keys that this call searched."""
+    @_builtins.property
+    def header(self) -> _rpc_pb2.ResponseHeader: ...
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___Child]:
+        """A call searches at most 100,000 keys, so a page may be empty although there are more matches."""
+
+    def __init__(
+        self,
+        *,
+        header: _rpc_pb2.ResponseHeader | None = ...,
+        keys: _abc.Iterable[Global___Child] | None = ...,
+        next: _builtins.bytes = ...,
+        searched: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "keys", b"keys", "next", b"next", "searched", b"searched"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FindResponse: _TypeAlias = FindResponse  # noqa: Y015
 
 @_typing.final
 class ChangesRequest(_message.Message):
@@ -1062,21 +1219,25 @@ class ValueRequest(_message.Message):
     KEY_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     SHOW_SECRETS_FIELD_NUMBER: _builtins.int
+    RAW_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
     revision: _builtins.int
     """0: the newest."""
     show_secrets: _builtins.bool
     """Reveal the values of Kubernetes Secrets."""
+    raw: _builtins.bool
+    """Return the stored value in `kv`, complete and unmasked, instead of `text`."""
     def __init__(
         self,
         *,
         key: _builtins.bytes = ...,
         revision: _builtins.int = ...,
         show_secrets: _builtins.bool = ...,
+        raw: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "revision", b"revision", "show_secrets", b"show_secrets"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "raw", b"raw", "revision", b"revision", "show_secrets", b"show_secrets"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1099,7 +1260,7 @@ class ValueResponse(_message.Message):
     def header(self) -> _rpc_pb2.ResponseHeader: ...
     @_builtins.property
     def kv(self) -> _kv_pb2.KeyValue:
-        """Absent: the key did not exist then. Its value is left out."""
+        """Absent: the key did not exist then. Its value is left out unless `raw` is set."""
 
     def __init__(
         self,

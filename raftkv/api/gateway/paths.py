@@ -117,6 +117,7 @@ _METHODS: Final[Mapping[str, tuple[str, Mapping[str, str]]]] = {
             "requests": "Requests",
             "authors": "Authors",
             "children": "Children",
+            "find": "Find",
             "changes": "Changes",
             "value": "Value",
         },

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from raftkv.api.errors import NO_LEADER, STOPPED, TOO_MANY_REQUESTS, Status, reject, status_of
 from raftkv.api.long_call import start_unary
 from raftkv.api.per_connection import PerConnection
+from raftkv.api.traffic import OTHERS
 from raftkv.fair_queue import FairQueue, Ticket
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.errors import NodeError, TooManyRequests
@@ -296,6 +297,8 @@ class KeepAliveStream:
         if isinstance(result, Exception):
             self.end(status_of(result))
         else:
+            if self._context.traffic.tallies:
+                self._context.traffic.count(self._call, None, OTHERS, 1, len(renewal.header) + len(result))
             self._full = not self._call.send(renewal.header + result)
         return True
 

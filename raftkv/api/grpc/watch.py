@@ -16,6 +16,7 @@ from raftkv.api.grpc.watch_limits import MAX_KEY_BYTES, MAX_STREAMS, WatchUsage
 from raftkv.api.long_call import run_for
 from raftkv.api.per_connection import PerConnection
 from raftkv.api.registry_counts import ROOT
+from raftkv.api.traffic import EVENTS, OTHERS
 from raftkv.pb import rpc_pb2
 from raftkv.pb.responses import FRAGMENT, watch_id_field
 from raftkv.rpc.codes import GO_NAMES, Code
@@ -333,10 +334,15 @@ class WatchStream:
         if watch_id:
             head += watch_id_field(watch_id)
         if watch_id in self._fragmented:
+            sent_bytes = 0
             for fragment in self._fragments(head, batch):
+                sent_bytes += len(fragment)
                 self._full = not self._call.send(fragment)
         else:
+            sent_bytes = len(head) + len(batch.body)
             self._full = not self._call.send(head + batch.body)
+        if self._context.traffic.tallies:
+            self._context.traffic.count(self._call, watcher.interval, EVENTS, len(batch.entries), sent_bytes)
         if self._full:
             self._unread_bytes += len(batch.body)
             self.usage.unread_bytes += len(batch.body)
@@ -371,7 +377,11 @@ class WatchStream:
 
     def _send(self, header: bytes, response: rpc_pb2.WatchResponse) -> None:
         """Send a control response, even if the queue is full: there is at most one per request or cancelled watcher."""
-        if not self._call.send(header + response.SerializeToString()):
+        message = header + response.SerializeToString()
+        if self._context.traffic.tallies:
+            is_granted_request = response.created != response.canceled and not response.compact_revision
+            self._context.traffic.count(self._call, None, OTHERS, is_granted_request, len(message))
+        if not self._call.send(message):
             self._full = True
             self._unread_replies += 1
 

@@ -1,4 +1,4 @@
-"""Key browsing for the console: Inspect.Children, Changes and Value. Callers need read permission on the keys."""
+"""One key, for the console: Inspect.Changes and Value. Callers need read permission on it."""
 
 from __future__ import annotations
 
@@ -16,10 +16,8 @@ from raftkv.fair_queue import FairQueue
 from raftkv.pb import inspect_pb2, kv_pb2
 from raftkv.scheduler import Signal
 from raftkv.state.mvcc import times
-from raftkv.state.mvcc.children import list_children
 from raftkv.state.mvcc.codec import parse_event
 from raftkv.state.mvcc.records import event_at, revisions_of
-from raftkv.state.mvcc.watch.range_index import prefix_end
 from raftkv.storage.backend.schema import unpack_revision
 
 if TYPE_CHECKING:
@@ -32,8 +30,6 @@ if TYPE_CHECKING:
     from raftkv.steps import Steps
     from raftkv.storage.backend import Backend
 
-CHILDREN: Final = 500
-MAX_CHILDREN: Final = 5000
 CHANGES: Final = 100
 MAX_CHANGES: Final = 1000
 CHANGES_PER_STEP: Final = 20
@@ -44,8 +40,6 @@ MAX_DECODED_BYTES: Final = 1 << 20
 MAX_WAITING_VALUES: Final = 256
 _SALT: Final = token_bytes(16)
 """Fixed per process, so that the console can compare masked values across responses."""
-_FROM_THE_FIRST: Final = b"\0"
-_TO_THE_END: Final = b"\0"
 
 
 class Keys:
@@ -60,32 +54,10 @@ class Keys:
         self._decoder = FairQueue(1, MAX_WAITING_VALUES)
         """One thread at a time: decoding competes with the event loop for the GIL."""
 
-    def _when_allowed(self, call: Call, key: bytes, range_end: bytes, job: Job) -> None:
+    def _when_allowed(self, call: Call, key: bytes, job: Job) -> None:
         """The same permission as for a Range."""
         auth, start = self._context.auth, partial(start_inspection, self._scheduler, call)
-        self._context.authorise(call, lambda identity: auth.check_read(identity, key, range_end), start, job)
-
-    # --- Children -----------------------------------------------------------------------------------------------------
-
-    def children(self, call: Call, request: inspect_pb2.ChildrenRequest, _message: bytes) -> None:
-        end = prefix_end(request.prefix) or _TO_THE_END
-        self._when_allowed(call, request.prefix or _FROM_THE_FIRST, end, self._children(call, request))
-
-    def _children(self, call: Call, request: inspect_pb2.ChildrenRequest) -> Steps[None]:
-        limit = min(request.limit, MAX_CHILDREN) if request.limit > 0 else CHILDREN
-        found, rest = yield from list_children(self._store, self._backend.read, request.prefix, request.start, limit)
-        children = (
-            inspect_pb2.Child(
-                name=each.name,
-                is_prefix=each.is_prefix,
-                keys=each.keys,
-                bytes=each.size_bytes,
-                mod_revision=each.revision,
-            )
-            for each in found
-        )
-        response = inspect_pb2.ChildrenResponse(children=children, next=rest or b"")
-        call.reply(self._context.header_now() + response.SerializeToString())
+        self._context.authorise(call, lambda identity: auth.check_read(identity, key), start, job)
 
     # --- Changes ------------------------------------------------------------------------------------------------------
 
@@ -94,7 +66,7 @@ class Keys:
             reject(call, EMPTY_KEY)
             return
         limit = min(request.limit, MAX_CHANGES) if request.limit > 0 else CHANGES
-        self._when_allowed(call, request.key, b"", self._changes(call, request.key, limit))
+        self._when_allowed(call, request.key, self._changes(call, request.key, limit))
 
     def _changes(self, call: Call, key: bytes, limit: int) -> Steps[None]:
         found = inspect_pb2.ChangesResponse()
@@ -130,7 +102,7 @@ class Keys:
 
     def value(self, call: Call, request: inspect_pb2.ValueRequest, _message: bytes) -> None:
         if request.key:
-            self._when_allowed(call, request.key, b"", self._value(call, request))
+            self._when_allowed(call, request.key, self._value(call, request))
         else:
             reject(call, EMPTY_KEY)
 
@@ -151,8 +123,9 @@ class Keys:
         kv = None if encoded_kv is None else kv_pb2.Event.FromString(encoded_kv).kv
         if kv is None or kv.mod_revision > revision:
             store.check_readable(revision)
-        if kv is None:
-            call.reply(self._context.header_now() + inspect_pb2.ValueResponse().SerializeToString())
+        if kv is None or request.raw:
+            response = inspect_pb2.ValueResponse(kv=kv, value_bytes=0 if kv is None else len(kv.value))
+            call.reply(self._context.header_now() + response.SerializeToString())
             return
         # Large objects take many milliseconds, so a thread decodes them.
         decoding = self._loop.run_in_executor(None, _decoded, kv, request.show_secrets)

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from heapq import nlargest
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import Status, reject
+from raftkv.api.inspect.task import start_inspection
 from raftkv.api.inspect.usage import NO_DEPTH
-from raftkv.api.traffic import Count, Tally, Traffic, Who
+from raftkv.api.traffic import BYTES, COUNTERS, MESSAGES, OTHER_CLIENTS, Tally, Traffic, Who
 from raftkv.fair_queue import FairQueue, Ticket
 from raftkv.pb import inspect_pb2
+from raftkv.prefix_tree import PrefixTree, by_share
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
 
     from raftkv.api.context import ApiContext
     from raftkv.rpc.service import Call
+    from raftkv.scheduler import Scheduler
+    from raftkv.steps import Steps
 
 MAX_TALLIES: Final = 16
 MAX_TALLIES_PER_CONNECTION: Final = 4
@@ -31,16 +34,17 @@ _TOO_MANY: Final = Status(
     f"{MAX_TALLIES} clients are already sampling this member, or {MAX_TALLIES_PER_CONNECTION} on this connection",
 )
 
-K = TypeVar("K")
-
 
 class Requests:
     """The handler of Inspect.Requests."""
 
-    def __init__(self, context: ApiContext, traffic: Traffic, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self, context: ApiContext, traffic: Traffic, loop: asyncio.AbstractEventLoop, scheduler: Scheduler
+    ) -> None:
         self._context = context
         self._tallies = traffic.tallies
         self._loop = loop
+        self._scheduler = scheduler
         self._slots = FairQueue(MAX_TALLIES, 0, MAX_TALLIES_PER_CONNECTION)
 
     def requests(self, call: Call, request: inspect_pb2.RequestsRequest, _message: bytes) -> None:
@@ -58,45 +62,48 @@ class Requests:
 
             def cancel() -> None:
                 timer.cancel()
-                ticket.release()
-                self._tallies.remove(tally)
+                self._stop(tally, ticket)
 
             call.when_closed(cancel)
 
+    def _stop(self, tally: Tally, ticket: Ticket) -> None:
+        if tally in self._tallies:
+            ticket.release()
+            self._tallies.remove(tally)
+
     def _respond(self, call: Call, tally: Tally, ticket: Ticket, since_s: float) -> None:
-        ticket.release()
-        self._tallies.remove(tally)
-        response = inspect_pb2.RequestsResponse(
-            seconds=self._loop.time() - since_s,
-            prefixes=(
-                inspect_pb2.PrefixRequests(
-                    prefix=prefix,
-                    reads=each.reads,
-                    writes=each.writes,
-                    read_bytes=each.read_bytes,
-                    written_bytes=each.written_bytes,
-                )
-                for prefix, each in _largest(tally.prefixes)
-            ),
-            clients=(_client(who, each) for who, each in _largest(tally.clients)),
-        )
+        self._stop(tally, ticket)
+        start_inspection(self._scheduler, call, self._report(call, tally, self._loop.time() - since_s))
+
+    def _report(self, call: Call, tally: Tally, seconds: float) -> Steps[None]:
+        response = inspect_pb2.RequestsResponse(seconds=seconds)
+        counted = list(tally.prefixes.items())
+        tree = PrefixTree(b"", len(COUNTERS), MAX_SHOWN, by_share(counted, MESSAGES, BYTES))
+        yield from tree.add(counted)
+        for prefix, counts in sorted((yield from tree.rows()), key=lambda row: -sum(row[1][MESSAGES])):
+            fields = dict(zip(COUNTERS, counts, strict=True))
+            del fields["others"]  # they concern no keys
+            response.prefixes.add(prefix=prefix, **fields)
+        yield
+        response.clients.extend(_client(who, counts, tally.ports.get(who, set())) for who, counts in _busiest(tally))
         call.reply(self._context.header_now() + response.SerializeToString())
 
 
-def _largest(counts: dict[K, Count]) -> list[tuple[K, Count]]:
-    return nlargest(MAX_SHOWN, counts.items(), key=lambda item: item[1].total)
+def _busiest(tally: Tally) -> list[tuple[Who, list[int]]]:
+    """At most MAX_SHOWN clients, and the sum of the others."""
+    clients = [each for each in tally.clients.items() if each[0] != OTHER_CLIENTS]
+    clients.sort(key=lambda each: -sum(each[1][MESSAGES]))
+    rest = [counts for _, counts in clients[MAX_SHOWN:]]
+    rest += filter(None, [tally.clients.get(OTHER_CLIENTS)])
+    return clients[:MAX_SHOWN] + ([(OTHER_CLIENTS, list(map(sum, zip(*rest, strict=True))))] if rest else [])
 
 
-def _client(who: Who, count: Count) -> inspect_pb2.ClientRequests:
+def _client(who: Who, counts: list[int], ports: set[str]) -> inspect_pb2.ClientRequests:
     host, user, certificate = who
     return inspect_pb2.ClientRequests(
-        address=f"{host}:{next(iter(count.ports))}" if host and len(count.ports) == 1 else host,
-        connections=len(count.ports),
+        address=f"{host}:{next(iter(ports))}" if host and len(ports) == 1 else host,
+        connections=len(ports),
         user=user,
         certificate=certificate,
-        reads=count.reads,
-        writes=count.writes,
-        read_bytes=count.read_bytes,
-        written_bytes=count.written_bytes,
-        others=count.others,
+        **dict(zip(COUNTERS, counts, strict=True)),
     )

@@ -9,6 +9,7 @@ from raftkv.api.http.member_page import describe
 from raftkv.api.inspect.authors import AUTHORS, Authors
 from raftkv.api.inspect.cluster import REPORT, ClusterCheck, MetricsExcerpt
 from raftkv.api.inspect.keys import Keys
+from raftkv.api.inspect.listing import Listing
 from raftkv.api.inspect.relay import Relay
 from raftkv.api.inspect.requests import Requests
 from raftkv.api.inspect.samples import RecentSamples
@@ -46,9 +47,10 @@ class Inspect:
         )
         samples = RecentSamples(context, node.samples, scheduler).samples
         watchers = Watchers(context, node.hub, scheduler).watchers
-        requests = Requests(context, context.traffic, node.loop).requests
+        requests = Requests(context, context.traffic, node.loop, scheduler).requests
         authors = Authors(context, own_id, members, relay, node.config.audit, node.spawn)
         keys = Keys(context, node.store, node.backend, scheduler, node.loop)
+        listing = Listing(context, node.store, node.backend, scheduler)
         relay.serve(
             {
                 REPORT: (inspect_pb2.ClusterRequest.FromString, cluster.report),
@@ -67,7 +69,8 @@ class Inspect:
             "raftkvpb.Inspect/Watchers": relay.relayed(_WATCHERS, watchers),
             "raftkvpb.Inspect/Requests": relay.relayed(_REQUESTS, requests),
             "raftkvpb.Inspect/Authors": authors.authors,
-            "raftkvpb.Inspect/Children": keys.children,
+            "raftkvpb.Inspect/Children": listing.children,
+            "raftkvpb.Inspect/Find": listing.find,
             "raftkvpb.Inspect/Changes": keys.changes,
             "raftkvpb.Inspect/Value": keys.value,
         }

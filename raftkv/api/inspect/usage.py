@@ -1,16 +1,18 @@
-"""Inspect.Usage: storage use by key prefix. Scans the whole store, in steps."""
+"""Inspect.Usage: storage use by key prefix. Reads all keys with the requested prefix, in steps."""
 
 from __future__ import annotations
 
 from contextlib import closing
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import Status, reject
 from raftkv.api.inspect.task import encode_in_steps, start_inspection
 from raftkv.pb import inspect_pb2
+from raftkv.prefix_tree import Counted, PrefixTree
 from raftkv.rpc.codes import Code
 from raftkv.state.apply.prefix_quotas import quota_message
-from raftkv.state.mvcc.usage import MAX_PREFIXES, TooManyPrefixesError, count_usage
+from raftkv.state.mvcc.usage import count_usage
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
@@ -21,7 +23,10 @@ if TYPE_CHECKING:
     from raftkv.storage.backend import Backend
 
 NO_DEPTH: Final = Status(Code.INVALID_ARGUMENT, "the depth must be at least 1")
-_TOO_DEEP: Final = Status(Code.OUT_OF_RANGE, f"there are more than {MAX_PREFIXES} prefixes: use a smaller depth")
+_NO_MEASURE: Final = Status(Code.INVALID_ARGUMENT, "the measure must be BYTES, KEYS or REVISIONS")
+MAX_PREFIXES: Final = 100_000
+_COUNTERS: Final = 3
+"""In the order of UsageRequest.Measure."""
 
 
 class Usage:
@@ -34,6 +39,8 @@ class Usage:
     def usage(self, call: Call, request: inspect_pb2.UsageRequest, _message: bytes) -> None:
         if request.depth < 1:
             reject(call, NO_DEPTH)
+        elif not 0 <= request.measure < _COUNTERS:
+            reject(call, _NO_MEASURE)
         else:
             start_inspection(self._scheduler, call, self._count(call, request))
 
@@ -44,19 +51,17 @@ class Usage:
             for each in self._store.all_quotas
             if each.prefix.startswith(request.prefix) or request.prefix.startswith(each.prefix)
         ]
-        try:
-            with closing(self._backend.pin()) as pin:
-                found = yield from count_usage(pin.txn, self._backend.tables, request.prefix, request.depth)
-        except TooManyPrefixesError:
-            reject(call, _TOO_DEEP)
-            return
+        limit = min(request.limit, MAX_PREFIXES) if request.limit > 0 else MAX_PREFIXES
+        tree = PrefixTree(request.prefix, _COUNTERS, limit, itemgetter(request.measure))
+        with closing(self._backend.pin()) as pin:
+            tables, compacted = self._backend.tables, self._store.compacted_revision
+            yield from count_usage(pin.txn, tables, request.prefix, request.depth, compacted, tree)
+        body = yield from encode_in_steps((yield from tree.rows()), _encode)
+        rest = inspect_pb2.UsageResponse(quotas=quotas, rolled_up=tree.rolled_up)
+        call.reply(header + body + rest.SerializeToString())
 
-        def encode(prefix: bytes) -> bytes:
-            each = found[prefix]
-            usage = inspect_pb2.PrefixUsage(
-                prefix=prefix, keys=each.keys, revisions=each.revisions, bytes=each.size_bytes
-            )
-            return inspect_pb2.UsageResponse(prefixes=[usage]).SerializeToString()
 
-        body = yield from encode_in_steps(sorted(found), encode)
-        call.reply(header + body + inspect_pb2.UsageResponse(quotas=quotas).SerializeToString())
+def _encode(row: Counted) -> bytes:
+    prefix, (size_bytes, keys, revisions) = row
+    usage = inspect_pb2.PrefixUsage(prefix=prefix, keys=keys, revisions=revisions, bytes=size_bytes)
+    return inspect_pb2.UsageResponse(prefixes=[usage]).SerializeToString()

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, CommandError
 from raftkv.cli.framework.session import call
 from raftkv.cli.output.native_json import of_message, text
+from raftkv.cli.output.prefixes import outline
 from raftkv.cli.output.progress import busy, progress_bar
 from raftkv.cli.output.quotas import as_sentence, print_quotas, usage_of
 from raftkv.cli.output.stdio import write_stderr, write_stdout
@@ -19,6 +21,8 @@ from raftkv.client._methods import USAGE
 from raftkv.display.escape import visible_line
 from raftkv.display.units import size
 from raftkv.pb import inspect_pb2, quota_pb2
+from raftkv.prefix_tree import PrefixTree, prefix_of
+from raftkv.steps import run_to_end
 
 if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
@@ -27,7 +31,12 @@ if TYPE_CHECKING:
 NOT_ALL: Final = "Only current values are counted: {why}."
 ETCD: Final = "etcd and older raftkv do not report the size of old revisions"
 NOT_ROOT: Final = "only the root user can see the size of old revisions"
+ROLLED_UP: Final = (
+    "{count:,} smaller prefixes are counted in their parents. To see more, name a prefix or raise --limit."
+)
 MAX_DEPTH: Final = 1000
+SCREEN_PREFIXES: Final = 25
+MAX_PREFIXES: Final = 100_000
 TIMEOUT_S: Final = 600.0
 """Overrides a shorter --command-timeout, because a million keys take several seconds."""
 FIRST_PAGE_KEYS: Final = 500
@@ -50,6 +59,16 @@ _ORDERS: Final[dict[str, Callable[[Row], Any]]] = {
     "revisions": lambda row: (-(row.revisions or 0), row.prefix),
     "name": lambda row: row.prefix,
 }
+_MEASURES: Final = {"keys": inspect_pb2.UsageRequest.KEYS, "revisions": inspect_pb2.UsageRequest.REVISIONS}
+"""The measure that decides which prefixes are small, if it is not their size."""
+
+
+class Report(NamedTuple):
+    rows: list[Row]
+    quotas: list[quota_pb2.PrefixQuota]
+    rolled_up: int = 0
+    limitation: str = ""
+    """The reason if the rows lack old revisions."""
 
 
 def du(session: Session) -> None:
@@ -61,17 +80,34 @@ def du(session: Session) -> None:
         raise CommandError(f"--depth={depth} must be between 1 and {MAX_DEPTH}", code=EXIT_BAD_VALUE)
     if order not in _ORDERS:
         raise CommandError(f"--sort={order}: unknown order", f"Choose {', '.join(_ORDERS)}", EXIT_BAD_VALUE)
-    rows, quotas, limitation = _usage(session, prefix, depth)
-    rows.sort(key=_ORDERS[order])
-    out, total = session.out, _total(prefix, rows)
+    out = session.out
+    limit = session.flag("limit") or (SCREEN_PREFIXES if out.is_pretty else MAX_PREFIXES)
+    if not 1 <= limit <= MAX_PREFIXES:
+        raise CommandError(f"--limit={limit} must be between 1 and {MAX_PREFIXES}", code=EXIT_BAD_VALUE)
+    measure = _MEASURES.get(order, inspect_pb2.UsageRequest.BYTES)
+    request = inspect_pb2.UsageRequest(prefix=prefix, depth=depth, limit=limit, measure=measure)
+    rows, quotas, rolled_up, limitation = _usage(session, request)
+
+    def row_of(name: bytes, counts: list[int]) -> Row:
+        return Row(name, counts[1], None if limitation else counts[2], counts[0])
+
+    # Again, because etcd and older members return every prefix.
+    tree = PrefixTree(prefix, 3, limit, itemgetter(0 if limitation and order == "revisions" else measure))
+    run_to_end(tree.add((row.prefix, [row.size_bytes, row.keys, row.revisions or 0]) for row in rows))
+    totals = tree.totals()
+    rows = sorted((row_of(*each) for each in run_to_end(tree.rows())), key=_ORDERS[order])
+    total, rolled_up = row_of(*totals[0]), rolled_up + tree.rolled_up
     if out.form is Format.NATIVE_JSON:
-        found = {"total": _as_json(total), "prefixes": [_as_json(row) for row in rows]}
+        found = {"total": _as_json(total), "prefixes": [_as_json(row) for row in rows], "rolled_up": rolled_up}
         out.json(found | ({"quotas": [of_message(each) for each in quotas]} if quotas else {}))
         return
     if limitation:
         write_stderr(f"{NOT_ALL.format(why=limitation)}\n")
+    if rolled_up:
+        write_stderr(f"{ROLLED_UP.format(count=rolled_up)}\n")
     if out.is_pretty:
-        _show(rows, total)
+        lines = outline(totals, lambda each: _ORDERS[order](row_of(*each)))
+        _show([(label, row_of(b"", counts)) for label, counts in lines], total)
         if quotas:
             write_stdout("\n")
             print_quotas(map(usage_of, quotas))
@@ -81,29 +117,25 @@ def du(session: Session) -> None:
         write_stderr("".join(f"{as_sentence(usage_of(each))}\n" for each in quotas))
 
 
-def _usage(session: Session, prefix: bytes, depth: int) -> tuple[list[Row], list[quota_pb2.PrefixQuota], str]:
-    """The rows, the quotas that apply, and the reason if the rows lack old revisions."""
+def _usage(session: Session, request: inspect_pb2.UsageRequest) -> Report:
     client = session.client.with_timeout(max(session.flag("command-timeout"), TIMEOUT_S))
-    request = inspect_pb2.UsageRequest(prefix=prefix, depth=depth)
     try:
         with busy("counting keys and revisions"):
             found = call(client, USAGE, request)
     except PermissionDenied as rejection:
         if "permission denied" not in str(rejection):
             raise
-        return _counted(session.client, prefix, depth), [], NOT_ROOT
+        return Report(_counted(session.client, request.prefix, request.depth), [], limitation=NOT_ROOT)
     except EtcdError as failure:
         if failure.code is not Code.UNIMPLEMENTED:
             raise
-        return _counted(session.client, prefix, depth), [], ETCD
-    return [Row(each.prefix, each.keys, each.revisions, each.bytes) for each in found.prefixes], list(found.quotas), ""
+        return Report(_counted(session.client, request.prefix, request.depth), [], limitation=ETCD)
+    rows = [Row(each.prefix, each.keys, each.revisions, each.bytes) for each in found.prefixes]
+    return Report(rows, list(found.quotas), found.rolled_up)
 
 
 def _counted(client: Client, prefix: bytes, depth: int) -> list[Row]:
     """The fallback: reads all keys."""
-    # Imported here, because it loads the store.
-    from raftkv.state.mvcc.usage import prefix_of
-
     keys: dict[bytes, int] = {}
     sizes: dict[bytes, int] = {}
     begin = len(prefix)
@@ -134,11 +166,6 @@ def _all(client: Client, prefix: bytes) -> Iterator[KeyValue]:
             limit = max(1, min(PAGE_BYTES // mean_bytes, MAX_PAGE_KEYS))
 
 
-def _total(prefix: bytes, rows: list[Row]) -> Row:
-    revisions = None if any(row.revisions is None for row in rows) else sum(row.revisions or 0 for row in rows)
-    return Row(prefix, sum(row.keys for row in rows), revisions, sum(row.size_bytes for row in rows))
-
-
 def _as_json(row: Row) -> dict[str, Any]:
     return text("prefix", row.prefix) | {"keys": row.keys, "revisions": row.revisions, "bytes": row.size_bytes}
 
@@ -148,12 +175,13 @@ def _cells(row: Row) -> tuple[str, ...]:
     return str(row.size_bytes), str(row.keys), revisions, visible_line(row.prefix)
 
 
-def _show(rows: list[Row], total: Row) -> None:
+def _show(rows: list[tuple[str, Row]], total: Row) -> None:
     from raftkv.cli.output.pretty import Column, table
 
-    columns = [Column("SIZE", is_number=True), Column("KEYS", is_number=True), Column("REVISIONS", is_number=True)]
-    lines = [
-        [size(row.size_bytes), f"{row.keys:,}", "-" if row.revisions is None else f"{row.revisions:,}", name]
-        for row, name in ((*((row, visible_line(row.prefix) or "(no slash)") for row in rows), (total, "total")))
-    ]
-    table([*columns, Column("PREFIX", "bold")], lines)
+    def cells(label: str, row: Row) -> list[str]:
+        share = row.size_bytes / (total.size_bytes or 1)
+        revisions = "-" if row.revisions is None else f"{row.revisions:,}"
+        return [size(row.size_bytes), f"{share:.1%}", f"{row.keys:,}", revisions, label]
+
+    columns = [Column(title, is_number=True) for title in ("SIZE", "SHARE", "KEYS", "REVISIONS")]
+    table([*columns, Column("PREFIX", "bold")], [cells(*each) for each in (*rows, ("total", total))])

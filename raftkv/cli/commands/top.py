@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from queue import SimpleQueue
 from threading import Thread
@@ -13,6 +14,7 @@ from raftkv.cli.framework.failures import EXIT_BAD_VALUE, CommandError
 from raftkv.cli.framework.session import call
 from raftkv.cli.framework.signals import Stopped, stoppable
 from raftkv.cli.output.native_json import text
+from raftkv.cli.output.prefixes import outline
 from raftkv.cli.output.stdio import write_stderr
 from raftkv.cli.output.stream import Format
 from raftkv.client import Code, EtcdError, OutcomeUnknown, PermissionDenied, Unavailable
@@ -20,6 +22,8 @@ from raftkv.client._methods import MEMBER_LIST, REQUESTS
 from raftkv.display.escape import visible_line
 from raftkv.display.units import size
 from raftkv.pb import inspect_pb2, rpc_pb2
+from raftkv.prefix_tree import PrefixTree, Weigh, by_share, prefix_of
+from raftkv.steps import run_to_end
 from raftkv.tools.remedies import described
 
 if TYPE_CHECKING:
@@ -46,6 +50,14 @@ class Row(NamedTuple):
     written_bytes: int
     read_bytes: int | None
     others: int = 0
+    events: int | None = None
+
+
+_COUNTERS: Final = ("writes", "reads", "events", "others", "written_bytes", "read_bytes")
+_MESSAGES: Final = slice(4)
+_BYTES: Final = slice(4, None)
+_OTHER_CLIENTS: Final = b"(other clients)"
+"""Members use this name too."""
 
 
 class Measured(NamedTuple):
@@ -129,36 +141,51 @@ def _query_members(session: Session, seconds: float, depth: int, *, is_last: boo
         raise failures[0][1]
     for member, failure in failures:
         write_stderr(f"raftkv: the clients of {member.name or f'{member.ID:x}'} are missing: {described(failure)}\n")
-    prefixes = _summed((each.prefix, each, 0) for response in responses for each in response.prefixes)
-    clients = _summed((_client_name(each), each, each.others) for response in responses for each in response.clients)
-    return Measured(max(each.seconds for each in responses), prefixes, clients)
+    prefixes = _summed((each.prefix, each) for response in responses for each in response.prefixes)
+    clients = [each for response in responses for each in response.clients]
+    connections: Counter[tuple[str, str]] = Counter()
+    for each in clients:
+        connections[_who(each)] += each.connections
+    named = _summed((_client_name(*_who(each), connections[_who(each)]), each) for each in clients)
+    return Measured(max(each.seconds for each in responses), prefixes, named)
 
 
-def _summed(rows: Iterator[tuple[bytes, Any, int]]) -> list[Row]:
+def _counts(counted: object) -> list[int]:
+    return [getattr(counted, name, None) or 0 for name in _COUNTERS]
+
+
+def _row(name: bytes, counts: list[int], *, has_reads: bool = True) -> Row:
+    writes, reads, events, others, written_bytes, read_bytes = counts
+    if has_reads:
+        return Row(name, writes, reads, written_bytes, read_bytes, others, events)
+    return Row(name, writes, None, written_bytes, None)
+
+
+def _summed(counted: Iterable[tuple[bytes, object]]) -> list[Row]:
     """Sums by name, busiest first."""
     sums: dict[bytes, list[int]] = {}
-    for name, each, others in rows:
-        counts = sums.setdefault(name, [0] * 5)
-        for at, more in enumerate((each.writes, each.reads, each.written_bytes, each.read_bytes, others)):
+    for name, each in counted:
+        counts = sums.setdefault(name, [0] * len(_COUNTERS))
+        for at, more in enumerate(_counts(each)):
             counts[at] += more
-    return sorted((Row(name, *counts) for name, counts in sums.items()), key=lambda row: (-_total(row), row.name))
+    return sorted((_row(name, counts) for name, counts in sums.items()), key=_busiest_first)
 
 
-def _total(row: Row) -> int:
-    return row.writes + (row.reads or 0) + row.others
+def _busiest_first(row: Row) -> tuple[int, bytes]:
+    return -sum(_counts(row)[_MESSAGES]), row.name
 
 
-def _client_name(client: inspect_pb2.ClientRequests) -> bytes:
-    name, address = client.user or client.certificate, client.address or "unix"
-    more = f", {client.connections} connections" if client.connections > 1 else ""
+def _who(client: inspect_pb2.ClientRequests) -> tuple[str, str]:
+    return client.user or client.certificate, client.address or "unix"
+
+
+def _client_name(name: str, address: str, connections: int) -> bytes:
+    more = f", {connections} connections" if connections > 1 else ""
     return (f"{name} ({address}{more})" if name else f"{address}{more}").encode()
 
 
 def _watch_changes(session: Session, seconds: float, depth: int) -> Iterator[Measured]:
     """Counts the events of a watch, so it also works with etcd."""
-    # Imported here, because it loads the store.
-    from raftkv.state.mvcc.usage import prefix_of
-
     with session.client.watch(prefix="") as changes:
         while True:
             counts: dict[bytes, list[int]] = {}
@@ -178,7 +205,7 @@ def _watch_changes(session: Session, seconds: float, depth: int) -> Iterator[Mea
 
 def _as_json(measured: Measured) -> dict[str, Any]:
     def counts(row: Row) -> dict[str, Any]:
-        return {each: getattr(row, each) for each in ("writes", "reads", "written_bytes", "read_bytes")}
+        return {each: getattr(row, each) for each in ("writes", "reads", "written_bytes", "read_bytes", "events")}
 
     clients = measured.clients
     return {
@@ -190,11 +217,40 @@ def _as_json(measured: Measured) -> dict[str, Any]:
     }
 
 
+def _weigh(rows: list[Row]) -> Weigh:
+    """A row matters if it has many of the messages, or many of the bytes."""
+    return by_share([(row.name, _counts(row)) for row in rows], _MESSAGES, _BYTES)
+
+
+def _tree(prefixes: list[Row], limit: int) -> PrefixTree:
+    tree = PrefixTree(b"", len(_COUNTERS), limit, _weigh(prefixes))
+    run_to_end(tree.add((row.name, _counts(row)) for row in prefixes))
+    return tree
+
+
+def _few_prefixes(prefixes: list[Row], limit: int) -> list[Row]:
+    """At most `limit` rows. Two or more add up to the total."""
+    if len(prefixes) <= limit:
+        return prefixes
+    rows = run_to_end(_tree(prefixes, max(1, limit - 1)).rows())  # the root is a row too
+    return sorted((_row(*each, has_reads=prefixes[0].reads is not None) for each in rows), key=_busiest_first)[:limit]
+
+
+def _few_clients(clients: list[Row], limit: int) -> list[Row]:
+    """At most `limit` rows. Two or more add up to the total."""
+    weigh = _weigh(clients)
+    ranked = sorted(clients, key=lambda row: (row.name == _OTHER_CLIENTS, -weigh(_counts(row))))
+    if len(ranked) <= limit or limit == 1:
+        return ranked[:limit]
+    return ranked[: limit - 1] + _summed((_OTHER_CLIENTS, row) for row in ranked[limit - 1 :])
+
+
 def _lines(measured: Measured, limit: int) -> Iterator[str]:
-    for kind, rows in (("prefix", measured.prefixes), ("client", measured.clients or [])):
-        for row in rows[:limit]:
-            cells = _cells(row, measured.seconds, "", lambda value: f"{value:.0f}")
-            yield ", ".join((kind, *cells, visible_line(row.name)))
+    prefixes, clients = _few_prefixes(measured.prefixes, limit), _few_clients(measured.clients or [], limit)
+    for kind, rows in (("prefix", prefixes), ("client", clients)):
+        for row in rows:
+            writes, reads, _, _, *in_and_out = _cells(row, measured.seconds, "", lambda value: f"{value:.0f}")
+            yield ", ".join((kind, writes, reads, *in_and_out, visible_line(row.name)))
 
 
 def _cells(row: Row, seconds: float, separator: str, show_bytes: Callable[[float], str]) -> tuple[str, ...]:
@@ -209,6 +265,8 @@ def _cells(row: Row, seconds: float, separator: str, show_bytes: Callable[[float
     return (
         rate(row.writes, show_count),
         rate(row.reads, show_count),
+        rate(row.events, show_count),
+        rate(row.others or None, show_count),
         rate(row.written_bytes, show_bytes),
         rate(row.read_bytes, show_bytes),
     )
@@ -221,16 +279,21 @@ def _show(measured: Iterator[Measured], limit: int) -> None:
     from raftkv.cli.output.pretty import Column, console, table
 
     offscreen = console()  # Live's console would add its own control sequences
+    titles = ("WRITES/S", "READS/S", "EVENTS/S", "OTHER/S", "IN/S", "OUT/S")
     numbers = [
-        Column(name, is_number=True, is_optional=at > 1)
-        for at, name in enumerate(("WRITES/S", "READS/S", "IN/S", "OUT/S"))
+        Column(name, is_number=True, is_optional=at > 1, hides_if_empty=at in (2, 3)) for at, name in enumerate(titles)
     ]
 
     def tables(each: Measured) -> str:
+        clients = (
+            None
+            if each.clients is None
+            else [(visible_line(row.name), row) for row in _few_clients(each.clients, limit)]
+        )
         with offscreen.capture() as captured:
-            for title, rows in (("PREFIX", each.prefixes), ("CLIENT", each.clients)):
+            for title, rows in (("PREFIX", _outline(each, limit)), ("CLIENT", clients)):
                 if rows is not None:
-                    table([*numbers, Column(title, "bold")], _pretty_rows(rows, limit, each.seconds), offscreen)
+                    table([*numbers, Column(title, "bold")], _pretty_rows(rows, each.seconds), offscreen)
                     offscreen.print()
         return captured.get()
 
@@ -239,9 +302,12 @@ def _show(measured: Iterator[Measured], limit: int) -> None:
             live.update(Text.from_ansi(tables(each)), refresh=True)
 
 
-def _pretty_rows(rows: Sequence[Row], limit: int, seconds: float) -> list[tuple[str, ...]]:
-    shown = [
-        (*_cells(row, seconds, ",", lambda value: size(int(value))), visible_line(row.name) or "(no slash)")
-        for row in rows
-    ]
-    return shown[:limit] or [("0", "0", "-", "-", "nothing")]
+def _outline(measured: Measured, limit: int) -> list[tuple[str, Row]]:
+    weigh = _weigh(measured.prefixes)
+    lines = outline(_tree(measured.prefixes, limit).totals(), lambda each: -weigh(each[1]))
+    return [(label, _row(b"", counts, has_reads=measured.clients is not None)) for label, counts in lines]
+
+
+def _pretty_rows(rows: list[tuple[str, Row]], seconds: float) -> list[tuple[str, ...]]:
+    shown = [(*_cells(row, seconds, ",", lambda value: size(int(value))), label) for label, row in rows]
+    return shown or [("0", "0", "-", "-", "-", "-", "nothing")]

@@ -58,6 +58,10 @@ class KeyRanges:
             return True
         return key < end and range_end <= end and range_end != TO_THE_END
 
+    def intervals(self) -> list[tuple[bytes, bytes | None]]:
+        """The ranges in order, each with the first key after it; None if it is unbounded."""
+        return [(start, end or None) for start, end in zip(self._starts, self._ends, strict=True)]
+
     def end_of(self, key: bytes) -> bytes | None:
         """The end of the range that has this key: the first key after it, or b"" if it is unbounded. None: no range has
         the key."""

@@ -1,113 +1,73 @@
-"""Space usage of the store: keys, revisions and bytes by prefix, counted in steps on a snapshot.
-
-A prefix ends with a slash, as a directory does. A key without a further slash counts towards its parent prefix.
-"""
+"""Space usage of the store: keys, revisions and bytes, counted in key order and in steps on a snapshot."""
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Iterable, Iterator
+from typing import Final, TypeAlias
 
-from raftkv.state.mvcc.codec import locate_key
-from raftkv.state.mvcc.compression import event_bytes, head
-from raftkv.state.mvcc.records import is_live
+from raftkv.prefix_tree import MAX_DEPTH, PrefixTree, prefix_of
+from raftkv.state.mvcc.compression import event_bytes
+from raftkv.state.mvcc.records import BYTES_PER_KEY, is_live, newer_than, revisions_of, stored_at
 from raftkv.state.mvcc.userkeys import key_work, walk
-from raftkv.state.mvcc.watch.range_index import prefix_end
+from raftkv.state.mvcc.watch.range_index import Interval, prefix_end
 from raftkv.steps import Steps
 from raftkv.storage.backend.handles import ReadTxn
-from raftkv.storage.backend.schema import KEY_CHUNK, Tables
+from raftkv.storage.backend.schema import REVISION_BYTES, Tables
 
-KEYS_PER_STEP: Final = 1000
-"""Keys or events per step: a few milliseconds."""
-BYTES_PER_STEP: Final = 1 << 20
-"""Bytes of stored events per step. The last one may exceed it."""
-MAX_PREFIXES: Final = 100_000
-MAX_PARENTS: Final = 100_000
-MAX_DEPTH: Final = 100
-"""A greater depth counts as this one: a key may have a million parts."""
+KEYS_PER_STEP: Final = 500
+"""Revisions per step: a few milliseconds. Long keys and large values count as several."""
+
+KeySize: TypeAlias = tuple[bytes, int, int, int]
+"""A key, the size of its newest event (0 if it is deleted), its stored revisions, and the size of them all. Sizes are
+before compression. A plain tuple, because there are millions."""
 
 
-class TooManyPrefixesError(Exception):
-    """The result would be too long to be useful."""
+def key_sizes(txn: ReadTxn, tables: Tables, intervals: Iterable[Interval], compacted: int) -> Iterator[KeySize | None]:
+    """The keys in these intervals, deleted ones included, and None at the end of each step.
+
+    `txn`: a pinned snapshot. `compacted`: the compact revision.
+    """
+    compacted = max(0, compacted)
+    has_history_from, left = newer_than(compacted), KEYS_PER_STEP
+    for start, end in intervals:
+        for key, record in walk(txn, tables, start, end):
+            has_history = record >= has_history_from
+            newest_bytes = count = size_bytes = 0
+            work = key_work(key)
+            for revision in revisions_of(txn, tables, key, compacted) if has_history else (record[:REVISION_BYTES],):
+                if left <= 0:
+                    left = KEYS_PER_STEP
+                    yield None
+                stored = stored_at(txn, tables, revision)
+                left -= work + len(stored) // BYTES_PER_KEY
+                size_bytes += event_bytes(stored)
+                newest_bytes = newest_bytes or size_bytes
+                count += 1
+            yield key, newest_bytes if is_live(record) else 0, count, size_bytes
+        left -= 1
+        if left <= 0:
+            left = KEYS_PER_STEP
+            yield None
 
 
-class Usage:
-    """The usage of one prefix."""
-
-    __slots__ = ("keys", "revisions", "size_bytes")
-
-    def __init__(self) -> None:
-        self.keys = 0
-        """Live keys."""
-        self.revisions = 0
-        """Stored revisions, deletions included."""
-        self.size_bytes = 0
-        """Size of the events of all these revisions, before compression."""
-
-
-def prefix_of(key: bytes, begin: int, depth: int) -> bytes:
-    """`key` up to the slash after its next `depth` parts, counted from `begin`. A leading slash does not end a part,
-    because Kubernetes keys start with one."""
-    at = begin
-    for _ in range(depth):
-        slash = key.find(b"/", at + 1)
-        if slash < 0:
-            break
-        at = slash + 1
-    return key[:at]
-
-
-def count_usage(txn: ReadTxn, tables: Tables, prefix: bytes, depth: int) -> Steps[dict[bytes, Usage]]:
-    """Counts the usage below each prefix. `txn`: a pinned snapshot. Raises TooManyPrefixesError."""
-    prefixes, keys_left = _Prefixes(len(prefix), min(depth, MAX_DEPTH)), KEYS_PER_STEP
-    for key, record in walk(txn, tables, prefix, prefix_end(prefix)):
-        if is_live(record):
-            prefixes.usage_of(key).keys += 1
-        keys_left -= key_work(key)
-        if keys_left <= 0:
-            keys_left = KEYS_PER_STEP
+def count_usage(
+    txn: ReadTxn, tables: Tables, prefix: bytes, depth: int, compacted: int, tree: PrefixTree
+) -> Steps[None]:
+    """Adds the keys with this prefix to `tree`, whose counters are bytes, live keys and revisions."""
+    begin, depth = len(prefix), min(depth, MAX_DEPTH)
+    parent, counters, opened = None, [0, 0, 0], 0
+    for found in key_sizes(txn, tables, [(prefix, prefix_end(prefix))], compacted):
+        if found is None or opened >= KEYS_PER_STEP:
+            opened = 0
             yield
-    events_left = bytes_left = 0
-    for _, stored in tables.events.items(txn):
-        if events_left <= 0 or bytes_left <= 0:
-            yield
-            events_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP
-        events_left -= 1
-        event = head(stored)
-        bytes_left -= len(stored)
-        begin, end = locate_key(event)
-        key = event[begin:end]
-        if key.startswith(prefix):
-            usage = prefixes.usage_of(key)
-            usage.revisions += 1
-            usage.size_bytes += event_bytes(stored)
-    return prefixes.found
-
-
-class _Prefixes:
-    __slots__ = ("_begin", "_by_parent", "_depth", "found")
-
-    def __init__(self, begin: int, depth: int) -> None:
-        self._begin = begin
-        self._depth = depth
-        self.found: dict[bytes, Usage] = {}
-        """Prefix -> its usage. At most MAX_PREFIXES."""
-        self._by_parent: dict[bytes, Usage] = {}
-        """A cache: a key up to its last slash -> the same. The prefix depends on nothing else, and takes longer to
-        find. Cleared at MAX_PARENTS."""
-
-    def usage_of(self, key: bytes) -> Usage:
-        parent = key[: key.rfind(b"/") + 1]
-        return self._by_parent.get(parent) or self._find(key, parent)
-
-    def _find(self, key: bytes, parent: bytes) -> Usage:
-        name = prefix_of(key, self._begin, self._depth)
-        found = self.found.get(name)
         if found is None:
-            if len(self.found) >= MAX_PREFIXES:
-                raise TooManyPrefixesError(f"there are more than {MAX_PREFIXES} prefixes")
-            found = self.found[name] = Usage()
-        if len(self._by_parent) >= MAX_PARENTS:
-            self._by_parent.clear()
-        if len(parent) <= KEY_CHUNK:
-            self._by_parent[parent] = found
-        return found
+            continue
+        key, newest_bytes, revisions, size_bytes = found
+        before, parent = parent, key[: key.rfind(b"/") + 1]
+        if parent != before:  # the prefix depends on nothing else, and takes longer to find
+            name = prefix_of(key, begin, depth)
+            counters = tree.counters(name)
+            opened += min(depth, name.count(b"/", begin))
+        counters[0] += size_bytes
+        counters[1] += newest_bytes > 0
+        counters[2] += revisions

@@ -102,6 +102,20 @@ def test_numbers_for_scripts_have_no_separators() -> None:
     assert list(_lines(Measured(2.0, [row], None), limit=1)) == ["prefix, 12345, 1234, 500000, -, jobs/"]
 
 
+def test_top_rolls_small_rows_up() -> None:
+    users = [Row(b"users/%d/" % number, 2, 0, 20, 0) for number in range(500)]
+    clients = [Row(b"10.0.0.%d" % number, 100 + number, 0, 0, 0) for number in range(5)]
+    measured = Measured(1.0, [*users, Row(b"list/", 0, 1, 0, 9000), Row(b"rare/", 1, 0, 5, 0)], clients)
+    assert list(_lines(measured, limit=3)) == [
+        "prefix, 1000, 0, 10000, 0, users/",
+        "prefix, 1.0, 0, 5, 0, ",
+        "prefix, 0, 1.0, 0, 9000, list/",
+        "client, 104, 0, 0, 0, 10.0.0.4",
+        "client, 103, 0, 0, 0, 10.0.0.3",
+        "client, 303, 0, 0, 0, (other clients)",
+    ]
+
+
 def test_top_refreshes_on_a_terminal(member: Server) -> None:
     argv = [sys.executable, "-m", "raftkv", "top", "--interval=200ms", "--count=2", f"--endpoints={member.endpoint}"]
     with busy_client(member.endpoint):
@@ -190,6 +204,7 @@ def test_top_and_watchers_need_root(run: Run, member: Server) -> None:
     [
         ("du a b", 128, "du takes at most one prefix"),
         ("du --depth=0", 4, "--depth=0 must be between 1 and 1000"),
+        ("du --limit=-1", 4, "--limit=-1 must be between 1 and 100000"),
         ("du --sort=up", 4, "--sort=up: unknown order"),
         ("watchers x", 128, "unexpected argument 'x'"),
         ("top --interval=61s", 4, "--interval must be between 0.1s and 60s"),

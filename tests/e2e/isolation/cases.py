@@ -83,7 +83,11 @@ EXPENSIVE: dict[str, list[Message]] = {
     "etcdserverpb.Lease/LeaseKeepAlive": [rpc_pb2.LeaseKeepAliveRequest(ID=LEASE)],
     "etcdserverpb.Lease/LeaseTimeToLive": [rpc_pb2.LeaseTimeToLiveRequest(ID=LEASE, keys=True)],
     "v3lockpb.Lock/Lock": [lock_pb2.LockRequest(name=b"lock"), lock_pb2.LockRequest(name=b"small")],
-    "raftkvpb.Inspect/Children": [inspect_pb2.ChildrenRequest(prefix=b"small/")],
+    "raftkvpb.Inspect/Children": [
+        inspect_pb2.ChildrenRequest(prefix=b"small/"),
+        inspect_pb2.ChildrenRequest(prefix=b"small/", largest_first=True, limit=5000),
+    ],
+    "raftkvpb.Inspect/Find": [inspect_pb2.FindRequest(text=text, limit=5000) for text in (b"l", b"nowhere")],
     "raftkvpb.Quota/Set": [quota_pb2.QuotaSetRequest(prefix=each["key"], max_keys=1 << 40) for each in (SMALL, LARGE)],
 }
 """Requests that cause more work than their size suggests."""

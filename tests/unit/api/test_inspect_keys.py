@@ -1,14 +1,11 @@
-"""Inspect.Children, Changes and Value: they run in steps, and hide compacted revisions."""
+"""Inspect.Changes and Value: they run in steps, and hide compacted revisions."""
 
 from __future__ import annotations
 
 import asyncio
-from contextlib import closing
 from typing import Any
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from raftkv.api.inspect import keys as module
 from raftkv.api.inspect.keys import Keys
@@ -17,8 +14,6 @@ from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.scheduler import Scheduler
 from raftkv.state.apply import Kind
-from raftkv.state.mvcc import children
-from raftkv.state.mvcc.usage import prefix_of
 from tests.support.async_waiting import until
 from tests.support.fakes import FakeCall
 from tests.unit.api.support import FakeNode, raw
@@ -28,13 +23,6 @@ def keys_of(node: FakeNode, loop: Any = None) -> Keys:
     """`loop`: only Inspect.Value decodes in a thread."""
     scheduler = node.scheduler if loop is None else Scheduler(loop, lambda failure: pytest.fail(str(failure)))
     return Keys(node.context(), node.store, node.backend, scheduler, loop)
-
-
-def children_of(node: FakeNode, prefix: bytes = b"", **more: Any) -> pb.ChildrenResponse:
-    call: Any = FakeCall()
-    keys_of(node).children(call, pb.ChildrenRequest(prefix=prefix, **more), b"")
-    node.run_steps()
-    return pb.ChildrenResponse.FromString(call.replies[0])
 
 
 def changes_of(node: FakeNode, key: bytes, **more: Any) -> pb.ChangesResponse:
@@ -50,51 +38,6 @@ def delete(node: FakeNode, key: bytes, end: bytes = b"") -> None:
 
 def compact(node: FakeNode, revision: int) -> None:
     node.apply((Kind.COMPACT, raw(rpc_pb2.CompactionRequest(revision=revision))))
-
-
-@pytest.mark.parametrize("step_keys", [1, 2000])
-def test_children(fake_node: FakeNode, step_keys: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(children, "KEYS_PER_STEP", step_keys)
-    monkeypatch.setattr(children, "CHILDREN_PER_STEP", step_keys)
-    fake_node.put(b"/r/p/1", b"/r/p/2", b"/r/q", b"gone/1", b"gone/2", b"k", b"k/", b"k/x", b"\xff\xff/1")
-    delete(fake_node, b"gone/", b"gone0")
-    found = children_of(fake_node).children
-    assert [(each.name, each.is_prefix, each.keys) for each in found] == [
-        (b"/r/", True, 3),
-        (b"k", False, 1),
-        (b"k/", True, 2),
-        (b"\xff\xff/", True, 1),
-    ]
-    found = children_of(fake_node, b"/r/").children
-    assert [(each.name, each.is_prefix, each.mod_revision) for each in found] == [
-        (b"/r/p/", True, 0),
-        (b"/r/q", False, 4),
-    ]
-    assert [each.name for each in children_of(fake_node, b"k/").children] == [b"k/", b"k/x"]
-    assert not children_of(fake_node, b"gone/").children
-
-
-def test_children_come_in_pages(fake_node: FakeNode) -> None:
-    fake_node.put(*(b"%d/x" % number for number in range(10)), b"a")
-    found: list[bytes] = []
-    start = b""
-    for _ in range(4):
-        page = children_of(fake_node, start=start, limit=3)
-        found += [each.name for each in page.children]
-        start = page.next
-    assert found == [*(b"%d/" % number for number in range(10)), b"a"]
-    assert not start
-
-
-@given(st.sets(st.lists(st.sampled_from([b"/", b"a", b"b"]), min_size=1, max_size=6).map(b"".join), max_size=12))
-def test_children_match_a_full_scan(names: set[bytes]) -> None:
-    with closing(FakeNode()) as node:
-        node.put(*sorted(names))
-        for prefix in (b"", b"a/", b"/a"):
-            below = [name for name in names if name.startswith(prefix)]
-            parts = [prefix_of(name, len(prefix), 1) for name in below]
-            wanted = {name if part == prefix else part for name, part in zip(below, parts, strict=True)}
-            assert [each.name for each in children_of(node, prefix).children] == sorted(wanted)
 
 
 def test_changes_are_the_newest_first(fake_node: FakeNode) -> None:
@@ -171,6 +114,16 @@ async def test_every_listed_change_can_be_read(fake_node: FakeNode) -> None:
     assert [each.revision for each in changes_of(fake_node, b"k").changes] == [6, 3]
     assert [await read(revision) for revision in (6, 3)] == ["3", "2"]
     assert [await read(revision) for revision in (2, 7)] == [Code.OUT_OF_RANGE] * 2
+
+
+def test_raw_value_is_complete_and_survives_a_compaction(fake_node: FakeNode) -> None:
+    value = b"\xff" * (module.MAX_DECODED_BYTES + 1)
+    fake_node.put(b"k", b"other", value=value)
+    compact(fake_node, 3)
+    call: Any = FakeCall()
+    keys_of(fake_node).value(call, pb.ValueRequest(key=b"k", revision=2, raw=True), b"")
+    fake_node.run_steps()
+    assert pb.ValueResponse.FromString(call.replies[0]).kv.value == value
 
 
 async def test_masked_secret_still_shows_that_it_changed(fake_node: FakeNode) -> None:

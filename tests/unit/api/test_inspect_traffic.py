@@ -9,12 +9,14 @@ import pytest
 
 from raftkv.api import traffic as module
 from raftkv.api.admission import RejectedStream
+from raftkv.api.inspect import requests as requests_module
 from raftkv.api.inspect.requests import Requests
-from raftkv.api.traffic import Tally, Traffic
+from raftkv.api.traffic import OTHERS, READS, WRITES, WRITTEN_BYTES, Tally, Traffic
+from raftkv.api.txn_outline import operations_of
 from raftkv.pb import inspect_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.state.auth import Identity
-from tests.support.fakes import FakeCall
+from tests.support.fakes import FakeCall, FakeLoop
 from tests.unit.api.support import FakeNode, raw
 
 HEADER = pb.ResponseHeader(cluster_id=1, member_id=2, revision=3)
@@ -40,7 +42,8 @@ def counted(request: Any, response: Any = None, *, peer: str = "10.0.0.1:99", ta
 
 
 def numbers(tally: Tally) -> dict[bytes, tuple[int, int, int]]:
-    return {prefix: (each.writes, each.reads, each.written_bytes) for prefix, each in tally.prefixes.items()}
+    rows = tally.prefixes.items()
+    return {prefix: (each[WRITES], each[READS], each[WRITTEN_BYTES]) for prefix, each in rows if any(each)}
 
 
 def test_writes_and_reads() -> None:
@@ -50,30 +53,28 @@ def test_writes_and_reads() -> None:
     counted(pb.LeaseGrantRequest(TTL=5), tally=tally)
     assert numbers(tally) == {b"a/": (1, 1, 6), b"": (1, 0, 1)}
     (client,) = tally.clients.values()
-    assert (client.writes, client.reads, client.others, len(client.ports)) == (2, 1, 1, 2)
-    assert client.read_bytes > 0
+    assert (client[WRITES], client[READS], client[OTHERS]) == (2, 1, 1)
+    assert list(tally.ports.values()) == [{"98", "99"}]
 
 
 @pytest.mark.parametrize("succeeded", [True, False])
 def test_only_the_branch_that_ran_is_counted(succeeded: bool) -> None:
     request = pb.TxnRequest(success=[put(b"a/1", b"12"), put(b"b/1")], failure=[get(b"c/1")])
-    tally = counted(request, pb.TxnResponse(header=HEADER, succeeded=succeeded))
+    responses = [pb.ResponseOp()] * (2 if succeeded else 1)
+    tally = counted(request, pb.TxnResponse(header=HEADER, succeeded=succeeded, responses=responses))
     assert numbers(tally) == ({b"a/": (1, 0, 5), b"b/": (1, 0, 3)} if succeeded else {b"c/": (0, 1, 0)})
     (client,) = tally.clients.values()
-    assert (client.writes, client.reads) == ((1, 0) if succeeded else (0, 1))
+    assert (client[WRITES], client[READS]) == ((1, 0) if succeeded else (0, 1))
 
 
-def test_branch_is_found_in_a_large_response() -> None:
-    """It comes in parts, of which the first is only the header."""
-    tally = Tally(1)
-    traffic = Traffic()
-    traffic.tallies.append(tally)
-    call: Any = FakeCall()
-    call.peer = "10.0.0.1:99"
-    request = pb.TxnRequest(success=[get(b"a/1")], failure=[get(b"c/1")])
-    header, rest = raw(pb.TxnResponse(header=HEADER)), raw(pb.TxnResponse(succeeded=True))
-    traffic.counted(call, request).reply_in_parts([header, rest, bytes(100)], lambda _: None)
-    assert numbers(tally) == {b"a/": (0, 1, 0)}
+def test_operations_are_found_wherever_a_response_is_split() -> None:
+    request = pb.TxnRequest(success=[pb.RequestOp(request_txn=pb.TxnRequest(failure=[get(b"a")])), get(b"b")])
+    read = pb.ResponseOp(response_range=pb.RangeResponse(kvs=[{"value": bytes(200)}]))
+    nested = pb.ResponseOp(response_txn=pb.TxnResponse(header={}, responses=[read]))
+    response = raw(pb.TxnResponse(header=HEADER, succeeded=True, responses=[nested, read]))
+    for at in range(len(response)):
+        found = operations_of(request, [response[:at], b"", response[at:]])
+        assert [(each.key, size) for each, size in found] == [(b"a", read.ByteSize()), (b"b", read.ByteSize())]
 
 
 def test_counted_stream_passes_the_identity_through() -> None:
@@ -88,21 +89,32 @@ def test_counted_stream_passes_the_identity_through() -> None:
     assert call.identity == Identity("ann", 1)
 
 
-def test_names_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nothing_is_lost_beyond_the_limits(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """A client could make up as many prefixes as it likes."""
-    monkeypatch.setattr(module, "MAX_NAMES", 3)
-    tally = Tally(1)
-    for number in range(9):
-        counted(pb.PutRequest(key=b"%d/x" % number), tally=tally, peer=f"10.0.0.{number}:1")
-    assert len(tally.prefixes) == len(tally.clients) == 4
-    assert tally.prefixes[b""].writes == 6
+    monkeypatch.setattr(module, "MAX_NAMES", 40)
+    monkeypatch.setattr(requests_module, "MAX_SHOWN", 3)
+    traffic, call, loop = Traffic(), FakeCall(), FakeLoop()
+    service = Requests(fake_node.context(), traffic, loop, fake_node.scheduler)
+    service.requests(call, inspect_pb2.RequestsRequest(), b"")
+    [tally] = traffic.tallies
+    for number in range(100):
+        counted(pb.PutRequest(key=b"users/%d/x" % number), tally=tally, peer=f"10.0.0.{number}:1")
+    for _ in range(50):
+        counted(pb.PutRequest(key=b"late/1"), tally=tally, peer="10.0.0.7:1")
+    assert (len(tally.prefixes), len(tally.clients)) == (23, 41)
+    loop.advance(1.0)
+    fake_node.run_steps()
+    found = inspect_pb2.RequestsResponse.FromString(call.replies[0])
+    assert [(each.prefix, each.writes) for each in found.prefixes] == [(b"users/", 100), (b"late/", 50)]
+    clients = [(each.address, each.writes) for each in found.clients]
+    assert (len(clients), clients[0], clients[-1]) == (4, ("10.0.0.7:1", 51), ("(other clients)", 97))
 
 
 async def test_sampling_stops_when_the_client_disconnects(fake_node: FakeNode) -> None:
     """Concurrent samplers are limited, and each one slows every call."""
     traffic = Traffic()
     call: Any = FakeCall()
-    requests = Requests(fake_node.context(), traffic, asyncio.get_running_loop())
+    requests = Requests(fake_node.context(), traffic, asyncio.get_running_loop(), fake_node.scheduler)
     requests.requests(call, inspect_pb2.RequestsRequest(seconds=60), b"")
     assert traffic.tallies
     call.cancel()

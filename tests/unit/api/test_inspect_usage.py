@@ -5,8 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from raftkv.api.inspect.usage import Usage
 from raftkv.pb import inspect_pb2, rpc_pb2
@@ -18,10 +16,10 @@ from tests.unit.api.support import FakeNode, raw
 LONG = b"long" * 1000
 
 
-def query(node: FakeNode, prefix: bytes = b"", depth: int = 1) -> Any:
+def query(node: FakeNode, prefix: bytes = b"", depth: int = 1, **more: Any) -> Any:
     call: Any = FakeCall()
     Usage(node.context(), node.store, node.backend, node.scheduler).usage(
-        call, inspect_pb2.UsageRequest(prefix=prefix, depth=depth), b""
+        call, inspect_pb2.UsageRequest(prefix=prefix, depth=depth, **more), b""
     )
     node.run_steps()
     assert node.backend.pin_count == 0
@@ -63,20 +61,27 @@ def test_few_large_values_are_read_in_a_step(fake_node: FakeNode) -> None:
     steps = 1
     while fake_node.scheduler.step(task):
         steps += 1
-    assert steps == 3, "one for the keys, and one for every two values"
+    assert steps == 3, "one for every two values, and one for the response"
     assert found(call) == {b"": (1, 4)}
 
 
-def test_invalid_depth_is_rejected(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_request_is_rejected(fake_node: FakeNode) -> None:
     assert query(fake_node, depth=0).failure[1] == "the depth must be at least 1"
-    monkeypatch.setattr(usage, "MAX_PREFIXES", 2)
-    fake_node.put(b"a/1", b"b/1", b"c/1")
-    assert "use a smaller depth" in query(fake_node).failure[1]
+    assert query(fake_node, measure=-1).failure[1] == "the measure must be BYTES, KEYS or REVISIONS"
 
 
-@given(st.binary(max_size=12), st.integers(0, 12), st.integers(1, 5))
-def test_prefix_of_returns_a_prefix_of_the_key(key: bytes, begin: int, depth: int) -> None:
-    begin = min(begin, len(key))
-    prefix = usage.prefix_of(key, begin, depth)
-    assert key.startswith(prefix)
-    assert prefix == key[:begin] or prefix.endswith(b"/")
+def test_smallest_prefixes_are_counted_in_their_parent(fake_node: FakeNode) -> None:
+    fake_node.put(b"busy/1", b"busy/1", b"busy/1", b"many/1", b"many/2")
+    fake_node.put(b"large/1", value=bytes(1000))
+    assert found(query(fake_node, limit=1)) == {b"large/": (1, 1), b"": (3, 5)}
+    assert found(query(fake_node, limit=1, measure="KEYS")) == {b"many/": (2, 2), b"": (2, 4)}
+    assert found(query(fake_node, limit=1, measure="REVISIONS")) == {b"busy/": (1, 3), b"": (3, 3)}
+
+
+def test_compacted_revisions_are_not_counted(fake_node: FakeNode) -> None:
+    fake_node.put(b"old/1", b"old/1", b"new/1", b"new/1", b"gone/1")
+    fake_node.apply((Kind.DELETE_RANGE, raw(rpc_pb2.DeleteRangeRequest(key=b"gone/1"))))
+    fake_node.put(b"new/1", b"new/1", b"gone/1")
+    fake_node.apply((Kind.COMPACT, raw(rpc_pb2.CompactionRequest(revision=8))))
+    left = found(query(fake_node))
+    assert (left[b"old/"], left[b"new/"]) == ((1, 1), (1, 2))

@@ -21,6 +21,7 @@ from raftkv.api.inspect.requests import MAX_TALLIES, MAX_TALLIES_PER_CONNECTION,
 from raftkv.pb import inspect_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.rpc.http_exchange import HttpExchange
+from raftkv.scheduler import Flow
 from tests.support.fakes import FakeCall, FakeLoop
 from tests.unit.api.support import FakeNode, ManualScheduler, raw
 
@@ -107,11 +108,13 @@ async def test_snapshots_of_a_connection_are_limited(fake_node: FakeNode) -> Non
 def test_samples_of_a_connection_are_limited(fake_node: FakeNode) -> None:
     context = fake_node.context()
     loop: Any = FakeLoop()
-    service = Requests(context, context.traffic, loop)
-    calls = [call_on(flow) for flow in [GREEDY] * MAX_TALLIES + [OTHER]]
+    service = Requests(context, context.traffic, loop, fake_node.scheduler)
+    greedy, other = Flow(fake_node.scheduler), Flow(fake_node.scheduler)
+    calls = [call_on(flow) for flow in [greedy] * MAX_TALLIES + [other]]
     for call in calls:
         service.requests(call, inspect_pb2.RequestsRequest(), b"")
     loop.advance(1.0)
+    fake_node.run_steps()
     assert [call for call in calls if call.replies] == [*calls[:MAX_TALLIES_PER_CONNECTION], calls[-1]]
 
 

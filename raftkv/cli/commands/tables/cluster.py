@@ -250,9 +250,11 @@ DU: Final = Command(
     (
         Flag("depth", "number of path segments in a prefix (2)", NUMBER, default=2),
         Flag("sort", "column to sort by", TEXT, "", "size", ("size", "keys", "revisions", "name")),
+        Flag("limit", "count all but the N largest prefixes in their parents (25; in a pipe: 100000)", NUMBER),
     ),
     "SIZE covers all revisions since the last compaction, before compression. Many revisions of few keys mean "
-    "frequent writes. In a pipe the columns are: bytes, keys, revisions, prefix; the last line is the total.",
+    "frequent writes. On a terminal a prefix includes those below it. In a pipe it does not, and the columns are: "
+    "bytes, keys, revisions, prefix; the last line is the total.",
     ("raftkv du", "raftkv du /registry/ --depth 1 --sort revisions"),
     SIMPLE_ONLY,
     ("key",),
@@ -269,8 +271,9 @@ TOP: Final = Command(
         Flag("limit", "number of prefixes and clients to show (10)", NUMBER, default=10),
         Flag("count", "exit after N measurements (in a pipe: 1)", NUMBER),
     ),
-    "IN counts the keys and values that clients write, OUT the responses to reads. With authentication it needs root. "
-    "In a "
+    "IN counts the keys and values that clients write, OUT the responses and watch events that they receive. OTHER is "
+    "lease renewals and other requests without keys. Small prefixes are counted in their parents. With authentication "
+    "it needs root. In a "
     "pipe the columns are: prefix or client, writes, reads, bytes in, bytes out, all per second, and the name.",
     ("raftkv top", "raftkv top --depth 3 --interval 10s"),
     SIMPLE_ONLY,

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from raftkv.pb import rpc_pb2
+from raftkv.prefix_tree import PrefixTree
 from raftkv.state.apply import Policy, ReadOnlyTxn, batch_growth
 from raftkv.state.apply import txn as transactions
 from raftkv.state.mvcc import RangeQuery, blocks, scan
@@ -61,7 +62,7 @@ def test_other_reads_yield_after_each_long_key(long_keys: Machine) -> None:
     store, read = long_keys.store, long_keys.backend.read
     assert count(list_children(store, read, b"p/", b"", 10)) >= len(LONG_KEYS)
     assert [child.keys for child in run_to_end(list_children(store, read, b"p/", b"", 10))[0]] == [len(LONG_KEYS)]
-    assert count(count_usage(read(), store.tables, b"p/", 1)) > len(LONG_KEYS)
+    assert count(count_usage(read(), store.tables, b"p/", 1, 0, PrefixTree(b"p/", 3, 10, sum))) >= len(LONG_KEYS)
     pages = store.pages(RangeQuery(b"p/", b"p0", revision=1))
     assert (pages.next(read()), pages.done) == (b"", False)
 
