@@ -39,13 +39,13 @@ class Browser:
     def text(self) -> str:
         return str(self.driver.execute_script("return document.body.innerText"))
 
-    def wait_for(self, text: str) -> str:
+    def wait_for(self, text: str, timeout_s: float = WAIT_S) -> str:
         """Wait until the page shows `text`. Returns the text of the whole page."""
         from selenium.common.exceptions import TimeoutException
         from selenium.webdriver.support.ui import WebDriverWait
 
         try:
-            WebDriverWait(self.driver, WAIT_S, 0.1).until(lambda _: text in self.text)
+            WebDriverWait(self.driver, timeout_s, 0.1).until(lambda _: text in self.text)
         except TimeoutException:
             raise AssertionError(f"{text!r} has not appeared in:\n{self.text}") from None
         return self.text

@@ -7,6 +7,7 @@ import sys
 import threading
 import time
 from contextlib import suppress
+from itertools import cycle
 from pathlib import Path
 
 from raftkv.client import Client, EtcdError
@@ -16,6 +17,7 @@ from raftkv.testing import Cluster
 from tests.e2e.console.browser_support import Browser, url_of
 
 DEPLOYMENT = "/registry/deployments/shop/web"
+SETTINGS = "/shop/config/web"
 WARM_UP_S = 65
 
 
@@ -42,19 +44,25 @@ def fill(client: Client) -> None:
     for number in range(60):
         client.put(f"/registry/leases/kube-node-lease/node-{number}", bytes(300))
         client.put(f"/registry/events/shop/web.{number}", bytes(900))
+    for number in range(300):
+        client.put(f"users/{number}/profile", bytes(500))
     client.put("/shop/config/currency", "EUR")
+    client.put(SETTINGS, json.dumps({"replicas": 3, "canary": False, "hosts": ["shop.example"], "timeout": "5s"}))
     client.put(DEPLOYMENT, deployment("registry.example/web:1.4", 2, "kubectl"))
     client.put(DEPLOYMENT, deployment("registry.example/web:1.5", 2, "helm"))
     client.put(DEPLOYMENT, deployment("registry.example/web:1.5", 5, "kube-controller-manager"))
 
 
 def work(cluster: Cluster, done: threading.Event) -> None:
-    with cluster.client(timeout=30) as client:
+    with cluster.client(timeout=30) as client, client.watch(prefix="/registry/leases/") as leases:
+        users = cycle(range(300))
         while not done.is_set():
             for number in range(20):
                 with suppress(EtcdError):  # the leader is killed
                     client.put(f"/registry/leases/kube-node-lease/node-{number}", bytes(300))
                     client.get(f"/registry/pods/shop/web-{number}")
+                    client.get(f"users/{next(users)}/profile")
+                    leases.next(0)
                 time.sleep(0.01)
 
 
@@ -78,7 +86,11 @@ def main(directory: Path) -> None:
                 browser.driver.save_screenshot(str(directory / f"console-{name}.png"))
 
             take("overview", "#/", "Members")
-            take("keys", url_of("/registry/"), "Size")
+            browser.go(url_of("/registry/"))
+            browser.click("Largest first")
+            take("keys", url_of("/registry/"), "in total")
+            take("find", "#/find/c2hvcC93ZWItMTk%3D", "Found in")  # shop/web-19
+            take("value", url_of(SETTINGS), "Download")
             take("traffic", "#/traffic", "Writes/s")
             browser.go(url_of(DEPLOYMENT))
             revision = client.get(DEPLOYMENT).mod_revision  # type: ignore[union-attr]  # it was just written

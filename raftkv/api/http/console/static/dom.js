@@ -44,7 +44,7 @@ export function table(caption, columns, rows) {
   const kind = (at) => (columns[at].number ? "number" : undefined);
   return h("div", { class: "scroll" },
     h("table", null,
-      h("caption", null, caption),
+      caption && h("caption", null, caption),
       h("thead", null, h("tr", null, columns.map((each, at) => h("th", { scope: "col", class: kind(at) }, each.title)))),
       h("tbody", null, rows.map((row) => h("tr", null, row.map((cell, at) => h("td", { class: kind(at) }, cell)))))));
 }

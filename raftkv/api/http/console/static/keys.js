@@ -1,12 +1,11 @@
 // Keys as a tree.
 
 import { call, decode, encode } from "./api.js";
-import { total } from "./cluster.js";
 import { bar, h, show, table } from "./dom.js";
-import { size, visible, integer } from "./text.js";
+import { afterPrefix, size, visible, integer } from "./text.js";
 
 const PAGE = 500;
-// Measuring sizes scans the whole store. Up to this many keys it starts automatically.
+// Measuring a page reads all keys in its folders. Up to this many keys it starts automatically.
 const MAX_AUTO_MEASURE_KEYS = 200_000;
 
 export const prefixLink = (bytes) => `#/keys/${encodeURIComponent(encode(bytes))}`;
@@ -25,77 +24,122 @@ export function breadcrumbs(bytes) {
 }
 
 export function keys(root, fail, prefix, settings) {
-  let isClosed = false;
-  let sizes = null;
-  const found = [];
-  const list = h("div");
-  const more = h("button", { type: "button", hidden: true }, "Show more");
-  const measure = h("button", { type: "button", title: "Scans the member's whole store" }, "Measure sizes");
-  const order = h("button", { type: "button", hidden: true }, "Largest first");
-  let next = "";
-  let byWeight = false;
-
-  const weight = (child) => Number(!child.is_prefix ? child.bytes : sizes ? sizes.get(decode(child.name)) ?? 0 : child.keys);
-  const draw = () => {
-    const sorted = byWeight ? found.toSorted((a, b) => weight(b) - weight(a)) : found;
-    const largest = Math.max(1, ...found.filter((child) => child.is_prefix).map(weight));
-    show(list, found.length === 0
-      ? h("p", { class: "quiet" }, "There are no keys here.")
-      : table(next ? `The first ${integer(found.length)}` : found.length === 1 ? "1 entry" : `${integer(found.length)} entries`, [{ title: "Name" }, { title: "Keys", number: true }, { title: "Size", number: true }],
-        sorted.map((child) => row(prefix, child, sizes, largest))));
-    more.hidden = !next;
-    order.hidden = found.length < 2;
-  };
-  const load = async () => {
-    more.disabled = true;
-    try {
-      const response = await call("inspect/children", { prefix: encode(prefix), start: encode(next), limit: PAGE });
-      if (isClosed) return;
-      found.push(...(response.children ?? []));
-      next = decode(response.next);
-      draw();
-    } catch (failure) {
-      if (!isClosed) fail(failure);
-    }
-    more.disabled = false;
-  };
-  const weigh = async () => {
-    measure.disabled = true;
-    measure.textContent = "Measuring …";
-    try {
-      const response = await call("inspect/usage", { prefix: encode(prefix), depth: 1 });
-      sizes = new Map((response.prefixes ?? []).map((each) => [decode(each.prefix), Number(each.bytes ?? 0)]));
-      measure.hidden = true;
-      if (!isClosed) draw();
-    } catch (failure) {
-      show(measure, failure.message);
-    }
-  };
-  more.addEventListener("click", load);
-  order.addEventListener("click", () => {
-    byWeight = !byWeight;
-    order.textContent = byWeight ? "By name" : "Largest first";
-    draw();
-  });
-  measure.addEventListener("click", weigh);
+  const controller = new AbortController();
   show(root,
     breadcrumbs(prefix),
     h("h1", null, prefix ? visible(prefix) : "Keys"),
-    h("p", { class: "quiet" }, "Keys are grouped into folders at each slash. A folder's size includes all revisions that are not yet compacted."),
-    h("p", { class: "tools" }, order, measure, settings.may_write && h("a", { class: "button", href: keyLink(`${prefix}new`) }, "New key")),
-    list, more);
-  load().then(() => !isClosed && total("etcd_debugging_mvcc_keys_total") <= MAX_AUTO_MEASURE_KEYS && weigh());
-  return () => { isClosed = true; };
+    listing(prefix, controller.signal, fail, {
+      page: PAGE,
+      label: (name) => visible(name.slice(prefix.lastIndexOf("/") + 1) || name),
+      empty: "There are no keys here.",
+      tool: settings.may_write && h("a", { class: "button", href: keyLink(`${prefix}new`) }, "New key"),
+    }));
+  return () => controller.abort();
 }
 
-function row(prefix, child, sizes, largest) {
+// The keys and folders directly below a prefix, by name or by size.
+export function listing(prefix, signal, fail, { page, label, empty, tool }) {
+  const found = [];
+  const measured = new Map();
+  const unmeasured = []; // the starts of pages
+  let next = "";
+  let largest = null;
+  let isBySize = false;
+  let running = 0;
+  let note = null;
+
+  const [list, status] = [h("div"), h("span", { class: "quiet", role: "status" })];
+  const children = (options) => call("inspect/children", { prefix: encode(prefix), limit: page, ...options }, signal);
+  // Runs a request of `button`, and shows `text` meanwhile.
+  const run = async (button, text, work) => {
+    button.disabled = true;
+    running++;
+    show(status, text);
+    try {
+      await work();
+      draw();
+    } catch (failure) {
+      if (!signal.aborted) fail(failure);
+    }
+    button.disabled = false;
+    if (!--running) show(status);
+  };
+  const measurePage = async (start) => {
+    for (const child of (await children({ start: encode(start), measure: true })).children ?? []) measured.set(child.name, child);
+  };
+  const load = () => run(more, "Loading …", async () => {
+    const start = next;
+    const response = await children({ start: encode(start) });
+    const added = response.children ?? [];
+    found.push(...added);
+    next = decode(response.next);
+    note = readableNote(response);
+    if (added.reduce((sum, child) => sum + Number(child.keys), 0) > MAX_AUTO_MEASURE_KEYS) unmeasured.push(start);
+    else if (added.length) run(measure, "Measuring …", () => measurePage(start));
+  });
+  const reorder = () => run(order, "Measuring …", async () => {
+    if (!isBySize) largest = await children({ largest_first: true });
+    isBySize = !isBySize;
+  });
+  const measureRest = () => run(measure, "Measuring …", async () => {
+    while (unmeasured.length) await measurePage(unmeasured.shift());
+  });
+  const more = h("button", { type: "button", hidden: true, onclick: load }, "Show more");
+  const order = h("button", { type: "button", hidden: true, onclick: reorder });
+  const measure = h("button", { type: "button", hidden: true, onclick: measureRest, title: "Reads all keys in these folders" }, "Measure sizes");
+
+  const draw = () => {
+    const shown = isBySize ? largest.children ?? [] : found.map((child) => measured.get(child.name) ?? child);
+    const count = shown.length === 1 ? "1 entry" : `${integer(shown.length)} entries`;
+    let caption = next ? `The first ${count}` : count;
+    if (isBySize) {
+      const all = Number(largest.count) > shown.length ? `The largest ${integer(shown.length)} of ${integer(largest.count)} entries` : count;
+      caption = `${all}, ${size(largest.stored_bytes)} in total`;
+    }
+    const most = shown.reduce((max, child) => Math.max(max, Number(child.stored_bytes ?? 0)), 1);
+    show(list, note, shown.length === 0
+      ? h("p", { class: "quiet" }, empty)
+      : table(caption,
+        [{ title: "Name" }, { title: "Keys", number: true }, { title: "Size", number: true }, { title: "With old revisions", number: true }],
+        shown.map((child) => row(child, label, most))));
+    show(order, isBySize ? "By name" : "Largest first");
+    order.hidden = !found.length;
+    more.hidden = isBySize || !next;
+    measure.hidden = isBySize || !unmeasured.length;
+  };
+  load();
+  return h("section", null, h("p", { class: "tools" }, order, measure, tool, status), list, more);
+}
+
+function row(child, label, most) {
   const name = decode(child.name);
-  const below = visible(name.slice(prefix.length) || name);
-  if (!child.is_prefix) return [h("a", { href: keyLink(name) }, below), "", size(child.bytes)];
-  const bytes = sizes?.get(name);
+  const stored = Number(child.stored_bytes ?? 0);
   return [
-    h("a", { href: prefixLink(name), class: "folder" }, below),
-    sizes ? integer(child.keys) : bar(Number(child.keys) / largest, integer(child.keys)),
-    sizes ? bar((bytes ?? 0) / largest, size(bytes)) : "",
+    [
+      h("a", child.is_prefix ? { href: prefixLink(name), class: "folder" } : { href: keyLink(name) }, label(name)),
+      !child.keys && h("span", { class: "quiet" }, " deleted, not yet compacted"),
+    ],
+    child.is_prefix ? integer(child.keys) : "",
+    stored || !child.is_prefix ? size(child.bytes) : "–",
+    stored ? bar(stored / most, size(stored)) : "–",
   ];
+}
+
+// The ranges of a user who may read only some of the keys.
+function readableNote(response) {
+  const item = (range) => {
+    const [start, end] = [decode(range.start), decode(range.end)];
+    if (end === `${start}\0`) return h("a", { href: keyLink(start) }, visible(start));
+    if (end === afterPrefix(start)) return h("a", { href: prefixLink(start) }, `${visible(start)}*`);
+    return end ? `from ${visible(start)} up to ${visible(end)}` : `from ${visible(start)} on`;
+  };
+  return response.readable && h("div", { class: "readable" },
+    "You may read: ", h("ul", null, response.readable.map((range) => h("li", null, item(range)))));
+}
+
+// An element that comes to list what the user may read. It stays empty if that is everything, or nothing.
+export function readableKeys() {
+  const element = h("div");
+  call("inspect/children", { limit: 1 }).then((response) => show(element, readableNote(response)), () => {});
+  return element;
 }

@@ -3,7 +3,8 @@
 import { decode, isLoggedIn, login, logout, ApiError, Unreachable, settings as readSettings } from "./api.js";
 import { follow, refresh, state } from "./cluster.js";
 import { h, show } from "./dom.js";
-import { keyLink, keys, prefixLink } from "./keys.js";
+import { find, findLink } from "./find.js";
+import { keys, prefixLink, readableKeys } from "./keys.js";
 import { leases } from "./leases.js";
 import { drawOutage } from "./outage.js";
 import { overview } from "./overview.js";
@@ -14,7 +15,7 @@ import { watchers } from "./watchers.js";
 
 const VIEWS = [
   ["Overview", "#/", /^#?\/?$/, overview],
-  ["Keys", "#/keys/", /^#\/keys?\/(.*)$/, null],
+  ["Keys", "#/keys/", /^#\/(?:keys?|find)\/(.*)$/, null],
   ["Traffic", "#/traffic", /^#\/traffic$/, traffic],
   ["Watchers", "#/watchers", /^#\/watchers$/, watchers],
   ["Leases", "#/leases", /^#\/leases$/, leases],
@@ -51,7 +52,7 @@ function route() {
     fail(new ApiError(3, "This URL does not name a valid key."));
     return;
   }
-  leave = (hash.startsWith("#/key/") ? value : keys)(main, fail, name, settings);
+  leave = (hash.startsWith("#/key/") ? value : hash.startsWith("#/find/") && name ? find : keys)(main, fail, name, settings);
 }
 
 // Replaces the view when a call fails, unless the member is unreachable: then its last view is better than none.
@@ -67,6 +68,7 @@ function fail(failure) {
   } else {
     const text = failure.isDenied ? "Permission denied. Log in as root, or open a prefix that you can read." : failure.message;
     show(main, h("section", { class: "verdict attention", role: "alert" }, h("h1", null, text),
+      failure.isDenied && readableKeys(),
       h("p", { class: "tools" },
         h("button", { type: "button", onclick: () => { refresh(); route(); } }, "Try again"),
         failure.isDenied && h("button", { type: "button", onclick: () => show(main, loginForm("Log in as another user.")) }, "Log in"))));
@@ -117,7 +119,7 @@ function drawHealth() {
 document.getElementById("find").addEventListener("submit", (event) => {
   event.preventDefault();
   const name = bytesOf(document.getElementById("find-text").value);
-  location.hash = name === "" || name.endsWith("/") ? prefixLink(name) : keyLink(name);
+  location.hash = name ? findLink(name) : prefixLink("");
 });
 document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || /^(INPUT|TEXTAREA|SELECT)$/.test(event.target.tagName)) return;

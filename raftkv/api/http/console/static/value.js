@@ -3,6 +3,8 @@
 import { call, decode, encode } from "./api.js";
 import { diff } from "./diff.js";
 import { h, show, table } from "./dom.js";
+import { copy, download } from "./export.js";
+import { highlighted, indented, isJson, jsonError, looksLikeJson } from "./json.js";
 import { breadcrumbs } from "./keys.js";
 import { bytesOf, hex, timestamp, size, textOf, visible, integer } from "./text.js";
 
@@ -27,9 +29,9 @@ export function value(root, fail, key, settings) {
       const isDeleted = !now.kv;
       show(shown,
         h("h2", null, revision ? `Revision ${integer(revision)}` : "Value"),
-        isDeleted ? h("p", null, revision ? "The key was deleted here." : "This key does not exist.") : facts(now),
-        before && revision ? difference(before.text ?? "", now.text ?? "") : !isDeleted && h("pre", { class: "value", tabindex: "0" }, now.text ?? ""),
-        now.is_cut && h("p", { class: "quiet" }, "The value is truncated."),
+        isDeleted ? h("p", null, revision ? "The key was deleted here." : "This key does not exist.") : [facts(now), exportTools(key, now, key.includes("/secrets/") && !showsSecrets)],
+        before && revision ? difference(before.text ?? "", now.text ?? "") : !isDeleted && h("pre", { class: "value", tabindex: "0" }, highlighted(now.text ?? "")),
+        now.is_cut && h("p", { class: "quiet" }, "The value is truncated. Copy and Download give all of it."),
         key.includes("/secrets/") && h("label", null, h("input", {
           type: "checkbox",
           checked: showsSecrets,
@@ -98,6 +100,30 @@ function facts(response) {
     Number(kv.lease ?? 0) !== 0 && `, attached to lease ${hex(kv.lease)}`);
 }
 
+// Both buttons give the stored bytes of the displayed revision, not the text that was formatted for display.
+function exportTools(key, response, isMasked) {
+  const status = h("span", { class: "quiet", role: "status" });
+  const button = (label, use) => h("button", {
+    type: "button",
+    disabled: isMasked,
+    title: isMasked && "Show the values of Secrets first",
+    onclick: async () => {
+      try {
+        const { kv } = await call("inspect/value", { key: encode(key), revision: response.kv.mod_revision, raw: true });
+        show(status, await use(decode(kv.value)));
+      } catch (failure) {
+        show(status, failure.message);
+      }
+    },
+  }, label);
+  const copyValue = async (bytes) => {
+    const text = bytes.includes("\0") ? null : textOf(bytes);
+    await copy(text ?? response.text);
+    return text === null ? "Copied as displayed, because the value is binary. Download it for the exact bytes." : "Copied.";
+  };
+  return h("p", { class: "tools" }, button("Copy", copyValue), button("Download", (bytes) => download(key, bytes)), status);
+}
+
 function difference(before, after) {
   const lines = diff(before, after);
   if (lines.every(([kind]) => kind === " " || kind === "…")) return h("p", null, "No visible changes.");
@@ -109,12 +135,23 @@ function difference(before, after) {
 // Only where the operator allows it: --console=read-write.
 function editor(key, changed) {
   // Disabled until the current value has loaded, because it would overwrite any input.
-  const text = h("textarea", { rows: 8, spellcheck: "false", "aria-label": "New value", disabled: true });
-  const name = h("input", { "aria-label": "Key", value: textOf(key) ?? "", size: 40 });
+  const text = h("textarea", { rows: 14, spellcheck: "false", "aria-label": "New value", disabled: true });
+  const name = h("input", { class: "key", "aria-label": "Key", value: textOf(key) ?? "", size: 40 });
   const oldName = name.value; // without line breaks, which this field cannot hold
   const message = h("p", { role: "status" });
   let known = null;
   let lineEnd = "\n";
+  let wasJson = false;
+
+  const syntax = h("span", { class: "quiet", role: "status" });
+  const format = h("button", { type: "button", hidden: true, onclick: () => { text.value = indented(text.value); } }, "Indent JSON");
+  const checkSyntax = () => {
+    format.hidden = text.disabled || !(wasJson || looksLikeJson(text.value));
+    const error = format.hidden ? "" : jsonError(text.value);
+    format.disabled = error !== "";
+    show(syntax, error && `Invalid JSON: ${error}`);
+  };
+  text.addEventListener("input", checkSyntax);
 
   const open = async () => {
     const found = (await call("kv/range", { key: encode(key) })).kvs?.[0];
@@ -126,6 +163,8 @@ function editor(key, changed) {
     const isKept = old !== null && text.value.replaceAll("\n", lineEnd) === old;
     text.disabled = save.disabled = !isKept;
     message.textContent = isKept ? "" : "This value is not plain text, so it cannot be edited here.";
+    wasJson = isJson(text.value);
+    checkSyntax();
   };
   // Fails if another client has modified the key since it was loaded.
   const change = async (target, revision, request) => {
@@ -143,6 +182,7 @@ function editor(key, changed) {
   };
   const knownRevision = () => known?.mod_revision ?? "0";
   const put = () => {
+    if (wasJson && jsonError(text.value) && !confirm("The value is no longer valid JSON. Save it anyway?")) return;
     const target = name.value === oldName ? key : bytesOf(name.value);
     const revision = target === key ? knownRevision() : "0";
     const value = encode(bytesOf(text.value.replaceAll("\n", lineEnd)));
@@ -156,6 +196,6 @@ function editor(key, changed) {
   return h("details", { class: "card", ontoggle: (event) => event.target.open && begin() },
     h("summary", null, "Edit"),
     name, text,
-    h("p", { class: "tools" }, save, h("button", { type: "button", class: "danger", onclick: remove }, "Delete")),
+    h("p", { class: "tools" }, save, format, h("button", { type: "button", class: "danger", onclick: remove }, "Delete"), syntax),
     message);
 }

@@ -1,0 +1,41 @@
+"""Creates a member with very many keys in seconds, the way a restore from etcd does."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+from raftkv.config import load
+from raftkv.pb import kv_pb2
+from raftkv.pb.splice import framed
+from raftkv.state.mvcc.loader import load_history, set_revisions
+from raftkv.storage.backend import Meta, install
+from raftkv.storage.backend.schema import pack_consistent_index
+from raftkv.storage.backend.snapshot.info import claim_store
+from raftkv.storage.backend.snapshot.new_store import NewStore
+from raftkv.tools.snapshot.restore import _Filled, _restore
+from tests.support.processes import Server
+
+REVISION = 2
+
+
+def preload(server: Server, pairs: Iterable[tuple[bytes, bytes]]) -> None:
+    """Before its first start. All keys are written at REVISION, which is also the compact revision."""
+    revisions = kv_pb2.KeyValue(create_revision=REVISION, mod_revision=REVISION, version=1).SerializeToString()
+    history = (
+        (REVISION, sub, key, REVISION, 1, 0, framed(b"\x0a", key) + revisions + framed(b"\x2a", value))
+        for sub, (key, value) in enumerate(pairs)
+    )
+
+    def fill(store_dir: Path, initial: Any) -> _Filled:
+        store = NewStore(store_dir / "loaded", 1 << 30)
+        load_history(store, history, lambda *_: None, compress=False)
+        set_revisions(store, REVISION, REVISION, REVISION)
+        store.txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(1, 1), db=store.tables.meta)
+        store.finish()
+        claim_store(store.path, initial.member_id)
+        install(store_dir, store.path)
+        return _Filled()
+
+    _restore(load([str(flag) for flag in server.config().flags()], {}), fill, 0)
