@@ -1,9 +1,11 @@
 """A follower that lags behind the start of the leader's Raft log catches up from a snapshot (RF-43 to RF-46)."""
 
 import itertools
+import json
 import random
 import threading
 import time
+import urllib.request
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -137,6 +139,11 @@ def test_snapshot_carries_leases_and_alarms(short_logs: Cluster) -> None:
     wait_until("it has caught up", lambda: away.client.status().raftAppliedIndex >= index, _CATCH_UP_S)
     assert _came_by_snapshot(away), f"it caught up from the log, not from a snapshot\n{away.tail()}"
     assert any("NOSPACE" in error for error in away.client.status().errors)
+    if cluster.program.kind == "raftkv":
+        with urllib.request.urlopen(f"http://{away.endpoint}/v3/inspect/cluster", b"{}", TIMEOUT_S) as response:
+            events = " ".join(each["text"] for each in json.load(response)["events"])
+        assert f"{away.name} installed a snapshot" in events
+        assert events.count("The NOSPACE alarm was raised") == 1
     with rejected(NO_SPACE):
         away.client.put(b"k")
     assert away.client.leases() == {lease}

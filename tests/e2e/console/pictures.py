@@ -85,7 +85,9 @@ def main(directory: Path) -> None:
                 time.sleep(1)
                 browser.driver.save_screenshot(str(directory / f"console-{name}.png"))
 
+            browser.driver.set_window_size(1200, 1300)
             take("overview", "#/", "Members")
+            browser.driver.set_window_size(1200, 900)
             browser.go(url_of("/registry/"))
             browser.click("Largest first")
             take("keys", url_of("/registry/"), "in total")
@@ -103,7 +105,7 @@ def main(directory: Path) -> None:
             take("attention", "#/", "needs attention.")
             leader.start()
             time.sleep(WARM_UP_S / 2)
-            browser.driver.set_window_size(1200, 1080)
+            browser.driver.set_window_size(1200, 1050)
             browser.driver.execute_script("document.querySelector('.heading').scrollIntoView(); scrollBy(0, -16)")
             take("timeline", "#/", "was elected")
         finally:

@@ -137,6 +137,22 @@ def test_events_survive_the_leader_and_the_page_survives_its_member(browser: Bro
         assert NOT_RESPONDING not in browser.wait_for("still here")
 
 
+def test_a_user_who_is_not_root_gets_links_to_the_other_members(browser: Browser) -> None:
+    with Cluster(2, auth=True) as cluster:
+        with cluster.client(timeout=30) as root:
+            root.auth.add_user("ann", "secret")
+        serving, other = cluster.members
+        browser.open(serving.endpoint)
+        browser.wait_for("This cluster requires you to log in.")
+        browser.fill("User", "ann")
+        browser.fill("Password", "secret\n")
+        script = "import('./console/cluster.js').then((module) => arguments[0](module.state.others.length))"
+        wait_until("the page knows the members", lambda: browser.driver.execute_async_script(script))
+        serving.kill()
+        browser.wait_for(NOT_RESPONDING)
+        assert texts(browser, "#outage a") == [f"{other.name} {other.endpoint}"]
+
+
 @pytest.mark.parametrize("flag", ["--console=read-only", "--console=off", "--enable-grpc-gateway=false"])
 def test_serve_logs_the_url_of_a_console_that_works(flag: str, tmp_path: Path) -> None:
     server = Server(RAFTKV, tmp_path, (flag,))

@@ -5,10 +5,9 @@ import { timeOfDay } from "./text.js";
 
 const SIZE = 1000; // the plot's coordinates, which are stretched to fit
 const TIME_STEPS_S = [30, 60, 120, 300, 600, 900];
-const MAX_TIME_LABELS = 5;
-const RECENT_S = 60;
+const RECENT_S = 15;
 
-// The last value that was measured during the minute before `now`, or undefined. points: Map(time -> value).
+// The last value that was measured shortly before `now`, or undefined. points: Map(time -> value).
 export const latest = (points, now) => [...points].findLast(([time]) => time > now - RECENT_S)?.[1];
 
 // `format` turns a value into text. `least`: the lowest top of the value axis. `select(time)` is called with the moment
@@ -82,7 +81,8 @@ function roundUp(value) {
 }
 
 function labelledTimes({ start, end }) {
-  const step = TIME_STEPS_S.find((each) => (end - start) / each < MAX_TIME_LABELS) ?? TIME_STEPS_S.at(-1);
+  // Labels with seconds are wider, so fewer fit.
+  const step = TIME_STEPS_S.find((each) => (end - start) / each < (each < 60 ? 3 : 5)) ?? TIME_STEPS_S.at(-1);
   const labels = [];
   for (let time = Math.ceil(start / step) * step; time <= end; time += step) labels.push([time, timeOfDay(time, step < 60)]);
   return labels;

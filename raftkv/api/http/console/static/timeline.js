@@ -76,7 +76,7 @@ export function events() {
     // Redraw only on a change: the user may be selecting text.
     if (drawn === JSON.stringify(rows)) return;
     drawn = JSON.stringify(rows);
-    show(list, table("What the responding members have seen since they started, the newest first",
+    show(list, table("As witnessed by the members that are up, since they started",
       [{ title: "Time" }, { title: "Kind" }, { title: "Event" }],
       rows.map(([time, ago, kind, text]) => [[time, " ", h("span", { class: "quiet" }, ago)], h("span", { class: "kind", "data-kind": kind }, kind), text])));
   }
