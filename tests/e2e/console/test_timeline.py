@@ -49,7 +49,8 @@ def test_charts_show_what_happened_before_the_page_was_opened(browser: Browser, 
     browser.driver.get(f"http://{serving.endpoint}/")
     browser.wait_for("Write latency, p99")
     assert browser.driver.current_url.endswith("/console")
-    wait_until("the charts have lines", lambda: re.search(r"m3 [\d.]+ m?s", texts(browser, ".legend")[1]))
+    line = "return document.querySelectorAll('.plot')[1].querySelector('.line-2')?.getAttribute('d')"
+    wait_until("the write latency of m3 is drawn", lambda: browser.driver.execute_script(line))
     assert all(f"http://{member.endpoint}" in browser.text for member in cluster)
     assert all(re.fullmatch(r"0\n[\d.]+ m?s\n[\d.]+ m?s", texts(browser, ".values")[at]) for at in (1, 2, 4, 5))
     assert all(re.match(r"\d\d:\d\d", each) for each in texts(browser, ".times"))

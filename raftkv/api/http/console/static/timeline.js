@@ -34,7 +34,7 @@ export function charts() {
     const now = Math.floor(Number(response.time) / step) * step;
     const end = times.includes(now) ? now : now - step; // the newest samples may not have arrived yet
     // The axis is no longer than the data, so that the lines of a new cluster are not squeezed into a corner.
-    const span = { start: Math.max(end - period, Math.min(end - MIN_PERIOD_S, ...times)), end, step };
+    const span = { start: Math.max(end - period, Math.min(end - MIN_PERIOD_S, ...times)), end, step, now: Number(response.time) };
     const elections = (response.events ?? []).filter((each) => each.kind === "election").map((each) => each.time);
     for (const [name, each] of all) {
       const lines = members.map((member) => ({ name: nameOf(member), points: points(member, name), isCurrent: !member.error }));
