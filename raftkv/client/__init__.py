@@ -16,9 +16,12 @@ import importlib
 from typing import TYPE_CHECKING, Final
 
 from raftkv.client._errors import (
+    ClusterRestored,
     Compacted,
+    Conflict,
     EtcdError,
     LeaseLost,
+    LockTimeout,
     NotFound,
     NotLeader,
     OutcomeUnknown,
@@ -26,10 +29,12 @@ from raftkv.client._errors import (
     Refused,
     Unavailable,
 )
+from raftkv.client._sync.cache import Cache
 from raftkv.client._sync.client import Client
 from raftkv.client._sync.election import Election, Leadership
 from raftkv.client._sync.lease import Lease
 from raftkv.client._sync.lock import Lock
+from raftkv.client._sync.transaction import Transaction
 from raftkv.client._sync.txn import Txn
 from raftkv.client._sync.watch import Watch
 from raftkv.client._txn import Compare, Key, Op
@@ -52,26 +57,33 @@ from raftkv.client._values import (
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
+    from raftkv.client._aio.cache import AsyncCache
     from raftkv.client._aio.client import AsyncClient
     from raftkv.client._aio.election import AsyncElection, AsyncLeadership
     from raftkv.client._aio.lease import AsyncLease
     from raftkv.client._aio.lock import AsyncLock
+    from raftkv.client._aio.transaction import AsyncTransaction
     from raftkv.client._aio.txn import AsyncTxn
     from raftkv.client._aio.watch import AsyncWatch
 
 __all__ = [
     "Alarm",
+    "AsyncCache",
     "AsyncClient",
     "AsyncElection",
     "AsyncLeadership",
     "AsyncLease",
     "AsyncLock",
+    "AsyncTransaction",
     "AsyncTxn",
     "AsyncWatch",
+    "Cache",
     "Client",
+    "ClusterRestored",
     "Code",
     "Compacted",
     "Compare",
+    "Conflict",
     "DeleteResult",
     "Election",
     "EtcdError",
@@ -85,6 +97,7 @@ __all__ = [
     "LeaseInfo",
     "LeaseLost",
     "Lock",
+    "LockTimeout",
     "Member",
     "NotFound",
     "NotLeader",
@@ -96,6 +109,7 @@ __all__ = [
     "RangeResult",
     "Refused",
     "Status",
+    "Transaction",
     "Txn",
     "TxnResult",
     "Unavailable",
@@ -104,11 +118,13 @@ __all__ = [
 ]
 
 _FOR_ASYNCIO: Final = {
+    "AsyncCache": "cache",
     "AsyncClient": "client",
     "AsyncElection": "election",
     "AsyncLeadership": "election",
     "AsyncLease": "lease",
     "AsyncLock": "lock",
+    "AsyncTransaction": "transaction",
     "AsyncTxn": "txn",
     "AsyncWatch": "watch",
 }

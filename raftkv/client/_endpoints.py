@@ -36,6 +36,20 @@ def parse_endpoints(given: str | Iterable[str], prefers_tls: bool) -> tuple[Endp
     return endpoints
 
 
+def with_advertised(given: tuple[Endpoint, ...], urls: Iterable[str]) -> tuple[Endpoint, ...]:
+    """Adds the members' client URLs. The given endpoints stay, because the others may be unreachable from here.
+
+    A client that uses TLS never gets a plaintext endpoint, and a Unix socket is on another machine."""
+    is_tls = any(each.is_tls for each in given)
+    advertised = []
+    for url in sorted(urls):
+        try:
+            advertised.append(_parse(url, is_tls))
+        except ValueError:
+            continue
+    return tuple(dict.fromkeys([*given, *(each for each in advertised if each.is_tls == is_tls and not each.path)]))
+
+
 def _parse(text: str, prefers_tls: bool) -> Endpoint:
     scheme, separator, rest = text.partition("://")
     if not separator and text.startswith(("unix:", "unixs:")):

@@ -3,11 +3,14 @@
 EtcdError
  ├ Refused             the server rejected the request, which changed nothing
  │  ├ Compacted        the requested revision has been compacted
+ │  │  └ ClusterRestored  the history that a watch followed was replaced
  │  ├ NotFound         no such lease or member
  │  ├ PermissionDenied the user lacks permission, or authentication failed
  │  └ NotLeader        another candidate now leads the election
  ├ Unavailable         no member responded in time; nothing was changed
  ├ OutcomeUnknown      the connection broke or the call timed out while a write was in flight
+ ├ Conflict            other clients kept changing what a transaction read; nothing was changed
+ ├ LockTimeout         another client still held the lock
  └ LeaseLost           a lease expired, and with it a lock or leadership
 """
 
@@ -44,6 +47,11 @@ class Compacted(Refused):
         self.revision = revision
 
 
+class ClusterRestored(Compacted):
+    """A watch cannot resume, because the cluster was restored from a backup or replaced by another. Read the keys
+    again, as after a compaction."""
+
+
 class NotFound(Refused):
     """The lease or the member does not exist."""
 
@@ -69,8 +77,16 @@ class OutcomeUnknown(EtcdError):
         return f"{self.text}; the write may have happened, or may still happen"
 
 
+class Conflict(EtcdError):
+    """Other clients changed the keys that `transact` read, in every attempt until the timeout; nothing changed."""
+
+
+class LockTimeout(EtcdError):
+    """Another client still held the lock when its `timeout` had passed."""
+
+
 class LeaseLost(EtcdError):
-    """A lease expired or was revoked, along with its keys, lock or leadership."""
+    """A lease, lock or leadership is no longer held."""
 
 
 # --- what a failed call means -----------------------------------------------------------------------------------------

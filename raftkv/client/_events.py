@@ -8,8 +8,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from raftkv.client._errors import TEXT_COMPACTED, Compacted
-from raftkv.client._values import Event, WatchAnswer, header_of, kv_of
+from raftkv.client._errors import TEXT_COMPACTED, ClusterRestored, Compacted
+from raftkv.client._namespace import interval_in, strip_namespace
+from raftkv.client._values import Event, Header, WatchAnswer, header_of, kv_of
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.rpc.codes import Code, RpcError
 
@@ -19,7 +20,17 @@ _GO_CODES: Final = {"PermissionDenied": Code.PERMISSION_DENIED, "Unauthenticated
 
 
 class WatchReader:
-    def __init__(self, first: bytes, last: bytes, revision: int, previous: bool, puts: bool, deletes: bool) -> None:
+    def __init__(
+        self,
+        first: bytes,
+        last: bytes,
+        revision: int,
+        previous: bool,
+        puts: bool,
+        deletes: bool,
+        namespace: bytes = b"",
+    ) -> None:
+        self._namespace: Final = namespace
         self.first: Final = first
         self._last: Final = last
         self._previous: Final = previous
@@ -35,15 +46,33 @@ class WatchReader:
         """The server has reached the start revision of the stream."""
         self.rejection: RpcError | Compacted | None = None
         """Why the server cancelled the watch."""
+        self.may_be_restored = False
+        """The member of the new stream is behind what this watch has seen. Pass the header of a linearizable read to
+        `check_history` before reading on."""
+        self._cluster_id = 0
+        self._seen_revision = 0
+        """A revision that the cluster is known to have reached."""
         self._fragments: list[Event] = []
         """Events of an incomplete fragmented response. A new stream delivers them again."""
 
+    def start_after(self, header: Header) -> None:
+        """Note a response of the cluster whose history this watch follows."""
+        self._cluster_id = self._cluster_id or header.cluster_id
+        self._seen_revision = max(self._seen_revision, header.revision)
+
+    def check_history(self, newest: Header) -> None:
+        """Tell a lagging member from a cluster that went back in time."""
+        if newest.revision < self._seen_revision:
+            self.rejection = _restored(f"its revision went back from {self._seen_revision} to {newest.revision}")
+        self.may_be_restored = False
+
     def create_request(self) -> bytes:
         self._fragments.clear()
-        self.is_created = self.has_reached_start = False
+        self.is_created = self.has_reached_start = self.may_be_restored = False
+        first, last = interval_in(self._namespace, self.first, self._last)
         create = rpc_pb2.WatchCreateRequest(
-            key=self.first,
-            range_end=self._last,
+            key=first,
+            range_end=last,
             start_revision=self.next_revision,
             progress_notify=True,
             prev_kv=self._previous,
@@ -58,13 +87,21 @@ class WatchReader:
     def read(self, message: bytes) -> WatchAnswer | None:
         """None for a message without new information, or for an incomplete fragment."""
         response = rpc_pb2.WatchResponse.FromString(message)
+        header = response.header
+        if header.cluster_id != self._cluster_id and header.cluster_id and self._cluster_id:  # a proxy may send none
+            self.rejection = _restored(f"its id changed from {self._cluster_id:x} to {header.cluster_id:x}")
+            return None
         if response.canceled:
             self.rejection = self._rejection(response)
             return None
         if response.created:
+            self.may_be_restored = 0 < header.revision < self._seen_revision
             self.is_created = True
             return None
         self.has_reached_start = True
+        self._seen_revision = max(self._seen_revision, header.revision)
+        if self._namespace:
+            strip_namespace(self._namespace, response)
         if not response.events:
             # Progress: everything up to this revision was sent.
             self.next_revision = max(self.next_revision, response.header.revision + 1)
@@ -89,6 +126,12 @@ class WatchReader:
         if found:
             return RpcError(_GO_CODES.get(found[1], Code.INVALID_ARGUMENT), found[2])
         return RpcError(Code.INVALID_ARGUMENT, response.cancel_reason or "the server cancelled the watch")
+
+
+def _restored(evidence: str) -> ClusterRestored:
+    return ClusterRestored(
+        f"the cluster was restored or replaced: {evidence}; read the keys again and start a new watch"
+    )
 
 
 def _event(event: kv_pb2.Event) -> Event:

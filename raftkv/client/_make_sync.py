@@ -17,6 +17,7 @@ _CHANGES = (
     (r"\basync (def|with|for)\b", r"\1"),
     (r"\bawait ", ""),
     (r"\b__a(enter|exit|iter|next)__\b", r"__\1__"),
+    (r"\bAwaitable\[(\w+)\]", r"\1"),
     (r"\baclose\b", "close"),
     (r"\bStopAsyncIteration\b", "StopIteration"),
     (r"\bAsync(?=[A-Z])", ""),
@@ -35,7 +36,7 @@ def generate(target: Path) -> None:
         (target / path.name).write_text(origin + text)
     settings = ["--config", str(HERE.parent.parent / "pyproject.toml")]
     ruff = [sys.executable, "-m", "ruff"]
-    subprocess.run([*ruff, "check", "--select=I", "--fix-only", "--quiet", *settings, str(target)], check=True)
+    subprocess.run([*ruff, "check", "--select=I,F401", "--fix-only", "--quiet", *settings, str(target)], check=True)
     subprocess.run([*ruff, "format", "--quiet", *settings, str(target)], check=True)
 
 

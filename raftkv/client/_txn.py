@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final, Generic, TypeVar, cast
 
 from raftkv.client._interval import Data, LeaseLike, encoded, interval, lease_id
 from raftkv.client._requests import SortBy, delete_request, put_request, range_request
 from raftkv.client._values import (
+    DeleteResult,
+    KeyValue,
     OpResult,
+    OpResults,
+    PutResult,
+    RangeResult,
     TxnResult,
     delete_result,
     first_kv,
@@ -19,9 +25,17 @@ from raftkv.client._values import (
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
+    import typing_extensions
+
     from raftkv.client._values import Header
 
+    # With the default, a plain `Op` is a complete annotation. `typing` supports that only since Python 3.13.
+    _R = typing_extensions.TypeVar("_R", bound=OpResult, covariant=True, default=OpResult)
+else:
+    _R = TypeVar("_R", covariant=True)
+
 _T = TypeVar("_T")
+_serials: Final = itertools.count()
 
 
 class Compare:
@@ -145,14 +159,15 @@ class Key:
         return self.create_revision == 0
 
 
-class Op:
+class Op(Generic[_R]):
     """An operation in a transaction. Its static methods mirror the client's methods of the same names."""
 
-    __slots__ = ("_message", "_read")
+    __slots__ = ("_message", "_read", "_serial")
 
-    def __init__(self, message: rpc_pb2.RequestOp, read: Callable[[rpc_pb2.ResponseOp], OpResult]) -> None:
-        self._message = message
-        self._read = read
+    def __init__(self, message: rpc_pb2.RequestOp, read: Callable[[rpc_pb2.ResponseOp], _R]) -> None:
+        self._message: Final = message
+        self._read: Final = read
+        self._serial: Final = next(_serials)
 
     @staticmethod
     def put(
@@ -163,13 +178,13 @@ class Op:
         previous: bool = False,
         keep_value: bool = False,
         keep_lease: bool = False,
-    ) -> Op:
+    ) -> Op[PutResult]:
         """Store a value."""
         request = put_request(key, value, lease, previous, keep_value, keep_lease)
         return Op(rpc_pb2.RequestOp(request_put=request), lambda response: put_result(response.response_put))
 
     @staticmethod
-    def get(key: Data) -> Op:
+    def get(key: Data) -> Op[KeyValue | None]:
         """Read one key."""
         request = range_request(key)
         return Op(rpc_pb2.RequestOp(request_range=request), lambda response: first_kv(response.response_range))
@@ -186,7 +201,7 @@ class Op:
         descending: bool = False,
         keys_only: bool = False,
         count_only: bool = False,
-    ) -> Op:
+    ) -> Op[RangeResult]:
         """Read a range of keys."""
         request = range_request(
             key,
@@ -209,7 +224,7 @@ class Op:
         start: Data | None = None,
         end: Data | None = None,
         previous: bool = False,
-    ) -> Op:
+    ) -> Op[DeleteResult]:
         """Delete one key, or a range of keys."""
         request = delete_request(key, prefix, start, end, previous)
         return Op(
@@ -218,7 +233,7 @@ class Op:
         )
 
     @staticmethod
-    def txn(when: Iterable[Compare], then: Iterable[Op] = (), otherwise: Iterable[Op] = ()) -> Op:
+    def txn(when: Iterable[Compare], then: Iterable[Op] = (), otherwise: Iterable[Op] = ()) -> Op[TxnResult]:
         """A nested transaction."""
         plan = TxnPlan()
         plan.when += when
@@ -251,6 +266,7 @@ class TxnPlan:
 
     def result(self, response: rpc_pb2.TxnResponse) -> TxnResult:
         done = self.then if response.succeeded else self.otherwise
-        results = tuple(op._read(each) for op, each in zip(done, response.responses, strict=True))
+        results = OpResults(op._read(each) for op, each in zip(done, response.responses, strict=True))
+        results.serials = tuple(op._serial for op in done)
         header: Header = header_of(response.header)
         return TxnResult(header, response.succeeded, results)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Literal, NamedTuple, Self
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol, Self, TypeVar, cast
 
 if TYPE_CHECKING:
     from raftkv.pb import kv_pb2, rpc_pb2
+
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 
 
 class Header(NamedTuple):
@@ -78,6 +81,8 @@ class RangeResult(tuple[KeyValue, ...]):
     more: bool
     """There are more keys than the limit allowed."""
 
+    _revision = 0
+
     @classmethod
     def of(cls, kvs: Iterable[KeyValue], header: Header, total: int, more: bool) -> Self:
         result = cls(kvs)
@@ -88,8 +93,18 @@ class RangeResult(tuple[KeyValue, ...]):
 
     @property
     def revision(self) -> int:
-        """The current revision when the keys were read. A watch from `revision + 1` misses nothing."""
-        return self.header.revision
+        """The revision as of which the keys were read. A watch from `revision + 1` misses nothing."""
+        return self._revision or self.header.revision
+
+
+class _Operation(Protocol[T_co]):
+    """An `Op`."""
+
+    @property
+    def _serial(self) -> int: ...
+
+    @property
+    def _read(self) -> Callable[[rpc_pb2.ResponseOp], T_co]: ...
 
 
 class TxnResult(NamedTuple):
@@ -104,11 +119,25 @@ class TxnResult(NamedTuple):
     def revision(self) -> int:
         return self.header.revision
 
+    def of(self, op: _Operation[T]) -> T:
+        """The result of one operation, with its precise type. Raises LookupError if the operation did not run."""
+        serials = self.results.serials if isinstance(self.results, OpResults) else ()
+        if op._serial not in serials:
+            branch = "then" if self.succeeded else "otherwise"
+            raise LookupError(f"this operation did not run: it is not among those of `{branch}`")
+        return cast(T, self.results[serials.index(op._serial)])
+
     def __bool__(self) -> bool:
         return self.succeeded
 
 
 OpResult = PutResult | DeleteResult | RangeResult | TxnResult | KeyValue | None
+
+
+class OpResults(tuple[OpResult, ...]):
+    """The results of a transaction, and the serial numbers of the operations that they belong to."""
+
+    serials: tuple[int, ...] = ()
 
 
 class Event(NamedTuple):
@@ -243,8 +272,12 @@ def delete_result(response: rpc_pb2.DeleteRangeResponse) -> DeleteResult:
     return DeleteResult(header_of(response.header), response.deleted, tuple(map(kv_of, response.prev_kvs)))
 
 
-def range_result(response: rpc_pb2.RangeResponse) -> RangeResult:
-    return RangeResult.of(map(kv_of, response.kvs), header_of(response.header), response.count, response.more)
+def range_result(response: rpc_pb2.RangeResponse, revision: int = 0) -> RangeResult:
+    """`revision`: the one that was requested. The header has the current one even then."""
+    result = RangeResult.of(map(kv_of, response.kvs), header_of(response.header), response.count, response.more)
+    if revision > 0:
+        result._revision = revision
+    return result
 
 
 def first_kv(response: rpc_pb2.RangeResponse) -> KeyValue | None:

@@ -5,23 +5,26 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import time
+import threading
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError
 from raftkv.cli.framework.signals import Stopped, stoppable
+from raftkv.client import LeaseLost
 from raftkv.client._methods import RANGE
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.system.process_tree import terminate_tree, terminating_with_parent
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from raftkv.cli.framework.session import Session
-    from raftkv.client import Leadership, Lock
+    from raftkv.client import Lock
 
 ELECTION_TTL_S: Final = 60
-POLL_S: Final = 0.2
-"""How often to check whether the lock or the leadership was lost."""
+GRACE_S: Final = 2.0
+"""From SIGTERM to SIGKILL for a command that has lost its lock. Short, because the next holder may already run."""
 
 
 def lock(session: Session) -> int:
@@ -31,30 +34,46 @@ def lock(session: Session) -> int:
     held = session.client.lock(os.fsencode(name), ttl=session.flag("ttl"))
     is_acquired = False
     try:
-        with stoppable():
-            is_acquired = held.acquire()
-            if not command:
-                _print_key(session, held.key)
-                _wait_until_lost(held)
-                raise CommandError("the lock was lost: its lease could not be renewed in time")
-        return _run(command, held)
+        with ExitStack() as holding:
+            with stoppable():
+                holding.enter_context(held)
+                is_acquired = True
+                if not command:
+                    _print_key(session, held.key)
+                    held.wait_lost()
+                    held.check()
+            return _run(command, held)
     except Stopped:
         return 0 if is_acquired else EXIT_FAILED
     finally:
-        held.release()
+        held.release()  # a signal may arrive before the stack knows of the lock
 
 
 def _run(command: Sequence[str], held: Lock) -> int:
     """The exit code of the command. SIGINT and SIGTERM reach the command instead of stopping this process."""
     variables = {"ETCD_LOCK_KEY": os.fsdecode(held.key), "ETCD_LOCK_REV": str(held.token)}
     try:
-        process = subprocess.Popen(command, env=os.environ | variables)
+        process = subprocess.Popen(command, env=os.environ | variables, preexec_fn=terminating_with_parent())
     except OSError as failure:
         raise CommandError(f"cannot run {command[0]}: {failure.strerror}") from None
+    is_terminating = threading.Event()
+
+    def terminate_if_lost() -> None:
+        if held.wait_lost() and process.returncode is None:
+            is_terminating.set()
+            terminate_tree(process.pid, GRACE_S)
+
+    guard = threading.Thread(target=terminate_if_lost, daemon=True)
     handlers = {signal.SIGINT: signal.signal(signal.SIGINT, signal.SIG_IGN)}  # a terminal sends it to both
     handlers[signal.SIGTERM] = signal.signal(signal.SIGTERM, lambda _number, _frame: process.terminate())
     try:
+        guard.start()
         code = process.wait()
+        if is_terminating.is_set():
+            guard.join()  # the command's children may still run
+            held.check()
+    except LeaseLost as lost:
+        raise CommandError(lost.text, f"{command[0]} was terminated, because another holder may be running") from None
     finally:
         for number, handler in handlers.items():
             signal.signal(number, handler)
@@ -71,11 +90,6 @@ def _print_key(session: Session, key: bytes) -> None:
 
     out.response(response, simple)
     out.flush()
-
-
-def _wait_until_lost(held: Lock | Leadership) -> None:
-    while not held.is_lost:
-        time.sleep(POLL_S)
 
 
 def elect(session: Session) -> int:
@@ -100,8 +114,9 @@ def elect(session: Session) -> int:
         with stoppable():
             leads = candidate.win()
             _print_key(session, candidate.key)
-            _wait_until_lost(candidate)
-            raise CommandError("leadership was lost: its lease could not be renewed in time")
+            candidate.wait_lost()
+            candidate.check()
+            return EXIT_FAILED
     except Stopped:
         return 0 if leads else EXIT_FAILED
     finally:

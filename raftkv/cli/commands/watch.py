@@ -100,7 +100,7 @@ def _canceled(failure: EtcdError) -> CommandError:
 def _follow(session: Session, args: ParsedArgs, spec: WatchSpec, changes: Watch, is_interactive: bool = False) -> None:
     """Print events until the server cancels the watch, which raises CommandError."""
     try:
-        while True:
+        while not changes.is_closed:
             response = changes.next_answer(POLL_S if is_interactive else None)
             if response is None:
                 continue

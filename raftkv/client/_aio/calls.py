@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
+from raftkv.client._endpoints import with_advertised
 from raftkv.client._errors import (
     TEXT_FUTURE,
     TEXT_NO_USER,
     TEXT_NOT_SENT,
     EtcdError,
+    NotFound,
     Outcome,
     OutcomeUnknown,
     Refused,
@@ -17,10 +20,14 @@ from raftkv.client._errors import (
     outcome_of,
     rejection,
 )
-from raftkv.client._io.aio import AsyncMember, AsyncMutex, sleep
-from raftkv.client._methods import AUTHENTICATE, LOCAL_RANGE, Method
+from raftkv.client._io.aio import AsyncBackground, AsyncMember, AsyncMutex, AsyncSignal, sleep
+from raftkv.client._lease_state import CLOSED, LeaseState
+from raftkv.client._methods import AUTHENTICATE, KEEP_ALIVE, LOCAL_RANGE, MEMBER_LIST, REVOKE, Method
+from raftkv.client._namespace import strip_namespace, with_namespace
+from raftkv.client._registry import Registry
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code, RpcError
+from raftkv.rpc.service import TEXT_DEADLINE
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -42,6 +49,7 @@ MAX_LOGINS: Final = 3
 """Per call. Permissions may change while it runs, which invalidates its token."""
 
 _NEEDS_LEADER: Final = (("hasleader", "true"),)
+_REPEATABLE_REVOKE: Final = REVOKE._replace(repeatable=True)
 _AUTH_NOT_ENABLED: Final = "etcdserver: authentication is not enabled"
 
 
@@ -50,8 +58,12 @@ class Credentials(NamedTuple):
     password: str
 
 
+class _Cancellable(Protocol):
+    def cancel(self) -> None: ...
+
+
 class AsyncCluster:
-    """The members and the auth state, shared by a client and all objects derived from it."""
+    """The members, the auth state and everything that runs, shared by a client and all objects derived from it."""
 
     def __init__(
         self,
@@ -61,10 +73,14 @@ class AsyncCluster:
         timeout_s: float,
         require_leader: bool,
         connect_timeout_s: float | None,
+        refresh_s: float | None,
     ) -> None:
         min_s = SINGLE_ENDPOINT_CONNECT_S if len(endpoints) == 1 else MIN_ATTEMPT_S
         connect_timeout_s = connect_timeout_s or max(timeout_s / len(endpoints), min_s)
-        self.members: Final = tuple(AsyncMember(each, tls, connect_timeout_s) for each in endpoints)
+        self.timeout_s: Final = timeout_s
+        self._given: Final = endpoints
+        self._new_member: Final = partial(AsyncMember, tls=tls, connect_timeout_s=connect_timeout_s)
+        self.members = tuple(map(self._new_member, endpoints))
         self.member = self.members[0]
         """The member to try first: it responded last, or has not been tried yet."""
         self.was_reached = False
@@ -79,6 +95,14 @@ class AsyncCluster:
         self.login: Final = AsyncMutex()
         self.closed_at = 0.0
         """Calls that started before this are not retried: they would open connections that nobody closes."""
+        self.refresh_s: Final = refresh_s
+        """How often to update `members` from the cluster's member list."""
+        self._refresher: AsyncBackground | None = None
+        self.keeper: object = None
+        """The keeper that takes new leases."""
+        self.leases: Final[Registry[LeaseState]] = Registry()
+        self.watches: Final[Registry[_Cancellable]] = Registry()
+        self._backgrounds: Final[Registry[AsyncBackground]] = Registry()
 
     def set_token(self, token: str) -> None:
         self.metadata = (("token", token),) if token else ()
@@ -88,7 +112,8 @@ class AsyncCluster:
     def leave(self, member: AsyncMember) -> None:
         """This member did not respond: try the next one first."""
         if self.member is member:
-            self.member = self.members[(self.members.index(member) + 1) % len(self.members)]
+            members = self.members
+            self.member = members[(members.index(member) + 1) % len(members) if member in members else 0]
 
     def member_at(self, endpoint: str) -> AsyncMember:
         """Raises ValueError."""
@@ -98,38 +123,102 @@ class AsyncCluster:
         known = ", ".join(str(each.endpoint) for each in self.members)
         raise ValueError(f"this client has no endpoint {endpoint!r}; it has {known}")
 
+    def start(self, background: AsyncBackground) -> None:
+        """Start work that `close` ends."""
+        self._backgrounds.add(background)
+        background.start()
+
+    def keep_refreshing(self) -> None:
+        """Start updating `members`, unless that already happens in this process and on this event loop."""
+        if self._refresher is None or not self._refresher.is_here:
+            stopped = AsyncSignal()
+            self._refresher = AsyncBackground(partial(self._refresh, stopped), "raftkv-endpoints", stopped.set)
+            self.start(self._refresher)
+
     async def close(self) -> None:
         self.closed_at = time.monotonic()
-        for member in self.members:
-            await member.close()
+        leases = [each for each in self.leases if not each.is_released and not each.is_inherited]
+        for lease in leases:
+            lease.is_released = True
+            lease.end(CLOSED)
+        for watch in self.watches:
+            watch.cancel()
+        try:
+            for lease in leases:
+                left_s = self.closed_at + self.timeout_s - time.monotonic()
+                if left_s <= 0 or not await AsyncCalls(self, left_s).try_to_revoke(lease.id):
+                    break  # the others expire
+        finally:
+            for background in self._backgrounds:
+                await background.cancel()
+            self._refresher = self.keeper = None
+            for member in self.members:
+                await member.close()
+
+    async def _refresh(self, stopped: AsyncSignal) -> None:
+        calls, refresher = AsyncCalls(self, self.timeout_s), self._refresher
+        while refresher is not None and refresher.is_here and not stopped.is_set():
+            try:
+                listed = await calls.call(MEMBER_LIST, rpc_pb2.MemberListRequest(linearizable=True))
+            except EtcdError:
+                pass  # keep the endpoints that we have
+            else:
+                urls = [url for each in listed.members if not each.isLearner for url in each.clientURLs]
+                await self._use(with_advertised(self._given, urls))
+            await stopped.wait(self.refresh_s)
+
+    async def _use(self, endpoints: tuple[Endpoint, ...]) -> None:
+        old = {each.endpoint: each for each in self.members}
+        self.members = tuple(old.pop(each) if each in old else self._new_member(each) for each in endpoints)
+        for removed in old.values():
+            self.leave(removed)
+            await removed.close()
 
 
 class AsyncCalls:
-    """Calls that share one timeout setting."""
+    """Calls that share one timeout and one namespace."""
 
-    def __init__(self, cluster: AsyncCluster, timeout_s: float) -> None:
+    def __init__(self, cluster: AsyncCluster, timeout_s: float, namespace: bytes = b"") -> None:
         self.cluster: Final = cluster
         self.timeout_s: Final = timeout_s
-        self._attempt_s: Final = max(timeout_s / len(cluster.members), min(MIN_ATTEMPT_S, timeout_s))
+        self.namespace: Final = namespace
+
+    @property
+    def _attempt_s(self) -> float:
         """After this long without a response, an idempotent call moves on to another member."""
+        return max(self.timeout_s / len(self.cluster.members), min(MIN_ATTEMPT_S, self.timeout_s))
 
     async def call(self, method: Method[R], request: Message, member: AsyncMember | None = None) -> R:
         """Call `method`, on `member` only if one is given. Raises EtcdError."""
         cluster = self.cluster
         if cluster.must_log_in:
             await self.log_in()
-        message = request.SerializeToString()
+        if cluster.refresh_s:
+            cluster.keep_refreshing()
+        message = (with_namespace(self.namespace, request) if self.namespace else request).SerializeToString()
         target = cluster.member if member is None else member
         metadata = cluster.leader_metadata if method.needs_leader else cluster.metadata
         timeout_s = self._attempt_s if method.repeatable and member is None else self.timeout_s
+        send = _exchange if method.path == KEEP_ALIVE.path else AsyncMember.unary
         started = time.monotonic()
         try:
-            response = await target.unary(method.path, message, timeout_s, metadata)
+            received = await send(target, method.path, message, timeout_s, metadata)
         except RpcError as error:
             attempt = _Attempt(error, target, metadata)
-            response = await self._retry(method, message, member, attempt, started + self.timeout_s)
+            received = await self._retry(method, message, member, attempt, started + self.timeout_s)
         cluster.was_reached = True
-        return method.response.FromString(response)
+        response = method.response.FromString(received)
+        if self.namespace:
+            strip_namespace(self.namespace, response)
+        return response
+
+    async def try_to_revoke(self, lease: int) -> bool:
+        """False if the lease is left to expire."""
+        try:
+            await self.call(_REPEATABLE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease))
+        except EtcdError as error:
+            return isinstance(error, NotFound)
+        return True
 
     async def log_in(self, stale: Metadata | None = None) -> None:
         """Get a token, unless another call has already replaced the `stale` one. Without `stale`: unless another call
@@ -149,7 +238,7 @@ class AsyncCalls:
         if self.cluster.must_log_in:
             await self.log_in()
         metadata = self.cluster.leader_metadata if needs_leader else self.cluster.metadata
-        return await member.stream(path, (*metadata, *more_metadata))
+        return member.stream(path, (*metadata, *more_metadata))
 
     async def _log_in(self, stale: Metadata | None) -> None:
         cluster = self.cluster
@@ -180,6 +269,7 @@ class AsyncCalls:
         pause_s = MIN_BACKOFF_S
         tried = not_here = logins = 0
         error_type: type[EtcdError] = Unavailable
+        send = _exchange if method.path == KEEP_ALIVE.path else AsyncMember.unary
         while True:
             error = failed.error
             outcome = failed.outcome(method)
@@ -214,9 +304,24 @@ class AsyncCalls:
             if method.repeatable and member is None:
                 left_s = min(left_s, self._attempt_s)
             try:
-                return await target.unary(method.path, message, left_s, metadata)
+                return await send(target, method.path, message, left_s, metadata)
             except RpcError as again:
                 failed = _Attempt(again, target, metadata)
+
+
+async def _exchange(member: AsyncMember, path: bytes, message: bytes, timeout_s: float, metadata: Metadata) -> bytes:
+    """One request and its response on a bidirectional stream. Unlike a unary call it half-closes only afterwards,
+    because `etcd grpc-proxy` takes that as the end of the call. Raises RpcError."""
+    stream = member.stream(path, metadata)
+    try:
+        stream.send(message)
+        if (response := await stream.receive(timeout_s)) is None:
+            raise RpcError(Code.DEADLINE_EXCEEDED, TEXT_DEADLINE)
+    except BaseException:
+        stream.cancel()
+        raise
+    stream.half_close()
+    return response
 
 
 class _Attempt(NamedTuple):

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from raftkv.client._aio.auth import AsyncAuth
+from raftkv.client._aio.cache import AsyncCache
 from raftkv.client._aio.calls import AsyncCalls, AsyncCluster, Credentials
 from raftkv.client._aio.election import AsyncElection
 from raftkv.client._aio.lease import AsyncLease
@@ -14,10 +16,13 @@ from raftkv.client._aio.leases import AsyncLeases
 from raftkv.client._aio.lock import AsyncLock
 from raftkv.client._aio.maintenance import AsyncMaintenance
 from raftkv.client._aio.members import AsyncMembers
+from raftkv.client._aio.pages import pages
+from raftkv.client._aio.transaction import AsyncTransaction, transact
 from raftkv.client._aio.txn import AsyncTxn
 from raftkv.client._aio.watch import AsyncWatch
 from raftkv.client._endpoints import load_tls, parse_endpoints
-from raftkv.client._interval import Data, LeaseLike, interval
+from raftkv.client._environment import client_arguments
+from raftkv.client._interval import Data, LeaseLike, encoded, interval
 from raftkv.client._methods import COMPACT, DELETE, LOCAL_RANGE, PUT, RANGE, REVISION_AT, TIME_OF, Method
 from raftkv.client._requests import SortBy, delete_request, get_request, put_request, range_request
 from raftkv.client._values import (
@@ -38,6 +43,7 @@ if TYPE_CHECKING:
     from raftkv.rpc.tls.contexts import Tls
 
     Response = TypeVar("Response", bound=Message)
+    T = TypeVar("T")
 
 DEFAULT_ENDPOINT: Final = "127.0.0.1:2379"
 DEFAULT_TIMEOUT_S: Final = 5.0
@@ -64,6 +70,8 @@ class AsyncClient:
     `token`: a JWT to present instead of logging in.
     `require_leader=False`: a member without a leader holds calls and watches until there is one, instead of failing
     them. This suits a client that has only one endpoint.
+    `refresh_endpoints`: every so many seconds, add the client URLs of the cluster's members to the endpoints, and drop
+    those of removed members. The given endpoints always stay.
     """
 
     def __init__(
@@ -80,16 +88,26 @@ class AsyncClient:
         connect_timeout: float | None = None,
         token: str | None = None,
         require_leader: bool = True,
+        refresh_endpoints: float | None = None,
     ) -> None:
         addresses = parse_endpoints(endpoints, prefers_tls=bool(ca or cert))
         tls: Tls | None = load_tls(addresses, ca or "", cert or "", key or "", verify)
         credentials = _credentials(user, password)
         timeout = _usable_timeout(timeout)
-        connect_timeout = None if connect_timeout is None else _usable_timeout(connect_timeout)
-        cluster = AsyncCluster(addresses, tls, credentials, timeout, require_leader, connect_timeout)
+        connect_timeout = None if connect_timeout is None else _usable_timeout(connect_timeout, "connect_timeout")
+        refresh_s = None if refresh_endpoints is None else _usable_timeout(refresh_endpoints, "refresh_endpoints")
+        cluster = AsyncCluster(addresses, tls, credentials, timeout, require_leader, connect_timeout, refresh_s)
         if token:
             cluster.set_token(token)
         self._use(AsyncCalls(cluster, timeout))
+
+    @classmethod
+    def from_env(cls, **arguments: Any) -> Self:
+        """A client configured by etcdctl's variables, such as ETCDCTL_ENDPOINTS. Raises ValueError for a bad value.
+
+        `arguments`: those of the constructor. They override the variables.
+        """
+        return cls(**client_arguments(os.environ, arguments))
 
     def _use(self, calls: AsyncCalls) -> None:
         self._calls = calls
@@ -109,7 +127,10 @@ class AsyncClient:
         await self.close()
 
     async def close(self) -> None:
-        """Close all connections. A later call reopens them."""
+        """End all watches and caches, revoke all leases and locks, and close all connections.
+
+        This includes those of the clients from `with_timeout` and `namespace`. A later call reconnects.
+        """
         await self._calls.cluster.close()
 
     @property
@@ -122,8 +143,20 @@ class AsyncClient:
 
         >>> await client.with_timeout(0.5).get("greeting")
         """
+        return self._sibling(_usable_timeout(timeout), self._calls.namespace)
+
+    def namespace(self, prefix: Data) -> Self:
+        """A client that shares this one's connections, and sees only the keys under `prefix`, without that prefix.
+
+        >>> await client.namespace("app/").put("greeting", "hello")  # writes app/greeting
+
+        This applies to transactions, watches, caches, locks and elections too, but not to the permissions of roles.
+        """
+        return self._sibling(self._calls.timeout_s, self._calls.namespace + encoded(prefix))
+
+    def _sibling(self, timeout_s: float, namespace: bytes) -> Self:
         other = type(self).__new__(type(self))
-        other._use(AsyncCalls(self._calls.cluster, _usable_timeout(timeout)))
+        other._use(AsyncCalls(self._calls.cluster, timeout_s, namespace))
         return other
 
     # --- one key ------------------------------------------------------------------------------------------------------
@@ -146,6 +179,7 @@ class AsyncClient:
         value: Data,
         *,
         lease: LeaseLike = 0,
+        ttl: int | None = None,
         previous: bool = False,
         keep_value: bool = False,
         keep_lease: bool = False,
@@ -155,10 +189,17 @@ class AsyncClient:
         >>> await client.put("greeting", "hello")
 
         `lease`: delete the key when this lease expires. `previous`: return the previous value.
+        `ttl`: delete the key after this many seconds, by a new lease of its own. The server may increase a short one.
         `keep_value`: change only the lease; pass an empty value. `keep_lease`: change only the value.
         Both require an existing key.
         """
         request = put_request(key, value, lease, previous, keep_value, keep_lease)
+        if ttl is not None:
+            if request.lease or keep_lease:
+                raise TypeError("specify only one of ttl, lease and keep_lease")
+            if not isinstance(ttl, int) or ttl < 1:
+                raise ValueError(f"ttl is {ttl!r}; it must be a positive whole number of seconds")
+            request.lease = (await self.leases.grant(ttl)).id
         return put_result(await self._calls.call(PUT, request))
 
     async def delete(
@@ -225,7 +266,7 @@ class AsyncClient:
             min_create_revision=min_create_revision,
             max_create_revision=max_create_revision,
         )
-        return range_result(await self._calls.call(LOCAL_RANGE if serializable else RANGE, request))
+        return range_result(await self._calls.call(LOCAL_RANGE if serializable else RANGE, request), revision)
 
     async def count(
         self,
@@ -263,20 +304,8 @@ class AsyncClient:
         if size < 1:
             raise ValueError("a page must have at least one key")
         first, last = interval(None, prefix, start, end, everything=True)
-        while True:
-            page = await self.range(
-                start=first,
-                end=last,
-                limit=size,
-                keys_only=keys_only,
-                revision=revision,
-                serializable=serializable,
-            )
+        async for page in pages(self._calls, first, last, size, keys_only, revision, serializable):
             yield page
-            if not page.more:
-                return
-            revision = revision or page.revision
-            first = page[-1].key + b"\0"
 
     async def scan(
         self,
@@ -311,6 +340,19 @@ class AsyncClient:
         >>> if sold: ...
         """
         return AsyncTxn(self._calls)
+
+    async def transact(self, work: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
+        """Run a read-modify-write function atomically, and return its result. Raises Conflict after the timeout.
+
+        >>> async def visit(txn):
+        ...     kv = await txn.get("visits")
+        ...     txn.put("visits", str(int(kv.text) + 1 if kv else 1))
+        >>> await client.transact(visit)
+
+        If a key that `work` read changes before the commit, `work` is called again, so it must have no other effects.
+        If it raises an exception, nothing is written.
+        """
+        return await transact(self._calls, work)
 
     async def compact(self, revision: int, *, physical: bool = False) -> None:
         """Discard the history before this revision.
@@ -379,10 +421,18 @@ class AsyncClient:
         `previous`: include each key's previous value. `puts`, `deletes`: which kinds of events to report.
 
         The watch reconnects automatically, without losing or duplicating events. Raises Compacted if the history that
-        it needs has been compacted.
+        it needs has been compacted, and ClusterRestored if that was replaced.
         """
         first, last = interval(key, prefix, start, end, everything=True)
         return AsyncWatch(self._calls, first, last, revision, previous, puts, deletes)
+
+    def cache(self, prefix: Data) -> AsyncCache:
+        """A local copy of the keys under `prefix` that updates itself inside `with`.
+
+        >>> async with client.cache("config/") as config:
+        ...     print(config.get("config/colour"))
+        """
+        return AsyncCache(self._calls, prefix)
 
     def lease(self, ttl: int) -> AsyncLease:
         """A lease that renews itself inside `with`, and is then revoked.
@@ -394,15 +444,18 @@ class AsyncClient:
         """
         return AsyncLease(self._calls, ttl)
 
-    def lock(self, name: Data, *, ttl: int = 10) -> AsyncLock:
+    def lock(self, name: Data, *, ttl: int = 10, timeout: float | None = None) -> AsyncLock:
         """A distributed lock.
 
         >>> async with client.lock("reports") as lock:
         ...     write_report(fencing_token=lock.token)
 
         `ttl`: seconds after which another client gets the lock if this process dies.
+        `timeout`: seconds to wait for the lock, after which `with` raises LockTimeout; 0 tries once.
         """
-        return AsyncLock(self._calls, name, ttl)
+        if timeout is not None and not timeout >= 0:
+            raise ValueError(f"timeout is {timeout!r}; it must be a number of seconds, or None to wait forever")
+        return AsyncLock(self._calls, name, ttl, timeout)
 
     def election(self, name: Data, *, ttl: int = 10) -> AsyncElection:
         """A leader election.
@@ -425,7 +478,7 @@ def _credentials(user: str | None, password: str | None) -> Credentials | None:
     return Credentials(user, password)
 
 
-def _usable_timeout(timeout: float) -> float:
+def _usable_timeout(timeout: float, name: str = "timeout") -> float:
     if not timeout > 0:
-        raise ValueError(f"timeout is {timeout!r}; it must be a positive number of seconds")
+        raise ValueError(f"{name} is {timeout!r}; it must be a positive number of seconds")
     return min(timeout, MAX_TIMEOUT_S)

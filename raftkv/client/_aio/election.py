@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Self
 
 from raftkv.client._aio.waiter import AsyncWaiter
 from raftkv.client._aio.watch import AsyncWatch
-from raftkv.client._errors import Compacted, LeaseLost, NotLeader
+from raftkv.client._errors import Compacted, LeaseLost, NotLeader, Unavailable
 from raftkv.client._interval import Data, after_prefix, encoded
 from raftkv.client._methods import RANGE, TXN
 from raftkv.client._requests import range_request
 from raftkv.client._txn import Op, TxnPlan
-from raftkv.client._values import KeyValue, first_kv
+from raftkv.client._values import Header, KeyValue, first_kv, header_of
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
@@ -40,55 +40,61 @@ class AsyncElection:
         return (await self._leader())[0]
 
     async def observe(self) -> AsyncIterator[KeyValue]:
-        """Yield the current leader, then every change of leader or value.
+        """Yield the current leader, then every change of leader or value, until the client is closed.
 
         >>> async for leader in client.election("scheduler").observe():
         ...     print(leader.text)
         """
         first = self._name + b"/"
         last_yielded: KeyValue | None = None
-        while True:
-            leader, revision = await self._leader()
+        cluster = self._calls.cluster
+        closed_at, has_started = cluster.closed_at, False
+        while cluster.closed_at == closed_at:
+            try:
+                leader, header = await self._leader()
+            except Unavailable:
+                if not has_started:
+                    raise
+                continue  # like a watch, it outlasts an outage
+            has_started = True
             if leader is not None and leader != last_yielded:
                 last_yielded = leader
                 yield leader
             # Watch the leader's own key or, without a leader, the whole prefix.
             key, last = (first, after_prefix(first)) if leader is None else (leader.key, b"")
-            watch = AsyncWatch(self._calls, key, last, revision + 1, False, True, True)
+            watch = AsyncWatch(self._calls, key, last, header.revision + 1, False, True, True)
+            watch._reader.start_after(header)
             try:
                 async for event in watch:
                     if leader is None or event.kind == "delete":
                         break
                     last_yielded = event.kv
                     yield event.kv
-            except Compacted:
+            except (Compacted, Unavailable):
                 pass  # start over from the current state
             finally:
                 await watch.close()
 
-    async def _leader(self) -> tuple[KeyValue | None, int]:
+    async def _leader(self) -> tuple[KeyValue | None, Header]:
         request = range_request(prefix=self._name + b"/", sort="create_revision", limit=1)
         response = await self._calls.call(RANGE, request)
-        return first_kv(response), response.header.revision
+        return first_kv(response), header_of(response.header)
 
 
 class AsyncLeadership:
-    """A candidate in an election, created by `election.campaign`."""
+    """A candidate in an election, created by `election.campaign`. It loses leadership as a `Lock` is lost."""
 
     def __init__(self, calls: AsyncCalls, name: bytes, value: Data, ttl: int) -> None:
         self._calls = calls
         self._value = value
-        self._waiter = AsyncWaiter(calls, name, ttl)
+        self._waiter = AsyncWaiter(calls, name, ttl, "leadership")
 
     async def __aenter__(self) -> Self:
         await self.win()
         return self
 
     async def __aexit__(self, kind: object, *_exception: object) -> None:
-        was_lost = self.is_lost
-        await self.resign()
-        if was_lost and kind is None:
-            raise LeaseLost("leadership was lost inside the `with` block", Code.NOT_FOUND)
+        await self._waiter.leave_block(has_failed=kind is not None)
 
     async def win(self, timeout: float | None = None) -> bool:
         """Wait until elected; after `timeout` seconds, withdraw and return False."""
@@ -135,12 +141,18 @@ class AsyncLeadership:
 
     @property
     def is_lost(self) -> bool:
-        """Whether this candidate's lease was lost."""
+        """Whether this candidate has lost its leadership, or its place in the election, before it resigned."""
         return self._waiter.lease.is_lost
 
     def check(self) -> None:
         """Raise LeaseLost if this candidate no longer leads."""
-        self._waiter.lease.check()
+        self._waiter.check()
+        if self._waiter.is_first and self._waiter.lease._state.is_released:
+            raise LeaseLost("this candidate has resigned", Code.FAILED_PRECONDITION)
+
+    async def wait_lost(self, timeout: float | None = None) -> bool:
+        """Wait until leadership is lost. False after `timeout` seconds, or once this candidate has resigned."""
+        return await self._waiter.lease.wait_lost(timeout)
 
 
 def _not_leader() -> NotLeader:

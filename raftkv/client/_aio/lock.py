@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Self
 
 from raftkv.client._aio.waiter import AsyncWaiter
-from raftkv.client._errors import LeaseLost
+from raftkv.client._errors import LeaseLost, LockTimeout
 from raftkv.client._interval import Data
 from raftkv.rpc.codes import Code
 
@@ -18,35 +18,42 @@ class AsyncLock:
     """A distributed lock, created by `client.lock`. Waiters acquire it in order of arrival, and it interoperates with
     etcd's locks of the same name.
 
-    A process that is paused for longer than `ttl` loses the lock without noticing. Its later writes must be rejected:
-    pass `token` along, or add `guard` to a transaction.
+    It is lost if its lease expires or is revoked, if its key is deleted, or if the client is closed. Then `is_lost`
+    becomes true, `wait_lost` returns, `check` raises LeaseLost, and so does leaving the `with` block.
+
+    A process that is paused for longer than `ttl` may write before it notices. Such writes must be rejected: pass
+    `token` along, or add `guard` to a transaction.
     """
 
-    def __init__(self, calls: AsyncCalls, name: Data, ttl: int) -> None:
+    def __init__(self, calls: AsyncCalls, name: Data, ttl: int, timeout: float | None = None) -> None:
         self._calls = calls
         self._name = name
         self._ttl = ttl
+        self._timeout = timeout
         self._waiter: AsyncWaiter | None = None
+        self._last: AsyncWaiter | None = None
+        """The waiter of the latest `acquire`, also after the release."""
 
     async def __aenter__(self) -> Self:
-        await self.acquire()
+        if not await self.acquire():
+            text = f"the lock {self._name!r} is still held by another client after {self._timeout:g} s"
+            raise LockTimeout(text, Code.DEADLINE_EXCEEDED)
         return self
 
     async def __aexit__(self, kind: object, *_exception: object) -> None:
-        was_lost = self.is_lost
-        await self.release()
-        if was_lost and kind is None:
-            raise LeaseLost("lock was lost inside the `with` block", Code.NOT_FOUND)
+        waiter, self._waiter = self._waiter, None
+        if waiter is not None:
+            await waiter.leave_block(has_failed=kind is not None)
 
     async def acquire(self, timeout: float | None = None) -> bool:
-        """Wait for the lock; False if it is still held after `timeout` seconds."""
+        """Wait for the lock; False if it is still held after `timeout` seconds, by default those of `client.lock`."""
         if self._waiter is not None:
             raise RuntimeError("this lock object is in use: create one for each holder")
-        waiter = self._waiter = AsyncWaiter(self._calls, self._name, self._ttl)
+        waiter = self._waiter = self._last = AsyncWaiter(self._calls, self._name, self._ttl, "the lock")
         acquired = False
         try:
             await waiter.join(b"")
-            acquired = await waiter.wait(timeout)
+            acquired = await waiter.wait(self._timeout if timeout is None else timeout)
         finally:
             if not acquired:
                 self._waiter = None
@@ -81,11 +88,16 @@ class AsyncLock:
     @property
     def is_lost(self) -> bool:
         """Whether the lock was lost before it was released."""
-        return self._waiter is not None and self._waiter.lease.is_lost
+        return self._last is not None and self._last.lease.is_lost
 
     def check(self) -> None:
-        """Raise LeaseLost if the lock is lost."""
-        self._held.lease.check()
+        """Raise LeaseLost if the lock is lost or is not held."""
+        self._held.check()
+
+    async def wait_lost(self, timeout: float | None = None) -> bool:
+        """Wait until the lock is lost. False after `timeout` seconds, or once the lock is released."""
+        waiter = self._waiter
+        return self.is_lost if waiter is None else await waiter.lease.wait_lost(timeout)
 
     @property
     def _held(self) -> AsyncWaiter:

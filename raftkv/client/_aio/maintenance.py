@@ -130,13 +130,13 @@ class AsyncMaintenance:
             wanted = _OWN_FORMAT if own_format else ()
             stream = await self._calls.open_stream(SNAPSHOT, member, needs_leader=False, more_metadata=wanted)
             try:
-                await stream.send(rpc_pb2.SnapshotRequest().SerializeToString())
-                await stream.half_close()
+                stream.send(rpc_pb2.SnapshotRequest().SerializeToString())
+                stream.half_close()
                 while (message := await stream.receive(SNAPSHOT_SILENCE_S)) is not None:
                     yield rpc_pb2.SnapshotResponse.FromString(message)
                 raise Unavailable(f"{member.endpoint} has sent nothing for {SNAPSHOT_SILENCE_S:g} s", Code.UNAVAILABLE)
             finally:
-                await stream.close()
+                stream.cancel()
         except RpcError as end:
             if end.code is not Code.OK:
                 is_rejected = outcome_of(end) is Outcome.REJECTED
@@ -155,8 +155,8 @@ class AsyncMaintenance:
         stream: AsyncStream | None = None
         try:
             stream = await self._calls.open_stream(LOG_ENTRIES, member)
-            await stream.send(backup_pb2.EntriesRequest(index=index, term=term).SerializeToString())
-            await stream.half_close()
+            stream.send(backup_pb2.EntriesRequest(index=index, term=term).SerializeToString())
+            stream.half_close()
             while True:
                 message = await stream.receive(SILENCE_S)
                 if message is None:
@@ -174,4 +174,4 @@ class AsyncMaintenance:
             raise Unavailable(end.text, end.code) from end
         finally:
             if stream is not None:
-                await stream.close()
+                stream.cancel()

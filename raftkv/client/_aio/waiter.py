@@ -6,17 +6,20 @@ can therefore take part.
 
 from __future__ import annotations
 
+import math
 import time
 from typing import TYPE_CHECKING, Final
 
 from raftkv.client._aio.lease import AsyncLease
 from raftkv.client._aio.watch import AsyncWatch
-from raftkv.client._errors import Compacted, LeaseLost
+from raftkv.client._errors import Compacted, EtcdError, LeaseLost, Unavailable
 from raftkv.client._interval import Data, encoded
-from raftkv.client._methods import RANGE, TXN
+from raftkv.client._lease_state import KEY_DELETED
+from raftkv.client._methods import RANGE, READ_TXN, TXN
 from raftkv.client._requests import range_request
 from raftkv.client._txn import Key, Op, TxnPlan
 from raftkv.client._values import KeyValue, PutResult, first_kv
+from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
@@ -27,7 +30,10 @@ _REPEATABLE_TXN: Final = TXN._replace(repeatable=True)
 
 
 class AsyncWaiter:
-    def __init__(self, calls: AsyncCalls, name: Data, ttl: int) -> None:
+    def __init__(self, calls: AsyncCalls, name: Data, ttl: int, subject: str) -> None:
+        """`subject`: what error messages call the thing that is held."""
+        self._subject: Final = subject
+        self._watch: AsyncWatch | None = None
         self._calls: Final = calls
         self.prefix: Final = encoded(name) + b"/"
         self.lease: Final = AsyncLease(calls, ttl)
@@ -54,51 +60,93 @@ class AsyncWaiter:
         else:
             assert isinstance(mine, PutResult)
             self.revision = done.revision
+        self.lease._watch_key(self.key, self.revision)
 
     async def wait(self, timeout_s: float | None = None) -> bool:
         """Wait until this waiter is first; False after `timeout_s`. Raises LeaseLost."""
-        deadline = None if timeout_s is None else time.monotonic() + timeout_s
+        deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
+        self.lease._state.on_end.append(self._interrupt)
         while True:
-            self.lease.check()
-            request = range_request(
-                prefix=self.prefix,
-                sort="create_revision",
-                descending=True,
-                limit=1,
-                keys_only=True,
-                max_create_revision=self.revision - 1,
-            )
-            response = await self._calls.call(RANGE, request)
-            ahead = first_kv(response)
-            if ahead is None:
-                await self._check_key()
-                self.is_first = True
-                return True
-            left_s = None if deadline is None else deadline - time.monotonic()
-            if left_s is not None and left_s <= 0:
-                return False
-            await self._wait_for_delete(ahead.key, response.header.revision + 1, left_s)
+            self._check_waiting()
+            try:
+                ahead, revision = await self._ahead()
+                self._check_waiting()
+                if ahead is None:
+                    self.is_first = True
+                    return True
+                left_s = deadline - time.monotonic()
+                if left_s <= 0:
+                    return False
+                await self._wait_for_delete(ahead.key, revision + 1, min(left_s, self.lease.ttl))
+            except Unavailable:  # the place in the queue lasts as long as the lease
+                if time.monotonic() >= deadline:
+                    raise
 
     async def leave(self) -> None:
         await self.lease.revoke()
+
+    async def leave_block(self, has_failed: bool) -> None:
+        """Leave at the end of `with`. Raises LeaseLost if the block may have overlapped with another holder."""
+        try:
+            if not has_failed and not self.lease.is_lost and not self.lease._state.has_ended:
+                await self._confirm()
+        finally:
+            await self.leave()
+        if self.lease.is_lost and not has_failed:
+            raise self.lease._lost(f"{self._subject} was lost inside the `with` block")
+
+    def check(self) -> None:
+        if self.lease.is_lost:
+            raise self.lease._lost(f"{self._subject} was lost")
 
     @property
     def guard(self) -> Compare:
         return Key(self.key).create_revision == self.revision
 
-    async def _check_key(self) -> None:
-        """The lease may have expired while we waited."""
-        mine = first_kv(await self._calls.call(RANGE, range_request(self.key, keys_only=True)))
-        if mine is None or mine.create_revision != self.revision:
-            raise LeaseLost("the lease expired or was revoked while waiting", Code.NOT_FOUND)
+    def _check_waiting(self) -> None:
+        if self.lease.is_lost:
+            raise self.lease._lost(f"gave up waiting for {self._subject}")
+        if self.lease._state.has_ended:
+            raise LeaseLost(f"{self._subject} was given up while waiting for it", Code.CANCELLED)
 
-    async def _wait_for_delete(self, key: bytes, revision: int, timeout_s: float | None) -> None:
-        """Wait until the key is deleted, the timeout passes, or it is time to check our own lease."""
-        wait_s = self.lease.ttl if timeout_s is None else min(timeout_s, self.lease.ttl)
-        watch = AsyncWatch(self._calls, key, b"", revision, False, False, True)
+    async def _ahead(self) -> tuple[KeyValue | None, int]:
+        """The waiter just before this one, and the current revision. Ends the lease if our own key is gone."""
+        before = range_request(
+            prefix=self.prefix,
+            sort="create_revision",
+            descending=True,
+            limit=1,
+            keys_only=True,
+            max_create_revision=self.revision - 1,
+        )
+        request = rpc_pb2.TxnRequest(compare=[self.guard._message], success=[rpc_pb2.RequestOp(request_range=before)])
+        response = await self._calls.call(READ_TXN, request)
+        if not response.succeeded:
+            self.lease._state.end(KEY_DELETED)
+            return None, response.header.revision
+        return first_kv(response.responses[0].response_range), response.header.revision
+
+    async def _confirm(self) -> None:
+        """The watch on the key may not have reported a recent deletion yet."""
         try:
-            await watch.next(wait_s)
+            mine = first_kv(await self._calls.call(RANGE, range_request(self.key, keys_only=True)))
+        except EtcdError:
+            return  # the lease's own clock decides
+        if mine is None or mine.create_revision != self.revision:
+            self.lease._state.end(KEY_DELETED)
+
+    async def _wait_for_delete(self, key: bytes, revision: int, timeout_s: float) -> None:
+        """Wait until the key is deleted, the timeout passes, or our own lease ends."""
+        watch = self._watch = AsyncWatch(self._calls, key, b"", revision, False, False, True)
+        try:
+            self._check_waiting()
+            await watch.next(timeout_s)
         except Compacted:
             pass  # check the queue again
         finally:
+            self._watch = None
             await watch.close()
+
+    def _interrupt(self) -> None:
+        if (watch := self._watch) is not None:
+            watch.cancel()

@@ -14,6 +14,7 @@ from raftkv.client._methods import LOCAL_RANGE, RANGE, WATCH
 from raftkv.client._requests import range_request
 from raftkv.client._values import WatchAnswer, header_of
 from raftkv.rpc.codes import Code, RpcError
+from raftkv.rpc.service import TEXT_CANCELLED
 
 if TYPE_CHECKING:
     from raftkv.client._aio.calls import AsyncCalls
@@ -28,17 +29,18 @@ revision that was compacted long ago."""
 class AsyncWatch:
     """An iterator of events in revision order, created by `client.watch`.
 
-    It starts on entering `with`, or else when the first event is requested. No later change is missed.
+    It starts on entering `with`, or else when the first event is requested. No later change is missed. It ends
+    when it or its client is closed, or when nothing refers to it any more.
     """
 
     def __init__(
         self, calls: AsyncCalls, first: bytes, last: bytes, revision: int, previous: bool, puts: bool, deletes: bool
     ) -> None:
+        self._stream: AsyncStream | None = None
         self._calls: Final = calls
-        self._reader: Final = WatchReader(first, last, revision, previous, puts, deletes)
+        self._reader: Final = WatchReader(first, last, revision, previous, puts, deletes, calls.namespace)
         self._events: Final[deque[Event]] = deque()
         self._member: AsyncMember | None = None
-        self._stream: AsyncStream | None = None
         self._pause_s = 0.0
         self._has_started = False
         self._is_closed = False
@@ -52,6 +54,15 @@ class AsyncWatch:
     def revision(self) -> int:
         """The revision from which a new watch would resume this one."""
         return self._events[0].revision if self._events else self._reader.next_revision
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the watch, or its client, was closed."""
+        return self._is_closed
+
+    def __del__(self) -> None:
+        if self._stream is not None:
+            self._stream.abandon()
 
     async def __aenter__(self) -> Self:
         await self._start()
@@ -76,7 +87,8 @@ class AsyncWatch:
     async def next(self, timeout: float | None = None) -> Event | None:
         """The next event; None after `timeout` seconds, or once the watch is closed.
 
-        Raises Compacted if the required history has been compacted, and PermissionDenied.
+        Raises Compacted if the required history has been compacted, ClusterRestored if it was replaced, and
+        PermissionDenied.
         """
         deadline = None if timeout is None else time.monotonic() + timeout
         left_s = timeout  # 0 only polls
@@ -108,27 +120,32 @@ class AsyncWatch:
     def cancel(self) -> None:
         """Stop the watch and wake its reader; safe to call from anywhere."""
         self._is_closed = True
-        if self._stream is not None:
-            self._stream.cancel()
+        if (stream := self._stream) is not None:
+            stream.cancel()
 
     async def close(self) -> None:
         """Stop the watch and close its stream."""
         self._is_closed = True
-        stream, self._stream = self._stream, None
-        if stream is not None:
-            await stream.close()
+        self._drop_stream()
 
     # --- internal
+
+    def _drop_stream(self) -> None:
+        stream, self._stream = self._stream, None
+        if stream is not None:
+            stream.cancel()
 
     async def _start(self) -> None:
         """Determine the start revision. Raises EtcdError, also if no member can be reached; once started, a watch
         retries forever."""
         if not self._has_started:
+            self._calls.cluster.watches.add(self)
             # If the revision is given, any member that responds will do, even a lagging one.
             is_given = self._reader.next_revision > 0
             request = range_request(self._reader.first, keys_only=True, serializable=is_given)
             response = await self._calls.call(LOCAL_RANGE if is_given else RANGE, request)
             self._reader.next_revision = self._reader.next_revision or response.header.revision + 1
+            self._reader.start_after(header_of(response.header))
             self._has_started = True
 
     async def _advance(self, timeout_s: float | None) -> WatchAnswer | None:
@@ -139,6 +156,9 @@ class AsyncWatch:
             if stream is None:
                 await self._start()
                 stream = await self._open()
+            if self._reader.may_be_restored:
+                await self._check_history()
+                return None
             if self._wants_progress and self._reader.is_created:
                 response = await self._request_progress(stream)
                 if response is not None:
@@ -146,8 +166,7 @@ class AsyncWatch:
             idle_s = max(self._idle_at - time.monotonic(), 0.0)
             message = await stream.receive(idle_s if timeout_s is None else min(max(timeout_s, 0.0), idle_s))
         except RpcError as end:
-            if not self._is_closed:
-                await self._recover(end)
+            await self._recover(end)
             return None
         self._is_quiet = message is None
         if message is None and time.monotonic() < self._idle_at:
@@ -161,12 +180,22 @@ class AsyncWatch:
             response = self._reader.read(message)
         except BaseException:
             # Raised by a signal handler: a new stream will deliver these changes again.
-            self._stream = None
-            await stream.close()
+            self._drop_stream()
             raise
         if self._reader.rejection is not None:
             await self._on_rejection(self._reader.rejection)
         return response
+
+    async def _check_history(self) -> None:
+        try:
+            newest = (await self._calls.call(RANGE, range_request(self._reader.first, keys_only=True))).header
+        except Unavailable:
+            await sleep(MIN_BACKOFF_S)
+            return  # no event is delivered until a later attempt succeeds
+        self._is_quiet = False
+        self._reader.check_history(header_of(newest))
+        if self._reader.rejection is not None:
+            await self._on_rejection(self._reader.rejection)
 
     async def _request_progress(self, stream: AsyncStream) -> WatchAnswer | None:
         """Returns a progress response if the server would send none: it stays silent until it reaches the start
@@ -180,13 +209,15 @@ class AsyncWatch:
                 self._wants_progress = False
                 return WatchAnswer(header_of(newest), ())
         self._wants_progress = False
-        await stream.send(self._reader.progress_request())
+        stream.send(self._reader.progress_request())
         return None
 
     async def _open(self) -> AsyncStream:
+        if self.is_closed:
+            raise RpcError(Code.CANCELLED, TEXT_CANCELLED)
         self._member = self._calls.cluster.member
         stream = await self._calls.open_stream(WATCH, self._member)
-        await stream.send(self._reader.create_request())
+        stream.send(self._reader.create_request())
         self._stream = stream  # only now: a signal handler may interrupt us before the server knows of the watch
         self._idle_at = time.monotonic() + IDLE_S
         if self._is_closed:
@@ -195,9 +226,9 @@ class AsyncWatch:
 
     async def _recover(self, end: RpcError) -> None:
         """The stream has closed: continue on another member."""
-        stream, self._stream = self._stream, None
-        if stream is not None:
-            await stream.close()
+        self._drop_stream()
+        if self._is_closed:
+            return
         outcome = outcome_of(end)
         if outcome is Outcome.REJECTED and end.code is not Code.OK:
             raise rejection(end) from end

@@ -3,26 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+import os
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from raftkv.client._errors import TEXT_NOT_SENT
 from raftkv.client._io.dial import open_channel
+from raftkv.client._io.stream import MAX_STREAMS, BaseStream
 from raftkv.rpc.channel import Channel, settle_call
 from raftkv.rpc.codes import Code, RpcError
 
 if TYPE_CHECKING:
     from raftkv.client._endpoints import Endpoint
-    from raftkv.rpc.grpc.client_call import ClientCall, Metadata, StreamCall
+    from raftkv.rpc.grpc.client_call import ClientCall, Metadata
     from raftkv.rpc.tls.contexts import Tls
 
 T = TypeVar("T")
 
 sleep: Final = asyncio.sleep
-
-MAX_QUEUED_BYTES: Final = 4 << 20
-"""Limit on the unread messages of one stream. Above it, flow control pauses the server."""
 
 
 class AsyncMember:
@@ -34,6 +32,8 @@ class AsyncMember:
         self._connect_timeout_s: Final = connect_timeout_s
         self._loop: asyncio.AbstractEventLoop | None = None
         self._channel: Channel | None = None
+        self._streams: dict[Channel, set[AsyncStream]] = {}
+        """The open streams of `_channel`, and of the channels that were added when it was full."""
 
     async def unary(self, path: bytes, message: bytes, timeout_s: float, metadata: Metadata) -> bytes:
         """Raises RpcError. Its text starts with TEXT_NOT_SENT if the request has not left this process."""
@@ -56,12 +56,14 @@ class AsyncMember:
             why = channel.failure or f"{self.endpoint} could not be reached in time"
             raise RpcError(Code.UNAVAILABLE, f"{TEXT_NOT_SENT}: {why}") from error
 
-    async def stream(self, path: bytes, metadata: Metadata) -> AsyncStream:
+    def stream(self, path: bytes, metadata: Metadata) -> AsyncStream:
+        """Returns immediately. If the member cannot be reached, the stream ends with that error."""
         loop = asyncio.get_running_loop()
         if self._channel is None or loop is not self._loop:
             self._open(loop)
-        assert self._channel is not None
-        stream = AsyncStream(loop, self._channel, path, metadata)
+        channel = next((each for each, streams in self._streams.items() if len(streams) < MAX_STREAMS), None)
+        channel = channel or open_channel(loop, self.endpoint, self._tls)
+        stream = AsyncStream(loop, channel, path, metadata, self._streams.setdefault(channel, set()))
         if not stream.call.id:
             self._limit_waiting(loop, stream.call)
         return stream
@@ -75,12 +77,14 @@ class AsyncMember:
         """Open a channel on this loop, and drop the channel of any earlier loop, which no longer runs."""
         self._loop = loop
         self._channel = open_channel(loop, self.endpoint, self._tls)
+        self._streams = {self._channel: set()}
         return self._channel
 
     async def close(self) -> None:
-        channel, self._channel = self._channel, None
-        if channel is not None and self._loop is asyncio.get_running_loop():
-            channel.close()
+        channels, self._streams, self._channel = self._streams, {}, None
+        if channels and self._loop is asyncio.get_running_loop():
+            for channel in channels:
+                channel.close()
             await asyncio.sleep(0)  # the transport closes its socket in the next loop iteration
 
 
@@ -89,70 +93,71 @@ def _cancel_unsent(call: ClientCall) -> None:
         call.cancel()
 
 
-class AsyncStream:
-    """A bidirectional stream."""
+class AsyncWakeup:
+    """Wakes one waiting task, or else the next one that waits."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, channel: Channel, path: bytes, metadata: Metadata) -> None:
-        self._loop = loop
-        self._messages: deque[bytes] = deque()
-        self._queued_bytes = 0
-        self._end: RpcError | None = None
+    def __init__(self) -> None:
+        self._is_set = False
         self._waiter: asyncio.Future[None] | None = None
-        self.call: Final[StreamCall] = channel.stream(path, self, metadata)
 
-    async def send(self, message: bytes) -> None:
-        self.call.send(message)
-
-    async def half_close(self) -> None:
-        self.call.half_close()
-
-    async def receive(self, timeout_s: float | None = None) -> bytes | None:
-        """The next message, or None if none arrived in time.
-
-        Raises RpcError when the stream has closed, with the code OK if the server closed it without an error."""
-        if not self._messages and self._end is None:
-            self._waiter = self._loop.create_future()
-            timer = None if timeout_s is None else self._loop.call_later(timeout_s, self._wake)
-            try:
-                await self._waiter
-            finally:
-                self._waiter = None
-                if timer is not None:
-                    timer.cancel()
-        if self._messages:
-            message = self._messages.popleft()
-            self._queued_bytes -= len(message)
-            if not self.call.accepts_more() and self._queued_bytes < MAX_QUEUED_BYTES // 2:
-                self.call.resume_reading()
-            return message
-        if self._end is not None:
-            raise self._end
-        return None
-
-    def cancel(self) -> None:
-        """Cancel the stream. A pending `receive` raises RpcError."""
-        self.call.cancel()
-
-    async def close(self) -> None:
-        self.call.cancel()
-
-    def on_message(self, message: bytes) -> None:
-        self._messages.append(message)
-        self._queued_bytes += len(message)
-        if self._queued_bytes >= MAX_QUEUED_BYTES:
-            self.call.pause_reading()
-        self._wake()
-
-    def on_writable(self) -> None:
-        """Requests on streams are few and small."""
-
-    def on_closed(self, code: Code, text: str) -> None:
-        self._end = RpcError(code, text)
-        self._wake()
-
-    def _wake(self) -> None:
+    def set(self) -> None:
+        self._is_set = True
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
+
+    def clear(self) -> None:
+        self._is_set = False
+
+    async def wait(self, timeout_s: float | None) -> None:
+        loop = asyncio.get_running_loop()
+        waiter = self._waiter = loop.create_future()
+        timer = None if timeout_s is None else loop.call_later(timeout_s, self.set)
+        try:
+            await (asyncio.sleep(0) if self._is_set else waiter)
+        finally:
+            self._is_set, self._waiter = False, None
+            if timer is not None:
+                timer.cancel()
+
+
+class AsyncStream(BaseStream):
+    """A bidirectional stream. It is in `streams` until it ends."""
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        channel: Channel,
+        path: bytes,
+        metadata: Metadata,
+        streams: set[AsyncStream],
+    ) -> None:
+        self._wakeup: Final = AsyncWakeup()
+        super().__init__(self._wakeup.set)
+        self._loop: Final = loop
+        self._streams: Final = streams
+        streams.add(self)
+        self.call = channel.stream(path, self, metadata)
+
+    async def receive(self, timeout_s: float | None = None) -> bytes | None:
+        """Like `poll`, but waits up to `timeout_s` for a message."""
+        if (message := self.poll()) is not None:
+            return message
+        self._wakeup.clear()
+        await self._wakeup.wait(timeout_s)
+        return self.poll()
+
+    def abandon(self) -> None:
+        """Like `cancel`, for a finalizer, which may run on any thread and in the middle of the connection's work."""
+        if not self.has_ended and not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(self.cancel)
+
+    def on_closed(self, code: Code, text: str) -> None:
+        super().on_closed(code, text)
+        self._streams.discard(self)
+
+    def _post(self, action: Callable[[], None]) -> None:
+        if not self._loop.is_closed():
+            action()
 
 
 class AsyncMutex:
@@ -221,12 +226,27 @@ async def in_thread(work: Callable[[], T]) -> T:
 
 
 class AsyncBackground:
-    """A background task that runs until it returns or is cancelled."""
+    """A background task that runs until `work` returns. `stop` is called before the task is cancelled."""
 
-    def __init__(self, work: Callable[[], Coroutine[Any, Any, None]], name: str) -> None:
-        self._task: Final = asyncio.get_running_loop().create_task(work(), name=name)
+    def __init__(self, work: Callable[[], Coroutine[Any, Any, None]], name: str, stop: Callable[[], None]) -> None:
+        self._work: Final = work
+        self._name: Final = name
+        self._stop: Final = stop
+        self._process: Final = os.getpid()
+        self._loop: Final = asyncio.get_running_loop()
+        self._task: asyncio.Task[None] | None = None
+
+    @property
+    def is_here(self) -> bool:
+        """Whether it belongs to this process, and its loop still runs."""
+        return self._process == os.getpid() and self._loop.is_running()
+
+    def start(self) -> None:
+        self._task = self._loop.create_task(self._work(), name=self._name)
 
     async def cancel(self) -> None:
         """Cancel the task and wait for it."""
-        self._task.cancel()
-        await asyncio.wait([self._task])
+        if self._task is not None and self.is_here:
+            self._stop()
+            self._task.cancel()
+            await asyncio.wait([self._task])

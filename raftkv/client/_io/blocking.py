@@ -1,32 +1,27 @@
-"""Connections, waiting and background work for threads.
+"""Connections, waiting and background work for threads, and for the greenlets that gevent makes of them.
 
-A call is driven by the thread that makes it: no event loop or other thread is involved. Each connection serves one
-thread at a time, and waits in a pool between calls.
+A unary call borrows a connection and drives it from the calling thread, which is the fastest way and needs no other
+thread. Streams, and calls that find no free connection, share a multiplexer.
 """
 
 from __future__ import annotations
 
 import os
-import select
-import socket
-import struct
 import threading
 import time
-import weakref
-from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from raftkv.client._errors import TEXT_NOT_SENT
+from raftkv.client._io.connection import Connection, is_from_signal_handler, reason_of
+from raftkv.client._io.multiplexer import Multiplexer
+from raftkv.client._io.multiplexer import Stream as Stream
+from raftkv.client._io.multiplexer import Wakeup as Wakeup
+from raftkv.client._registry import fork_sensitive
 from raftkv.rpc.codes import Code, RpcError
-from raftkv.rpc.deadlines import Deadlines
-from raftkv.rpc.grpc.client_call import StreamCall, UnaryCall
-from raftkv.rpc.grpc.client_connection import ClientConnection
 from raftkv.rpc.grpc.request_heads import RequestHeads
-from raftkv.rpc.limits import Limits
 from raftkv.rpc.service import TEXT_DEADLINE
-from raftkv.rpc.stats import Stats
 
 if TYPE_CHECKING:
     from raftkv.client._endpoints import Endpoint
@@ -35,256 +30,14 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-sleep: Final = time.sleep
-Signal: Final = threading.Event
+Signal = threading.Event
 
-MAX_IDLE: Final = 64
-"""Idle connections kept per member, so that a burst does not hold file descriptors forever."""
-READ_BYTES: Final = 16 * 1024
-"""Size of the first read. Allocating a larger buffer would cost more than the whole call."""
-LONG_READ_BYTES: Final = 256 * 1024
-"""Size of further reads of a large response."""
-QUICK_S: Final = 0.001
-"""Most responses arrive within this time. After it, a read waits with `poll`. That costs an extra system call, but
-times out even under a stream of signals, each of which restarts the socket's own timeout."""
-TICK_S: Final = 5.0
-"""How often a waiting stream checks that its connection is alive."""
-
-_LIMITS: Final = Limits(keepalive_interval_s=10.0, keepalive_timeout_s=5.0)
-_TIMEVAL: Final = struct.Struct("@ll")
-_KEEPALIVE: Final = {socket.TCP_KEEPIDLE: 30, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 3}
-
-
-class Connection:
-    """One HTTP/2 socket. Only one thread at a time may use it."""
-
-    def __init__(self, endpoint: Endpoint, tls: Tls | None, heads: RequestHeads, timeout_s: float) -> None:
-        """Connects. Raises OSError, which includes ssl.SSLError and TimeoutError."""
-        # The CallOwner interface.
-        self.limits: Final = _LIMITS
-        self.deadlines: Final = Deadlines(_nothing)
-        self.max_message_bytes: Final = 2**31 - 1
-
-        self._heads: Final = heads
-        self._is_tls: Final = tls is not None
-        self._outcome: tuple[Code, str, bytes] = (Code.UNKNOWN, "", b"")
-        self._is_ready = False
-        self._has_output = False
-        self._timeout_s = -1.0
-        self._socket: Final = _connect(endpoint, tls, timeout_s)
-        try:
-            self._poll: Final = select.poll()
-            self._poll.register(self._socket, select.POLLIN)
-            self._http2: Final = ClientConnection(_LIMITS, Stats(), self._on_output, self._on_ready, time.monotonic())
-            self._wait_for_settings(timeout_s)
-        except BaseException:
-            self._socket.close()
-            raise
-
-    @property
-    def is_usable(self) -> bool:
-        """Whether it accepts another call. First processes what has arrived since the last one, such as a GOAWAY."""
-        while self._http2.usable and self._poll.poll(0):
-            self._set_timeout(0.001)
-            try:
-                self._read()
-            except TimeoutError:
-                pass
-            except OSError:
-                return False
-        return self._http2.usable
-
-    def unary(self, path: bytes, message: bytes, timeout_s: float, metadata: Metadata) -> bytes:
-        """Raises RpcError. After any other exception the connection must be closed."""
-        call = UnaryCall(self, path, metadata, None, message, _keep, self)
-        http2 = self._http2
-        http2.open(call, self._heads.block(http2.writer, path, metadata, timeout_s))
-        if timeout_s != self._timeout_s:
-            self._set_timeout(timeout_s)
-        self._write()
-        self._read()
-        if not call.done:
-            self._read_rest(call, time.monotonic() + timeout_s)
-        code, text, response = self._outcome
-        if code is not Code.OK:
-            raise RpcError(code, text)
-        return response
-
-    def open_stream(self, path: bytes, client: Stream, metadata: Metadata) -> StreamCall:
-        """The request is sent with the next write."""
-        call = StreamCall(self, path, metadata, None, client)
-        self._http2.open(call, self._heads.block(self._http2.writer, path, metadata, None))
-        return call
-
-    def wait(self, timeout_s: float) -> bool:
-        """Whether there is something to read. An exception from a signal handler leaves the connection intact."""
-        return bool(self._poll.poll(timeout_s * 1000))
-
-    def read(self, timeout_s: float) -> None:
-        """Read once, after `wait`. Raises OSError."""
-        self._set_timeout(timeout_s)
-        try:
-            self._read(LONG_READ_BYTES)
-        except TimeoutError as error:
-            if not self._is_tls or _is_from_signal_handler(error):
-                raise
-            # Only part of a TLS record arrived, or a record without data.
-
-    def tick(self) -> None:
-        """Ping an idle server, or disconnect if it has not responded."""
-        self._http2.on_tick(time.monotonic())
-        self._write()
-
-    def shut_down(self) -> None:
-        """Wake the thread that waits for this connection. Any thread may call it."""
-        try:
-            self._socket.shutdown(socket.SHUT_RDWR)
-        except OSError:
-            pass  # already closed
-
-    def close(self) -> None:
-        self._socket.close()
-        self._http2.connection_lost()
-
-    def on_call_ended(self) -> None:
-        """Nothing waits for a free stream: one call at a time uses the connection."""
-
-    def on_callback_error(self, path: bytes, error: Exception) -> None:
-        """Raised by a signal handler of the program, for example to interrupt the call."""
-        raise error
-
-    def keep(self, code: Code, text: str, response: bytes) -> None:
-        self._outcome = (code, text, response)
-
-    # --- internal
-
-    def _on_output(self) -> None:
-        self._has_output = True
-
-    def _on_ready(self) -> None:
-        self._is_ready = True
-
-    def _wait_for_settings(self, timeout_s: float) -> None:
-        deadline = time.monotonic() + timeout_s
-        self._set_timeout(timeout_s)
-        self._write()
-        while not self._is_ready:
-            self._read()
-            if not self._is_ready and (not self._http2.usable or time.monotonic() > deadline):
-                raise ConnectionError("the server did not respond as a gRPC server")
-
-    def _read_rest(self, call: UnaryCall, deadline: float) -> None:
-        """Keep reading: the response, or the window updates for the request, need several reads."""
-        while not call.done:
-            left_s = deadline - time.monotonic()
-            if left_s <= 0:
-                raise TimeoutError
-            self._set_timeout(left_s)
-            self._read(LONG_READ_BYTES)
-
-    def _set_timeout(self, timeout_s: float) -> None:
-        """Set the timeout of each read and write."""
-        if timeout_s == self._timeout_s:
-            return
-        self._timeout_s = timeout_s
-        if self._is_tls:
-            self._socket.settimeout(timeout_s)
-            return
-        # Python's own timeout would cost an extra system call for each read.
-        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, _timeval(min(timeout_s, QUICK_S)))
-        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _timeval(timeout_s))
-
-    def _write(self) -> None:
-        while self._has_output:
-            self._has_output = False
-            data = self._http2.take_output()
-            if data:
-                try:
-                    self._socket.sendall(data)
-                except BlockingIOError:
-                    raise TimeoutError from None
-
-    def _read(self, size: int = READ_BYTES) -> None:
-        try:
-            data = self._socket.recv(size)
-        except BlockingIOError:
-            left_s = self._timeout_s - QUICK_S
-            if left_s <= 0 or not self._poll.poll(left_s * 1000):
-                raise TimeoutError from None
-            data = self._socket.recv(size)
-        if data:
-            self._http2.receive_data(data, time.monotonic())
-            if self._has_output:
-                self._write()
-        else:
-            self._http2.connection_lost()
-
-
-def _keep(connection: Connection, code: Code, text: str, response: bytes) -> None:
-    connection.keep(code, text, response)
-
-
-def _nothing() -> None: ...
-
-
-def _timeval(seconds: float) -> bytes:
-    whole = int(seconds)
-    return _TIMEVAL.pack(whole, max(int((seconds - whole) * 1e6), 1))
-
-
-def _connect(endpoint: Endpoint, tls: Tls | None, timeout_s: float) -> socket.socket:
-    if endpoint.path:
-        plain = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        try:
-            plain.settimeout(timeout_s)
-            plain.connect(endpoint.path)
-        except BaseException:
-            plain.close()
-            raise
-    else:
-        plain = _connect_tcp(endpoint, timeout_s)
-        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        # TCP keepalive for pooled connections, so that a write does not go to a dead one.
-        plain.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for option, seconds in _KEEPALIVE.items():
-            plain.setsockopt(socket.IPPROTO_TCP, option, seconds)
-    if tls is None:
-        plain.settimeout(None)
-        return plain
-    try:
-        return tls.current().context.wrap_socket(plain, server_hostname=endpoint.host or "localhost")
-    except BaseException:
-        plain.close()
-        raise
-
-
-def _connect_tcp(endpoint: Endpoint, timeout_s: float) -> socket.socket:
-    """Try each address in order. An unreachable one never responds, so each gets an equal share of the timeout."""
-    found = socket.getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
-    failure = OSError("host name has no addresses")
-    for *_, address in found:
-        # As text, with the zone that a link-local address needs.
-        host, port = socket.getnameinfo(address, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)
-        try:
-            return socket.create_connection((host, int(port)), timeout_s / len(found))
-        except OSError as error:
-            if _is_from_signal_handler(error):
-                raise
-            failure = error
-    raise failure
-
-
-def _is_from_signal_handler(error: OSError) -> bool:
-    """Whether a signal handler raised the error to interrupt the call. Handlers usually raise TimeoutError, as sockets
-    do, so the module that raised it decides."""
-    trace = error.__traceback__ if isinstance(error, TimeoutError) else None
-    while trace is not None and trace.tb_next is not None:
-        trace = trace.tb_next
-    return trace is not None and trace.tb_frame.f_globals.get("__name__") not in (__name__, "socket", "ssl")
+MAX_POOLED: Final = 8
+"""Connections per member that calls may borrow."""
 
 
 class Member:
-    """One endpoint, with its pool of idle connections."""
+    """One endpoint, and the connections to it."""
 
     def __init__(self, endpoint: Endpoint, tls: Tls | None, connect_timeout_s: float) -> None:
         self.endpoint: Final = endpoint
@@ -292,199 +45,141 @@ class Member:
         self._connect_timeout_s: Final = connect_timeout_s
         authority = "localhost" if endpoint.path else str(endpoint).partition("://")[2]
         self._heads: Final = RequestHeads(authority, "raftkv-client", is_tls=endpoint.is_tls)
-        self._idle: list[Connection] = []
-        self._closed = 0
-        """How many times `close` was called."""
-        _fork_sensitive.add(self)
+        self._pool: list[Connection | None] = [None] * MAX_POOLED
+        """A stack of idle connections. None is the permission to open one."""
+        self._multiplexers: dict[int, Multiplexer] = {}
+        fork_sensitive.add(self)
 
     def unary(self, path: bytes, message: bytes, timeout_s: float, metadata: Metadata) -> bytes:
         """Raises RpcError. Its text starts with TEXT_NOT_SENT if the request has not left this process."""
-        closed = self._closed
-        connection = self._borrow(timeout_s)
+        pool = self._pool
         try:
+            connection = pool.pop()
+        except IndexError:
+            return self._multiplexed(path, message, timeout_s, metadata)
+        is_intact = False
+        try:
+            if connection is None or not connection.is_usable:
+                _close(connection)
+                connection = None
+                connection = self._connect(timeout_s)
             response = connection.unary(path, message, timeout_s, metadata)
+            is_intact = True
+            return response
         except RpcError:
-            self._release(connection, closed)
+            is_intact = True
             raise
         except TimeoutError as error:
-            connection.close()
-            if _is_from_signal_handler(error):
+            if is_from_signal_handler(error):
                 raise
             raise RpcError(Code.DEADLINE_EXCEEDED, TEXT_DEADLINE) from None
         except OSError as error:
-            connection.close()
             raise RpcError(Code.UNAVAILABLE, f"error reading from server: {error.strerror or error}") from error
-        except BaseException:
-            connection.close()
-            raise
-        self._release(connection, closed)
-        return response
+        finally:
+            if not is_intact:
+                _close(connection)
+            pool.append(connection if is_intact else None)
+            if pool is not self._pool:  # the member was closed meanwhile
+                _drain(pool)
 
     def stream(self, path: bytes, metadata: Metadata) -> Stream:
-        """Raises RpcError."""
-        return Stream(self._connect(self._connect_timeout_s), path, metadata)
-
-    def reset_after_fork(self) -> None:
-        self._close_idle()
+        """Returns immediately. If the member cannot be reached, the stream ends with that error."""
+        slot = 0
+        while (multiplexer := self._multiplexers.get(slot)) is not None:
+            if multiplexer.has_room:
+                return multiplexer.open(path, metadata)
+            slot += 1
+        return self._first_stream(slot, path, metadata)
 
     def close(self) -> None:
-        """Close the idle connections. Threads close the others after their calls."""
-        self._closed += 1
-        self._close_idle()
+        """Close all connections. A borrowed one is closed when its call returns."""
+        pool, multiplexers = self._pool, self._multiplexers
+        self._start_afresh()
+        _drain(pool)
+        for multiplexer in list(multiplexers.values()):
+            multiplexer.close()
 
-    def _borrow(self, timeout_s: float) -> Connection:
-        """An idle connection, or a new one. Raises RpcError."""
-        while (connection := self._take()) is not None:
-            if connection.is_usable:
-                return connection
-            connection.close()
-        return self._connect(timeout_s)
+    def _start_afresh(self) -> None:
+        self._pool, self._multiplexers = [None] * MAX_POOLED, {}
 
-    def _release(self, connection: Connection, closed: int) -> None:
-        """Return a connection to the pool. `closed`: the value of `_closed` before the call."""
-        self._idle.append(connection)
-        if len(self._idle) > MAX_IDLE and (surplus := self._take()) is not None:
-            surplus.close()
-        if closed != self._closed:
-            self._close_idle()
+    reset_after_fork = _start_afresh
 
-    def _close_idle(self) -> None:
-        while (connection := self._take()) is not None:
-            connection.close()
-
-    def _take(self) -> Connection | None:
+    def _multiplexed(self, path: bytes, message: bytes, timeout_s: float, metadata: Metadata) -> bytes:
+        stream = self.stream(path, metadata)
         try:
-            return self._idle.pop()
-        except IndexError:
-            return None
+            stream.send(message)
+            stream.half_close()
+            if (response := stream.receive(timeout_s)) is None:
+                raise RpcError(Code.DEADLINE_EXCEEDED, TEXT_DEADLINE)
+        except BaseException:
+            stream.cancel()
+            raise
+        return response
+
+    def _first_stream(self, slot: int, path: bytes, metadata: Metadata) -> Stream:
+        """Start a multiplexer, unless another thread is faster."""
+        multiplexers = self._multiplexers
+        try:
+            ours = Multiplexer(partial(self._connect, self._connect_timeout_s), partial(multiplexers.pop, slot, None))
+        except OSError as error:  # out of file descriptors
+            raise self._not_sent(error) from error
+        try:
+            chosen = multiplexers.setdefault(slot, ours)
+            stream = chosen.open(path, metadata)
+            if chosen is ours:
+                ours.start()
+            else:
+                ours.close()
+        except BaseException:
+            ours.close()
+            raise
+        return stream
 
     def _connect(self, timeout_s: float) -> Connection:
         """Raises RpcError."""
         try:
             return Connection(self.endpoint, self._tls, self._heads, min(timeout_s, self._connect_timeout_s))
         except OSError as error:
-            if _is_from_signal_handler(error):
+            if is_from_signal_handler(error):
                 raise
-            why = f"connecting to {self.endpoint}: {_reason(error)}"
-            raise RpcError(Code.UNAVAILABLE, f"{TEXT_NOT_SENT}: {why}") from error
+            raise self._not_sent(error) from error
+
+    def _not_sent(self, error: OSError) -> RpcError:
+        return RpcError(Code.UNAVAILABLE, f"{TEXT_NOT_SENT}: connecting to {self.endpoint}: {reason_of(error)}")
 
 
-def _reason(error: OSError) -> str:
-    import ssl  # only failed connections need it here
-
-    if isinstance(error, ssl.SSLCertVerificationError):
-        return f"TLS: {error.verify_message}"
-    if isinstance(error, ssl.SSLError) and error.reason:
-        return f"TLS: {error.reason.lower().replace('_', ' ')}"
-    if isinstance(error, TimeoutError):
-        return "timed out"
-    return error.strerror or str(error)
+def _close(connection: Connection | None) -> None:
+    if connection is not None:
+        connection.close()
 
 
-class _Inherited(Protocol):
-    def reset_after_fork(self) -> None:
-        """After a fork: the sockets belong to the parent process, and its other threads do not exist here."""
-
-
-_fork_sensitive: Final[weakref.WeakSet[_Inherited]] = weakref.WeakSet()
-
-
-def _after_fork() -> None:
-    for each in list(_fork_sensitive):
-        each.reset_after_fork()
-
-
-os.register_at_fork(after_in_child=_after_fork)
-
-
-class Stream:
-    """A bidirectional stream on its own connection, driven by the receiving thread."""
-
-    def __init__(self, connection: Connection, path: bytes, metadata: Metadata) -> None:
-        self._connection: Final = connection
-        self._messages: deque[bytes] = deque()
-        self._end: RpcError | None = None
-        self._call: Final = connection.open_stream(path, self, metadata)
-        _fork_sensitive.add(self)
-
-    def send(self, message: bytes) -> None:
-        self._call.send(message)
-        self._drive(self._connection._write)
-
-    def half_close(self) -> None:
-        self._call.half_close()
-        self._drive(self._connection._write)
-
-    def receive(self, timeout_s: float | None = None) -> bytes | None:
-        """The next message, or None if none arrived in time.
-
-        Raises RpcError when the stream has closed, with the code OK if the server closed it without an error."""
-        deadline = None if timeout_s is None else time.monotonic() + timeout_s
-        left_s = TICK_S if timeout_s is None else min(timeout_s, TICK_S)
-        while not self._messages:
-            if self._end is not None:
-                raise self._end
-            if left_s < 0:
-                return None
-            if self._connection.wait(left_s):
-                self._drive(partial(self._connection.read, max(left_s, QUICK_S)))
-            else:
-                self._drive(self._connection.tick)
-            left_s = TICK_S if deadline is None else min(deadline - time.monotonic(), TICK_S)
-        return self._messages.popleft()
-
-    def cancel(self) -> None:
-        """Cancel the stream from any thread. A pending `receive` raises RpcError."""
-        self._connection.shut_down()
-
-    def close(self) -> None:
-        self._connection.close()
-
-    reset_after_fork = close
-
-    def on_message(self, message: bytes) -> None:
-        self._messages.append(message)
-
-    def on_writable(self) -> None:
-        """Requests on streams are few and small."""
-
-    def on_closed(self, code: Code, text: str) -> None:
-        self._end = RpcError(code, text)
-
-    def _drive(self, step: Callable[[], None]) -> None:
-        try:
-            step()
-        except OSError as error:
-            self._fail(f"error reading from server: {error.strerror or error}")
-            if _is_from_signal_handler(error):
-                raise
-        except BaseException:
-            # Raised by a signal handler; what was just read may be lost.
-            self._fail("interrupted")
-            raise
-
-    def _fail(self, why: str) -> None:
-        self._connection.close()
-        if self._end is None:
-            self._end = RpcError(Code.UNAVAILABLE, why)
+def _drain(pool: list[Connection | None]) -> None:
+    try:
+        while True:
+            _close(pool.pop())
+    except IndexError:
+        pass
 
 
 class Mutex:
-    """A lock that is reset after a fork."""
+    """A lock that may be held while waiting.
+
+    It is created at its first use in each process: gunicorn applies gevent's patches only after it has forked."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
-        _fork_sensitive.add(self)
-
-    def reset_after_fork(self) -> None:
-        self._lock = threading.Lock()
+        self._locks: Final[dict[int, threading.Lock]] = {}
 
     def acquire(self, timeout_s: float) -> bool:
         """False if it is not free in time."""
-        return self._lock.acquire(timeout=timeout_s)
+        return self._locks.setdefault(os.getpid(), threading.Lock()).acquire(timeout=timeout_s)
 
     def release(self) -> None:
-        self._lock.release()
+        self._locks[os.getpid()].release()
+
+
+def sleep(seconds: float) -> None:
+    """Looks `time.sleep` up at each call, because gevent may have replaced it since the import."""
+    time.sleep(seconds)
 
 
 def run_to_completion(work: Callable[[], None]) -> None:
@@ -498,11 +193,28 @@ def in_thread(work: Callable[[], T]) -> T:
 
 
 class Background:
-    """A background thread that runs until `work` returns."""
+    """A background thread that runs until `work` returns. `stop` makes it return soon."""
 
-    def __init__(self, work: Callable[[], None], name: str) -> None:
+    def __init__(self, work: Callable[[], None], name: str, stop: Callable[[], None]) -> None:
+        self._stop: Final = stop
+        self._process: Final = os.getpid()
         self._thread: Final = threading.Thread(target=work, name=name, daemon=True)
-        self._thread.start()
+
+    @property
+    def is_here(self) -> bool:
+        """Whether it belongs to this process."""
+        return self._process == os.getpid()
+
+    def start(self) -> None:
+        try:
+            self._thread.start()
+        except BaseException:
+            self._stop()
+            raise
 
     def cancel(self) -> None:
-        """Nothing to do: the caller has signalled the thread to stop, and it notices when its call returns."""
+        """Stop the thread and wait for it."""
+        if self.is_here:
+            self._stop()
+            if self._thread.is_alive() and self._thread is not threading.current_thread():
+                self._thread.join()

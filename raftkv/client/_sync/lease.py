@@ -3,29 +3,23 @@
 
 from __future__ import annotations
 
-import os
-import time
+import math
 from typing import TYPE_CHECKING, Final, Self
 
-from raftkv.client._errors import EtcdError, LeaseLost, NotFound
-from raftkv.client._io.blocking import Background, Signal, run_to_completion
-from raftkv.client._methods import REVOKE
-from raftkv.client._sync.calls import Calls
+from raftkv.client._errors import LeaseLost
+from raftkv.client._io.blocking import Signal, run_to_completion, sleep
+from raftkv.client._lease_state import CLOSED, LeaseState, now
+from raftkv.client._sync.keeper import Keeper, keep
 from raftkv.client._sync.leases import Leases
-from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
-    from raftkv.client._values import LeaseInfo
+    from raftkv.client._sync.calls import Calls
 
-_REVOKE: Final = REVOKE._replace(repeatable=True)
-"""Safe to retry, because "lease not found" is not an error here."""
-
-_CLOCK: Final = time.CLOCK_BOOTTIME
-"""Keeps running while the machine is suspended, as the server's clock does. Python's monotonic clock stops."""
-RENEWALS: Final = 3
-"""Renewals per TTL."""
-RETRY_S: Final = 0.1
+MAX_WAIT_S: Final = 1.0
+"""Timers stop while the machine is suspended, so `wait_lost` looks at the clock this often."""
+INHERITED_POLL_S: Final = 0.05
+"""How often `wait_lost` in a forked child looks at the memory that it shares with the parent."""
 
 
 class Lease:
@@ -38,41 +32,41 @@ class Lease:
     def __init__(self, calls: Calls, ttl: int) -> None:
         self._calls: Final = calls
         self._wanted_ttl: Final = ttl
-        self._granted: LeaseInfo | None = None
-        self._process = 0
-        self._expires_at = 0.0
-        """By this process's clock. Conservative, because it is measured from before the request was sent."""
-        self._was_lost = False
-        self._is_revoked = False
+        self._granted: LeaseState | None = None
+        self._keeper: Keeper | None = None
         self._ended: Final = Signal()
-        """Set when the lease is lost or revoked."""
-        self._background: Background | None = None
 
     @property
     def id(self) -> int:
         """The lease id. Raises LeaseLost before the lease is granted."""
-        return self._info.id
+        return self._state.id
 
     @property
     def ttl(self) -> int:
         """The granted TTL in seconds. It may be longer than the one requested."""
-        return self._info.granted_ttl
+        return self._state.ttl
 
     @property
     def is_lost(self) -> bool:
         """Whether the lease has expired or was revoked by someone else. Its keys are then deleted, or soon will be."""
-        if not self._ended.is_set() and self._granted is not None and time.clock_gettime(_CLOCK) >= self._expires_at:
-            self._lose()
-        return self._was_lost
+        return self._granted is not None and bool(self._granted.why_lost)
 
     def check(self) -> None:
         """Raise LeaseLost if the lease is lost."""
         if self.is_lost:
-            raise LeaseLost(f"lease {self.id:x} could not be renewed in time", Code.NOT_FOUND)
+            raise self._lost(f"lease {self.id:x} was lost")
 
     def wait_lost(self, timeout: float | None = None) -> bool:
         """Wait until the lease is lost. False after `timeout` seconds, or if the lease was revoked."""
-        self._ended.wait(timeout)
+        deadline = math.inf if timeout is None else now() + timeout
+        while not self.is_lost and (left_s := deadline - now()) > 0:
+            state = self._granted
+            if state is not None and state.has_ended:
+                break
+            if state is None or state.is_inherited:
+                sleep(min(left_s, INHERITED_POLL_S))
+            else:
+                self._ended.wait(min(left_s, state.expires_at - now(), MAX_WAIT_S))
         return self.is_lost
 
     def __enter__(self) -> Self:
@@ -80,69 +74,50 @@ class Lease:
         return self
 
     def __exit__(self, kind: object, *_exception: object) -> None:
-        was_lost = self.is_lost
         self.revoke()
-        if was_lost and kind is None:
-            raise LeaseLost(f"lease {self.id:x} was lost inside the `with` block", Code.NOT_FOUND)
+        if self.is_lost and kind is None:
+            raise self._lost(f"lease {self.id:x} was lost inside the `with` block")
 
     def grant(self) -> None:
         """Grant the lease and start renewing it, as entering `with` does."""
-        if self._background is not None:
+        if self._granted is not None:
             raise RuntimeError("the lease is already granted")
-        started = time.clock_gettime(_CLOCK)
-        self._granted = Leases(self._calls).grant(self._wanted_ttl)
-        self._expires_at = started + self._granted.granted_ttl
-        self._process = os.getpid()
-        self._background = Background(self._renew, f"raftkv-lease-{self._granted.id:x}")
+        cluster = self._calls.cluster
+        requested_at, closed_at = now(), cluster.closed_at
+        granted = Leases(self._calls).grant(self._wanted_ttl)
+        state = self._granted = LeaseState(granted.id, granted.granted_ttl, requested_at)
+        state.on_end.append(self._ended.set)
+        if cluster.closed_at == closed_at:
+            self._keeper = keep(cluster, state)
+        else:
+            state.end(CLOSED)
+            state.is_released = True  # it has no keys, and expires
+            self.check()
 
     def revoke(self) -> None:
         """Revoke the lease and delete its keys. If no member can be reached, it expires after its TTL."""
-        if self._background is None or self._is_revoked or self._process != os.getpid():
+        state = self._granted
+        if state is None or state.is_released or state.is_inherited:
             return  # after a fork the lease belongs to the parent process
-        self._is_revoked = True
-        self._ended.set()
+        state.is_released = True
+        state.end()
         run_to_completion(self._revoke)
 
     # --- internal
 
     def _revoke(self) -> None:
-        assert self._background is not None
-        self._background.cancel()
-        try:
-            self._calls.call(_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=self.id))
-        except EtcdError:
-            pass  # it has expired, or will
+        self._calls.try_to_revoke(self.id)
+
+    def _watch_key(self, key: bytes, create_revision: int) -> None:
+        """From now on the lease also counts as lost if this key is deleted."""
+        assert self._keeper is not None
+        self._keeper.watch_key(self._state, self._calls.namespace + key, create_revision)
+
+    def _lost(self, what: str) -> LeaseLost:
+        return LeaseLost(f"{what}: {self._state.why_lost}", Code.NOT_FOUND)
 
     @property
-    def _info(self) -> LeaseInfo:
+    def _state(self) -> LeaseState:
         if self._granted is None:
             raise LeaseLost("the lease is not granted yet: use it inside `with`", Code.NOT_FOUND)
         return self._granted
-
-    def _lose(self) -> None:
-        self._was_lost = True
-        self._ended.set()
-
-    def _renew(self) -> None:
-        while not self._ended.wait(self._info.granted_ttl / RENEWALS):
-            while not self._ended.is_set() and not self._renew_once():
-                self._ended.wait(RETRY_S)
-
-    def _renew_once(self) -> bool:
-        """False if no member could renew the lease."""
-        started = time.clock_gettime(_CLOCK)
-        left_s = self._expires_at - started
-        if left_s <= 0:
-            self._lose()
-            return True
-        # Keep attempts short: a later one may succeed immediately on another connection.
-        attempt_s = min(left_s, self._info.granted_ttl / RENEWALS)
-        leases = Leases(Calls(self._calls.cluster, attempt_s))
-        try:
-            self._expires_at = started + leases.keep_alive(self.id)
-        except NotFound:
-            if not self._is_revoked:
-                self._lose()
-        except EtcdError:
-            return False
-        return True

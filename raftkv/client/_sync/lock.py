@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Self
 
-from raftkv.client._errors import LeaseLost
+from raftkv.client._errors import LeaseLost, LockTimeout
 from raftkv.client._interval import Data
 from raftkv.client._sync.waiter import Waiter
 from raftkv.rpc.codes import Code
@@ -19,35 +19,42 @@ class Lock:
     """A distributed lock, created by `client.lock`. Waiters acquire it in order of arrival, and it interoperates with
     etcd's locks of the same name.
 
-    A process that is paused for longer than `ttl` loses the lock without noticing. Its later writes must be rejected:
-    pass `token` along, or add `guard` to a transaction.
+    It is lost if its lease expires or is revoked, if its key is deleted, or if the client is closed. Then `is_lost`
+    becomes true, `wait_lost` returns, `check` raises LeaseLost, and so does leaving the `with` block.
+
+    A process that is paused for longer than `ttl` may write before it notices. Such writes must be rejected: pass
+    `token` along, or add `guard` to a transaction.
     """
 
-    def __init__(self, calls: Calls, name: Data, ttl: int) -> None:
+    def __init__(self, calls: Calls, name: Data, ttl: int, timeout: float | None = None) -> None:
         self._calls = calls
         self._name = name
         self._ttl = ttl
+        self._timeout = timeout
         self._waiter: Waiter | None = None
+        self._last: Waiter | None = None
+        """The waiter of the latest `acquire`, also after the release."""
 
     def __enter__(self) -> Self:
-        self.acquire()
+        if not self.acquire():
+            text = f"the lock {self._name!r} is still held by another client after {self._timeout:g} s"
+            raise LockTimeout(text, Code.DEADLINE_EXCEEDED)
         return self
 
     def __exit__(self, kind: object, *_exception: object) -> None:
-        was_lost = self.is_lost
-        self.release()
-        if was_lost and kind is None:
-            raise LeaseLost("lock was lost inside the `with` block", Code.NOT_FOUND)
+        waiter, self._waiter = self._waiter, None
+        if waiter is not None:
+            waiter.leave_block(has_failed=kind is not None)
 
     def acquire(self, timeout: float | None = None) -> bool:
-        """Wait for the lock; False if it is still held after `timeout` seconds."""
+        """Wait for the lock; False if it is still held after `timeout` seconds, by default those of `client.lock`."""
         if self._waiter is not None:
             raise RuntimeError("this lock object is in use: create one for each holder")
-        waiter = self._waiter = Waiter(self._calls, self._name, self._ttl)
+        waiter = self._waiter = self._last = Waiter(self._calls, self._name, self._ttl, "the lock")
         acquired = False
         try:
             waiter.join(b"")
-            acquired = waiter.wait(timeout)
+            acquired = waiter.wait(self._timeout if timeout is None else timeout)
         finally:
             if not acquired:
                 self._waiter = None
@@ -82,11 +89,16 @@ class Lock:
     @property
     def is_lost(self) -> bool:
         """Whether the lock was lost before it was released."""
-        return self._waiter is not None and self._waiter.lease.is_lost
+        return self._last is not None and self._last.lease.is_lost
 
     def check(self) -> None:
-        """Raise LeaseLost if the lock is lost."""
-        self._held.lease.check()
+        """Raise LeaseLost if the lock is lost or is not held."""
+        self._held.check()
+
+    def wait_lost(self, timeout: float | None = None) -> bool:
+        """Wait until the lock is lost. False after `timeout` seconds, or once the lock is released."""
+        waiter = self._waiter
+        return self.is_lost if waiter is None else waiter.lease.wait_lost(timeout)
 
     @property
     def _held(self) -> Waiter:

@@ -135,7 +135,7 @@ class Maintenance:
                     yield rpc_pb2.SnapshotResponse.FromString(message)
                 raise Unavailable(f"{member.endpoint} has sent nothing for {SNAPSHOT_SILENCE_S:g} s", Code.UNAVAILABLE)
             finally:
-                stream.close()
+                stream.cancel()
         except RpcError as end:
             if end.code is not Code.OK:
                 is_rejected = outcome_of(end) is Outcome.REJECTED
@@ -173,4 +173,4 @@ class Maintenance:
             raise Unavailable(end.text, end.code) from end
         finally:
             if stream is not None:
-                stream.close()
+                stream.cancel()

@@ -15,6 +15,7 @@ from raftkv.client._requests import range_request
 from raftkv.client._sync.calls import MAX_BACKOFF_S, MIN_BACKOFF_S
 from raftkv.client._values import WatchAnswer, header_of
 from raftkv.rpc.codes import Code, RpcError
+from raftkv.rpc.service import TEXT_CANCELLED
 
 if TYPE_CHECKING:
     from raftkv.client._io.blocking import Member, Stream
@@ -29,17 +30,18 @@ revision that was compacted long ago."""
 class Watch:
     """An iterator of events in revision order, created by `client.watch`.
 
-    It starts on entering `with`, or else when the first event is requested. No later change is missed.
+    It starts on entering `with`, or else when the first event is requested. No later change is missed. It ends
+    when it or its client is closed, or when nothing refers to it any more.
     """
 
     def __init__(
         self, calls: Calls, first: bytes, last: bytes, revision: int, previous: bool, puts: bool, deletes: bool
     ) -> None:
+        self._stream: Stream | None = None
         self._calls: Final = calls
-        self._reader: Final = WatchReader(first, last, revision, previous, puts, deletes)
+        self._reader: Final = WatchReader(first, last, revision, previous, puts, deletes, calls.namespace)
         self._events: Final[deque[Event]] = deque()
         self._member: Member | None = None
-        self._stream: Stream | None = None
         self._pause_s = 0.0
         self._has_started = False
         self._is_closed = False
@@ -53,6 +55,15 @@ class Watch:
     def revision(self) -> int:
         """The revision from which a new watch would resume this one."""
         return self._events[0].revision if self._events else self._reader.next_revision
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the watch, or its client, was closed."""
+        return self._is_closed
+
+    def __del__(self) -> None:
+        if self._stream is not None:
+            self._stream.abandon()
 
     def __enter__(self) -> Self:
         self._start()
@@ -77,7 +88,8 @@ class Watch:
     def next(self, timeout: float | None = None) -> Event | None:
         """The next event; None after `timeout` seconds, or once the watch is closed.
 
-        Raises Compacted if the required history has been compacted, and PermissionDenied.
+        Raises Compacted if the required history has been compacted, ClusterRestored if it was replaced, and
+        PermissionDenied.
         """
         deadline = None if timeout is None else time.monotonic() + timeout
         left_s = timeout  # 0 only polls
@@ -109,27 +121,32 @@ class Watch:
     def cancel(self) -> None:
         """Stop the watch and wake its reader; safe to call from anywhere."""
         self._is_closed = True
-        if self._stream is not None:
-            self._stream.cancel()
+        if (stream := self._stream) is not None:
+            stream.cancel()
 
     def close(self) -> None:
         """Stop the watch and close its stream."""
         self._is_closed = True
-        stream, self._stream = self._stream, None
-        if stream is not None:
-            stream.close()
+        self._drop_stream()
 
     # --- internal
+
+    def _drop_stream(self) -> None:
+        stream, self._stream = self._stream, None
+        if stream is not None:
+            stream.cancel()
 
     def _start(self) -> None:
         """Determine the start revision. Raises EtcdError, also if no member can be reached; once started, a watch
         retries forever."""
         if not self._has_started:
+            self._calls.cluster.watches.add(self)
             # If the revision is given, any member that responds will do, even a lagging one.
             is_given = self._reader.next_revision > 0
             request = range_request(self._reader.first, keys_only=True, serializable=is_given)
             response = self._calls.call(LOCAL_RANGE if is_given else RANGE, request)
             self._reader.next_revision = self._reader.next_revision or response.header.revision + 1
+            self._reader.start_after(header_of(response.header))
             self._has_started = True
 
     def _advance(self, timeout_s: float | None) -> WatchAnswer | None:
@@ -140,6 +157,9 @@ class Watch:
             if stream is None:
                 self._start()
                 stream = self._open()
+            if self._reader.may_be_restored:
+                self._check_history()
+                return None
             if self._wants_progress and self._reader.is_created:
                 response = self._request_progress(stream)
                 if response is not None:
@@ -147,8 +167,7 @@ class Watch:
             idle_s = max(self._idle_at - time.monotonic(), 0.0)
             message = stream.receive(idle_s if timeout_s is None else min(max(timeout_s, 0.0), idle_s))
         except RpcError as end:
-            if not self._is_closed:
-                self._recover(end)
+            self._recover(end)
             return None
         self._is_quiet = message is None
         if message is None and time.monotonic() < self._idle_at:
@@ -162,12 +181,22 @@ class Watch:
             response = self._reader.read(message)
         except BaseException:
             # Raised by a signal handler: a new stream will deliver these changes again.
-            self._stream = None
-            stream.close()
+            self._drop_stream()
             raise
         if self._reader.rejection is not None:
             self._on_rejection(self._reader.rejection)
         return response
+
+    def _check_history(self) -> None:
+        try:
+            newest = self._calls.call(RANGE, range_request(self._reader.first, keys_only=True)).header
+        except Unavailable:
+            sleep(MIN_BACKOFF_S)
+            return  # no event is delivered until a later attempt succeeds
+        self._is_quiet = False
+        self._reader.check_history(header_of(newest))
+        if self._reader.rejection is not None:
+            self._on_rejection(self._reader.rejection)
 
     def _request_progress(self, stream: Stream) -> WatchAnswer | None:
         """Returns a progress response if the server would send none: it stays silent until it reaches the start
@@ -185,6 +214,8 @@ class Watch:
         return None
 
     def _open(self) -> Stream:
+        if self.is_closed:
+            raise RpcError(Code.CANCELLED, TEXT_CANCELLED)
         self._member = self._calls.cluster.member
         stream = self._calls.open_stream(WATCH, self._member)
         stream.send(self._reader.create_request())
@@ -196,9 +227,9 @@ class Watch:
 
     def _recover(self, end: RpcError) -> None:
         """The stream has closed: continue on another member."""
-        stream, self._stream = self._stream, None
-        if stream is not None:
-            stream.close()
+        self._drop_stream()
+        if self._is_closed:
+            return
         outcome = outcome_of(end)
         if outcome is Outcome.REJECTED and end.code is not Code.OK:
             raise rejection(end) from end

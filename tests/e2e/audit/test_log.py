@@ -46,7 +46,7 @@ def watch_rejected(client: Client, key: bytes) -> None:
     create = rpc_pb2.WatchCreateRequest(key=key)
     stream.send(rpc_pb2.WatchRequest(create_request=create).SerializeToString())
     assert rpc_pb2.WatchResponse.FromString(stream.receive(60) or b"").canceled
-    stream.close()
+    stream.cancel()
 
 
 @pytest.fixture(scope="module")

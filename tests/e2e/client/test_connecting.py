@@ -9,13 +9,14 @@ import socket
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from raftkv.client import AsyncClient, Client, Unavailable
 from raftkv.client._endpoints import Endpoint
 from raftkv.client._io import aio
-from raftkv.client._io.blocking import Connection
+from raftkv.client._io.connection import Connection
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.channel import MAX_PENDING_CALLS
 from raftkv.rpc.codes import Code
@@ -93,7 +94,7 @@ def test_connection_that_the_server_closed_is_not_reused() -> None:
             peer.sendall(ping(b"12345678", ack=False))
             peer.shutdown(socket.SHUT_WR)
             end = select.poll()
-            end.register(connection._socket, select.POLLRDHUP)
+            end.register(connection.socket, select.POLLRDHUP)
             end.poll()
             assert not connection.is_usable
             connection.close()
@@ -135,7 +136,7 @@ async def test_require_leader_sets_the_hasleader_metadata(
         on_done(ctx, Code.OK, "", rpc_pb2.PutResponse().SerializeToString())
         return SimpleNamespace(id=1)
 
-    channel = SimpleNamespace(unary_now=unary_now, close=lambda: None)
+    channel = Mock(unary_now=unary_now)
     monkeypatch.setattr(aio, "open_channel", lambda *_: channel)
 
     async with AsyncClient(require_leader=require_leader) as client:

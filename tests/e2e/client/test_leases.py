@@ -8,9 +8,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftkv.client import AsyncClient, Client, Key, Lease, LeaseInfo, LeaseLost, NotFound, NotLeader, Op, Unavailable
-from raftkv.client._sync import lease as sync_lease
-from raftkv.client._sync.leases import Leases
+from raftkv.client import AsyncClient, Client, Key, Lease, LeaseLost, NotFound, NotLeader, Op, _lease_state
+from raftkv.client._keeper_jobs import Renewal
+from raftkv.client._lease_state import LeaseState
+from raftkv.pb import rpc_pb2
+from raftkv.rpc.codes import RpcError
 from tests.support.waiting import wait_until
 
 
@@ -27,71 +29,67 @@ def test_lease_is_renewed_and_revoked_on_exit(client: Client) -> None:
         client.leases.keep_alive(lease.id)
 
 
-def test_lease_survives_a_member_that_stalls_temporarily(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Uses a fake clock, and no thread."""
-    now, renewals = 0.0, 0
+class FakeStream:
+    def __init__(self, responds: bool) -> None:
+        self._responds = responds
+        self._requests: list[bytes] = []
 
-    class Ended:
-        def __init__(self) -> None:
-            self.was_set = False
+    def send(self, *messages: bytes) -> None:
+        self._requests += messages
 
-        def is_set(self) -> bool:
-            return self.was_set or renewals == 3
+    def poll(self) -> bytes | None:
+        if not (self._responds and self._requests):
+            return None
+        request = rpc_pb2.LeaseKeepAliveRequest.FromString(self._requests.pop())
+        return rpc_pb2.LeaseKeepAliveResponse(ID=request.ID, TTL=9).SerializeToString()
 
-        def set(self) -> None:
-            self.was_set = True
+    def half_close(self) -> None:
+        assert not self._requests, "a proxy would drop these"
 
-        def wait(self, timeout_s: float) -> bool:
-            nonlocal now
-            now += timeout_s
-            return self.is_set()
-
-    def keep_alive(leases: Leases, _lease: int) -> int:
-        nonlocal now, renewals
-        needed_s = max(8.7 - now, 0) + 0.2
-        now += min(needed_s, leases._calls.timeout_s)
-        if needed_s > leases._calls.timeout_s:
-            raise Unavailable("timed out")
-        renewals += 1
-        return 9
-
-    monkeypatch.setattr(Leases, "grant", lambda *_: LeaseInfo(1, 9, 9, ()))
-    monkeypatch.setattr(Leases, "keep_alive", keep_alive)
-    monkeypatch.setattr(sync_lease, "time", SimpleNamespace(clock_gettime=lambda _clock: now))
-    monkeypatch.setattr(sync_lease, "Signal", Ended)
-    monkeypatch.setattr(sync_lease, "Background", lambda work, _name: work())
-    lease = Client("host").lease(9)
-    lease.grant()
-    assert not lease.is_lost
+    def cancel(self) -> None: ...
 
 
-def test_expired_lease_is_not_renewed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The renewal itself reports the loss, which wakes up `wait_lost`."""
-    now = 0.0
-    monkeypatch.setattr(sync_lease, "time", SimpleNamespace(clock_gettime=lambda _clock: now))
-    monkeypatch.setattr(sync_lease, "Background", lambda _work, _name: None)
-    monkeypatch.setattr(Leases, "grant", lambda *_: LeaseInfo(1, 9, 9, ()))
-    monkeypatch.setattr(Leases, "keep_alive", lambda *_: pytest.fail("renewed after it expired"))
-    lease = Client("127.0.0.1:1").lease(9)
-    lease.grant()
-    now = 9.0
-    assert lease._renew_once()
-    assert lease._ended.is_set()
-    assert lease.is_lost
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    """Only the clock that also runs during a suspend exists."""
+    clock = SimpleNamespace(now=0.0, CLOCK_BOOTTIME=time.CLOCK_BOOTTIME)
+    clock.clock_gettime = lambda which: {time.CLOCK_BOOTTIME: clock.now}[which]
+    monkeypatch.setattr(_lease_state, "time", clock)
+    return clock
 
 
-def test_lease_that_expired_during_suspend_is_lost_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Not only at the next renewal: someone else may hold the lock by now."""
-    clocks = {time.CLOCK_MONOTONIC: 5.0, time.CLOCK_BOOTTIME: 5.0}
-    clock = SimpleNamespace(monotonic=lambda: clocks[time.CLOCK_MONOTONIC], clock_gettime=clocks.__getitem__)
-    monkeypatch.setattr(sync_lease, "time", clock)
-    monkeypatch.setattr(sync_lease, "Background", lambda _work, _name: None)
-    monkeypatch.setattr(Leases, "grant", lambda *_: LeaseInfo(1, 9, 9, ()))
-    lease = Client("host").lease(9)
-    lease.grant()
-    assert not lease.is_lost
-    clocks[time.CLOCK_BOOTTIME] += 3600
-    assert lease.is_lost
+def test_lease_survives_a_member_that_stalls(clock: SimpleNamespace) -> None:
+    lease, renewal = LeaseState(1, 9, 0.0), Renewal(9)
+    renewal.add(lease)
+    assert renewal.step(0.0, pytest.fail) == 3.0
+    assert renewal.step(3.0, lambda _path: FakeStream(responds=False)) == 6.0
+    clock.now = 6.0
+    with pytest.raises(RpcError):
+        renewal.step(6.0, pytest.fail)
+    renewal.retry_at(6.0)
+    assert renewal.step(6.0, lambda _path: FakeStream(responds=True)) == 9.0
+    assert (lease.expires_at, lease.why_lost) == (15.0, "")
+
+
+def test_lease_whose_grant_was_slow_is_renewed_first(clock: SimpleNamespace) -> None:
+    clock.now, renewal = 8.0, Renewal(9)
+    slow = LeaseState(2, 9, 0.0)
+    renewal.add(LeaseState(1, 9, 8.0))
+    renewal.add(slow)
+    renewal.step(8.0, lambda _path: FakeStream(responds=True))
+    assert slow.expires_at == 17.0
+
+
+def test_expired_lease_is_lost_immediately_and_for_good(clock: SimpleNamespace) -> None:
+    """Not only at the next renewal: after a suspend, someone else may hold the lock by now."""
+    lease, renewal = LeaseState(1, 9, 0.0), Renewal(9)
+    renewal.add(lease)
+    clock.now = 9.0
+    lease.extend(18.0)
+    assert lease.why_lost
+    renewal.step(9.0, pytest.fail)
+    assert lease.has_ended
+    assert renewal.is_done
 
 
 def test_lost_lease_raises_in_check_and_on_exit(client: Client) -> None:
@@ -127,26 +125,28 @@ def test_one_thread_at_a_time_holds_the_lock(client: Client) -> None:
 
 
 def test_lock_excludes_others_and_its_guard_fails_once_it_is_lost(client: Client) -> None:
-    with client.lock("l") as lock:
-        assert not client.lock("l").acquire(timeout=0.05)
-        assert client.txn().when(lock.guard).then(Op.put("a", "1")).commit()
-        client.delete(lock.key)
-        assert not client.txn().when(lock.guard).then(Op.put("a", "2")).commit()
+    lock = client.lock("l")
+    assert lock.acquire()
+    assert not client.lock("l").acquire(timeout=0.05)
+    assert client.txn().when(lock.guard).then(Op.put("a", "1")).commit()
+    client.delete(lock.key)
+    assert not client.txn().when(lock.guard).then(Op.put("a", "2")).commit()
     assert client.lock("l").acquire(timeout=60)
 
 
 def test_an_election(client: Client) -> None:
     election = client.election("e")
     assert election.leader() is None
-    with election.campaign("one") as leadership:
-        observed = election.observe()
-        assert next(observed).text == "one"
-        assert not election.campaign("two").win(timeout=0.05)
-        leadership.proclaim("ONE")
-        assert next(observed).text == "ONE"
-        client.delete(prefix="e/")
-        with pytest.raises(NotLeader):
-            leadership.proclaim("one")
+    leadership = election.campaign("one")
+    assert leadership.win()
+    observed = election.observe()
+    assert next(observed).text == "one"
+    assert not election.campaign("two").win(timeout=0.05)
+    leadership.proclaim("ONE")
+    assert next(observed).text == "ONE"
+    client.delete(prefix="e/")
+    with pytest.raises(NotLeader):
+        leadership.proclaim("one")
     with election.campaign("three"):
         assert next(observed).text == "three"
 

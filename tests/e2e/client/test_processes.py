@@ -13,10 +13,12 @@ from typing import Any
 
 import pytest
 
-from raftkv.client import Client, Unavailable
-from raftkv.client._io import blocking
-from raftkv.client._io.blocking import Connection
+from raftkv.client import Client, Refused, Unavailable
+from raftkv.client._io import blocking, connection
+from raftkv.client._io.connection import Connection
 from raftkv.rpc.http2.frames import settings
+from tests.e2e.client.support import connections_to
+from tests.support.waiting import wait_until
 
 
 def test_both_processes_can_use_the_client_after_a_fork(client: Client) -> None:
@@ -131,7 +133,7 @@ def test_alarm_interrupts_a_call(monkeypatch: pytest.MonkeyPatch, greeting: byte
 
     ours, silent = socket.socketpair()
     silent.sendall(greeting)
-    monkeypatch.setattr(blocking, "_connect", lambda *_: ours)
+    monkeypatch.setattr(connection, "_connect", lambda *_: ours)
     before = signal.signal(signal.SIGALRM, interrupt)
     try:
         signal.setitimer(signal.ITIMER_REAL, 0.1)
@@ -148,12 +150,9 @@ def test_alarm_interrupts_a_read_over_tls(monkeypatch: pytest.MonkeyPatch) -> No
     def interrupt(*_: object) -> None:
         raise TimeoutError("time is up")
 
-    connection = Connection.__new__(Connection)
-    monkeypatch.setattr(Connection, "_is_tls", True, raising=False)
-    monkeypatch.setattr(Connection, "_set_timeout", lambda *_: None)
     monkeypatch.setattr(Connection, "_read", interrupt)
     with pytest.raises(TimeoutError, match="time is up"):
-        connection.read(1.0)
+        Connection.__new__(Connection).read_available()
 
 
 def test_alarm_interrupts_a_waiting_watch(client: Client) -> None:
@@ -174,7 +173,7 @@ def test_alarm_interrupts_a_waiting_watch(client: Client) -> None:
         signal.signal(signal.SIGALRM, before)
 
 
-@pytest.mark.parametrize("target", ["_io.blocking.Stream.on_message", "_events._event", "_events.WatchAnswer"])
+@pytest.mark.parametrize("target", ["_io.stream.BaseStream.poll", "_events._event", "_events.WatchAnswer"])
 def test_interrupted_watch_misses_no_event(client: Client, monkeypatch: pytest.MonkeyPatch, target: str) -> None:
     """The interrupt arrives while the client processes the event."""
 
@@ -228,37 +227,38 @@ def test_many_threads_share_a_client(client: Client) -> None:
     client.put("a", "after close")
 
 
-def test_a_burst_of_calls_leaves_few_connections_open(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    unary, all_in_flight = Connection.unary, threading.Barrier(6)
-    used: list[Connection] = []
+def test_calls_that_find_the_pool_empty_share_one_connection(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    unary, may_respond = Connection.unary, threading.Event()
+    borrowed: list[Connection] = []
 
-    def wait_for_all(connection: Connection, *call: Any) -> bytes:
-        if call[0].endswith(b"/Range"):  # leases of earlier tests may still be renewed
-            used.append(connection)
-            all_in_flight.wait(60)
-        return unary(connection, *call)
+    def hold(borrowing: Connection, *call: Any) -> bytes:
+        borrowed.append(borrowing)
+        may_respond.wait(60)
+        return unary(borrowing, *call)
 
-    with monkeypatch.context() as patch, ThreadPoolExecutor(6) as pool:
-        patch.setattr(blocking, "MAX_IDLE", 2)
-        patch.setattr(Connection, "unary", wait_for_all)
-        list(pool.map(client.get, "abcdef"))
-    assert len(set(used)) == 6
-    assert sum(connection._socket.fileno() >= 0 for connection in used) <= 2
+    monkeypatch.setattr(Connection, "unary", hold)
+    with ThreadPoolExecutor(50) as pool:
+        try:
+            calls = [pool.submit(client.put, f"k/{number}", "1") for number in range(50)]
+            wait_until("the others are served", lambda: sum(each.done() for each in calls) == 50 - blocking.MAX_POOLED)
+            with pytest.raises(Refused, match="key is not provided"):
+                client.put("", "1")
+            assert connections_to(client.endpoints[0]) == blocking.MAX_POOLED + 1
+        finally:
+            may_respond.set()
+    assert len({each.result().revision for each in calls}) == 50
 
 
 def test_a_call_that_outlives_the_close_leaves_no_connection(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     unary = Connection.unary
-    used: list[Connection] = []
 
-    def close_meanwhile(connection: Connection, *call: Any) -> bytes:
-        used.append(connection)
+    def close_meanwhile(borrowed: Connection, *call: Any) -> bytes:
         client.close()  # as another thread does
-        return unary(connection, *call)
+        return unary(borrowed, *call)
 
     monkeypatch.setattr(Connection, "unary", close_meanwhile)
     client.put("a", "1")
-    assert [connection._socket.fileno() for connection in used] == [-1]
-    assert client._calls.cluster.member._idle == []
+    assert connections_to(client.endpoints[0]) == 0
 
 
 def test_program_may_exit_without_closing_its_client(endpoint: str) -> None:

@@ -10,7 +10,8 @@ import pytest
 
 from raftkv.client import AsyncClient, Client, Compacted, Refused
 from raftkv.client._events import WatchReader
-from raftkv.client._io.blocking import Connection, Member
+from raftkv.client._io.blocking import Member
+from raftkv.client._io.connection import Connection
 from raftkv.client._sync.watch import Watch
 from raftkv.pb import kv_pb2, rpc_pb2
 from tests.support.waiting import wait_until
@@ -47,13 +48,13 @@ def test_poll_skips_messages_without_events() -> None:
     change = kv_pb2.Event(kv=kv_pb2.KeyValue(key=b"a", mod_revision=5))
     responses = [rpc_pb2.WatchResponse(created=True), rpc_pb2.WatchResponse(events=[change])]
     messages = [each.SerializeToString() for each in responses]
-    calls: Any = None
+    calls: Any = SimpleNamespace(namespace=b"")
 
     def receive(timeout_s: float) -> bytes | None:
         """With a negative timeout a stream does not read its socket. With TLS each message may need its own read."""
         return messages.pop(0) if messages and timeout_s >= 0 else None
 
-    stream: Any = SimpleNamespace(receive=receive)
+    stream: Any = SimpleNamespace(receive=receive, abandon=lambda: None)
     events = Watch(calls, b"a", b"", 1, False, True, True)
     events._stream, events._idle_at = stream, math.inf
     found = events.next(timeout=0)

@@ -214,7 +214,8 @@ LOCK: Final = Command(
     "locks:lock",
     (Flag("ttl", f"seconds until the lock is released if this process dies ({LOCK_TTL_S})", NUMBER, "", LOCK_TTL_S),),
     "The command finds the lock's key in ETCD_LOCK_KEY. ETCD_LOCK_REV is a fencing token: it increases with each "
-    "holder, so a service can reject a holder that lost the lock. If the command has flags, put -- before it.",
+    "holder, so a service can reject a holder that lost the lock. If the lock is lost, the command is terminated "
+    "and the exit code is 1. If the command has flags, put -- before it.",
     ("raftkv lock backup -- tar -czf backup.tgz data",),
 )
 ELECT: Final = Command(

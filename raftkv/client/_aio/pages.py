@@ -1,0 +1,34 @@
+"""Reads a range in pages."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING
+
+from raftkv.client._methods import LOCAL_RANGE, RANGE
+from raftkv.client._requests import range_request
+from raftkv.client._values import RangeResult, range_result
+
+if TYPE_CHECKING:
+    from raftkv.client._aio.calls import AsyncCalls
+
+
+async def pages(
+    calls: AsyncCalls,
+    first: bytes,
+    last: bytes,
+    size: int,
+    keys_only: bool = False,
+    revision: int = 0,
+    serializable: bool = False,
+) -> AsyncIterator[RangeResult]:
+    while True:
+        request = range_request(
+            start=first, end=last, limit=size, keys_only=keys_only, revision=revision, serializable=serializable
+        )
+        page = range_result(await calls.call(LOCAL_RANGE if serializable else RANGE, request), revision)
+        yield page
+        if not page.more:
+            return
+        revision = page.revision
+        first = page[-1].key + b"\0"

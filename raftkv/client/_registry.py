@@ -1,0 +1,39 @@
+"""Weak collections of live objects, and the hook that resets them in a forked child."""
+
+from __future__ import annotations
+
+import os
+import weakref
+from collections.abc import Iterator
+from typing import Final, Generic, Protocol, TypeVar
+
+T = TypeVar("T")
+
+
+class Registry(Generic[T]):
+    """Like a WeakSet, but ordered, and safe to iterate while other threads add to it."""
+
+    def __init__(self) -> None:
+        self._entries: Final[weakref.WeakValueDictionary[int, T]] = weakref.WeakValueDictionary()
+
+    def add(self, entry: T) -> None:
+        self._entries[id(entry)] = entry
+
+    def __iter__(self) -> Iterator[T]:
+        return (entry for ref in self._entries.valuerefs() if (entry := ref()) is not None)
+
+
+class _Inherited(Protocol):
+    def reset_after_fork(self) -> None:
+        """Runs in the child: the sockets belong to the parent, and its other threads do not exist here."""
+
+
+fork_sensitive: Final[Registry[_Inherited]] = Registry()
+
+
+def _after_fork() -> None:
+    for each in fork_sensitive:
+        each.reset_after_fork()
+
+
+os.register_at_fork(after_in_child=_after_fork)

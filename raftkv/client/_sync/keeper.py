@@ -1,0 +1,170 @@
+# Generated from _aio/keeper.py by _make_sync.py: edit that file instead.
+"""The one background worker that keeps all leases of a client alive."""
+
+from __future__ import annotations
+
+import heapq
+import itertools
+import math
+import threading
+from collections import deque
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftkv.client._errors import EtcdError, Outcome, outcome_of
+from raftkv.client._io.blocking import Background, Wakeup
+from raftkv.client._keeper_jobs import RENEWALS, Job, KeyWatch, Renewal
+from raftkv.client._lease_state import LeaseState, now
+from raftkv.client._sync.calls import MAX_BACKOFF_S, MIN_BACKOFF_S, Calls
+from raftkv.rpc.codes import Code, RpcError
+
+if TYPE_CHECKING:
+    from raftkv.client._io.blocking import Member, Stream
+    from raftkv.client._sync.calls import Cluster
+    from raftkv.rpc.grpc.client_call import Metadata
+
+
+class _Route(NamedTuple):
+    """Where a job opened its stream, and with which token."""
+
+    member: Member
+    token: Metadata
+
+
+def keep(cluster: Cluster, lease: LeaseState) -> Keeper:
+    """Renew the lease until it ends."""
+    cluster.leases.add(lease)
+    keeper = cluster.keeper
+    if not isinstance(keeper, Keeper) or not keeper.background.is_here or not keeper.add(lease):
+        keeper = cluster.keeper = Keeper(cluster, lease)
+        cluster.start(keeper.background)
+    return keeper
+
+
+class Keeper:
+    """Runs the jobs of `_keeper_jobs`, from its first lease until the last one has ended."""
+
+    def __init__(self, cluster: Cluster, first: LeaseState) -> None:
+        self._cluster: Final = cluster
+        self._lock: Final = threading.Lock()
+        """Orders `add` and the decision to stop. It is never held while waiting."""
+        self._is_stopped = False
+        self._leases: Final[set[LeaseState]] = set()
+        self._ready: Final[deque[Job | LeaseState]] = deque()
+        """Jobs that need a step, and new leases. Everything below belongs to the background worker."""
+        self._wakeup: Final = Wakeup()
+        self._renewals: Final[dict[int, Renewal]] = {}
+        self._routes: Final[dict[Job, _Route]] = {}
+        self._due: Final[dict[Job, float]] = {}
+        self._timers: Final[list[tuple[float, int, Job]]] = []
+        """A heap. An entry is obsolete if `_due` has another time."""
+        self._order: Final = itertools.count()
+        self.background: Final = Background(self._run, "raftkv-leases", self._stop)
+        self.add(first)
+
+    def add(self, lease: LeaseState) -> bool:
+        """False if this keeper has stopped."""
+        with self._lock:
+            if self._is_stopped:
+                return False
+            self._leases.add(lease)
+        lease.on_end.append(partial(self._forget, lease))
+        self._post(lease)
+        return True
+
+    def watch_key(self, lease: LeaseState, key: bytes, create_revision: int) -> None:
+        """End the lease as soon as this key is deleted."""
+        job = KeyWatch(lease, key, create_revision, now())
+        lease.on_end.append(partial(self._post, job))
+        self._post(job)
+
+    def _post(self, work: Job | LeaseState) -> None:
+        self._ready.append(work)
+        self._wakeup.set()
+
+    def _forget(self, lease: LeaseState) -> None:
+        self._leases.discard(lease)
+        if not self._leases:
+            self._wakeup.set()
+
+    def _stop(self) -> None:
+        self._is_stopped = True
+        self._wakeup.set()
+
+    def _goes_on(self) -> bool:
+        if not self.background.is_here:
+            return False  # greenlets survive a fork
+        with self._lock:
+            self._is_stopped = self._is_stopped or not self._leases
+        return not self._is_stopped
+
+    def _run(self) -> None:
+        try:
+            while self._goes_on():
+                while self._timers and self._timers[0][0] <= now():
+                    time, _, job = heapq.heappop(self._timers)
+                    if self._due.get(job) == time:
+                        del self._due[job]
+                        self._ready.append(job)
+                posted = [self._ready.popleft() for _ in range(len(self._ready))]
+                for job in dict.fromkeys(map(self._job_for, posted)):
+                    self._step(job)
+                self._wakeup.wait(self._timers[0][0] - now() if self._timers else None)
+        finally:
+            self._is_stopped = True
+            for job in self._routes:
+                job.retry_at(math.inf)
+            for lease in list(self._leases):
+                lease.end("the lease is no longer renewed, because its client or event loop was closed")
+
+    def _job_for(self, work: Job | LeaseState) -> Job:
+        if isinstance(work, Job):
+            return work
+        renewal = self._renewals.get(work.ttl)
+        if renewal is None or renewal.is_done:
+            renewal = self._renewals[work.ttl] = Renewal(work.ttl)
+        renewal.add(work)
+        return renewal
+
+    def _step(self, job: Job) -> None:
+        if job.is_done:
+            return
+        try:
+            time = job.step(now(), partial(self._open, job))
+        except RpcError as end:
+            time = now() + min(MIN_BACKOFF_S * 2 ** min(job.failures, 10), MAX_BACKOFF_S)
+            job.failures += 1
+            job.retry_at(time)
+            self._recover(self._routes.pop(job), end, job.ttl / RENEWALS)
+        self._schedule(job, time)
+
+    def _schedule(self, job: Job, time: float) -> None:
+        if job.is_done:
+            self._routes.pop(job, None)
+            self._due.pop(job, None)
+        elif time < self._due.get(job, math.inf):  # a step that comes too early is harmless
+            self._due[job] = time
+            heapq.heappush(self._timers, (time, next(self._order), job))
+
+    def _open(self, job: Job, path: bytes) -> Stream:
+        cluster = self._cluster
+        route = self._routes[job] = _Route(cluster.member, cluster.metadata)
+        stream = route.member.stream(path, cluster.leader_metadata)
+        stream.on_ready = partial(self._post, job)
+        return stream
+
+    def _recover(self, route: _Route, end: RpcError, timeout_s: float) -> None:
+        outcome = outcome_of(end)
+        if outcome is Outcome.LOG_IN:
+            try:
+                Calls(self._cluster, min(timeout_s, self._cluster.timeout_s)).log_in(route.token)
+            except EtcdError:
+                pass  # the retry fails in the same way
+        elif outcome is not Outcome.REJECTED or end.code is Code.OK:
+            self._cluster.leave(route.member)
+        if end.code is Code.DEADLINE_EXCEEDED and route.member is not self._cluster.member:
+            # A watch on a frozen member would stay silent until a ping times out.
+            for job, (member, _) in self._routes.items():
+                if member is route.member and isinstance(job, KeyWatch):
+                    job.retry_at(now())
+                    self._post(job)
