@@ -17,7 +17,8 @@ from raftkv.client._errors import TEXT_NOT_SENT
 from raftkv.client._io.connection import Connection, is_from_signal_handler, reason_of
 from raftkv.client._io.multiplexer import Multiplexer
 from raftkv.client._io.multiplexer import Stream as Stream
-from raftkv.client._io.multiplexer import Wakeup as Wakeup
+from raftkv.client._io.threads import Wakeup as Wakeup
+from raftkv.client._io.threads import daemon
 from raftkv.client._registry import fork_sensitive
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.grpc.request_heads import RequestHeads
@@ -198,7 +199,7 @@ class Background:
     def __init__(self, work: Callable[[], None], name: str, stop: Callable[[], None]) -> None:
         self._stop: Final = stop
         self._process: Final = os.getpid()
-        self._thread: Final = threading.Thread(target=work, name=name, daemon=True)
+        self._thread: Final = daemon(work, name)
 
     @property
     def is_here(self) -> bool:

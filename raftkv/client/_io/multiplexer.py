@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.client._errors import TEXT_NOT_SENT
 from raftkv.client._io.connection import CALL_OWNER, Connection, readable
 from raftkv.client._io.stream import MAX_STREAMS, BaseStream
+from raftkv.client._io.threads import Wakeup, daemon
 from raftkv.client._registry import fork_sensitive
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.grpc.client_call import StreamCall
@@ -31,25 +32,6 @@ TICK_S: Final = 1.0
 IDLE_S: Final = 30.0
 """The thread ends after this long without a stream, so that a client that was never closed leaves nothing behind."""
 WRITE_TIMEOUT_S: Final = 15.0
-
-
-class Wakeup:
-    """Wakes one waiting thread, or else the next one that waits.
-
-    It is a bare lock: unlike threading.Event, that is safe to use in a signal handler and to interrupt."""
-
-    def __init__(self) -> None:
-        self._lock: Final = threading.Lock()
-        self._lock.acquire()
-
-    def set(self) -> None:
-        try:
-            self._lock.release()
-        except RuntimeError:
-            pass  # already set
-
-    def wait(self, timeout_s: float | None) -> None:
-        self._lock.acquire(True, -1 if timeout_s is None else min(max(timeout_s, 0.0), threading.TIMEOUT_MAX))
 
 
 class Stream(BaseStream):
@@ -97,7 +79,7 @@ class Multiplexer:
         self._actions: Final[deque[Callable[[], None]]] = deque()
         self._alarm, self._bell = socket.socketpair()
         self._bell.setblocking(False)
-        self._thread: Final = threading.Thread(target=self._run, name="raftkv-streams", daemon=True)
+        self._thread: Final = daemon(self._run, "raftkv-streams")
         fork_sensitive.add(self)
 
     @property
