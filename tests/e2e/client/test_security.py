@@ -114,3 +114,26 @@ def test_tls(subject_program: Program, tmp_path: Path) -> None:
             stranger.get("a")
     finally:
         server.stop()
+
+
+def test_lock_is_watched_with_a_renewed_token(auth_server: Server) -> None:
+    with Client(auth_server.endpoint, user="ann:secret", timeout=60) as ann:
+        lock = ann.namespace("ann/").lock("l", ttl=3600)
+        lock.acquire()
+        auth_server.kill9()
+        auth_server.start()
+        with Client(auth_server.endpoint, user="root:secret", timeout=60) as root:
+            assert root.delete(prefix="ann/l/")
+        assert lock.wait_lost(60)
+
+
+def test_cache_that_may_no_longer_read_raises(auth_server: Server) -> None:
+    with Client(auth_server.endpoint, user="root:secret", timeout=60) as root:
+        root.auth.add_user("cai", "secret")
+        root.auth.grant_role("cai", "ann")
+        with Client(auth_server.endpoint, user="cai:secret", timeout=60) as cai, cai.cache("ann/") as cache:
+            root.auth.revoke_role("cai", "ann")
+            auth_server.kill9()  # a running watch keeps its permission
+            auth_server.start()
+            with pytest.raises(PermissionDenied):
+                cache.wait_for(lambda: False, 60)

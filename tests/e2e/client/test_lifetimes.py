@@ -1,0 +1,138 @@
+"""What a client starts is shared and bounded, and ends with `close`."""
+
+import asyncio
+import gc
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, ExitStack
+
+import pytest
+
+from raftkv.client import AsyncClient, Client, LeaseLost
+from raftkv.client._io.stream import MAX_QUEUED_BYTES
+from tests.e2e.client.support import client_threads, connections_to, watchers
+from tests.support.waiting import wait_until
+
+
+@pytest.fixture(autouse=True)
+def _no_earlier_watches(endpoint: str) -> None:
+    gc.collect()
+    wait_until("earlier watches are gone", lambda: watchers(endpoint) == 0)
+
+
+def test_close_ends_everything(endpoint: str) -> None:
+    before, connections = client_threads(), connections_to(endpoint)
+    client = Client(endpoint, timeout=60, refresh_endpoints=3600)
+    lease, lock, cache = client.lease(3600), client.namespace("n/").lock("l", ttl=3600), client.cache("c/")
+    lease.grant()
+    client.put("leased", "1", lease=lease)
+    lock.acquire()
+    cache.open()
+    with ThreadPoolExecutor() as threads:
+        watching = threads.submit(list, client.with_timeout(30).watch("a"))
+        observing = threads.submit(list, client.election("e").observe())
+        waiting = threads.submit(client.lock("n/l", ttl=3600).acquire)
+        try:
+            wait_until("all wait", lambda: watchers(endpoint) == 6)
+        finally:
+            client.close()
+        assert watching.result(60) == observing.result(60) == []
+        with pytest.raises(LeaseLost, match="client was closed"):
+            waiting.result(60)
+    assert (client_threads() - before, connections_to(endpoint)) == (set(), connections)
+    assert lease.is_lost
+    assert lock.is_lost
+    with pytest.raises(RuntimeError, match="not open"):
+        cache.values()
+    with client:
+        assert client.count() == 0
+
+
+async def test_close_ends_everything_with_asyncio(endpoint: str) -> None:
+    before, connections = asyncio.all_tasks(), connections_to(endpoint)
+    async with AsyncClient(endpoint, timeout=60, refresh_endpoints=3600) as client:
+        lock, cache = client.lock("l", ttl=3600), client.cache("c/")
+        await lock.acquire()
+        await cache.open()
+        watching = asyncio.create_task(client.watch("a").next())
+        waiting = asyncio.create_task(client.lock("l", ttl=3600).acquire())
+        while watchers(endpoint) < 5:
+            await asyncio.sleep(0.01)
+    assert await watching is None
+    with pytest.raises(LeaseLost, match="client was closed"):
+        await waiting
+    assert (asyncio.all_tasks(), connections_to(endpoint)) == (before, connections)
+    assert lock.is_lost
+
+
+def test_abandoned_watch_ends(client: Client, endpoint: str) -> None:
+    revision = client.put("a", "1").revision
+    for _ in range(20):
+        next(client.watch("a", revision=revision))
+    wait_until("they are gone", lambda: watchers(endpoint) == 0)
+
+
+async def test_abandoned_watch_ends_with_asyncio(endpoint: str) -> None:
+    async with AsyncClient(endpoint, timeout=60) as client, asyncio.timeout(60):
+        revision = (await client.put("a", "1")).revision
+        await anext(client.watch("a", revision=revision))
+        task = asyncio.create_task(client.watch("b").next())
+        while not (await client.get("a") and watchers(endpoint)):
+            await asyncio.sleep(0.01)
+        task.cancel()
+        await asyncio.wait([task])
+        del task
+        gc.collect()
+        while watchers(endpoint):
+            await asyncio.sleep(0.01)
+
+
+def test_unused_connection_of_a_forgotten_client_ends(endpoint: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftkv.client._io.multiplexer.IDLE_S", 0.0)
+    monkeypatch.setattr("raftkv.client._io.multiplexer.TICK_S", 0.01)
+    before = client_threads()
+    with Client(endpoint, timeout=60) as client:
+        for _ in range(2):
+            assert next(client.watch("a", revision=client.put("a", "1").revision))
+            wait_until("the thread ends", lambda: not client_threads() - before)
+
+
+def test_many_watches_and_locks_share_two_threads_and_connections(client: Client, endpoint: str) -> None:
+    before, connections = client_threads(), connections_to(endpoint)
+    with ExitStack() as stack:
+        watches = [stack.enter_context(client.watch(f"w/{number}")) for number in range(1000)]
+        locks = [stack.enter_context(client.lock(f"l{number}", ttl=60)) for number in range(50)]
+        wait_until("all are watched", lambda: watchers(endpoint) == len(watches) + len(locks))
+        assert (len(client_threads() - before), connections_to(endpoint) - connections) == (2, 2)
+        client.put("w/777", "1")
+        assert next(watches[777]).key == b"w/777"
+
+
+def test_leases_of_one_ttl_are_renewed_together(client: Client) -> None:
+    leases = [client.lease(6) for _ in range(100)]
+    for lease in leases:
+        lease.grant()
+    wait_until("one round has renewed all", lambda: len({each._state.expires_at for each in leases}) == 1)
+    assert not any(each.is_lost for each in leases)
+
+
+async def test_further_streams_get_another_connection(endpoint: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in ("aio", "multiplexer"):
+        monkeypatch.setattr(f"raftkv.client._io.{module}.MAX_STREAMS", 2)
+    connections = connections_to(endpoint)
+    async with AsyncClient(endpoint, timeout=60) as client, AsyncExitStack() as stack:
+        blocking = stack.enter_context(Client(endpoint, timeout=60))
+        ours = [await stack.enter_async_context(client.watch("a")) for _ in range(5)]
+        theirs = [stack.enter_context(blocking.watch("a")) for _ in range(5)]
+        await client.put("a", "1")
+        assert [(await anext(each)).text for each in ours] == [next(each).text for each in theirs] == ["1"] * 5
+        assert connections_to(endpoint) - connections == 3 + 3 + 1
+
+
+def test_unread_watch_is_bounded_and_stalls_no_other(client: Client) -> None:
+    count, value = 40, b"x" * 200_000
+    with client.watch(prefix="big/") as unread, client.watch(prefix="big/") as read:
+        for number in range(count):
+            client.put(f"big/{number:02}", value)
+            assert next(read).key == b"big/%02d" % number
+        assert sum(map(len, list(unread._stream._messages))) < 2 * MAX_QUEUED_BYTES + 2 * len(value)
+        assert [next(unread).key for _ in range(count)] == [b"big/%02d" % number for number in range(count)]
