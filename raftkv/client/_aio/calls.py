@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
@@ -47,6 +48,8 @@ MAX_BACKOFF_S: Final = 0.5
 MIN_ATTEMPT_S: Final = 0.5
 MAX_LOGINS: Final = 3
 """Per call. Permissions may change while it runs, which invalidates its token."""
+MAX_REVOKES: Final = 100
+"""Revocations in flight while a client closes."""
 
 _NEEDS_LEADER: Final = (("hasleader", "true"),)
 _REPEATABLE_REVOKE: Final = REVOKE._replace(repeatable=True)
@@ -144,16 +147,29 @@ class AsyncCluster:
         for watch in self.watches:
             watch.cancel()
         try:
-            for lease in leases:
-                left_s = self.closed_at + self.timeout_s - time.monotonic()
-                if left_s <= 0 or not await AsyncCalls(self, left_s).try_to_revoke(lease.id):
-                    break  # the others expire
+            await self._revoke([each.id for each in leases], self.closed_at + self.timeout_s)
         finally:
             for background in self._backgrounds:
                 await background.cancel()
             self._refresher = self.keeper = None
             for member in self.members:
                 await member.close()
+
+    async def _revoke(self, leases: list[int], deadline: float) -> None:
+        """Revoke leases in batches. Those that fail are left to expire."""
+        for begin in range(0, len(leases), MAX_REVOKES):
+            first, *rest = leases[begin : begin + MAX_REVOKES]
+            # This call finds a member that responds, and renews the token.
+            left_s = deadline - time.monotonic()
+            if left_s <= 0 or not await AsyncCalls(self, left_s).try_to_revoke(first):
+                return
+            streams = [self.member.stream(REVOKE.path, self.leader_metadata) for _ in rest]
+            for stream, lease in zip(streams, rest, strict=True):
+                stream.send(rpc_pb2.LeaseRevokeRequest(ID=lease).SerializeToString())
+                stream.half_close()
+            for stream in streams:
+                with suppress(RpcError):
+                    await stream.receive(deadline - time.monotonic())
 
     async def _refresh(self, stopped: AsyncSignal) -> None:
         calls, refresher = AsyncCalls(self, self.timeout_s), self._refresher

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
@@ -48,6 +49,8 @@ MAX_BACKOFF_S: Final = 0.5
 MIN_ATTEMPT_S: Final = 0.5
 MAX_LOGINS: Final = 3
 """Per call. Permissions may change while it runs, which invalidates its token."""
+MAX_REVOKES: Final = 100
+"""Revocations in flight while a client closes."""
 
 _NEEDS_LEADER: Final = (("hasleader", "true"),)
 _REPEATABLE_REVOKE: Final = REVOKE._replace(repeatable=True)
@@ -145,16 +148,29 @@ class Cluster:
         for watch in self.watches:
             watch.cancel()
         try:
-            for lease in leases:
-                left_s = self.closed_at + self.timeout_s - time.monotonic()
-                if left_s <= 0 or not Calls(self, left_s).try_to_revoke(lease.id):
-                    break  # the others expire
+            self._revoke([each.id for each in leases], self.closed_at + self.timeout_s)
         finally:
             for background in self._backgrounds:
                 background.cancel()
             self._refresher = self.keeper = None
             for member in self.members:
                 member.close()
+
+    def _revoke(self, leases: list[int], deadline: float) -> None:
+        """Revoke leases in batches. Those that fail are left to expire."""
+        for begin in range(0, len(leases), MAX_REVOKES):
+            first, *rest = leases[begin : begin + MAX_REVOKES]
+            # This call finds a member that responds, and renews the token.
+            left_s = deadline - time.monotonic()
+            if left_s <= 0 or not Calls(self, left_s).try_to_revoke(first):
+                return
+            streams = [self.member.stream(REVOKE.path, self.leader_metadata) for _ in rest]
+            for stream, lease in zip(streams, rest, strict=True):
+                stream.send(rpc_pb2.LeaseRevokeRequest(ID=lease).SerializeToString())
+                stream.half_close()
+            for stream in streams:
+                with suppress(RpcError):
+                    stream.receive(deadline - time.monotonic())
 
     def _refresh(self, stopped: Signal) -> None:
         calls, refresher = Calls(self, self.timeout_s), self._refresher

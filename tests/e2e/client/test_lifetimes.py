@@ -115,6 +115,15 @@ def test_leases_of_one_ttl_are_renewed_together(client: Client) -> None:
     assert not any(each.is_lost for each in leases)
 
 
+def test_close_revokes_more_leases_than_one_batch(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftkv.client._sync.calls.MAX_REVOKES", 3)
+    leases = [client.lease(3600) for _ in range(7)]
+    for lease in leases:
+        lease.grant()
+    client.close()
+    assert {each.id for each in leases}.isdisjoint(client.leases.list())
+
+
 async def test_further_streams_get_another_connection(endpoint: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("aio", "multiplexer"):
         monkeypatch.setattr(f"raftkv.client._io.{module}.MAX_STREAMS", 2)
