@@ -143,21 +143,6 @@ class Channel:
         self._start(call)
         return call
 
-    def unary_now(
-        self, path: bytes, message: bytes, on_done: OnDone, ctx: object, timeout_s: float | None, metadata: Metadata
-    ) -> UnaryCall:
-        """Like `unary`, for a caller that waits for the response.
-
-        If no other call is open, the request is written immediately, which saves a loop iteration. Concurrent requests
-        are still batched into one write."""
-        protocol = self._protocol
-        if protocol is None or protocol.connection.streams or not protocol.begin_flush():
-            return self.unary(path, message, on_done, ctx, timeout_s, metadata)
-        try:
-            return self.unary(path, message, on_done, ctx, timeout_s, metadata)
-        finally:
-            protocol.flush()
-
     def unary_future(
         self, path: bytes, message: bytes, timeout_s: float | None = None, metadata: Metadata = ()
     ) -> asyncio.Future[bytes]:
@@ -516,13 +501,6 @@ class _ClientProtocol(asyncio.Protocol):
 
     def _on_ready(self) -> None:
         self._channel.on_ready(self)
-
-    def begin_flush(self) -> bool:
-        """The caller will call `flush` itself. False if a flush is already scheduled."""
-        if self._flush_due:
-            return False
-        self._flush_due = True
-        return True
 
     def _wake(self) -> None:
         if not self._flush_due:

@@ -336,8 +336,6 @@ class Channel:
     ) -> ClientCall:
         return self._start(path, _Unary(on_done, ctx), metadata, message, timeout_s)
 
-    unary_now = unary
-
     def unary_future(
         self, path: bytes, message: bytes, timeout_s: float | None = None, metadata: Metadata = ()
     ) -> asyncio.Future[bytes]:

@@ -42,7 +42,7 @@ class AsyncMember:
         if channel is None or loop is not self._loop:
             channel = self._open(loop)
         response: asyncio.Future[bytes] = loop.create_future()
-        call = channel.unary_now(path, message, settle_call, response, timeout_s, metadata)
+        call = channel.unary(path, message, settle_call, response, timeout_s, metadata)
         if not call.id:
             self._limit_waiting(loop, call)
         try:

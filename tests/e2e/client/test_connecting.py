@@ -131,12 +131,12 @@ async def test_require_leader_sets_the_hasleader_metadata(
 ) -> None:
     sent = []
 
-    def unary_now(_path: bytes, _message: bytes, on_done: Any, ctx: Any, _timeout_s: float, metadata: Any) -> Any:
+    def unary(_path: bytes, _message: bytes, on_done: Any, ctx: Any, _timeout_s: float, metadata: Any) -> Any:
         sent.append(metadata)
         on_done(ctx, Code.OK, "", rpc_pb2.PutResponse().SerializeToString())
         return SimpleNamespace(id=1)
 
-    channel = Mock(unary_now=unary_now)
+    channel = Mock(unary=unary)
     monkeypatch.setattr(aio, "open_channel", lambda *_: channel)
 
     async with AsyncClient(require_leader=require_leader) as client:

@@ -62,24 +62,6 @@ async def test_callbacks_get_their_context(channel: Channel) -> None:
     assert done == [("ctx", Code.OK, "", b"x")]
 
 
-@BOTH_SERVERS
-async def test_single_call_is_written_immediately(channel: Channel) -> None:
-    done: list[bytes] = []
-
-    def call(body: bytes) -> int:
-        """How many bytes were written before the caller continues."""
-        before = channel.stats.bytes_sent
-        channel.unary_now(UNARY, body, lambda _ctx, _code, _text, response: done.append(response), None, 5.0, ())
-        return channel.stats.bytes_sent - before
-
-    assert call(b"not connected yet") == 0
-    await until(lambda: len(done) == 1)
-    assert call(b"alone") > 0
-    assert call(b"concurrent") == 0
-    await until(lambda: len(done) == 3)
-    assert set(done) == {b"not connected yet", b"alone", b"concurrent"}  # servers may respond in any order
-
-
 @pytest.mark.sources
 @pytest.mark.usefixtures("fast_housekeeping")
 async def test_many_streams_may_finish_together(channel: Channel, service: EchoService) -> None:
