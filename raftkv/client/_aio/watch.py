@@ -94,6 +94,7 @@ class AsyncWatch:
         left_s = timeout  # 0 only polls
         while not self._events:
             if self._is_closed or (left_s is not None and left_s < 0 and self._is_quiet):
+                await self._yield_if_closed()
                 return None
             response = await self._advance(left_s)
             if response is not None:
@@ -110,6 +111,7 @@ class AsyncWatch:
             if response is not None:
                 return response
             left_s = _left_s(deadline)
+        await self._yield_if_closed()
         return None
 
     def request_progress(self) -> None:
@@ -129,6 +131,11 @@ class AsyncWatch:
         self._drop_stream()
 
     # --- internal
+
+    async def _yield_if_closed(self) -> None:
+        """A caller that mistakes the end for a timeout and asks again must not starve other tasks or greenlets."""
+        if self._is_closed:
+            await sleep(0)
 
     def _drop_stream(self) -> None:
         stream, self._stream = self._stream, None

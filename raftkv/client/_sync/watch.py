@@ -95,6 +95,7 @@ class Watch:
         left_s = timeout  # 0 only polls
         while not self._events:
             if self._is_closed or (left_s is not None and left_s < 0 and self._is_quiet):
+                self._yield_if_closed()
                 return None
             response = self._advance(left_s)
             if response is not None:
@@ -111,6 +112,7 @@ class Watch:
             if response is not None:
                 return response
             left_s = _left_s(deadline)
+        self._yield_if_closed()
         return None
 
     def request_progress(self) -> None:
@@ -130,6 +132,11 @@ class Watch:
         self._drop_stream()
 
     # --- internal
+
+    def _yield_if_closed(self) -> None:
+        """A caller that mistakes the end for a timeout and asks again must not starve other tasks or greenlets."""
+        if self._is_closed:
+            sleep(0)
 
     def _drop_stream(self) -> None:
         stream, self._stream = self._stream, None

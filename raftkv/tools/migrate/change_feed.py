@@ -110,7 +110,7 @@ class ChangeFeed:
             await asyncio.sleep(PROBE_S)
 
     async def _read(self) -> None:
-        while True:
+        while not self._watch.is_closed:
             await self._has_capacity.wait()
             try:
                 response = await self._watch.next_answer(PROBE_S)

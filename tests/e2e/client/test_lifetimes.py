@@ -64,6 +64,16 @@ async def test_close_ends_everything_with_asyncio(endpoint: str) -> None:
     assert lock.is_lost
 
 
+@pytest.mark.parametrize("method", ["next", "next_answer"])
+async def test_polling_a_closed_watch_lets_other_tasks_run(endpoint: str, method: str) -> None:
+    async with AsyncClient(endpoint, timeout=60) as client:
+        watch = await client.watch("a").__aenter__()
+    has_run = asyncio.Event()
+    asyncio.get_running_loop().call_soon(has_run.set)
+    assert await getattr(watch, method)(60) is None
+    assert has_run.is_set()
+
+
 def test_abandoned_watch_ends(client: Client, endpoint: str) -> None:
     revision = client.put("a", "1").revision
     for _ in range(20):
