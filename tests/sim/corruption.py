@@ -13,6 +13,8 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from chaos.faults.corruption import SECTOR_BYTES, Kind, Patch, corrupt, nonzero_sectors
+from raftkv.config.model import IDENTITY_FILE
+from raftkv.server.repair.identity import read_identity
 from raftkv.storage.backend import CorruptionError
 from raftkv.storage.backend.checksums import EVENT_TRAILER_BYTES
 from raftkv.storage.backend.durability.datadir import load_checkpoint
@@ -145,8 +147,8 @@ class _Hit:
             return False
         if self._target != "other":
             return DATA in files and self._corrupt_store(files, is_running=is_running)
-        # Without the mark, a corrupt last write looks like a torn one.
-        spared = (DATA, MARK) if self.machine.has_corrupt_wal else (DATA,)
+        # Without the mark, a corrupt last write looks like a torn one. And one intact file must have the ids.
+        spared = (DATA, MARK, str(IDENTITY_FILE)) if self.machine.has_corrupt_wal else (DATA,)
         names = [name for name in files if name not in spared and not _is_segment(name) and files[name].strip(b"\0")]
         if not names:
             return False
@@ -175,7 +177,7 @@ class _Hit:
     def _corrupt_wal(self, files: dict[str, bytes]) -> None:
         self.persist_mark()
         segments = sorted(filter(_is_segment, files))
-        if not segments:
+        if not segments or read_identity(self._disk.root) is None:
             return
         raw = files.get(MARK, b"")
         mark = synced_mark.read_mark(self._disk.root / WAL, int.from_bytes(raw[:4], "big"))
