@@ -102,7 +102,7 @@ class _Reader:
     ) -> None:
         what = f"get {_brief(key)}" if key else f"range {prefix!r} at revision {revision}"
         found = await self._client.range(key, prefix=prefix, revision=revision, serializable=serializable)
-        state = self._state(what, found.revision, serializable)
+        state = self._state(what, found.header.revision, serializable)
         if revision:
             state = self._model.at(revision)
         if key is None:
