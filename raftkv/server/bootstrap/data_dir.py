@@ -45,9 +45,9 @@ from raftkv.storage.backend import (
 )
 from raftkv.storage.backend.durability.checkpoint_file import CHECKPOINT_NAME
 from raftkv.storage.backend.durability.datadir import NEXT_NAME, make_directory
-from raftkv.storage.backend.integrity import Scrub
 from raftkv.storage.backend.lmdb_file import DATA_NAME
 from raftkv.storage.backend.schema import pack_consistent_index, pack_u64, unpack_u64
+from raftkv.storage.backend.scrub import Scrub
 from raftkv.storage.wal import (
     ORIGIN,
     LogPosition,

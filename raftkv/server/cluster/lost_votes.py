@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final
 
-from raftkv.server.repair.checked_file import read_checked, write_checked
+from raftkv.server.checked_file import read_checked, write_checked
 
 if TYPE_CHECKING:
     from pathlib import Path

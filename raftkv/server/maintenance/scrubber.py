@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.server.errors import Stopped
 from raftkv.server.maintenance.compactor import HELD_RETRY_S
 from raftkv.storage.backend import CorruptionError
-from raftkv.storage.backend.integrity import Scrub
+from raftkv.storage.backend.scrub import Scrub
 
 if TYPE_CHECKING:
     from collections.abc import Callable

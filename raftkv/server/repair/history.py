@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from raftkv.server.checked_file import read_checked, write_checked
 from raftkv.server.errors import Corrupt, CorruptWal
-from raftkv.server.repair.checked_file import read_checked, write_checked
 
 if TYPE_CHECKING:
     from pathlib import Path

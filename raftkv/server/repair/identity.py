@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from raftkv.config.model import IDENTITY_FILE
 from raftkv.server.bootstrap.data_dir import Ids
-from raftkv.server.repair.checked_file import read_checked, write_checked
+from raftkv.server.checked_file import read_checked, write_checked
 from raftkv.state.membership import Member
 from raftkv.storage.backend import Meta, SchemaError
 from raftkv.storage.backend.integrity import salvage_table

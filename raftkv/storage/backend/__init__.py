@@ -7,7 +7,7 @@ Read in this order:
     backend.py        the open store: transactions, checkpoints, snapshots
     pins.py           read transactions that outlive the next commit
     durability/       checkpoints and crash recovery
-    integrity/        checks of a whole store, at rest or in use
+    integrity/        verifies a store at rest; scrub.py verifies the open one
     space/            disk space, reserved before it is needed
     snapshot/         snapshots (sending, receiving, files) and defragmentation
     environment.py    LMDB's settings; lmdb_file.py is its file format, handles.py the names of its types

@@ -16,7 +16,7 @@ from raftkv.server.repair import rebuild
 from raftkv.server.repair.startup import Startup
 from raftkv.storage.backend import ReceivedSnapshot, checked_table, checksums
 from raftkv.storage.backend.checksums import Mismatch
-from raftkv.storage.backend.integrity import Scrub
+from raftkv.storage.backend.scrub import Scrub
 from tests.sim.bugs import Replacement, bug
 
 _WRONG_RESPONSE: Final = "InvariantViolation: (register: |append: |watch: |after entry .* differs)"

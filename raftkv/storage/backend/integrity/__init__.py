@@ -1,9 +1,4 @@
-"""Finds corruption that no read has met.
-
-pages.py   the structure of a data file, read without LMDB
-check.py   verifies a snapshot or a data file completely
-scrub.py   verifies the open store in steps, while it changes
-"""
+"""Verifies a snapshot or a data file completely (check.py), reading its pages without LMDB (pages.py)."""
 
 from __future__ import annotations
 
@@ -15,6 +10,5 @@ from raftkv.storage.backend.integrity.check import (
     directory_bytes,
     salvage_table,
 )
-from raftkv.storage.backend.integrity.scrub import Scrub
 
-__all__ = ["Checked", "Scrub", "check_directory", "check_file", "check_store", "directory_bytes", "salvage_table"]
+__all__ = ["Checked", "check_directory", "check_file", "check_store", "directory_bytes", "salvage_table"]

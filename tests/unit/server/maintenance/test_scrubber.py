@@ -14,7 +14,7 @@ from raftkv.scheduler import Scheduler
 from raftkv.server.errors import Stopped
 from raftkv.server.maintenance.scrubber import REST_FACTOR, STEP_BYTES, Scrubber
 from raftkv.storage.backend import Backend, CorruptionError, install
-from raftkv.storage.backend.integrity.scrub import RECORD_BYTES
+from raftkv.storage.backend.scrub import RECORD_BYTES
 from tests.support.fakes import FakeLoop
 from tests.support.tables import make_old_data_file
 from tests.unit.storage.backend.support import Stores, fill

@@ -15,8 +15,9 @@ from raftkv.state.mvcc import RangeQuery, Store
 from raftkv.steps import run_to_end
 from raftkv.storage.backend import Backend, Meta, NoSpaceError, install
 from raftkv.storage.backend.header import VERSION_KEY
-from raftkv.storage.backend.integrity import Scrub, check_directory
+from raftkv.storage.backend.integrity import check_directory
 from raftkv.storage.backend.schema import CURRENT_HEADER_BYTES, REVISION_BYTES, pack_revision, pack_u64
+from raftkv.storage.backend.scrub import Scrub
 from raftkv.storage.backend.snapshot import defragmentation
 from tests.support.store_check import check
 from tests.support.store_writes import delete_range, new_writer

@@ -14,8 +14,9 @@ import pytest
 from raftkv.state.mvcc import RangeQuery, Store
 from raftkv.storage.backend import Backend, CorruptionError
 from raftkv.storage.backend.corruption import corruption_in
-from raftkv.storage.backend.integrity import Scrub, check_directory
+from raftkv.storage.backend.integrity import check_directory
 from raftkv.storage.backend.schema import SCHEMA_VERSION, pack_revision, pack_u64
+from raftkv.storage.backend.scrub import Scrub
 from raftkv.storage.backend.snapshot.received import received_name
 from tests.support.store_writes import delete_range, new_writer
 from tests.unit.storage.backend.support import in_child
