@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import weakref
 from collections.abc import Iterator
+from functools import partial
 from typing import Final, Generic, Protocol, TypeVar
 
 T = TypeVar("T")
@@ -14,13 +15,14 @@ class Registry(Generic[T]):
     """Like a WeakSet, but ordered, and safe to iterate while other threads add to it."""
 
     def __init__(self) -> None:
-        self._entries: Final[weakref.WeakValueDictionary[int, T]] = weakref.WeakValueDictionary()
+        self._entries: Final[dict[int, weakref.ref[T]]] = {}
 
     def add(self, entry: T) -> None:
-        self._entries[id(entry)] = entry
+        # The callback runs no Python code. A signal handler could run there, and its exception would be discarded.
+        self._entries[id(entry)] = weakref.ref(entry, partial(self._entries.pop, id(entry)))
 
     def __iter__(self) -> Iterator[T]:
-        return (entry for ref in self._entries.valuerefs() if (entry := ref()) is not None)
+        return (entry for ref in self._entries.copy().values() if (entry := ref()) is not None)
 
 
 class _Inherited(Protocol):
