@@ -9,7 +9,8 @@ from __future__ import annotations
 import select
 import socket
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftkv.client._registry import fork_sensitive
@@ -67,6 +68,7 @@ class Connection:
         self.socket: Final = _connect(endpoint, tls, timeout_s)
         try:
             fork_sensitive.add(self)
+            self._has_input: Final = _input_check(self.socket)
             self.http2: Final = ClientConnection(_LIMITS, Stats(), self._on_output, self._on_ready, time.monotonic())
             self._wait_for_settings(timeout_s)
         except BaseException:
@@ -77,7 +79,7 @@ class Connection:
     def is_usable(self) -> bool:
         """Whether it accepts another call. First processes what has arrived since the last one, such as a GOAWAY."""
         try:
-            while self.http2.usable and readable((self.socket,), 0):
+            while self.http2.usable and self._has_input():
                 self.read_available()
         except OSError as error:
             if is_from_signal_handler(error):
@@ -129,8 +131,10 @@ class Connection:
 
     def shut_down(self) -> None:
         """Wake the thread that waits for this connection. Any thread may call it."""
+        # SSLSocket's own method first turns TLS off, so the other thread could send plaintext.
+        kind = socket.socket if isinstance(self.socket, socket.socket) else type(self.socket)
         try:
-            self.socket.shutdown(socket.SHUT_RDWR)
+            kind.shutdown(self.socket, socket.SHUT_RDWR)
         except OSError:
             pass  # already closed
 
@@ -181,6 +185,15 @@ def readable(sockets: Sequence[socket.socket], timeout_s: float) -> list[socket.
         poll.register(each, select.POLLIN)
     ready = dict(poll.poll(timeout_s * 1000))
     return [each for each in sockets if each.fileno() in ready]
+
+
+def _input_check(connected: socket.socket) -> Callable[[], object]:
+    """A faster `readable` for the check before each call: it never waits, and reuses one poll object."""
+    if not hasattr(select, "poll"):
+        return partial(readable, (connected,), 0)
+    poll = select.poll()
+    poll.register(connected, select.POLLIN)
+    return partial(poll.poll, 0)
 
 
 def _connect(endpoint: Endpoint, tls: Tls | None, timeout_s: float) -> socket.socket:
