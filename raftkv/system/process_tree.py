@@ -1,4 +1,4 @@
-"""Stops a child process together with the processes that it has started.
+"""Runs a command, and stops it together with the processes that it has started.
 
 A process group would be simpler, but only the foreground group may read from the terminal.
 """
@@ -7,15 +7,20 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftkv.system.libc import find_function
 
 POLL_S: Final = 0.02
+KILL_ROUNDS: Final = 10
+"""A process may fork just before it is killed. One of another user cannot be killed, and may fork forever."""
 _PR_SET_PDEATHSIG: Final = 1
+_PR_SET_CHILD_SUBREAPER: Final = 36
 
 
 class _Process(NamedTuple):
@@ -24,21 +29,57 @@ class _Process(NamedTuple):
     """Distinguishes it from a later process with the same pid."""
 
 
-def terminating_with_parent() -> Callable[[], object]:
-    """A `preexec_fn` after which the child gets SIGTERM when this process dies, even by SIGKILL."""
-    prctl = find_function("prctl")  # looked up here, because the loader's lock may be held at the fork
-    return lambda: prctl and prctl(_PR_SET_PDEATHSIG, int(signal.SIGTERM))
+class ProcessTree:
+    """A running command and its descendants. The command gets SIGTERM when this process dies, even by SIGKILL.
 
+    This process adopts the command's orphans, so that it can still find them. It must start no other child afterwards.
+    """
 
-def terminate_tree(pid: int, grace_s: float) -> None:
-    """Send SIGTERM to a process and its descendants, and SIGKILL to those that still run after `grace_s`."""
-    deadline = time.monotonic() + grace_s
-    tree = _with_descendants({each for each in _running() if each.pid == pid})
-    _send(tree, signal.SIGTERM)
-    while tree and time.monotonic() < deadline:
-        time.sleep(POLL_S)
-        tree = _with_descendants(tree)
-    _send(tree, signal.SIGKILL)
+    def __init__(self, command: Sequence[str], environ: Mapping[str, str]) -> None:
+        """Raises OSError."""
+        # Looked up before the fork, at which another thread may hold the loader's lock.
+        prctl = find_function("prctl") or (lambda *_arguments: None)
+        prctl(_PR_SET_CHILD_SUBREAPER, 1)
+        self._unrelated: Final = _children(_running(), {os.getpid()})
+        """The children of a shell that was replaced by this process."""
+        self._command: Final = subprocess.Popen(
+            command, env=environ, preexec_fn=lambda: prctl(_PR_SET_PDEATHSIG, int(signal.SIGTERM))
+        )
+
+    def poll(self) -> int | None:
+        """Reap the processes that have exited. Returns the command's exit code or negated signal, once it has one."""
+        with suppress(ChildProcessError):  # no child is left
+            while exited := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+                if exited.si_pid == self._command.pid:
+                    break
+                os.waitpid(exited.si_pid, 0)
+        return self._command.poll()
+
+    def terminate_command(self) -> None:
+        """Send SIGTERM to the command only."""
+        self._command.terminate()
+
+    def terminate(self, grace_s: float) -> None:
+        """Send SIGTERM to all processes, and SIGKILL to those that still run after `grace_s`."""
+        deadline = time.monotonic() + grace_s
+        _send(self._processes(), signal.SIGTERM)
+        while self._processes() and time.monotonic() < deadline:
+            time.sleep(POLL_S)
+        killed: set[_Process] = set()
+        for _ in range(KILL_ROUNDS):
+            if not (found := self._processes() - killed):
+                break
+            _send(found, signal.SIGKILL)
+            killed |= found
+
+    def _processes(self) -> set[_Process]:
+        parents = _running()
+        tree: set[_Process] = set()
+        found = _children(parents, {os.getpid()}) - self._unrelated
+        while found:
+            tree |= found
+            found = _children(parents, {each.pid for each in found}) - tree
+        return tree
 
 
 def _running() -> dict[_Process, int]:
@@ -54,20 +95,11 @@ def _running() -> dict[_Process, int]:
     return parents
 
 
-def _with_descendants(roots: set[_Process]) -> set[_Process]:
-    parents = _running()
-    tree: set[_Process] = set()
-    found = roots & parents.keys()
-    while found:
-        tree |= found
-        pids = {each.pid for each in found}
-        found = {each for each, parent in parents.items() if parent in pids} - tree
-    return tree
+def _children(parents: dict[_Process, int], pids: set[int]) -> set[_Process]:
+    return {each for each, parent in parents.items() if parent in pids}
 
 
-def _send(processes: set[_Process], number: signal.Signals) -> None:
+def _send(processes: set[_Process], number: int) -> None:
     for each in sorted(processes, key=lambda each: (int(each.started_at), each.pid)):  # a shell before its command
-        try:
+        with suppress(ProcessLookupError, PermissionError):  # it has exited, or belongs to another user
             os.kill(each.pid, number)
-        except (ProcessLookupError, PermissionError):
-            pass  # it has exited, or belongs to another user

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
-import threading
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError
-from raftkv.cli.framework.signals import Stopped, stoppable
+from raftkv.cli.framework.signals import Stopped, recording_signals, stoppable
 from raftkv.client import LeaseLost
 from raftkv.client._methods import RANGE
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.system.process_tree import terminate_tree, terminating_with_parent
+from raftkv.system.process_tree import ProcessTree
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -25,6 +23,9 @@ if TYPE_CHECKING:
 ELECTION_TTL_S: Final = 60
 GRACE_S: Final = 2.0
 """From SIGTERM to SIGKILL for a command that has lost its lock. Short, because the next holder may already run."""
+MIN_POLL_S: Final = 0.001
+MAX_POLL_S: Final = 0.05
+"""The longest time before the exit of the command, or a signal, is noticed."""
 
 
 def lock(session: Session) -> int:
@@ -52,31 +53,27 @@ def lock(session: Session) -> int:
 def _run(command: Sequence[str], held: Lock) -> int:
     """The exit code of the command. SIGINT and SIGTERM reach the command instead of stopping this process."""
     variables = {"ETCD_LOCK_KEY": os.fsdecode(held.key), "ETCD_LOCK_REV": str(held.token)}
-    try:
-        process = subprocess.Popen(command, env=os.environ | variables, preexec_fn=terminating_with_parent())
-    except OSError as failure:
-        raise CommandError(f"cannot run {command[0]}: {failure.strerror}") from None
-    is_terminating = threading.Event()
-
-    def terminate_if_lost() -> None:
-        if held.wait_lost() and process.returncode is None:
-            is_terminating.set()
-            terminate_tree(process.pid, GRACE_S)
-
-    guard = threading.Thread(target=terminate_if_lost, daemon=True)
-    handlers = {signal.SIGINT: signal.signal(signal.SIGINT, signal.SIG_IGN)}  # a terminal sends it to both
-    handlers[signal.SIGTERM] = signal.signal(signal.SIGTERM, lambda _number, _frame: process.terminate())
-    try:
-        guard.start()
-        code = process.wait()
-        if is_terminating.is_set():
-            guard.join()  # the command's children may still run
-            held.check()
-    except LeaseLost as lost:
-        raise CommandError(lost.text, f"{command[0]} was terminated, because another holder may be running") from None
-    finally:
-        for number, handler in handlers.items():
-            signal.signal(number, handler)
+    with recording_signals() as received:
+        try:
+            tree = ProcessTree(command, os.environ | variables)
+        except OSError as failure:
+            raise CommandError(f"cannot run {command[0]}: {failure.strerror}") from None
+        poll_s, was_terminated = MIN_POLL_S, False
+        while (code := tree.poll()) is None:
+            if signal.SIGTERM in received:  # not SIGINT: a terminal sends that to the command too
+                received.clear()
+                was_terminated = True
+                tree.terminate_command()
+            held.wait_lost(poll_s)
+            poll_s = min(2 * poll_s, MAX_POLL_S)
+            try:
+                held.check()
+            except LeaseLost as lost:
+                tree.terminate(GRACE_S)
+                hint = f"{command[0]} was terminated, because another holder may be running"
+                raise CommandError(lost.text, hint) from None
+        if was_terminated or signal.SIGTERM in received:
+            tree.terminate(GRACE_S)  # a shell dies without stopping its command, which would run on without the lock
     return code if code >= 0 else 128 - code
 
 

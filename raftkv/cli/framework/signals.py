@@ -30,6 +30,20 @@ def stoppable() -> Iterator[None]:
             signal.signal(number, handler)
 
 
+@contextmanager
+def recording_signals() -> Iterator[set[int]]:
+    """Inside the block, SIGINT and SIGTERM are only added to the set. An ignored one stays ignored for child processes
+    too."""
+    received: set[int] = set()
+    numbers = [each for each in (signal.SIGINT, signal.SIGTERM) if signal.getsignal(each) != signal.SIG_IGN]
+    handlers = {each: signal.signal(each, lambda number, _frame: received.add(number)) for each in numbers}
+    try:
+        yield received
+    finally:
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+
+
 def exit_on_interrupt() -> None:
     """Let SIGINT kill this process, for a command that needs no cleanup. The shell then sees the interruption."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)

@@ -217,16 +217,38 @@ def _start(endpoint: str, *arguments: str) -> Any:
     return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 
-@pytest.mark.parametrize("prelude", ["", "trap '' TERM; "])
-def test_command_is_terminated_when_its_lock_is_lost(client: Client, endpoint: str, prelude: str) -> None:
-    """The output ends only when the shell's child, which has the same pipe, has ended too."""
-    with _start(endpoint, "lock", "--ttl=3600", "l", "--", "sh", "-c", f"{prelude}sleep 90 & echo go; wait") as lock:
+@pytest.mark.parametrize(
+    "script",
+    [
+        "sleep 90 & echo go; wait",
+        "(sleep 90 &); echo go; exec sleep 90",
+        "trap '' TERM; sleep 90 & echo go; wait",
+    ],
+)
+def test_command_is_terminated_when_its_lock_is_lost(client: Client, endpoint: str, script: str) -> None:
+    """The output ends only when the shell's descendants, which have the same pipe, have ended too."""
+    with _start(endpoint, "lock", "--ttl=3600", "l", "--", "sh", "-c", script) as lock:
         assert lock.stdout.readline() == "go\n"
         client.delete(prefix="l/")
         _, errors = lock.communicate(timeout=60)
     assert lock.returncode == 1
     assert "the lock was lost" in errors
     assert "sh was terminated" in errors
+
+
+def test_sigterm_leaves_no_process_running_without_the_lock(client: Client, endpoint: str) -> None:
+    with _start(endpoint, "lock", "--ttl=3600", "l", "--", "sh", "-c", "sleep 90 & echo go; wait") as lock:
+        assert lock.stdout.readline() == "go\n"
+        lock.terminate()
+        assert lock.communicate(timeout=60) == ("", "")
+    assert (lock.returncode, client.count()) == (128 + signal.SIGTERM, 0)
+
+
+def test_orphans_of_the_command_do_not_stay_zombies(endpoint: str) -> None:
+    script = "orphan=$(true & echo $!); while [ -e /proc/$orphan ]; do sleep 0.01; done; exit 7"
+    with _start(endpoint, "lock", "--ttl=3600", "l", "--", "sh", "-c", script) as lock:
+        assert lock.communicate(timeout=60) == ("", "")
+    assert lock.returncode == 7
 
 
 def test_command_is_terminated_when_raftkv_lock_is_killed(endpoint: str) -> None:
