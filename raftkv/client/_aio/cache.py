@@ -65,7 +65,7 @@ class AsyncCache:
 
     @property
     def revision(self) -> int:
-        """The revision that the cache shows."""
+        """The revision that the cache shows. Only changes under its prefix advance it."""
         self._check()
         return self._revision
 
@@ -110,8 +110,8 @@ class AsyncCache:
 
     def _stop(self) -> None:
         self._stopped.set()
-        if self._watch is not None:
-            self._watch.cancel()
+        if (watch := self._watch) is not None:
+            watch.cancel()
         self._notify()
 
     def _notify(self) -> None:

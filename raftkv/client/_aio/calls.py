@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
@@ -13,7 +12,6 @@ from raftkv.client._errors import (
     TEXT_NO_USER,
     TEXT_NOT_SENT,
     EtcdError,
-    NotFound,
     Outcome,
     OutcomeUnknown,
     Refused,
@@ -23,7 +21,7 @@ from raftkv.client._errors import (
 )
 from raftkv.client._io.aio import AsyncBackground, AsyncMember, AsyncMutex, AsyncSignal, sleep
 from raftkv.client._lease_state import CLOSED, LeaseState
-from raftkv.client._methods import AUTHENTICATE, KEEP_ALIVE, LOCAL_RANGE, MEMBER_LIST, REVOKE, Method
+from raftkv.client._methods import AUTHENTICATE, KEEP_ALIVE, LOCAL_RANGE, MEMBER_LIST, Method
 from raftkv.client._namespace import strip_namespace, with_namespace
 from raftkv.client._registry import Registry
 from raftkv.pb import rpc_pb2
@@ -48,11 +46,8 @@ MAX_BACKOFF_S: Final = 0.5
 MIN_ATTEMPT_S: Final = 0.5
 MAX_LOGINS: Final = 3
 """Per call. Permissions may change while it runs, which invalidates its token."""
-MAX_REVOKES: Final = 100
-"""Revocations in flight while a client closes."""
 
 _NEEDS_LEADER: Final = (("hasleader", "true"),)
-_REPEATABLE_REVOKE: Final = REVOKE._replace(repeatable=True)
 _AUTH_NOT_ENABLED: Final = "etcdserver: authentication is not enabled"
 
 
@@ -140,42 +135,22 @@ class AsyncCluster:
 
     async def close(self) -> None:
         self.closed_at = time.monotonic()
-        leases = [each for each in self.leases if not each.is_released and not each.is_inherited]
-        for lease in leases:
-            lease.is_released = True
+        for lease in self.leases:
             lease.end(CLOSED)
         for watch in self.watches:
             watch.cancel()
-        try:
-            await self._revoke([each.id for each in leases], self.closed_at + self.timeout_s)
-        finally:
-            for background in self._backgrounds:
-                await background.cancel()
-            self._refresher = self.keeper = None
-            for member in self.members:
-                await member.close()
-
-    async def _revoke(self, leases: list[int], deadline: float) -> None:
-        """Revoke leases in batches. Those that fail are left to expire."""
-        for begin in range(0, len(leases), MAX_REVOKES):
-            first, *rest = leases[begin : begin + MAX_REVOKES]
-            # This call finds a member that responds, and renews the token.
-            left_s = deadline - time.monotonic()
-            if left_s <= 0 or not await AsyncCalls(self, left_s).try_to_revoke(first):
-                return
-            streams = [self.member.stream(REVOKE.path, self.leader_metadata) for _ in rest]
-            for stream, lease in zip(streams, rest, strict=True):
-                stream.send(rpc_pb2.LeaseRevokeRequest(ID=lease).SerializeToString())
-                stream.half_close()
-            for stream in streams:
-                with suppress(RpcError):
-                    await stream.receive(deadline - time.monotonic())
+        for background in self._backgrounds:
+            await background.cancel()
+        self._refresher = self.keeper = None
+        for member in self.members:
+            await member.close()
 
     async def _refresh(self, stopped: AsyncSignal) -> None:
         calls, refresher = AsyncCalls(self, self.timeout_s), self._refresher
         while refresher is not None and refresher.is_here and not stopped.is_set():
             try:
-                listed = await calls.call(MEMBER_LIST, rpc_pb2.MemberListRequest(linearizable=True))
+                # Not linearizable: without a quorum that would hang, and `close` with it.
+                listed = await calls.call(MEMBER_LIST, rpc_pb2.MemberListRequest())
             except EtcdError:
                 pass  # keep the endpoints that we have
             else:
@@ -227,14 +202,6 @@ class AsyncCalls:
         if self.namespace:
             strip_namespace(self.namespace, response)
         return response
-
-    async def try_to_revoke(self, lease: int) -> bool:
-        """False if the lease is left to expire."""
-        try:
-            await self.call(_REPEATABLE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease))
-        except EtcdError as error:
-            return isinstance(error, NotFound)
-        return True
 
     async def log_in(self, stale: Metadata | None = None) -> None:
         """Get a token, unless another call has already replaced the `stale` one. Without `stale`: unless another call

@@ -127,9 +127,10 @@ class AsyncClient:
         await self.close()
 
     async def close(self) -> None:
-        """End all watches and caches, revoke all leases and locks, and close all connections.
+        """End all watches and caches, stop renewing all leases, and close all connections.
 
-        This includes those of the clients from `with_timeout` and `namespace`. A later call reconnects.
+        Leases and locks count as lost, but are not revoked: their keys stay until the TTL has passed. This includes
+        everything that the clients from `with_timeout` and `namespace` have started. A later call reconnects.
         """
         await self._calls.cluster.close()
 

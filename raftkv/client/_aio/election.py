@@ -64,6 +64,9 @@ class AsyncElection:
             key, last = (first, after_prefix(first)) if leader is None else (leader.key, b"")
             watch = AsyncWatch(self._calls, key, last, header.revision + 1, False, True, True)
             watch._reader.start_after(header)
+            cluster.watches.add(watch)  # before the check, so that a later `close` finds it
+            if cluster.closed_at != closed_at:
+                return
             try:
                 async for event in watch:
                     if leader is None or event.kind == "delete":
@@ -106,7 +109,7 @@ class AsyncLeadership:
             leads = await self._waiter.wait(timeout)
         finally:
             if not leads:
-                await self._waiter.leave()
+                await self._waiter.withdraw()
         return leads
 
     async def resign(self) -> None:

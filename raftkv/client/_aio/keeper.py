@@ -32,11 +32,11 @@ class _Route(NamedTuple):
 
 def keep(cluster: AsyncCluster, lease: LeaseState) -> AsyncKeeper:
     """Renew the lease until it ends."""
-    cluster.leases.add(lease)
     keeper = cluster.keeper
     if not isinstance(keeper, AsyncKeeper) or not keeper.background.is_here or not keeper.add(lease):
         keeper = cluster.keeper = AsyncKeeper(cluster, lease)
         cluster.start(keeper.background)
+    cluster.leases.add(lease)  # only now, so that the keeper learns of it if `close` ends the lease
     return keeper
 
 
@@ -90,7 +90,7 @@ class AsyncKeeper:
         self._is_stopped = True
         self._wakeup.set()
 
-    def _goes_on(self) -> bool:
+    def _should_continue(self) -> bool:
         if not self.background.is_here:
             return False  # greenlets survive a fork
         with self._lock:
@@ -99,7 +99,7 @@ class AsyncKeeper:
 
     async def _run(self) -> None:
         try:
-            while self._goes_on():
+            while self._should_continue():
                 while self._timers and self._timers[0][0] <= now():
                     time, _, job = heapq.heappop(self._timers)
                     if self._due.get(job) == time:

@@ -7,9 +7,11 @@ from typing import TYPE_CHECKING, Final, Self
 
 from raftkv.client._aio.keeper import AsyncKeeper, keep
 from raftkv.client._aio.leases import AsyncLeases
-from raftkv.client._errors import LeaseLost
+from raftkv.client._errors import EtcdError, LeaseLost
 from raftkv.client._io.aio import AsyncSignal, run_to_completion, sleep
 from raftkv.client._lease_state import CLOSED, LeaseState, now
+from raftkv.client._methods import REVOKE
+from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
@@ -19,6 +21,8 @@ MAX_WAIT_S: Final = 1.0
 """Timers stop while the machine is suspended, so `wait_lost` looks at the clock this often."""
 INHERITED_POLL_S: Final = 0.05
 """How often `wait_lost` in a forked child looks at the memory that it shares with the parent."""
+
+_REPEATABLE_REVOKE: Final = REVOKE._replace(repeatable=True)
 
 
 class AsyncLease:
@@ -47,7 +51,8 @@ class AsyncLease:
 
     @property
     def is_lost(self) -> bool:
-        """Whether the lease has expired or was revoked by someone else. Its keys are then deleted, or soon will be."""
+        """Whether the lease has expired, was revoked by someone else, or is no longer renewed because the client was
+        closed. Its keys are then deleted, or soon will be."""
         return self._granted is not None and bool(self._granted.why_lost)
 
     def check(self) -> None:
@@ -86,11 +91,9 @@ class AsyncLease:
         granted = await AsyncLeases(self._calls).grant(self._wanted_ttl)
         state = self._granted = LeaseState(granted.id, granted.granted_ttl, requested_at)
         state.on_end.append(self._ended.set)
-        if cluster.closed_at == closed_at:
-            self._keeper = keep(cluster, state)
-        else:
+        self._keeper = keep(cluster, state)
+        if cluster.closed_at != closed_at:  # checked last: from here on, `close` finds the lease
             state.end(CLOSED)
-            state.is_released = True  # it has no keys, and expires
             self.check()
 
     async def revoke(self) -> None:
@@ -105,7 +108,10 @@ class AsyncLease:
     # --- internal
 
     async def _revoke(self) -> None:
-        await self._calls.try_to_revoke(self.id)
+        try:
+            await self._calls.call(_REPEATABLE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=self.id))
+        except EtcdError:
+            pass  # it has expired, or will
 
     def _watch_key(self, key: bytes, create_revision: int) -> None:
         """From now on the lease also counts as lost if this key is deleted."""

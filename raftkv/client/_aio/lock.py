@@ -57,7 +57,7 @@ class AsyncLock:
         finally:
             if not acquired:
                 self._waiter = None
-                await waiter.leave()
+                await waiter.withdraw()
         return acquired
 
     async def release(self) -> None:

@@ -14,7 +14,7 @@ from raftkv.client._aio.lease import AsyncLease
 from raftkv.client._aio.watch import AsyncWatch
 from raftkv.client._errors import Compacted, EtcdError, LeaseLost, Unavailable
 from raftkv.client._interval import Data, encoded
-from raftkv.client._lease_state import KEY_DELETED
+from raftkv.client._lease_state import CLOSED, KEY_DELETED
 from raftkv.client._methods import RANGE, READ_TXN, TXN
 from raftkv.client._requests import range_request
 from raftkv.client._txn import Key, Op, TxnPlan
@@ -84,6 +84,12 @@ class AsyncWaiter:
 
     async def leave(self) -> None:
         await self.lease.revoke()
+
+    async def withdraw(self) -> None:
+        """Leave after waiting in vain. If `close` has ended the wait, the key is left to expire, because a call would
+        open a connection that nobody closes."""
+        if not (self.lease.is_lost and self.lease._state.why_lost == CLOSED):
+            await self.leave()
 
     async def leave_block(self, has_failed: bool) -> None:
         """Leave at the end of `with`. Raises LeaseLost if the block may have overlapped with another holder."""

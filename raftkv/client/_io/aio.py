@@ -102,8 +102,9 @@ class AsyncWakeup:
 
     def set(self) -> None:
         self._is_set = True
-        if self._waiter is not None and not self._waiter.done():
-            self._waiter.set_result(None)
+        waiter = self._waiter
+        if waiter is not None and not waiter.done() and not waiter.get_loop().is_closed():
+            waiter.set_result(None)
 
     def clear(self) -> None:
         self._is_set = False
@@ -140,6 +141,8 @@ class AsyncStream(BaseStream):
 
     async def receive(self, timeout_s: float | None = None) -> bytes | None:
         """Like `poll`, but waits up to `timeout_s` for a message."""
+        if self._loop is not asyncio.get_running_loop():
+            self.on_closed(Code.UNAVAILABLE, "the stream belongs to an earlier event loop")
         if (message := self.poll()) is not None:
             return message
         self._wakeup.clear()

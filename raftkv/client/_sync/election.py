@@ -65,6 +65,9 @@ class Election:
             key, last = (first, after_prefix(first)) if leader is None else (leader.key, b"")
             watch = Watch(self._calls, key, last, header.revision + 1, False, True, True)
             watch._reader.start_after(header)
+            cluster.watches.add(watch)  # before the check, so that a later `close` finds it
+            if cluster.closed_at != closed_at:
+                return
             try:
                 for event in watch:
                     if leader is None or event.kind == "delete":
@@ -107,7 +110,7 @@ class Leadership:
             leads = self._waiter.wait(timeout)
         finally:
             if not leads:
-                self._waiter.leave()
+                self._waiter.withdraw()
         return leads
 
     def resign(self) -> None:

@@ -33,11 +33,11 @@ class _Route(NamedTuple):
 
 def keep(cluster: Cluster, lease: LeaseState) -> Keeper:
     """Renew the lease until it ends."""
-    cluster.leases.add(lease)
     keeper = cluster.keeper
     if not isinstance(keeper, Keeper) or not keeper.background.is_here or not keeper.add(lease):
         keeper = cluster.keeper = Keeper(cluster, lease)
         cluster.start(keeper.background)
+    cluster.leases.add(lease)  # only now, so that the keeper learns of it if `close` ends the lease
     return keeper
 
 
@@ -91,7 +91,7 @@ class Keeper:
         self._is_stopped = True
         self._wakeup.set()
 
-    def _goes_on(self) -> bool:
+    def _should_continue(self) -> bool:
         if not self.background.is_here:
             return False  # greenlets survive a fork
         with self._lock:
@@ -100,7 +100,7 @@ class Keeper:
 
     def _run(self) -> None:
         try:
-            while self._goes_on():
+            while self._should_continue():
                 while self._timers and self._timers[0][0] <= now():
                     time, _, job = heapq.heappop(self._timers)
                     if self._due.get(job) == time:

@@ -58,7 +58,7 @@ class Lock:
         finally:
             if not acquired:
                 self._waiter = None
-                waiter.leave()
+                waiter.withdraw()
         return acquired
 
     def release(self) -> None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.client._errors import Compacted, EtcdError, LeaseLost, Unavailable
 from raftkv.client._interval import Data, encoded
-from raftkv.client._lease_state import KEY_DELETED
+from raftkv.client._lease_state import CLOSED, KEY_DELETED
 from raftkv.client._methods import RANGE, READ_TXN, TXN
 from raftkv.client._requests import range_request
 from raftkv.client._sync.lease import Lease
@@ -85,6 +85,12 @@ class Waiter:
 
     def leave(self) -> None:
         self.lease.revoke()
+
+    def withdraw(self) -> None:
+        """Leave after waiting in vain. If `close` has ended the wait, the key is left to expire, because a call would
+        open a connection that nobody closes."""
+        if not (self.lease.is_lost and self.lease._state.why_lost == CLOSED):
+            self.leave()
 
     def leave_block(self, has_failed: bool) -> None:
         """Leave at the end of `with`. Raises LeaseLost if the block may have overlapped with another holder."""

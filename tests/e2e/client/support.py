@@ -15,8 +15,8 @@ def examples(page: Path) -> list[str]:
     return re.findall(r"^```python\n(.*?)^```", page.read_text(), re.DOTALL | re.MULTILINE)
 
 
-def connections_to(endpoint: str) -> int:
-    """The number of this process's TCP connections to that port."""
+def connections_to(endpoint: str) -> set[str]:
+    """The inodes of this process's TCP connections to that port. Earlier tests may have left some."""
     ours = set()
     for descriptor in Path("/proc/self/fd").iterdir():
         try:
@@ -25,7 +25,7 @@ def connections_to(endpoint: str) -> int:
             continue  # closed meanwhile
     port = f":{int(endpoint.rpartition(':')[2]):04X}"
     rows = [line.split() for line in Path("/proc/self/net/tcp").read_text().splitlines()[1:]]
-    return len({row[9] for row in rows if row[2].endswith(port) and f"socket:[{row[9]}]" in ours})
+    return {row[9] for row in rows if row[2].endswith(port) and f"socket:[{row[9]}]" in ours}
 
 
 def client_threads() -> set[threading.Thread]:

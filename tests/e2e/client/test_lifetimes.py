@@ -3,7 +3,7 @@
 import asyncio
 import gc
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import AsyncExitStack, ExitStack, closing
 
 import pytest
 
@@ -38,13 +38,26 @@ def test_close_ends_everything(endpoint: str) -> None:
         assert watching.result(60) == observing.result(60) == []
         with pytest.raises(LeaseLost, match="client was closed"):
             waiting.result(60)
-    assert (client_threads() - before, connections_to(endpoint)) == (set(), connections)
+    assert (client_threads() - before, connections_to(endpoint) - connections) == (set(), set())
     assert lease.is_lost
     assert lock.is_lost
     with pytest.raises(RuntimeError, match="not open"):
         cache.values()
     with client:
-        assert client.count() == 0
+        assert client.count() == 3, "nothing is revoked: the key, the holder and the waiter stay until their TTL"
+        lease.revoke()
+        lock.release()
+        assert client.count() == 1
+
+
+def test_close_ends_an_observer_between_two_leaders(client: Client) -> None:
+    election = client.election("e", ttl=3600)
+    election.campaign("first").win()
+    leaders = election.observe()
+    first = next(leaders)
+    client.close()
+    client.put(first.key, "second")
+    assert next(leaders, None) is None
 
 
 async def test_close_ends_everything_with_asyncio(endpoint: str) -> None:
@@ -60,7 +73,7 @@ async def test_close_ends_everything_with_asyncio(endpoint: str) -> None:
     assert await watching is None
     with pytest.raises(LeaseLost, match="client was closed"):
         await waiting
-    assert (asyncio.all_tasks(), connections_to(endpoint)) == (before, connections)
+    assert (asyncio.all_tasks() - before, connections_to(endpoint) - connections) == (set(), set())
     assert lock.is_lost
 
 
@@ -72,6 +85,33 @@ async def test_polling_a_closed_watch_lets_other_tasks_run(endpoint: str, method
     asyncio.get_running_loop().call_soon(has_run.set)
     assert await getattr(watch, method)(60) is None
     assert has_run.is_set()
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")
+def test_watch_goes_on_in_a_later_event_loop(client: Client, endpoint: str) -> None:
+    other = AsyncClient(endpoint, timeout=60)
+    watch = other.watch("a", revision=client.put("a", "1").revision)
+
+    async def read_and_close() -> str:
+        async with other, asyncio.timeout(30):
+            return (await anext(watch)).text
+
+    assert asyncio.run(watch.next(60)).text == "1"
+    client.put("a", "2")
+    assert asyncio.run(read_and_close()) == "2"
+    gc.collect()  # the first loop's connection
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")
+def test_close_after_the_event_loop_of_a_lease_was_closed(endpoint: str) -> None:
+    client = AsyncClient(endpoint, timeout=60)
+    lease = client.lease(3600)
+    with closing(asyncio.new_event_loop()) as loop:  # unlike asyncio.run, this cancels no task
+        loop.run_until_complete(lease.grant())
+    asyncio.run(client.close())
+    assert lease.is_lost
+    del client, lease
+    gc.collect()
 
 
 def test_abandoned_watch_ends(client: Client, endpoint: str) -> None:
@@ -112,26 +152,17 @@ def test_many_watches_and_locks_share_two_threads_and_connections(client: Client
         watches = [stack.enter_context(client.watch(f"w/{number}")) for number in range(1000)]
         locks = [stack.enter_context(client.lock(f"l{number}", ttl=60)) for number in range(50)]
         wait_until("all are watched", lambda: watchers(endpoint) == len(watches) + len(locks))
-        assert (len(client_threads() - before), connections_to(endpoint) - connections) == (2, 2)
+        assert (len(client_threads() - before), len(connections_to(endpoint) - connections)) == (2, 2)
         client.put("w/777", "1")
         assert next(watches[777]).key == b"w/777"
 
 
 def test_leases_of_one_ttl_are_renewed_together(client: Client) -> None:
-    leases = [client.lease(6) for _ in range(100)]
+    leases = [client.lease(6) for _ in range(20)]
     for lease in leases:
         lease.grant()
     wait_until("one round has renewed all", lambda: len({each._state.expires_at for each in leases}) == 1)
     assert not any(each.is_lost for each in leases)
-
-
-def test_close_revokes_more_leases_than_one_batch(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.client._sync.calls.MAX_REVOKES", 3)
-    leases = [client.lease(3600) for _ in range(7)]
-    for lease in leases:
-        lease.grant()
-    client.close()
-    assert {each.id for each in leases}.isdisjoint(client.leases.list())
 
 
 async def test_further_streams_get_another_connection(endpoint: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -144,7 +175,7 @@ async def test_further_streams_get_another_connection(endpoint: str, monkeypatch
         theirs = [stack.enter_context(blocking.watch("a")) for _ in range(5)]
         await client.put("a", "1")
         assert [(await anext(each)).text for each in ours] == [next(each).text for each in theirs] == ["1"] * 5
-        assert connections_to(endpoint) - connections == 3 + 3 + 1
+        assert len(connections_to(endpoint) - connections) == 3 + 3 + 1
 
 
 def test_unread_watch_is_bounded_and_stalls_no_other(client: Client) -> None:

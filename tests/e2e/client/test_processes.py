@@ -229,10 +229,9 @@ def test_many_threads_share_a_client(client: Client) -> None:
 
 def test_calls_that_find_the_pool_empty_share_one_connection(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     unary, may_respond = Connection.unary, threading.Event()
-    borrowed: list[Connection] = []
+    before = connections_to(client.endpoints[0])
 
     def hold(borrowing: Connection, *call: Any) -> bytes:
-        borrowed.append(borrowing)
         may_respond.wait(60)
         return unary(borrowing, *call)
 
@@ -243,14 +242,14 @@ def test_calls_that_find_the_pool_empty_share_one_connection(client: Client, mon
             wait_until("the others are served", lambda: sum(each.done() for each in calls) == 50 - blocking.MAX_POOLED)
             with pytest.raises(Refused, match="key is not provided"):
                 client.put("", "1")
-            assert connections_to(client.endpoints[0]) == blocking.MAX_POOLED + 1
+            assert len(connections_to(client.endpoints[0]) - before) == blocking.MAX_POOLED + 1
         finally:
             may_respond.set()
     assert len({each.result().revision for each in calls}) == 50
 
 
 def test_a_call_that_outlives_the_close_leaves_no_connection(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    unary = Connection.unary
+    unary, before = Connection.unary, connections_to(client.endpoints[0])
 
     def close_meanwhile(borrowed: Connection, *call: Any) -> bytes:
         client.close()  # as another thread does
@@ -258,7 +257,7 @@ def test_a_call_that_outlives_the_close_leaves_no_connection(client: Client, mon
 
     monkeypatch.setattr(Connection, "unary", close_meanwhile)
     client.put("a", "1")
-    assert connections_to(client.endpoints[0]) == 0
+    assert connections_to(client.endpoints[0]) <= before
 
 
 def test_program_may_exit_without_closing_its_client(endpoint: str) -> None:

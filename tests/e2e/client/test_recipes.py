@@ -3,12 +3,13 @@
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from raftkv.client import Client, Leadership, Op
+from raftkv.client import Client, Leadership, NotFound, Op
 from tests.e2e.client.support import RECIPES, examples
 from tests.support.cluster import Cluster
 from tests.support.waiting import wait_until
@@ -71,7 +72,8 @@ def test_recipes_outlast_a_leader_kill(cluster: Cluster, recipes: SimpleNamespac
             _, token = next_leader()
             registered = client.put("marker", "").revision
             for lease in client.leases.list():  # as after an outage that is longer than the TTL
-                client._calls.try_to_revoke(lease)
+                with suppress(NotFound):  # a candidate has withdrawn meanwhile
+                    client.leases.revoke(lease)
             assert instances.wait_for(lambda: sum(kv.mod_revision > registered for kv in instances.values()) == 2, 60)
             wait_until("a new term begins", lambda: steps[-1][1] > token)
 
@@ -90,15 +92,15 @@ def test_recipes_outlast_a_leader_kill(cluster: Cluster, recipes: SimpleNamespac
 
 @pytest.mark.parametrize("cluster", ["subject_program"], indirect=True)
 def test_endpoints_follow_the_members(cluster: Cluster) -> None:
-    cluster.start()
     seed = cluster.leader()
-    removed, last = cluster.others(seed)
+    # Prefer a member that is already dead: after a restart, removals are rejected for five seconds.
+    others = [each for each in cluster.members if each is not seed]
+    removed, last = sorted(others, key=lambda each: each in cluster.serving())
     with Client(seed.endpoint, timeout=60, refresh_endpoints=0.05) as client:
-        client.put("a", "1")
+        written = client.put("a", "1")
         wait_until("all are known", lambda: set(client.endpoints) == {each.client_url for each in cluster.members})
-        seed.kill9()
-        assert client.with_timeout(20).get("a").text == "1"
-        cluster.restart(seed)
-        cluster.remove(removed, via=cluster.leader())
         removed.end()
+        cluster.remove(removed, via=seed)
         wait_until("one is dropped", lambda: client.endpoints == (seed.client_url, last.client_url))
+        seed.kill9()
+        assert client.range(serializable=True).header.member_id != written.header.member_id
