@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any
 
 from raftkv.config import load
 from raftkv.pb import kv_pb2
 from raftkv.pb.splice import framed
+from raftkv.server.bootstrap.initial_cluster import InitialCluster
 from raftkv.state.mvcc.loader import load_history, set_revisions
 from raftkv.storage.backend import Meta, install
 from raftkv.storage.backend.schema import pack_consistent_index
 from raftkv.storage.backend.snapshot.info import claim_store
 from raftkv.storage.backend.snapshot.new_store import NewStore
-from raftkv.tools.snapshot.restore import _Filled, _restore
+from raftkv.tools.snapshot.restore import Filled, create_member
 from tests.support.processes import Server
 
 REVISION = 2
@@ -28,14 +28,14 @@ def preload(server: Server, pairs: Iterable[tuple[bytes, bytes]]) -> None:
         for sub, (key, value) in enumerate(pairs)
     )
 
-    def fill(store_dir: Path, initial: Any) -> _Filled:
+    def fill(store_dir: Path, initial: InitialCluster) -> Filled:
         store = NewStore(store_dir / "loaded", 1 << 30)
         load_history(store, history, lambda *_: None, compress=False)
         set_revisions(store, REVISION, REVISION, REVISION)
-        store.txn.put(Meta.CONSISTENT_INDEX, pack_consistent_index(1, 1), db=store.tables.meta)
+        store.tables.meta.put(store.txn, Meta.CONSISTENT_INDEX, pack_consistent_index(1, 1))
         store.finish()
         claim_store(store.path, initial.member_id)
         install(store_dir, store.path)
-        return _Filled()
+        return Filled()
 
-    _restore(load([str(flag) for flag in server.config().flags()], {}), fill, 0)
+    create_member(load([str(flag) for flag in server.config().flags()], {}), fill, 0)

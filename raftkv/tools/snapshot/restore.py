@@ -103,20 +103,20 @@ def restore(
     if not is_of_etcd(path):
         saved = _open_saved(path, skip_hash_check)
 
-        def fill(store_dir: Path, initial: InitialCluster) -> _Filled:
+        def fill(store_dir: Path, initial: InitialCluster) -> Filled:
             info = copy_store(saved, store_dir, initial.member_id, verify=not skip_hash_check, progress=progress)
-            return _Filled(same_cluster=info.cluster_id == initial.cluster_id)
+            return Filled(same_cluster=info.cluster_id == initial.cluster_id)
 
-        return _restore(config, fill, bump)
+        return create_member(config, fill, bump)
     with open_etcd_source(path, etcd_wal_dir, skip_hash_check=skip_hash_check, progress=progress) as source:
 
-        def fill_from_etcd(store_dir: Path, initial: InitialCluster) -> _Filled:
-            return _Filled(replayed=source.fill(store_dir, initial.member_id, progress))
+        def fill_from_etcd(store_dir: Path, initial: InitialCluster) -> Filled:
+            return Filled(replayed=source.fill(store_dir, initial.member_id, progress))
 
-        return _restore(config, fill_from_etcd, bump)
+        return create_member(config, fill_from_etcd, bump)
 
 
-class _Filled(NamedTuple):
+class Filled(NamedTuple):
     """What the store was filled from."""
 
     same_cluster: bool = False
@@ -138,8 +138,8 @@ def _open_saved(path: Path, skip_hash_check: bool) -> SnapshotFile:
     return saved
 
 
-def _restore(config: Config, fill: Callable[[Path, InitialCluster], _Filled], bump: int) -> Restored:
-    """`fill` replaces the empty store in a directory."""
+def create_member(config: Config, fill: Callable[[Path, InitialCluster], Filled], bump: int) -> Restored:
+    """Like `restore`, for any source of data: `fill` replaces the empty store in a directory."""
     directory = _Directory(config)
     try:
         directory.claim()
