@@ -9,6 +9,8 @@ from typing import Any, Final
 
 import pytest
 
+from tests.support.waiting import wait_until
+
 WAIT_S: Final = 30
 NEEDED: Final = "it needs Chromium with its driver (Debian's chromium-driver) and `pip install --group browser`"
 
@@ -51,24 +53,22 @@ class Browser:
         return self.text
 
     def click(self, text: str) -> None:
-        """The first link or button with this text."""
-        self.wait_for(text)
-        found = self.driver.execute_script(
-            "return [...document.querySelectorAll('a, button, summary')]"
-            ".find((e) => e.innerText.trim() === arguments[0])",
-            text,
+        """Waits for a visible, enabled link or button with this text, and clicks the first."""
+        # In one script, so that no redraw replaces the element in between.
+        script = (
+            "const found = [...document.querySelectorAll('a, button, summary')]"
+            ".find((e) => e.checkVisibility() && !e.disabled && e.innerText.trim() === arguments[0]);"
+            "found?.click(); return Boolean(found)"
         )
-        assert found is not None, f"no link or button says {text!r}"
-        self.driver.execute_script("arguments[0].click()", found)
+        wait_until(f"a link or button says {text!r}", lambda: self.driver.execute_script(script, text))
 
     def fill(self, label: str, text: str) -> Any:
-        """The field with this label."""
-        field = self.driver.execute_script(
-            "return [...document.querySelectorAll('input, textarea')].find((e) =>"
-            " e.ariaLabel === arguments[0] || e.labels?.[0]?.innerText.trim() === arguments[0])",
-            label,
+        """Waits for the field with this label to be enabled, and returns it."""
+        script = (
+            "return [...document.querySelectorAll('input, textarea')].find((e) => !e.disabled"
+            " && (e.ariaLabel === arguments[0] || e.labels?.[0]?.innerText.trim() === arguments[0]))"
         )
-        assert field is not None, f"no field is called {label!r}"
+        field = wait_until(f"a field is called {label!r}", lambda: self.driver.execute_script(script, label))
         field.clear()
         field.send_keys(text)
         return field

@@ -251,9 +251,6 @@ def test_permissions_are_enforced(browser: Browser, tmp_path: Path) -> None:
         browser.wait_for("version 1")
 
         browser.click("Edit")
-        wait_until(
-            "the current value has loaded", lambda: browser.driver.find_element("css selector", "textarea").is_enabled()
-        )
         browser.fill("New value", "grün")
         browser.click("Save")
         browser.wait_for("root at 127.0.0.1")  # the audit log knows who did it
