@@ -99,7 +99,7 @@ class TimelineEvent(_message.Message):
     time: _builtins.float
     """Unix time in seconds."""
     kind: _builtins.str
-    """Such as election, membership, alarm, snapshot, defragmentation or start."""
+    """Such as election, membership, alarm, snapshot, repair, conversion, defragmentation or start."""
     text: _builtins.str
     """A sentence."""
     def __init__(
@@ -208,10 +208,13 @@ class MemberState(_message.Message):
     CERTIFICATE_END_S_FIELD_NUMBER: _builtins.int
     FIGURES_FIELD_NUMBER: _builtins.int
     CLOCK_AHEAD_S_FIELD_NUMBER: _builtins.int
+    LAST_SCRUB_TIME_FIELD_NUMBER: _builtins.int
+    LAST_REPAIR_TIME_FIELD_NUMBER: _builtins.int
+    IS_DISK_STALLED_FIELD_NUMBER: _builtins.int
     ID: _builtins.int
     name: _builtins.str
     state: _builtins.str
-    """leader, follower, learner, no leader, down, unreachable or not started."""
+    """leader, follower, learner, no leader, down, repairing, unreachable or not started."""
     error: _builtins.str
     """Why the member did not respond. If set, the fields below are absent."""
     version: _builtins.str
@@ -229,6 +232,12 @@ class MemberState(_message.Message):
     """The earliest expiry of its certificates, as Unix time in seconds; 0: it has none."""
     clock_ahead_s: _builtins.int
     """How far its clock is ahead of the responding member's."""
+    last_scrub_time: _builtins.int
+    """When its last scrub and its last repair finished, as Unix time in seconds by the responding member's clock. 0: no
+    scrub since it started, or no repair.
+    """
+    last_repair_time: _builtins.int
+    is_disk_stalled: _builtins.bool
     @_builtins.property
     def client_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -256,10 +265,13 @@ class MemberState(_message.Message):
         certificate_end_s: _builtins.int = ...,
         figures: _abc.Iterable[Global___Figure] | None = ...,
         clock_ahead_s: _builtins.int = ...,
+        last_scrub_time: _builtins.int = ...,
+        last_repair_time: _builtins.int = ...,
+        is_disk_stalled: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ID", b"ID", "certificate_end_s", b"certificate_end_s", "client_urls", b"client_urls", "clock_ahead_s", b"clock_ahead_s", "entries_behind", b"entries_behind", "error", b"error", "figures", b"figures", "name", b"name", "peer_urls", b"peer_urls", "quota_bytes", b"quota_bytes", "revision", b"revision", "round_trip_s", b"round_trip_s", "state", b"state", "store_bytes", b"store_bytes", "sync_p99_s", b"sync_p99_s", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ID", b"ID", "certificate_end_s", b"certificate_end_s", "client_urls", b"client_urls", "clock_ahead_s", b"clock_ahead_s", "entries_behind", b"entries_behind", "error", b"error", "figures", b"figures", "is_disk_stalled", b"is_disk_stalled", "last_repair_time", b"last_repair_time", "last_scrub_time", b"last_scrub_time", "name", b"name", "peer_urls", b"peer_urls", "quota_bytes", b"quota_bytes", "revision", b"revision", "round_trip_s", b"round_trip_s", "state", b"state", "store_bytes", b"store_bytes", "sync_p99_s", b"sync_p99_s", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

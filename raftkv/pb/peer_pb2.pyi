@@ -274,6 +274,7 @@ class ProbeResponse(_message.Message):
     CLUSTER_VERSION_FIELD_NUMBER: _builtins.int
     CLOCK_MS_FIELD_NUMBER: _builtins.int
     LAST_INDEX_FIELD_NUMBER: _builtins.int
+    CONSOLE_URL_FIELD_NUMBER: _builtins.int
     version: _builtins.str
     leader: _builtins.int
     term: _builtins.int
@@ -283,6 +284,8 @@ class ProbeResponse(_message.Message):
     """The member's clock, as Unix time in milliseconds. Absent: the member does not store when revisions were written."""
     last_index: _builtins.int
     """The end of the member's Raft log, including entries that are not synced yet. Absent from earlier releases."""
+    console_url: _builtins.str
+    """Where a browser finds the member's console; empty if it has none. Absent from earlier releases."""
     def __init__(
         self,
         *,
@@ -292,12 +295,15 @@ class ProbeResponse(_message.Message):
         cluster_version: _builtins.str = ...,
         clock_ms: _builtins.int = ...,
         last_index: _builtins.int = ...,
+        console_url: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_console_url", b"_console_url", "console_url", b"console_url"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["clock_ms", b"clock_ms", "cluster_version", b"cluster_version", "last_index", b"last_index", "leader", b"leader", "term", b"term", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_console_url", b"_console_url", "clock_ms", b"clock_ms", "cluster_version", b"cluster_version", "console_url", b"console_url", "last_index", b"last_index", "leader", b"leader", "term", b"term", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__console_url: _TypeAlias = _typing.Literal["console_url"]  # noqa: Y015
+    _WhichOneofArgType__console_url: _TypeAlias = _typing.Literal["_console_url", b"_console_url"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__console_url) -> _WhichOneofReturnType__console_url | None: ...
 
 Global___ProbeResponse: _TypeAlias = ProbeResponse  # noqa: Y015
 
@@ -309,12 +315,17 @@ class MembersRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    REPAIRING_FIELD_NUMBER: _builtins.int
+    repairing: _builtins.int
+    """The caller's member id, if it is offline to repair its data. It accepts no calls then, so its peers cannot ask."""
     def __init__(
         self,
+        *,
+        repairing: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["repairing", b"repairing"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -12,6 +12,7 @@ import secrets
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from raftkv.config.console_url import advertised_console_url
 from raftkv.display import units
 from raftkv.observability.recent_latency import RecentLatency
 from raftkv.pb import peer_pb2
@@ -400,7 +401,15 @@ class Node:
             raft, log, self.reconfiguration, self._time_marks, self.config.election_timeout_ms / 1000
         )
         self.inbox = Inbox(
-            raft, log, peer_manager, forwarded, self.installer, self.divergence, self.content_checks, self.leader_calls
+            raft,
+            log,
+            peer_manager,
+            forwarded,
+            self.installer,
+            self.divergence,
+            self.content_checks,
+            self.leader_calls,
+            advertised_console_url(self.config),
         )
         self.peer_service = PeerService(peer_manager, self.inbox, peer_manager.snapshots)
         peer_manager.members_updated.subscribe(self.peer_service.check_streams)
@@ -587,10 +596,12 @@ class Node:
             if self.lifecycle.report_if_corrupt(failure):
                 raise Stopped from failure
             raise
-        self.events.add("defragmentation", f"defragmented its store to {units.size(self.backend.size_bytes)}")
         self.quota.update()
-        if converts:  # the data now has checksums, even if it was wrong
-            self.content_checks.check_within()
+        if converts:
+            self.events.add("conversion", f"converted its store to format {self.backend.version}, which has checksums")
+            self.content_checks.check_within()  # the data now has checksums, even if it was wrong
+        else:
+            self.events.add("defragmentation", f"defragmented its store to {units.size(self.backend.size_bytes)}")
 
     def progress_interval_s(self) -> float:
         """The time until the next automatic progress notification."""

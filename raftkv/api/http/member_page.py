@@ -97,6 +97,7 @@ def _peer(node: Node, link: Link, progress: PeerStatus | None) -> dict[str, Any]
         "name": member.name if member is not None else "",
         "url": link.url,
         "version": link.version,
+        "console_url": link.console_url,
         "connected_for_s": None if link.up_since_s is None else round(node.now() - link.up_since_s, 3),
         # Only while connected: old round-trip times would look current.
         "rtt_s": round(link.rtt_s, 6) if link.up and link.rtt_s is not None else None,

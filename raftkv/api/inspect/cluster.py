@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.api.errors import Status, reject
+from raftkv.display import units
 from raftkv.observability.health.collector import Collector
 from raftkv.observability.health.commands import COMPOSE, Caller, supervisor_of
 from raftkv.observability.health.findings import Finding, findings
@@ -17,7 +18,10 @@ from raftkv.observability.health.quotas import QUOTA_FAMILIES, prefix_quotas
 from raftkv.observability.health.readings import (
     certificate_expiry_s,
     entries_behind,
+    has_stalled_disk,
+    last_scrub_s,
     quota_bytes,
+    repairs,
     round_trip_s,
     sync_p99_s,
     used_bytes,
@@ -40,7 +44,6 @@ _log = logging.getLogger(__name__)
 REPORT: Final = "Report"
 CACHE_S: Final = 1.0
 """How long a response is reused, because every open console polls."""
-MAX_EVENTS: Final = 100
 FIGURES: Final = (
     "etcd_mvcc_put_total",
     "etcd_mvcc_delete_total",
@@ -165,12 +168,12 @@ class ClusterCheck:
         witnessed: list[peer_pb2.WitnessedEvent] = []
         for member in view.members:
             ahead_s = self._relay.clock_ahead_s(member.id)
-            for event in member.report.events if member.report is not None else ():
+            for event in (*member.report.events, *_repair_events(member)) if member.report is not None else ():
                 event.time -= ahead_s
                 witnessed.append(event)
         # A member has no name yet when it is added, or when it wins the first election.
         names = {f"{each.id:x}": each.name for each in view.members}
-        for event in merged(witnessed)[:MAX_EVENTS]:
+        for event in merged(witnessed):
             subject, space, rest = event.text.partition(" ")
             text = f"{names.get(subject, subject)}{space}{rest}"
             yield inspect_pb2.TimelineEvent(time=event.time, kind=event.kind, text=text)
@@ -214,6 +217,16 @@ def _decode(member: rpc_pb2.Member, response: bytes) -> Report | str:
     return Report(", ".join(member.clientURLs), status, (), pages, settings, events=report.events)
 
 
+def _repair_events(member: MemberView) -> Iterator[peer_pb2.WitnessedEvent]:
+    """A repair restarts the process, so these events come from the history in the member's data directory."""
+    for each in repairs(member):
+        text = f"{member.name} repaired its corrupt {'WAL' if each.get('part') == 'wal' else 'store'}"
+        match each:
+            case {"source": str(source), "size_bytes": int(size_bytes), "took_s": int(took_s) | float(took_s)}:
+                text += f" in {took_s:.1f} s, with a snapshot of {units.size(size_bytes)} from {source}"
+        yield peer_pb2.WitnessedEvent(time=each["time_s"], kind="repair", text=f"{text}.")
+
+
 def _finding(found: Finding) -> inspect_pb2.Finding:
     return inspect_pb2.Finding(
         level=LEVEL_NAMES[found.level],
@@ -242,6 +255,11 @@ def _state(view: ClusterView, member: MemberView, clock_ahead_s: int) -> inspect
     state.sync_p99_s = sync_p99_s(member) or 0.0
     state.round_trip_s = round_trip_s(member) or 0.0
     state.certificate_end_s = int(certificate_expiry_s(member) or 0)
+    state.is_disk_stalled = has_stalled_disk(member)
+    if scrubbed_s := last_scrub_s(member):
+        state.last_scrub_time = int(scrubbed_s) - clock_ahead_s
+    if repaired := repairs(member):
+        state.last_repair_time = int(repaired[-1]["time_s"]) - clock_ahead_s
     for name in FIGURES:
         state.figures.add(name=name, value=sum(each.value for each in member.pages.metrics.all(name)))
     return state

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.api.errors import MEMBER_NOT_FOUND, TOO_MANY_REQUESTS, Status, reject
 from raftkv.fair_queue import Caller, FairQueue, Ticket
-from raftkv.observability.health.view import OLDER_RELEASE
+from raftkv.observability.health.view import OLDER_RELEASE, REPAIRING
 from raftkv.pb import inspect_pb2, peer_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.transport.protocol import INSPECT
@@ -35,7 +35,8 @@ _Request: TypeAlias = "inspect_pb2.SamplesRequest | inspect_pb2.WatchersRequest 
 
 
 class Relay:
-    def __init__(self, own_id: int, links: Links) -> None:
+    def __init__(self, own_id: int, links: Links, is_repairing: Callable[[int], bool] = lambda _: False) -> None:
+        self._is_repairing = is_repairing
         self._own_id = own_id
         self._links = links
         self._queue = FairQueue(MAX_IN_FLIGHT, MAX_WAITING, MAX_IN_FLIGHT_PER_CONNECTION)
@@ -76,7 +77,8 @@ class Relay:
         """`on_response` is called once, possibly synchronously."""
         link = self._links.get(member_id)
         if link is None or not link.up:
-            on_response(context, Code.UNAVAILABLE, "not connected to that member", b"")
+            text = REPAIRING if self._is_repairing(member_id) else "not connected to that member"
+            on_response(context, Code.UNAVAILABLE, text, b"")
             return
 
         def on_result(_: None, code: Code, text: str, response: bytes) -> None:

@@ -31,7 +31,7 @@ class Inspect:
     def __init__(self, context: ApiContext, node: Node, status: Handler, metrics: MetricsExcerpt) -> None:
         """`status`: the handler of Maintenance.Status."""
         own_id, members, scheduler = node.member_id, node.members, node.scheduler
-        relay = Relay(own_id, node.peer_manager.links)
+        relay = Relay(own_id, node.peer_manager.links, node.peer_service.is_repairing)
         settings = Settings(context, node.config.shared)
         cluster = ClusterCheck(
             context,

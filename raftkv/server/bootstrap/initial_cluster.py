@@ -198,14 +198,15 @@ async def _query_peer(urls: Iterable[str], tls: Tls | None, reasons: list[str]) 
 
 
 async def fetch_members(
-    url: str, timeout_s: float = REQUEST_TIMEOUT_S, *, tls: Tls | None = None
+    url: str, timeout_s: float = REQUEST_TIMEOUT_S, *, tls: Tls | None = None, repairing: int = 0
 ) -> peer_pb2.MembersResponse:
-    """The members of the cluster, as the member at that peer URL knows them. Raises RpcError."""
+    """The members of the cluster, as the member at that peer URL knows them. `repairing`: the id of this member, to
+    report that it is under repair. Raises RpcError."""
     try:
         channel = peer_channel(asyncio.get_running_loop(), url, timeout_s, tls=tls)
     except ValueError as failure:  # as in etcd, `member add` accepts URLs that cannot be dialed
         raise RpcError(Code.INVALID_ARGUMENT, str(failure)) from None
-    request = peer_pb2.MembersRequest().SerializeToString()
+    request = peer_pb2.MembersRequest(repairing=repairing).SerializeToString()
     try:
         response = await channel.unary_future(MEMBERS, request, timeout_s)
     finally:

@@ -74,6 +74,7 @@ class Inbox:
         divergence: Divergence,
         content_checks: ContentChecks,
         leader_calls: LeaderCalls,
+        console_url: str,
     ) -> None:
         self._raft = raft
         self._log = log
@@ -83,6 +84,7 @@ class Inbox:
         self._divergence = divergence
         self._content_checks = content_checks
         self._leader_calls = leader_calls
+        self._console_url = console_url
 
     def on_peer_message(self, message: Message) -> None:
         """Raises BadMessage."""
@@ -119,6 +121,7 @@ class Inbox:
             cluster_version=PROTOCOL_VERSION,
             last_index=self._raft.core.last_index,
             clock_ms=int(time.time() * 1000),
+            console_url=self._console_url,
         )
 
     def on_forwarded(self, call: Call, request: peer_pb2.ForwardRequest) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+from contextlib import suppress
 from functools import partial
 from shlex import quote
 from typing import TYPE_CHECKING, Final
@@ -27,6 +28,7 @@ from raftkv.server.repair.marker import clear_marker, read_marker, write_marker
 from raftkv.server.repair.rebuild import is_wal_lost, open_rebuild
 from raftkv.server.repair.survey import Unrepairable
 from raftkv.server.repair.threads import run_detached
+from raftkv.server.transport.protocol import REPAIR_NOTICE_INTERVAL_S
 from raftkv.storage.backend import CorruptionError
 from raftkv.storage.backend.integrity import check_directory, directory_bytes
 from raftkv.system.paths import is_directory
@@ -167,10 +169,14 @@ class Startup:
             )
             self.is_repairing = True
             await self._begin(f"repairing a corrupt {found.name}")
+            notices = [asyncio.create_task(self._send_notices(url, rebuild.ids.member_id)) for url in urls]
             try:
                 rebuilt = await self._try_peers(rebuild, urls, self.activity)
             except Unrepairable as failure:
                 raise StartError(f"{found}. It cannot be repaired: {failure.text}", failure.hint) from failure
+            finally:
+                for each in notices:
+                    each.cancel()
         self.is_repairing = False
         fields = {
             "part": found.part,
@@ -179,6 +185,13 @@ class Startup:
             "size_bytes": rebuilt.size_bytes,
         }
         _log.warning("repaired corrupt data from a peer; check the disk", extra={"kv": fields})
+
+    async def _send_notices(self, url: str, member_id: int) -> None:
+        """Without them, the console of that peer would show this member as down."""
+        while True:
+            with suppress(RpcError):
+                await fetch_members(url, tls=self._tls, repairing=member_id)
+            await asyncio.sleep(REPAIR_NOTICE_INTERVAL_S)
 
     async def _try_peers(self, rebuild: Rebuild, urls: Sequence[str], activity: str) -> Rebuilt:
         """Try one peer after the other, because some may be down, behind or corrupt. Raises Unrepairable."""

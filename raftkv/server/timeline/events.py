@@ -6,7 +6,7 @@ To add a kind of event, call `Events.add` where it happens. The API and the cons
 from __future__ import annotations
 
 import time
-from collections import deque
+from collections import Counter, deque
 from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2
@@ -44,7 +44,8 @@ class Events:
 
 
 def merged(witnessed: Iterable[peer_pb2.WitnessedEvent]) -> list[peer_pb2.WitnessedEvent]:
-    """Each event once, the newest first, as its earliest witness has recorded it: a member that lags sees it late."""
+    """Each event once, the newest first, as its earliest witness has recorded it: a member that lags sees it late.
+    At most MAX_PER_KIND of each kind."""
     events: list[peer_pb2.WitnessedEvent] = []
     latest: dict[str, tuple[int, int]] = {}  # key -> (last Raft index, position in `events`)
     for each in sorted(witnessed, key=lambda each: each.last_index):
@@ -54,4 +55,10 @@ def merged(witnessed: Iterable[peer_pb2.WitnessedEvent]) -> list[peer_pb2.Witnes
             events.append(each)
         elif each.time < events[at].time:
             events[at] = each
-    return sorted(events, key=lambda each: each.time)[::-1]
+    newest: list[peer_pb2.WitnessedEvent] = []
+    counts: Counter[str] = Counter()
+    for each in sorted(events, key=lambda each: each.time)[::-1]:
+        counts[each.kind] += 1
+        if counts[each.kind] <= MAX_PER_KIND:
+            newest.append(each)
+    return newest

@@ -126,6 +126,8 @@ class Link:
         self._recent_rtt_s: deque[float] = deque(maxlen=RTT_SAMPLES)
         self.version = ""
         """The version that the peer reports."""
+        self.console_url: str | None = None
+        """Empty if the peer has no console. None until it has responded once, and for an earlier release."""
         self.cluster_version: str | None = None
         """The highest cluster version that the peer supports; None until it has responded once, and while it is
         disconnected: it may come back as an earlier release."""
@@ -336,6 +338,7 @@ class Link:
         if code is Code.OK:
             probe = peer_pb2.ProbeResponse.FromString(response)
             self.version = probe.version
+            self.console_url = probe.console_url if probe.HasField("console_url") else None
             if self.up:
                 self.cluster_version = probe.cluster_version or FIRST_CLUSTER_VERSION
             self.rtt_s = perf_counter() - sent_s

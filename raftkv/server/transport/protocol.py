@@ -60,6 +60,10 @@ TEXT_WRONG_MEMBER: Final = "another member listens on this peer URL"
 TEXT_PROTOCOL: Final = "incompatible peer protocol"
 TEXT_NOT_LEADER: Final = "not the leader"
 
+REPAIR_NOTICE_INTERVAL_S: Final = 2.0
+REPAIR_NOTICE_VALID_S: Final = 10.0
+"""A member that is repairing its data tells its peers at that interval. After this long without a notice it is down."""
+
 HANDSHAKE: Final = Struct(">Q")
 """The only message that a receiver of Raft messages sends back: the id of its data directory."""
 

@@ -7,8 +7,12 @@ stream and changes nothing.
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+
+from google.protobuf.message import DecodeError
 
 from raftkv.pb import peer_pb2
 from raftkv.raft import BadMessage, MessageType
@@ -94,6 +98,8 @@ class PeerService:
         """Member -> bytes of messages; bounded by MAX_MEMBERS."""
         self.malformed_from: dict[int, int] = {}
         """Member -> malformed messages; bounded likewise."""
+        self._repairing: dict[int, float] = {}
+        """Member -> the monotonic time of its last notice that it is repairing its data."""
 
     def service(self, inspect: Callable[[Call, peer_pb2.InspectRequest], None]) -> Service:
         """`inspect` serves operator queries that another member relays to this one."""
@@ -129,6 +135,12 @@ class PeerService:
                 stream.reject(protocol.TEXT_REMOVED)
         self.received_from.pop(member_id, None)
         self.malformed_from.pop(member_id, None)
+        self._repairing.pop(member_id, None)
+
+    def is_repairing(self, member_id: int) -> bool:
+        """For display only: nothing may depend on it, because the sender of a notice is not checked."""
+        noticed_s = self._repairing.get(member_id)
+        return noticed_s is not None and time.monotonic() - noticed_s < protocol.REPAIR_NOTICE_VALID_S
 
     def check_streams(self) -> None:
         """The member list has changed, and may show that a connected member has lost its data."""
@@ -180,6 +192,7 @@ class PeerService:
             stream.reject(rejection)
             return stream
         self._streams[stream] = None
+        self._repairing.pop(stream.sender, None)
         urls = [each for each in (call.metadata(protocol.KEY_URLS) or "").split(",") if each]
         if self._host.members.get(stream.sender) is not None:
             self._host.on_member_connected(stream.sender, urls)
@@ -213,8 +226,12 @@ class PeerService:
     def _probe(self, call: Call, _request: peer_pb2.ProbeRequest) -> None:
         call.reply(self._inbox.probed().SerializeToString())
 
-    def _members(self, call: Call, _message: bytes) -> None:
+    def _members(self, call: Call, message: bytes) -> None:
         """The caller is not checked: a joining member does not know the cluster ID yet."""
+        with suppress(DecodeError):
+            repairing = peer_pb2.MembersRequest.FromString(message).repairing
+            if self._host.members.get(repairing) is not None:
+                self._repairing[repairing] = time.monotonic()
         call.reply(self._host.known_members().SerializeToString())
 
     def _state_hashes(self, call: Call, request: peer_pb2.StateHashesRequest) -> None:

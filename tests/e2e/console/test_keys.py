@@ -189,6 +189,10 @@ def test_json_is_highlighted_and_checked_while_editing(browser: Browser, member:
         assert "monospace" in field.value_of_css_property("font-family")
         field.send_keys("}")
         browser.wait_for("Invalid JSON")
+        copy = browser.driver.find_element("css selector", ".editor pre")
+        assert copy.get_property("textContent") == field.get_property("value") + "\n"
+        assert copy.find_element("css selector", ".json-name").get_property("textContent") == '"id"'
+        assert copy.rect == field.rect
         browser.driver.execute_script("window.confirm = () => false")
         browser.click("Save")
         field.send_keys("\ue003")  # Backspace

@@ -12,8 +12,10 @@ from typing import Any
 import pytest
 
 from raftkv.client import Client
+from raftkv.system.launcher.ports import free_port
 from raftkv.testing import Cluster, Member
 from tests.e2e.console.browser_support import Browser, url_of
+from tests.support.cluster import Cluster as ProcessCluster
 from tests.support.processes import RAFTKV, Server
 from tests.support.waiting import wait_until
 
@@ -136,6 +138,71 @@ def test_events_survive_the_leader_and_the_page_survives_its_member(browser: Bro
         browser.go(url_of("kept"))
         survivor.start()
         assert NOT_RESPONDING not in browser.wait_for("still here")
+
+
+def test_a_repair_is_shown_while_it_runs_and_afterwards(browser: Browser) -> None:
+    with Cluster(3) as cluster:
+        healthy, victim, absent = cluster.members
+        with victim.client(timeout=30) as client:
+            for value in ("1000 coins", "later", "last"):
+                client.put("balance", value)
+        browser.open(victim.endpoint)
+        browser.wait_for("Last scrub\njust now\nLast repair\nnever")
+
+        # A WAL cannot be repaired until all peers respond.
+        cluster.kill(victim, absent)
+        (segment,) = (each for each in (victim.data_dir / "member" / "wal").iterdir() if b"coins" in each.read_bytes())
+        segment.write_bytes(segment.read_bytes().replace(b"1000 coins", b"9000 coins"))
+        victim.spawn()
+        assert "Last repair" in browser.wait_for("This member is repairing a corrupt WAL.")
+        browser.click(f"m1 {healthy.endpoint}")
+        browser.wait_for("m2\n\nOffline: repairing corrupt data from its peers")
+        browser.wait_for("m3\n\nDown")
+
+        absent.start()
+        browser.wait_for("m2 repaired its corrupt WAL in ")
+        assert ["Last repair\njust now" in each for each in texts(browser, ".member")] == [False, True, False]
+
+        victim.restart()
+        with urllib.request.urlopen(f"{victim.url}/raftkv/member", timeout=30) as response:
+            (repair,) = json.load(response)["repairs"]
+        (event,) = (each for each in post(victim, "inspect/cluster")["events"] if each["kind"] == "repair")
+        assert event["time"] == repair["time_s"]
+        assert event["text"].endswith(f" from {repair['source']}.")
+
+
+def test_a_stalled_disk_is_shown_on_its_card(browser: Browser, cluster: Cluster) -> None:
+    """test_inspect_cluster.py checks that members report it."""
+    browser.open(cluster.members[0].endpoint)
+    assert "Disk stalled" not in browser.wait_for("Last scrub")
+    browser.driver.execute_script(
+        "const realFetch = window.fetch;"
+        "window.fetch = async (url, options) => {"
+        "  const body = await (await realFetch(url, options)).json();"
+        "  if (url.endsWith('inspect/cluster')) body.members[1].is_disk_stalled = true;"
+        "  return Response.json(body);"
+        "};"
+    )
+    browser.wait_for("Disk stalled")
+    assert texts(browser, ".member.stalled h3") == ["m2"]
+
+
+def test_links_lead_to_the_http_port_of_another_member(browser: Browser, tmp_path: Path) -> None:
+    cluster = ProcessCluster(RAFTKV, tmp_path, 2)
+    try:
+        serving, other = cluster.members
+        port = free_port()
+        other.once = (f"--listen-client-http-urls=http://127.0.0.1:{port}",)
+        cluster.start()
+        browser.open(serving.endpoint, "#/leases")
+        script = "import('./console/cluster.js').then((module) => arguments[0](module.state.others[0]?.url ?? ''))"
+        wait_until("the page knows the port", lambda: f":{port}/" in browser.driver.execute_async_script(script))
+        serving.kill9()
+        browser.click(f"{other.name} 127.0.0.1:{port}")
+        browser.click("Overview")
+        browser.wait_for(f"{serving.name}\n\nDown")
+    finally:
+        cluster.end()
 
 
 def test_a_user_who_is_not_root_gets_links_to_the_other_members(browser: Browser) -> None:

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.storage.backend.integrity import check_directory
+from tests.contract.gateway import Gateway
 from tests.e2e.releases.support import ARCHIVES, HERE, NAME, member_on
 from tests.support.archive_workload import continue_workload, write_before_kill, write_before_restart
 from tests.support.archives import differences, unpack
@@ -14,10 +15,15 @@ from tests.support.cluster import Member
 from tests.support.member_client import MemberClient
 from tests.support.processes import RAFTKV, Program
 from tests.support.state_dump import dump_state
+from tests.support.waiting import wait_until
 
 
 def _name(archive: Path) -> str:
     return archive.name.partition(".")[0]
+
+
+def _event_kinds(member: Member) -> set[str]:
+    return {each["kind"] for each in Gateway(member)("inspect/cluster").get("events", ())}
 
 
 FULL = [archive for archive in ARCHIVES if archive.name.startswith("full-")]
@@ -27,11 +33,16 @@ FULL = [archive for archive in ARCHIVES if archive.name.startswith("full-")]
 def test_archived_directory_has_its_original_state(archive: Path, directory: Path) -> None:
     """Checked after two starts, because the second must read the store that the first one has converted."""
     expected = unpack(archive, directory)
+    store_dir = directory / "data" / "member" / "snap"
+    is_old = not check_directory(store_dir).has_checksums
     for start in ("first start", "second start"):
         with member_on(directory) as member:
             assert not differences(expected, dump_state(member.client)), start
             member.wait_converted()
-    assert check_directory(directory / "data" / "member" / "snap").has_checksums
+            if is_old and start == "first start":
+                kinds = wait_until("the conversion is an event", lambda: _event_kinds(member) - {"start", "election"})
+                assert kinds == {"conversion"}
+    assert check_directory(store_dir).has_checksums
 
 
 @pytest.mark.crash

@@ -16,7 +16,7 @@ from raftkv.api.inspect.relay import TIMEOUT_S, Relay
 from raftkv.observability.health.view import OLDER_RELEASE
 from raftkv.pb import inspect_pb2, peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
-from raftkv.server.timeline.events import Events
+from raftkv.server.timeline.events import MAX_PER_KIND, Events
 from raftkv.state.membership import Member
 from tests.support.fakes import FakeCall
 from tests.unit.api.support import FakeNode, raw
@@ -129,8 +129,30 @@ def test_events_of_a_peer_get_this_members_clock_and_names(check: ClusterCheck, 
     link.respond(response=report_of(OTHER) + raw(peer_pb2.ReportResponse(events=events)))
     found = response_of(call)
     assert [each.clock_ahead_s for each in found.members] == [0, 600]
-    assert len(found.events) == module.MAX_EVENTS
     assert found.events[0] == inspect_pb2.TimelineEvent(time=549, kind="start", text="b started.")
+
+
+def test_frequent_events_do_not_displace_rare_ones(check: ClusterCheck, link: FakeLink) -> None:
+    call = query(check)
+    events = [peer_pb2.WitnessedEvent(time=1000 + n, kind="snapshot" if n else "election") for n in range(150)]
+    link.respond(response=report_of(OTHER) + raw(peer_pb2.ReportResponse(events=events)))
+    assert [each.kind for each in response_of(call).events] == ["snapshot"] * MAX_PER_KIND + ["election"]
+
+
+def test_scrubs_repairs_and_a_stalled_disk_of_a_peer(check: ClusterCheck, link: FakeLink) -> None:
+    link.clock_ahead_s = 600
+    repair = {"time_s": 2000.5, "part": "store", "source": "a", "size_bytes": 4000, "took_s": 0.52}
+    page = {"last_scrub_time_s": 3000.5, "repairs": [{"time_s": 1000, "part": "wal", "took_s": "?"}, repair]}
+    call = query(check)
+    more = peer_pb2.ReportResponse(page=json.dumps(page), metrics="raftkv_disk_stalled 1\n")
+    link.respond(response=report_of(OTHER) + raw(more))
+    found = response_of(call)
+    states = [(each.last_scrub_time, each.last_repair_time, each.is_disk_stalled) for each in found.members]
+    assert states == [(0, 0, False), (2400, 1400, True)]
+    assert [(each.time, each.text) for each in found.events] == [
+        (1400.5, "b repaired its corrupt store in 0.5 s, with a snapshot of 4.0 kB from a."),
+        (400, "b repaired its corrupt WAL."),
+    ]
 
 
 def test_disconnected_peer_is_not_waited_for(check: ClusterCheck, link: FakeLink) -> None:

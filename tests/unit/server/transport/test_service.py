@@ -168,6 +168,21 @@ def test_members_call_needs_no_identity(harness: Harness) -> None:
     assert (known.cluster_id, list(known.removed)) == (CLUSTER, [GONE])
 
 
+def test_a_repair_notice_holds_until_it_expires_or_the_member_connects(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def notify(member_id: int) -> bool:
+        assert harness.call(p.MEMBERS, peer_pb2.MembersRequest(repairing=member_id).SerializeToString(), ()).replies
+        return harness.service.is_repairing(member_id)
+
+    assert harness.call(p.MEMBERS, b"\xff", ()).replies
+    assert (notify(UNKNOWN), notify(PEER)) == (False, True)
+    harness.stream()
+    assert not harness.service.is_repairing(PEER)
+    monkeypatch.setattr(p, "REPAIR_NOTICE_VALID_S", 0)
+    assert not notify(PEER)
+
+
 def test_requests_reach_their_handlers(harness: Harness) -> None:
     forward = peer_pb2.ForwardRequest(method=peer_pb2.ForwardRequest.PROMOTE, body=b"b")
     hashes = peer_pb2.StateHashesRequest(first=3, last=5)

@@ -17,10 +17,11 @@ export class ApiError extends Error {
   }
 }
 
-// The member that serves this page has not responded.
+// The member that serves this page has not responded, or has no store to serve. `activity`: what it is doing instead.
 export class Unreachable extends ApiError {
-  constructor() {
-    super(14, "This member is not responding. If it is down, open another member's console.");
+  constructor(activity = "not responding") {
+    super(14, `This member is ${activity}. Open another member's console.`);
+    this.activity = activity;
   }
 }
 
@@ -42,6 +43,8 @@ export async function call(path, body, signal) {
     if (response.status >= 502 && response.status <= 504) throw new Unreachable(); // from a proxy in front of it
     throw new ApiError(2, text.trim() || `The member responded with status ${response.status}.`);
   }
+  const offline = response.status === 503 && /^raftkv: this member is ((?:repairing|verifying) [^:]+)/.exec(result.message);
+  if (offline) throw new Unreachable(offline[1]);
   if (!response.ok) throw new ApiError(result.code ?? 2, result.message ?? result.error ?? text);
   return result;
 }

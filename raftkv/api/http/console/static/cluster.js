@@ -6,7 +6,7 @@ import { hex } from "./text.js";
 const INTERVAL_MS = 2000;
 const TIMEOUT_MS = 10_000; // a hung member keeps its connections open
 
-// `others`: the members except the one that serves this page. `respondedAt`: when that one last responded.
+// `others`: the names and URLs of the other members' consoles. `respondedAt`: when this member last responded.
 export const state = { response: null, error: null, others: [], respondedAt: 0 };
 const listeners = new Set();
 let timer = 0;
@@ -15,25 +15,30 @@ let latestRequest = 0;
 export const metric = (member, name) => member.figures?.find((each) => each.name === name)?.value ?? 0;
 export const nameOf = (member) => member.name || hex(member.ID);
 
-function rememberOthers({ header, members }) {
-  state.others = (members ?? []).filter((each) => each.ID !== header.member_id)
-    .map((each) => ({ ID: each.ID, name: each.name, client_urls: each.client_urls ?? each.clientURLs }));
+// /raftkv/member needs no login, whereas only root may inspect the cluster. After a failure the last list is kept.
+async function findOthers() {
+  try {
+    const { id, members, peers } = await (await fetch("raftkv/member", { signal: AbortSignal.timeout(TIMEOUT_MS) })).json();
+    const isHttp = (url) => /^https?:\/\//.test(url); // members choose their own URLs
+    state.others = members.filter((each) => each.id !== id).map((each) => ({
+      name: each.name || each.id,
+      // An earlier release does not say where its console is.
+      url: peers.find((peer) => peer.id === each.id)?.console_url ?? each.client_urls.filter(isHttp).map((url) => `${url}/console`)[0],
+    })).filter((each) => isHttp(each.url));
+  } catch { /* see above */ }
 }
 
 async function poll() {
   const number = ++latestRequest;
   if (!document.hidden) {
     try {
-      const response = await call("inspect/cluster", {}, AbortSignal.timeout(TIMEOUT_MS));
+      const [response] = await Promise.all([call("inspect/cluster", {}, AbortSignal.timeout(TIMEOUT_MS)), findOthers()]);
       if (number !== latestRequest) return; // refresh() has sent a newer request
       state.response = response;
       state.error = null;
-      rememberOthers(response);
     } catch (failure) {
       if (number !== latestRequest) return;
       state.error = failure;
-      // Only root may inspect the cluster, but every user may list its members.
-      if (failure.isDenied && !state.others.length) call("cluster/member/list").then(rememberOthers, () => {});
     }
     if (!(state.error instanceof Unreachable)) state.respondedAt = Date.now() / 1000;
     for (const listener of listeners) listener();

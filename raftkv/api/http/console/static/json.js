@@ -22,8 +22,10 @@ export const looksLikeJson = (text) => /^\s*[{[]/.test(text);
 export const isJson = (text) => looksLikeJson(text) && !jsonError(text);
 
 // The text as children of an element; unchanged unless it is a JSON object or array.
-export function highlighted(text) {
-  if (text.length > MAX_CHARACTERS || !isJson(text)) return text;
+export const highlighted = (text) => (text.length <= MAX_CHARACTERS && isJson(text) ? coloured(text) : text);
+
+// The text may be invalid JSON, as it is while it is being typed.
+export function coloured(text) {
   // Tokens are at the odd positions, with white space between them.
   return text.split(TOKENS).map((part, at, parts) => {
     if (at % 2 === 0 || "{}[],:".includes(part)) return part;

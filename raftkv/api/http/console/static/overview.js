@@ -5,7 +5,7 @@ import { latest } from "./chart.js";
 import { metric, follow, nameOf, state, total } from "./cluster.js";
 import { bar, h, show, table, withCode } from "./dom.js";
 import { fetchSamples, points } from "./samples.js";
-import { counted, duration, inert, milliseconds, size, integer } from "./text.js";
+import { ago, counted, duration, inert, milliseconds, size, integer, timestamp } from "./text.js";
 import { charts, events, MEASURES } from "./timeline.js";
 
 const STATES = {
@@ -14,6 +14,7 @@ const STATES = {
   learner: "Learner: replicates the data, but does not vote yet",
   "no leader": "Cannot reach a leader",
   down: "Down",
+  repairing: "Offline: repairing corrupt data from its peers",
   unreachable: "Running, but unreachable from this member",
   "not started": "Added, but never started",
 };
@@ -98,12 +99,14 @@ function memberCard(member, now) {
   const urls = (name, list) => list?.length > 0 && row(name, list.map((url) => h("div", null, url)));
   const sampled = (name, otherwise) =>
     row(MEASURES[name].title, milliseconds(latest(points(member, name), now) ?? otherwise), MEASURES[name].explanation);
-  return h("section", { class: `card member ${member.state.replaceAll(" ", "-")}` },
+  const past = (time, otherwise) => (time ? h("span", { title: timestamp(time) }, ago(now - Number(time))) : otherwise);
+  return h("section", { class: `card member ${member.state.replaceAll(" ", "-")}${member.is_disk_stalled ? " stalled" : ""}` },
     h("h3", null, nameOf(member)),
     h("p", null, STATES[member.state] ?? member.state),
+    member.is_disk_stalled && h("p", null, h("strong", null, "Disk stalled: cannot apply changes")),
     h("dl", { class: "addresses" }, urls("Client URL", member.client_urls), urls("Peer URL", member.peer_urls)),
     member.error
-      ? h("p", { class: "quiet" }, member.error)
+      ? member.state !== "repairing" && h("p", { class: "quiet" }, member.error)
       : h("dl", null,
         row("Store", quota ? bar(store / quota, `${size(store)} of ${size(quota)}`, store / quota > 0.8 ? "full" : "") : size(store),
           "At the quota, the cluster rejects puts"),
@@ -111,6 +114,8 @@ function memberCard(member, now) {
           "Committed entries that this member has not applied yet"),
         sampled("sync_p99_s"),
         sampled("round_trip_s", member.round_trip_s),
+        row("Last scrub", past(member.last_scrub_time, "none yet"), "The last check of all stored data against its checksums, since the member started"),
+        row("Last repair", past(member.last_repair_time, "never"), "When it last replaced corrupt data with a copy from a peer"),
         Number(member.certificate_end_s ?? 0) > 0 && row("Certificate", expiry(member.certificate_end_s), "Renew it before it expires"),
         row("Version", member.version.split("+")[0], member.version)));
 }

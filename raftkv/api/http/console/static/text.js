@@ -56,6 +56,8 @@ export function duration(seconds) {
   return `${Math.round(value / 86400)} days`;
 }
 
+export const ago = (seconds) => (seconds < 120 ? "just now" : `${duration(seconds)} ago`);
+
 // The first key after all that start with `prefix`. "\0" means: no end.
 export function afterPrefix(prefix) {
   const rest = prefix.replace(/\xff+$/, "");

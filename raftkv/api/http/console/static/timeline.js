@@ -4,7 +4,7 @@ import { chart } from "./chart.js";
 import { nameOf } from "./cluster.js";
 import { h, show, table } from "./dom.js";
 import { points, sampling } from "./samples.js";
-import { duration, milliseconds, rate, timestamp } from "./text.js";
+import { ago, milliseconds, rate, timestamp } from "./text.js";
 
 const RATE = { format: rate, least: 2 };
 const LATENCY = { format: milliseconds, least: 0.002 };
@@ -69,16 +69,15 @@ export function events() {
   function draw(newResponse) {
     response = newResponse;
     const found = response.events ?? [];
-    const age = (event) => (response.time - event.time < 120 ? "just now" : `${duration(response.time - event.time)} ago`);
-    const rows = found.slice(0, showsAll ? undefined : FIRST_EVENTS).map((each) => [timestamp(each.time), age(each), each.kind, each.text]);
+    const rows = found.slice(0, showsAll ? undefined : FIRST_EVENTS).map((each) => [timestamp(each.time), ago(response.time - each.time), each.kind, each.text]);
     more.hidden = found.length <= FIRST_EVENTS;
     more.textContent = showsAll ? "Show fewer" : `Show all ${found.length}`;
     // Redraw only on a change: the user may be selecting text.
     if (drawn === JSON.stringify(rows)) return;
     drawn = JSON.stringify(rows);
-    show(list, table("As witnessed by the members that are up, since they started",
+    show(list, table("As witnessed by the members that are up. Except for repairs, only since they started",
       [{ title: "Time" }, { title: "Kind" }, { title: "Event" }],
-      rows.map(([time, ago, kind, text]) => [[time, " ", h("span", { class: "quiet" }, ago)], h("span", { class: "kind", "data-kind": kind }, kind), text])));
+      rows.map(([time, age, kind, text]) => [[time, " ", h("span", { class: "quiet" }, age)], h("span", { class: "kind", "data-kind": kind }, kind), text])));
   }
 
   return { element: h("div", null, h("h2", null, "Events"), list, more), draw };

@@ -4,9 +4,12 @@ import { call, decode, encode } from "./api.js";
 import { diff } from "./diff.js";
 import { h, show, table } from "./dom.js";
 import { copy, download } from "./export.js";
-import { highlighted, indented, isJson, jsonError, looksLikeJson } from "./json.js";
+import { coloured, highlighted, indented, isJson, jsonError, looksLikeJson } from "./json.js";
 import { breadcrumbs } from "./keys.js";
-import { bytesOf, hex, timestamp, size, textOf, visible, integer } from "./text.js";
+import { bytesOf, hex, inert, timestamp, size, textOf, visible, integer } from "./text.js";
+
+// The editor highlights the whole text again at every keystroke.
+const MAX_HIGHLIGHTED_EDIT = 20_000;
 
 export function value(root, fail, key, settings) {
   let isClosed = false;
@@ -143,20 +146,28 @@ function editor(key, changed) {
   let lineEnd = "\n";
   let wasJson = false;
 
+  const colours = h("pre", { "aria-hidden": "true", tabindex: "-1" });
+  const followScroll = () => { colours.scrollTop = text.scrollTop; };
   const syntax = h("span", { class: "quiet", role: "status" });
-  const format = h("button", { type: "button", hidden: true, onclick: () => { text.value = indented(text.value); } }, "Indent JSON");
+  const format = h("button", { type: "button", hidden: true, onclick: () => { text.value = indented(text.value); checkSyntax(); } }, "Indent JSON");
   const checkSyntax = () => {
     format.hidden = text.disabled || !(wasJson || looksLikeJson(text.value));
     const error = format.hidden ? "" : jsonError(text.value);
     format.disabled = error !== "";
     show(syntax, error && `Invalid JSON: ${error}`);
+    // An escaped control character is wider than the original, so the copy would not line up.
+    const isColoured = !format.hidden && text.value.length <= MAX_HIGHLIGHTED_EDIT && inert(text.value) === text.value;
+    show(colours, isColoured && [coloured(text.value), "\n"]);
+    followScroll();
   };
+  text.addEventListener("scroll", followScroll);
   text.addEventListener("input", checkSyntax);
 
   const open = async () => {
     const found = (await call("kv/range", { key: encode(key) })).kvs?.[0];
     const old = textOf(decode(found?.value));
     known = found ?? null;
+    deleteButton.disabled = false;
     lineEnd = old?.includes("\r\n") ? "\r\n" : "\n";
     text.value = old ?? "";
     // A textarea normalises every line break to "\n".
@@ -192,10 +203,12 @@ function editor(key, changed) {
     if (confirm(`Delete ${visible(key)}?`)) change(key, knownRevision(), { request_delete_range: { key: encode(key) } });
   };
   const save = h("button", { type: "button", onclick: put, disabled: true }, "Save");
+  // Disabled until the revision is known; otherwise the deletion would be reported as a conflict.
+  const deleteButton = h("button", { type: "button", class: "danger", onclick: remove, disabled: true }, "Delete");
   const begin = () => open().catch((failure) => { show(message, failure.message); });
   return h("details", { class: "card", ontoggle: (event) => event.target.open && begin() },
     h("summary", null, "Edit"),
-    name, text,
-    h("p", { class: "tools" }, save, format, h("button", { type: "button", class: "danger", onclick: remove }, "Delete"), syntax),
+    name, h("div", { class: "editor" }, colours, text),
+    h("p", { class: "tools" }, save, format, deleteButton, syntax),
     message);
 }
