@@ -28,6 +28,7 @@ class Browser:
             options.add_argument(each)
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
         self.driver: Any = webdriver.Chrome(options=options, service=Service(shutil.which("chromedriver")))
+        self._size = width, height
         self._url = ""
 
     def open(self, endpoint: str, fragment: str = "#/") -> None:
@@ -76,6 +77,17 @@ class Browser:
     def errors(self) -> list[str]:
         """The messages in the browser's JavaScript console."""
         return [each["message"] for each in self.driver.get_log("browser") if "favicon" not in each["message"]]
+
+    def reset(self) -> None:
+        """Replaces the tab, and with it the login, the scripts and the errors."""
+        old = self.driver.current_window_handle
+        self.driver.switch_to.new_window("tab")
+        new = self.driver.current_window_handle
+        self.driver.switch_to.window(old)
+        self.driver.close()
+        self.driver.switch_to.window(new)
+        self.driver.set_window_size(*self._size)
+        self.errors()
 
     def close(self) -> None:
         self.driver.quit()

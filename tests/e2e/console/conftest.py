@@ -9,11 +9,18 @@ from raftkv.testing import Cluster
 from tests.e2e.console.browser_support import Browser, open_browser
 
 
-@pytest.fixture
-def browser() -> Iterator[Browser]:
+@pytest.fixture(scope="module")
+def shared_browser() -> Iterator[Browser]:
     opened = open_browser()
     yield opened
     opened.close()
+
+
+@pytest.fixture
+def browser(shared_browser: Browser) -> Iterator[Browser]:
+    """Starting Chromium takes longer than most tests."""
+    yield shared_browser
+    shared_browser.reset()
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ import pytest
 
 from raftkv.client import Client, PermissionDenied
 from raftkv.pb import inspect_pb2
-from tests.e2e.console.browser_support import Browser, open_browser, url_of
+from tests.e2e.console.browser_support import Browser, url_of
 from tests.support.bulk_store import preload
 from tests.support.processes import RAFTKV, Server
 from tests.support.waiting import wait_until
@@ -21,20 +21,6 @@ pytestmark = pytest.mark.slow
 
 UNKNOWN = "\N{EN DASH}"
 SETTINGS = '{"id":12345678901234567890,"name":"<b>a: \\"b\\"</b>","tags":[],"on":[true,null]}'
-
-
-@pytest.fixture(scope="module")
-def shared_browser() -> Iterator[Browser]:
-    opened = open_browser()
-    yield opened
-    opened.close()
-
-
-@pytest.fixture
-def browser(shared_browser: Browser) -> Browser:
-    shared_browser.driver.get("about:blank")
-    shared_browser.errors()
-    return shared_browser
 
 
 @pytest.fixture(scope="module")
