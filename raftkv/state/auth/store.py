@@ -36,7 +36,7 @@ from raftkv.state.auth.errors import (
 )
 from raftkv.state.auth.permissions import TO_THE_END, Permissions, is_interval, merge_permissions
 from raftkv.state.auth.tokens import SimpleTokens
-from raftkv.storage.backend.errors import SchemaError
+from raftkv.storage.backend.errors import PackError, SchemaError
 from raftkv.storage.backend.schema import Meta, pack_u64, short_key, unpack_u64
 
 if TYPE_CHECKING:
@@ -406,7 +406,7 @@ def _records(txn: ReadTxn, table: Table, of_type: type[_Record]) -> Iterator[_Re
         try:
             record.ParseFromString(raw)
             is_named = _table_key(_name_of(record)) == key
-        except (DecodeError, UnicodeDecodeError) as failure:
+        except (DecodeError, UnicodeDecodeError, PackError) as failure:
             raise SchemaError(f"auth: a record of {len(raw)} bytes cannot be read") from failure
         if not is_named:
             raise SchemaError(f"auth: the record of {record.name!r} is stored under another name")

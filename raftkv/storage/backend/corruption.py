@@ -6,7 +6,7 @@ from typing import Final
 
 import lmdb
 
-from raftkv.storage.backend.errors import CorruptionError, NewerFormatError, SchemaError
+from raftkv.storage.backend.errors import CorruptionError, NewerFormatError, PackError, SchemaError
 
 _CORRUPTION: Final = (CorruptionError, SchemaError, lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError)
 
@@ -16,6 +16,7 @@ def corruption_in(error: BaseException | None) -> str:
     else."""
     while error is not None and not isinstance(error, _CORRUPTION):
         error = error.__cause__
-    if not isinstance(error, CorruptionError):
-        return "" if error is None else f"the store is corrupt: {error}"
-    return "" if isinstance(error, NewerFormatError) else f"the store is corrupt: {error.path}: {error.found}"
+    if error is None or isinstance(error, NewerFormatError | PackError):
+        return ""
+    found = f"{error.path}: {error.found}" if isinstance(error, CorruptionError) else error
+    return f"the store is corrupt: {found}"

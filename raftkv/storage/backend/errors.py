@@ -17,7 +17,11 @@ class BackendError(Exception):
 
 
 class SchemaError(BackendError, ValueError):
-    """A key or value does not have the layout of its table: the file is corrupt, or the caller is wrong."""
+    """A key or value does not have the layout of its table. If it was read from the file, that is corrupt."""
+
+
+class PackError(SchemaError):
+    """A caller passed a value that no table can hold. The file is intact, so a repair would not help."""
 
 
 class NoSpaceError(BackendError):
@@ -53,7 +57,7 @@ class LockedError(BackendError):
 
 
 class CorruptionError(BackendError):
-    """A file is corrupt. It is not repaired, because guessing could invent or lose data.
+    """A file is corrupt. The backend does not repair it, because guessing could invent or lose data.
 
     `path`: the file. `found`: what is wrong. `remedy`: what an operator can do.
     """

@@ -5,9 +5,9 @@ The layouts are those of the values that a `Table` takes and returns; checksums.
 This module does not interpret revisions or leases. state/mvcc/userkeys.py keeps keys longer than LMDB's limit of 511
 bytes in order; its constants are here.
 
-All integers are big endian, so LMDB's byte order is numeric order. Pack functions reject impossible values, which would
-otherwise surface as corruption years later. Unpack functions check what they read. Both raise `SchemaError`. The hot
-path may use the `Struct` constants directly, and must then check the ranges itself.
+All integers are big endian, so LMDB's byte order is numeric order. Pack functions raise `PackError` for impossible
+values, which would otherwise surface as corruption years later. Unpack functions raise `SchemaError`, which means
+corruption. The hot path may use the `Struct` constants directly, and must then check the ranges itself.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import hashlib
 from struct import Struct
 from typing import Final, NamedTuple
 
-from raftkv.storage.backend.errors import SchemaError
+from raftkv.storage.backend.errors import PackError, SchemaError
 from raftkv.storage.backend.table import Events, History, Table
 
 SCHEMA_VERSION: Final = 3
@@ -137,9 +137,9 @@ CONSISTENT_INDEX: Final = Struct(">QQ")
 
 
 def pack_u64(value: int) -> bytes:
-    """8 bytes. Raises SchemaError outside 0 .. 2^64-1."""
+    """8 bytes. Raises PackError outside 0 .. 2^64-1."""
     if not 0 <= value <= _U64_MAX:
-        raise SchemaError(f"{value} is not an unsigned 64-bit integer")
+        raise PackError(f"{value} is not an unsigned 64-bit integer")
     return U64.pack(value)
 
 
@@ -152,7 +152,7 @@ def unpack_u64(raw: bytes) -> int:
 def pack_consistent_index(index: int, term: int) -> bytes:
     """16 bytes: index, term. Raft has no entry 0; (0, 0) means that nothing was applied yet."""
     if not (0 <= index <= _U64_MAX and 0 <= term <= _U64_MAX) or (index == 0) != (term == 0):
-        raise SchemaError(f"no entry has index {index} and term {term}")
+        raise PackError(f"no entry has index {index} and term {term}")
     return CONSISTENT_INDEX.pack(index, term)
 
 
@@ -176,7 +176,7 @@ REVISION_BYTES: Final = REVISION.size
 def pack_revision(main: int, sub: int) -> bytes:
     """12 bytes. Main revisions are int64 and start at 1; 0 is allowed as a lower bound."""
     if not (0 <= main <= _I64_MAX and 0 <= sub <= _U32_MAX):
-        raise SchemaError(f"({main}, {sub}) is not a revision")
+        raise PackError(f"({main}, {sub}) is not a revision")
     return REVISION.pack(main, sub)
 
 
@@ -261,10 +261,10 @@ def short_key(user_key: bytes) -> bytes:
     """A table key for any user key: itself up to KEY_CHUNK bytes, else 464 bytes of it + SHA-256 of all."""
     if len(user_key) <= KEY_CHUNK:
         if not user_key:
-            raise SchemaError("an empty key cannot be stored")
+            raise PackError("an empty key cannot be stored")
         return user_key
     if len(user_key) > MAX_USER_KEY_BYTES:
-        raise SchemaError(f"a key of {len(user_key)} bytes")
+        raise PackError(f"a key of {len(user_key)} bytes")
     return user_key[:SHORT_KEY_PREFIX_BYTES] + hashlib.sha256(user_key).digest()
 
 
@@ -276,9 +276,9 @@ def is_truncated(short: bytes) -> bool:
 def pack_node_key(node_id: int, chunk: bytes, *, longer: bool = False) -> bytes:
     """Key in `current_ext`. A chunk has 1 .. KEY_CHUNK bytes, and exactly KEY_CHUNK if longer keys follow below it."""
     if not 0 < node_id <= _U64_MAX:
-        raise SchemaError(f"{node_id} is not a node id")
+        raise PackError(f"{node_id} is not a node id")
     if not 0 < len(chunk) <= KEY_CHUNK or (longer and len(chunk) != KEY_CHUNK):
-        raise SchemaError(f"a chunk of {len(chunk)} bytes")
+        raise PackError(f"a chunk of {len(chunk)} bytes")
     return U64.pack(node_id) + chunk + LONGER if longer else U64.pack(node_id) + chunk
 
 
@@ -306,7 +306,7 @@ ALARM: Final = Struct(">QI")
 def pack_lease_id(lease_id: int) -> bytes:
     """8 bytes, signed (ids are int64 for clients; 0 means "no lease" and is rejected)."""
     if lease_id == 0 or not -_I64_MAX - 1 <= lease_id <= _I64_MAX:
-        raise SchemaError(f"{lease_id} is not a lease id")
+        raise PackError(f"{lease_id} is not a lease id")
     return LEASE_ID.pack(lease_id)
 
 
@@ -321,7 +321,7 @@ def unpack_lease_id(raw: bytes) -> int:
 
 def pack_lease(ttl_s: int, remaining_s: int) -> bytes:
     if not (0 < ttl_s <= _I64_MAX and 0 <= remaining_s <= ttl_s):
-        raise SchemaError(f"lease: ttl {ttl_s} s, remaining {remaining_s} s")
+        raise PackError(f"lease: ttl {ttl_s} s, remaining {remaining_s} s")
     return LEASE.pack(ttl_s, remaining_s)
 
 
@@ -356,7 +356,7 @@ def unpack_lease_key(key: bytes, value: bytes) -> tuple[int, bytes]:
 def pack_alarm(member_id: int, alarm_type: int) -> bytes:
     """12 bytes: member id, alarm type (1 = NOSPACE, 2 = CORRUPT)."""
     if not (0 <= member_id <= _U64_MAX and 0 < alarm_type <= _U32_MAX):
-        raise SchemaError(f"alarm {alarm_type} of member {member_id:x}")
+        raise PackError(f"alarm {alarm_type} of member {member_id:x}")
     return ALARM.pack(member_id, alarm_type)
 
 

@@ -62,7 +62,8 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-MAX_REVISION: Final = (1 << 63) - 1
+MAX_BUMPED_REVISION: Final = 1 << 62
+"""Half of int64, which leaves revisions for later writes."""
 _SCRATCH_PREFIX: Final = "raftkv-restore-"
 """The prefix of the directory in which `backup restore` builds the snapshot that it then restores."""
 _RESERVE_BYTES: Final = 1 << 20
@@ -296,10 +297,10 @@ def own_store(store_dir: Path, initial: InitialCluster, bump: int) -> tuple[int,
 
 
 def _check_bump(store: Store, bump: int) -> None:
-    if store.current_revision + bump > MAX_REVISION:
+    if store.current_revision + bump > MAX_BUMPED_REVISION:
         raise StartError(
             f"the snapshot is at revision {store.current_revision}, and --bump-revision={bump} would exceed the "
-            f"largest possible one, {MAX_REVISION}",
+            f"limit of {MAX_BUMPED_REVISION}",
             "A few times the number of writes since the snapshot is enough",
         )
 

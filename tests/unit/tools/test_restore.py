@@ -154,12 +154,11 @@ def test_bump_and_mark(directory: Path, snapshot: Path) -> None:
         assert member.store.current_revision == bumped
 
 
-def test_a_bump_past_the_largest_revision_is_rejected(directory: Path, snapshot: Path) -> None:
-    with pytest.raises(StartError, match="exceed the largest possible one"):
-        restore(config(directory / "m1"), snapshot, bump=(1 << 63) - REVISION)
+def test_a_bump_must_leave_revisions_for_later_writes(directory: Path, snapshot: Path) -> None:
+    with pytest.raises(StartError, match="exceed the limit"):
+        restore(config(directory / "m1"), snapshot, bump=(1 << 62) + 1 - REVISION)
     assert not (directory / "m1").exists()
-    made = restore(config(directory / "m1"), snapshot, bump=(1 << 63) - 1 - REVISION)
-    assert made.revision == (1 << 63) - 1
+    assert restore(config(directory / "m1"), snapshot, bump=(1 << 62) - REVISION).revision == 1 << 62
 
 
 def test_an_unchanged_cluster_id_is_reported(directory: Path, snapshot: Path) -> None:

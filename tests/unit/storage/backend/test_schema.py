@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.storage.backend import schema
+from raftkv.storage.backend.corruption import corruption_in
 from raftkv.storage.backend.errors import SchemaError
 
 I64_MAX = (1 << 63) - 1
@@ -144,3 +145,20 @@ INVALID: list[Callable[[], object]] = [
 def test_invalid_values_are_rejected(call: Callable[[], object]) -> None:
     with pytest.raises(SchemaError):
         call()
+
+
+@pytest.mark.parametrize(
+    ("call", "is_corruption"),
+    [
+        (lambda: schema.unpack_u64(b""), True),
+        (lambda: schema.pack_u64(-1), False),
+        (lambda: schema.pack_revision(1 << 63, 0), False),
+        (lambda: schema.pack_lease_id(0), False),
+        (lambda: schema.short_key(b""), False),
+    ],
+)
+def test_only_stored_bytes_count_as_corruption(call: Callable[[], object], is_corruption: bool) -> None:
+    """Otherwise one request with an unchecked number could send every member into repair."""
+    with pytest.raises(SchemaError) as raised:
+        call()
+    assert bool(corruption_in(raised.value)) == is_corruption
