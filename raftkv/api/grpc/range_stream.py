@@ -27,7 +27,6 @@ from raftkv.scheduler import Signal
 from raftkv.server.maintenance.list_budget import LARGE_BYTES
 from raftkv.state.mvcc import RangeQuery
 from raftkv.state.mvcc.scan import BYTES_PER_STEP
-from raftkv.storage.backend import SchemaError
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext
@@ -158,8 +157,6 @@ class RangeStream:
                 sending, share = share, None
                 self._send(read, header + kvs + range_tail(left > 0, pages.returned + left), sending)
                 self._call.finish()
-        except SchemaError as error:
-            reject(self._call, status_of(error))
         finally:
             if share is not None:
                 share.close()

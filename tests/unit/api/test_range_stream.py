@@ -13,6 +13,7 @@ from raftkv.server.consensus.reads import _is_abandoned
 from raftkv.server.errors import NoLeader
 from raftkv.state.apply import Kind
 from raftkv.state.mvcc import pages, scan
+from raftkv.storage.backend import SchemaError
 from raftkv.storage.backend.backend import MAX_PINS
 from tests.support.fakes import FakeCall
 from tests.unit.api.auth_support import OLD, Guarded
@@ -202,3 +203,14 @@ def test_cancelled_sorted_stream_releases_the_budget(fake_node: FakeNode) -> Non
     call.cancel()
     fake_node.run_steps()
     assert (call.sent, fake_node.list_budget.in_flight_bytes) == ([], 0)
+
+
+def test_an_unreadable_record_is_passed_on_as_corruption(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    """In a store without checksums nothing else reports it."""
+
+    def fail(*_args: object) -> bytes:
+        raise SchemaError("events: cannot decompress 9 bytes")
+
+    monkeypatch.setattr(pages, "event_at", fail)
+    with pytest.raises(SchemaError):
+        start_stream(fake_node)
