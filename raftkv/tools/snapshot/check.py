@@ -8,14 +8,16 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal, NamedTuple
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from raftkv.errors import StartError
+from raftkv.server.repair.marker import read_marker
 from raftkv.storage.backend import CorruptionError
+from raftkv.storage.backend.errors import NewerFormatError
 from raftkv.storage.backend.integrity import check_directory
 from raftkv.storage.backend.snapshot.saved_store import check_saved
 from raftkv.storage.backend.snapshot.snapshot_file import open_snapshot, verify_snapshot
-from raftkv.storage.wal import WalCorruptError, WalMetadataError, WalMissingError, verify
+from raftkv.storage.wal import WalCorruptError, WalFormatError, WalMetadataError, WalMissingError, verify
 from raftkv.system.paths import is_directory
 from raftkv.tools.snapshot.from_etcd import is_of_etcd, open_database, verify_database
 
@@ -24,7 +26,9 @@ if TYPE_CHECKING:
     from raftkv.storage.backend.snapshot.snapshot_file import Progress
 
 Status = Literal["verified", "unverified", "corrupt"]
-"""Unverified: nothing is wrong, but there are no checksums that would show a changed value."""
+"""Unverified: no checksum fails, but the data may still be wrong."""
+
+_USE_NEWER: Final = "Use the version of raftkv that wrote it"
 
 
 class Finding(NamedTuple):
@@ -46,15 +50,23 @@ def check(path: Path, wal_dir: Path | None = None, progress: Progress | None = N
     if not is_directory(member_dir) or is_of_etcd(path):
         raise StartError(f"{path} is not the data directory of a raftkv member", "Pass the member's --data-dir")
     with _stopped(member_dir):
-        return [
+        findings = [
             _finding("WAL", partial(_wal, wal_dir or member_dir / "wal")),
             _finding("store", partial(_store, member_dir / "snap", progress)),
         ]
+        # A member that has diverged from its peers has intact checksums, so only this shows it.
+        if (marked := read_marker(path)) is not None:
+            findings.append(Finding("last run", "unverified", str(marked)))
+        return findings
 
 
 def _finding(part: str, examine: Callable[[], tuple[Status, str]]) -> Finding:
     try:
         return Finding(part, *examine())
+    except NewerFormatError as error:
+        raise StartError(f"{error.path} cannot be checked: {error.found}", _USE_NEWER) from error
+    except WalFormatError as error:
+        raise StartError(f"{error.file} cannot be checked: {error.reason}", _USE_NEWER) from error
     except CorruptionError as error:
         return Finding(part, "corrupt", f"{error.path}: {error.found}")
     except (WalCorruptError, WalMetadataError) as error:

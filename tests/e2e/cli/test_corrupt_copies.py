@@ -8,7 +8,12 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import EtcdError
+from raftkv.errors import StartError
+from raftkv.server.errors import Corrupt
+from raftkv.server.repair.marker import write_marker
+from raftkv.storage.backend import header
 from raftkv.testing import Cluster, Server
+from raftkv.tools.snapshot.check import check
 from tests.support.archives import unpack
 from tests.support.forked_cli import ForkedCli
 from tests.support.waiting import wait_until
@@ -81,6 +86,19 @@ def test_check_does_not_call_an_older_format_verified(raftkv, tmp_path):
     unpack(min(RELEASES.glob("*-2-*.tar.xz")), tmp_path)
     result = raftkv("check", tmp_path / "data", "-o", "json")
     assert (result.returncode, statuses(result)["store"]) == (0, "unverified")
+
+
+def test_check_does_not_call_a_newer_format_corrupt(files, monkeypatch):
+    monkeypatch.setattr(header, "SCHEMA_VERSION", 2)
+    monkeypatch.setattr(header, "UNCHECKED_VERSIONS", (1,))
+    for name in ("data", "raftkv"):
+        with pytest.raises(StartError, match="cannot be checked: schema version 3"):
+            check(files / name)
+
+
+def test_check_shows_why_a_member_with_intact_files_awaits_a_repair(files):
+    write_marker(files / "data", Corrupt("it has diverged"))
+    assert check(files / "data")[2:] == [("last run", "unverified", "it has diverged")]
 
 
 def test_check_rejects_what_it_cannot_verify(raftkv, tmp_path):
