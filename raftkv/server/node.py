@@ -599,7 +599,7 @@ class Node:
         self.quota.update()
         if converts:
             self.events.add("conversion", f"converted its store to format {self.backend.version}, which has checksums")
-            self.content_checks.check_within()  # the data now has checksums, even if it was wrong
+            self.content_checks.on_converted()
         else:
             self.events.add("defragmentation", f"defragmented its store to {units.size(self.backend.size_bytes)}")
 

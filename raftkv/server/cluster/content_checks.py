@@ -94,8 +94,12 @@ class ContentChecks:
 
     # --- when to check ------------------------------------------------------------------------------------------------
 
-    def check_within(self, seconds: float = SOON_S) -> None:
+    def check_within(self, seconds: float) -> None:
         self._due_s = min(self._due_s, self._raft.loop.time() + seconds)
+
+    def on_converted(self) -> None:
+        """The data has valid checksums now, even if it was wrong."""
+        self.check_within(SOON_S)
 
     def on_tick(self, now: float) -> None:
         if now >= self._due_s and not self._is_busy and self._raft.core.lead:

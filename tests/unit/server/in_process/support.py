@@ -13,15 +13,18 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftkv.api.errors import status_of
+from raftkv.api.registry_counts import new_registry_counts
+from raftkv.api.services import Services
 from raftkv.config import load
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import NOBODY
 from raftkv.rpc.listener import Listener
-from raftkv.rpc.service import build_routes
+from raftkv.rpc.service import MethodKind, build_routes
 from raftkv.server import Node, boot, find_initial_cluster
 from raftkv.state.apply import Kind
 from raftkv.state.membership import Member
 from tests.support.async_waiting import until
+from tests.support.fakes import FakeCall
 from tests.unit.server.peers_support import PEER_SERVER_LIMITS, bound_socket, no_inspection
 
 TIMEOUT_S: Final = 20.0
@@ -139,6 +142,25 @@ class InProcessMember:
         if isinstance(value, Exception):
             raise value
         return value
+
+
+class Api:
+    """Calls the gRPC methods of a member."""
+
+    def __init__(self, member: InProcessMember) -> None:
+        self._routes = Services(member.node, new_registry_counts(), lambda _families: "").routes()
+
+    def call(self, name: str, request: Any = None) -> FakeCall:
+        method: Any = self._routes[f"/{name}".encode()]
+        call, message = FakeCall(), b"" if request is None else request.SerializeToString()
+        if method.kind is MethodKind.UNARY:
+            method.handler(call, message)
+            return call
+        receiver = method.handler(call)
+        call.on_closed = receiver.on_closed
+        if request is not None:
+            receiver.on_message(message)
+        return call
 
 
 class InProcessCluster:

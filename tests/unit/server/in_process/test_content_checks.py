@@ -8,17 +8,20 @@ from typing import Any
 
 import pytest
 
+from raftkv.api.errors import STOPPED
 from raftkv.pb import auth_pb2, rpc_pb2
 from raftkv.server import Node
-from raftkv.server.cluster import content_hashes
-from raftkv.server.errors import Corrupt, Diverged
+from raftkv.server.cluster import content_checks, content_hashes
+from raftkv.server.errors import Corrupt, Diverged, Stopped
 from raftkv.state.apply import Kind, content_hash
 from raftkv.state.mvcc import hashkv
 from raftkv.storage.backend.schema import REVISION_BYTES, pack_lease, pack_lease_id, pack_u64
 from tests.support.async_waiting import until
-from tests.unit.server.in_process.support import InProcessCluster, InProcessMember, MakeCluster
+from tests.unit.server.in_process.support import Api, InProcessCluster, InProcessMember, MakeCluster
 
 KEY, VALUE = b"balance", b"1000 coins"
+RANGE, WATCH = "etcdserverpb.KV/Range", "etcdserverpb.Watch/Watch"
+WATCH_K = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=KEY))
 OFTEN = "--corrupt-check-time=50ms"
 INITIAL = "--feature-gates=InitialCorruptCheck=true"
 
@@ -113,6 +116,44 @@ async def test_periodic_check_finds_a_wrong_value(make_cluster: MakeCluster, rol
     cluster = await with_key(make_cluster(OFTEN))
     wrong = await cluster.leader() if role == "leader" else (await cluster.followers())[0]
     change_value(wrong.node)
+    await assert_repaired_without_alarm(cluster, wrong)
+
+
+async def test_outvoted_member_rejects_calls_until_it_is_cleared(make_cluster: MakeCluster) -> None:
+    """The majority turns out to be corrupt, so this member has the only true value."""
+    cluster = await with_key(make_cluster())
+    member, get = await cluster.leader(), rpc_pb2.RangeRequest(key=KEY, serializable=True)
+    api, verified = Api(member), asyncio.Event()
+    watch = api.call(WATCH, WATCH_K)
+
+    async def verify_store() -> None:
+        await verified.wait()
+        raise Stopped
+
+    for each in await cluster.followers():
+        change_value(each.node)
+        divergence: Any = each.node.divergence
+        divergence._verify_store = verify_store
+    member.node.content_checks.check_within(0.0)
+    await until(lambda: member.node.backend.reject_pins, "it is outvoted")
+    rejected = [api.call(RANGE, get), api.call(WATCH, WATCH_K)]
+    assert [each.failure for each in rejected] == [(STOPPED.code, STOPPED.text)] * 2
+    assert watch.failure is not None
+
+    for each in await cluster.followers():
+        each.node.lifecycle.end(Corrupt("a checksum fails"))
+    verified.set()
+    await until(lambda: not member.node.backend.reject_pins, "it is cleared")
+    assert rpc_pb2.RangeResponse.FromString(api.call(RANGE, get).replies[0]).kvs[0].value == VALUE
+
+
+async def test_conversion_schedules_a_check(make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A value that was wrong before has a valid checksum afterwards."""
+    cluster = await with_key(make_cluster())
+    wrong = (await cluster.followers())[0]
+    monkeypatch.setattr(content_checks, "SOON_S", 0.5)
+    change_value(wrong.node)
+    await wrong.node.defragment(converts=True)
     await assert_repaired_without_alarm(cluster, wrong)
 
 

@@ -10,42 +10,20 @@ from typing import Any
 import pytest
 
 from raftkv.api.errors import DISK_STALLED
-from raftkv.api.registry_counts import new_registry_counts
-from raftkv.api.services import Services
 from raftkv.api.stalled_calls import KEEP_ALIVE, LONG_CALLS
 from raftkv.pb import election_pb2, health_pb2, lock_pb2, rpc_pb2
-from raftkv.rpc.service import MethodKind
 from raftkv.server.maintenance import checkpoints, disk_stall
 from raftkv.state.apply import Kind
 from raftkv.storage.backend import Checkpoint
 from raftkv.storage.wal import Wal
 from tests.support.async_waiting import until
 from tests.support.fakes import FakeCall
-from tests.unit.server.in_process.support import InProcessCluster, InProcessMember, MakeCluster
+from tests.unit.server.in_process.support import Api, InProcessCluster, InProcessMember, MakeCluster
 
 WATCH = "etcdserverpb.Watch/Watch"
 LEASE_KEEP_ALIVE = "etcdserverpb.Lease/LeaseKeepAlive"
 WATCH_K = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"k", start_revision=1))
 Health = health_pb2.HealthCheckResponse
-
-
-class Api:
-    """Calls the gRPC methods of a member."""
-
-    def __init__(self, member: InProcessMember) -> None:
-        self._routes = Services(member.node, new_registry_counts(), lambda _families: "").routes()
-
-    def call(self, name: str, request: Any = None) -> FakeCall:
-        method: Any = self._routes[f"/{name}".encode()]
-        call, message = FakeCall(), b"" if request is None else request.SerializeToString()
-        if method.kind is MethodKind.UNARY:
-            method.handler(call, message)
-            return call
-        receiver = method.handler(call)
-        call.on_closed = receiver.on_closed
-        if request is not None:
-            receiver.on_message(message)
-        return call
 
 
 @contextmanager
