@@ -2,10 +2,12 @@
 
 import json
 import os
+import shlex
 import signal
 import urllib.error
 import urllib.request
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -15,8 +17,11 @@ import pytest
 from raftkv.cli.main import run
 from raftkv.storage.wal import verify
 from tests.support.cluster import Cluster, Member
+from tests.support.elections import STABLE_LEADER
 from tests.support.etcd_names import EtcdNames
 from tests.support.member_client import rejection_of
+from tests.support.processes import Program
+from tests.support.secure import SecureCluster
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.beyond_etcd("etcd does not repair itself")]
@@ -61,7 +66,8 @@ def _rot(member: Member) -> None:
 
 def _open_files(member: Member) -> list[str]:
     paths = (os.path.realpath(each) for each in Path(f"/proc/{member.pid}/fd").iterdir())
-    return sorted(path for path in paths if "data.mdb" in path or "lock" in os.path.basename(path))
+    # The reader table is in a new temporary directory at each start.
+    return sorted(path if "data.mdb" in path else "lock" for path in paths if "data.mdb" in path or "/lock" in path)
 
 
 def _member_status(cluster: Cluster, member: Member, capsys: pytest.CaptureFixture[str]) -> dict[str, Any]:
@@ -122,7 +128,23 @@ def test_store_and_wal_are_repaired_without_an_operator(
     assert len(_member_status(cluster, victim, capsys)["repairs"]) == 2
 
 
-def test_a_single_member_stops_until_its_files_are_intact(new_cluster: NewCluster) -> None:
+def test_repair_with_tls_and_the_grpcio_server(subject_program: Program, tmp_path: Path) -> None:
+    cluster = SecureCluster(subject_program, tmp_path, 3, (STABLE_LEADER, "--rpc-server=grpcio"))
+    with ExitStack() as stack:
+        stack.callback(cluster.discard)
+        victim = cluster.start().followers()[0]
+        victim.client.put(KEY, VALUE)
+        cluster.wait_same_hash()
+        _rot(victim)
+        with pytest.raises(grpc.RpcError) as rejected:
+            victim.client.value(KEY)
+        assert rejection_of(rejected.value)[0] is grpc.StatusCode.UNAVAILABLE
+        wait_until("it is repaired", lambda: "repaired corrupt data" in victim.log_text())
+        victim.wait_serving()
+        assert victim.client.value(KEY, serializable=True) == VALUE
+
+
+def test_a_single_member_stops_until_its_files_are_intact(new_cluster: NewCluster, tmp_path: Path) -> None:
     cluster = new_cluster(1).start()
     (member,) = cluster.members
     member.client.put(KEY, VALUE)
@@ -147,5 +169,18 @@ def test_a_single_member_stops_until_its_files_are_intact(new_cluster: NewCluste
     assert data.read_bytes() == corrupt
 
     data.write_bytes(corrupt.replace(WRONG, VALUE))
+    cluster.restart(member)
+    assert member.client.value(KEY) == VALUE
+
+    # With a corrupt WAL, it names the store as something to restore.
+    assert member.terminate() == 0
+    (segment,) = (member.data_dir / "member" / "wal").glob("*.wal")
+    segment.write_bytes(segment.read_bytes().replace(VALUE, WRONG))
+    member.spawn()
+    assert member.wait_exit() == 1
+    source = shlex.split(member.tail().rpartition("to restore that, pass ")[2].splitlines()[0])
+    assert run(["snapshot", "restore", *source, "--data-dir", str(tmp_path / "restored")]) == 0
+    member.wipe()
+    (tmp_path / "restored").rename(member.data_dir)
     cluster.restart(member)
     assert member.client.value(KEY) == VALUE

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-MAX_REPAIRS: Final = 20
+MAX_RECENT: Final = 20
 _FILE: Final = "member/repairs"
 
 
@@ -32,7 +32,7 @@ class History(NamedTuple):
     counts: dict[str, int]
     """All repairs, by part."""
     recent: tuple[Repair, ...]
-    """At most MAX_REPAIRS, oldest first."""
+    """At most MAX_RECENT, oldest first."""
 
 
 def read_history(data_dir: Path) -> History:
@@ -45,6 +45,6 @@ def add_to_history(data_dir: Path, repair: Repair) -> None:
     counts, recent = read_history(data_dir)
     counts[repair.part] += 1
     try:
-        write_checked(data_dir / _FILE, History(counts, (*recent, repair)[-MAX_REPAIRS:]))
+        write_checked(data_dir / _FILE, History(counts, (*recent, repair)[-MAX_RECENT:]))
     except OSError as failure:
         _log.warning("failed to record the repair", extra={"kv": {"reason": str(failure)}})

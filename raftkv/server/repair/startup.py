@@ -31,6 +31,7 @@ from raftkv.server.repair.threads import run_detached
 from raftkv.server.transport.protocol import REPAIR_NOTICE_INTERVAL_S
 from raftkv.storage.backend import CorruptionError
 from raftkv.storage.backend.integrity import check_directory, directory_bytes
+from raftkv.storage.backend.lmdb_file import DATA_NAME
 from raftkv.system.paths import is_directory
 from raftkv.system.remedies import remedy_for
 
@@ -47,13 +48,13 @@ _log = logging.getLogger(__name__)
 
 SMALL_STORE_BYTES: Final = 32 << 20
 """A store up to this size is verified at every start."""
-MAX_REPAIRS: Final = 3
-"""For one start. If the files are corrupt again and again before the member has even started, the disk is broken."""
+MAX_REPAIRS_PER_START: Final = 3
+"""If the files are corrupt again and again before the member has even started, the disk is broken."""
 RETRY_S: Final = (0.1, 5.0)
 """The first and the longest wait after all peers were tried."""
 PROGRESS_S: Final = 5.0
 
-_RESTORE: Final = "restore it from a backup: raftkv snapshot restore"
+_RESTORE: Final = "restore it from a backup: raftkv snapshot restore <snapshot> --data-dir <new directory>"
 
 
 def record(config: Config, found: Corrupt, *, has_peers: bool) -> None:
@@ -62,10 +63,10 @@ def record(config: Config, found: Corrupt, *, has_peers: bool) -> None:
     try:
         write_marker(config.data_dir, found)
     except OSError as failure:
-        hint = ". ".join(filter(None, (remedy_for(failure), _hint(config, has_peers=has_peers))))
+        hint = ". ".join(filter(None, (remedy_for(failure), _hint(config, found, has_peers=has_peers))))
         raise StartError(f"{found}. That cannot be recorded in the data directory: {failure}", hint) from failure
     if not (has_peers and config.auto_repair):
-        raise StartError(str(found), _hint(config, has_peers=has_peers))
+        raise StartError(str(found), _hint(config, found, has_peers=has_peers))
 
 
 class Startup:
@@ -84,7 +85,7 @@ class Startup:
     async def open(self, *, crashed: bool = False) -> Booted:
         """`crashed`: a fault killed the last process, so the store is verified whatever its size. May be cancelled.
         Raises StartError."""
-        for _ in range(MAX_REPAIRS):
+        for _ in range(MAX_REPAIRS_PER_START):
             try:
                 return await self._open(verify=crashed)
             except CorruptData as error:
@@ -161,7 +162,7 @@ class Startup:
     async def _repair(self, found: Corrupt) -> None:
         config, urls = self._config, self._peer_urls()
         if not (urls and config.auto_repair) or should_force(config):
-            raise StartError(str(found), f"Nothing was changed. {_hint(config, has_peers=bool(urls))}")
+            raise StartError(str(found), f"Nothing was changed. {_hint(config, found, has_peers=bool(urls))}")
         with open_rebuild(config.data_dir, config.wal_dir, self._tls, found) as rebuild:
             found = rebuild.found or found
             _log.error(
@@ -265,9 +266,13 @@ def _command(config: Config) -> str:
     return f"raftkv rebuild --data-dir {quote(str(config.data_dir))}{wal_flag} --from <peer URL of another member>"
 
 
-def _hint(config: Config, *, has_peers: bool) -> str:
+def _hint(config: Config, found: Corrupt, *, has_peers: bool) -> str:
     if not has_peers:
-        return f"This is the only member, so no peer can repair it. Keep its files, and {_RESTORE}"
+        hint = f"This is the only member, so no peer can repair it. Keep its files, and {_RESTORE}"
+        if isinstance(found, CorruptWal):
+            store = quote(str(config.data_dir / "member" / "snap" / DATA_NAME))
+            hint += f". Its store is probably newer than the backup; to restore that, pass {store} --skip-hash-check"
+        return hint
     if should_force(config):
         return f"Use --force-new-cluster on another member. If there is none, {_RESTORE}"
     return f"Repair this member from a peer: {_command(config)}"
