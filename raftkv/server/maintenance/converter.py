@@ -9,6 +9,7 @@ import logging
 import math
 from typing import TYPE_CHECKING, Final
 
+from raftkv.server.errors import Stopped
 from raftkv.server.maintenance.defragment import DefragmentRejected
 from raftkv.storage.backend import BackendError
 
@@ -51,6 +52,8 @@ class Converter:
         _log.info("converting store to the current format in the background")
         try:
             await self._convert()
+        except Stopped:  # it has found corruption
+            return
         except (DefragmentRejected, BackendError, OSError) as failure:
             self._wait_s = min(max(2 * self._wait_s, MIN_RETRY_S), MAX_RETRY_S)
             if not self._lifecycle.stopped.done():

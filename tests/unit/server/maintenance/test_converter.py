@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import errno
-from pathlib import Path
 from typing import Any
 
 import pytest
 
+from raftkv.server.errors import Stopped
 from raftkv.server.lifecycle import Lifecycle
 from raftkv.server.maintenance.converter import MAX_RETRY_S, MIN_RETRY_S, Converter
 from raftkv.server.maintenance.defragment import DefragmentRejected
-from raftkv.storage.backend import CorruptionError, NoSpaceError
+from raftkv.storage.backend import NoSpaceError
 
 
 class Harness:
@@ -27,8 +27,6 @@ class Harness:
         self.failure: Exception | None = None
         self.may_finish = asyncio.Event()
         self.may_finish.set()
-        self.corruption: list[CorruptionError] = []
-        self.report_corruption = self.corruption.append
         self.lifecycle = Lifecycle(asyncio.get_running_loop(), lambda: None, lambda: None)
         this: Any = self
         self.converter = Converter(this, this, self.convert, self.lifecycle)
@@ -93,7 +91,7 @@ async def test_failure_only_postpones_it(
     assert not harness.lifecycle.stopped.done()
 
 
-async def test_corruption_is_reported_and_not_retried(harness: Harness) -> None:
-    harness.failure = CorruptionError(Path("data.mdb"), "a broken page", "rebuild it")
+async def test_no_retry_after_corruption_has_stopped_the_member(harness: Harness) -> None:
+    harness.failure = Stopped()
     assert [await harness.tick(), await harness.tick(), await harness.tick(MAX_RETRY_S)] == [1, 1, 1]
-    assert harness.corruption == [harness.failure]
+    assert not harness.lifecycle.failed
