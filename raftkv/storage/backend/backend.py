@@ -231,7 +231,7 @@ class Backend:
             # Before the first commit, which may reuse pages, the snapshot must be pinned, and saved as the rollback
             # target. Its pages are already synced, either when `record` was written or before the store was put in
             # place.
-            pin = self._env.begin()
+            pin = self._open.begin()
             index, term = environment.consistent_index(pin, self.tables.meta)
             if record.consistent_index not in {0, index}:
                 found = f"is at entry {index}, but its checkpoint is at entry {record.consistent_index}"
@@ -298,7 +298,8 @@ class Backend:
         if self.is_held:
             self.abort()
         try:
-            if not (self._durability.distrusted or self._poisoned or self.is_partially_applied):
+            is_broken = self._durability.distrusted or self._poisoned or self.corrupted.done()
+            if not (is_broken or self.is_partially_applied):
                 self.commit()
                 self._finish_checkpoint(self._new_checkpoint(clean=True))
         finally:
@@ -318,7 +319,7 @@ class Backend:
         if txn is None:
             self._reject_if_poisoned()
             assert self._held is None, "a held transaction must be released first"
-            txn = self._write = self._env.begin(write=True)
+            txn = self._write = self._open.begin(write=True)
         return txn
 
     def hold(self, *, partially_applied: bool = False) -> WriteTxn:
@@ -417,7 +418,7 @@ class Backend:
             return self._write
         read = self._read
         if read is None:
-            read = self._read = self._env.begin()
+            read = self._read = self._open.begin()
         return read
 
     def pin(self) -> ReadPin:
@@ -432,7 +433,7 @@ class Backend:
             raise TooManyPinsError("the store is about to be replaced; retry later")
         self._pins.check_space()
         self.commit()
-        return self._pins.add(self._env.begin(), streaming=streaming)
+        return self._pins.add(self._open.begin(), streaming=streaming)
 
     @property
     def pin_count(self) -> int:
@@ -505,7 +506,9 @@ class Backend:
 
     def _metas(self) -> MetaPages:
         metas = read_metas(self._fd, self._path)
-        assert metas.newest.txn_id == self._txn_id, "a commit was made without Backend.commit"
+        if metas.newest.txn_id != self._txn_id:
+            found = f"its meta page has transaction {metas.newest.txn_id} instead of {self._txn_id}"
+            raise CorruptionError(self._path, found, REBUILD)
         return metas
 
     # --- checkpoints ----------------------------------------------------------------------------------------
@@ -529,7 +532,7 @@ class Backend:
         return self._new_checkpoint(clean=False)
 
     def _new_checkpoint(self, *, clean: bool) -> Checkpoint:
-        txn = self._env.begin()
+        txn = self._open.begin()
         consistent = environment.consistent_index(txn, self.tables.meta)
         return self._durability.begin(txn, self._metas(), consistent, clean=clean)
 
@@ -578,7 +581,7 @@ class Backend:
         self.commit()
         metas, in_use_bytes = self._metas(), self.in_use_bytes
         converts = converts and not self.has_checksums
-        self._defragmentation = Defragmentation(self._directory, self._env.begin(), metas, in_use_bytes, converts)
+        self._defragmentation = Defragmentation(self._directory, self._open.begin(), metas, in_use_bytes, converts)
         return self._defragmentation
 
     def advance_defragment(self, job: Defragmentation) -> bool:
@@ -588,7 +591,7 @@ class Backend:
         if job.txn.id() == self._txn_id:
             return False
         metas = self._metas()
-        job.advance(self._env.begin(), metas)
+        job.advance(self._open.begin(), metas)
         return True
 
     def finish_defragment(self, job: Defragmentation) -> None:

@@ -8,7 +8,14 @@ import lmdb
 
 from raftkv.storage.backend.errors import CorruptionError, NewerFormatError, PackError, SchemaError
 
-_CORRUPTION: Final = (CorruptionError, SchemaError, lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError)
+_CORRUPTION: Final = (
+    CorruptionError,
+    SchemaError,
+    lmdb.BadTxnError,
+    lmdb.CorruptedError,
+    lmdb.PageNotFoundError,
+    lmdb.InvalidError,
+)
 
 
 def corruption_in(error: BaseException | None) -> str:

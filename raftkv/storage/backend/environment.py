@@ -117,20 +117,35 @@ class OpenTables:
 
     def load_digests(self) -> None:
         """Takes the digests of the newest commit, at the start and after an abort."""
-        for table, digest in zip(self.tables, self._read_header()[1], strict=True):
+        digests = self._read_header()[1]
+        self._committed = pack_digests(digests)
+        for table, digest in zip(self.tables, digests, strict=True):
             if table is not None:
                 table.digest, table.scrubbed_to = digest, None
 
+    def begin(self, *, write: bool = False) -> WriteTxn:
+        """A transaction on the newest commit. A corrupt meta page could lead to an earlier one, which is valid in
+        itself, so its digests are compared with those that were committed last."""
+        try:
+            txn = self._env.begin(write=write)
+            if self.has_checksums and txn.get(DIGESTS_KEY, None, self._header) != self._committed:
+                txn.abort()
+                raise Mismatch("its digests differ")
+        except (*CORRUPTION, lmdb.MapResizedError) as error:
+            raise self._report(f"the last commit cannot be read: {error}") from error
+        return txn
+
     def commit(self, txn: WriteTxn) -> None:
         """The only way to commit: the digests belong to the same transaction as the records."""
-        if self.has_checksums:
-            digests = pack_digests([table.digest for table in self.tables])
-            if digests != txn.get(DIGESTS_KEY, None, self._header):  # else an empty transaction stays empty
-                txn.put(DIGESTS_KEY, digests, db=self._header)
+        digests = pack_digests([table.digest for table in self.tables]) if self.has_checksums else self._committed
+        if digests != self._committed:  # else an empty transaction stays empty
+            txn.put(DIGESTS_KEY, digests, db=self._header)
         txn.commit()
+        self._committed = digests
 
     def verify_header(self) -> None:
-        """For a store with checksums. Nothing else reads the header while it is open, but the next start would."""
+        """For a store with checksums. Nothing else reads all of the header while it is open, but the next start
+        would."""
         try:
             with self._env.begin(db=self._header) as txn:
                 header = list(islice(txn.cursor(), 3))

@@ -22,6 +22,7 @@ Report: TypeAlias = Callable[[str], CorruptionError]
 
 CORRUPTION: Final = (
     Mismatch,
+    lmdb.BadDbiError,
     lmdb.BadTxnError,  # after LMDB has reported a corrupt page as a missing record
     lmdb.CorruptedError,
     lmdb.PageNotFoundError,

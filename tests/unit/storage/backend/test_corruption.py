@@ -256,3 +256,19 @@ def test_a_received_snapshot_is_verified_before_a_start_can_install_it(original,
     overwrite_all(received, KEYS[0], b"/k/00/")
     with pytest.raises(CorruptionError, match=received.name):
         check_directory(tmp_path)
+
+
+def test_meta_pages_that_revert_while_the_store_is_open_are_noticed(tmp_path):
+    """They lead to an earlier commit, in which every checksum and digest is valid."""
+    backend, _ = open_store(tmp_path)
+    with (tmp_path / "data.mdb").open("r+b", buffering=0) as file:
+        saved = []
+        for value in (b"1", b"2", b"3"):
+            backend.tables.current.put(backend.begin_write(), b"key", value)
+            backend.commit()
+            saved.append((backend.pin(), os.pread(file.fileno(), 2 * PAGE, 0)))
+        file.write(saved[0][1])
+    for begin in (backend.read, backend.begin_write, backend.pin):
+        with pytest.raises(CorruptionError, match="the last commit cannot be read"):
+            begin()
+    backend.close()
