@@ -18,7 +18,8 @@ if TYPE_CHECKING:
     from rich.console import JustifyMethod
 
 _ROWS_PER_CHUNK: Final = 500
-_GAP: Final = 2
+_GAP: Final = 3
+"""Between two columns: the padding of both, and a blank divider."""
 EMPTY: Final = "-"
 
 
@@ -57,7 +58,7 @@ def table(columns: Sequence[Column], rows: Iterable[Sequence[str | bytes]], scre
         at for at, column in enumerate(columns) if not column.hides_if_empty or any(row[at] != EMPTY for row in cells)
     ]
     shown = _fitting(columns, widths, used, screen.width)
-    widths = _shares([widths[at] for at in shown], screen.width - _GAP * len(shown))
+    widths = _shares([widths[at] for at in shown], screen.width - _GAP * (len(shown) - 1))
     left = iter(cells)
     has_header = True
     while part := list(islice(left, _ROWS_PER_CHUNK)):
@@ -79,7 +80,7 @@ def _fitting(columns: Sequence[Column], widths: Sequence[int], used: Sequence[in
     """The indexes of the columns to show."""
     shown = list(used)
     for at in reversed(used):
-        if sum(widths[each] + _GAP for each in shown) <= available:
+        if sum(widths[each] + _GAP for each in shown) - _GAP <= available:
             break
         if columns[at].is_optional:
             shown.remove(at)
