@@ -3,6 +3,7 @@
 import json
 import os
 import shlex
+import shutil
 import signal
 import socket
 import subprocess
@@ -116,13 +117,11 @@ def test_failover_on_a_laptop(shell: Shell) -> None:
 
 
 def test_a_member_that_cannot_start_shows_the_reason(shell: Shell) -> None:
-    """Its data belongs to another cluster. The end of its log is shown."""
+    """It has lost all its data. The end of its log is shown."""
     base_port = str(free_ports())
     shell.cluster("start", "--base-port", base_port)
     shell.cluster("kill", "1")
-    wal = shell.directory / "raftkv.cluster" / "m1" / "member" / "wal"
-    for path in wal.iterdir():
-        path.unlink()
+    shutil.rmtree(shell.directory / "raftkv.cluster" / "m1" / "member")
     output = shell.cluster("start", "1", code=1)
     assert "raftkv: m1 stopped while starting. Its last log lines:\n" in output
     assert "has already been bootstrapped" in output

@@ -64,13 +64,18 @@ async def test_callbacks_get_their_context(channel: Channel) -> None:
 
 @pytest.mark.sources
 @pytest.mark.usefixtures("fast_housekeeping")
-async def test_many_streams_may_finish_together(channel: Channel, service: EchoService) -> None:
+async def test_many_streams_may_finish_together(
+    channel: Channel, service: EchoService, monkeypatch: pytest.MonkeyPatch
+) -> None:
     receivers = [Receiver() for _ in range(5000)]
     for receiver in receivers:
         channel.stream(BIDI, receiver)
     held = channel.unary_future(HOLD, b"")
     await until(lambda: bool(service.held))
     await asyncio.sleep(2 * FAST_HOUSEKEEPING_S)  # both sides count their open streams at each tick
+    for module in ("channel", "listener"):  # the allowance lasts two ticks, and these are 20 times too fast
+        monkeypatch.setattr(f"raftkv.rpc.{module}.HOUSEKEEPING_S", 60.0)
+    await asyncio.sleep(2 * FAST_HOUSEKEEPING_S)
     for stream in service.streams:
         stream.call.finish()
     await until(lambda: all(receiver.closed for receiver in receivers))

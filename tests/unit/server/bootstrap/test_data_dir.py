@@ -118,14 +118,16 @@ def test_crash_while_deleting_partial_store_is_recovered(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, gone: str
 ) -> None:
     """The next start must not report the leftover files as a corrupt store."""
+    remove_tree = shutil.rmtree
 
     def dies(*_: object, **__: object) -> None:
         raise Crash
 
     def dies_in_the_middle(directory: Path, **_: object) -> None:
-        if (directory / gone).exists():
+        if Path(directory).is_relative_to(tmp_path) and (directory / gone).exists():
             (directory / gone).unlink()
             raise Crash
+        remove_tree(directory, ignore_errors=True)
 
     for owner, name, crash in ((Wal, "create", dies), (shutil, "rmtree", dies_in_the_middle)):
         with monkeypatch.context() as patch:
