@@ -222,7 +222,12 @@ class Node:
             self.scheduler, backend, self.store, config.compaction_batch_limit, config.compaction_sleep_interval_s
         )
         self.scrubber = Scrubber(
-            self.scheduler, backend, self.loop.time, config.scrub_interval_s, config.scrub_bytes_per_s
+            self.scheduler,
+            backend,
+            self.loop.time,
+            config.scrub_interval_s,
+            config.scrub_bytes_per_s,
+            lambda: self.store.puts + self.store.deletions + self.store.ranges,
         )
         writers: tuple[Pausable, ...] = (self.apply_queue, self.compactor)
         self._pausables: tuple[Pausable, ...] = (*writers, self.checkpoints)

@@ -49,7 +49,7 @@ COMPACTION: Final = (
         "1m",
         Group.COMPACTION,
         "Minimum pause between two background verifications of the whole store. After a long one the pause is 20 times "
-        "its duration. 0 disables them. raftkv only.",
+        "its duration, up to 6 hours. 0 disables them. raftkv only.",
         minimum=0,
     ),
     Setting(
@@ -57,7 +57,8 @@ COMPACTION: Final = (
         BYTES,
         "8388608",
         Group.COMPACTION,
-        "Bytes per second that background verification may read. Each record counts as 512 bytes more. raftkv only.",
+        "Bytes per second that background verification may read; a sixteenth of it while clients are busy. Each record "
+        "counts as 512 bytes more. raftkv only.",
         minimum=65536,
     ),
     Setting(

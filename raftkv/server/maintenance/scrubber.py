@@ -25,16 +25,28 @@ _log = logging.getLogger(__name__)
 STEP_BYTES: Final = 256 << 10
 """About a millisecond."""
 REST_FACTOR: Final = 20
-"""A pass is followed by a pause at least this many times as long, so a large store is not read all the time."""
+MAX_REST_S: Final = 6 * 3600.0
+"""A pass is followed by a pause this many times as long, up to a limit, so a large store is not read all the time."""
+BUSY_OPERATIONS_PER_S: Final = 100
+BUSY_SLOWDOWN: Final = 16
+"""At the full rate a pass takes several percent of a core, which a busy member needs for its clients."""
 LOGGED_PASS_S: Final = 10.0
 """Shorter passes repeat too often to be worth a log line."""
 
 
 class Scrubber:
     def __init__(
-        self, scheduler: Scheduler, backend: Backend, clock: Callable[[], float], interval_s: float, bytes_per_s: int
+        self,
+        scheduler: Scheduler,
+        backend: Backend,
+        clock: Callable[[], float],
+        interval_s: float,
+        bytes_per_s: int,
+        count_operations: Callable[[], int],
     ) -> None:
-        """`interval_s`: the minimum pause between two passes; 0 means only on demand."""
+        """`interval_s`: the minimum pause between two passes; 0 means only on demand. `count_operations`: of clients on
+        the store, since the start."""
+        self._count_operations = count_operations
         self._scheduler = scheduler
         self._backend = backend
         self._clock = clock
@@ -85,6 +97,7 @@ class Scrubber:
             self._notify(outcome)
 
     def _steps(self, scrub: Scrub) -> Job:
+        operations, counted_s = self._count_operations(), self._clock()
         # A snapshot of an earlier format may replace the store meanwhile.
         while not scrub.is_done and self._backend.has_checksums:
             if self._backend.is_held:
@@ -93,13 +106,15 @@ class Scrubber:
             before = scrub.records
             cost_bytes = scrub.step(STEP_BYTES)
             self.records += scrub.records - before
-            yield 0.0 if self._waiting else cost_bytes / self._bytes_per_s
+            is_busy = self._count_operations() - operations > BUSY_OPERATIONS_PER_S * (self._clock() - counted_s) + 1
+            operations, counted_s = self._count_operations(), self._clock()
+            yield 0.0 if self._waiting else cost_bytes / self._bytes_per_s * (BUSY_SLOWDOWN if is_busy else 1)
 
     def _on_pass(self, duration_s: float, records: int) -> None:
         self.passes += 1
         self.last_finished_s, self.last_duration_s = time.time(), duration_s
         if self._interval_s:
-            self._due_s = self._clock() + max(self._interval_s, REST_FACTOR * duration_s)
+            self._due_s = self._clock() + max(self._interval_s, min(REST_FACTOR * duration_s, MAX_REST_S))
         level = logging.INFO if self.passes == 1 or duration_s >= LOGGED_PASS_S else logging.DEBUG
         _log.log(level, "finished scrubbing store", extra={"kv": {"records": records, "took_s": round(duration_s, 3)}})
 

@@ -12,7 +12,7 @@ import pytest
 
 from raftkv.scheduler import Scheduler
 from raftkv.server.errors import Stopped
-from raftkv.server.maintenance.scrubber import REST_FACTOR, STEP_BYTES, Scrubber
+from raftkv.server.maintenance.scrubber import BUSY_SLOWDOWN, REST_FACTOR, STEP_BYTES, Scrubber
 from raftkv.storage.backend import Backend, CorruptionError, install
 from raftkv.storage.backend.scrub import RECORD_BYTES
 from tests.support.fakes import FakeLoop
@@ -30,7 +30,10 @@ class Harness:
         self.backend = backend
         self.loop = FakeLoop()
         self.scheduler = Scheduler(self.loop, pytest.fail)  # type: ignore[arg-type]
-        self.scrubber = Scrubber(self.scheduler, backend, self.loop.time, interval_s, bytes_per_s)
+        self.operations = 0
+        self.scrubber = Scrubber(
+            self.scheduler, backend, self.loop.time, interval_s, bytes_per_s, lambda: self.operations
+        )
 
     def tick(self, after_s: float = 0.0) -> bool:
         """Whether a pass is in progress afterwards."""
@@ -97,6 +100,15 @@ def test_pass_keeps_to_the_rate_in_short_steps(backend: Backend, bytes_per_s: in
     assert harness.scrubber.records >= len(ITEMS)
     assert harness.scrubber.last_finished_s > 0
     assert harness.scrubber.last_duration_s == pytest.approx(COST_BYTES / bytes_per_s, rel=0.05)
+
+
+def test_pass_slows_down_while_clients_are_busy(backend: Backend) -> None:
+    harness = Harness(backend)
+    harness.tick()
+    for operations, slowdown in ((1000, BUSY_SLOWDOWN), (10, 1)):
+        harness.operations += operations
+        harness.step()
+        assert harness.loop.delays == [pytest.approx(slowdown * STEP_BYTES / (1 << 20), rel=0.01)]
 
 
 @pytest.mark.parametrize(("bytes_per_s", "is_long"), [(1 << 23, False), (1 << 16, True)])
