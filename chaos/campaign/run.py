@@ -25,7 +25,7 @@ class Options(NamedTuple):
     numbers: Sequence[int]
     jobs: int
     directory: Path
-    """For the members' data, and the logs of failed trials. Must be empty."""
+    """The directory for the members' data and the logs of failed trials. Must be empty."""
     is_control: bool = False
 
 

@@ -1,4 +1,4 @@
-"""What this process knows about a lease that it holds.
+"""The local state of a lease that this process holds.
 
 Only the process that was granted a lease renews it. Forked children read its expiry time from shared memory, so they
 learn of renewals and of a loss without any I/O, and see the lease expire if the parent dies.

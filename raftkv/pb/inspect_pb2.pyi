@@ -67,7 +67,7 @@ class ClusterResponse(_message.Message):
     def quotas(self) -> _containers.RepeatedCompositeFieldContainer[Global___QuotaState]: ...
     @_builtins.property
     def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___TimelineEvent]:
-        """What the responding members have witnessed since they started: at most 100 events, the newest first."""
+        """At most 100 events that the responding members have witnessed since they started, the newest first."""
 
     def __init__(
         self,

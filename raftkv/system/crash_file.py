@@ -18,7 +18,7 @@ _BLANK: Final = b"\n" * 4096
 
 
 def read_crash(path: Path) -> str:
-    """What the last process left. Empty unless it crashed."""
+    """The stack that the last process left. Empty unless it crashed."""
     try:
         with path.open("rb") as file:
             return file.read(len(_BLANK)).decode(errors="replace").strip("\0\n")

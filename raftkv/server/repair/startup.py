@@ -78,7 +78,7 @@ class Startup:
         self._tls = tls
         self._on_busy = on_busy
         self.activity = ""
-        """What keeps the member from serving. It has no paths or keys, because probes need no login."""
+        """The reason why the member is not serving. It has no paths or keys, because probes need no login."""
         self.is_repairing = False
         self.history = read_history(config.data_dir)
 

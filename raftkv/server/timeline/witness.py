@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Witness:
-    """What a starting member replays or catches up with happened earlier, at an unknown time, so it is not recorded."""
+    """Records no entries that a starting member replays or catches up with: they happened at an unknown time."""
 
     def __init__(self, events: Events, rawnode: RawNode, members: Members, alarms: Alarms) -> None:
         self._events = events

@@ -19,8 +19,7 @@ _CORRUPTION: Final = (
 
 
 def corruption_in(error: BaseException | None) -> str:
-    """What is corrupt according to this error or its cause, without a remedy. Empty if the error means something
-    else."""
+    """The corruption that this error or its cause reports, without a remedy. Empty for any other error."""
     while error is not None and not isinstance(error, _CORRUPTION):
         error = error.__cause__
     if error is None or isinstance(error, NewerFormatError | PackError):
