@@ -40,6 +40,7 @@ def pose_as_format(backend: Backend, version: int) -> None:
     header = backend._env.open_db(HEADER_TABLE, txn)
     txn.put(VERSION_KEY, pack_u64(version), db=header)
     txn.put(b"digests", b"in another layout", db=header)
+    backend._open._committed = b"in another layout"
     backend._write = None
     txn.commit()
     backend._note_commit()
