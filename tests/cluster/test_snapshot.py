@@ -64,10 +64,10 @@ def _write_entries(cluster: Cluster, method: str, requests: Iterable[Any]) -> li
     return revisions
 
 
-def _came_by_snapshot(member: Member) -> bool:
-    """Whether this process has logged the installation of a snapshot."""
+def _wait_for_snapshot_line(member: Member) -> None:
+    """Fails if the member has caught up from the log. A thread writes the line, so it may come after the data."""
     line = "applied incoming Raft snapshot" if member.program.kind == "etcd" else "installed snapshot from leader"
-    return line in member.log_text()
+    wait_until(f"{member.name} logs that it has installed a snapshot", lambda: line in member.log_text())
 
 
 def _wait_caught_up(cluster: Cluster, member: Member) -> None:
@@ -104,7 +104,7 @@ def test_restarted_follower_catches_up_from_a_snapshot(short_logs: Cluster) -> N
 
     cluster.restart(away)
     _wait_caught_up(cluster, away)
-    assert _came_by_snapshot(away), f"it caught up from the log, not from a snapshot\n{away.tail()}"
+    _wait_for_snapshot_line(away)
     _check_holds(away, missed)
     assert away.client.value(b"before/00007", serializable=True) is None
     cluster.wait_same_hash(_CATCH_UP_S)
@@ -137,7 +137,7 @@ def test_snapshot_carries_leases_and_alarms(short_logs: Cluster) -> None:
     index = leader.client.status().raftAppliedIndex
     cluster.restart(away)
     wait_until("it has caught up", lambda: away.client.status().raftAppliedIndex >= index, _CATCH_UP_S)
-    assert _came_by_snapshot(away), f"it caught up from the log, not from a snapshot\n{away.tail()}"
+    _wait_for_snapshot_line(away)
     assert any("NOSPACE" in error for error in away.client.status().errors)
     if cluster.program.kind == "raftkv":
         with urllib.request.urlopen(f"http://{away.endpoint}/v3/inspect/cluster", b"{}", TIMEOUT_S) as response:
@@ -174,7 +174,7 @@ def test_watch_on_a_follower_survives_a_snapshot_installation(short_logs: Cluste
             cluster.leader().client.compact(missed[b"missed/00300"])
         away.resume()
         _wait_caught_up(cluster, away)
-        assert _came_by_snapshot(away), f"it caught up from the log, not from a snapshot\n{away.tail()}"
+        _wait_for_snapshot_line(away)
         after = cluster.leader().client.put(b"missed/z", b"after").header.revision
         expected = [first, *missed.values(), after]
 
@@ -233,7 +233,7 @@ def test_serializable_reads_continue_while_a_snapshot_is_installed(short_logs: C
     finally:
         stop.set()
         reader.join()
-    assert _came_by_snapshot(away), f"it caught up from the log, not from a snapshot\n{away.tail()}"
+    _wait_for_snapshot_line(away)
     assert not failures, failures[:3]
     cluster.wait_same_hash(_CATCH_UP_S)
 
