@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from raftkv.observability.metrics import new_histogram
 from raftkv.server.errors import NodeError
-from raftkv.storage.backend import CorruptionError
 
 if TYPE_CHECKING:
     from raftkv.scheduler import Job, Scheduler
@@ -110,9 +109,6 @@ class Defragmenter:
         before_bytes = self._backend.size_bytes
         try:
             await self._copy_and_swap(converts)
-        except CorruptionError as error:
-            self._backend.report_corruption(error)
-            raise
         finally:
             self._running = False
             self._swap_lock.release()
