@@ -15,14 +15,12 @@ _COARSE_US: Final = 1000
 class Histogram:
     """Counts of durations. Percentiles are by nearest rank, rounded down to the bucket."""
 
-    __slots__ = ("_coarse", "_fine", "count", "max_us", "total_us")
+    __slots__ = ("_coarse", "_fine", "count")
 
     def __init__(self) -> None:
         self._fine = array("Q", bytes(8 * FINE_BUCKETS))
         self._coarse = array("Q", bytes(8 * COARSE_BUCKETS))
         self.count = 0
-        self.total_us = 0
-        self.max_us = 0
 
     def record(self, duration_us: int) -> None:
         if duration_us < FINE_BUCKETS:
@@ -30,13 +28,6 @@ class Histogram:
         else:
             self._coarse[min(duration_us // _COARSE_US, COARSE_BUCKETS - 1)] += 1
         self.count += 1
-        self.total_us += duration_us
-        if duration_us > self.max_us:
-            self.max_us = duration_us
-
-    @property
-    def mean_ms(self) -> float:
-        return self.total_us / self.count / 1000 if self.count else 0.0
 
     def percentile_ms(self, percent: float) -> float:
         """The smallest duration that at least `percent` of all do not exceed; 0 if there is none."""

@@ -47,12 +47,11 @@ class LoadResult(NamedTuple):
 class Meter:
     """The results of all clients. A new histogram starts the measured window."""
 
-    __slots__ = ("errors", "histogram", "running")
+    __slots__ = ("errors", "histogram")
 
     def __init__(self) -> None:
         self.histogram = Histogram()
         self.errors: dict[str, int] = {}
-        self.running = True
 
     def begin(self) -> None:
         self.histogram = Histogram()

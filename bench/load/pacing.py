@@ -9,15 +9,24 @@ from typing import Final
 
 MAX_BURST_S: Final = 0.01
 """After a longer delay of the generator, missed calls are skipped, to avoid bursts."""
+_TIMER_S: Final = 0.001
+"""The resolution of uvloop's timers. A shorter wait would spin."""
 
 
 class Pacer:
-    """Calls `send` `per_s` times a second from `start` to `stop`, to within a timer's millisecond."""
+    """Calls `send` `per_s` times a second from `start` to `stop`, with the time at which the call was due."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, per_s: float, send: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        per_s: float,
+        send: Callable[[float], None],
+        max_burst_s: float = MAX_BURST_S,
+    ) -> None:
         self._loop: Final = loop
         self._interval_s: Final = 1 / per_s
         self._send: Final = send
+        self._max_burst_s: Final = max_burst_s
         self._due_s = 0.0
         """Time of the next call, by perf_counter."""
         self._timer: asyncio.TimerHandle | None = None
@@ -33,8 +42,8 @@ class Pacer:
 
     def _tick(self) -> None:
         now_s = perf_counter()
-        self._due_s = max(self._due_s, now_s - MAX_BURST_S)
+        self._due_s = max(self._due_s, now_s - self._max_burst_s)
         while self._due_s <= now_s:
+            self._send(self._due_s)
             self._due_s += self._interval_s
-            self._send()
-        self._timer = self._loop.call_later(self._due_s - now_s, self._tick)
+        self._timer = self._loop.call_later(max(self._due_s - now_s, _TIMER_S), self._tick)

@@ -31,7 +31,7 @@ async def steady_puts(host: str, port: int, per_s: float, keys: int, values: Seq
         else:
             meter.count_error(code, text)
 
-    def send() -> None:
+    def send(_due_s: float) -> None:
         number = next(numbers)
         request = rpc_pb2.PutRequest(key=key_of(PREFIX, number % keys), value=values[number % len(values)])
         channels[number % CONNECTIONS].unary(PUT_PATH, request.SerializeToString(), on_done, perf_counter(), None)

@@ -30,9 +30,12 @@ _NUMBERS: Final[dict[bytes, Callable[[bytes], int]]] = {
 
 
 class Listener(Protocol):
-    """Records responses and errors."""
+    """Records responses, events and errors."""
 
-    def on_response(self, call: Call, took_s: float, size_bytes: int) -> None: ...
+    def on_response(self, call: Call, due_s: float, number: int) -> None:
+        """`number`: the revision or lease id in the response."""
+
+    def on_event(self, revision: int) -> None: ...
 
     def on_error(self, code: Code, text: str) -> None: ...
 
@@ -57,9 +60,9 @@ class ApiServer:
     def close(self) -> None:
         close(self._channels)
 
-    def run(self, sequence: Sequence, on_end: OnEnd) -> None:
-        """Makes the calls of the sequence."""
-        _Running(self._channels, self._listener, sequence, on_end)
+    def run(self, sequence: Sequence, due_s: float, on_end: OnEnd) -> None:
+        """Makes the calls of the sequence. The first was due at `due_s`, by perf_counter."""
+        _Running(self._channels, self._listener, sequence, on_end).make(next(sequence), due_s)
 
     def stream_list(self, resource: Resource, on_end: OnEnd) -> None:
         """Reads all objects in one stream, as an API server does when it starts."""
@@ -79,19 +82,10 @@ class ApiServer:
         """Number of events received."""
         return self._watches[resource].events
 
-    async def revoke_leases(self) -> None:
-        """Removes the events that have not expired, so that they do not disturb the next measurement."""
-        for lease in self.leases.forget():
-            try:
-                await self._channels[Resource.EVENTS].unary_future(messages.REVOKE_PATH, messages.revoke(lease))
-            except RpcError as error:
-                if error.code is not Code.NOT_FOUND:
-                    raise LoadError(f"a lease could not be revoked: {error}") from None
-
-    async def call(self, path: bytes, message: bytes) -> bytes:
+    async def call(self, path: bytes, message: bytes, timeout_s: float = CALL_TIMEOUT_S) -> bytes:
         """One call that is not measured. Raises LoadError."""
         try:
-            return await self._channels[Resource.NODES].unary_future(path, message, CALL_TIMEOUT_S)
+            return await self._channels[Resource.NODES].unary_future(path, message, timeout_s)
         except RpcError as error:
             raise LoadError(f"{path.decode()} failed: {error}") from None
 
@@ -99,22 +93,20 @@ class ApiServer:
 class _Running:
     """Executes a sequence, making each call after the response to the previous one."""
 
-    __slots__ = ("_call", "_channels", "_listener", "_on_end", "_sent_s", "_sequence")
+    __slots__ = ("_call", "_channels", "_due_s", "_listener", "_on_end", "_sequence")
 
     def __init__(self, channels: list[Channel], listener: Listener, sequence: Sequence, on_end: OnEnd) -> None:
         self._channels = channels
         self._listener = listener
         self._sequence = sequence
         self._on_end = on_end
-        self._make(next(sequence))
 
-    def _make(self, call: Call) -> None:
+    def make(self, call: Call, due_s: float) -> None:
         self._call = call
-        self._sent_s = perf_counter()
+        self._due_s = due_s
         self._channels[call.resource].unary(call.path, call.message, self._on_done, None, CALL_TIMEOUT_S)
 
     def _on_done(self, _ctx: object, code: Code, text: str, response: bytes) -> None:
-        took_s = perf_counter() - self._sent_s
         if code is not Code.OK:
             self._fail(code, text)
             return
@@ -124,13 +116,13 @@ class _Running:
         except messages.ConflictError:
             self._fail(Code.FAILED_PRECONDITION, CONFLICT)
             return
-        self._listener.on_response(call, took_s, len(response))
+        self._listener.on_response(call, self._due_s, number)
         try:
             following = self._sequence.send(number)
         except StopIteration:
             self._on_end(True)
         else:
-            self._make(following)
+            self.make(following, perf_counter())
 
     def _fail(self, code: Code, text: str) -> None:
         self._listener.on_error(code, text)
@@ -170,7 +162,9 @@ class _Watch:
 
     def on_message(self, message: bytes) -> None:
         response = rpc_pb2.WatchResponse.FromString(message)
-        self.events += len(response.events)
+        for event in response.events:
+            self.events += 1
+            self._listener.on_event(event.kv.mod_revision)
         if response.canceled:
             self.on_closed(Code.CANCELLED, response.cancel_reason)
         elif response.created:

@@ -3,21 +3,52 @@
 from __future__ import annotations
 
 import argparse
-from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+import os
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final
 
 import uvloop
 
 from bench.harness import subjects
 from bench.harness.arguments import Commands, positive, positive_int
 from bench.harness.disk import scratch
-from bench.harness.progress import Steps, progress
-from bench.harness.servers import NO_QUOTA, Server, running
-from bench.harness.table import Series, comparison, number
-from bench.scenarios.registry.driver import PARTS, Attempt, Part, best_of, measure
-from bench.scenarios.registry.scale import CALL_BOUND_MS, Scale
-from bench.scenarios.registry.traffic import Traffic
+from bench.harness.errors import BenchError
+from bench.harness.progress import progress
+from bench.harness.servers import NO_QUOTA, Program, running
+from bench.harness.table import Series, markdown
+from bench.load.meter import LoadResult
+from bench.scenarios.registry import scale
+from bench.scenarios.registry.driver import Result, measure
+from bench.scenarios.registry.scale import Scale
 from raftkv.system.launcher.ports import HOST
+
+Outcome = Result | str
+"""The result of one round, or the reason why there is none."""
+Outcomes = Mapping[str, Sequence[Outcome]]
+"""Subject -> its rounds at one size."""
+
+
+def _per_call_us(cores: float, window: LoadResult) -> float | None:
+    return cores * window.seconds / window.operations * 1e6 if window.operations else None
+
+
+_LOOP_BUSY, _LOOP_PER_CALL = _LOOP_METRICS = ("event loop busy", "event loop per call")
+_METRICS: Final[tuple[tuple[str, str, Callable[[Result], float | None]], ...]] = (
+    ("calls", "/s", lambda result: result.window.operations / result.window.seconds),
+    ("p99 of calls", " ms", lambda result: result.call_p99_ms),
+    ("p99 of watch events", " ms", lambda result: result.watch_p99_ms),
+    ("list in pages", " s", lambda result: result.paged_list_s),
+    ("list as a stream", " s", lambda result: result.streamed_list_s),
+    ("compaction", " s", lambda result: result.compaction_s),
+    (_LOOP_BUSY, " %", lambda result: result.window.loop_cores * 100),
+    ("member CPU", " cores", lambda result: result.window.server_cores),
+    ("generator CPU", " cores", lambda result: result.window.generator_cores),
+    ("other CPU", " cores", lambda result: result.other_cores),
+    ("CPU per call", " µs", lambda result: _per_call_us(result.window.server_cores, result.window)),
+    (_LOOP_PER_CALL, " µs", lambda result: _per_call_us(result.window.loop_cores, result.window)),
+    ("fill", " s", lambda result: result.fill_s),
+)
 
 
 def add_commands(commands: Commands) -> None:
@@ -27,72 +58,112 @@ def add_commands(commands: Commands) -> None:
         description="Fills a store with the objects of a Kubernetes cluster, and makes the calls of its API servers.",
     )
     add = parser.add_argument
-    add("--nodes", type=positive_int, default=500, metavar="N", help="default %(default)s")
-    add("--pods", type=positive_int, default=15_000, metavar="N", help="default %(default)s")
-    add("--part", action="append", choices=[part.name for part in PARTS], help="may be repeated; default: all")
+    add(
+        "--nodes",
+        type=node_counts,
+        default=str(scale.MAX_NODES),
+        metavar="N[,N...]",
+        help="each subject runs these sizes, largest first, until one fits; default %(default)s",
+    )
+    add("--pods", type=positive_int, metavar="N", help=f"default: {scale.PODS_PER_NODE} for each node")
+    add(
+        "--bindings", type=positive_int, metavar="N", help=f"a minute; default: {scale.BINDINGS_PER_NODE} for each node"
+    )
+    add("--max-busy", type=positive, metavar="PERCENT", help="a size fits only if the event loop is at most this busy")
     add("--rounds", type=positive_int, default=1, metavar="N", help="default %(default)s")
-    add("--seconds", type=positive, default=10.0, metavar="S", help="per attempt; default %(default)g")
+    add("--seconds", type=positive, default=60.0, metavar="S", help="of warm-up, then measured; default %(default)g")
     subjects.add_options(parser)
     parser.set_defaults(run=_run)
 
 
+def node_counts(text: str) -> list[int]:
+    return sorted(set(map(positive_int, text.split(","))), reverse=True)
+
+
 def _run(arguments: argparse.Namespace) -> int:
-    programs, size = subjects.chosen(arguments), Scale(arguments.nodes, arguments.pods)
-    parts = [part for part in PARTS if not arguments.part or part.name in arguments.part]
-    best: dict[Part, dict[str, list[Attempt]]] = {part: defaultdict(list) for part in parts}
-    with progress(arguments.rounds * len(programs) * sum(len(part.loads) for part in parts)) as steps:
+    programs = remaining = subjects.chosen(arguments)
+    by_size: dict[Scale, Outcomes] = {}
+    for nodes in arguments.nodes:
+        pods, bindings = nodes * scale.PODS_PER_NODE, nodes * scale.BINDINGS_PER_NODE
+        size = Scale(nodes, arguments.pods or pods, arguments.bindings or bindings)
+        by_size[size] = outcomes = _run_size(remaining, size, arguments)
+        remaining = [each for each in remaining if not fits(each, outcomes[each.name], size, arguments.max_busy)]
+        if not remaining:
+            break
+    print(report(by_size, programs))
+    # Errors at a size that was too large are a finding. At a subject's last size they are a failure.
+    last = {name: rounds for outcomes in by_size.values() for name, rounds in outcomes.items()}
+    return 1 if any(_error(outcome) for rounds in last.values() for outcome in rounds) else 0
+
+
+def _run_size(programs: Sequence[Program], size: Scale, arguments: argparse.Namespace) -> Outcomes:
+    outcomes: dict[str, list[Outcome]] = {program.name: [] for program in programs}
+    with progress(arguments.rounds * len(programs)) as steps:
         for index in range(arguments.rounds):
             for program in subjects.rotated(programs, index):
-                with (
-                    scratch(arguments.data_root) as directory,
-                    running(program, directory / "cluster", 1, NO_QUOTA) as cluster,
-                ):
-                    try:
-                        attempts = uvloop.run(_round(cluster.servers[0], size, parts, arguments.seconds, steps))
-                    finally:
-                        cluster.check_running()
-                for part, attempt in zip(parts, attempts, strict=True):
-                    best[part][program.name].append(attempt)
-    all_series = [series for part in parts for series in series_of(part, best[part])]
-    print(comparison(all_series, [program.name for program in programs]))
-    print(
-        f"\n- {size}. In time: no errors, p99 of calls at most {CALL_BOUND_MS:g} ms, and every list at most"
-        f" {size.list_bound_ms:,.0f} ms."
+                steps.working(f"{program.name}: {size}")
+                outcome = _run_round(program, size, arguments.seconds, arguments.data_root)
+                outcomes[program.name].append(outcome)
+                steps.done(f"{program.name}: {size}: in time: {_verdict([outcome], size)}")
+    return outcomes
+
+
+def _run_round(program: Program, size: Scale, seconds: float, root: Path) -> Outcome:
+    os.sync()  # the writes of the previous subject
+    with scratch(root) as directory:
+        try:
+            with running(program, directory / "cluster", 1, NO_QUOTA) as cluster:
+                server = cluster.servers[0]
+                try:
+                    return uvloop.run(measure(HOST, server.port, server.pid, size, seconds))
+                finally:
+                    cluster.check_running()
+        except (BenchError, OSError) as failure:
+            return str(failure)
+
+
+def fits(program: Program, rounds: Sequence[Outcome], size: Scale, max_busy: float | None) -> bool:
+    """Whether every round was in time, with an event loop that was at most `max_busy` percent busy."""
+    return all(
+        isinstance(outcome, Result)
+        and not outcome.misses(size)
+        and (max_busy is None or program.is_etcd or outcome.window.loop_cores * 100 <= max_busy)
+        for outcome in rounds
     )
-    return 1 if any(each.calls.errors for part in parts for own in best[part].values() for each in own) else 0
 
 
-async def _round(server: Server, size: Scale, parts: Sequence[Part], seconds: float, steps: Steps) -> list[Attempt]:
-    """The best attempt of each part."""
-    name, traffic, best = server.program.name, Traffic(size), []
-    try:
-        await traffic.connect(HOST, server.port)
-        await traffic.fill(lambda count: None if count % 1000 else steps.working(f"{name}: {count:,} objects created"))
-        for part in parts:
-            steps.working(f"{name}: {part.title}")
-            tried = []
-            for replacing, listing in part.loads:
-                attempt = await measure(traffic, server.pid, seconds, replacing, listing)
-                tried.append(attempt)
-                verdict = "in time" if attempt.is_in_time(size) else f"not in time {attempt.calls.errors or ''}"
-                steps.done(f"{name}: {part.title}: {number(part.rate(attempt))}/s, {verdict}")
-            best.append(best_of(part, tried, size))
-    finally:
-        traffic.close()
-    return best
+def report(by_size: Mapping[Scale, Outcomes], programs: Sequence[Program]) -> str:
+    """A Markdown table, and notes on the sizes, the errors and the subjects."""
+    lines, notes = [["nodes", "metric", *(program.name for program in programs)]], []
+    for size, outcomes in by_size.items():
+        verdicts = (_verdict(outcomes[each.name], size) if each.name in outcomes else "" for each in programs)
+        lines += [[f"{size.nodes:,}", "in time", *verdicts], *_metric_lines(outcomes, programs)]
+        notes.append(
+            f"{size}. Bounds: {scale.CALL_BOUND_MS:g} ms for calls, {scale.WATCH_BOUND_MS:,g} ms for watch events,"
+            f" {size.list_bound_ms / 1000:g} s for a list."
+        )
+        for name, rounds in outcomes.items():
+            notes += [f"{name} at {size.nodes:,} nodes: {error}" for error in map(_error, rounds) if error]
+    notes.append("; ".join(f"{program.name}: {program.version}" for program in programs) + ".")
+    return markdown(lines, labels=2) + "\n" + "".join(f"\n- {note}" for note in notes)
 
 
-def series_of(part: Part, best: Mapping[str, Sequence[Attempt]]) -> list[Series]:
-    """`best`: subject -> the best attempt of each round."""
+def _metric_lines(outcomes: Outcomes, programs: Sequence[Program]) -> Iterator[list[str]]:
+    for metric, unit, read in _METRICS:
+        values = {}
+        for program in programs:
+            # etcd has no event loop: its main thread is one of many.
+            if program.name in outcomes and not (program.is_etcd and metric in _LOOP_METRICS):
+                readings = (read(outcome) for outcome in outcomes[program.name] if isinstance(outcome, Result))
+                values[program.name] = [reading for reading in readings if reading is not None]
+        series = Series("", metric, unit, values)
+        yield ["", metric, *(series.cell(program.name, programs[0].name) for program in programs)]
 
-    def series(metric: str, unit: str, read: Callable[[Attempt], float]) -> Series:
-        return Series(part.title, metric, unit, {subject: list(map(read, own)) for subject, own in best.items()})
 
-    return [
-        series(part.metric, "/s", part.rate),
-        series("p99 of calls", " ms", lambda attempt: attempt.calls.p99_ms),
-        series("longest list", " ms", lambda attempt: attempt.list_max_ms),
-        series("server CPU", " cores", lambda attempt: attempt.calls.server_cores),
-        series("its main thread", " cores", lambda attempt: attempt.calls.loop_cores),
-        series("generator CPU", " cores", lambda attempt: attempt.calls.generator_cores),
-    ]
+def _verdict(rounds: Sequence[Outcome], size: Scale) -> str:
+    reasons = [reason for each in rounds for reason in (each.misses(size) if isinstance(each, Result) else ["errors"])]
+    return f"no ({', '.join(dict.fromkeys(reasons))})" if reasons else "yes"
+
+
+def _error(outcome: Outcome) -> str:
+    return outcome.error if isinstance(outcome, Result) else outcome

@@ -1,86 +1,96 @@
-"""Measures the calls of the API servers: at a fixed rate, and as many as the store completes in time."""
+"""Measures the calls of the API servers on one member, and checks them against the bounds."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+import math
 from time import perf_counter
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from bench.load.histogram import Histogram
+from bench.harness.procfs import machine_cpu_s
 from bench.load.meter import LoadResult, Window, steady_heap
-from bench.scenarios.registry.scale import CALL_BOUND_MS, Scale
+from bench.scenarios.registry.apiserver import CALL_TIMEOUT_S
+from bench.scenarios.registry.scale import CALL_BOUND_MS, LIST_INTERVAL_S, WATCH_BOUND_MS, Scale
 from bench.scenarios.registry.traffic import Traffic
 
-WARMUP_SHARE: Final = 0.1
+
+class Result(NamedTuple):
+    """A time is None if there was no such operation, or if it failed."""
+
+    fill_s: float
+    window: LoadResult
+    """The calls that ended in the measured time, and the CPU that was used in it."""
+    other_cores: float
+    """CPU of the kernel's threads, of other processes and of the hypervisor."""
+    call_p99_ms: float
+    """Includes the calls that ended after the measured time."""
+    watch_p99_ms: float
+    paged_list_s: float | None
+    streamed_list_s: float | None
+    compaction_s: float | None
+    skipped: int
+    error: str
+
+    def misses(self, size: Scale) -> list[str]:
+        """The reasons why the store was not in time. Empty if it was."""
+        missed = {
+            "errors": bool(self.error),
+            "rate": self.skipped > 0,
+            "calls": self.call_p99_ms > CALL_BOUND_MS,
+            "watches": self.watch_p99_ms > WATCH_BOUND_MS,
+            "lists": max(self.paged_list_s or 0, self.streamed_list_s or 0) * 1000 > size.list_bound_ms,
+        }
+        return [reason for reason, is_missed in missed.items() if is_missed]
 
 
-class Attempt(NamedTuple):
-    calls: LoadResult
-    """Calls that read or write one object."""
-    writes_per_s: float
-    lists_per_s: float
-    list_max_ms: float
-    """Also of lists that ended after the measured time. 0 if there was none."""
+async def measure(host: str, port: int, pid: int, size: Scale, seconds: float) -> Result:
+    """Fills the empty store, and runs the load for twice `seconds`. Raises LoadError, and OSError if the server exits.
 
-    def is_in_time(self, size: Scale) -> bool:
-        return not self.calls.errors and self.calls.p99_ms <= CALL_BOUND_MS and self.list_max_ms <= size.list_bound_ms
-
-
-class Part(NamedTuple):
-    """One of the measurements of a round: some attempts, of which the best counts."""
-
-    name: str
-    title: str
-    loads: tuple[tuple[int, int], ...]
-    """For each attempt: pods that are replaced at a time, and clients that list. See Traffic.start."""
-    metric: str
-    rate: Callable[[Attempt], float]
-
-
-ROLLOUT, WRITES, LISTS = PARTS = (
-    Part("rollout", "rollout of 10,000 pods a minute", ((0, 0),), "writes", lambda attempt: attempt.writes_per_s),
-    Part(
-        "writes",
-        "rollout, as fast as possible",
-        ((8, 0), (32, 0), (128, 0), (512, 0)),
-        "writes in time",
-        lambda attempt: attempt.writes_per_s,
-    ),
-    Part(
-        "lists",
-        "lists of all pods during a rollout",
-        ((0, 1), (0, 2), (0, 4)),
-        "lists in time",
-        lambda attempt: attempt.lists_per_s,
-    ),
-)
+    The first half is the warm-up. It also leaves as many revisions for the compaction as the second half writes.
+    """
+    traffic = Traffic(size)
+    try:
+        await traffic.connect(host, port)
+        started_s = perf_counter()
+        await traffic.fill()
+        fill_s = perf_counter() - started_s
+        with steady_heap():
+            traffic.start()
+            await asyncio.sleep(seconds)
+            revision = await traffic.revision()  # before any list, whose revision must not be compacted
+            window, machine_s = Window(traffic.calls, [pid]), machine_cpu_s()
+            _, compaction_s, _ = await asyncio.gather(
+                _list(traffic, seconds), _compact(traffic, revision, seconds), asyncio.sleep(seconds)
+            )
+            measured = window.end()
+            machine_cores = (machine_cpu_s() - machine_s) / measured.seconds
+            await traffic.stop()
+        return Result(
+            fill_s=fill_s,
+            window=measured,
+            other_cores=max(machine_cores - measured.server_cores - measured.generator_cores, 0),
+            call_p99_ms=traffic.calls.histogram.percentile_ms(99),
+            watch_p99_ms=traffic.watch_delays(revision).percentile_ms(99),
+            paged_list_s=max(traffic.paged_lists_s, default=None),
+            streamed_list_s=max(traffic.streamed_lists_s, default=None),
+            compaction_s=compaction_s,
+            skipped=traffic.skipped,
+            error=traffic.error,
+        )
+    finally:
+        traffic.close()
 
 
-async def measure(traffic: Traffic, server_pid: int, seconds: float, replacing: int, listing: int) -> Attempt:
-    """Makes the calls, and measures them after a warm-up. Raises LoadError."""
-    with steady_heap():
-        traffic.start(replacing, listing)
-        await asyncio.sleep(seconds * WARMUP_SHARE)
-        traffic.lists, traffic.writes = Histogram(), 0
-        window, started_s = Window(traffic.calls, [server_pid]), perf_counter()
-        await asyncio.sleep(seconds / 2)
-        if not replacing and not listing:  # API servers compact every five minutes, not in each attempt
-            await traffic.compact()
-        await asyncio.sleep(max(started_s + seconds - perf_counter(), 0))
-        calls, writes, lists = window.end(), traffic.writes, traffic.lists.count
-    await traffic.stop()
-    return Attempt(
-        calls=calls._replace(errors=dict(traffic.calls.errors)),
-        writes_per_s=writes / calls.seconds,
-        lists_per_s=lists / calls.seconds,
-        list_max_ms=traffic.lists.max_us / 1000,
-    )
+async def _list(traffic: Traffic, seconds: float) -> None:
+    """Starts the lists, evenly spaced. Even a short run has one of each kind."""
+    count, started_s = max(math.ceil(seconds / LIST_INTERVAL_S), 2), perf_counter()
+    for index in range(count):
+        due_s = started_s + seconds * index / count
+        await asyncio.sleep(due_s - perf_counter())
+        traffic.list_pods(due_s)
 
 
-def best_of(part: Part, tried: Sequence[Attempt], size: Scale) -> Attempt:
-    """The attempt with the highest rate within the bounds. If there is none, the first one with a rate of 0."""
-    good = [attempt for attempt in tried if attempt.is_in_time(size)]
-    if part is ROLLOUT or good:
-        return max(good or tried, key=part.rate)
-    return tried[0]._replace(writes_per_s=0.0, lists_per_s=0.0)
+async def _compact(traffic: Traffic, revision: int, seconds: float) -> float | None:
+    await asyncio.sleep(seconds / 4)  # a watch that is slightly behind must not be canceled
+    # A compaction that takes longer than the writes whose revisions it removes can never catch up.
+    return await traffic.compact(revision, timeout_s=max(seconds, CALL_TIMEOUT_S))

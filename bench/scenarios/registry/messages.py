@@ -84,10 +84,10 @@ def revoke(lease: int) -> bytes:
     return rpc_pb2.LeaseRevokeRequest(ID=lease).SerializeToString()
 
 
-def claim_compaction(version: int, revision: int) -> bytes:
-    """Before each compaction the API servers use this transaction to decide which of them runs it."""
+def claim_compaction(revision: int) -> bytes:
+    """The transaction with which the API servers decide which of them runs the first compaction."""
     request = rpc_pb2.TxnRequest(
-        compare=[rpc_pb2.Compare(key=COMPACT_KEY, target=rpc_pb2.Compare.VERSION, version=version)],
+        compare=[rpc_pb2.Compare(key=COMPACT_KEY, target=rpc_pb2.Compare.VERSION, version=0)],
         success=[rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=COMPACT_KEY, value=b"%d" % revision))],
         failure=[rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=COMPACT_KEY))],
     )
@@ -95,7 +95,8 @@ def claim_compaction(version: int, revision: int) -> bytes:
 
 
 def compact(revision: int) -> bytes:
-    return rpc_pb2.CompactionRequest(revision=revision).SerializeToString()
+    """Unlike an API server's request, it waits until the old revisions are gone, so that all the work is measured."""
+    return rpc_pb2.CompactionRequest(revision=revision, physical=True).SerializeToString()
 
 
 def written_revision(encoded: bytes) -> int:

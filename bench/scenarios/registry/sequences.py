@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from array import array
 from collections import deque
-from collections.abc import Generator, Iterator
+from collections.abc import Generator
 from enum import IntEnum
 from functools import lru_cache
 from time import monotonic
@@ -26,8 +26,8 @@ LEASE_REUSE_S: Final = 1
 LEASE_EVENTS: Final = 1000
 """... but no more events than this."""
 
-_DISTINCT: Final = 400
-"""Number of different values of a size. Creating more would take long."""
+_DISTINCT: Final = 401
+"""Number of different values of a size. Creating more would take long. A prime, so that neighbours in a list differ."""
 _NAMESPACES: Final = 200
 _CREATED_BYTES: Final = 4_000
 """Without a status."""
@@ -60,6 +60,7 @@ class Call(NamedTuple):
     resource: Resource
     path: bytes
     message: bytes
+    is_page: bool = False
 
 
 Sequence = Generator[Call, int, None]
@@ -116,13 +117,6 @@ class EventLeases:
         yield Call(Resource.EVENTS, TXN_PATH, messages.put(key, value, 0, lease.id))
         lease.writing -= 1
 
-    def forget(self) -> list[int]:
-        """Returns all leases that exist. The next event gets a new one."""
-        known = [lease.id for lease in (*self._older, self._newest) if lease.id]
-        self._older.clear()
-        self._newest = _Lease(0)
-        return known
-
 
 class Pods:
     """All pods, each with the revision at which it was last written."""
@@ -132,6 +126,10 @@ class Pods:
         self._revisions: Final = array("q", bytes(8 * count))
         self._generations: Final = array("L", bytes(8 * count))
         self._events = 0
+        # Parsing a page to find the start of the next would be too slow.
+        in_key_order = [number for first in range(_NAMESPACES) for number in range(first, count, _NAMESPACES)]
+        later_pages = in_key_order[messages.PAGE_KEYS :: messages.PAGE_KEYS]
+        self._page_starts: Final = [PREFIXES[Resource.PODS], *map(self._name, later_pages)]
 
     def create(self, number: int) -> Sequence:
         """A running pod, for the store before the load."""
@@ -163,17 +161,10 @@ class Pods:
     def list_in_pages(self) -> Sequence:
         """Reads all pods at one revision."""
         revision = 0
-        for start in self._page_starts():
+        for start in self._page_starts:
             message = messages.page(PREFIXES[Resource.PODS], start, revision)
-            read_at = yield Call(Resource.PODS, RANGE_PATH, message)
+            read_at = yield Call(Resource.PODS, RANGE_PATH, message, is_page=True)
             revision = revision or read_at
-
-    def _page_starts(self) -> Iterator[bytes]:
-        """The first key of each page. Parsing the previous response to find it would be too slow."""
-        names = sorted((number % _NAMESPACES, number) for number in range(self.count))
-        yield PREFIXES[Resource.PODS]
-        for _, number in names[messages.PAGE_KEYS :: messages.PAGE_KEYS]:
-            yield self._name(number)
 
     def _key(self, number: int) -> bytes:
         """Like a new pod of a deployment, a replaced one has a new name."""

@@ -17,7 +17,6 @@ from bench.kubernetes import programs
     [
         ("large --size-gb=0.002", "start restored"),
         ("overload --clients=2 --list-mb=1 --puts-per-s=20 --baseline-s=0.2", "longest list"),
-        ("registry --nodes=5 --pods=20 --part=rollout --seconds=0.5", "p99 of calls"),
     ],
 )
 def test_scenario_prints_its_table(
