@@ -56,7 +56,8 @@ _FROM_LEADER: Final = frozenset({MessageType.APP, MessageType.HEARTBEAT, Message
 """Only the leader of a term sends these in that term, so their sender is the leader."""
 
 _WITHOUT_TERM: Final = frozenset({MessageType.PROP, MessageType.READ_INDEX})
-"""Forwarded client requests. They are valid for every leader, so their term is 0 and is not compared."""
+"""Forwarded client requests, which are valid for every leader if their term is 0. Only earlier releases send such a
+PROP."""
 
 _VOTE_REQUESTS: Final = frozenset({MessageType.VOTE, MessageType.PRE_VOTE})
 
@@ -556,7 +557,7 @@ class Raft:
             raise ProposalDropped("not the leader, and proposal forwarding is disabled")
         forwarded = Message(MessageType.PROP, self.lead, entries=message.entries)
         self._send(forwarded)
-        forwarded.term = 0  # valid for the next leader too
+        forwarded.term = message.term  # only its proposer may move a proposal to another term
 
     def _reject_proposal(self, message: Message) -> None:
         raise ProposalDropped("no leader")

@@ -102,6 +102,9 @@ class RawNode:
 
         An accepted proposal can still be lost. It is committed once it appears in committed_entries. An empty payload
         is allowed, but looks there like the first entry of a new leader.
+
+        The entries get the current term or are never appended, however long the network delays them. So they are
+        certainly lost once an entry of a later term is committed without them.
         """
         if not payloads:
             return
@@ -123,7 +126,7 @@ class RawNode:
             self._propose_as_follower(entries)
 
     def _propose_as_follower(self, entries: list[Entry]) -> None:
-        message = Message(MessageType.PROP, self._raft.id, sender=self._raft.id, entries=entries)
+        message = Message(MessageType.PROP, self._raft.id, sender=self._raft.id, term=self._raft.term, entries=entries)
         self._raft.step(message)
 
     def step(self, message: Message) -> None:

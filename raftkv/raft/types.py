@@ -128,7 +128,7 @@ class Snapshot:
 
 class MessageType(IntEnum):
     PROP = 0
-    """entries: a proposal that a follower forwards to the leader. Has no term."""
+    """entries: a proposal that a follower forwards to the leader. Earlier releases send it without a term."""
     APP = 1
     """AppendEntries. entries: those after (index, log_term). commit: the leader's commit index."""
     APP_RESP = 2

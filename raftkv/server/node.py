@@ -397,7 +397,7 @@ class Node:
         raft, log, links = self.raft, self.log_writer, self.peer_manager.links
         batcher = Batcher(raft, log, self.apply_queue, links, self._time_marks.before_own)
         self._ready_loop = ReadyLoop(raft, batcher, log, links, self.apply_queue, self.installer.install)
-        self._ready_loop.leader_changed.subscribe(self._leader_changes.on_soft_state)
+        self._ready_loop.leader_changed.subscribe(self._leader_changes.on_soft_state, self.leader_calls.on_soft_state)
         self._ticked.subscribe(batcher.on_tick)
 
     def _make_peer_service(self) -> None:
@@ -466,7 +466,8 @@ class Node:
         self.applier.load()
         self.hub.resync_all(tables)
         self.quota.update()
-        # Requests in flight may be applied in that store already, and then no entry will bring their results.
+        # Requests in flight may be applied in that store already, and then no entry will bring their results. They
+        # would look lost, and be applied twice.
         self.proposals.fail_in_flight(RequestTimedOut())
         self.reads.on_applied(self.applier.index)
         self.authenticator.on_applied(self.applier.index)

@@ -381,6 +381,7 @@ def _own(node: Node, server: Serving) -> dict[str, Reader]:
         "raftkv_build_info": lambda: (((RAFTKV_VERSION,), 1),),
         "raftkv_loop_lag_seconds": lambda: node.durations.loop_lag,
         "raftkv_batch_requests": lambda: node.proposals.batch_requests,
+        "raftkv_proposals_retried_total": lambda: node.proposals.retried,
         "raftkv_checkpoint_duration_seconds": lambda: checkpoints.durations,
         "raftkv_checkpoint_age_seconds": lambda: node.now() - checkpoints.durable_s,
         "raftkv_disk_full": lambda: int(node.quota.has_full_disk),

@@ -28,6 +28,10 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
         "Number of requests in one Raft log entry, on the member that proposed it.",
         exponential(1, 2, 14),
     ),
+    counter(
+        "raftkv_proposals_retried_total",
+        "Proposals that were lost in a leader change, and that this member queued again for the new leader.",
+    ),
     histogram(
         "raftkv_checkpoint_duration_seconds",
         "Duration of checkpoints, which make the backend durable. They run in a thread, not on the event loop.",

@@ -1,7 +1,8 @@
 """Holds proposals forwarded by followers during a leadership transfer.
 
-A leader rejects proposals while it transfers leadership, and then briefly does not know the new leader. No member would
-resend them, so their clients would wait for the request timeout.
+A leader rejects proposals while it transfers leadership. If the transfer succeeds, their proposers retry them in the
+new term. But no member would resend them if it is abandoned, or if they come from an earlier release, so their clients
+would wait for the request timeout.
 """
 
 from __future__ import annotations

@@ -54,6 +54,8 @@ class ForwardedProposals:
         core = self._raft.core
         if self._raft.lifecycle.stopped.done() or (core.is_leader and not self._log.accepts(message.entries)):
             return True  # dropped, as if the network had lost it
+        if 0 < message.term < core.term:
+            return True  # no leader accepts it any more, and its proposer retries it
         if self._reconfiguration.hold(message, self.add):
             return True
         if core.is_leader:

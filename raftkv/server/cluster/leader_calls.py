@@ -35,6 +35,7 @@ from raftkv.state.lease.lessor import LISTED_KEYS
 from raftkv.storage.backend import BackendError
 
 if TYPE_CHECKING:
+    from raftkv.raft import SoftState
     from raftkv.rpc.service import Call
     from raftkv.scheduler import Scheduler
     from raftkv.server.cluster.promotions import Promotions
@@ -145,7 +146,7 @@ class LeaderCalls:
                             self._cancellable[waiting] = leader
                         raw = await link.request(FORWARD, request, left_s)
                 except TimeoutError:
-                    continue  # cancelled by `_cancel_calls_to_old_leaders`
+                    continue  # cancelled by `on_soft_state`
                 except PeerCallError as failure:
                     if not _is_retryable(method, failure):
                         # Without a response it is unknown whether the leader has executed it.
@@ -208,13 +209,12 @@ class LeaderCalls:
         while self._lagging and now >= self._lagging[0][1]:
             *_, (_, respond, context, _) = self._lagging.popleft()
             respond(context, ApplyLags())
-        self._cancel_calls_to_old_leaders()
 
-    def _cancel_calls_to_old_leaders(self) -> None:
+    def on_soft_state(self, soft_state: SoftState) -> None:
         """Retry with the new leader as soon as there is one. An old leader that is paused or partitioned does not
         respond, and its connection closes only seconds later. Short leases would expire meanwhile."""
-        if self._rawnode.lead:
-            for waiting in [each for each, leader in self._cancellable.items() if leader != self._rawnode.lead]:
+        if soft_state.lead:
+            for waiting in [each for each, leader in self._cancellable.items() if leader != soft_state.lead]:
                 del self._cancellable[waiting]
                 waiting.reschedule(0.0)
 

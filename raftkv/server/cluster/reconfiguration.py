@@ -22,7 +22,8 @@ from raftkv.raft import (
     ProposalDropped,
     decode_conf_change,
 )
-from raftkv.server.errors import NotLeader, ProposalLost, TooManyRequests
+from raftkv.server.callbacks import is_abandoned
+from raftkv.server.errors import NotLeader, ProposalLost, RequestTimedOut, TooManyRequests
 from raftkv.state.apply import MemberChange, encode_member_change
 from raftkv.state.membership import Member, MembershipError, added_member_id, checks
 
@@ -49,7 +50,7 @@ class _Change(NamedTuple):
     arrived_s: float
     operation: Operation
     member_id: int
-    peer_urls: Sequence[str]
+    peer_urls: tuple[str, ...]
     finish: Finish[Any]
     context: Any
 
@@ -94,42 +95,34 @@ class Reconfiguration:
         added_s = int(time.time())
         while self._members.was_removed(member_id := added_member_id(peer_urls, added_s)):
             added_s += 1  # it was added and removed within this second
-        member = Member(member_id, tuple(sorted(peer_urls)), is_learner=is_learner)
         operation = MemberChange.ADD_LEARNER if is_learner else MemberChange.ADD
-        try:
-            checks.check_add(
-                self._members, member, self._connectivity(), strict=self._strict, max_learners=self._max_learners
-            )
-        except MembershipError as rejection:
-            finish(context, rejection)
-            return
-        self._enqueue(operation, member.id, member.peer_urls, finish, context)
+        self._enqueue(_Change(self._clock(), operation, member_id, tuple(sorted(peer_urls)), finish, context))
 
     def remove(self, member_id: int, finish: Finish[Context], context: Context) -> None:
-        try:
-            checks.check_remove(self._members, member_id, self._connectivity(), strict=self._strict)
-        except MembershipError as rejection:
-            finish(context, rejection)
-            return
-        if member_id == self._own_id:
-            finish = partial(self._own_removal.respond, finish)
-        self._enqueue(MemberChange.REMOVE, member_id, (), finish, context)
+        self._enqueue(_Change(self._clock(), MemberChange.REMOVE, member_id, (), finish, context))
 
     def promote(self, member_id: int, finish: Finish[Context], context: Context) -> None:
         """On the leader only: it knows how much of the log the learner has. A learner that is not ready is rejected;
         `Promotions` waits for it."""
-        status = self._rawnode.status()
-        if not self._rawnode.is_leader:
-            finish(context, NotLeader())
-            return
+        self._enqueue(_Change(self._clock(), MemberChange.PROMOTE, member_id, (), finish, context))
 
-        matches = {each: progress.match for each, progress in status.progress.items()}
+    def _rejection(self, change: _Change) -> Exception | None:
+        """The reason why this change must not be proposed now, if there is one."""
+        members, member_id, strict = self._members, change.member_id, self._strict
         try:
-            checks.check_promote(self._members, member_id, matches, self._own_id, strict=self._strict)
+            if change.operation == MemberChange.REMOVE:
+                checks.check_remove(members, member_id, self._connectivity(), strict=strict)
+            elif change.operation != MemberChange.PROMOTE:
+                member = Member(member_id, change.peer_urls, is_learner=change.operation == MemberChange.ADD_LEARNER)
+                checks.check_add(members, member, self._connectivity(), strict=strict, max_learners=self._max_learners)
+            elif self._rawnode.is_leader:
+                matches = {each: progress.match for each, progress in self._rawnode.status().progress.items()}
+                checks.check_promote(members, member_id, matches, self._own_id, strict=strict)
+            else:
+                return NotLeader()
         except MembershipError as rejection:
-            finish(context, rejection)
-            return
-        self._enqueue(MemberChange.PROMOTE, member_id, (), finish, context)
+            return rejection
+        return None
 
     def _connectivity(self) -> checks.Links:
         now = self._clock()
@@ -141,15 +134,22 @@ class Reconfiguration:
 
     # --- one at a time ------------------------------------------------------------------------------------------------
 
-    def _enqueue(
-        self, operation: Operation, member_id: int, peer_urls: Sequence[str], finish: Finish[Context], context: Context
-    ) -> None:
-        if len(self._queue) >= MAX_WAITING:
-            finish(context, TooManyRequests())
-            return
-        now = self._clock()
-        self._queue.append(_Change(now, operation, member_id, peer_urls, finish, context))
-        self.propose_next(now)
+    def _enqueue(self, change: _Change) -> None:
+        if (rejection := self._rejection(change)) is not None:
+            change.finish(change.context, rejection)
+        elif len(self._queue) >= MAX_WAITING:
+            change.finish(change.context, TooManyRequests())
+        else:
+            self._queue.append(change)
+            self.propose_next(change.arrived_s)
+
+    def _on_lost(self, change: _Change) -> None:
+        """The change was lost with a leader. It is checked again: if that leader is down, it may cost the quorum."""
+        rejection = RequestTimedOut() if is_abandoned(change.context) else self._rejection(change)
+        if rejection is None:
+            self._queue.appendleft(change)
+        else:
+            change.finish(change.context, rejection)
 
     def on_applied(self, _index: int) -> None:
         if self._queue or self._forwarded:  # deferred: the core does not know yet that this batch is applied
@@ -162,7 +162,7 @@ class Reconfiguration:
             late = self._queue.popleft()
             late.finish(late.context, self._timeout_errors.proposal_error(late.arrived_s, proposed=False))
         if self._in_flight and not self._proposals.is_waiting(self._in_flight):
-            self._in_flight = 0  # applied, or timed out
+            self._in_flight = 0  # applied, lost, or timed out
         while self._forwarded and self._may_change:
             self._forwarded.popleft()()
         if self._queue and not self._in_flight and self._reaches_leader and self._may_change:
@@ -182,7 +182,7 @@ class Reconfiguration:
 
     def _transfers_before_removing(self, member_id: int) -> bool:
         """Whether this leader is being removed and transfers leadership first, so that the next leader removes it.
-        Proposals forwarded to a removed leader are lost, and their clients would wait for the request timeout."""
+        Otherwise the cluster would be without a leader until an election timeout has passed."""
         rawnode = self._rawnode
         if member_id != self._own_id or not rawnode.is_leader:
             return False
@@ -192,7 +192,11 @@ class Reconfiguration:
         return rawnode.status().lead_transferee != NOBODY
 
     def _propose(self, change: _Change) -> None:
-        number = self._in_flight = self._proposals.register(change.finish, change.context)
+        finish = change.finish
+        if change.operation == MemberChange.REMOVE and change.member_id == self._own_id:
+            finish = partial(self._own_removal.respond, finish)
+        on_lost = partial(self._on_lost, change)
+        number = self._in_flight = self._proposals.register(self._rawnode.term, finish, change.context, on_lost)
         encoded = encode_member_change(
             self._own_id, number, change.operation, change.member_id, change.peer_urls, self._max_learners
         )
@@ -220,8 +224,7 @@ class Reconfiguration:
         return True
 
     def on_leader_changed(self) -> None:
-        """Drop the changes that followers forwarded to this member as leader. They time out there, or are sent
-        again."""
+        """Drop the changes that followers forwarded to this member as leader. Their proposers retry them."""
         self._forwarded.clear()
 
     def fail_all(self, error: Exception) -> None:

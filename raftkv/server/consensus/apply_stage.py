@@ -120,6 +120,8 @@ class ApplyStage:
         self.before_respond.emit()
         for each in applied:
             self._raft.proposals.complete(each.proposer, each.number, each.results)
+        if applied:
+            self._raft.proposals.retry_lost(self._applier.term)
 
     def _announce(self) -> None:
         index = self._applier.index

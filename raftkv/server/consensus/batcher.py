@@ -64,6 +64,9 @@ class Batcher:
         core, proposals = self._core, self._proposals
         if not proposals.queued or self._apply_queue.is_paused:
             return
+        if proposals.has_in_flight_before(core.term):
+            self._waited_for_leader = True
+            return  # those batches may have to be proposed again, and must not be overtaken
         if core.is_leader:
             if self._log.is_syncing or self._is_window_full():
                 return
@@ -93,7 +96,7 @@ class Batcher:
         while (
             self._proposals.queued and size_bytes < MAX_PROPOSED_BYTES and not self._defers_to_next_leader(size_bytes)
         ):
-            number, data = self._proposals.take_batch()
+            number, data = self._proposals.take_batch(self._core.term)
             size_bytes += len(data)
             try:
                 self._core.propose([data])

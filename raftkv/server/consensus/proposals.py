@@ -1,7 +1,7 @@
 """The queue of requests that become log entries, and the callbacks that wait for their results.
 
 All requests that arrive while one batch is being written go into the next log entry together: group commit. This module
-is independent of Raft, and sees only the kind and bytes of a request.
+sees only the kind and bytes of a request, and of Raft only the term in which it was proposed.
 """
 
 from __future__ import annotations
@@ -40,6 +40,29 @@ Waiter: TypeAlias = "tuple[Finish[Any], Any]"
 """A callback and its context."""
 
 
+class _Batch:
+    """A proposed entry that is not applied yet. The three lists are parallel, as in the queue."""
+
+    __slots__ = ("on_lost", "proposed_s", "requests", "since", "term", "waiters")
+
+    def __init__(
+        self,
+        term: int,
+        proposed_s: float,
+        requests: list[tuple[int, bytes]],
+        waiters: list[Waiter],
+        since: list[float],
+        on_lost: Callable[[], None] | None = None,
+    ) -> None:
+        self.term = term
+        self.proposed_s = proposed_s
+        self.requests = requests
+        self.waiters = waiters
+        self.since = since
+        self.on_lost = on_lost
+        """See `Proposals.register`. Such a batch has a waiter, but no request."""
+
+
 class Proposals:
     __slots__ = (
         "_batch_format",
@@ -55,6 +78,7 @@ class Proposals:
         "batch_requests",
         "failed",
         "latency",
+        "retried",
     )
 
     def __init__(
@@ -81,14 +105,15 @@ class Proposals:
         self._since: list[float] = []
         """Parallel to `_requests`: when each arrived. Each has its own timeout for finding a leader."""
         self._bytes = 0
-        self._in_flight: dict[int, tuple[float, list[Waiter], float]] = {}
-        """Batch number -> (when proposed, waiters, when the first arrived), ascending. `expire` removes those that wait
-        too long."""
+        self._in_flight: dict[int, _Batch] = {}
+        """By batch number, ascending. `expire` removes those that wait too long."""
         self.latency = RecentLatency()
         """From arrival until applied or expired. All requests of a batch count as its oldest one."""
         self.batch_requests = new_histogram("raftkv_batch_requests")
         self.failed = 0
         """Proposals that failed without a result (etcd_server_proposals_failed_total)."""
+        self.retried = 0
+        """Proposals that were lost with a leader, and queued again (raftkv_proposals_retried_total)."""
 
     @property
     def queued(self) -> int:
@@ -97,7 +122,7 @@ class Proposals:
     @property
     def pending(self) -> int:
         """Requests that clients wait for (etcd_server_proposals_pending)."""
-        return len(self._requests) + sum(len(waiters) for _, waiters, _ in self._in_flight.values())
+        return len(self._requests) + sum(len(batch.waiters) for batch in self._in_flight.values())
 
     def add(self, kind: int, message: bytes, finish: Finish[Context], context: Context) -> bool:
         """Returns False if the queue is full."""
@@ -118,33 +143,40 @@ class Proposals:
         self._waiters.insert(0, (finish, context))
         self._bytes += len(message)
 
-    def take_batch(self) -> tuple[int, bytes]:
-        """Number and data of the next log entry. Something must be `queued`."""
-        arrived_s = self._since[0]
-        requests, waiters = self._cut()
-        number = self._next_number
-        self._next_number += 1
-        self._in_flight[number] = (self._clock(), waiters, arrived_s)
-        self.batch_requests.observe(len(requests))
-        return number, encode_batch(self._member_id, number, requests, self._batch_format())
+    def take_batch(self, term: int) -> tuple[int, bytes]:
+        """Number and data of the next log entry, which the caller proposes in `term`. Something must be `queued`."""
+        batch = self._cut(term)
+        number = self._start(batch)
+        self.batch_requests.observe(len(batch.requests))
+        return number, encode_batch(self._member_id, number, batch.requests, self._batch_format())
 
-    def register(self, finish: Finish[Context], context: Context) -> int:
-        """A batch number for a request that gets a log entry of its own."""
+    def register(self, term: int, finish: Finish[Context], context: Context, on_lost: Callable[[], None]) -> int:
+        """A batch number for a request that gets a log entry of its own in `term`. If that entry is lost with the
+        leader, `on_lost` is called instead of `finish`."""
+        now = self._clock()
+        return self._start(_Batch(term, now, [], [(finish, context)], [now], on_lost))
+
+    def _start(self, batch: _Batch) -> int:
         number = self._next_number
         self._next_number += 1
-        now = self._clock()
-        self._in_flight[number] = (now, [(finish, context)], now)
+        self._in_flight[number] = batch
         return number
 
     def is_waiting(self, number: int) -> bool:
-        """Whether the batch has neither been applied nor timed out."""
+        """Whether the batch has neither been applied, nor been lost, nor timed out."""
         return number in self._in_flight
 
-    def _cut(self) -> tuple[Sequence[tuple[int, bytes]], list[Waiter]]:
-        requests, waiters = self._requests, self._waiters
+    def has_in_flight_before(self, term: int) -> bool:
+        """Whether a batch of an earlier term is still waiting."""
+        for oldest in self._in_flight.values():
+            return oldest.term < term
+        return False
+
+    def _cut(self, term: int) -> _Batch:
+        requests, waiters, since = self._requests, self._waiters, self._since
         if self._bytes + ITEM_BYTES * len(requests) <= MAX_ENTRY_BYTES:
             self._requests, self._waiters, self._since, self._bytes = [], [], [], 0
-            return requests, waiters
+            return _Batch(term, self._clock(), requests, waiters, since)
         size, count = 0, 0
         for _, message in requests:
             size += len(message) + ITEM_BYTES
@@ -152,7 +184,7 @@ class Proposals:
                 break
             count += 1
         self._drop_first(count)
-        return requests[:count], waiters[:count]
+        return _Batch(term, self._clock(), requests[:count], waiters[:count], since[:count])
 
     def _drop_first(self, count: int) -> None:
         self._requests, self._waiters, self._since = (
@@ -170,13 +202,35 @@ class Proposals:
         batch = self._in_flight.pop(number, None)
         if batch is None:
             return
-        started_s, waiters, arrived_s = batch
+        waiters = batch.waiters
         for (finish, context), result in zip(waiters, results, strict=True):
             finish(context, result)
         now = self._clock()
-        self.latency.observe(now - arrived_s, len(waiters))
+        self.latency.observe(now - batch.since[0], len(waiters))
         if self._slow is not None:
-            self._slow.note("writes", len(waiters), now - started_s)
+            self._slow.note("writes", len(waiters), now - batch.proposed_s)
+
+    def retry_lost(self, applied_term: int) -> None:
+        """Put the requests of batches from before that term back at the front of the queue. An entry of that term was
+        applied, and `complete` was called for all entries before it.
+
+        A batch can only become an entry of the term in which it was proposed, and terms never decrease along the log.
+        So these batches were not applied and never will be (docs/internals/design.md).
+        """
+        if not self.has_in_flight_before(applied_term):
+            return
+        lost = [batch for batch in self._in_flight.values() if batch.term < applied_term]
+        self._in_flight = {number: batch for number, batch in self._in_flight.items() if batch.term >= applied_term}
+        queued = [batch for batch in lost if batch.on_lost is None]
+        self._requests = [each for batch in queued for each in batch.requests] + self._requests
+        self._waiters = [each for batch in queued for each in batch.waiters] + self._waiters
+        self._since = [each for batch in queued for each in batch.since] + self._since
+        self._bytes = sum(len(message) for _, message in self._requests)
+        for batch in lost:
+            self.retried += len(batch.waiters)
+            if batch.on_lost is not None:
+                batch.on_lost()
+        self.drop_abandoned()
 
     def expire(self, before: float, error_of: ErrorOf) -> None:
         """Fail all requests that arrived before that time. Those in the log may still be applied later."""
@@ -187,12 +241,12 @@ class Proposals:
             self._drop_first(count)
             for waiter, since in late:
                 self._fail((waiter,), error_of(since, proposed=False))
-        for number, (proposed_at, waiters, arrived_s) in list(self._in_flight.items()):
-            if proposed_at >= before:
+        for number, batch in list(self._in_flight.items()):
+            if batch.proposed_s >= before:
                 return
             del self._in_flight[number]
-            self.latency.observe(self._clock() - arrived_s, len(waiters))
-            self._fail(waiters, error_of(proposed_at, proposed=True))
+            self.latency.observe(self._clock() - batch.since[0], len(batch.waiters))
+            self._fail(batch.waiters, error_of(batch.proposed_s, proposed=True))
 
     def drop_abandoned(self) -> None:
         """Remove queued requests whose client is gone or whose deadline has passed.
@@ -210,7 +264,7 @@ class Proposals:
             self._fail(abandoned, RequestTimedOut())
 
     def fail_batch(self, number: int, error: Exception) -> None:
-        self._fail(self._in_flight.pop(number)[1], error)
+        self._fail(self._in_flight.pop(number).waiters, error)
 
     def fail_queued(self, error: Exception) -> None:
         """Fail all requests that are not proposed yet."""
@@ -220,8 +274,8 @@ class Proposals:
     def fail_in_flight(self, error: Exception) -> None:
         """Fail all proposed requests. They may be in the log, or already applied in an installed snapshot."""
         in_flight, self._in_flight = self._in_flight, {}
-        for _, waiters, _ in in_flight.values():
-            self._fail(waiters, error)
+        for batch in in_flight.values():
+            self._fail(batch.waiters, error)
 
     def fail_all(self, error: Exception) -> None:
         self.fail_in_flight(error)

@@ -45,7 +45,7 @@ class RaftNode:
 
     def propose(self, kind: int, message: bytes, finish: Finish[Context], context: Context) -> None:
         """Propose a request for all members to apply; `finish(context, result)` is called later, exactly once. A
-        proposal made without a leader waits for one."""
+        proposal made without a leader waits for one, and one that is lost with a leader is made again."""
         if self.lifecycle.stopped.done():
             finish(context, Stopped())
         elif self.proposals.add(kind, message, finish, context):

@@ -46,7 +46,7 @@ def test_batch_duration_counts_from_proposal(caplog: pytest.LogCaptureFixture) -
     results: list[object] = []
     for _ in range(3):
         proposals.add(1, b"put", lambda _context, result: results.append(result), None)
-    number, _ = proposals.take_batch()
+    number, _ = proposals.take_batch(1)
     now = 50.4
     proposals.complete(ME, number, ["done"] * 3)
     slow.on_tick(now)

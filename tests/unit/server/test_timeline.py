@@ -51,7 +51,7 @@ def test_write_latency_counts_from_arrival(fate: str) -> None:
     proposals = Proposals(7, 1, lambda: now)
     proposals.add(1, b"put", lambda _context, _result: None, None)
     now = 51.0
-    number = 0 if fate == "expired in the queue" else proposals.take_batch()[0]
+    number = 0 if fate == "expired in the queue" else proposals.take_batch(1)[0]
     now = 58.0
     if fate == "applied":
         proposals.complete(7, number, [RequestTimedOut()])

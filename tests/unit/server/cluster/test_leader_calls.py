@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.raft import Role, SoftState
 from raftkv.rpc.codes import Code
 from raftkv.scheduler import Scheduler
 from raftkv.server.cluster import leader_calls as module
@@ -413,7 +414,7 @@ async def test_lease_call_moves_to_new_leader_if_old_one_hangs(follower: Harness
         await asyncio.sleep(0)
         assert (len(old.requests), new.requests) == (1, []), "the old leader may still respond"
         follower.node.lead = lead
-        follower.calls.on_tick(follower.node.clock)
+        follower.calls.on_soft_state(SoftState(follower.node.lead, Role.FOLLOWER))
     assert await follower.result() == b"response"
     assert len(old.requests) == 1
 
@@ -424,7 +425,7 @@ async def test_sent_promotion_does_not_move_to_new_leader(follower: Harness) -> 
     follower.call(PROMOTE, b"")
     await asyncio.sleep(0)
     follower.node.lead = 3
-    follower.calls.on_tick(follower.node.clock)
+    follower.calls.on_soft_state(SoftState(follower.node.lead, Role.FOLLOWER))
     for _ in range(5):
         await asyncio.sleep(0)
     assert (len(old.requests), new.requests, follower.responses) == (1, [], [])

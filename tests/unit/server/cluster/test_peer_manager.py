@@ -23,6 +23,7 @@ from raftkv.server.errors import DataDirectoryMismatch, Removed, TimedOutByLeade
 from raftkv.server.transport import Rejected, RejectedAsRemoved, RejectedByCluster, RejectedWithOtherData
 from raftkv.state.apply import CORRUPT, Kind, decode_batch, encode_batch
 from raftkv.state.membership import Member
+from tests.support.async_waiting import until
 
 TERM = 7
 
@@ -59,7 +60,7 @@ class Harness:
     def proposed(self) -> list[tuple[int, bytes]]:
         if not self.node.proposals.queued:
             return []
-        return list(decode_batch(self.node.proposals.take_batch()[1]).requests)
+        return list(decode_batch(self.node.proposals.take_batch(1)[1]).requests)
 
 
 @pytest.fixture
@@ -157,6 +158,28 @@ async def test_forwarded_proposal_waits_for_next_leader(harness: Harness, held: 
     await asyncio.sleep(0.05)
     passed_on = [(each.to, each.entries[0].data) for each in sent if each.type is MessageType.PROP]
     assert passed_on == ([] if held else [(harness.other, b"write")])
+
+
+@pytest.mark.parametrize("next_leader", ["another member", "the same member"])
+async def test_held_proposal_with_a_term_is_dropped_in_the_next_term(harness: Harness, next_leader: str) -> None:
+    """Its proposer retries it, so it would be applied twice."""
+    node: Any = harness.node
+    sent: list[Message] = []
+    node.peer_manager.links.send = sent.extend
+    node.rawnode._raft.become_follower(TERM, 0)
+    entries = [Entry(0, 0, data=b"write")]
+    harness.receive(Message(MessageType.PROP, node.member_id, sender=harness.peer, term=TERM, entries=entries))
+    held = node.inbox._proposals._held._held
+    assert held
+    if next_leader == "another member":
+        harness.receive(Message(MessageType.HEARTBEAT, node.member_id, sender=harness.other, term=TERM + 1))
+    else:
+        node.rawnode._raft.become_candidate()
+        node.rawnode._raft.become_leader()
+    last_index = node.rawnode.last_index
+    await until(lambda: not held)
+    assert node.rawnode.last_index == last_index
+    assert MessageType.PROP not in {each.type for each in sent}
 
 
 @pytest.mark.parametrize("state", ["healthy", "its disk is full", "it has stopped"])

@@ -22,7 +22,7 @@ from raftkv.raft import (
 )
 from raftkv.server.cluster import reconfiguration as module
 from raftkv.server.cluster.reconfiguration import Reconfiguration
-from raftkv.server.errors import NotLeader, ProposalLost, Stopped, TooManyRequests
+from raftkv.server.errors import NotLeader, ProposalLost, RequestTimedOut, Stopped, TooManyRequests
 from raftkv.state.apply import MemberChange, Response, encode_member_change
 from raftkv.state.membership import (
     LearnerNotReady,
@@ -452,6 +452,44 @@ def test_dropped_change_fails_and_next_is_proposed(harness: Harness) -> None:
     harness.drops = False
     harness.add("next")
     assert len(harness.proposed) == 1
+
+
+def lose_with_leader(harness: Harness) -> None:
+    """TWO is the leader of a new term, whose first entry is applied."""
+    harness.term += 1
+    harness.follow(TWO)
+    harness.proposals.retry_lost(harness.term)
+    harness.propose_next()
+
+
+def test_lost_change_is_proposed_again_before_the_next(harness: Harness) -> None:
+    harness.remove(LEARNER, "lost")
+    harness.add("next")
+    lose_with_leader(harness)
+    assert harness.changes_proposed() == [(MemberChange.REMOVE, LEARNER)] * 2
+    harness.applied()
+    assert (harness.results, len(harness.proposed)) == ([("lost", MEMBERS)], 3)
+
+
+def test_lost_change_is_rejected_if_it_would_now_cost_the_quorum(harness: Harness) -> None:
+    harness.follow(ONE)
+    harness.remove(TWO)
+    del harness.since[ONE]
+    harness.steady.remove(ONE)
+    lose_with_leader(harness)
+    assert (harness.rejections(), len(harness.proposed)) == ([UnhealthyCluster], 1)
+
+
+def test_lost_promotion_is_left_to_the_new_leader(harness: Harness) -> None:
+    harness.promote(LEARNER)
+    lose_with_leader(harness)
+    assert (harness.rejections(), len(harness.proposed)) == ([NotLeader], 1)
+
+
+def test_lost_change_is_dropped_if_its_client_has_left(harness: Harness) -> None:
+    harness.changes.remove(LEARNER, harness.finish, SimpleNamespace(cancelled=True))
+    lose_with_leader(harness)
+    assert (harness.rejections(), len(harness.proposed)) == ([RequestTimedOut], 1)
 
 
 def test_stopping_fails_each_change_once(harness: Harness) -> None:

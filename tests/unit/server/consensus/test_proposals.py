@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,6 +19,7 @@ pytestmark = pytest.mark.sources
 
 MEMBER = 7
 FIRST = 1000
+TERM = 5
 
 
 class Queue:
@@ -31,8 +33,13 @@ class Queue:
     def add(self, context: Any, message: bytes = b"m", kind: int = Kind.PUT) -> bool:
         return self.proposals.add(kind, message, lambda *result: self.results.append(result), context)
 
-    def take(self) -> tuple[int, list[bytes]]:
-        number, data = self.proposals.take_batch()
+    def register(self, context: Any) -> int:
+        return self.proposals.register(
+            TERM, lambda *result: self.results.append(result), context, lambda: self.results.append((context, "lost"))
+        )
+
+    def take(self, term: int = TERM) -> tuple[int, list[bytes]]:
+        number, data = self.proposals.take_batch(term)
         batch = decode_batch(data)
         assert (batch.proposer, batch.number) == (MEMBER, number)
         return number, [message for _, message in batch.requests]
@@ -205,15 +212,66 @@ def test_stopping_fails_each_request_once(queue: Queue) -> None:
     assert sorted(queue.results) == [("in the log", error), ("queued", error)]
 
 
+# --- a new leader -----------------------------------------------------------------------------------------------------
+
+
+def test_lost_batches_return_to_the_front_of_the_queue_in_order(queue: Queue) -> None:
+    numbers = []
+    for name in (b"a", b"applied", b"b"):
+        queue.add(name, name)
+        numbers.append(queue.take()[0])
+    queue.add(b"c", b"c")
+    queue.proposals.complete(MEMBER, numbers[1], ["first"])
+    queue.proposals.retry_lost(TERM)
+    assert (queue.proposals.queued, queue.proposals.has_in_flight_before(TERM + 1)) == (1, True)
+    queue.proposals.retry_lost(TERM + 1)
+    assert not queue.proposals.has_in_flight_before(TERM + 1)
+    number, messages = queue.take(TERM + 1)
+    assert (number, messages) == (numbers[-1] + 1, [b"a", b"b", b"c"])
+    queue.proposals.retry_lost(TERM + 1)
+    queue.proposals.complete(MEMBER, number, ["A", "B", "C"])
+    assert queue.results == [(b"applied", "first"), (b"a", "A"), (b"b", "B"), (b"c", "C")]
+    assert (queue.proposals.retried, queue.proposals.failed, queue.proposals.pending) == (2, 0, 0)
+
+
+def test_lost_request_is_not_retried_after_its_client_has_left(queue: Queue) -> None:
+    gone = SimpleNamespace(cancelled=False)
+    queue.add(gone, b"gone")
+    queue.add("waits", b"waits")
+    queue.take()
+    gone.cancelled = True
+    queue.proposals.retry_lost(TERM + 1)
+    assert [(context, type(result)) for context, result in queue.results] == [(gone, RequestTimedOut)]
+    assert queue.take(TERM + 1)[1] == [b"waits"]
+
+
+def test_lost_request_keeps_its_time_of_arrival(queue: Queue) -> None:
+    for name in (b"early", b"late"):
+        queue.add(name, name)
+        queue.now += 2.0
+    queue.take()
+    queue.proposals.retry_lost(TERM + 1)
+    queue.proposals.expire(queue.now - 3.0, Expired)
+    assert [context for context, _ in queue.results] == [b"early"]
+    assert queue.take(TERM + 1)[1] == [b"late"]
+
+
+def test_lost_registered_request_is_left_to_its_owner(queue: Queue) -> None:
+    number = queue.register("change")
+    queue.proposals.retry_lost(TERM + 1)
+    assert queue.results == [("change", "lost")]
+    assert (queue.proposals.is_waiting(number), queue.proposals.pending) == (False, 0)
+
+
 # --- requests with an entry of their own ------------------------------------------------------------------------------
 
 
 def test_registered_request_shares_numbers_with_batches(queue: Queue) -> None:
     """RF-54."""
-    first = queue.proposals.register(lambda *result: queue.results.append(result), "change")
+    first = queue.register("change")
     queue.add("a")
     second, _ = queue.take()
-    third = queue.proposals.register(lambda *result: queue.results.append(result), "another")
+    third = queue.register("another")
     assert (first, second, third) == (FIRST, FIRST + 1, FIRST + 2)
     assert queue.proposals.pending == 3
     queue.proposals.complete(MEMBER, third, ["C"])
@@ -223,7 +281,7 @@ def test_registered_request_shares_numbers_with_batches(queue: Queue) -> None:
 
 def test_is_waiting_until_batch_completes_or_fails(queue: Queue) -> None:
     waiting = queue.proposals.is_waiting
-    numbers = [queue.proposals.register(lambda *_: None, None) for _ in range(3)]
+    numbers = [queue.register(None) for _ in range(3)]
     assert [waiting(number) for number in (*numbers, numbers[-1] + 1, 0)] == [True, True, True, False, False]
     queue.proposals.complete(MEMBER + 1, numbers[0], ["other member"])
     assert waiting(numbers[0])

@@ -158,6 +158,20 @@ def test_follower_forwards_requests_during_its_fsync(follower: Harness) -> None:
     assert follower.proposals.queued == 0
 
 
+def test_new_requests_do_not_overtake_those_sent_to_the_old_leader(follower: Harness) -> None:
+    follower.propose(b"first")
+    follower.receive(Message(MessageType.HEARTBEAT, ME, sender=OTHER, term=TERM + 1))
+    follower.propose(b"second")
+    assert len(follower.sent_of(MessageType.PROP)) == 1
+    follower.proposals.retry_lost(TERM + 1)
+    follower.receive()
+    sent = [
+        (each.to, each.term, [message for _, message in decode_batch(each.entries[0].data).requests])
+        for each in follower.sent_of(MessageType.PROP)
+    ]
+    assert sent == [(LEADER, TERM, [b"first"]), (OTHER, TERM + 1, [b"first", b"second"])]
+
+
 def test_follower_applies_up_to_leader_commit(follower: Harness) -> None:
     follower.receive(append(1, b"a", b"b", commit=1))
     assert follower.events == [("stage", [[b"a"], [b"b"]])]

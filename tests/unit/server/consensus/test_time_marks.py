@@ -46,7 +46,7 @@ class Leader:
         """The requests of the batch that a put is in. Applies the mark."""
         self.proposals.add(Kind.PUT, b"put", lambda _, result: self.results.append(result), None)
         self.marks.before_own()
-        number, data = self.proposals.take_batch()
+        number, data = self.proposals.take_batch(1)
         self.last = number, data
         return [kind for kind, _ in self._apply(data)]
 
