@@ -282,6 +282,7 @@ class Machine:
         self._monitors.check_store(node)
         self._monitors.check_promises(node)
         self._monitors.watch_reads(node)
+        self._monitors.writes.watch(node)
         self._monitors.watch_stalls(node, process)
         stop_requested = self._stop_requested
         node.stopped.add_done_callback(lambda _: stop_requested.set())
@@ -327,6 +328,8 @@ class Machine:
         if self.node is None:
             return
         self._invariants.on_iteration(self)
+        self._monitors.writes.on_iteration(self.node)
+        self._monitors.late_proposals.on_iteration(self, self.node)
         term, self._term = self._term, self.node.rawnode.term
         if self.on_new_term is not None and 0 < term < self._term:
             crash, self.on_new_term = self.on_new_term, None

@@ -17,6 +17,7 @@ from raftkv.storage.backend.space.reservation import SpaceTracker
 from raftkv.storage.wal.reader import LogReader
 from tests.sim.invariants import InvariantViolation
 from tests.sim.replacement import replaced
+from tests.sim.writes import LateProposals, WriteChecks
 from tests.support import store_check
 
 if TYPE_CHECKING:
@@ -45,6 +46,8 @@ class Monitors:
         self._invariants = invariants
         self._network = network
         self._machines = machines
+        self.late_proposals = LateProposals(world, invariants)
+        self.writes = WriteChecks(world, invariants)
         self.on_snapshot: dict[str, Callable[[], None]] = {}
         """By machine: called when it next offers a snapshot."""
         self._votes: dict[str, Message] = {}
@@ -71,6 +74,8 @@ class Monitors:
             self._acks[sender.name] = sealed
         elif sealed[_TYPE_AT] == MessageType.SNAP and sender.name in self.on_snapshot:
             self.on_snapshot.pop(sender.name)()
+        elif sealed[_TYPE_AT] == MessageType.PROP:
+            self.late_proposals.on_sent(sealed)
         elif sealed[_TYPE_AT] == MessageType.READ_INDEX:
             self._check_read(sender, unseal(sealed).context)
 

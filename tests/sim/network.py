@@ -30,7 +30,7 @@ Send = Callable[..., None]
 _TYPE_AT: Final = 5
 """Offset of the type in a sealed Raft message."""
 _NEVER_TWICE: Final = int(MessageType.PROP)
-"""A duplicate of a forwarded proposal would be a second proposal."""
+"""A link never resends, and within its term a duplicate would be a second proposal. See `writes.LateProposals`."""
 MAX_UNREAD: Final = 2
 """A stream applies backpressure with this many messages in flight, so that watchers often have to wait."""
 FARTHEST_S: Final = 0.2

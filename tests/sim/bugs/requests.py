@@ -6,11 +6,13 @@ from collections.abc import Iterator
 from typing import Any
 
 from raftkv.api.grpc import long_read
-from raftkv.raft import Message, MessageType, RawNode
+from raftkv.raft import Message, MessageType, RawNode, SoftState
 from raftkv.raft.raft import Raft
+from raftkv.server.cluster.leader_changes import LeaderChanges
 from raftkv.server.consensus.proposals import Proposals
 from raftkv.server.consensus.raft_node import RaftNode
 from raftkv.server.consensus.reads import Reads
+from raftkv.server.errors import RequestTimedOut
 from raftkv.state.auth import AuthStore, Identity, PermissionDenied
 from tests.sim.bugs import Replacement, bug
 
@@ -54,6 +56,66 @@ def proposal_forwarded_twice() -> Iterator[Replacement]:
             propose(node, entries)
 
     yield RawNode, "_propose_as_follower", propose_twice
+
+
+_TWICE = "applies a write twice"
+
+
+@bug("a forwarded proposal is valid in later terms too", operations="move_leader", faults="depose", symptom=_TWICE)
+def proposal_without_term() -> Iterator[Replacement]:
+    forward = RawNode._propose_as_follower
+
+    def forward_without_term(node: RawNode, entries: Any) -> None:
+        forward(node, entries)
+        node._raft.messages[-1].term = 0
+
+    yield RawNode, "_propose_as_follower", forward_without_term
+
+
+@bug(
+    "writes in flight are retried as soon as a new leader is known",
+    workloads="append or register",
+    faults="crash_after_commit",
+    symptom=_TWICE,
+)
+def write_retried_too_early() -> Iterator[Replacement]:
+    on_soft_state = LeaderChanges.on_soft_state
+
+    def retry_at_once(changes: LeaderChanges, soft_state: SoftState) -> None:
+        on_soft_state(changes, soft_state)
+        if soft_state.lead:
+            changes._reconfiguration._proposals.retry_lost(changes._rawnode.term)
+
+    yield LeaderChanges, "on_soft_state", retry_at_once
+
+
+@bug(
+    "a member that installs a snapshot retries all its writes in flight",
+    workloads="append or register",
+    faults="cut_one_way",
+    symptom=_TWICE,
+)
+def write_retried_after_snapshot() -> Iterator[Replacement]:
+    fail_in_flight = Proposals.fail_in_flight
+
+    def retry_unless_stopped(proposals: Proposals, error: Exception) -> None:
+        if isinstance(error, RequestTimedOut):
+            proposals.retry_lost(1 << 62)
+        else:
+            fail_in_flight(proposals, error)
+
+    yield Proposals, "fail_in_flight", retry_unless_stopped
+    yield Proposals, "drop_abandoned", lambda _proposals: None  # few clients wait as long as a snapshot takes
+
+
+@bug(
+    "a write that was lost with its leader waits for its timeout",
+    workloads="append or register",
+    faults="depose",
+    symptom="a write of term .* still waits",
+)
+def lost_write_not_retried() -> Iterator[Replacement]:
+    yield Proposals, "retry_lost", lambda _proposals, _term: None
 
 
 @bug(
