@@ -1,11 +1,14 @@
 """Members are killed under load: afterwards every member has all acknowledged writes, and no read was stale."""
 
 from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
 from tests.cluster.cluster_load import ClusterLoad, FreshReads, check_all_members_have
 from tests.support.cluster import Cluster, Member
+from tests.support.processes import Program
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.crash,
@@ -44,6 +47,33 @@ def test_leader_and_follower_killed_under_load(failover_cluster: Cluster) -> Non
         reads.check()
         load.stop()
     check_all_members_have(cluster, load.history)
+
+
+@pytest.mark.beyond_etcd("etcd lets a write that was lost with its leader time out")
+@pytest.mark.parametrize("release", ["subject_program", "second_program", "old_program"])
+def test_writes_lost_with_the_leader_are_applied_once(
+    new_cluster: NewCluster, subject_program: Program, request: pytest.FixtureRequest, release: str
+) -> None:
+    """RF-71. Only the member that serves the client must be of this release."""
+    cluster = new_cluster(3, program=request.getfixturevalue(release), failover=True)
+    follower, leader, _ = cluster.members
+    follower.program = subject_program
+    cluster.start()
+    cluster.let_lead(leader)
+    client = follower.client
+    client.put(b"deleted")
+    leader.pause()
+    with ThreadPoolExecutor() as pool:
+        calls = [pool.submit(client.put, b"k"), pool.submit(client.grant, 600), pool.submit(client.delete, b"deleted")]
+        wait_until(
+            "the follower has the writes",
+            lambda: follower.metric("etcd_server_proposals_pending") >= len(calls) or any(map(Future.done, calls)),
+        )
+        leader.kill9()
+        put, lease, deletion = (call.result() for call in calls)
+    [stored] = client.range(b"k").kvs
+    assert (stored.version, stored.mod_revision) == (1, put.header.revision)
+    assert (client.leases(), deletion.deleted) == ({lease}, 1)
 
 
 def test_two_of_five_killed_together_under_load(new_cluster: NewCluster) -> None:

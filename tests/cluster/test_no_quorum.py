@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from raftkv.pb import rpc_pb2
-from tests.support.cluster import ELECTION_S, REQUEST_S, Cluster, Member
+from tests.support.cluster import REQUEST_S, Cluster, Member
 from tests.support.member_client import (
     DEADLINE,
     HAS_LEADER,
@@ -208,28 +208,6 @@ def test_calls_that_need_no_quorum_keep_working(new_cluster: Callable[..., Clust
         now = cluster.followers()[0].client.put(b"after").header.revision
         assert [event.revision for event in lenient.events_until(now)] == [now]
         assert lenient.ended is None
-
-
-def test_write_lost_with_its_leader_times_out_with_that_reason(
-    failover_cluster: Cluster, pool: ThreadPoolExecutor
-) -> None:
-    """G-52, RF-71: the write was forwarded to a leader that died before it responded."""
-    leader = failover_cluster.leader()
-    follower = failover_cluster.others(leader)[0]
-    leader.pause()
-    sent_at = time.monotonic()
-    put = _submit(pool, lambda: follower.client.put(b"k"))
-    time.sleep(0.2)  # nothing shows from outside when the follower has forwarded it
-    leader.kill9()
-    failover_cluster.leader()
-    elected_s = time.monotonic() - sent_at
-    response = put.result()
-    if isinstance(response.outcome, rpc_pb2.PutResponse):
-        return  # it was sent late and reached the new leader
-    # The error names the leader failure only if the election followed within two election timeouts.
-    slow_election = () if elected_s < 2 * ELECTION_S else (TIMED_OUT, TIMED_OUT_CONNECTION_LOST, DEADLINE)
-    assert response.outcome in {TIMED_OUT_LEADER_FAILED, *slow_election}
-    _check_took_the_request_timeout(response, "a write that was lost with its leader")
 
 
 def test_health_responds_while_the_followers_are_paused(failover_cluster: Cluster) -> None:

@@ -101,9 +101,13 @@ class Member(Server):
                 return self._id
             raise
 
-    def store_format(self) -> int:
+    def metric(self, name: str) -> int:
+        """The value of a metric that has no labels."""
         with urlopen(f"{self.client_url}/metrics", timeout=WAIT_TIMEOUT_S) as page:
-            return next(int(float(line.split()[1])) for line in page if line.startswith(b"raftkv_store_format "))
+            return next(int(float(line.split()[1])) for line in page if line.startswith(f"{name} ".encode()))
+
+    def store_format(self) -> int:
+        return self.metric("raftkv_store_format")
 
     def wait_converted(self) -> None:
         wait_until(f"{self.name} has format {SCHEMA_VERSION}", lambda: self.store_format() == SCHEMA_VERSION, START_S)
