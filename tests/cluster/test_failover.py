@@ -55,10 +55,13 @@ def test_writes_lost_with_the_leader_are_applied_once(
     new_cluster: NewCluster, subject_program: Program, request: pytest.FixtureRequest, release: str
 ) -> None:
     """RF-71. Only the member that serves the client must be of this release."""
-    cluster = new_cluster(3, program=request.getfixturevalue(release), failover=True)
-    follower, leader, _ = cluster.members
-    follower.program = subject_program
-    cluster.start()
+    cluster = new_cluster(3, program=request.getfixturevalue(release), failover=True).start()
+    leader = cluster.leader()
+    follower = cluster.others(leader)[0]
+    if follower.program is not subject_program:
+        follower.terminate()
+        follower.program = subject_program
+        cluster.restart(follower)
     cluster.let_lead(leader)
     client = follower.client
     client.put(b"deleted")
