@@ -74,7 +74,7 @@ class TxnSummary:
 
     `max_ops` limits each branch and the compares. If there is an `error`, the other attributes are incomplete."""
 
-    __slots__ = ("_writes", "deletes_interval", "error", "operations", "scans")
+    __slots__ = ("_writes", "deletes_interval", "error", "is_serializable", "operations", "scans")
 
     def __init__(self, txn: rpc_pb2.TxnRequest, max_ops: int) -> None:
         self._writes = 0
@@ -84,6 +84,8 @@ class TxnSummary:
         self.deletes_interval = False
         self.scans = False
         """It may read far more than its own size: an interval, or values to compare."""
+        self.is_serializable = bool(txn.success or txn.failure)
+        """For a read-only transaction: all its ranges are. Without any, it is read linearizably; unlike in etcd."""
         self.error = self._check_tree(txn, max_ops)
         if self.error is None and self._writes > 1:
             self.error = _check_overlap(txn)
@@ -116,9 +118,12 @@ class TxnSummary:
         if field is None:
             return errors.KEY_NOT_FOUND
         if field == "request_range":
-            if op.request_range.range_end:
+            request = op.request_range
+            if request.range_end:
                 self.scans = True
-            return check_range(op.request_range)
+            if not request.serializable:
+                self.is_serializable = False
+            return check_range(request)
         self._writes += 1
         if field == "request_put":
             return check_put(op.request_put)
@@ -127,12 +132,6 @@ class TxnSummary:
         if op.request_delete_range.range_end:
             self.scans = self.deletes_interval = True
         return check_delete_range(op.request_delete_range)
-
-
-def is_serializable(txn: rpc_pb2.TxnRequest) -> bool:
-    """Whether all its ranges are. Without any, it is read linearizably; unlike in etcd."""
-    ranges = [op.request_range for branch in (txn.success, txn.failure) for op in branch]
-    return bool(ranges) and all(each.serializable for each in ranges)
 
 
 # --- the same key written twice ---------------------------------------------------------------------------------------

@@ -12,13 +12,13 @@ from raftkv.api.grpc.long_read import KeyRead, LongRead
 from raftkv.api.grpc.range_stream import RangeStream
 from raftkv.api.long_call import start_unary
 from raftkv.api.registry_counts import ROOT
-from raftkv.api.txn_check import TxnSummary, check_put, check_range, check_txn_size, is_serializable
+from raftkv.api.txn_check import TxnSummary, check_put, check_range, check_txn_size
 from raftkv.pb import rpc_pb2
 from raftkv.server.maintenance.list_budget import LARGE_BYTES
 from raftkv.state.apply import Kind, ReadOnlyTxn, Response, Result, txn_cost
 from raftkv.state.apply.access import check_range as check_range_access
 from raftkv.state.apply.access import check_txn as check_txn_access
-from raftkv.state.apply.quota import put_cost
+from raftkv.state.apply.quota import max_txn_cost, put_cost
 from raftkv.state.apply.work import scans_too_much
 from raftkv.state.mvcc import MvccError, RangeQuery
 
@@ -107,13 +107,14 @@ class KV:
 
     def txn(self, call: Call, request: rpc_pb2.TxnRequest, message: bytes) -> None:
         # A Kubernetes API server writes the one key that it compares, so that key identifies the resource.
-        if request.compare and request.compare[0].key.startswith(ROOT):
-            self._txns.note(request.compare[0].key, len(message))
+        compares = request.compare
+        if compares and (key := compares[0].key).startswith(ROOT):
+            self._txns.note(key, len(message))
         if (error := check_txn_size(request, len(message), self._max_txn_ops)) is not None:
             reject(call, error)
             return
-        # etcd checks the quota before it validates the request.
-        if not self._quota.allows(txn_cost(request)):
+        # etcd checks the quota before it validates the request. Far from the quota, the exact cost does not matter.
+        if max_txn_cost(len(message)) >= self._quota.headroom_bytes and not self._quota.allows(txn_cost(request)):
             self._context.reject_no_space(call)
             return
         summary = TxnSummary(request, self._max_txn_ops)
@@ -121,7 +122,7 @@ class KV:
             reject(call, summary.error)
         elif not summary.is_read_only:
             self._propose_txn(call, request, message, summary)
-        elif is_serializable(request):
+        elif summary.is_serializable:
             self._on_txn_confirmed((call, request), None)
         else:
             self._linearizable(self._on_txn_confirmed, (call, request))

@@ -24,6 +24,11 @@ def txn_cost(txn: rpc_pb2.TxnRequest) -> int:
     return max(_branch_cost(txn.success), _branch_cost(txn.failure))
 
 
+def max_txn_cost(message_bytes: int) -> int:
+    """An upper bound of `txn_cost` from the size of the request, in which a put takes at least four bytes."""
+    return message_bytes + PUT_OVERHEAD_BYTES * (message_bytes // 4)
+
+
 def _branch_cost(ops: Iterable[rpc_pb2.RequestOp]) -> int:
     cost = 0
     for op in ops:

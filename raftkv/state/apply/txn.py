@@ -13,23 +13,31 @@ the header of the response.
 
 from __future__ import annotations
 
-import operator
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 from raftkv.pb import responses, rpc_pb2
 from raftkv.state.lease import LeaseNotFound
-from raftkv.state.mvcc import KeyNotFoundError, RangeQuery
+from raftkv.state.mvcc import KeyNotFoundError, KeyState, RangeQuery
 from raftkv.state.mvcc.userkeys import key_work
 from raftkv.steps import Steps
 
 if TYPE_CHECKING:
     from raftkv.state.apply.responder import Responder
     from raftkv.state.lease import Lessor
-    from raftkv.state.mvcc import KeyState, Store, Writer
+    from raftkv.state.mvcc import Store, Writer
     from raftkv.storage.backend import ReadTxn
 
-_Compare = rpc_pb2.Compare
+# Looking these up in the message class would cost as much as the comparison.
+_VERSION: Final[int] = rpc_pb2.Compare.VERSION
+_CREATE: Final[int] = rpc_pb2.Compare.CREATE
+_MOD: Final[int] = rpc_pb2.Compare.MOD
+_VALUE: Final[int] = rpc_pb2.Compare.VALUE
+_LEASE: Final[int] = rpc_pb2.Compare.LEASE
+_EQUAL: Final[int] = rpc_pb2.Compare.EQUAL
+_GREATER: Final[int] = rpc_pb2.Compare.GREATER
+_LESS: Final[int] = rpc_pb2.Compare.LESS
+_NOT_EQUAL: Final[int] = rpc_pb2.Compare.NOT_EQUAL
 
 KEYS_PER_STEP: int = 1000
 """Keys that compares read in one step."""
@@ -89,7 +97,16 @@ def choose(view: View, txn: rpc_pb2.TxnRequest, charge: ChargeCompare | None = N
 def _choose(view: View, txn: rpc_pb2.TxnRequest, charge: ChargeCompare | None, step: _StepSize) -> Steps[Choice]:
     succeeded = True
     for compare in txn.compare:
-        succeeded = yield from _holds(view, compare, charge, step)
+        if compare.range_end:
+            succeeded = yield from _holds_for_interval(view, compare, charge, step)
+        else:
+            with_value = needs_value(compare)
+            found = view.get(compare.key, with_value=with_value)
+            if charge is not None and with_value and found is not None:
+                charge(compare, len(found.value))
+            if step.is_full_after(found):
+                yield
+            succeeded = _compare_key(compare, found)
         if not succeeded:
             break
     branch: list[Operation | Choice] = []
@@ -174,16 +191,11 @@ class _StepSize:
         return True
 
 
-def _holds(view: View, compare: rpc_pb2.Compare, charge: ChargeCompare | None, step: _StepSize) -> Steps[bool]:
+def _holds_for_interval(
+    view: View, compare: rpc_pb2.Compare, charge: ChargeCompare | None, step: _StepSize
+) -> Steps[bool]:
     """Each step seeks its first key again, because the view may read from another transaction by then."""
     with_value = needs_value(compare)
-    if not compare.range_end:
-        found = view.get(compare.key, with_value=with_value)
-        if charge is not None and with_value and found is not None:
-            charge(compare, len(found.value))
-        if step.is_full_after(found):
-            yield
-        return _compare_key(compare, found)
     if charge is not None:
         charge(compare, 0)
     start, any_key, holds = compare.key, False, True
@@ -205,40 +217,38 @@ def _holds(view: View, compare: rpc_pb2.Compare, charge: ChargeCompare | None, s
 
 
 def needs_value(compare: rpc_pb2.Compare) -> bool:
-    return compare.target == _Compare.VALUE
+    return compare.target == _VALUE
+
+
+_MISSING: Final = KeyState(b"", 0, 0, 0, b"", 0)
 
 
 def _compare_key(compare: rpc_pb2.Compare, record: KeyState | None) -> bool:
-    """The result for one key. `record` None: for a missing key, and so for an interval without keys."""
-    if compare.target == _Compare.VALUE:
-        # For a missing key, every comparison of the value is false, even NOT_EQUAL.
-        return record is not None and _compare_values(compare.result, record.value, compare.value)
-    target = _TARGETS.get(compare.target)
-    if target is None:
-        return _compare_values(compare.result, 0, 0)
-    held, given = target
-    # For a missing key, all numbers are 0.
-    return _compare_values(compare.result, held(record) if record is not None else 0, given(compare))
-
-
-_TARGETS: Final[dict[int, tuple[Callable[[Any], int], Callable[[Any], int]]]] = {
-    _Compare.VERSION: (operator.attrgetter("version"), operator.attrgetter("version")),
-    _Compare.CREATE: (operator.attrgetter("create"), operator.attrgetter("create_revision")),
-    _Compare.MOD: (operator.attrgetter("mod"), operator.attrgetter("mod_revision")),
-    _Compare.LEASE: (operator.attrgetter("lease"), operator.attrgetter("lease")),
-}
-
-_RESULTS: Final[dict[int, Callable[[Any, Any], bool]]] = {
-    _Compare.EQUAL: operator.eq,
-    _Compare.GREATER: operator.gt,
-    _Compare.LESS: operator.lt,
-    _Compare.NOT_EQUAL: operator.ne,
-}
-
-
-def _compare_values(result: int, held: int | bytes, given: int | bytes) -> bool:
-    test = _RESULTS.get(result)
-    return True if test is None else test(held, given)  # like etcd, an unknown comparison is true
+    """The result for one key. `record` None: for a missing key, and so for an interval without keys. Its numbers are 0,
+    and every comparison of its value is false, even NOT_EQUAL."""
+    target: int = compare.target
+    held, difference = _MISSING if record is None else record, 0
+    if target == _MOD:
+        difference = held.mod - compare.mod_revision
+    elif target == _CREATE:
+        difference = held.create - compare.create_revision
+    elif target == _VERSION:
+        difference = held.version - compare.version
+    elif target == _LEASE:
+        difference = held.lease - compare.lease
+    elif target == _VALUE:
+        if record is None:
+            return False
+        value = compare.value
+        difference = 0 if held.value == value else -1 if held.value < value else 1
+    result: int = compare.result
+    if result == _EQUAL:
+        return difference == 0
+    if result == _GREATER:
+        return difference > 0
+    if result == _LESS:
+        return difference < 0
+    return difference != 0 or result != _NOT_EQUAL  # like etcd, an unknown comparison is true
 
 
 # --- running ----------------------------------------------------------------------------------------------------------

@@ -79,6 +79,7 @@ class RangeQuery:
         "limit",
         "point",
         "revision",
+        "single",
         "sort_key",
         "wants_value",
     )
@@ -117,8 +118,10 @@ class RangeQuery:
         self.fetch = self.limit + 1 if self.limit and (self.by_key or implicit) else 0
         """Fetching may stop after this many matches: one more than the limit, to know whether there are more. 0:
         never."""
-        self.point = not range_end and not (self.revision or keys_only or count_only or filters)
-        """A plain read of the newest state of one key."""
+        self.single = not (range_end or keys_only or count_only or filters)
+        """A plain read of one key."""
+        self.point = self.single and not self.revision
+        """The same, of its newest state."""
 
     @property
     def by_key(self) -> bool:
@@ -132,12 +135,19 @@ class RangeQuery:
 
     @staticmethod
     def from_request(request: rpc_pb2.RangeRequest) -> RangeQuery:
-        bounds = (
-            request.min_mod_revision,
-            request.max_mod_revision,
-            request.min_create_revision,
-            request.max_create_revision,
-        )
+        filters = None
+        if (
+            request.min_mod_revision
+            or request.max_mod_revision
+            or request.min_create_revision
+            or request.max_create_revision
+        ):
+            filters = Filters(
+                request.min_mod_revision,
+                request.max_mod_revision,
+                request.min_create_revision,
+                request.max_create_revision,
+            )
         return RangeQuery(
             request.key,
             request.range_end,
@@ -147,5 +157,5 @@ class RangeQuery:
             sort_target=request.sort_target,
             keys_only=request.keys_only,
             count_only=request.count_only,
-            filters=Filters(*bounds) if any(bounds) else None,
+            filters=filters,
         )

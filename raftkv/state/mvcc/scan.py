@@ -19,7 +19,7 @@ from raftkv.pb.responses import range_tail
 from raftkv.state.mvcc.codec import encode_kv, key_of, live_change, parse_event
 from raftkv.state.mvcc.query import Fields, RangeQuery
 from raftkv.state.mvcc.range_cache import Run
-from raftkv.state.mvcc.records import HEADER_BYTES, event_at, newer_than, older_kv, older_stored
+from raftkv.state.mvcc.records import HEADER_BYTES, encoded_kv_at, event_at, newer_than, older_kv, older_stored
 from raftkv.state.mvcc.sort import Backwards, Ordering, SortedRuns
 from raftkv.state.mvcc.state import StoreState
 from raftkv.state.mvcc.userkeys import key_work, walk
@@ -115,6 +115,8 @@ class RangeScan:
         if query.end is not None and query.end <= query.key:
             self.is_done = True
             return
+        if query.single:
+            return
         if query.fetch or query.count_only:
             self._plan_count()
         if query.count_only:
@@ -126,7 +128,9 @@ class RangeScan:
         """Runs the scan. A short one does not yield at all."""
         if self.is_done:
             return
-        if not self.query.count_only:
+        if self.query.single:
+            self._collect_single()
+        elif not self.query.count_only:
             while not (self._collect_plain() if self.query.plain else self._collect_filtered()):
                 yield
         while self._edges and not self._count_edges():
@@ -193,6 +197,15 @@ class RangeScan:
         return limit, True
 
     # --- fetching ---
+
+    def _collect_single(self) -> None:
+        """A lookup costs less than a walk, which must also find the neighbors of the key."""
+        key = self.query.key
+        encoded_kv = encoded_kv_at(self.txn, self._state.tables, key, self._revision)
+        self.last_step_work = key_work(key)
+        if encoded_kv is not None:
+            self._encoded_kvs.append(encoded_kv)
+            self._count, self.held_bytes = 1, len(encoded_kv)
 
     def _collect_plain(self) -> bool:
         """Collects complete KeyValues in key order, from the cache if it has them, else from the tables."""

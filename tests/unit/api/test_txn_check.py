@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from raftkv.api import errors
 from raftkv.api.errors import Status
-from raftkv.api.txn_check import TxnSummary, _check_overlap, check_txn, is_serializable
+from raftkv.api.txn_check import TxnSummary, _check_overlap, check_txn
 from raftkv.pb import rpc_pb2
 
 Op = rpc_pb2.RequestOp
@@ -160,9 +160,9 @@ def test_every_operation_of_both_branches_is_checked_however_deep(op: Op, reject
 def test_serializable_only_if_every_range_is_and_there_is_one() -> None:
     """TXN-61, TXN-62."""
     local, agreed = read(serializable=True), read()
-    assert is_serializable(Txn(success=[local], failure=[local]))
-    assert not is_serializable(Txn(success=[local], failure=[agreed]))
-    assert not is_serializable(Txn())
+    assert TxnSummary(Txn(success=[local], failure=[local]), 128).is_serializable
+    assert not TxnSummary(Txn(success=[local], failure=[agreed]), 128).is_serializable
+    assert not TxnSummary(Txn(), 128).is_serializable
 
 
 @pytest.mark.parametrize(
