@@ -59,6 +59,7 @@ def revision_of(response: bytes) -> int:
 
 COUNT_OF_ONE: Final = b"\x20\x01"
 """`range_tail(False, 1)`, for the read of one key."""
+_PREV_KV: Final = b"\x1a"
 
 
 def range_tail(more: bool, count: int) -> bytes:
@@ -72,7 +73,7 @@ def range_stream_response(range_response: bytes) -> bytes:
 
 def as_prev_kv(encoded_kv: bytes) -> bytes:
     """The encoded KeyValue retagged as field 3: `prev_kvs` of a DeleteRangeResponse, and `prev_kv` of an Event."""
-    return b"\x1a" + encoded_kv[1:]
+    return _PREV_KV + encoded_kv[1:]
 
 
 def delete_body(deleted: int, prev_kvs: list[bytes]) -> bytes:
@@ -139,6 +140,9 @@ def watch_id_field(watch_id: int) -> bytes:
     return b"\x10" + varint(watch_id) if watch_id else b""
 
 
-def watch_event(event: bytes) -> bytes:
-    """An encoded Event as an element of `WatchResponse.events`."""
-    return b"\x5a" + varint(len(event)) + event
+def watch_event(event: bytes, prev_kv: bytes = b"") -> bytes:
+    """An encoded Event as an element of `WatchResponse.events`. `prev_kv`: an encoded KeyValue. Each is copied once."""
+    size = varint(len(event) + len(prev_kv))
+    if not prev_kv:
+        return b"".join((b"\x5a", size, event))
+    return b"".join((b"\x5a", size, event, _PREV_KV, memoryview(prev_kv)[1:]))

@@ -99,5 +99,5 @@ def test_txn(revision: int, kv: kv_pb2.KeyValue) -> None:
 @given(watch_id=COUNTS, kv=KEY_VALUES, prev_kv=KEY_VALUES)
 def test_watch(watch_id: int, kv: kv_pb2.KeyValue, prev_kv: kv_pb2.KeyValue) -> None:
     expected = rpc_pb2.WatchResponse(watch_id=watch_id, fragment=True, events=[kv_pb2.Event(kv=kv, prev_kv=prev_kv)])
-    event = responses.watch_event(encoded_kv(kv) + responses.as_prev_kv(encoded_kv(prev_kv)))
+    event = responses.watch_event(encoded_kv(kv), encoded_kv(prev_kv))
     assert responses.watch_id_field(watch_id) + responses.FRAGMENT + event == expected.SerializeToString()

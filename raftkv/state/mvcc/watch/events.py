@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, TypeAlias
 
-from raftkv.pb.responses import as_prev_kv, watch_event
+from raftkv.pb.responses import watch_event
 from raftkv.state.mvcc.codec import DELETE_TYPE
 from raftkv.state.mvcc.writer import Change
 
@@ -62,7 +62,7 @@ class SharedEvent:
             return self.plain()
         entry = self._with_prev
         if entry is None:
-            entry = self._with_prev = watch_event(self.event + as_prev_kv(prev_kv))
+            entry = self._with_prev = watch_event(self.event, prev_kv)
         return entry
 
     def alone(self, header_revision: int, with_prev: bool) -> EventBatch:
