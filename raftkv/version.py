@@ -23,7 +23,10 @@ QUOTAS_VERSION: Final = "3.7.2"
 CHECKSUMS_VERSION: Final = "3.7.3"
 """From this protocol version on, all members read stores of format 3 (server/maintenance/converter.py)."""
 
-PROTOCOL_VERSION: Final = CHECKSUMS_VERSION
+COMPRESSED_VALUES_VERSION: Final = "3.7.4"
+"""From this protocol version on, log entries may hold compressed values (state/apply/compressed_request.py)."""
+
+PROTOCOL_VERSION: Final = COMPRESSED_VALUES_VERSION
 """The cluster version that this build offers to other members; a cluster uses the lowest of its members. The last
 number counts changes to raftkv's own formats, and clients see 0 there."""
 

@@ -123,8 +123,9 @@ MEMBER: Final = (
         STRING,
         "zstd",
         Group.MEMBER,
-        "Compression of large values. zstd is used only if it saves at least a quarter. The setting affects new "
-        "writes only, and may differ between members. raftkv only.",
+        "Compression of large values in this member's store and in the log entries that it proposes. zstd is used only "
+        "if it saves at least a quarter. The setting affects new writes only, and may differ between members. raftkv "
+        "only.",
         choices=("zstd", "none"),
     ),
     Setting(

@@ -10,8 +10,8 @@ import asyncio
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from raftkv.raft import Entry, EntryType
-from raftkv.state.apply import count_requests
+from raftkv.raft import Entry
+from raftkv.state.apply import measure_entry
 from raftkv.steps import Steps
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 MAX_WORK: int = 5000
 """Keys and requests that are applied in one loop iteration: some 20 ms, or 50 if they are all puts."""
 MAX_BYTES: Final = 4 << 20
-"""The same for the size of the entries."""
+"""The same for the uncompressed size of the entries."""
 SETTLE_POLL_S: Final = 0.005
 
 
@@ -87,8 +87,9 @@ class ApplyQueue:
         entries: list[Entry] = []
         requests = size_bytes = 0
         for entry in self._entries:
-            requests += count_requests(entry.data) if entry.type is EntryType.NORMAL else 1
-            size_bytes += len(entry.data)
+            count, entry_bytes = measure_entry(entry)
+            requests += count
+            size_bytes += entry_bytes
             if entries and (requests > MAX_WORK or size_bytes > MAX_BYTES):
                 break
             entries.append(entry)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from raftkv.raft import NOBODY, ProposalDropped
 from raftkv.server.consensus.proposals import MAX_ENTRY_BYTES
 from raftkv.server.errors import ProposalLost
+from raftkv.state.apply import uncompressed_bytes
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from raftkv.server.consensus.raft_node import RaftNode
 
 MAX_PROPOSED_BYTES: int = 8 << 20
-"""The most that is taken from the queue per batch, so that its fsync and apply stay short."""
+"""The most that is taken from the queue per batch, so that compressing, syncing and applying it stay short."""
 RTT_PER_BATCH_S: Final = 0.002
 """One more batch may be in flight for each 2 ms of round trip to a quorum. With distant members the network takes most
 of the time, so it is kept busy."""
@@ -97,7 +98,7 @@ class Batcher:
             self._proposals.queued and size_bytes < MAX_PROPOSED_BYTES and not self._defers_to_next_leader(size_bytes)
         ):
             number, data = self._proposals.take_batch(self._core.term)
-            size_bytes += len(data)
+            size_bytes += uncompressed_bytes(data)
             try:
                 self._core.propose([data])
             except ProposalDropped:

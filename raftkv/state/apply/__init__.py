@@ -30,6 +30,8 @@ from raftkv.state.apply.batch import (
     decode_batch,
     encode_as_user,
     encode_batch,
+    measure_entry,
+    uncompressed_bytes,
 )
 from raftkv.state.apply.errors import (
     ApplyError,
@@ -99,6 +101,8 @@ __all__ = [
     "encode_batch",
     "encode_member_change",
     "first_difference",
+    "measure_entry",
     "reserve_record",
     "txn_cost",
+    "uncompressed_bytes",
 ]

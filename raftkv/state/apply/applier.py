@@ -182,6 +182,7 @@ class Applier:
         for kind, message in batch.requests[len(results) :]:
             earlier_work = budget.used
             budget.charge(0)
+            scope.writer.compressed = batch.compressed.get(len(results))
             try:
                 response = yield from handlers.apply(scope, kind, message)
             except REJECTIONS as rejection:

@@ -8,8 +8,9 @@ A request is the client's protobuf message, byte for byte. For requests that etc
 message. Clients wait for the results at the proposer, which finds them by (proposer, batch number) and the position in
 the batch.
 
-All formats have this layout. They differ in what each member must compute, and a member stops at a format that it does
-not know.
+Formats differ in what each member must compute, and a member stops at a format that it does not know. From format 4 on,
+the count is followed by the number of bytes that compression has saved (4B), and the highest bit of a kind marks a
+compressed request (`compressed_request`).
 """
 
 from __future__ import annotations
@@ -19,9 +20,12 @@ from enum import IntEnum
 from struct import Struct, error
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from raftkv.pb import rpc_pb2
 from raftkv.raft import EntryType
+from raftkv.state.apply.compressed_request import compress_request, restore_request
 from raftkv.state.apply.errors import MalformedEntry
 from raftkv.state.auth import Identity
+from raftkv.state.mvcc.compression import MIN_COMPRESSED_BYTES, CompressedTail
 
 if TYPE_CHECKING:
     from raftkv.raft import Entry
@@ -33,6 +37,8 @@ LOCAL_RESPONSES: Final = 2
 ENFORCED_QUOTAS: Final = 3
 """Also, writes are rejected if they exceed the quota of a prefix. A release without quotas would accept them, so it
 must not be able to read such an entry."""
+COMPRESSED_VALUES: Final = 4
+"""Also, the proposer compresses large values."""
 
 
 class Kind(IntEnum):
@@ -130,11 +136,15 @@ class Batch(NamedTuple):
     number: int
     requests: list[tuple[int, bytes]]
     """(kind, message). Unknown kinds are kept here, and rejected when they are applied."""
-    format: int = HASHED_RESPONSES
+    format: int
+    compressed: dict[int, CompressedTail]
+    """The values that the proposer has compressed, by the position of their request."""
 
 
 _HEAD: Final = Struct(">BQQI")
+_SAVED: Final = Struct(">I")
 _ITEM: Final = Struct(">BI")
+_IS_COMPRESSED: Final = 0x80
 _AS_USER: Final = Struct(">QBI")
 HEAD_BYTES: Final = _HEAD.size
 ITEM_BYTES: Final = _ITEM.size
@@ -143,12 +153,49 @@ ITEM_BYTES: Final = _ITEM.size
 def encode_batch(
     proposer: int, number: int, requests: Sequence[tuple[int, bytes]], batch_format: int = HASHED_RESPONSES
 ) -> bytes:
-    pack = _ITEM.pack
-    parts = [_HEAD.pack(batch_format, proposer, number, len(requests))]
+    pack, saved_bytes = _ITEM.pack, 0
+    parts = [_HEAD.pack(batch_format, proposer, number, len(requests)), b""]
     for kind, message in requests:
+        if batch_format >= COMPRESSED_VALUES and len(message) >= MIN_COMPRESSED_BYTES:
+            put = _first_put(kind, message)
+            compressed = None if put is None else compress_request(message, put)
+            if compressed is not None:
+                saved_bytes += len(message) - len(compressed)
+                parts += (pack(kind | _IS_COMPRESSED, len(compressed)), compressed)
+                continue
         parts.append(pack(kind, len(message)))
         parts.append(message)
+    if batch_format >= COMPRESSED_VALUES:
+        parts[1] = _SAVED.pack(saved_bytes)
     return b"".join(parts)
+
+
+def _first_put(kind: int, message: bytes) -> rpc_pb2.PutRequest | None:
+    """A Put, or the first put of a transaction's success branch: Kubernetes writes one object per request. Each member
+    compresses any other values itself."""
+    if kind == Kind.AS_USER:
+        _, kind, message = decode_as_user(message)
+    if kind == Kind.PUT:
+        return rpc_pb2.PutRequest.FromString(message)
+    if kind == Kind.TXN:
+        for op in rpc_pb2.TxnRequest.FromString(message).success:
+            if op.HasField("request_put"):
+                return op.request_put
+    return None
+
+
+def uncompressed_bytes(data: bytes) -> int:
+    """The size of an entry's data with its values uncompressed, without decoding it."""
+    if len(data) < HEAD_BYTES + _SAVED.size or data[0] < COMPRESSED_VALUES:
+        return len(data)
+    return len(data) + int(_SAVED.unpack_from(data, HEAD_BYTES)[0])
+
+
+def measure_entry(entry: Entry) -> tuple[int, int]:
+    """(requests, uncompressed bytes), which bound the work and the disk space for applying it."""
+    if entry.type is EntryType.NORMAL:
+        return count_requests(entry.data), uncompressed_bytes(entry.data)
+    return 1, len(entry.data)
 
 
 def count_requests(data: bytes) -> int:
@@ -160,21 +207,34 @@ def decode_batch(data: bytes) -> Batch:
     """Raises MalformedEntry if the data is not exactly one batch."""
     unpack, step = _ITEM.unpack_from, ITEM_BYTES
     requests: list[tuple[int, bytes]] = []
+    compressed: dict[int, CompressedTail] = {}
     try:
         version, proposer, number, count = _HEAD.unpack_from(data)
-        position = HEAD_BYTES
+        if not HASHED_RESPONSES <= version <= COMPRESSED_VALUES:
+            raise MalformedEntry(
+                f"an entry has format {version}; this raftkv reads up to {COMPRESSED_VALUES}: upgrade it"
+            )
+        position, saved_bytes = HEAD_BYTES, 0
+        if version >= COMPRESSED_VALUES:
+            position, saved_bytes = position + _SAVED.size, _SAVED.unpack_from(data, position)[0]
         for _ in range(count):
             kind, size = unpack(data, position)
             position += step
-            requests.append((kind, data[position : position + size]))
+            message = data[position : position + size]
+            if kind >= _IS_COMPRESSED and version >= COMPRESSED_VALUES:
+                kind -= _IS_COMPRESSED
+                message, tail = restore_request(message)
+                compressed[len(requests)] = tail
+                saved_bytes -= len(message) - size
+            requests.append((kind, message))
             position += size
     except error as failure:
         raise MalformedEntry(f"an entry of {len(data)} bytes ends in the middle of a request") from failure
-    if not HASHED_RESPONSES <= version <= ENFORCED_QUOTAS:
-        raise MalformedEntry(f"an entry has format {version}; this raftkv reads up to {ENFORCED_QUOTAS}: upgrade it")
     if position != len(data):
         raise MalformedEntry(f"the requests of an entry have {position} bytes, but the entry has {len(data)}")
-    return Batch(proposer, number, requests, version)
+    if saved_bytes:
+        raise MalformedEntry(f"an entry's uncompressed size differs by {saved_bytes} bytes from that of its requests")
+    return Batch(proposer, number, requests, version, compressed)
 
 
 # --- requests with a user ---------------------------------------------------------------------------------------------

@@ -10,8 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.raft import EntryType
-from raftkv.state.apply.batch import AUTH_CHANGES, QUOTA_CHANGES, Kind, count_requests, requests_in
+from raftkv.state.apply.batch import AUTH_CHANGES, QUOTA_CHANGES, Kind, measure_entry, requests_in
 from raftkv.state.mvcc.prefix_quotas import MAX_LIMITS_BYTES
 from raftkv.state.mvcc.writer import DELETE_BYTES, key_growth
 from raftkv.storage.backend.space.reservation import ENTRY_BYTES
@@ -38,8 +37,9 @@ def batch_growth(entries: Sequence[Entry]) -> tuple[int, int]:
     """(bytes of values, pages) for `Backend.reserve_batch`."""
     data_bytes = requests = 0
     for entry in entries:
-        data_bytes += len(entry.data)
-        requests += count_requests(entry.data) if entry.type is EntryType.NORMAL else 1
+        count, size_bytes = measure_entry(entry)
+        requests += count
+        data_bytes += size_bytes
     return COPIES_OF_VALUE * data_bytes, PAGES_PER_REQUEST * requests
 
 

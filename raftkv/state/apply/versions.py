@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from raftkv.state.apply.batch import ENFORCED_QUOTAS, HASHED_RESPONSES, LOCAL_RESPONSES
+from raftkv.state.apply.batch import COMPRESSED_VALUES, ENFORCED_QUOTAS, HASHED_RESPONSES, LOCAL_RESPONSES
 from raftkv.state.mvcc.prefix_quotas import delete_quotas
 from raftkv.storage.backend import Meta
 from raftkv.version import (
     CHECKSUMS_VERSION,
+    COMPRESSED_VALUES_VERSION,
     FIRST_CLUSTER_VERSION,
     LOCAL_RESPONSES_VERSION,
     QUOTAS_VERSION,
@@ -20,7 +21,11 @@ if TYPE_CHECKING:
     from raftkv.state.mvcc import Store
     from raftkv.storage.backend import ReadTxn, WriteTxn
 
-_BATCH_FORMATS: Final = ((QUOTAS_VERSION, ENFORCED_QUOTAS), (LOCAL_RESPONSES_VERSION, LOCAL_RESPONSES))
+_BATCH_FORMATS: Final = (
+    (COMPRESSED_VALUES_VERSION, COMPRESSED_VALUES),
+    (QUOTAS_VERSION, ENFORCED_QUOTAS),
+    (LOCAL_RESPONSES_VERSION, LOCAL_RESPONSES),
+)
 """(first protocol version, entry format), newest first."""
 
 
@@ -31,7 +36,7 @@ class Versions:
         self.cluster = ""
         """The same, as clients see it."""
         self.batch_format = HASHED_RESPONSES
-        """The newest entry format that all members read."""
+        """The format of this member's proposals: the newest that all members read, unless it does not compress."""
         self.reads_checksums = False
         """Whether all members read stores of format 3."""
 
@@ -62,5 +67,7 @@ class Versions:
         self.reads_checksums = parts >= version_parts(CHECKSUMS_VERSION)
         supported = [batch_format for since, batch_format in _BATCH_FORMATS if parts >= version_parts(since)]
         self.batch_format = supported[0] if supported else HASHED_RESPONSES
+        if self.batch_format == COMPRESSED_VALUES and not store.compress:
+            self.batch_format = ENFORCED_QUOTAS
         if not self.has_quotas:
             store.quotas = None

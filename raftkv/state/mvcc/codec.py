@@ -148,10 +148,20 @@ def live_change(stored: bytes) -> tuple[bytes, int]:
     return state.key, 1 if state.version == 1 else 0
 
 
+def put_tail(value: bytes, lease: int) -> bytes:
+    """The end of a put's encoded KeyValue, after `put_head_bytes`. The value must not be empty."""
+    return b"".join((b"\x2a", number(len(value)), value, b"\x30" + varint(lease) if lease else b""))
+
+
+def value_offset(value_bytes: int) -> int:
+    """Where a value of this length starts in `put_tail`."""
+    return 1 + len(number(value_bytes))
+
+
 def put_head_bytes(event: bytes, value: bytes, lease: int) -> int:
     """Length of a put's encoded KeyValue up to its value: key and numbers."""
     size = len(value)
-    value_bytes = 1 + len(number(size)) + size if size else 0
+    value_bytes = value_offset(size) + size if size else 0
     return len(event) - value_bytes - (1 + len(varint(lease)) if lease else 0)
 
 

@@ -2,16 +2,16 @@
 
 Everything before the value stays uncompressed, so compaction and watches find the key without decompressing:
 
-    mark u8 0x13, head length u16, rest length u32, head, rest compressed by zstd        (big endian)
+    mark u8 0x13, head length u16, tail length u32, head, tail compressed by zstd        (big endian)
 
-The event is `head + rest`. No uncompressed event starts with 0x13 (see codec.py), so both forms can be in one table. An
+The event is `head + tail`. No uncompressed event starts with 0x13 (see codec.py), so both forms can be in one table. An
 event is only compressed if that saves enough space.
 """
 
 from __future__ import annotations
 
 import struct
-from typing import Final
+from typing import Final, TypeAlias
 
 import zstandard
 
@@ -21,8 +21,9 @@ COMPRESSED: Final = 0x13
 """First byte of a compressed event. As a protobuf tag it would be invalid (field 2 with wire type 3)."""
 
 _PREFIX: Final = struct.Struct(">BHI")
+_PREFIX_BYTES: Final = _PREFIX.size
 _MAX_HEAD_BYTES: Final = (1 << 16) - 1
-_MAX_REST_BYTES: Final = 1 << 30
+_MAX_TAIL_BYTES: Final = 1 << 30
 """Far above any request. A corrupt length must not allocate absurd memory."""
 
 MIN_COMPRESSED_BYTES: Final = 1500
@@ -51,14 +52,38 @@ _compress_densely: Final = _new_compressor(_DENSE_LEVEL).compress
 _decompress: Final = zstandard.ZstdDecompressor().decompress
 
 
-def compress_event(event: bytes, head_bytes: int) -> bytes:
-    """The stored form of a put's event. `head_bytes`: offset of its value, or a little before."""
+CompressedTail: TypeAlias = tuple[bytes, bytes]
+"""The tail of an event, and the zstd frame that decompresses to it."""
+
+
+def compress_tail(tail: bytes | memoryview) -> bytes:
+    return _compress(tail) if len(tail) < DENSE_BYTES else _compress_densely(tail)
+
+
+def decompress_tail(frame: bytes | memoryview, tail_bytes: int) -> bytes:
+    """Raises SchemaError if the frame is corrupt."""
+    if tail_bytes > _MAX_TAIL_BYTES:
+        raise SchemaError(f"events: a compressed event claims {tail_bytes} bytes")
+    try:
+        tail = _decompress(frame, tail_bytes)
+    except (zstandard.ZstdError, ValueError) as error:
+        raise SchemaError(f"events: cannot decompress {len(frame)} bytes: {error}") from error
+    if len(tail) != tail_bytes:
+        raise SchemaError(f"events: a compressed event has {len(tail)} bytes of {tail_bytes}")
+    return tail
+
+
+def compress_event(event: bytes, head_bytes: int, known: CompressedTail | None = None) -> bytes:
+    """The stored form of a put's event. `head_bytes`: offset of its value, or a little before. `known` is used if it is
+    the tail of this event."""
     if not MIN_COMPRESSED_BYTES <= len(event) <= MAX_COMPRESSED_BYTES or head_bytes > _MAX_HEAD_BYTES:
         return event
-    rest_bytes = len(event) - head_bytes
-    compress = _compress if rest_bytes < DENSE_BYTES else _compress_densely
-    compressed = compress(memoryview(event)[head_bytes:])
-    stored = b"".join((_PREFIX.pack(COMPRESSED, head_bytes, rest_bytes), event[:head_bytes], compressed))
+    tail_bytes = len(event) - head_bytes
+    if known is not None and len(known[0]) == tail_bytes and event.endswith(known[0]):
+        frame = known[1]
+    else:
+        frame = compress_tail(memoryview(event)[head_bytes:])
+    stored = b"".join((_PREFIX.pack(COMPRESSED, head_bytes, tail_bytes), event[:head_bytes], frame))
     return stored if 4 * disk_bytes(len(stored)) <= 3 * disk_bytes(len(event)) else event
 
 
@@ -73,33 +98,29 @@ def decompress_event(stored: bytes) -> bytes:
     """The event of a stored form, compressed or not. Raises SchemaError if the bytes are corrupt."""
     if stored[:1] != b"\x13":
         return stored
-    try:
-        _, head_bytes, rest_bytes = _PREFIX.unpack_from(stored)
-        if rest_bytes > _MAX_REST_BYTES:
-            raise SchemaError(f"events: a compressed event claims {rest_bytes} bytes")
-        start = _PREFIX.size + head_bytes
-        rest = _decompress(memoryview(stored)[start:], max_output_size=rest_bytes)
-    except (struct.error, zstandard.ZstdError, ValueError) as error:
-        raise SchemaError(f"events: cannot decompress {len(stored)} bytes: {error}") from error
-    if len(rest) != rest_bytes:
-        raise SchemaError(f"events: a compressed event has {len(rest)} bytes of {rest_bytes}")
-    return stored[_PREFIX.size : start] + rest
+    head_bytes, tail_bytes = _lengths(stored)
+    start = _PREFIX_BYTES + head_bytes
+    return stored[_PREFIX_BYTES:start] + decompress_tail(stored[start:], tail_bytes)
 
 
 def event_bytes(stored: bytes | memoryview) -> int:
     """Size of the event of a stored form, without decompressing it. Raises SchemaError."""
     if stored[0] != COMPRESSED:
         return len(stored)
-    if len(stored) < _PREFIX.size:
-        raise SchemaError(f"events: a compressed event of {len(stored)} bytes")
-    _, head_bytes, rest_bytes = _PREFIX.unpack_from(stored)
-    return int(head_bytes + rest_bytes)
+    head_bytes, tail_bytes = _lengths(stored)
+    return head_bytes + tail_bytes
 
 
 def head(stored: bytes) -> bytes:
     """The start of an event, at least up to its value, without decompressing. It has the key and the revisions."""
     if stored[:1] != b"\x13":
         return stored
-    if len(stored) < _PREFIX.size:
+    return stored[_PREFIX_BYTES : _PREFIX_BYTES + _lengths(stored)[0]]
+
+
+def _lengths(stored: bytes | memoryview) -> tuple[int, int]:
+    """The lengths of a compressed event's head and tail."""
+    if len(stored) < _PREFIX_BYTES:
         raise SchemaError(f"events: a compressed event of {len(stored)} bytes")
-    return stored[_PREFIX.size : _PREFIX.size + _PREFIX.unpack_from(stored)[1]]
+    _, head_bytes, tail_bytes = _PREFIX.unpack_from(stored)
+    return head_bytes, tail_bytes

@@ -25,7 +25,7 @@ from raftkv.state.mvcc.codec import (
     put_head_bytes,
     put_numbers,
 )
-from raftkv.state.mvcc.compression import MIN_COMPRESSED_BYTES, compress_event
+from raftkv.state.mvcc.compression import MIN_COMPRESSED_BYTES, CompressedTail, compress_event
 from raftkv.state.mvcc.errors import KeyNotFoundError
 from raftkv.state.mvcc.query import RangeQuery, interval
 from raftkv.state.mvcc.records import HEADER_BYTES, event_at, newest_state, newest_states
@@ -88,6 +88,7 @@ class Writer:
         "_sub",
         "_tables",
         "_txn",
+        "compressed",
         "deletes",
         "events",
         "lease_moves",
@@ -118,6 +119,8 @@ class Writer:
         """(main revision, its changes in order), ascending. The caller limits the size of a batch, and so of this."""
         self.lease_moves: list[LeaseMove] = []
         """(key, old lease, new lease) where these differ, in order of execution. The caller reads and clears it."""
+        self.compressed: CompressedTail | None = None
+        """A value of the current request that the proposer has already compressed."""
         self.puts = 0
         self.deletes = 0
 
@@ -164,7 +167,7 @@ class Writer:
             self._blocks.change(key, 1, old is None)
         stored = encoded_kv
         if self._compress and len(encoded_kv) >= MIN_COMPRESSED_BYTES:
-            stored = compress_event(encoded_kv, put_head_bytes(encoded_kv, value, lease))
+            stored = compress_event(encoded_kv, put_head_bytes(encoded_kv, value, lease), self.compressed)
         self._replace(key, old, _pack_header(main, sub, create, version, lease) + LIVE, stored)
         watched = prev if prev is None or mod != main else self._prev_before(key)
         self._changes.append((key, encoded_kv, watched))

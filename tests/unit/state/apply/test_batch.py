@@ -18,7 +18,7 @@ TWO_PUTS = encode_batch(7, 9, [(Kind.PUT, b"first"), (Kind.PUT, b"")])
 @given(proposer=U64, number=U64, requests=REQUESTS, batch_format=st.integers(1, 2))
 def test_round_trip(proposer: int, number: int, requests: list[tuple[int, bytes]], batch_format: int) -> None:
     data = encode_batch(proposer, number, requests, batch_format)
-    assert decode_batch(data) == (proposer, number, requests, batch_format)
+    assert decode_batch(data) == (proposer, number, requests, batch_format, {})
     assert count_requests(data) == len(requests)
     assert len(data) == HEAD_BYTES + sum(ITEM_BYTES + len(message) for _, message in requests)
 
@@ -31,7 +31,7 @@ def test_random_bytes_are_a_batch_or_rejected(data: bytes) -> None:
         batch = decode_batch(data)
     except MalformedEntry:
         return
-    assert encode_batch(*batch) == data
+    assert encode_batch(*batch[:4]) == data
 
 
 @pytest.mark.parametrize("length", range(len(TWO_PUTS)))
@@ -46,8 +46,8 @@ def test_bytes_after_the_last_request_are_rejected() -> None:
 
 
 def test_error_for_a_newer_format_asks_for_an_upgrade() -> None:
-    with pytest.raises(MalformedEntry, match="has format 4; this raftkv reads up to 3: upgrade it"):
-        decode_batch(b"\x04" + TWO_PUTS[1:])
+    with pytest.raises(MalformedEntry, match="has format 5; this raftkv reads up to 4: upgrade it"):
+        decode_batch(b"\x05" + TWO_PUTS[1:])
 
 
 def test_impossible_count_is_rejected() -> None:
