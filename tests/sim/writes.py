@@ -78,7 +78,10 @@ class WriteChecks:
         for number, batch in node.proposals._in_flight.items():
             on_lost: Any = batch.on_lost
             writes = batch.waiters if on_lost is None else on_lost.args
-            term, _ = self._batches.setdefault((node.member_id, number), (node.rawnode.term, writes))
+            term, known = self._batches.get((node.member_id, number), (0, ()))
+            if known is not writes:  # a new batch, perhaps with a number that a planted bug has reused
+                term = node.rawnode.term
+                self._batches[node.member_id, number] = (term, writes)
             if term < node.applier.term and self._invariants.enabled:
                 self._world.violations.append(
                     f"a write of term {term} still waits on {node.config.name}, which has applied an entry of term "
