@@ -325,6 +325,7 @@ def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) ->
         initial_cluster_token=take("initial-cluster-token"),
         strict_reconfig_check=take("strict-reconfig-check"),
         pre_vote=take("pre-vote"),
+        leader_priority=take("leader-priority"),
         max_learners=take("max-learners"),
         learner_auto_promote=take("learner-auto-promote"),
         raft_read_timeout_s=seconds("raft-read-timeout"),

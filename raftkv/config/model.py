@@ -195,6 +195,7 @@ class Config:
     initial_cluster_token: str
     strict_reconfig_check: bool
     pre_vote: bool
+    leader_priority: int
     max_learners: int
     learner_auto_promote: bool
     raft_read_timeout_s: float

@@ -35,6 +35,7 @@ PLAIN: Final = (
     "enable-grpc-reflection",
     "strict-reconfig-check",
     "pre-vote",
+    "leader-priority",
     "max-learners",
     "learner-auto-promote",
     "auto-compaction-mode",
@@ -68,6 +69,8 @@ PLAIN: Final = (
     "console",
     "metrics",
 )
+PRIORITY: Final = "leader-priority"
+"""Reported like the others, but not copied: it describes one member."""
 FILE: Final = "FILE"
 NAMES: Final = "NAMES"
 SENSITIVE: Final[Mapping[str, str]] = {

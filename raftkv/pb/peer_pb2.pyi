@@ -275,6 +275,9 @@ class ProbeResponse(_message.Message):
     CLOCK_MS_FIELD_NUMBER: _builtins.int
     LAST_INDEX_FIELD_NUMBER: _builtins.int
     CONSOLE_URL_FIELD_NUMBER: _builtins.int
+    LEADER_PRIORITY_FIELD_NUMBER: _builtins.int
+    CAN_LEAD_FIELD_NUMBER: _builtins.int
+    PINS_LEADER_FIELD_NUMBER: _builtins.int
     version: _builtins.str
     leader: _builtins.int
     term: _builtins.int
@@ -286,6 +289,12 @@ class ProbeResponse(_message.Message):
     """The end of the member's Raft log, including entries that are not synced yet. Absent from earlier releases."""
     console_url: _builtins.str
     """Where a browser finds the member's console; empty if it has none. Absent from earlier releases."""
+    leader_priority: _builtins.int
+    """The member's --leader-priority. This field and the next two are absent from earlier releases."""
+    can_lead: _builtins.bool
+    """The member serves clients, keeps up with applying, and its disk is neither full nor stalled."""
+    pins_leader: _builtins.bool
+    """An operator recently moved leadership from this member to the current leader, so priorities do not apply."""
     def __init__(
         self,
         *,
@@ -296,10 +305,13 @@ class ProbeResponse(_message.Message):
         clock_ms: _builtins.int = ...,
         last_index: _builtins.int = ...,
         console_url: _builtins.str | None = ...,
+        leader_priority: _builtins.int = ...,
+        can_lead: _builtins.bool = ...,
+        pins_leader: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_console_url", b"_console_url", "console_url", b"console_url"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_console_url", b"_console_url", "clock_ms", b"clock_ms", "cluster_version", b"cluster_version", "console_url", b"console_url", "last_index", b"last_index", "leader", b"leader", "term", b"term", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_console_url", b"_console_url", "can_lead", b"can_lead", "clock_ms", b"clock_ms", "cluster_version", b"cluster_version", "console_url", b"console_url", "last_index", b"last_index", "leader", b"leader", "leader_priority", b"leader_priority", "pins_leader", b"pins_leader", "term", b"term", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__console_url: _TypeAlias = _typing.Literal["console_url"]  # noqa: Y015
     _WhichOneofArgType__console_url: _TypeAlias = _typing.Literal["_console_url", b"_console_url"]  # noqa: Y015

@@ -369,6 +369,16 @@ class Raft:
         else:
             self._start_election(transfer=False)
 
+    def pre_campaign(self) -> None:
+        """Like `campaign`, but always with a pre-vote, so that it has no effect unless a majority has no leader."""
+        if self._may_campaign():
+            self._start_pre_vote()
+
+    def forget_leader(self) -> None:
+        """Follower: stop defending the leader against candidates, until its next message."""
+        if self.role is Role.FOLLOWER:
+            self.lead = NOBODY
+
     @property
     def _promotable(self) -> bool:
         """May lead: it is a voter in its own configuration, and no snapshot is being installed."""

@@ -97,6 +97,14 @@ class RawNode:
         """Start an election now if this node may."""
         self._raft.campaign()
 
+    def pre_campaign(self) -> None:
+        """Start a pre-vote now if this node may, even if `Config.pre_vote` is off."""
+        self._raft.pre_campaign()
+
+    def forget_leader(self) -> None:
+        """The leader seems to be gone, so candidates get a response before the election timeout has passed."""
+        self._raft.forget_leader()
+
     def propose(self, payloads: Sequence[bytes]) -> None:
         """Propose one log entry per payload, in this order. Raises ProposalDropped if none will enter the log.
 
@@ -265,6 +273,11 @@ class RawNode:
     @property
     def is_leader(self) -> bool:
         return self._raft.role is Role.LEADER
+
+    @property
+    def is_transferring(self) -> bool:
+        """As leader: a leadership transfer is in progress, and proposals are rejected."""
+        return self._raft.lead_transferee != NOBODY
 
     @property
     def is_quorum(self) -> bool:

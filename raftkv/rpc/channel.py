@@ -97,6 +97,8 @@ class Channel:
         self._state = ChannelState.IDLE
         self._failure = ""
         """Why the last connection attempt failed."""
+        self.refused = False
+        """The last connection attempt found the host, but nothing listening there."""
         self._target: Final = path or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
         authority = authority or ("localhost" if path else self._target)
         self._heads: Final = RequestHeads(authority, user_agent, is_tls=tls is not None)
@@ -257,6 +259,7 @@ class Channel:
     # --- connecting
 
     def _connect(self) -> None:
+        self.refused = False
         self._set_state(ChannelState.CONNECTING)
         self._timers["connect"] = self._loop.call_later(self._connect_timeout_s, self._on_connect_timeout)
         make = self._make_protocol if self._tls is None else self._make_layer
@@ -323,6 +326,7 @@ class Channel:
             return
         error = connecting.exception()
         if error is not None:
+            self.refused = isinstance(error, ConnectionRefusedError)
             self._on_failure(str(error) or type(error).__name__)
 
     def _on_connect_timeout(self) -> None:

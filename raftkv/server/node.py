@@ -24,9 +24,11 @@ from raftkv.server.cluster.cluster_version import ClusterVersion
 from raftkv.server.cluster.content_checks import ContentChecks
 from raftkv.server.cluster.content_hashes import ContentHashes
 from raftkv.server.cluster.divergence import Divergence
+from raftkv.server.cluster.failover import Failover
 from raftkv.server.cluster.inbox import ForwardedProposals, Inbox
 from raftkv.server.cluster.leader_calls import LeaderCalls
 from raftkv.server.cluster.leader_changes import LeaderChanges
+from raftkv.server.cluster.leader_priority import LeaderPriority
 from raftkv.server.cluster.leadership import Leadership
 from raftkv.server.cluster.lost_votes import record_lost_vote
 from raftkv.server.cluster.peer_manager import PeerManager
@@ -133,6 +135,7 @@ class Node:
         self._loop_lag = LoopLag(loop, self.durations.loop_lag)
         self._last_tick_s = loop.time()
         self._tick_timer: asyncio.TimerHandle | None = None
+        self._is_serving = False
         self._ticked: Hook[[float]] = Hook()
         self._set_state(booted)
         self._make_raft()
@@ -272,7 +275,10 @@ class Node:
             self.lifecycle.fail,
             tls,
         )
-        self.leadership = Leadership(raft.core, links.connected_since, raft.wake, config.request_timeout_s)
+        self.leadership = Leadership(
+            raft.core, links.connected_since, raft.wake, config.request_timeout_s, links.preference
+        )
+        self._leader_priority = LeaderPriority(raft.core, links, self.leadership.is_pinned, config)
         self.timeout_errors = TimeoutErrors(
             self.member_id, config.election_timeout_ms / 1000, links.connected_since, raft.voters
         )
@@ -286,7 +292,9 @@ class Node:
         )
         peer_manager.store_replaced.subscribe(self._on_store_replaced)
         self._apply_stage.members_changed.subscribe(peer_manager.on_members_changed)
-        self._ticked.subscribe(peer_manager.on_tick, self.leadership.on_tick, version.on_tick)
+        self._ticked.subscribe(
+            peer_manager.on_tick, self.leadership.on_tick, self._leader_priority.on_tick, version.on_tick
+        )
 
     def _make_comparisons(self) -> None:
         """The parts that compare this member's state and data with those of its peers."""
@@ -414,11 +422,23 @@ class Node:
             self.divergence,
             self.content_checks,
             self.leader_calls,
-            advertised_console_url(self.config),
+            partial(self._describe, advertised_console_url(self.config)),
         )
         self.peer_service = PeerService(peer_manager, self.inbox, peer_manager.snapshots)
         peer_manager.members_updated.subscribe(self.peer_service.check_streams)
         peer_manager.link_closed.subscribe(self.peer_service.drop)
+        self._failover = Failover(raft, peer_manager.links, self.peer_service.hears_from, self.config)
+        self.peer_service.disconnected.subscribe(self._failover.on_disconnected)
+
+    def _describe(self, console_url: str) -> peer_pb2.ProbeResponse:
+        lacks_space = self.quota.has_full_disk or self.log_writer.lacks_space or self.store_space.lacks_space
+        lags = not self._leader_priority.keeps_up or self.apply_queue.is_paused
+        return peer_pb2.ProbeResponse(
+            console_url=console_url,
+            leader_priority=self.config.leader_priority,
+            can_lead=self._is_serving and not (lacks_space or lags or self.disk_stall.reason),
+            pins_leader=self.leadership.is_pinned(),
+        )
 
     def _prepare_repairs(self, booted: Booted) -> None:
         self.repairs = read_history(self.config.data_dir)
@@ -498,6 +518,7 @@ class Node:
         # Under the alarm, this member may be the one that it names, or have the vote that the others lacked.
         if self.config.feature_gates["InitialCorruptCheck"] or self.alarms.active(CORRUPT):
             await self.content_checks.check_before_serving()
+        self._is_serving = True
 
     async def _publish(self) -> None:
         config = self.config
@@ -521,6 +542,7 @@ class Node:
 
     async def transfer_leadership(self) -> None:
         """Before `stop`: transfer leadership, so that the others need not wait for an election timeout."""
+        self._is_serving = False
         if not self.stopped.done():
             await self.leadership.transfer_before_stop(self.config.election_timeout_ms / 1000)
 
@@ -534,6 +556,7 @@ class Node:
         self._fail_waiting()
         self.authenticator.close()
         self.peer_service.end_streams()
+        self._failover.stop()
         await self.peer_manager.stop()
         await self.defragmenter.settled()
         await self.checkpoints.stop()

@@ -48,6 +48,10 @@ class Network:
         """(from, to) -> additional delay."""
         self.cut: set[tuple[str, str]] = set()
         """(from, to): nothing gets through."""
+        self.refusing: set[tuple[str, str]] = set()
+        """(from, to): a proxy between them is down, so connection attempts are refused."""
+        self.resetting: set[tuple[str, str]] = set()
+        """(from, to): connections are accepted, and then reset."""
         self.lost = self.repeated = self.overtaken = 0.0
         """Probabilities for each Raft message."""
         self._rng = world.rng("network")
@@ -81,6 +85,12 @@ class Network:
             if process in (each.client, each.server):
                 each.break_(process)
 
+    def reset(self, links: set[tuple[str, str]]) -> None:
+        """Reset the open connections from the first of each pair to the second. Both ends notice."""
+        for each in list(self.connections):
+            if (each.client.name, each.server.name) in links:
+                each.reset()
+
     def delay(self, sender: str, receiver: str) -> float:
         shortest_s, longest_s = self.delay_s
         return shortest_s + (longest_s - shortest_s) * self._rng.random() ** 4 + self.slow.get((sender, receiver), 0.0)
@@ -92,6 +102,8 @@ class Network:
     def heal(self) -> None:
         self.cut.clear()
         self.slow.clear()
+        self.refusing.clear()
+        self.resetting.clear()
         self.lost = self.repeated = self.overtaken = 0.0
         self.on_healed()
 
@@ -186,6 +198,13 @@ class Connection:
             self.to_server.send(self._lost_by_server)
         else:
             self.to_client.send(self._lost_by_client)
+
+    def reset(self) -> None:
+        """Something between the two ends closes the connection. Messages in flight are lost."""
+        self.is_open = False
+        for process, lost in ((self.client, self._lost_by_client), (self.server, self._lost_by_server)):
+            if not process.ended:
+                process.loop.deliver(lost)
 
     def _lost_by_server(self) -> None:
         self.is_open = False
@@ -316,6 +335,7 @@ class Channel:
         self.address = address
         self.state = ChannelState.IDLE
         self.failure = ""
+        self.refused = False
         self.connection: Connection | None = None
         self.calls: dict[ClientCall, None] = {}
         self._connect_timeout_s = connect_timeout_s
@@ -375,7 +395,7 @@ class Channel:
     # --- connecting ---------------------------------------------------------------------------------------------------
 
     def _connect(self) -> None:
-        self.state = ChannelState.CONNECTING
+        self.state, self.refused = ChannelState.CONNECTING, False
         self._attempt += 1
         self.loop.call_later(self._connect_timeout_s, self._on_failure, self._attempt, "timed out")
         network, here, there = self.network, self.process.name, self.address.partition(":")[0]
@@ -391,8 +411,10 @@ class Channel:
         if attempt != self._attempt or self.state is not ChannelState.CONNECTING:
             return
         found = self.network.listener(self.address)
-        if found is None:
-            self._on_failure(attempt, "connection refused")
+        link = (self.process.name, self.address.partition(":")[0])
+        self.refused = found is None or link in self.network.refusing
+        if found is None or self.refused or link in self.network.resetting:
+            self._on_failure(attempt, "connection refused" if self.refused else "connection reset")
             return
         server, routes = found
         self.state, self.failure = ChannelState.READY, ""

@@ -46,6 +46,16 @@ CLUSTERING: Final = (
         "Use Raft's pre-vote phase, so that a member that rejoins does not depose a healthy leader.",
     ),
     Setting(
+        "leader-priority",
+        INT,
+        "0",
+        Group.CLUSTER,
+        "Preference for this member as leader, from -1000 to 1000. A leader transfers leadership to a healthy voter "
+        "with a higher priority. Any voter still leads if it must. raftkv only.",
+        minimum=-1000,
+        maximum=1000,
+    ),
+    Setting(
         "max-learners",
         INT,
         "1",

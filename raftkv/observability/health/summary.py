@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
+from raftkv.config.shared import PRIORITY
 from raftkv.observability.health.findings import Finding, Level
 from raftkv.observability.health.quotas import prefix_quotas
 from raftkv.observability.health.readings import (
@@ -108,12 +109,14 @@ def as_json(view: ClusterView, found: Sequence[Finding]) -> dict[str, Any]:
 def _json_member(view: ClusterView, member: MemberView) -> dict[str, Any]:
     report = member.report
     status = report.status if report is not None else None
+    settings = report.settings if report is not None else None
     expiry_s = certificate_expiry_s(member)
     return {
         "id": _hex(member.id),
         "name": member.info.name,
         "state": state_of(view, member),
         "is_learner": member.info.isLearner,
+        "leader_priority": None if settings is None else int(settings.get(PRIORITY, 0)),
         "endpoint": report.endpoint if report is not None else None,
         "error": member.error if report is None else None,
         "version": version_of(member) if report is not None else None,

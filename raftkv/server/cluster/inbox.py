@@ -12,6 +12,8 @@ from raftkv.server.cluster.held_proposals import HeldProposals
 from raftkv.version import PROTOCOL_VERSION, RAFTKV_VERSION
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from raftkv.rpc.service import Call
     from raftkv.server.cluster.content_checks import ContentChecks
     from raftkv.server.cluster.divergence import Divergence
@@ -76,8 +78,9 @@ class Inbox:
         divergence: Divergence,
         content_checks: ContentChecks,
         leader_calls: LeaderCalls,
-        console_url: str,
+        describe: Callable[[], peer_pb2.ProbeResponse],
     ) -> None:
+        """`describe` returns the fields of a probe response that do not come from Raft."""
         self._raft = raft
         self._log = log
         self._peer_manager = peer_manager
@@ -86,7 +89,7 @@ class Inbox:
         self._divergence = divergence
         self._content_checks = content_checks
         self._leader_calls = leader_calls
-        self._console_url = console_url
+        self._describe = describe
 
     def on_peer_message(self, message: Message) -> None:
         """Raises BadMessage."""
@@ -116,15 +119,16 @@ class Inbox:
         self._installer.on_offer(message, link.url)
 
     def probed(self) -> peer_pb2.ProbeResponse:
-        return peer_pb2.ProbeResponse(
+        response = peer_pb2.ProbeResponse(
             version=RAFTKV_VERSION,
             leader=self._raft.core.lead,
             term=self._raft.core.term,
             cluster_version=PROTOCOL_VERSION,
             last_index=self._raft.core.last_index,
             clock_ms=int(time.time() * 1000),
-            console_url=self._console_url,
         )
+        response.MergeFrom(self._describe())
+        return response
 
     def on_forwarded(self, call: Call, request: peer_pb2.ForwardRequest) -> None:
         self._leader_calls.on_forwarded(call, request)

@@ -69,7 +69,8 @@ class Batcher:
             self._waited_for_leader = True
             return  # those batches may have to be proposed again, and must not be overtaken
         if core.is_leader:
-            if self._log.is_syncing or self._is_window_full():
+            # During a transfer the requests wait for the next leader. The core would reject them.
+            if self._log.is_syncing or self._is_window_full() or core.is_transferring:
                 return
         elif core.lead == NOBODY or not self._network.reaches(core.lead):
             self._waited_for_leader = True

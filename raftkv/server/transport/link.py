@@ -134,6 +134,16 @@ class Link:
         self.clock_ahead_s: float | None = None
         """By how much the peer's clock is ahead of this member's. None until it has responded once, and for a peer that
         does not store when revisions were written."""
+        self.leader_priority = 0
+        """The peer's --leader-priority."""
+        self.can_lead = False
+        """The peer reports that it is healthy enough to take over. False while it is disconnected."""
+        self.pins = False
+        """The peer reports that an operator chose the current leader. False while it is disconnected."""
+        self.says_it_leads: bool | None = None
+        """None until the peer has responded on this connection."""
+        self.refused_s = float("-inf")
+        """When the peer's host last refused a connection (loop time)."""
         self.sent_bytes = 0
         self.lost = 0
         """Messages dropped."""
@@ -220,6 +230,11 @@ class Link:
         if self._channel is not None and self._channel.state is ChannelState.BACKING_OFF:
             self._drop_connection()
         self._open(self._loop.time())
+
+    def ask_for_leader(self) -> None:
+        """Find out `says_it_leads` now instead of at the next regular probe."""
+        if self.up and self.says_it_leads is None and not self._probing:
+            self._probe()
 
     def set_urls(self, urls: Sequence[str]) -> None:
         """The member has new URLs in the member list: it has moved, or will. A working connection is kept until the
@@ -309,9 +324,12 @@ class Link:
     def on_closed(self, code: Code, text: str) -> None:
         self._stream = None
         was_up, self.up_since_s = self.up, None
-        self.cluster_version = None
+        self.cluster_version = self.says_it_leads = None
+        self.can_lead = self.pins = False
         if self._closed:
             return
+        if self._channel is not None and self._channel.refused:
+            self.refused_s = self._loop.time()
         if was_up:
             self.disconnects += 1
             self._down_since_s = self._loop.time()
@@ -341,6 +359,9 @@ class Link:
             self.console_url = probe.console_url if probe.HasField("console_url") else None
             if self.up:
                 self.cluster_version = probe.cluster_version or FIRST_CLUSTER_VERSION
+                self.says_it_leads = probe.leader == self.peer_id
+                self.can_lead, self.pins = probe.can_lead, probe.pins_leader
+            self.leader_priority = probe.leader_priority
             self.rtt_s = perf_counter() - sent_s
             if probe.clock_ms:
                 self.clock_ahead_s = probe.clock_ms / 1000 + self.rtt_s / 2 - time.time()

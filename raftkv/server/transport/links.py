@@ -129,6 +129,13 @@ class Links:
         """Whether a message to that member can currently be delivered."""
         return self.connected_since(member_id) is not None
 
+    def preference(self, member_id: int) -> int:
+        """That member's priority as a successor. A priority above the default counts only while it is healthy."""
+        link = self._links.get(member_id)
+        if link is None:
+            return 0
+        return link.leader_priority if link.can_lead else min(link.leader_priority, 0)
+
     def quorum_rtt_s(self, voters: Collection[int]) -> float:
         """The round trip that a commit takes without load: to the farthest of the nearest members that form a quorum
         with this one. 0 if it needs no other member, or is not known."""

@@ -19,6 +19,7 @@ from raftkv.raft import BadMessage, MessageType
 from raftkv.raft.codec import WireError
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import Service
+from raftkv.server.hooks import Hook
 from raftkv.server.transport import protocol
 from raftkv.server.transport.transfers import MAX_MEMBERS
 
@@ -93,6 +94,8 @@ class PeerService:
         self._inbox = inbox
         self._snapshots = snapshots
         self._streams: dict[MessageReceiver, None] = {}
+        self.disconnected: Final[Hook[[int]]] = Hook()
+        """With the id of a member whose last stream to this one has closed."""
         self.received_bytes = 0
         self.received_from: dict[int, int] = {}
         """Member -> bytes of messages; bounded by MAX_MEMBERS."""
@@ -204,8 +207,13 @@ class PeerService:
     def closed(self, stream: MessageReceiver) -> None:
         if self._streams.pop(stream, self) is self:
             return
-        if all(each.sender != stream.sender for each in self._streams):
+        if not self.hears_from(stream.sender):
             self._host.on_unknown_member_gone(stream.sender)
+            self.disconnected.emit(stream.sender)
+
+    def hears_from(self, member_id: int) -> bool:
+        """Whether that member has a stream of messages open to this one."""
+        return any(each.sender == member_id for each in self._streams)
 
     def deliver(self, sender: int, data: bytes) -> None:
         """Raises WireError and BadMessage."""

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.config.loader import DEFAULT_QUOTA_BYTES
-from raftkv.config.shared import FILE, NAMES, SENSITIVE, redacted
+from raftkv.config.shared import FILE, NAMES, PRIORITY, SENSITIVE, redacted
 from raftkv.config.urls import Url
 from raftkv.observability.health.commands import COMPOSE, LOCAL, SYSTEMD, Commands, legend
 from raftkv.observability.health.drift import QUOTA
@@ -42,6 +42,7 @@ def instructions(view: ClusterView, old: MemberView | None, new: NewMember, comm
     others = sorted((each for each in view.members if each is not old), key=lambda each: view.leader_id != each.id)
     reports = [each.report.settings for each in others if each.report and each.report.settings is not None]
     settings, differing = _merged(reports or [_quota_of(each) for each in others if each.report])
+    settings.pop(PRIORITY, None)
     flags = _own_flags(view, old, new)
     for side, is_tls in (
         ("peer-", new.url.is_tls),
@@ -52,7 +53,10 @@ def instructions(view: ClusterView, old: MemberView | None, new: NewMember, comm
     flags |= settings
     words = (f"{shlex.quote(f'--{name}')}={shlex.quote(text)}" for name, text in flags.items())
     command = " \\\n  ".join(("etcd" if is_etcd(view) else "raftkv serve", *words))
+    differing = [name for name in differing if name != PRIORITY]
     notes = "\n".join(_notes(flags, differing, commands, is_reported=bool(reports)))
+    if any(PRIORITY in each for each in reports):
+        notes = f"{notes}\nOther members have a --{PRIORITY}. Add one if the default of 0 does not suit.".lstrip()
     where = f"Start it on {new.url.host or 'its machine'}, with an empty data directory:"
     return "\n\n".join(filter(None, (where, command, notes)))
 

@@ -194,6 +194,7 @@ OWN = {
     "audit-log-rotation-config-json",
     "config-file",
     "convert-etcd-data",
+    "leader-priority",
     "learner-auto-promote",
     "rpc-server",
     "workers",

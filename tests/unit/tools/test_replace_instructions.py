@@ -66,6 +66,12 @@ def test_equivalent_values_are_reported_alike(one: str, other: str) -> None:
     assert load([one], {}).shared == load([other], {}).shared
 
 
+def test_leader_priority_is_not_copied() -> None:
+    command, notes = printed(healthy(1, settings={"leader-priority": "5"}), healthy(2, settings={}))
+    assert "priority" not in command
+    assert notes.strip() == "Other members have a --leader-priority. Add one if the default of 0 does not suit."
+
+
 def test_members_that_disagree() -> None:
     hourly = {"auto-compaction-retention": "1h", "audit-log": "/log/n1"}
     by_revision = {"auto-compaction-mode": "revision", "auto-compaction-retention": "9", "audit-log": "/log/n2"}

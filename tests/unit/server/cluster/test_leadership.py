@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftkv.raft import ConfState
-from raftkv.server.cluster.leadership import Leadership
+from raftkv.server.cluster.leadership import PIN_S, Leadership
 from raftkv.server.errors import BadTransferee, NotLeader, Stopped, TransferTooSlow
 
 ME, ONE, TWO, LEARNER = 1, 2, 3, 4
@@ -28,7 +28,10 @@ class Harness:
         connected: dict[int, float] = {ONE: 10.0, TWO: 5.0} if since is None else since
         self.matches = {ME: 9, ONE: 9, TWO: 9, LEARNER: 9}
         """Up to where the log of each member is known to match. Entry 9 is committed."""
-        self.leadership = Leadership(core, connected.get, self._schedule, TIMEOUT_S)
+        self.priorities: dict[int, int] = {}
+        self.leadership = Leadership(
+            core, connected.get, self._schedule, TIMEOUT_S, lambda each: self.priorities.get(each, 0)
+        )
 
     def _schedule(self) -> None:
         self.scheduled += 1
@@ -108,6 +111,22 @@ def test_move_times_out() -> None:
     assert len(harness.moved) == 2
 
 
+def test_move_pins_its_target_until_another_leader_or_the_time_limit() -> None:
+    harness = Harness()
+    leadership = harness.leadership
+    harness.move(ONE, now=100.0)
+    assert not leadership.is_pinned()
+    leadership.on_leader(ONE)
+    leadership.on_tick(100.0 + PIN_S - 1)
+    assert leadership.is_pinned()
+    leadership.on_leader(TWO)
+    assert not leadership.is_pinned()
+    harness.move(ME, now=1000.0)
+    assert leadership.is_pinned()
+    leadership.on_tick(1000.0 + PIN_S)
+    assert not leadership.is_pinned()
+
+
 def test_stopping_fails_each_move_once() -> None:
     """G-56."""
     harness = Harness()
@@ -136,6 +155,15 @@ async def test_stopping_leader_picks_longest_connected_voter() -> None:
     harness = Harness(since={ONE: 10.0, TWO: 5.0, LEARNER: 0.0, 99: 0.0})
     await stop_leader(harness)
     assert (harness.transfers, harness.scheduled) == ([TWO], 1)
+
+
+async def test_stopping_leader_prefers_a_higher_priority_unless_that_voter_lags() -> None:
+    harness = Harness()
+    harness.priorities[ONE] = 1
+    harness.leadership.start_transfer()
+    harness.matches[ONE] = 8
+    harness.leadership.start_transfer()
+    assert harness.transfers == [ONE, TWO]
 
 
 async def test_lagging_voter_is_last_choice() -> None:

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 import pytest
 
+from raftkv.pb import peer_pb2
 from raftkv.raft import Message, MessageType
 from raftkv.rpc.channel import ChannelState
 from raftkv.rpc.codes import Code
@@ -54,6 +55,7 @@ class FakeChannel:
         self.tls = settings["tls"]
         self.state = ChannelState.IDLE
         self.failure = "connection refused"
+        self.refused = False
         self.streams: list[Stream] = []
         self.calls: list[tuple[bytes, Any, Any, float]] = []
         self.closed = False
@@ -444,6 +446,31 @@ def probed(harness: Harness, seconds: float) -> None:
     harness.loop.advance(seconds)
     response = FakeHost().probed().SerializeToString()
     harness.channel.respond(response=response)
+
+
+def test_only_a_refused_connection_is_recorded_as_refused() -> None:
+    harness = Harness()
+    harness.tick()
+    harness.stream.end(Code.UNAVAILABLE, "connection lost")
+    assert harness.link.refused_s < 0
+    harness.tick()
+    harness.channel.refused = True
+    harness.stream.end(Code.UNAVAILABLE, "connection refused")
+    assert harness.link.refused_s == harness.loop.time()
+
+
+def test_what_a_peer_says_about_leading_ends_with_its_connection() -> None:
+    harness = Harness()
+    link = harness.link
+    harness.connect()
+    link.ask_for_leader()
+    link.ask_for_leader()
+    assert len(harness.channel.calls) == 1
+    response = peer_pb2.ProbeResponse(leader=PEER, leader_priority=-3, can_lead=True, pins_leader=True)
+    harness.channel.respond(response=response.SerializeToString())
+    assert (link.says_it_leads, link.can_lead, link.pins, link.leader_priority) == (True, True, True, -3)
+    harness.stream.end(Code.UNAVAILABLE, "connection lost")
+    assert (link.says_it_leads, link.can_lead, link.pins, link.leader_priority) == (None, False, False, -3)
 
 
 def test_cluster_version_of_disconnected_peer_is_unknown() -> None:

@@ -1,0 +1,109 @@
+"""When a leader transfers leadership to a voter with a higher priority."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from raftkv.config import load
+from raftkv.errors import ConfigError
+from raftkv.raft import NOBODY, ConfState
+from raftkv.server.cluster.leader_priority import LeaderPriority
+
+ME, ONE, TWO = 1, 2, 3
+
+
+class Harness:
+    """Acts as the core of a leader that commits an entry per tick. No transfer succeeds."""
+
+    def __init__(self, one: int = 1, two: int = 0) -> None:
+        self.is_leader = self.can_change_conf = True
+        self.is_pinned = False
+        self.committed = self.applied = 0
+        self.lead_transferee = NOBODY
+        self.conf_state = ConfState(voters=(ME, ONE, TWO))
+        self.lag = {ME: 0, ONE: 0, TWO: 0}
+        self.transfers: list[tuple[int, int]] = []
+        """(second, target)"""
+        self.one = SimpleNamespace(peer_id=ONE, leader_priority=one, can_lead=True, pins=False)
+        self.two = SimpleNamespace(peer_id=TWO, leader_priority=two, can_lead=True, pins=False)
+        core: Any = self
+        links: Any = [self.one, self.two]
+        self.priority = LeaderPriority(core, links, lambda: self.is_pinned, load([], {}))
+
+    def status(self) -> Harness:
+        self.progress = {each: SimpleNamespace(match=self.committed - lag) for each, lag in self.lag.items()}
+        return self
+
+    def transfer_leader(self, target: int) -> None:
+        self.transfers.append((self.committed // 10, target))
+
+    def run(self, seconds: int) -> list[tuple[int, int]]:
+        for _ in range(10 * seconds):
+            self.committed += 1
+            self.priority.on_tick(self.committed / 10)
+        return self.transfers
+
+
+def test_highest_priority_takes_over_once_it_is_stable() -> None:
+    assert Harness(one=1, two=2).run(11) == [(10, TWO)]
+
+
+@pytest.mark.parametrize("priority", [0, -1])
+def test_equal_or_lower_priority_changes_nothing(priority: int) -> None:
+    assert Harness(one=priority).run(30) == []
+
+
+@pytest.mark.parametrize(
+    "obstacle",
+    [
+        pytest.param(lambda harness: setattr(harness.one, "can_lead", False), id="unhealthy"),
+        pytest.param(lambda harness: harness.lag.update({ONE: 20}), id="far behind"),
+        pytest.param(lambda harness: harness.lag.update({ONE: 5}), id="slightly behind"),
+        pytest.param(lambda harness: setattr(harness, "conf_state", ConfState((ME, TWO), (ONE,))), id="learner"),
+        pytest.param(lambda harness: setattr(harness, "is_pinned", True), id="pinned here"),
+        pytest.param(lambda harness: setattr(harness.two, "pins", True), id="pinned by a peer"),
+        pytest.param(lambda harness: setattr(harness, "lead_transferee", TWO), id="another transfer"),
+        pytest.param(lambda harness: setattr(harness, "can_change_conf", False), id="membership change"),
+        pytest.param(lambda harness: setattr(harness, "is_leader", False), id="follower"),
+    ],
+)
+def test_no_transfer(obstacle: Callable[[Harness], None]) -> None:
+    harness = Harness()
+    obstacle(harness)
+    assert harness.run(30) == []
+
+
+def test_interruption_restarts_the_wait() -> None:
+    harness = Harness()
+    harness.run(8)
+    harness.one.can_lead = False
+    harness.run(1)
+    harness.one.can_lead = True
+    assert harness.run(11) == [(19, ONE)]
+
+
+def test_repeated_transfers_back_off() -> None:
+    assert [second for second, _ in Harness().run(1000)] == [10, 30, 70, 150, 310, 630, 950]
+
+
+def test_member_keeps_up_unless_apply_lags_by_an_election_timeout() -> None:
+    harness = Harness()
+    harness.run(2)
+    harness.applied = 15
+    assert harness.priority.keeps_up
+    harness.run(1)
+    assert not harness.priority.keeps_up
+
+
+@pytest.mark.parametrize(("text", "why"), [("1001", "the maximum"), ("-1001", "the minimum"), ("high", "high")])
+def test_invalid_priority_is_rejected(text: str, why: str) -> None:
+    with pytest.raises(ConfigError, match=f"--leader-priority.*{why}"):
+        load([f"--leader-priority={text}"], {})
+
+
+def test_priority_from_the_environment() -> None:
+    assert load([], {"ETCD_LEADER_PRIORITY": "-5"}).leader_priority == -5
