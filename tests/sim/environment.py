@@ -13,6 +13,7 @@ from chaos.workloads import base, watch
 from raftkv import scheduler
 from raftkv.api import write_window
 from raftkv.client._io import dial
+from raftkv.server.cluster import leader_priority
 from raftkv.server.consensus import apply_queue
 from raftkv.server.maintenance import checkpoints, disk_stall, free_memory, watch_catchup
 from raftkv.server.transport import link
@@ -73,6 +74,8 @@ def small_limits() -> AbstractContextManager[None]:
             (watch, "PROGRESS_EVERY_S", 0.2),
             (checkpoints, "INTERVAL_S", 1.0),
             (disk_stall, "REQUEST_TIMEOUTS", 0.3),
+            (leader_priority, "STABLE_ELECTION_TIMEOUTS", 1),
+            (leader_priority, "MIN_STABLE_S", 1.5),
             (free_memory, "INTERVAL_S", inf),
             (watch_catchup, "EVENTS_PER_STEP", 5),
             (catchup, "LONG_REVISION", 10),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import permutations
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -36,6 +37,14 @@ STATES: Final = ("running", "running", "running", "sending", "stopped", "power c
 KINDS: Final = (Kind.FLIPPED_BITS, Kind.ZEROED_SECTOR, Kind.MISDIRECTED_WRITE)
 TARGETS: Final = ("store", "store", "store", "WAL", "WAL", "WAL", "other", "other", "record", "record", "key", "value")
 """A page of the store, a WAL segment, or any other file. Or bits in a record of any table, in a key, or in a value."""
+
+GLITCHES: Final = ("reset_connections", "restart_proxy", "restart_shared_proxy", "break_link")
+"""Faults that look like the leader's death to some member, but must not depose it."""
+GLITCH_S: Final = (0.05, 0.7)
+DRILL_FAULTS: Final = (*GLITCHES, "kill_leader")
+DRILL_FIRST_S: Final = 3.5
+DRILL_PAUSE_S: Final = 3.0
+"""A drill has one fault at a time, and the cluster recovers in between: see `elections`."""
 
 
 class Fault(NamedTuple):
@@ -129,6 +138,23 @@ def draw_stall(rng: Random, members: Sequence[str], until_s: float) -> Fault:
     return Fault(round(rng.uniform(QUIET_S, until_s / 2), 3), "stall_disk", _member_for(*STALL_S)(rng, members))
 
 
+def draw_glitches(rng: Random, until_s: float) -> list[Fault]:
+    """At any time, in addition to other faults."""
+    times_s = [rng.uniform(QUIET_S, until_s) for _ in range(rng.choice(FAULTS[:2]))]
+    return [_drill_fault(rng, at_s, DRILL_FAULTS) for at_s in times_s]
+
+
+def draw_drill(rng: Random, until_s: float, kinds: Sequence[str]) -> list[Fault]:
+    count = int((until_s - DRILL_FIRST_S) / DRILL_PAUSE_S)
+    times_s = [DRILL_FIRST_S + number * DRILL_PAUSE_S + rng.uniform(0, 0.1) for number in range(count)]
+    return [_drill_fault(rng, at_s, kinds) for at_s in times_s]
+
+
+def _drill_fault(rng: Random, at_s: float, kinds: Sequence[str]) -> Fault:
+    name = rng.choice(kinds)
+    return Fault(round(at_s, 3), name, (round(rng.uniform(*GLITCH_S), 3),) if name in GLITCHES else ())
+
+
 def draw_corruptions(rng: Random, members: Sequence[str], until_s: float, wanted: str = "") -> list[Fault]:
     """`wanted`: "state: target", if all must have these. That target may also be a table."""
     plan = []
@@ -150,6 +176,7 @@ class Nemesis:
         self._world = simulation.world
         self._corrupter = simulation.corrupter
         self._monitors = simulation.monitors
+        self._elections = simulation.elections
         self._rng = simulation.world.rng("nemesis")
         self._stopped = False
 
@@ -184,6 +211,11 @@ class Nemesis:
 
     def kill(self, name: str) -> None:
         self._machines[name].kill()
+
+    def kill_leader(self) -> None:
+        if (leader := self._leader()) is not None:
+            self._elections.expect_successor(leader)
+            leader.kill()
 
     def stop(self, name: str) -> None:
         self._machines[name].stop()
@@ -282,6 +314,35 @@ class Nemesis:
     def _reconnect(self, links: set[tuple[str, str]]) -> None:
         self._network.cut -= links
         self._network.on_healed()
+
+    def reset_connections(self, duration_s: float) -> None:
+        """A burst of resets hits every connection to and from the leader."""
+        self._glitch(self._network.resetting, duration_s, lambda leader, link: leader in link)
+
+    def restart_proxy(self, duration_s: float) -> None:
+        """A proxy in front of the leader is down. The leader's own connections do not pass through it."""
+        self._glitch(self._network.refusing, duration_s, lambda leader, link: leader == link[1])
+
+    def restart_shared_proxy(self, duration_s: float) -> None:
+        """A proxy for all connections is down, and opens the leader's ports last."""
+        self._glitch(self._network.refusing, duration_s / 4, lambda leader, link: leader not in link)
+        self._glitch(self._network.refusing, duration_s, lambda leader, link: leader in link)
+
+    def break_link(self, duration_s: float) -> None:
+        """A firewall rejects everything between the leader and one other member."""
+        other = self._rng.choice([name for name, each in self._machines.items() if not each.leads] or [""])
+        self._glitch(self._network.refusing, duration_s, lambda leader, link: {*link} == {leader, other})
+
+    def _glitch(
+        self, failing: set[tuple[str, str]], duration_s: float, hits: Callable[[str, tuple[str, str]], bool]
+    ) -> None:
+        """`hits(leader, link)` selects the links that are reset and added to `failing`."""
+        if (leader := self._leader()) is not None:
+            self._elections.expect_to_stay(leader)
+            links = {link for link in permutations(self._machines, 2) if hits(leader.name, link)}
+            failing.update(links)
+            self._network.reset(links)
+            self._world.after(duration_s, failing.difference_update, links)
 
     def slow_down(self, sender: str, receiver: str, duration_s: float) -> None:
         self._network.slow[sender, receiver] = 0.2

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from random import Random
 from typing import Final, NamedTuple
@@ -73,6 +74,15 @@ CORRUPTED: Final = 0.3
 SCRUB_INTERVALS: Final = ("1s", "3s")
 STALLED: Final = 0.1
 """The fraction of seeds in which a disk stalls for so long that its member has to report it."""
+GLITCHED: Final = 0.2
+"""The fraction of seeds in which connections are also reset and refused."""
+PRIORITIZED: Final = 0.2
+"""The fraction of seeds in which the members have leader priorities."""
+DRILLS: Final = 0.06
+"""The fraction of seeds that are election drills: see `elections`."""
+DRILL_SETTINGS: Final = ("--heartbeat-interval=100", "--election-timeout=2000")
+"""No election timer expires during a glitch."""
+DRILL_S: Final = 12.6
 _LOSING_DATA: Final = ("ignore_syncs", "restore_volume")
 OTHER_SIZES: Final = (2, 2, 5)
 """Replace the default of three in some runs: two members tolerate no failure, five tolerate two."""
@@ -87,7 +97,7 @@ class Focus(NamedTuple):
     workloads: str = ""
     operations: str = ""
     faults: str = ""
-    """Kinds of faults, or "none" for a run without faults."""
+    """Kinds of faults, or "none" for a run without faults. Any of `faults.DRILL_FAULTS` makes the run a drill."""
     corruption: str = ""
     """See `faults.draw_corruptions`."""
 
@@ -112,12 +122,21 @@ class Scenario:
     """When the faults end."""
     bug: str = ""
     """The name of a planted bug."""
+    priorities: tuple[int, ...] = ()
+    """The leader priorities of the first machines. Later ones have the default."""
+
+    @property
+    def is_drill(self) -> bool:
+        """Nothing but the faults of a drill can cause an election."""
+        is_calm = not self.operations and all(each.name in faults.DRILL_FAULTS for each in self.faults)
+        return is_calm and self.members > 2 and set(DRILL_SETTINGS) <= set(self.settings)
 
     def __str__(self) -> str:
         operations = f", {', '.join(each.replace('_', ' ') for each in self.operations)}" if self.operations else ""
         begin = f"{self.members} members{' with old data' * self.old_data}, {' and '.join(self.workloads)}{operations}"
         end = f", then {self.recovery.replace('_', ' ')}" if self.recovery else ""
-        return " ".join((f"{begin}, {len(self.faults)} faults{end}", *self.settings))
+        priorities = f", priorities {' '.join(map(str, self.priorities))}" if self.priorities else ""
+        return " ".join((f"{begin}{priorities}, {len(self.faults)} faults{end}", *self.settings))
 
     def to_json(self) -> str:
         return json.dumps(asdict(self), indent=1)
@@ -131,6 +150,13 @@ class Scenario:
 
 def draw(seed: int, focus: Focus | None = None, bug: str = "") -> Scenario:
     focus = focus or Focus()
+    kinds = [name for name in focus.faults.split() if name in faults.DRILL_FAULTS]
+    if kinds or (focus == Focus() and not bug and Random(f"{seed} is drill").random() < DRILLS):
+        return _draw_drill(seed, kinds or faults.DRILL_FAULTS, bug)
+    return _draw_mixed(seed, focus, bug)
+
+
+def _draw_mixed(seed: int, focus: Focus, bug: str) -> Scenario:
     rng = Random(f"{seed} scenario")
     members = 1 if rng.random() < 0.08 and not (focus.operations or focus.corruption) else 3
     size = Random(f"{seed} size")
@@ -174,13 +200,47 @@ def draw(seed: int, focus: Focus | None = None, bug: str = "") -> Scenario:
         settings += (f"--scrub-interval={rot.choice(SCRUB_INTERVALS)}",)
         if "sending" in focus.corruption:
             settings += ("--snapshot-catchup-entries=5",)
+    glitch, priority = Random(f"{seed} glitches"), Random(f"{seed} priorities")
+    is_glitched = members > 1 and not bug and glitch.random() < GLITCHED
+    plan = sorted([*plan, *faults.draw_glitches(glitch, until_s)]) if is_glitched else plan
+    priorities = _draw_priorities(priority, members) if not bug and priority.random() < PRIORITIZED else ()
     if focus.faults == "none" or (
         not (focus.faults or focus.corruption) and Random(f"{seed} calm").random() < FAULT_FREE
     ):
         plan, operations = [], [name for name in operations if name in TRANSPARENT_OPERATIONS]
     return Scenario(
-        seed, tuple(plan), workloads, tuple(operations), recovery, old_data, members, settings, until_s=until_s, bug=bug
+        seed,
+        tuple(plan),
+        workloads,
+        tuple(operations),
+        recovery,
+        old_data,
+        members,
+        settings,
+        until_s=until_s,
+        bug=bug,
+        priorities=priorities,
     )
+
+
+def _draw_drill(seed: int, kinds: Sequence[str], bug: str) -> Scenario:
+    rng = Random(f"{seed} drill")
+    members = rng.choice((3, 3, 5))
+    return Scenario(
+        seed,
+        tuple(faults.draw_drill(rng, DRILL_S, kinds)),
+        ("register",),
+        (),
+        members=members,
+        settings=(*DRILL_SETTINGS, *rng.choice(((), (), ("--pre-vote=false",)))),
+        until_s=DRILL_S,
+        bug=bug,
+        priorities=_draw_priorities(rng, members) if rng.random() < 0.5 else (),
+    )
+
+
+def _draw_priorities(rng: Random, members: int) -> tuple[int, ...]:
+    return tuple(rng.randint(-1, 2) for _ in range(members))
 
 
 def name_of(number: int) -> str:

@@ -28,6 +28,7 @@ from tests.sim import faults, system
 from tests.sim.bugs import planted
 from tests.sim.corruption import Corrupter
 from tests.sim.credentials import PASSWORD, Credentials
+from tests.sim.elections import Elections
 from tests.sim.environment import LogSink, capture_logs, network_of, small_limits
 from tests.sim.invariants import Invariants, InvariantViolation
 from tests.sim.machine import CLIENT_PORT, Machine
@@ -78,6 +79,7 @@ class Simulation:
         self.machines: dict[str, Machine] = {}
         self._root = root
         self.add_cluster(scenario.members)
+        self.elections = Elections(self.world, self.machines.values(), enabled=scenario.is_drill)
         self.corrupter = Corrupter(self)
         self.clients = Process(self.world, "clients")
         self.credentials = Credentials()
@@ -100,6 +102,7 @@ class Simulation:
         return new
 
     def add_machine(self) -> Machine:
+        priority = [f"--leader-priority={each}" for each in self.scenario.priorities[len(self.machines) :][:1]]
         machine = Machine(
             self.world,
             self.network,
@@ -107,7 +110,7 @@ class Simulation:
             self.monitors,
             len(self.machines) + 1,
             self._root,
-            self.scenario.settings,
+            (*self.scenario.settings, *priority),
         )
         self.machines[machine.name] = machine
         machine.disk.on_synced_data_lost = self._on_synced_data_lost
@@ -235,6 +238,7 @@ class Simulation:
             await each.finish(alive)
         await self._compare(alive)
         await self._await_unpinned()
+        await self.elections.await_preferred_leader()
         if self.scenario.recovery:
             await getattr(Recovery(self, operator), self.scenario.recovery)()
             await self._compare(await self._written_by_all())
@@ -279,7 +283,11 @@ class Simulation:
         """Raises InvariantViolation if a client history is invalid."""
         if not self.invariants.enabled:
             return
-        if not self.scenario.faults and set(self.scenario.operations) <= set(TRANSPARENT_OPERATIONS):
+        if (
+            not self.scenario.faults
+            and not self.scenario.is_drill
+            and set(self.scenario.operations) <= set(TRANSPARENT_OPERATIONS)
+        ):
             self._check_all_calls_succeeded()
         found = [revisions.check("all", (op for each in self.workloads for op in each.ops()))]
         for each in self.workloads:
