@@ -152,8 +152,20 @@ class Links:
         except _FAILURES as error:
             self._restart(error)
 
+    def refuse(self, listener: int, *, refuses: bool = True) -> None:
+        """Closes or reopens the ports of the proxies to this member. An open one accepts connections even for a dead
+        member, whose own host would refuse them. Raises CannotRunError."""
+        try:
+            for proxy in [self._proxies[proxy_name(each, listener)] for each in self._peer_ports if each != listener]:
+                if proxy.enabled == refuses:
+                    (proxy.disable if refuses else proxy.enable)()
+        except _FAILURES as error:
+            self._restart(error)
+
     def heal(self) -> None:
-        """Removes all toxics, and checks that none is left. Raises CannotRunError."""
+        """Removes all toxics, checks that none is left, and reopens all ports. Raises CannotRunError."""
+        for listener in self._peer_ports:
+            self.refuse(listener, refuses=False)
         for label in list(self._placed):
             self.lift(label)
         try:
