@@ -167,7 +167,9 @@ class Reconfiguration:
             self._forwarded.popleft()()
         if self._queue and not self._in_flight and self._reaches_leader and self._may_change:
             change = self._queue[0]
-            if change.operation != MemberChange.REMOVE or not self._transfers_before_removing(change.member_id):
+            if change.operation == MemberChange.REMOVE:
+                self._transfer_before_removing(change.member_id)
+            if not self._rawnode.is_transferring:  # otherwise the next leader gets it
                 self._propose(self._queue.popleft())
 
     @property
@@ -180,16 +182,14 @@ class Reconfiguration:
         """A follower does not know whether a change is in progress, so it forwards its own; the leader holds it."""
         return not self._rawnode.is_leader or self._rawnode.can_change_conf
 
-    def _transfers_before_removing(self, member_id: int) -> bool:
-        """Whether this leader is being removed and transfers leadership first, so that the next leader removes it.
-        Otherwise the cluster would be without a leader until an election timeout has passed."""
+    def _transfer_before_removing(self, member_id: int) -> None:
+        """A leader that is being removed transfers leadership first, so that the next leader removes it. Otherwise the
+        cluster would be without a leader until an election timeout has passed."""
         rawnode = self._rawnode
-        if member_id != self._own_id or not rawnode.is_leader:
-            return False
-        if self._transfer_term != rawnode.term:  # only once per term: there may be no other member that can take over
+        # Only once per term: there may be no other member that can take over.
+        if member_id == self._own_id and rawnode.is_leader and self._transfer_term != rawnode.term:
             self._transfer_term = rawnode.term
             self._leadership.start_transfer()
-        return rawnode.status().lead_transferee != NOBODY
 
     def _propose(self, change: _Change) -> None:
         finish = change.finish
@@ -217,7 +217,7 @@ class Reconfiguration:
             return False
         if self._may_change:
             for each in changes:
-                self._transfers_before_removing(_removed_by(each))  # the core then rejects it: see `HeldProposals`
+                self._transfer_before_removing(_removed_by(each))  # the core then rejects it: see `HeldProposals`
             return False
         if len(self._forwarded) < MAX_WAITING:
             self._forwarded.append(partial(retry, message))

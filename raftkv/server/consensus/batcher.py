@@ -68,11 +68,10 @@ class Batcher:
         if proposals.has_in_flight_before(core.term):
             self._waited_for_leader = True
             return  # those batches may have to be proposed again, and must not be overtaken
-        if core.is_leader:
-            # During a transfer the requests wait for the next leader. The core would reject them.
-            if self._log.is_syncing or self._is_window_full() or core.is_transferring:
+        if core.is_leader and not core.is_transferring:  # during a transfer the core would reject the requests
+            if self._log.is_syncing or self._is_window_full():
                 return
-        elif core.lead == NOBODY or not self._network.reaches(core.lead):
+        elif core.is_leader or core.lead == NOBODY or not self._network.reaches(core.lead):
             self._waited_for_leader = True
             return
         if self._waited_for_leader:

@@ -113,6 +113,10 @@ class Harness:
 
     # --- the core
 
+    @property
+    def is_transferring(self) -> bool:
+        return bool(self.lead_transferee)
+
     def status(self) -> Any:
         progress = {each: SimpleNamespace(match=match) for each, match in self.matches.items()}
         return SimpleNamespace(
@@ -271,6 +275,16 @@ def test_leader_transfers_leadership_once_before_its_removal(harness: Harness, s
         harness.follow(ONE)
     harness.propose_next()
     assert (harness.transfers, harness.changes_proposed()) == (1, [(MemberChange.REMOVE, ME)])
+
+
+def test_change_waits_for_the_end_of_a_transfer(harness: Harness) -> None:
+    harness.lead_transferee = ONE
+    harness.remove(TWO)
+    assert (harness.proposed, harness.results) == ([], [])
+    harness.lead_transferee = 0
+    harness.follow(ONE)
+    harness.propose_next()
+    assert harness.changes_proposed() == [(MemberChange.REMOVE, TWO)]
 
 
 def test_leader_transfers_leadership_for_forwarded_removal(harness: Harness) -> None:
