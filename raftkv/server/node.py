@@ -101,8 +101,8 @@ MAX_PROGRESS_JITTER: Final = 0.1
 MAX_UNCOMMITTED_BYTES: Final = 128 << 20
 """Limit on uncommitted proposals: a leader without a quorum accepts no more than this before it steps down."""
 MAX_UNAPPLIED_BYTES: Final = 1 << 30
-"""Proposals that the leader has not applied yet. Every member keeps them in memory. A delete of very many keys blocks
-all later entries, and clients whose writes time out meanwhile retry them."""
+"""Proposals that the leader has not applied yet, as compressed in every member's memory. A delete of very many keys
+blocks all later entries, and clients whose writes time out meanwhile retry them."""
 MAX_INFLIGHT_BYTES: Final = 16 << 20
 """Appends in flight to one follower. Below what a link queues, and above what a fast network holds."""
 MAX_INFLIGHT_MSGS: Final = 512

@@ -41,8 +41,8 @@ if TYPE_CHECKING:
     from raftkv.storage.backend.snapshot.snapshot_file import Progress, SnapshotFile
     from raftkv.storage.encryption import Recipients
 
-_APPLY_BYTES: Final = 4 << 20
-"""The size of the entries that are applied in one batch."""
+_READ_BYTES: Final = 4 << 20
+"""The size of the entries that are taken from the log at a time."""
 
 
 # --- of a stopped member ----------------------------------------------------------------------------------------------
@@ -121,7 +121,7 @@ def _last_committed(booted: Booted) -> int:
         return commit
     index = booted.applier.index
     while index < last:
-        for entry in booted.storage.entries(index + 1, last + 1, _APPLY_BYTES):
+        for entry in booted.storage.entries(index + 1, last + 1, _READ_BYTES):
             index = entry.index
             if entry.type is EntryType.CONF_CHANGE:
                 return max(commit, index)
@@ -131,7 +131,8 @@ def _last_committed(booted: Booted) -> int:
 def _apply_up_to(booted: Booted, last: int) -> None:
     applier, backend = booted.applier, booted.backend
     while applier.index < last:
-        apply_offline(applier, backend, booted.storage.entries(applier.index + 1, last + 1, _APPLY_BYTES))
+        for entry in booted.storage.entries(applier.index + 1, last + 1, _READ_BYTES):
+            apply_offline(applier, backend, (entry,))  # one at a time, because they may be highly compressed
     backend.commit()
 
 
