@@ -151,7 +151,7 @@ class Scenario:
 def draw(seed: int, focus: Focus | None = None, bug: str = "") -> Scenario:
     focus = focus or Focus()
     kinds = [name for name in focus.faults.split() if name in faults.DRILL_FAULTS]
-    if kinds or (focus == Focus() and not bug and Random(f"{seed} is drill").random() < DRILLS):
+    if kinds or (focus == Focus() and not bug and Random(f"{seed} elections").random() < DRILLS):
         return _draw_drill(seed, kinds or faults.DRILL_FAULTS, bug)
     return _draw_mixed(seed, focus, bug)
 
