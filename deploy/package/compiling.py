@@ -43,8 +43,6 @@ COMPILED = (
     "raftkv/state/apply/work.py",
     "raftkv/state/mvcc/*.py",
     "raftkv/state/mvcc/watch/*.py",
-    "raftkv/state/lease/expiry.py",
-    "raftkv/state/lease/lessor.py",
     "raftkv/pb/responses.py",
     "raftkv/pb/splice.py",
     "raftkv/raft/*.py",
@@ -68,6 +66,7 @@ COMPILED = (
 )
 PURE = (
     "__init__.py",
+    "catchup.py",
     "children.py",
     "compaction.py",
     "hashkv.py",
