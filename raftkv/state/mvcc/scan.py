@@ -3,7 +3,7 @@
 A scan has two phases. *Collect* walks the interval until it has what the query needs. If a limit ends that early, the
 remaining keys are only *counted*: with the block counters where a block is completely inside the interval, one by one
 at its edges, and for a past revision also with the events since then, each of which changed the number of live keys by
-a known amount.
+a known amount. A later page of a list starts from the count of an earlier one instead (list_counts.py).
 
 Between two steps a scan holds no cursor, only the key to continue from. So `txn` may be replaced by another transaction
 on the same snapshot. The first step uses the shared read transaction, and only a longer scan pins a snapshot. A step is
@@ -58,8 +58,10 @@ class RangeScan:
         "_by_counters",
         "_changes",
         "_count",
+        "_edge_sign",
         "_edges",
         "_encoded_kvs",
+        "_is_planned",
         "_joined",
         "_joined_count",
         "_newest",
@@ -69,6 +71,7 @@ class RangeScan:
         "_resume_event",
         "_revision",
         "_state",
+        "_stopped_at",
         "held_bytes",
         "is_done",
         "last_step_work",
@@ -103,11 +106,16 @@ class RangeScan:
         """The result so far, if it is not in key order."""
         self._edges: list[tuple[bytes, bytes | None]] = []
         """Intervals whose live keys must still be counted, the next one at the end."""
+        self._edge_sign = 1
+        """-1: their keys are subtracted."""
         self._by_counters = False
-        """Whether to count with the block counters, which reflect the newest state. If not, keys are counted one by
-        one."""
+        """Whether to count with the block counters, which reflect the newest state."""
+        self._is_planned = False
+        """Whether `_planned` is known. If not, keys are counted one by one."""
         self._planned = 0
-        """Live keys in the interval without its edges, according to the block counters."""
+        """Live keys in the interval without its edges, according to the block counters or an earlier page."""
+        self._stopped_at: tuple[bytes, int] | None = None
+        """The key at which a limit ended the walk, and the number of live keys before it."""
         self.last_step_work = 0
         """At least the keys that its last step read. For callers that run many short scans in one step."""
         self.is_done = False
@@ -137,6 +145,7 @@ class RangeScan:
             yield
         while self._by_counters and self._revision < self._newest and not self._count_events():
             yield
+        self._note_count()
         self.is_done = True
 
     @property
@@ -368,7 +377,8 @@ class RangeScan:
 
     def _stop_early(self, key: bytes, seen: int) -> bool:
         """The query has enough with `key`, live key number `seen`. The remaining keys are only counted."""
-        if self._by_counters:
+        self._stopped_at = key, seen - 1
+        if self._is_planned:
             self._count = self._planned
         else:
             self._count = seen
@@ -381,14 +391,37 @@ class RangeScan:
         """Decides how to count the keys that are not fetched. This must happen now, while the block counters match the
         snapshot."""
         query = self.query
-        whole, edges = self._state.blocks.plan(query.key, query.end)
         since = self._newest - self._revision
-        self._by_counters = since <= max(FEW_EVENTS, whole)
+        if since and self._plan_from_earlier_page(since):
+            return
+        whole, edges = self._state.blocks.plan(query.key, query.end)
+        self._is_planned = self._by_counters = since <= max(FEW_EVENTS, whole)
         if self._by_counters:
             self._planned = whole
             self._edges = edges
         else:
             self._edges = [(query.key, query.end)]
+
+    def _plan_from_earlier_page(self, since: int) -> bool:
+        """Clients spread their pages over the members, so the last one that was read here may be a few pages back."""
+        key, state = self.query.key, self._state
+        known = state.list_counts.find(self._revision, self.query.end)
+        if known is None:
+            return False
+        start, count = known
+        between = min(start, key), max(start, key)
+        if state.blocks.count_bounds(between[0], between[1])[1] > max(since, KEYS_PER_STEP):
+            return False
+        self._is_planned, self._planned = True, count
+        self._edges, self._edge_sign = [between], 1 if key <= start else -1
+        return True
+
+    def _note_count(self) -> None:
+        """The revision of a request that is still being applied may get more changes."""
+        state = self._state
+        if self._stopped_at is not None and state.compacted_revision <= self._revision <= state.current_revision:
+            key, before = self._stopped_at
+            state.list_counts.note(self._revision, key, self.query.end, self._count - before)
 
     def _count_edges(self) -> bool:
         tables = self._state.tables
@@ -408,10 +441,10 @@ class RangeScan:
                 keys_left -= 1 + len(key) // KEY_CHUNK  # as `key_work`
                 bytes_left -= len(record)
                 if keys_left <= 0 or bytes_left <= 0:
-                    self._count += count
+                    self._count += self._edge_sign * count
                     self._edges.append((key + b"\x00", end))
                     return False
-            self._count += count
+            self._count += self._edge_sign * count
         self.last_step_work += KEYS_PER_STEP - keys_left
         return True
 

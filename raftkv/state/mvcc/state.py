@@ -10,6 +10,7 @@ from typing import Final
 
 from raftkv.state.mvcc.blocks import TARGET_ENTRIES, Blocks
 from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError
+from raftkv.state.mvcc.list_counts import ListCounts
 from raftkv.state.mvcc.prefix_quotas import PrefixQuota, PrefixQuotas
 from raftkv.state.mvcc.range_cache import RangeCache
 from raftkv.storage.backend.schema import Tables
@@ -31,6 +32,7 @@ class StoreState:
         "deletes",
         "deletions",
         "follows_36",
+        "list_counts",
         "puts",
         "quotas",
         "range_cache",
@@ -50,6 +52,7 @@ class StoreState:
         """The oldest revision that can be read. Never decreases. Compaction deletes older ones later."""
         self.blocks = Blocks(tables, block_entries)
         self.range_cache = RangeCache(cache_bytes)
+        self.list_counts = ListCounts()
         self.compress = compress
         """Whether large values that are written from now on are compressed. Both forms can be read."""
         self.follows_36 = False

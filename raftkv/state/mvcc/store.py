@@ -53,6 +53,7 @@ class Store(StoreState):
         """Reads the state from disk. Raises SchemaError if it contradicts itself."""
         tables = self.tables
         self.range_cache.clear()
+        self.list_counts.clear()
         self.compaction.load(txn)
         newest = tables.events.last_before(txn)
         # Compaction may have removed the newest event, if it was a tombstone. The revision must not fall below it.
