@@ -167,9 +167,12 @@ class CheckedEditor(Editor):
     def store(self, key: bytes, value: bytes) -> None:
         checksum, after = crc(self._key_crc, value), self._after
         try:
-            if after is not None:
+            raw = value + _pack_trailer(checksum, self._link)
+            if after is None:
+                self._overwrite(key, raw)
+            else:
                 self._relink(after[0], after[1], self._key_crc)
-            self._cursor.put(key, value + _pack_trailer(checksum, self._link))
+                self._cursor.put(key, raw)
         except CORRUPTION as error:
             raise self._table.corrupt(error) from error
         self._table.account(key, checksum - self._checksum)
@@ -194,7 +197,14 @@ class CheckedEditor(Editor):
         if len(raw) > _SMALL_RECORD_BYTES and self._table.reserve is not None:
             self._table.reserve(len(raw))
         trailer = _pack_trailer(trailer_of(key, raw)[0], link(before_crc, crc(self._table.salt, key)))
-        self._cursor.put(key, raw[:-TRAILER_BYTES] + trailer)
+        self._cursor.set_range(key)
+        self._overwrite(key, raw[:-TRAILER_BYTES] + trailer)
+
+    def _overwrite(self, key: bytes, raw: bytes) -> None:
+        """The cursor is at the key. LMDB searches again, starting with the page's first and last keys. If one of those
+        is corrupt it may add a second record, and the old one would still pass its checksum."""
+        if self._cursor.replace(key, raw) is None:
+            raise missing(key, key)
 
 
 class CheckedEvents(Events):
