@@ -139,7 +139,7 @@ class Failover:
             core.forget_leader()
             self._raft.wake()
         if core.term != suspicion.term:
-            # An election is under way. Its votes may be split, or only wait for slow disks, so each gets more time.
+            # An election is in progress. Its votes may be split, or wait for slow disks, so each gets more time.
             suspicion.term = core.term
             suspicion.turn_s *= 2
             suspicion.campaign_s = now + (rank + 2) * suspicion.turn_s

@@ -35,7 +35,7 @@ def compress_request(message: bytes, put: rpc_pb2.PutRequest) -> bytes | None:
     tail = put_tail(value, put.lease)
     if not MIN_COMPRESSED_BYTES <= len(tail) <= MAX_COMPRESSED_BYTES:
         return None
-    # Searching for the whole value would take a third as long as compressing it.
+    # A search for the whole value would first preprocess every byte of it.
     field_head = _VALUE_TAG + varint(len(value))
     offset = message.find(field_head + value[:16]) + len(field_head)
     if not message.startswith(value, offset):
