@@ -463,7 +463,10 @@ class _ServerProtocol(asyncio.Protocol):
         elif connection.is_interrupted and not transport.is_closing():
             until = self._loop.time() + self._context.limits.handshake_timeout_s
             self._connection = _LingeringClose(connection, transport, until)
-            transport.write_eof()
+            try:
+                transport.write_eof()
+            except OSError:  # the client has reset the connection, and the event loop has not noticed yet
+                transport.abort()
         else:
             transport.close()
 

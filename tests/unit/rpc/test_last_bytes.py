@@ -99,6 +99,22 @@ async def test_busy_client_gets_a_response_that_is_still_in_flight(server: Serve
     await drained
 
 
+async def test_client_may_close_just_before_the_last_bytes_are_written(server: Server) -> None:
+    """Its kernel responds to them with a reset, so the server's side can no longer be shut down."""
+    loop = asyncio.get_running_loop()
+    errors: list[object] = []
+    loop.set_exception_handler(lambda _loop, context: errors.append(context.get("exception")))
+    with socket.create_connection(("127.0.0.1", server.port)) as client:
+        client.setblocking(False)
+        await loop.sock_sendall(client, OPENING + frames.ping(b"complete", ack=False))
+        received = b""
+        while b"complete" not in received:
+            received += await loop.sock_recv(client, SIZE)
+        client.send(frames.ping(b"the last", ack=False) + frames.goaway(0, 0))
+    await until(lambda: server.listener.connections == 0)
+    assert errors == []
+
+
 async def test_websocket_closes_cleanly_while_the_client_sends() -> None:
     def reject(exchange: HttpExchange) -> None:
         def on_text(_text: str) -> None:
