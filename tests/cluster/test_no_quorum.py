@@ -69,7 +69,12 @@ def _writes(client: MemberClient) -> list[Callable[[], Any]]:
 
 
 def _kill_peers(cluster: Cluster, survivor: Member) -> None:
-    cluster.kill9(*[member for member in cluster.members if member is not survivor])
+    """The leader dies last. A killed follower's connections stay open until its fsync returns, and the survivor would
+    meanwhile count it toward a quorum and give up the leader early."""
+    leader = cluster.leader()
+    cluster.kill9(*cluster.others(survivor, leader))
+    if leader is not survivor:
+        leader.kill9()
 
 
 def _wait_leaderless(member: Member) -> None:
