@@ -55,6 +55,7 @@ async def test_priority_yields_to_move_leader_until_the_old_leader_restarts(
     await until(lambda: cluster.leader_now() is preferred, "the preferred member leads")
     is_stable = False
     await preferred.call(lambda done: preferred.node.leadership.move(distant.id, preferred.node.now(), done, None))
+    assert await cluster.leader() is distant
     await until(lambda: any(each.pins for each in distant.node.peer_manager.links), "the leader knows of the move")
     is_stable = True
     ticks: list[float] = []
