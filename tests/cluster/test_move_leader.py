@@ -67,6 +67,8 @@ def test_leader_transfers_leadership_before_it_exits(cluster: Cluster) -> None:
         load.wait_more(50)
         leader.terminate()
         assert any(member.client.status().leader == member.id for member in cluster.serving())
+        # Without a transfer, both would have found the leader gone.
+        assert not all("starting an election early" in member.log_text() for member in cluster.serving())
         load.wait_more(50)
     cluster.start()
     check_all_members_have(cluster, load.history)
