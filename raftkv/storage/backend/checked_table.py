@@ -138,6 +138,8 @@ class CheckedEditor(Editor):
         """The checksum of the record that was found; 0 if there is none."""
         self._link = 0
         """The link of the key that was looked up, whether or not it exists."""
+        self._raw = b""
+        """The record that was found, as it is in the file."""
         self._after: Record | None = None
         """If the key does not exist: the record after it, as it is in the file."""
 
@@ -153,7 +155,7 @@ class CheckedEditor(Editor):
                 value = raw[:-TRAILER_BYTES]
                 if crc(key_crc, value) != checksum:
                     raise changed(key)
-                self._checksum, self._link, self._after = checksum, stored_link, None
+                self._checksum, self._link, self._raw, self._after = checksum, stored_link, raw, None
                 return value
             before = cursor.key() if cursor.prev() else b""
             before_crc = crc(salt, before)
@@ -169,7 +171,7 @@ class CheckedEditor(Editor):
         try:
             raw = value + _pack_trailer(checksum, self._link)
             if after is None:
-                self._overwrite(key, raw)
+                self._overwrite(key, self._raw, raw)
             else:
                 self._relink(after[0], after[1], self._key_crc)
                 self._cursor.put(key, raw)
@@ -197,13 +199,14 @@ class CheckedEditor(Editor):
         if len(raw) > _SMALL_RECORD_BYTES and self._table.reserve is not None:
             self._table.reserve(len(raw))
         trailer = _pack_trailer(trailer_of(key, raw)[0], link(before_crc, crc(self._table.salt, key)))
-        self._cursor.set_range(key)
-        self._overwrite(key, raw[:-TRAILER_BYTES] + trailer)
+        if self._cursor.get(key) != raw:
+            raise missing(key, key)
+        self._overwrite(key, raw, raw[:-TRAILER_BYTES] + trailer)
 
-    def _overwrite(self, key: bytes, raw: bytes) -> None:
+    def _overwrite(self, key: bytes, old: bytes, new: bytes) -> None:
         """The cursor is at the key. LMDB searches again, starting with the page's first and last keys. If one of those
-        is corrupt it may add a second record, and the old one would still pass its checksum."""
-        if self._cursor.replace(key, raw) is None:
+        is corrupt it may add a second record or replace another one, and `old` would still pass its checksum."""
+        if self._cursor.replace(key, new) != old:
             raise missing(key, key)
 
 

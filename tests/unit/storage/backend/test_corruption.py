@@ -222,6 +222,29 @@ def overwrite_all(path, old, new):
         file.write(data.replace(old, new))
 
 
+@pytest.mark.parametrize(
+    "write",
+    [
+        lambda table, txn: table.put(txn, b"key-4", b"new"),
+        lambda table, txn: table.put(txn, b"key-3+", b"new"),
+        lambda table, txn: table.delete(txn, b"key-3"),
+    ],
+    ids=["overwrite", "insert before it", "delete before it"],
+)
+def test_a_write_does_not_replace_a_record_whose_key_has_turned_into_its_own(tmp_path, write):
+    """LMDB tries a page's first key before the others. Two records of one key would both be valid."""
+    backend, _ = open_store(tmp_path)
+    table = backend.tables.current
+    for n in range(9):
+        table.put(backend.begin_write(), b"key-%d" % n, b"old")
+    backend.commit()
+    overwrite_all(tmp_path / "data.mdb", b"key-0", b"key-4")
+    assert table.get(backend.read(), b"key-4") == b"old"
+    with pytest.raises(CorruptionError, match="missing or misplaced"):
+        write(table, backend.begin_write())
+    backend.close()
+
+
 VERSION = b"schema_version" + pack_u64(SCHEMA_VERSION)
 
 
