@@ -17,6 +17,8 @@ from raftkv.errors import StartError
 from raftkv.raft import EntryType
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
+from raftkv.server.repair.identity import read_identity
+from raftkv.server.repair.marker import read_marker
 from raftkv.state.etcdfiles.conversion import convert
 from raftkv.state.etcdfiles.snapshot import (
     ETCD_FORMAT,
@@ -85,8 +87,21 @@ def save_offline(
             f"there is no WAL in {config.wal_dir}, so there is no member to take a snapshot of",
             "Check --data-dir, and --wal-dir if the member is started with one",
         )
+    _reject_if_unrepaired(config.data_dir)
     with keeping_owner(config.data_dir / "member" / "snap", config.wal_dir):
         return _save_offline(config, path, progress, format_, recipients)
+
+
+def _reject_if_unrepaired(data_dir: Path) -> None:
+    """A member that has diverged from its peers has intact checksums, so only its marker shows it. As at a start, the
+    files of a member without peers only have to verify."""
+    marked = read_marker(data_dir)
+    if marked is not None and ((identity := read_identity(data_dir)) is None or identity.peer_urls):
+        raise StartError(
+            f"the member in {data_dir} has found corruption, and has not been repaired: {marked}",
+            "Save the snapshot from another member, or start this one so that it repairs itself. If no other data is "
+            "left, start it with --force-new-cluster, which accepts its files if their checksums are intact",
+        )
 
 
 def _save_offline(

@@ -14,7 +14,10 @@ import pytest
 from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
 from raftkv.raft import Entry, EntryType, HardState, encode_conf_change
-from raftkv.server.bootstrap.data_dir import DirectoryLock
+from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids
+from raftkv.server.errors import Corrupt, CorruptWal
+from raftkv.server.repair.identity import SavedIdentity, write_identity
+from raftkv.server.repair.marker import read_marker, write_marker
 from raftkv.state.apply import encode_member_change
 from raftkv.state.etcdfiles.bbolt.writer import file_start
 from raftkv.state.mvcc.writer import Writer
@@ -162,6 +165,27 @@ def test_a_running_member_is_rejected(data_dir: Path) -> None:
     finally:
         lock.release()
     assert list(data_dir.parent.glob("backup*")) == []
+
+
+@pytest.mark.parametrize("kind", [Corrupt, CorruptWal])
+def test_a_member_that_awaits_a_repair_is_rejected(data_dir: Path, kind: type[Corrupt]) -> None:
+    """A member that has diverged has intact checksums, so verifying its store finds nothing."""
+    live(config(data_dir, "m2", NAMES), [put(1)])
+    write_identity(data_dir, SavedIdentity(Ids(1, 2, 3), "", ("http://127.0.0.1:8001",)))
+    write_marker(data_dir, kind("it diverged from the cluster"))
+    with pytest.raises(StartError, match="has not been repaired: it diverged from the cluster"):
+        save_offline(data_dir, None, data_dir.parent / "backup.db")
+    assert list(data_dir.parent.glob("backup*")) == []
+    assert read_marker(data_dir) is not None
+
+
+def test_the_only_member_is_saved_despite_a_marker_if_its_files_verify(data_dir: Path) -> None:
+    """It would start with them too."""
+    live(config(data_dir), [put(1)])
+    write_identity(data_dir, SavedIdentity(Ids(1, 2, 3), "", ()))
+    write_marker(data_dir, Corrupt("a record did not match its checksum"))
+    save_offline(data_dir, None, data_dir.parent / "backup.db")
+    assert snapshot_status(data_dir.parent / "backup.db").total_keys == 1
 
 
 def test_a_full_disk_leaves_neither_half_a_file_nor_a_lock(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
