@@ -16,7 +16,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.state.mvcc.codec import DELETE_TYPE, event_key
-from raftkv.state.mvcc.records import LAST_SUB
+from raftkv.state.mvcc.records import LAST_SUB, stored_at
 from raftkv.state.mvcc.state import NEVER, StoreState
 from raftkv.state.mvcc.userkeys import delete_record, get_record, key_work
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
@@ -120,9 +120,12 @@ class Compaction:
     def _supersede(self, txn: WriteTxn, revision: bytes, key: bytes, *, drop: bool) -> None:
         """Removes the revisions of `key` before `revision`. `drop`: that one too, which is a tombstone."""
         tables = self._state.tables
-        short = short_key(key)
+        short, watchable = short_key(key), pack_revision(self._state.compacted_revision, 0)
         # A short loop: the key's event before this one has already removed all but one of them.
         while (oldest := tables.history.get(txn, short)) is not None and oldest < revision:
+            # `history` has no checksums. Reads notice a missing event, but a watch does not if it is its first one.
+            if oldest >= watchable and event_key(stored_at(txn, tables, oldest)) != key:
+                raise tables.history.corrupt(f"revision {oldest.hex()} belongs to another key")
             tables.events.delete(txn, oldest)
             if not tables.history.delete(txn, short, oldest):
                 raise tables.history.corrupt(f"revision {oldest.hex()} is out of order")

@@ -245,6 +245,26 @@ def test_a_write_does_not_replace_a_record_whose_key_has_turned_into_its_own(tmp
     backend.close()
 
 
+def test_compaction_does_not_remove_an_event_that_watchers_still_need(tmp_path):
+    """`history` has no checksums, and a watch from the compact revision cannot tell that its first event is gone."""
+    backend, store = open_store(tmp_path)
+    writer = new_writer(store, backend.begin_write())
+    for keys in ([b"second"], [b"first", b"second"]):
+        writer.begin()
+        for key in keys:
+            writer.put(key, b"value")
+        writer.end()
+    writer.finish()
+    backend.commit()
+    history, txn = backend.tables.history, backend.begin_write()
+    assert txn.delete(b"second", pack_revision(2, 0), history.db)
+    txn.put(b"second", pack_revision(3, 0), db=history.db)  # one bit differs
+    store.schedule_compaction(backend.begin_write(), 3)
+    with pytest.raises(CorruptionError, match=r"table history: .* belongs to another key"):
+        store.compaction.remove_batch(backend.begin_write())
+    backend.close()
+
+
 VERSION = b"schema_version" + pack_u64(SCHEMA_VERSION)
 
 
