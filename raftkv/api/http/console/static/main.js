@@ -90,6 +90,7 @@ function loginForm(why) {
       drawFooter();
     } catch (failure) {
       show(message, failure.message);
+      if (failure instanceof Unreachable) drawOutage(true); // not fail(), which would later discard what the user has typed
     }
   };
   return h("form", { class: "card login", onsubmit: submit },
