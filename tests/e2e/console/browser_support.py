@@ -9,14 +9,27 @@ from typing import Any, Final
 
 import pytest
 
-from tests.support.waiting import wait_until
+from tests.support.waiting import WaitTimeoutError, wait_until
 
 WAIT_S: Final = 30
 NEEDED: Final = "it needs Chromium with its driver (Debian's chromium-driver) and `pip install --group browser`"
 
+_HAS_ROUTED: Final = """
+    if (!document.querySelector('footer')?.hasChildNodes()) return false;
+    if (!('routedTo' in window)) {
+      window.routedTo = location.hash;
+      addEventListener('hashchange', () => { routedTo = location.hash; });
+    }
+    return routedTo === location.hash;
+"""
+"""The console draws its footer with its first view. A later view replaces it in an event after the URL has changed."""
+
 
 class Browser:
-    """Finds elements by their visible text."""
+    """Finds elements by their visible text.
+
+    After an action that changes the URL, the previous view is gone. The data of the new one may still be loading.
+    """
 
     def __init__(self, width: int = 1280, height: int = 900) -> None:
         from selenium import webdriver
@@ -29,29 +42,46 @@ class Browser:
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
         self.driver: Any = webdriver.Chrome(options=options, service=Service(shutil.which("chromedriver")))
         self._size = width, height
-        self._url = ""
 
     def open(self, endpoint: str, fragment: str = "#/") -> None:
-        self._url = f"http://{endpoint}/console"
-        self.driver.get(f"{self._url}{fragment}")
+        url = f"http://{endpoint}/console"
+        if self.driver.current_url.startswith(url):
+            self.driver.get("about:blank")  # a new fragment alone would not load the page again
+        self.driver.get(f"{url}{fragment}")
+        self._wait_for_view()
 
     def go(self, fragment: str) -> None:
         self.driver.execute_script("location.hash = arguments[0]", fragment)
+        self._wait_for_view()
+
+    def continue_on(self, name: str, endpoint: str) -> None:
+        """Follows the outage notice's link to another member."""
+        self.click(f"{name} {endpoint}")
+        wait_until(f"the console of {name} is open", lambda: f"//{endpoint}/" in self.driver.current_url)
+        self._wait_for_view()
+
+    def _wait_for_view(self) -> None:
+        wait_until("the view matches the URL", lambda: self.driver.execute_script(_HAS_ROUTED))
 
     @property
     def text(self) -> str:
         return str(self.driver.execute_script("return document.body.innerText"))
 
-    def wait_for(self, text: str, timeout_s: float = WAIT_S) -> str:
-        """Wait until the page shows `text`. Returns the text of the whole page."""
-        from selenium.common.exceptions import TimeoutException
-        from selenium.webdriver.support.ui import WebDriverWait
+    def wait_for(self, *texts: str, without: str | None = None, timeout_s: float = WAIT_S) -> str:
+        """Waits until the page shows all `texts` at once, and not `without`. Returns its whole text at that moment."""
+        seen = ""
+
+        def matches() -> bool:
+            nonlocal seen
+            seen = self.text
+            return all(each in seen for each in texts) and (without is None or without not in seen)
 
         try:
-            WebDriverWait(self.driver, timeout_s, 0.1).until(lambda _: text in self.text)
-        except TimeoutException:
-            raise AssertionError(f"{text!r} has not appeared in:\n{self.text}") from None
-        return self.text
+            wait_until("the page matches", matches, timeout_s)
+        except WaitTimeoutError:
+            unwanted = "" if without is None else f" without {without!r}"
+            raise AssertionError(f"expected {list(texts)}{unwanted} in:\n{seen}") from None
+        return seen
 
     def click(self, text: str) -> None:
         """Waits for a visible, enabled link or button with this text, and clicks the first."""
@@ -62,6 +92,7 @@ class Browser:
             "found?.click(); return Boolean(found)"
         )
         wait_until(f"a link or button says {text!r}", lambda: self.driver.execute_script(script, text))
+        self._wait_for_view()
 
     def fill(self, label: str, text: str) -> Any:
         """Waits for the field with this label to be enabled, and returns it."""
@@ -72,6 +103,7 @@ class Browser:
         field = wait_until(f"a field is called {label!r}", lambda: self.driver.execute_script(script, label))
         field.clear()
         field.send_keys(text)
+        self._wait_for_view()
         return field
 
     def errors(self) -> list[str]:

@@ -31,5 +31,5 @@ def cluster() -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def client(cluster: Cluster) -> Iterator[Client]:
-    with Client(cluster.members[0].endpoint) as connected:
+    with Client(cluster.members[0].endpoint, timeout=30) as connected:
         yield connected

@@ -16,7 +16,14 @@ from tests.support.quotas import set_quota
 from tests.support.waiting import wait_until
 
 HOSTILE = "<img src=x onerror=\"document.title='stolen'\">"
-VIEWS = ("#/", "#/keys/", "#/traffic", "#/watchers", "#/leases")
+VIEWS = {
+    "#/": "Leader: orders all writes",
+    "#/keys/": "Largest first",
+    "#/traffic": "Client",
+    "#/watchers": "There are no watchers.",
+    "#/leases": "There are no leases.",
+}
+"""A text that each view shows once its data has loaded."""
 
 pytestmark = pytest.mark.slow
 
@@ -27,9 +34,9 @@ def test_overview_follows_member_failures(browser: Browser) -> None:
         seen = browser.wait_for("The cluster is healthy. 3 of 3 members are up.")
         assert seen.count("Follower: replicates the data and votes") == 2
         cluster.members[2].kill()
-        seen = browser.wait_for("The cluster is available, but needs attention.")
-        assert "m3 is down" in seen
-        assert "raftkv member replace m3 " in seen
+        seen = browser.wait_for(
+            "The cluster is available, but needs attention.", "m3 is down", "raftkv member replace m3 "
+        )
         assert "`" not in seen  # commands in the advice are rendered as code
         assert "systemctl" not in seen  # systemd has not started these members
         cluster.members[2].start()
@@ -64,8 +71,9 @@ def test_overview_recovers_when_its_member_restarts(browser: Browser) -> None:
         cluster.members[0].kill()
         assert "Leader: orders all writes" in browser.wait_for("This member is not responding.")
         cluster.members[0].start()
-        wait_until("the notice is gone", lambda: "This member is not responding." not in browser.text)
-        browser.wait_for("m1 was elected leader")
+        with cluster.client(timeout=30) as client:
+            term = client.maintenance.status().raft_term
+        browser.wait_for(f"m1 was elected leader in term {term}.", without="This member is not responding.")
 
 
 def test_one_login_is_enough_for_the_overview(browser: Browser) -> None:
@@ -113,6 +121,8 @@ def test_a_key_has_a_history(browser: Browser, cluster: Cluster, client: Client)
     first = client.put("config/colour", "size: 3\ncolour: red").revision
     second = client.put("config/colour", "size: 3\ncolour: blue").revision
     client.delete("config/colour")
+    with cluster.members[1].client(timeout=30) as other:
+        assert other.get("config/colour") is None  # a linearizable read waits until this member has caught up
     browser.open(cluster.members[1].endpoint)
     browser.fill("Find keys", "config/colour\n")
     browser.click("Open the history of this deleted key")
@@ -121,7 +131,7 @@ def test_a_key_has_a_history(browser: Browser, cluster: Cluster, client: Client)
     browser.click(f"{second:,}")
     browser.wait_for("- colour: red\n+ colour: blue")
     browser.click(f"{first:,}")
-    browser.wait_for("colour: red")
+    browser.wait_for("version 1", "colour: red", without="colour: blue")
     browser.click("config/")
     browser.wait_for("There are no keys here.")
 
@@ -133,17 +143,23 @@ def test_late_response_does_not_replace_selected_revision(browser: Browser, clus
     browser.driver.execute_script(
         "const [late, realFetch] = [arguments[0], window.fetch];"
         "const held = new Promise((done) => { window.letGo = done; });"
+        "window.received = 0;"
         "window.fetch = async (url, options) => {"
         "  const response = await realFetch(url, options);"
-        "  if (url.endsWith('inspect/value') && JSON.parse(options.body).revision === late) await held;"
-        "  return response;"
+        "  if (!url.endsWith('inspect/value')) return response;"
+        "  const text = await response.text();"
+        "  received++;"
+        "  if (JSON.parse(options.body).revision === late) await held;"
+        "  return Object.assign(response, { text: async () => text });"
         "};",
         str(second),
     )
     browser.click(f"{second:,}")
     browser.click(f"{first:,}")
     browser.wait_for("version 1")
-    browser.driver.execute_async_script("letGo(); setTimeout(arguments[0], 500)")
+    # The diff of the second revision reads two values.
+    wait_until("all responses have arrived", lambda: browser.driver.execute_script("return received === 3"))
+    browser.driver.execute_async_script("letGo(); setTimeout(arguments[0])")  # promises settle before any timer
     assert "version 1" in browser.text
 
 
@@ -170,7 +186,7 @@ def test_traffic_view_shows_busiest_prefix_and_client(browser: Browser, cluster:
     done = threading.Event()
 
     def write() -> None:
-        with Client(cluster.members[2].endpoint) as other:  # not the member that serves the console
+        with cluster.members[2].client(timeout=30) as other:  # not the member that serves the console
             while not done.is_set():
                 other.put("busy/1", "x")
 
@@ -188,15 +204,15 @@ def test_narrow_screen_and_keyboard_shortcuts(browser: Browser, cluster: Cluster
     client.put("a/" + "long" * 50, "word " * 100)
     browser.driver.set_window_size(500, 900)  # Chromium has no narrower windows
     browser.open(cluster.members[0].endpoint)
-    browser.wait_for("The cluster is healthy.")
+    wait_until("the window is narrow", lambda: browser.driver.execute_script("return innerWidth <= 500"))
     body = browser.driver.find_element("css selector", "body")
-    for number, fragment in enumerate((*VIEWS, url_of("a/" + "long" * 50)), 1):
+    for number, (fragment, text) in enumerate((VIEWS | {url_of("a/" + "long" * 50): "word word"}).items(), 1):
         if number <= len(VIEWS):
             body.send_keys(str(number))
-            wait_until("the view is there", lambda fragment=fragment: browser.driver.current_url.endswith(fragment))
         else:
             browser.go(fragment)
-            browser.wait_for("word word")
+        browser.wait_for(text)
+        assert browser.driver.current_url.endswith(fragment)
         width = browser.driver.execute_script("return document.documentElement.scrollWidth - innerWidth")
         assert width <= 0, f"{fragment} is {width} pixels too wide"
     body.send_keys("/")
@@ -206,7 +222,6 @@ def test_narrow_screen_and_keyboard_shortcuts(browser: Browser, cluster: Cluster
 def test_the_skip_link_stays_in_the_view(browser: Browser, cluster: Cluster) -> None:
     browser.open(cluster.members[0].endpoint, "#/leases")
     browser.click("Skip to the content")
-    browser.driver.execute_async_script("setTimeout(arguments[0], 200)")  # a new address would change the view by then
     assert browser.driver.current_url.endswith("#/leases")
     assert browser.driver.switch_to.active_element.get_attribute("id") == "main"
 
@@ -216,11 +231,17 @@ def test_a_link_keeps_the_focus_when_it_is_drawn_again(browser: Browser, cluster
     browser.wait_for("Leader: orders all writes")
     browser.driver.execute_script("window.link = document.querySelector('a.fact'); link.focus()")
     wait_until("it is drawn again", lambda: browser.driver.execute_script("return !link.isConnected"))
-    assert browser.driver.switch_to.active_element.get_attribute("class") == "fact"
+    assert browser.driver.execute_script("return document.activeElement.className") == "fact"
 
 
 def test_permissions_are_enforced(browser: Browser, tmp_path: Path) -> None:
-    server = Server(RAFTKV, tmp_path, (f"--audit-log={tmp_path / 'audit.log'}", "--console=read-write"))
+    audit_log = tmp_path / "audit.log"
+
+    def wait_until_logged(text: str) -> None:
+        """Another process writes the log, and the page asks for the authors only once."""
+        wait_until(f"the audit log has {text}", lambda: audit_log.exists() and text in audit_log.read_text())
+
+    server = Server(RAFTKV, tmp_path, (f"--audit-log={audit_log}", "--console=read-write"))
     server.start()
     try:
         with Client(server.endpoint) as client:
@@ -234,6 +255,7 @@ def test_permissions_are_enforced(browser: Browser, tmp_path: Path) -> None:
             client.auth.grant_permission("reader", "read", prefix="open/")
             client.auth.grant_role("ann", "reader")
             client.auth.enable()
+        wait_until_logged("closed/b")
         browser.open(server.endpoint)
         browser.wait_for("This cluster requires you to log in.")
         browser.fill("User", "ann")
@@ -248,11 +270,21 @@ def test_permissions_are_enforced(browser: Browser, tmp_path: Path) -> None:
         browser.click("Log in")
         browser.fill("User", "root")
         browser.fill("Password", "secret\n")
-        browser.wait_for("version 1")
+        browser.wait_for("version 1", "127.0.0.1:")  # the author of that version
 
+        browser.driver.execute_script(
+            "const realFetch = window.fetch;"
+            "const held = new Promise((done) => { window.letGo = done; });"
+            "window.fetch = async (url, options) => {"
+            "  if (url.endsWith('inspect/authors')) await held;"
+            "  return realFetch(url, options);"
+            "};"
+        )
         browser.click("Edit")
         browser.fill("New value", "grün")
         browser.click("Save")
+        wait_until_logged("Txn")
+        browser.driver.execute_script("letGo()")
         browser.wait_for("root at 127.0.0.1")  # the audit log knows who did it
         with Client(server.endpoint, user="root:secret") as client:
             kv = client.get("closed/b")

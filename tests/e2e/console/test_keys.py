@@ -86,12 +86,12 @@ def test_a_million_keys(browser: Browser, tmp_path: Path) -> None:
         browser.fill("Find keys", "users/54321\n")
         browser.wait_for("10 entries")
         browser.fill("Find keys", "needle\n")
-        browser.wait_for("Found in 1 key.", 300)
+        browser.wait_for("Found in 1 key.", timeout_s=300)
         assert names(browser) == ["zone/needle"]
         browser.go(url_of("users/"))
         browser.wait_for("The first 500 entries")
         browser.click("Largest first")
-        browser.wait_for("The largest 500 of 999,999 entries", 300)
+        browser.wait_for("The largest 500 of 999,999 entries", timeout_s=300)
         assert rows(browser)[0] == ["999998/", "1", "900 kB", "900 kB"]
     finally:
         server.stop()
@@ -178,7 +178,10 @@ def test_json_is_highlighted_and_checked_while_editing(browser: Browser, member:
         copy = browser.driver.find_element("css selector", ".editor pre")
         assert copy.get_property("textContent") == field.get_property("value") + "\n"
         assert copy.find_element("css selector", ".json-name").get_property("textContent") == '"id"'
-        assert copy.rect == field.rect
+        # In one script, because the first poll adds a badge to the header, which can move both.
+        script = "return [...arguments].map((each) => each.getBoundingClientRect().toJSON())"
+        copy_box, field_box = browser.driver.execute_script(script, copy, field)
+        assert copy_box == field_box
         browser.driver.execute_script("window.confirm = () => false")
         browser.click("Save")
         field.send_keys("\ue003")  # Backspace

@@ -6,6 +6,8 @@ import base64
 import json
 import re
 import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -32,6 +34,28 @@ def post(member: Member, path: str, **request: object) -> Any:
 def texts(browser: Browser, selector: str) -> list[str]:
     script = "return [...document.querySelectorAll(arguments[0])].map((each) => each.innerText)"
     return list(browser.driver.execute_script(script, selector))
+
+
+def wait_for_links(browser: Browser, *members: Member) -> None:
+    """Waits until the outage notice links to exactly these members."""
+    links = sorted(f"{each.name} {each.endpoint}" for each in members)
+    wait_until(f"the notice links to {links}", lambda: sorted(texts(browser, "#outage a")) == links)
+
+
+def wait_until_others_are_known(browser: Browser) -> None:
+    script = "import('./console/cluster.js').then((module) => arguments[0](module.state.others.length))"
+    wait_until("the page knows the members", lambda: browser.driver.execute_async_script(script))
+
+
+@contextmanager
+def without_polls(browser: Browser) -> Iterator[None]:
+    """A hidden page does not poll, and refresh() discards a poll that is in flight."""
+    browser.driver.execute_async_script(
+        "Object.defineProperty(document, 'hidden', { value: true, configurable: true });"
+        "import('./console/cluster.js').then((module) => module.refresh()).then(arguments[0])"
+    )
+    yield
+    browser.driver.execute_script("delete document.hidden")
 
 
 def test_charts_show_what_happened_before_the_page_was_opened(browser: Browser, cluster: Cluster) -> None:
@@ -66,10 +90,12 @@ def test_charts_show_what_happened_before_the_page_was_opened(browser: Browser, 
     from selenium.webdriver import ActionChains, Keys
 
     plot = browser.driver.find_elements("css selector", ".plot")[1]
-    ActionChains(browser.driver).move_to_element(plot).perform()
-    wait_until("every chart shows the time under the pointer", lambda: all(texts(browser, ".moment")))
-    ActionChains(browser.driver).move_to_element(browser.driver.find_element("css selector", ".heading")).perform()
-    wait_until("the time is hidden again", lambda: not any(texts(browser, ".moment")))
+    heading = browser.driver.find_element("css selector", ".heading")
+    with without_polls(browser):  # a new finding above the charts would move them away from the pointer
+        ActionChains(browser.driver).move_to_element(plot).perform()
+        wait_until("every chart shows the time under the pointer", lambda: all(texts(browser, ".moment")))
+        ActionChains(browser.driver).move_to_element(heading).perform()
+        wait_until("the time is hidden again", lambda: not any(texts(browser, ".moment")))
 
     minutes, seconds = divmod(int(sample["time"]) % 3600, 60)
 
@@ -79,7 +105,9 @@ def test_charts_show_what_happened_before_the_page_was_opened(browser: Browser, 
 
     wait_until("the sample is selected", step_back)
     value, unit = texts(browser, ".legend")[1].rpartition("m3 ")[2].split()
-    assert float(value) / (1000 if unit == "ms" else 1) == pytest.approx(sample["write_p99_s"], abs=6e-5)
+    # From 10 ms on, the page shows fewer digits.
+    rounding_s = 6e-5 if sample["write_p99_s"] < 0.01 else 6e-4 if unit == "ms" else 0.06
+    assert float(value) / (1000 if unit == "ms" else 1) == pytest.approx(sample["write_p99_s"], abs=rounding_s)
     assert browser.errors() == []
 
 
@@ -97,27 +125,32 @@ def test_events_survive_the_leader_and_the_page_survives_its_member(browser: Bro
             client.maintenance.snapshot(tmp_path / "snapshot.db")
             client.maintenance.defragment()
 
+        others = {
+            post(each, "maintenance/status")["header"]["member_id"]: each for each in cluster if each is not leader
+        }
         browser.open(leader.endpoint)
-        browser.wait_for("was removed.")
+        last_view = ("Leader: orders all writes", "WAL fsync, p99", "was removed.")
+        browser.wait_for(*last_view)
         leader.kill()
-        seen = browser.wait_for(NOT_RESPONDING)
-        assert all(each in seen for each in ("Leader: orders all writes", "WAL fsync, p99", "was removed."))
-        links = {f"{each.name} {each.endpoint}" for each in cluster if each is not leader}
-        assert set(texts(browser, "#outage a")) == links
+        browser.wait_for(NOT_RESPONDING, *last_view)
+        wait_for_links(browser, *others.values())
 
-        elected = f"{cluster.wait_for_leader().name} was elected leader"
-        term = post(survivor, "maintenance/status")["raftTerm"]
-        browser.click(f"{survivor.name} {survivor.endpoint}")
-        assert NOT_RESPONDING not in browser.wait_for(f"{leader.name} is down")
-        browser.wait_for(f"was elected leader in term {term}.")
+        def election() -> str | None:
+            status = post(survivor, "maintenance/status")  # the leader and the term of one moment
+            winner = others.get(status.get("leader"))
+            return f"{winner.name} was elected leader in term {status['raftTerm']}." if winner else None
+
+        elected = wait_until("the survivor knows the new leader", election)
+        browser.continue_on(survivor.name, survivor.endpoint)
+        assert NOT_RESPONDING not in browser.wait_for(f"{leader.name} is down", elected)
         browser.driver.execute_script("document.querySelector('.events + button').click()")
         events = texts(browser, ".events td:last-child")[::-1]
         elections = [each for each in events if "was elected" in each]
         assert len(elections) == len(set(elections))
-        assert any(each.startswith(elected) for each in elections)
+        assert elected in elections
         new, name = f"{int(added['ID']):x}", survivor.name
-        others = [re.sub(r"[\d.]+ .?B", "SIZE", each) for each in events if not re.search("elected|started", each)]
-        assert sorted(others) == sorted(
+        rest = [re.sub(r"[\d.]+ .?B", "SIZE", each) for each in events if not re.search("elected|started", each)]
+        assert sorted(rest) == sorted(
             [
                 *(f"The NOSPACE alarm was {change} for {name}." for change in ("raised", "cleared") * 2),
                 f"{new} was added as a learner at unix://new.sock.",
@@ -129,15 +162,16 @@ def test_events_survive_the_leader_and_the_page_survives_its_member(browser: Bro
 
         leader.start()
         browser.go("#/traffic")
-        browser.wait_for("Prefix")
+        browser.wait_for("Client")  # the first count has arrived
         before = texts(browser, "main h1")
         survivor.kill()
         browser.wait_for(NOT_RESPONDING)
         assert texts(browser, "main h1") == before == ["Traffic"]
-        assert browser.driver.execute_script("return document.querySelector('#outage a').hash") == "#/traffic"
+        script = "return document.querySelector('#outage a')?.hash"
+        assert wait_until("the notice has a link", lambda: browser.driver.execute_script(script)) == "#/traffic"
         browser.go(url_of("kept"))
         survivor.start()
-        assert NOT_RESPONDING not in browser.wait_for("still here")
+        browser.wait_for("still here", without=NOT_RESPONDING)
 
 
 def test_a_repair_is_shown_while_it_runs_and_afterwards(browser: Browser) -> None:
@@ -155,13 +189,16 @@ def test_a_repair_is_shown_while_it_runs_and_afterwards(browser: Browser) -> Non
         segment.write_bytes(segment.read_bytes().replace(b"1000 coins", b"9000 coins"))
         victim.spawn()
         assert "Last repair" in browser.wait_for("This member is repairing a corrupt WAL.")
-        browser.click(f"m1 {healthy.endpoint}")
+        browser.continue_on("m1", healthy.endpoint)
         browser.wait_for("m2\n\nOffline: repairing corrupt data from its peers")
         browser.wait_for("m3\n\nDown")
 
         absent.start()
         browser.wait_for("m2 repaired its corrupt WAL in ")
-        assert ["Last repair\njust now" in each for each in texts(browser, ".member")] == [False, True, False]
+        wait_until(
+            "only the card of m2 shows a repair",
+            lambda: ["Last repair\njust now" in each for each in texts(browser, ".member")] == [False, True, False],
+        )
 
         victim.restart()
         with urllib.request.urlopen(f"{victim.url}/raftkv/member", timeout=30) as response:
@@ -198,7 +235,7 @@ def test_links_lead_to_the_http_port_of_another_member(browser: Browser, tmp_pat
         script = "import('./console/cluster.js').then((module) => arguments[0](module.state.others[0]?.url ?? ''))"
         wait_until("the page knows the port", lambda: f":{port}/" in browser.driver.execute_async_script(script))
         serving.kill9()
-        browser.click(f"{other.name} 127.0.0.1:{port}")
+        browser.continue_on(other.name, f"127.0.0.1:{port}")
         browser.click("Overview")
         browser.wait_for(f"{serving.name}\n\nDown")
     finally:
@@ -214,11 +251,25 @@ def test_a_user_who_is_not_root_gets_links_to_the_other_members(browser: Browser
         browser.wait_for("This cluster requires you to log in.")
         browser.fill("User", "ann")
         browser.fill("Password", "secret\n")
-        script = "import('./console/cluster.js').then((module) => arguments[0](module.state.others.length))"
-        wait_until("the page knows the members", lambda: browser.driver.execute_async_script(script))
+        browser.wait_for("Permission denied.")  # the login has finished
+        wait_until_others_are_known(browser)
         serving.kill()
-        browser.wait_for(NOT_RESPONDING)
-        assert texts(browser, "#outage a") == [f"{other.name} {other.endpoint}"]
+        wait_for_links(browser, other)
+        assert texts(browser, "#outage h1") == [NOT_RESPONDING]
+
+
+def test_a_login_to_a_dead_member_shows_links_to_the_others_at_once(browser: Browser) -> None:
+    with Cluster(2, auth=True) as cluster:
+        serving, other = cluster.members
+        browser.open(serving.endpoint)
+        browser.wait_for("This cluster requires you to log in.")
+        wait_until_others_are_known(browser)
+        with without_polls(browser):  # only the login can notice the outage
+            serving.kill()
+            browser.fill("User", "root")
+            browser.fill("Password", "secret\n")
+            wait_for_links(browser, other)
+            assert texts(browser, "#outage h1") == [NOT_RESPONDING]
 
 
 @pytest.mark.parametrize("flag", ["--console=read-only", "--console=off", "--enable-grpc-gateway=false"])
