@@ -305,6 +305,7 @@ class Machine:
             starting.cancel()
             await asyncio.wait((starting,))
         await node.stop()
+        self._network.discard_input(process)  # the daemon closes its connections before it closes the store
         if node.lifecycle.corruption is not None:  # the supervisor's restart stands in for the exec
             record(config, node.lifecycle.corruption, has_peers=node.has_peers)
         reason = node.stopped.result()

@@ -79,6 +79,12 @@ class Network:
             if each.server is process and each.address == address:
                 each.break_(process)
 
+    def discard_input(self, server: Process) -> None:
+        """The server reads nothing more from the connections that it has accepted."""
+        for each in self.connections:
+            if each.server is server:
+                each.to_server.is_read = False
+
     def _on_process_end(self, process: Process) -> None:
         """The kernel closes its connections. After a power cut both directions are cut, so nothing is sent."""
         for each in list(self.connections):
@@ -128,13 +134,14 @@ class Network:
 class _Direction:
     """One direction of a connection."""
 
-    __slots__ = ("_connection", "_held", "_last_s", "_network", "_receiver", "_sender")
+    __slots__ = ("_connection", "_held", "_last_s", "_network", "_receiver", "_sender", "is_read")
 
     def __init__(self, connection: Connection, network: Network, sender: Process, receiver: Process) -> None:
         self._connection = connection
         self._network = network
         self._sender = sender
         self._receiver = receiver
+        self.is_read = True
         self._last_s = 0.0
         self._held: list[tuple[Callable[..., object], tuple[Any, ...]]] = []
 
@@ -163,7 +170,7 @@ class _Direction:
             self._receiver.loop.deliver(self._deliver, action, arguments)
 
     def _deliver(self, action: Callable[..., object], arguments: tuple[Any, ...]) -> None:
-        if self._connection.is_open:
+        if self._connection.is_open and self.is_read:
             action(*arguments)
 
 
