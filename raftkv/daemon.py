@@ -26,6 +26,7 @@ from raftkv.api.http.router import Guard, Pages, health_pages
 from raftkv.api.registry_counts import new_registry_counts
 from raftkv.api.services import Services
 from raftkv.errors import StartError
+from raftkv.rpc.resolver import running_resolver
 from raftkv.server import Booted, Node
 from raftkv.server.bootstrap.etcd_data import is_conversion_committed
 from raftkv.server.bootstrap.readiness import Readiness
@@ -55,6 +56,8 @@ SWITCH_INTERVAL_S: Final = 0.0005
 would be most of a put's latency under load."""
 
 CRASH_FILE: Final = "member/crash"
+ADDRESSES_FILE: Final = "member/addresses"
+"""The last results of name lookups, with which a member can restart while the name server is down."""
 
 Result = TypeVar("Result")
 
@@ -158,6 +161,9 @@ class _Opener:
         crash = read_crash(crash_file)
         if crash:
             _log.error("the last process crashed, verifying the store", extra={"kv": {"crash": crash}})
+        addresses_file = self._config.data_dir / ADDRESSES_FILE
+        with suppress(OSError):
+            running_resolver().restore(addresses_file.read_bytes())
         has_run = False
         with suppress(OSError):  # `Startup` explains it
             has_run = exists(crash_file.with_name("lock"))
@@ -171,6 +177,7 @@ class _Opener:
         if not has_run:
             record_crashes(crash_file)
         forget_crash(crash_file)
+        running_resolver().save_with(addresses_file.write_bytes)
         if self._server is not None:  # a socket cannot stop listening, and clients must be refused until the start
             self.bound_urls = listeners.bind(self._config)
         return booted

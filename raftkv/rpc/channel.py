@@ -10,7 +10,6 @@ import asyncio
 import ipaddress
 import logging
 import random
-import socket
 from collections import deque
 from collections.abc import Callable, Coroutine
 from enum import Enum
@@ -23,6 +22,7 @@ from raftkv.rpc.grpc.client_call import ClientCall, Metadata, OnDone, StreamCall
 from raftkv.rpc.grpc.client_connection import TEXT_CLOSING, ClientConnection
 from raftkv.rpc.grpc.request_heads import RequestHeads
 from raftkv.rpc.limits import Limits
+from raftkv.rpc.resolver import running_resolver
 from raftkv.rpc.stats import Stats
 
 if TYPE_CHECKING:
@@ -34,8 +34,6 @@ logger = logging.getLogger(__name__)
 HOUSEKEEPING_S: Final = 1.0
 MAX_PENDING_CALLS: Final = 10_000
 """Default limit on calls waiting for a connection or a free stream. Further calls fail immediately with UNAVAILABLE."""
-LOOKUP_TTL_S: Final = 10.0
-"""How long a DNS result stays usable if it arrived while no connection attempt was waiting for it."""
 
 CHANNEL_LIMITS: Final = Limits(keepalive_interval_s=10.0, keepalive_timeout_s=5.0)
 """Defaults for a channel. Its pings detect a dead peer while calls wait for it."""
@@ -98,7 +96,8 @@ class Channel:
         self._failure = ""
         """Why the last connection attempt failed."""
         self.refused = False
-        """The last connection attempt found the host, but nothing listening there."""
+        """The last connection attempt found the host, but nothing listening there. A TCP proxy shows that by
+        accepting the connection, and closing it before the handshake is complete."""
         self._target: Final = path or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
         authority = authority or ("localhost" if path else self._target)
         self._heads: Final = RequestHeads(authority, user_agent, is_tls=tls is not None)
@@ -108,10 +107,6 @@ class Channel:
         self._protocols: dict[_ClientProtocol, None] = {}
         """All open connections: after a GOAWAY, the old one stays open alongside the new one until its calls finish."""
         self._connecting: asyncio.Future[object] | None = None
-        self._lookup: asyncio.Future[Any] | None = None
-        """The DNS lookup of `host`. It may outlast the connection attempt that started it."""
-        self._lookup_valid_until_s = 0.0
-        """Until this time the next attempt may use the result of `_lookup`. 0 once an attempt has used it."""
         self._layer: TlsLayer | None = None
         """The TLS handshake of the connection that is being set up."""
         self._timers: dict[str, asyncio.TimerHandle] = {}
@@ -181,8 +176,6 @@ class Channel:
             timer.cancel()
         if self._connecting is not None:
             self._connecting.cancel()
-        if self._lookup is not None:
-            self._lookup.cancel()
         self._abort_handshake()
         self._fail_pending(Code.CANCELLED, TEXT_CLOSING)
         for protocol in list(self._protocols):
@@ -275,37 +268,16 @@ class Channel:
 
     async def _connect_by_name(self, make: Callable[[], asyncio.Protocol]) -> None:
         """Try each address in order. An unreachable one never responds, so each gets an equal share of the timeout."""
-        found = await self._look_up()
+        found = await running_resolver().addresses(self._host, self._port)
         failure = OSError("host name has no addresses")
-        for *_, address in found:
-            # As text, with the zone that a link-local address needs.
-            host, port = socket.getnameinfo(address, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)
+        for host, port in found:
             try:
                 async with asyncio.timeout(self._connect_timeout_s / len(found)):
-                    await self._loop.create_connection(make, host, int(port))
+                    await self._loop.create_connection(make, host, port)
                 return
             except OSError as error:
                 failure = error
         raise failure
-
-    async def _look_up(self) -> Any:
-        """The addresses of the host. The next connection attempt reuses a pending lookup: uvloop runs two at a time,
-        and keeps running cancelled ones. While DNS is down they would pile up, and no name could be resolved until all
-        of them had finished.
-
-        A result that arrives between two attempts is used by the next one. If the first name server is down, every
-        lookup takes five seconds, and may always take slightly longer than an attempt."""
-        if self._lookup is None or (self._lookup.done() and self._loop.time() >= self._lookup_valid_until_s):
-            found = self._loop.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
-            self._lookup = asyncio.ensure_future(found, loop=self._loop)
-            self._lookup.add_done_callback(self._on_looked_up)
-        await asyncio.wait((self._lookup,))
-        self._lookup_valid_until_s = 0.0
-        return self._lookup.result()
-
-    def _on_looked_up(self, lookup: asyncio.Future[Any]) -> None:
-        is_found = not lookup.cancelled() and lookup.exception() is None
-        self._lookup_valid_until_s = self._loop.time() + LOOKUP_TTL_S if is_found else 0.0
 
     def _make_protocol(self) -> asyncio.Protocol:
         return _ClientProtocol(self, self._loop)
@@ -326,7 +298,7 @@ class Channel:
             return
         error = connecting.exception()
         if error is not None:
-            self.refused = isinstance(error, ConnectionRefusedError)
+            self.refused = isinstance(error, ConnectionRefusedError | ConnectionResetError)
             self._on_failure(str(error) or type(error).__name__)
 
     def _on_connect_timeout(self) -> None:
@@ -400,8 +372,10 @@ class Channel:
         if isinstance(exc, SSLError):
             # A server rejects a client's certificate only after the client has finished its part of the handshake.
             self.leave(protocol, f"TLS: {(exc.reason or str(exc)).lower().replace('_', ' ')}")
-        else:
-            self.leave(protocol)
+            return
+        if self._protocol is protocol and self._state is ChannelState.CONNECTING:
+            self.refused = self._tls is None  # otherwise the server itself has completed the TLS handshake
+        self.leave(protocol)
 
     # --- called by the TLS layer
 
@@ -421,6 +395,7 @@ class Channel:
     def on_handshake_failed(self, layer: TlsLayer, why: str) -> None:
         if self._layer is layer:
             self._layer = None
+            self.refused = layer.was_dropped
             self._on_failure(f"TLS: {why}")
 
     # --- timers

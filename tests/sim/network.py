@@ -49,9 +49,9 @@ class Network:
         self.cut: set[tuple[str, str]] = set()
         """(from, to): nothing gets through."""
         self.refusing: set[tuple[str, str]] = set()
-        """(from, to): a proxy between them is down, so connection attempts are refused."""
+        """(from, to): a proxy between them is down, or cannot reach the member: see `Channel.refused`."""
         self.resetting: set[tuple[str, str]] = set()
-        """(from, to): connections are accepted, and then reset."""
+        """(from, to): connections complete their handshake, and are then reset."""
         self.lost = self.repeated = self.overtaken = 0.0
         """Probabilities for each Raft message."""
         self._rng = world.rng("network")

@@ -1,7 +1,7 @@
 """Checks a peer's certificate after the handshake: revocation, allowed names, and the peer's address.
 
 The handshake has already verified the certificate against the CAs. As in etcd, these checks follow it. Only DNS queries
-take time: they run in a thread.
+take time: see `resolver`.
 """
 
 from __future__ import annotations
@@ -9,11 +9,13 @@ from __future__ import annotations
 import asyncio
 import ssl
 import sys
-from collections.abc import Awaitable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from cryptography import x509
 
+from raftkv.rpc.resolver import FRESH_RESULT_S, Query, running_resolver
 from raftkv.rpc.tls.contexts import Loaded, TlsSettings
 from raftkv.rpc.tls.host_names import addresses_of, canonical_ip, names_of
 from raftkv.rpc.tls.names import common_name_in
@@ -99,16 +101,55 @@ def _check_address(names: Names, remote: str) -> Rejection:
 
 
 async def _check_names(names: Sequence[str], address: str) -> str | None:
-    found = await asyncio.get_running_loop().run_in_executor(None, _is_one_of, names, address)
+    found = await _is_one_of(names, address)
     return None if found else f"the client connects from {address}, which matches no name in its certificate"
 
 
-def _is_one_of(names: Sequence[str], address: str) -> bool:
-    """Whether one of the names resolves to the address, or the address to one of the names. Runs in a thread."""
-    exact = [each for each in names if not each.startswith(_WILDCARD)]
-    return any(address in addresses_of(name) for name in exact) or any(
-        _matches_suffix(pattern, name) for name in names_of(address) for pattern in names
+async def _is_one_of(names: Sequence[str], address: str) -> bool:
+    """Whether one of the names resolves to the address, or the address to one of the names. The query that matched last
+    time comes first, and a slow one does not hold up the next."""
+    resolver = running_resolver()
+    queries: dict[str, Query] = {
+        f"{name} at {address}": partial(_first_match, addresses_of, name, lambda found: found == address)
+        for name in names
+        if not name.startswith(_WILDCARD)
+    }
+    queries[f"{address} as {','.join(names)}"] = partial(
+        _first_match, names_of, address, lambda found: any(_matches_suffix(pattern, found) for pattern in names)
     )
+
+    async def matches(key: str) -> bool:
+        try:
+            return bool(await resolver.look_up(key, queries[key]))
+        except OSError:
+            return False
+
+    keys = sorted(queries, key=resolver.knows, reverse=True)
+    pending: set[asyncio.Task[bool]] = set()
+    try:
+        while keys or pending:
+            if keys:
+                pending.add(asyncio.create_task(matches(keys.pop(0))))
+            timeout_s = FRESH_RESULT_S if keys else None
+            done, pending = await asyncio.wait(pending, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+            if any(each.result() for each in done):
+                return True
+        return False
+    finally:
+        for each in pending:
+            each.cancel()
+
+
+def _first_match(look_up: Callable[[str], Iterable[str]], subject: str, matches: Callable[[str], bool]) -> list[str]:
+    """A `Query`. It stops at the first match, so an entry in the hosts file needs no name server."""
+    is_known = False
+    for each in look_up(subject):
+        if matches(each):
+            return [each]
+        is_known = True
+    if not is_known:
+        raise OSError(f"{subject} does not resolve")
+    return []
 
 
 def _matches_suffix(pattern: str, name: str) -> bool:

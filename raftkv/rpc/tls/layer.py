@@ -81,6 +81,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         "_transport",
         "is_half_done",
         "started_at",
+        "was_dropped",
     )
 
     def __init__(
@@ -94,6 +95,8 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         allow_plaintext: bool = False,
     ) -> None:
         self._loop = loop
+        self.was_dropped = False
+        """The other end closed the connection during the handshake, without an alert."""
         self._owner = owner
         self._inner = inner
         self._tls = tls
@@ -146,6 +149,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             self._state = _State.CLOSED
             self._inner.connection_lost(self._failure or exc)
         elif state is not _State.CLOSED:
+            self.was_dropped = True
             self._fail("connection lost" if exc is None else str(exc))
 
     def pause_writing(self) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import struct
 from collections.abc import AsyncIterator
 
 import pytest
@@ -14,6 +15,7 @@ from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.http2 import frames
 from raftkv.rpc.limits import Limits
 from raftkv.rpc.listener import Listener
+from raftkv.rpc.tls.contexts import TlsSettings, client_tls
 from tests.support.async_waiting import until
 from tests.support.fake_dns import LINK_LOCAL, NAME, blackholed_address, resolve_to
 from tests.unit.rpc.kit import FAST_HOUSEKEEPING_S, EchoService, Server, bound_socket
@@ -220,50 +222,44 @@ async def test_name_is_reachable_although_one_address_is_blackholed(
     channel.close()
 
 
-async def test_connection_attempts_share_a_slow_dns_lookup(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It cannot be cancelled. Otherwise lookups would pile up while DNS is down."""
-    loop = asyncio.get_running_loop()
-    lookups, is_back = [], asyncio.Event()
-
-    async def look_up(host: str, _port: int, **_options: object) -> list[tuple[object, ...]]:
-        lookups.append(host)
-        await is_back.wait()
-        return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", ("127.0.0.1", server.port))]
-
-    monkeypatch.setattr(loop, "getaddrinfo", look_up)
-    channel = Channel(loop, NAME, server.port, connect_timeout_s=0.05, backoff_first_s=0.01)
-    for _ in range(3):
-        with pytest.raises(RpcError, match="timed out"):
-            await channel.unary_future(UNARY, b"a", 10.0)
-        await until(lambda: channel.state is ChannelState.IDLE)
-    assert lookups == [NAME]
-    monkeypatch.setattr(channel, "_connect_timeout_s", 10.0)  # a busy machine may need more than 0.05 s
-    is_back.set()
-    assert await channel.unary_future(UNARY, b"a", 10.0) == b"a"
-    channel.close()
-
-
-async def test_dns_result_between_two_attempts_is_used_by_the_next(
+async def test_new_channel_connects_while_the_name_server_is_down(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """While the first name server is down, each lookup takes slightly longer than an attempt."""
-    loop = asyncio.get_running_loop()
-    responses = [loop.create_future() for _ in range(3)]
-    lookups = iter(responses)
+    def fail(*_: object, **__: object) -> None:
+        raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
 
-    async def look_up(_host: str, _port: int, **_options: object) -> object:
-        return await next(lookups)
+    resolve_to(monkeypatch, [("127.0.0.1", server.port)])
+    for _ in range(2):
+        channel = Channel(asyncio.get_running_loop(), NAME, server.port)
+        assert await channel.unary_future(UNARY, b"a", 10.0) == b"a"
+        channel.close()
+        monkeypatch.setattr(socket, "getaddrinfo", fail)
 
-    monkeypatch.setattr(loop, "getaddrinfo", look_up)
-    channel = Channel(loop, NAME, server.port, connect_timeout_s=0.2, backoff_first_s=0.05)
-    with pytest.raises(RpcError, match="timed out"):
-        await channel.unary_future(UNARY, b"a", 10.0)
-    assert channel.state is ChannelState.BACKING_OFF
-    responses[0].set_result([(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", ("127.0.0.1", server.port))])
-    await until(lambda: channel.state is ChannelState.IDLE)
-    monkeypatch.setattr(channel, "_connect_timeout_s", 10.0)
-    assert await channel.unary_future(UNARY, b"a", 10.0) == b"a"
-    channel.close()
+
+@pytest.mark.parametrize("is_tls", [False, True])
+@pytest.mark.parametrize("ending", ["close", "reset", "silence"])
+async def test_proxy_that_closes_unanswered_counts_as_refusing(ending: str, is_tls: bool) -> None:
+    class Proxy(asyncio.Protocol):
+        def connection_made(self, transport) -> None:
+            accepted.append(transport)
+            if ending == "reset":
+                transport.get_extra_info("socket").setsockopt(
+                    socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
+                )
+                transport.abort()
+            elif ending == "close":
+                transport.write_eof()
+
+    loop, accepted = asyncio.get_running_loop(), []
+    async with await loop.create_server(Proxy, "127.0.0.1", 0) as proxy:
+        tls, timeout_s = client_tls(TlsSettings()) if is_tls else None, 0.1 if ending == "silence" else 60.0
+        channel = Channel(loop, *proxy.sockets[0].getsockname(), tls=tls, connect_timeout_s=timeout_s)
+        with pytest.raises(RpcError):
+            await channel.unary_future(UNARY, b"a")
+        assert channel.refused is (ending != "silence")
+        channel.close()
+        for each in accepted:
+            each.close()
 
 
 async def test_a_name_may_have_a_link_local_address(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import threading
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -89,6 +90,20 @@ def test_canonical_ip(text: str, form: str | None) -> None:
         (["*.etcd.test"], "10.0.0.250", False),
     ],
 )
-def test_a_certificate_may_be_for_any_name_of_the_client(names: list[str], address: str, matches: bool) -> None:
+async def test_a_certificate_may_be_for_any_name_of_the_client(names: list[str], address: str, matches: bool) -> None:
     """TLS-06."""
-    assert tls_checks._is_one_of(names, address) is matches
+    assert await tls_checks._is_one_of(names, address) is matches
+
+
+async def test_a_match_outlasts_the_name_server_but_not_a_move(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftkv.rpc.resolver.FRESH_RESULT_S", 60.0)
+    for addresses, matches in (["10.0.0.3"], True), ([], True), (["10.0.0.9"], False), ([], False):
+        monkeypatch.setattr(tls_checks, "addresses_of", {"localhost": ["127.0.0.1"], "peer.test": addresses}.get)
+        assert await tls_checks._is_one_of(["localhost", "peer.test"], "10.0.0.3") is matches
+
+
+async def test_a_name_in_the_hosts_file_does_not_wait_for_the_name_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    is_back = threading.Event()
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: is_back.wait() and [])
+    assert await tls_checks._is_one_of(["forward.test", "twice.test"], "10.0.0.2")
+    is_back.set()

@@ -1,0 +1,84 @@
+"""Name lookups while the name server is down or slow."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+
+import pytest
+
+from raftkv.rpc import resolver
+from raftkv.rpc.resolver import Resolver
+from tests.support.async_waiting import until
+
+
+def down() -> list[str]:
+    raise OSError("no name server")
+
+
+@pytest.fixture
+def hanging():
+    def query() -> list[str]:
+        query.calls.append(None)
+        query.is_back.wait()
+        return ["late"]
+
+    query.calls, query.is_back = [], threading.Event()
+    yield query
+    query.is_back.set()
+
+
+async def test_last_result_is_used_only_without_a_new_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(resolver, "FRESH_RESULT_S", 60.0)
+    names = Resolver()
+    queries = (lambda: ["old"], down, lambda: ["new"], down, list)
+    assert [await names.look_up("a", each) for each in queries] == [["old"], ["old"], ["new"], ["new"], []]
+    with pytest.raises(OSError, match="no name server"):
+        await names.look_up("a", down)
+
+
+async def test_slow_name_server_does_not_hold_up_a_known_name(hanging) -> None:
+    names = Resolver()
+    await names.look_up("a", lambda: ["old"])
+    assert await names.look_up("a", hanging) == ["old"]
+
+
+async def test_attempts_share_a_slow_query_and_keep_its_late_result(hanging) -> None:
+    """While the first name server is down, each query takes longer than a connection attempt."""
+    names = Resolver()
+    for _ in range(3):
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(names.look_up("a", hanging), 0.01)
+    hanging.is_back.set()
+    await until(lambda: names.knows("a"))
+    assert (await names.look_up("a", down), len(hanging.calls)) == (["late"], 1)
+
+
+async def test_slow_queries_hold_up_neither_other_names_nor_the_executor(hanging, monkeypatch) -> None:
+    names = Resolver()
+    waiting = [asyncio.ensure_future(names.look_up(str(number), hanging)) for number in range(40)]
+    await until(lambda: len(hanging.calls) == 40)
+    assert await names.look_up("a", lambda: ["found"]) == ["found"]
+    assert await asyncio.to_thread(lambda: "done") == "done"
+    monkeypatch.setattr(resolver, "MAX_QUERIES", 40)
+    assert await names.look_up("a", hanging) == ["found"]
+    with pytest.raises(OSError, match="too many"):
+        await names.look_up("b", hanging)
+    hanging.is_back.set()
+    await asyncio.gather(*waiting)
+
+
+async def test_results_survive_a_restart() -> None:
+    before, after, saved = Resolver(), Resolver(), []
+    before.save_with(saved.append)
+    await before.look_up("a", lambda: ["old"])
+    await until(lambda: saved)
+    after.restore(saved[-1])
+    assert await after.look_up("a", down) == ["old"]
+
+
+@pytest.mark.parametrize("saved", [b"", b'{"a": ["x"', b"\xff\0", b"[]", b'{"a": 1}', b'{"a": [1]}', b'{"a": []}'])
+def test_corrupt_saved_results_are_ignored(saved: bytes) -> None:
+    names = Resolver()
+    names.restore(saved)
+    assert not names.knows("a")
