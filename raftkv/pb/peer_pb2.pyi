@@ -278,6 +278,7 @@ class ProbeResponse(_message.Message):
     LEADER_PRIORITY_FIELD_NUMBER: _builtins.int
     CAN_LEAD_FIELD_NUMBER: _builtins.int
     PINS_LEADER_FIELD_NUMBER: _builtins.int
+    LINKS_FIELD_NUMBER: _builtins.int
     version: _builtins.str
     leader: _builtins.int
     term: _builtins.int
@@ -295,6 +296,10 @@ class ProbeResponse(_message.Message):
     """The member serves clients, keeps up with applying, and its disk is neither full nor stalled."""
     pins_leader: _builtins.bool
     """An operator recently moved leadership from this member to the current leader, so priorities do not apply."""
+    @_builtins.property
+    def links(self) -> Global___ProbedLinks:
+        """Absent from earlier releases."""
+
     def __init__(
         self,
         *,
@@ -308,16 +313,45 @@ class ProbeResponse(_message.Message):
         leader_priority: _builtins.int = ...,
         can_lead: _builtins.bool = ...,
         pins_leader: _builtins.bool = ...,
+        links: Global___ProbedLinks | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_console_url", b"_console_url", "console_url", b"console_url"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_console_url", b"_console_url", "console_url", b"console_url", "links", b"links"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_console_url", b"_console_url", "can_lead", b"can_lead", "clock_ms", b"clock_ms", "cluster_version", b"cluster_version", "console_url", b"console_url", "last_index", b"last_index", "leader", b"leader", "leader_priority", b"leader_priority", "pins_leader", b"pins_leader", "term", b"term", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_console_url", b"_console_url", "can_lead", b"can_lead", "clock_ms", b"clock_ms", "cluster_version", b"cluster_version", "console_url", b"console_url", "last_index", b"last_index", "leader", b"leader", "leader_priority", b"leader_priority", "links", b"links", "pins_leader", b"pins_leader", "term", b"term", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__console_url: _TypeAlias = _typing.Literal["console_url"]  # noqa: Y015
     _WhichOneofArgType__console_url: _TypeAlias = _typing.Literal["_console_url", b"_console_url"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__console_url) -> _WhichOneofReturnType__console_url | None: ...
 
 Global___ProbeResponse: _TypeAlias = ProbeResponse  # noqa: Y015
+
+@_typing.final
+class ProbedLinks(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OUTGOING_FIELD_NUMBER: _builtins.int
+    MUTUAL_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def outgoing(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The peers to which the member can send messages."""
+
+    @_builtins.property
+    def mutual(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Those among them that can also send messages to it."""
+
+    def __init__(
+        self,
+        *,
+        outgoing: _abc.Iterable[_builtins.int] | None = ...,
+        mutual: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["mutual", b"mutual", "outgoing", b"outgoing"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ProbedLinks: _TypeAlias = ProbedLinks  # noqa: Y015
 
 @_typing.final
 class MembersRequest(_message.Message):

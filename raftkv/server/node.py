@@ -275,10 +275,8 @@ class Node:
             self.lifecycle.fail,
             tls,
         )
-        self.leadership = Leadership(
-            raft.core, links.connected_since, raft.wake, config.request_timeout_s, links.preference
-        )
-        self._leader_priority = LeaderPriority(raft.core, links, self.leadership.is_pinned, config)
+        self.leadership = Leadership(raft.core, links, raft.wake, config.request_timeout_s)
+        self._leader_priority = LeaderPriority(raft.core, links, self.leadership, config)
         self.timeout_errors = TimeoutErrors(
             self.member_id, config.election_timeout_ms / 1000, links.connected_since, raft.voters
         )
@@ -363,7 +361,7 @@ class Node:
             members=self.members,
             connected_since=self.peer_manager.links.connected_since,
             call_leader=self.leader_calls.call,
-            schedule=self.raft.wake,
+            start_transfer=self.leadership.start_transfer,
             clock=self.loop.time,
         )
         self.space = SpaceWatch(
@@ -388,7 +386,7 @@ class Node:
             self.config.request_timeout_s,
             self.config.heartbeat_interval_ms / 1000,
             lambda: self._wal.staged_bytes,
-            self.leadership.start_transfer,
+            partial(self.leadership.start_transfer, "because the disk is stalled"),
         )
         stall.watch("a write to the WAL", self.log_writer.in_flight)
         # Entries wait for a checkpoint only before the store is replaced. Otherwise a restart would do harm, because
@@ -427,16 +425,20 @@ class Node:
         self.peer_service = PeerService(peer_manager, self.inbox, peer_manager.snapshots)
         peer_manager.members_updated.subscribe(self.peer_service.check_streams)
         peer_manager.link_closed.subscribe(self.peer_service.drop)
-        self._failover = Failover(raft, peer_manager.links, self.peer_service.hears_from, self.config)
+        self._failover = Failover(raft, peer_manager.links, self.peer_service.hears_from, self._can_lead, self.config)
         self.peer_service.disconnected.subscribe(self._failover.on_disconnected)
 
-    def _describe(self, console_url: str) -> peer_pb2.ProbeResponse:
+    def _can_lead(self) -> bool:
         lacks_space = self.quota.has_full_disk or self.log_writer.lacks_space or self.store_space.lacks_space
         lags = not self._leader_priority.keeps_up or self.apply_queue.is_paused
+        return self._is_serving and not (lacks_space or lags or self.disk_stall.reason)
+
+    def _describe(self, console_url: str) -> peer_pb2.ProbeResponse:
         return peer_pb2.ProbeResponse(
             console_url=console_url,
             leader_priority=self.config.leader_priority,
-            can_lead=self._is_serving and not (lacks_space or lags or self.disk_stall.reason),
+            can_lead=self._can_lead(),
+            links=self.peer_manager.links.describe(),
             pins_leader=self.leadership.is_pinned(),
         )
 

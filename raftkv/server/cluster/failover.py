@@ -2,7 +2,7 @@
 
 The evidence is that the leader's stream to this member has closed, and that since then either
 
-- its port has refused a connection, and it has not connected again, or
+- its port has refused a connection, or a proxy has closed one unanswered, and it has not connected again, or
 - it has been reached over a new connection, and says that it does not lead: it was restarted.
 
 Each voter gives up its leader only on its own evidence, and a pre-vote needs a majority of them. Safety does not depend
@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from raftkv.raft import NOBODY
+from raftkv.server.cluster.leader_rank import Ranking
 
 if TYPE_CHECKING:
     import asyncio
@@ -50,8 +51,17 @@ class _Suspicion:
 
 
 class Failover:
-    def __init__(self, raft: RaftNode, links: Links, hears_from: Callable[[int], bool], config: Config) -> None:
-        """`hears_from`: whether that member has a stream of messages open to this one."""
+    def __init__(
+        self,
+        raft: RaftNode,
+        links: Links,
+        hears_from: Callable[[int], bool],
+        can_lead: Callable[[], bool],
+        config: Config,
+    ) -> None:
+        """`hears_from`: whether that member has a stream of messages open to this one. `can_lead`: what this member
+        tells its peers."""
+        self._can_lead = can_lead
         self._raft = raft
         self._core = raft.core
         self._links = links
@@ -123,11 +133,12 @@ class Failover:
         return [each for each in self._links if each.up and each.peer_id != suspicion.leader and each.peer_id in voters]
 
     def _take_turns(self, suspicion: _Suspicion, now: float) -> None:
-        """The voters campaign one after the other, by priority and then by id, until one has won. A turn passes without
+        """The voters campaign one after the other, by rank and then by id, until one has won. A turn passes without
         effect if the voter's log is too short, or the others lack the evidence so far."""
         core, others = self._core, self._survivors(suspicion)
-        own = (-self._priority, self._raft.member_id)
-        rank = sum((-each.leader_priority, each.peer_id) < own for each in others)
+        ranking = Ranking(self._raft.member_id, self._links, self._raft.voters(), without=(suspicion.leader,))
+        own = (ranking.own(self._priority, is_healthy=self._can_lead()), -self._raft.member_id)
+        rank = sum((ranking.of(each), -each.peer_id) > own for each in others)
         if not suspicion.turn_s:
             _log.warning(
                 "leader is gone, starting an election early", extra={"kv": {"leader": f"{suspicion.leader:x}"}}

@@ -1,4 +1,4 @@
-"""Transfers leadership: on a client's request (MoveLeader), or before the leader stops or is removed.
+"""Starts every transfer of leadership, and chooses its target unless a client has (MoveLeader).
 
 The core performs the transfer, and abandons it after an election timeout. This module waits for the result.
 """
@@ -6,36 +6,37 @@ The core performs the transfer, and abandons it after an election timeout. This 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import logging
+from collections import deque
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.raft import NOBODY, Message, MessageType
+from raftkv.server.cluster.leader_rank import Ranking
 from raftkv.server.errors import BadTransferee, NodeError, NotLeader, Stopped, TransferTooSlow
 
 if TYPE_CHECKING:
     from raftkv.raft import RawNode
+    from raftkv.server.transport import Links
+
+_log = logging.getLogger(__name__)
 
 POLL_S: Final = 0.02
 PIN_S: Final = 600.0
 """For this long, priorities do not undo a MoveLeader."""
+MAX_LAG_TICKS: Final = 3
+"""Writes wait while the target catches up. One that has what was committed this long ago counts as caught up."""
 
 Moved: TypeAlias = Callable[[Any, "NodeError | None"], None]
 """moved(context, None) when the target has become leader, or moved(context, error)."""
 
 
 class Leadership:
-    def __init__(
-        self,
-        rawnode: RawNode,
-        connected_since: Callable[[int], float | None],
-        schedule: Callable[[], None],
-        timeout_s: float,
-        preference: Callable[[int], int],
-    ) -> None:
-        """`preference`: see `Links.preference`."""
-        self._preference = preference
+    def __init__(self, rawnode: RawNode, links: Links, schedule: Callable[[], None], timeout_s: float) -> None:
         self._rawnode = rawnode
-        self._connected_since = connected_since
+        self._links = links
+        self._committed: deque[int] = deque(maxlen=MAX_LAG_TICKS)
+        """The commit index at each of the last ticks."""
         self._schedule = schedule
         self._timeout_s = timeout_s
         self._moves: list[tuple[float, int, Moved, Any]] = []
@@ -72,6 +73,7 @@ class Leadership:
             moved(context, None)
 
     def on_tick(self, now: float) -> None:
+        self._committed.append(self._rawnode.committed)
         if now >= self._pinned_until_s:
             self._pinned = NOBODY
         late = [each for each in self._moves if now >= each[0]]
@@ -87,7 +89,7 @@ class Leadership:
 
     async def transfer_before_stop(self, election_timeout_s: float) -> None:
         """Transfer leadership, and wait until the transfer is done or the core abandons it."""
-        if not self.start_transfer():
+        if self.start_transfer("before stopping") == NOBODY:
             return
         loop = asyncio.get_running_loop()
         until_s = loop.time() + election_timeout_s
@@ -97,27 +99,39 @@ class Leadership:
     def abdicate(self) -> list[Message]:
         """For a leader whose Ready loop has stopped, so that the core cannot transfer leadership. Returns the message
         that makes the voter with the longest log campaign now. If it loses, the election timeout applies."""
-        status = self._rawnode.status()
-        voters, progress = status.conf_state.voters, status.progress
-        others = [each for each in voters if each != status.id and self._connected_since(each) is not None]
-        if not self._rawnode.is_leader or not others:
+        status, candidates = self._rawnode.status(), self._candidates()
+        if not candidates:
             return []
         # `next` includes the appends in flight, which arrive before this message.
-        target = max(others, key=lambda each: (progress[each].next, self._preference(each), progress[each].match, each))
+        target = max(candidates, key=lambda each: status.progress[each].next)
         return [Message(MessageType.TIMEOUT_NOW, target, sender=status.id, term=status.term)]
 
-    def start_transfer(self) -> bool:
-        """Start a transfer to a voter, preferring one that has all committed entries, then the highest priority, then
-        the oldest connection. Returns False if this member is not the leader, or can reach no other voter."""
+    def start_transfer(self, reason: str, among: Collection[int] | None = None) -> int:
+        """Start a transfer to the best voter, and return it. NOBODY: this member does not lead, or reaches none.
+        `reason` completes the log message."""
+        target = next((each for each in self._candidates() if among is None or each in among), NOBODY)
+        if target != NOBODY:
+            _log.info(f"transferring leadership {reason}", extra={"kv": {"to": f"{target:x}"}})
+            self._rawnode.transfer_leader(target)
+            self._schedule()
+        return target
+
+    def is_caught_up(self, match: int) -> bool:
+        """Whether a voter whose log matches up to this index can take over without a noticeable pause."""
+        return match >= (self._committed[0] if self._committed else self._rawnode.committed)
+
+    def _candidates(self) -> list[int]:
+        """As leader: the connected voters, best first."""
+        if not self._rawnode.is_leader:
+            return []
         status = self._rawnode.status()
-        others = [each for each in status.conf_state.voters if each != status.id]
-        since = {each: since_s for each in others if (since_s := self._connected_since(each)) is not None}
-        if not self._rawnode.is_leader or not since:
-            return False
-        # A member may be connected but make no progress: its disk is full, or its responses are lost. It could not take
-        # over, and meanwhile this leader would reject all writes.
-        lags = {each: status.progress[each].match < status.committed for each in since}
-        target = min(since, key=lambda each: (lags[each], -self._preference(each), since[each], each))
-        self._rawnode.transfer_leader(target)
-        self._schedule()
-        return True
+        voters = status.conf_state.voters
+        ranking = Ranking(status.id, self._links, voters)
+        order = {}
+        for link in self._links:
+            if link.peer_id in voters and (since_s := self._links.connected_since(link.peer_id)) is not None:
+                # A member may be connected but make no progress: its disk is full, or its responses are lost. It could
+                # not take over, and meanwhile this leader would accept no writes.
+                match = min(status.progress[link.peer_id].match, status.committed)
+                order[link.peer_id] = (self.is_caught_up(match), ranking.of(link), match, -since_s)
+        return sorted(order, key=order.__getitem__, reverse=True)

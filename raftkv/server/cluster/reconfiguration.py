@@ -189,7 +189,7 @@ class Reconfiguration:
         # Only once per term: there may be no other member that can take over.
         if member_id == self._own_id and rawnode.is_leader and self._transfer_term != rawnode.term:
             self._transfer_term = rawnode.term
-            self._leadership.start_transfer()
+            self._leadership.start_transfer("before this member is removed")
 
     def _propose(self, change: _Change) -> None:
         finish = change.finish

@@ -9,8 +9,7 @@ Only the leader has this state. It is in memory and at most a few seconds old. N
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2
@@ -20,8 +19,6 @@ if TYPE_CHECKING:
     from raftkv.raft import RawNode
     from raftkv.state.apply import Applier
     from raftkv.state.membership import Members
-
-_log = logging.getLogger(__name__)
 
 REPORT_TIMEOUT_S: Final = 1.0
 REPORT_TTL_S: Final = 5.0
@@ -48,7 +45,8 @@ class FullMembers:
         "_rawnode",
         "_reported_s",
         "_reporting",
-        "_schedule",
+        "_start_transfer",
+        "_tried",
         "_tries",
         "_unreachable_since_s",
     )
@@ -61,17 +59,17 @@ class FullMembers:
         members: Members,
         connected_since: Callable[[int], float | None],
         call_leader: Callable[..., None],
-        schedule: Callable[[], None],
+        start_transfer: Callable[[str, Collection[int]], int],
         clock: Callable[[], float],
     ) -> None:
-        """`call_leader`: see `LeaderCalls.call`."""
+        """`call_leader`: see `LeaderCalls.call`. `start_transfer`: see `Leadership.start_transfer`."""
         self._own_id = own_id
         self._rawnode = rawnode
         self._applier = applier
         self._members = members
         self._connected_since = connected_since
         self._call_leader = call_leader
-        self._schedule = schedule
+        self._start_transfer = start_transfer
         self._clock = clock
         self._reported_s: dict[int, float] = {}
         """As leader: member -> when it last reported that its disk is full. Bounded by the members."""
@@ -82,6 +80,8 @@ class FullMembers:
         """Since when this member has been leader with a full disk."""
         self._tries = 0
         """Transfer attempts since then."""
+        self._tried: set[int] = set()
+        """Their targets. Each candidate gets its turn before one is tried again."""
         self._reporting = False
 
     @property
@@ -120,29 +120,26 @@ class FullMembers:
         with_space = {each for each in conf_state.voters + conf_state.voters_outgoing if self._has_space(each, is_full)}
         groups = (conf_state.voters, conf_state.voters_outgoing)
         enough = all(2 * len(with_space.intersection(group)) > len(group) for group in groups if group)
-        return enough and (
-            not is_full or self._transfer_leadership(sorted(with_space.intersection(conf_state.voters)), now)
-        )
+        return enough and (not is_full or self._transfer_leadership(with_space.intersection(conf_state.voters), now))
 
     def _has_space(self, member_id: int, is_full: bool) -> bool:
         if member_id == self._own_id:
             return not is_full
         return member_id not in self._reported_s and self._connected_since(member_id) is not None
 
-    def _transfer_leadership(self, successors: Sequence[int], now: float) -> bool:
+    def _transfer_leadership(self, successors: set[int], now: float) -> bool:
         """Returns False if no member has taken over in time."""
         assert self._leader_since_s is not None
         if now - self._leader_since_s < COLLECT_REPORTS_S:
             return True
         if self._full_since_s is None:
-            self._full_since_s, self._tries = now, 0
+            self._full_since_s, self._tries, self._tried = now, 0, set()
         full_s = now - self._full_since_s
         if full_s >= self._tries * TRANSFER_INTERVAL_S:
-            target = successors[self._tries % len(successors)]
+            if successors <= self._tried:
+                self._tried.clear()
             self._tries += 1
-            _log.warning("disk full: transferring leadership", extra={"kv": {"to": f"{target:x}"}})
-            self._rawnode.transfer_leader(target)
-            self._schedule()
+            self._tried.add(self._start_transfer("because the disk is full", successors - self._tried))
         return full_s < TRANSFER_TIMEOUT_S
 
     def _report_to_leader(self) -> None:

@@ -140,15 +140,20 @@ class Link:
         """The peer reports that it is healthy enough to take over. False while it is disconnected."""
         self.pins = False
         """The peer reports that an operator chose the current leader. False while it is disconnected."""
+        self.is_mutual = False
+        """The link is up, and the peer reports that its link to this member is up too."""
+        self.reaches: tuple[int, ...] | None = None
+        """The members with which the peer has mutual links. None while unknown, and for an earlier release."""
         self.says_it_leads: bool | None = None
         """None until the peer has responded on this connection."""
         self.refused_s = float("-inf")
-        """When the peer's host last refused a connection (loop time)."""
+        """When a connection attempt last found nobody listening (loop time). See `Channel.refused`."""
         self.sent_bytes = 0
         self.lost = 0
         """Messages dropped."""
         self.disconnects = 0
         self._loop = loop
+        self._own_id = identity.member_id
         self._metadata: Final = identity.metadata(peer_id, own_urls)
         self._owner = owner
         self._tls = tls
@@ -324,8 +329,8 @@ class Link:
     def on_closed(self, code: Code, text: str) -> None:
         self._stream = None
         was_up, self.up_since_s = self.up, None
-        self.cluster_version = self.says_it_leads = None
-        self.can_lead = self.pins = False
+        self.cluster_version = self.says_it_leads = self.reaches = None
+        self.can_lead = self.pins = self.is_mutual = False
         if self._closed:
             return
         if self._channel is not None and self._channel.refused:
@@ -361,6 +366,8 @@ class Link:
                 self.cluster_version = probe.cluster_version or FIRST_CLUSTER_VERSION
                 self.says_it_leads = probe.leader == self.peer_id
                 self.can_lead, self.pins = probe.can_lead, probe.pins_leader
+                self.reaches = tuple(probe.links.mutual) if probe.HasField("links") else None
+                self.is_mutual = self.reaches is None or self._own_id in probe.links.outgoing
             self.leader_priority = probe.leader_priority
             self.rtt_s = perf_counter() - sent_s
             if probe.clock_ms:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final, Protocol
 
+from raftkv.pb import peer_pb2
 from raftkv.raft import MessageType
 from raftkv.server.transport.link import Link, LinkOwner
 
@@ -129,12 +130,11 @@ class Links:
         """Whether a message to that member can currently be delivered."""
         return self.connected_since(member_id) is not None
 
-    def preference(self, member_id: int) -> int:
-        """That member's priority as a successor. A priority above the default counts only while it is healthy."""
-        link = self._links.get(member_id)
-        if link is None:
-            return 0
-        return link.leader_priority if link.can_lead else min(link.leader_priority, 0)
+    def describe(self) -> peer_pb2.ProbedLinks:
+        return peer_pb2.ProbedLinks(
+            outgoing=[each.peer_id for each in self if each.up],
+            mutual=[each.peer_id for each in self if each.is_mutual],
+        )
 
     def quorum_rtt_s(self, voters: Collection[int]) -> float:
         """The round trip that a commit takes without load: to the farthest of the nearest members that form a quorum

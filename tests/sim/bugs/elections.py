@@ -74,9 +74,9 @@ def restart_not_noticed() -> Iterator[Replacement]:
 
 @bug("a leader hands over to a member of the same priority", faults="break_link", symptom=_DEPOSED)
 def equal_priority_preferred() -> Iterator[Replacement]:
-    yield LeaderPriority, "_is_preferred", lambda own, link: link.leader_priority >= own._priority and link.can_lead
+    yield LeaderPriority, "_is_preferred", lambda own, link, _: link.leader_priority >= own._priority and link.can_lead
 
 
 @bug("a lower priority is preferred", faults="kill_leader", symptom="no member with the highest priority")
 def lower_priority_preferred() -> Iterator[Replacement]:
-    yield LeaderPriority, "_is_preferred", lambda own, link: link.leader_priority < own._priority and link.can_lead
+    yield LeaderPriority, "_is_preferred", lambda own, link, _: link.leader_priority < own._priority and link.can_lead

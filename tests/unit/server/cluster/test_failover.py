@@ -11,32 +11,9 @@ from raftkv.config import load
 from raftkv.raft import NOBODY
 from raftkv.server.cluster.failover import Failover
 from tests.support.fakes import FakeLoop
+from tests.unit.server.cluster.support import FakeLink, FakeLinks
 
 LOWER, ME, HIGHER, LEADER = 1, 2, 3, 9
-
-
-class FakeLink:
-    def __init__(self, peer_id: int, up_since_s: float | None) -> None:
-        self.peer_id = peer_id
-        self.up_since_s = up_since_s
-        self.refused_s = float("-inf")
-        self.says_it_leads: bool | None = None
-        self.min_rtt_s = 0.0
-        self.leader_priority = self.dials = 0
-
-    @property
-    def up(self) -> bool:
-        return self.up_since_s is not None
-
-    def connect_now(self) -> None:
-        self.dials += 1
-
-    def ask_for_leader(self) -> None: ...
-
-
-class FakeLinks(list[FakeLink]):
-    def get(self, member_id: int) -> FakeLink | None:
-        return next((each for each in self if each.peer_id == member_id), None)
 
 
 class Harness:
@@ -55,7 +32,7 @@ class Harness:
             loop=self.loop, core=self, member_id=ME, voters=lambda: voters, wake=bool, lifecycle=lifecycle
         )
         links: Any = FakeLinks([self.leader, *self.others])
-        Failover(raft, links, lambda _member: self.hears, load(flags, {})).on_disconnected(LEADER)
+        Failover(raft, links, lambda _member: self.hears, lambda: True, load(flags, {})).on_disconnected(LEADER)
 
     def forget_leader(self) -> None:
         self.lead = NOBODY
@@ -87,7 +64,7 @@ def test_refused_redial_starts_turns_until_the_election_timeout() -> None:
     assert harness.leader.dials == 1
 
 
-def test_unanswered_or_reset_redials_are_no_evidence() -> None:
+def test_redials_that_time_out_are_no_evidence() -> None:
     harness = Harness().run(3000)
     assert (harness.lead, harness.campaigns_ms) == (LEADER, [])
     assert harness.leader.dials < 12
@@ -128,6 +105,15 @@ def test_turns_go_by_priority_and_then_by_id() -> None:
         return Harness(f"--leader-priority={priority}", voters=(ME, other, LEADER)).refuse().run(400).campaigns_ms[0]
 
     assert first_turn_ms(HIGHER, 0) == first_turn_ms(LOWER, 1) < first_turn_ms(LOWER, 0) == first_turn_ms(HIGHER, -1)
+
+
+def test_voter_that_reaches_fewer_survivors_campaigns_later() -> None:
+    def first_turn_ms(reaches: tuple[int, ...]) -> int:
+        harness = Harness(voters=(LOWER, ME, HIGHER, LEADER)).refuse()
+        harness.others[0].reaches = reaches
+        return harness.run(400).campaigns_ms[0]
+
+    assert first_turn_ms((ME, LEADER)) < first_turn_ms((ME, HIGHER)) == first_turn_ms((ME, HIGHER, LEADER))
 
 
 def test_distant_members_get_more_time() -> None:

@@ -1,4 +1,4 @@
-"""When a leader transfers leadership to a voter with a higher priority."""
+"""When a leader transfers leadership to a voter that outranks it."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from raftkv.config import load
 from raftkv.errors import ConfigError
 from raftkv.raft import NOBODY, ConfState
 from raftkv.server.cluster.leader_priority import LeaderPriority
+from raftkv.server.cluster.leadership import Leadership
+from tests.unit.server.cluster.support import FakeLink, FakeLinks
 
 ME, ONE, TWO = 1, 2, 3
 
@@ -28,11 +30,13 @@ class Harness:
         self.lag = {ME: 0, ONE: 0, TWO: 0}
         self.transfers: list[tuple[int, int]] = []
         """(second, target)"""
-        self.one = SimpleNamespace(peer_id=ONE, leader_priority=one, can_lead=True, pins=False)
-        self.two = SimpleNamespace(peer_id=TWO, leader_priority=two, can_lead=True, pins=False)
+        self.id = ME
+        self.one, self.two = FakeLink(ONE, 0.0, one), FakeLink(TWO, 0.0, two)
         core: Any = self
-        links: Any = [self.one, self.two]
-        self.priority = LeaderPriority(core, links, lambda: self.is_pinned, load([], {}))
+        self.links: Any = FakeLinks([self.one, self.two])
+        self.leadership = Leadership(core, self.links, bool, 7.0)
+        self.leadership.is_pinned = lambda: self.is_pinned
+        self.priority = LeaderPriority(core, self.links, self.leadership, load([], {}))
 
     def status(self) -> Harness:
         self.progress = {each: SimpleNamespace(match=self.committed - lag) for each, lag in self.lag.items()}
@@ -44,6 +48,7 @@ class Harness:
     def run(self, seconds: int) -> list[tuple[int, int]]:
         for _ in range(10 * seconds):
             self.committed += 1
+            self.leadership.on_tick(self.committed / 10)
             self.priority.on_tick(self.committed / 10)
         return self.transfers
 
@@ -61,6 +66,8 @@ def test_equal_or_lower_priority_changes_nothing(priority: int) -> None:
     "obstacle",
     [
         pytest.param(lambda harness: setattr(harness.one, "can_lead", False), id="unhealthy"),
+        pytest.param(lambda harness: setattr(harness.one, "is_mutual", False), id="one-way link"),
+        pytest.param(lambda harness: setattr(harness.one, "reaches", (ME,)), id="strands a member"),
         pytest.param(lambda harness: harness.lag.update({ONE: 20}), id="far behind"),
         pytest.param(lambda harness: harness.lag.update({ONE: 5}), id="slightly behind"),
         pytest.param(lambda harness: setattr(harness, "conf_state", ConfState((ME, TWO), (ONE,))), id="learner"),
@@ -74,6 +81,24 @@ def test_equal_or_lower_priority_changes_nothing(priority: int) -> None:
 def test_no_transfer(obstacle: Callable[[Harness], None]) -> None:
     harness = Harness()
     obstacle(harness)
+    assert harness.run(30) == []
+
+
+@pytest.mark.parametrize(
+    ("reaches", "transfers"),
+    [((ME, TWO), [(10, ONE)]), ((ME,), []), (None, [])],
+    ids=["broken link", "dead member", "earlier release"],
+)
+def test_voter_that_reaches_more_takes_over_despite_priority_and_pin(reaches: Any, transfers: Any) -> None:
+    harness = Harness(one=-1)
+    harness.is_pinned, harness.two.is_mutual, harness.one.reaches = True, False, reaches
+    assert harness.run(11) == transfers
+
+
+def test_priority_does_not_trade_one_stranded_member_for_another() -> None:
+    harness = Harness()
+    harness.links.append(FakeLink(4, None))
+    harness.conf_state, harness.lag[4], harness.one.reaches = ConfState((ME, ONE, TWO, 4)), 0, (ME, 4)
     assert harness.run(30) == []
 
 

@@ -11,6 +11,7 @@ import pytest
 from raftkv.raft import ConfState
 from raftkv.server.cluster.leadership import PIN_S, Leadership
 from raftkv.server.errors import BadTransferee, NotLeader, Stopped, TransferTooSlow
+from tests.unit.server.cluster.support import FakeLink, FakeLinks
 
 ME, ONE, TWO, LEARNER = 1, 2, 3, 4
 TIMEOUT_S = 7.0
@@ -28,10 +29,9 @@ class Harness:
         connected: dict[int, float] = {ONE: 10.0, TWO: 5.0} if since is None else since
         self.matches = {ME: 9, ONE: 9, TWO: 9, LEARNER: 9}
         """Up to where the log of each member is known to match. Entry 9 is committed."""
-        self.priorities: dict[int, int] = {}
-        self.leadership = Leadership(
-            core, connected.get, self._schedule, TIMEOUT_S, lambda each: self.priorities.get(each, 0)
-        )
+        self.committed = 9
+        self.links: Any = FakeLinks(FakeLink(*each) for each in connected.items())
+        self.leadership = Leadership(core, self.links, self._schedule, TIMEOUT_S)
 
     def _schedule(self) -> None:
         self.scheduled += 1
@@ -159,11 +159,28 @@ async def test_stopping_leader_picks_longest_connected_voter() -> None:
 
 async def test_stopping_leader_prefers_a_higher_priority_unless_that_voter_lags() -> None:
     harness = Harness()
-    harness.priorities[ONE] = 1
-    harness.leadership.start_transfer()
+    harness.links.get(ONE).leader_priority = 1
+    harness.leadership.start_transfer("now")
     harness.matches[ONE] = 8
-    harness.leadership.start_transfer()
+    harness.leadership.start_transfer("now")
     assert harness.transfers == [ONE, TWO]
+
+
+@pytest.mark.parametrize("flaw", [{"reaches": (ME, TWO)}, {"can_lead": False}, {"is_mutual": False}], ids=str)
+def test_health_and_reach_come_before_priority(flaw: dict[str, object]) -> None:
+    harness = Harness(since={ONE: 1.0, TWO: 5.0, LEARNER: 0.0})
+    vars(harness.links.get(ONE)).update(flaw, leader_priority=1)
+    assert harness.leadership.start_transfer("now") == TWO
+    assert harness.leadership.start_transfer("now", among=[ONE]) == ONE
+
+
+def test_append_in_flight_does_not_outweigh_priority() -> None:
+    harness = Harness()
+    harness.links.get(TWO).leader_priority = -1
+    harness.committed = harness.matches[ONE] = 8
+    harness.leadership.on_tick(1.0)
+    harness.committed = 9
+    assert harness.leadership.start_transfer("now") == ONE
 
 
 async def test_lagging_voter_is_last_choice() -> None:

@@ -98,7 +98,7 @@ class Harness:
     def _respond_to_remover(self, finish: Any, context: object, result: object) -> None:
         finish(context, ("when the others know", result))
 
-    def _transfer_leadership(self) -> None:
+    def _transfer_leadership(self, _reason: str) -> None:
         self.transfers += 1
         self.lead_transferee = ONE
 

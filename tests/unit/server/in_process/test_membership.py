@@ -611,7 +611,7 @@ async def test_removed_leader_runs_until_peer_knows_of_removal(make_cluster: Mak
 
     links.send = drop_commit_updates  # type: ignore[method-assign]
     leadership: Any = leader.node.leadership
-    leadership.start_transfer = lambda: None  # as if the other one could not lead yet
+    leadership.start_transfer = lambda _reason: None  # as if the other one could not lead yet
     removal = asyncio.create_task(cluster.remove(leader))
     await until(lambda: leader.node.members.was_removed(leader.id))
     await asyncio.sleep(0.05)

@@ -40,15 +40,16 @@ class Cluster:
             anything.members,
             self._connected_since,
             lambda *call: self.reports.append(call),
-            lambda: None,
+            self._start_transfer,
             lambda: self.now_s,
         )
 
     def _connected_since(self, member_id: int) -> float | None:
         return None if member_id in self.unreachable else 0.0
 
-    def transfer_leader(self, target: int) -> None:
-        self.targets.append(target)
+    def _start_transfer(self, _reason: str, among: Any) -> int:
+        self.targets.append(min(among))
+        return min(among)
 
     def check(self, count: int, *, is_full: bool) -> list[bool]:
         """Check once a second, plus extra calls that must have no effect."""
