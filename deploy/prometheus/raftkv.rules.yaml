@@ -17,6 +17,19 @@ groups:
         expr: >-
           histogram_quantile(0.99,
             sum by (job, instance, To, le) (rate(etcd_network_peer_round_trip_time_seconds_bucket[5m])))
+      # By name, for people to query: etcd's metrics identify a member by its address, and a peer by its id.
+      - record: member:wal_fsync_seconds:p99
+        expr: >-
+          max by (job, member) (instance:etcd_disk_wal_fsync_duration_seconds:p99_rate5m
+            * on (job, instance) group_left (member) raftkv_member_info)
+      - record: member:peer_rtt_seconds:p99
+        expr: >-
+          max by (job, member, peer) (instance_to:etcd_network_peer_round_trip_time_seconds:p99_rate5m
+            * on (job, instance, To) group_left (member, peer) raftkv_peer_info)
+      - record: member:peer_link:up
+        expr: >-
+          min by (job, member, peer) (label_replace(etcd_network_active_peers, "To", "$1", "Remote", "(.*)")
+            * on (job, instance, To) group_left (member, peer) raftkv_peer_info)
       # Clients may wait for a lock, or to be elected, as long as they like.
       - record: instance_method:grpc_server_handling_seconds:p99_rate5m
         expr: >-
@@ -375,6 +388,17 @@ groups:
 
   - name: raftkv.network
     rules:
+      # Followers send each other no Raft messages until an election, so RaftkvMemberCutOff misses a link between them.
+      - alert: RaftkvLinkDown
+        expr: member:peer_link:up == 0 and on (job, peer) label_replace(raftkv_member_info, "peer", "$1", "member", "(.*)")
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The link between two running members is down.
+          description: >-
+            {{ $labels.member }} of {{ $labels.job }} cannot reach {{ $labels.peer }}, although both are running. The cluster
+            may tolerate fewer failures than its size suggests.
+          runbook: docs/operations/alerts.md#raftkvlinkdown
       - alert: RaftkvPeerSlow
         expr: instance_to:etcd_network_peer_round_trip_time_seconds:p99_rate5m > 0.15
         for: 10m

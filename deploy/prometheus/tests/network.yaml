@@ -16,6 +16,24 @@ tests:
         eval_time: 45m
         exp_samples: [{labels: '{alertname="RaftkvPeerSlow", To="7", severity="warning"}', value: 1}]
 
+  - name: the link to n2 is cut for ten minutes, while n3 is stopped
+    interval: 1m
+    input_series:
+      - {series: 'raftkv_member_info{job="etcd", instance="a", member="n1"}', values: 1x30}
+      - {series: 'raftkv_member_info{job="etcd", instance="b", member="n2"}', values: 1x30}
+      - {series: 'raftkv_member_info{job="etcd", instance="c", member="n3"}', values: 1 1 stale}
+      - {series: 'raftkv_member_info{job="other-etcd", instance="d", member="n3"}', values: 1x30}
+      - {series: 'raftkv_peer_info{job="etcd", instance="a", member="n1", To="7", peer="n2"}', values: 1x30}
+      - {series: 'raftkv_peer_info{job="etcd", instance="a", member="n1", To="8", peer="n3"}', values: 1x30}
+      - {series: 'etcd_network_active_peers{job="etcd", instance="a", Local="6", Remote="7"}', values: 1x9 0x9 1x10}
+      - {series: 'etcd_network_active_peers{job="etcd", instance="a", Local="6", Remote="8"}', values: 1 1 0x28}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 9m, exp_samples: []}
+      - expr: count by (alertname, member, peer, severity) (ALERTS{alertstate="firing"})
+        eval_time: 13m
+        exp_samples: [{labels: '{alertname="RaftkvLinkDown", member="n1", peer="n2", severity="warning"}', value: 1}]
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 22m, exp_samples: []}
+
   - name: connections beyond the limit
     interval: 1m
     input_series:

@@ -201,6 +201,12 @@ def _network(node: Node) -> dict[str, Reader]:
         return lambda: (((f"{member_id:x}",), value(each)) for member_id, each in table.items())
 
     found: dict[str, Reader] = {
+        "raftkv_member_info": lambda: (((node.config.name,), 1),),
+        "raftkv_peer_info": lambda: (
+            ((node.config.name, f"{peer.id:x}", peer.name or f"{peer.id:x}"), 1)
+            for peer in node.members
+            if peer.id != node.member_id
+        ),
         "etcd_network_active_peers": per_link(lambda link: int(link.up)),
         "etcd_network_known_peers": lambda: (((own, f"{member.id:x}"), 1) for member in node.members),
         "etcd_network_disconnected_peers_total": per_link(lambda link: link.disconnects),

@@ -18,6 +18,12 @@ REGISTRY_HERE: Final = (
 
 OWN_FAMILIES: Final[tuple[Family, ...]] = (
     gauge("raftkv_build_info", "The version of raftkv; always 1.", ("version",)),
+    gauge("raftkv_member_info", "The name of this member; always 1.", ("member",)),
+    gauge(
+        "raftkv_peer_info",
+        "The names at both ends of the link to the peer with the id in To; always 1.",
+        ("member", "To", "peer"),
+    ),
     histogram(
         "raftkv_loop_lag_seconds",
         "Event loop lag, measured ten times a second.",

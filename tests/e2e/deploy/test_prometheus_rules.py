@@ -12,6 +12,7 @@ import yaml
 
 from tests.e2e.deploy.prometheus_support import RULE_TESTS, RULES, alerts, known_names, names_in, records, rules, tool
 
+MANUAL = RULES.parents[2] / "docs" / "operations" / "health.md"
 SEVERITIES = {"critical", "warning"}
 
 
@@ -67,4 +68,5 @@ def test_rules_use_only_existing_metrics() -> None:
     assert len(queried) > 40
     assert queried <= known_names()
     used = {name for alert in alerts() for name in names_in(alert["expr"])}
-    assert set(records()) <= used, "every recording rule must be used"
+    documented = names_in(" ".join(re.findall(r"`([\w:]+)`", MANUAL.read_text())))
+    assert set(records()) <= used | documented, "every recording rule must be used by an alert, or documented"

@@ -161,6 +161,13 @@ def test_every_recording_rule_returns_data(prometheus: Prometheus) -> None:
     check_all(prometheus, {name: name for name in records()})
 
 
+def test_queries_in_the_manual_return_data(prometheus: Prometheus) -> None:
+    manual = Path(__file__).parents[3] / "docs" / "operations" / "health.md"
+    queries = re.findall(r"```promql\n(.*?)```", manual.read_text(), re.DOTALL)
+    assert queries
+    check_all(prometheus, {query: query for query in queries})
+
+
 def test_operands_of_every_alert_return_data(prometheus: Prometheus) -> None:
     """An alert on a series that does not exist would never fire."""
     check_all(prometheus, {f"{alert['alert']} {part}": part for alert in alerts() for part in operands(alert["expr"])})
@@ -231,6 +238,17 @@ def test_metric_values_match_the_cluster(prometheus: Prometheus) -> None:
     wait_until("one of them leads", lambda: prometheus.values("sum(etcd_server_is_leader)") == [({}, 1.0)])
     wait_until("round trips between all pairs", lambda: len(_pairs(prometheus)) == 6)
     wait_until("puts are counted", lambda: prometheus.values("max(increase(etcd_mvcc_put_total[15s])) > 5"))
+
+
+def test_fsyncs_and_links_are_recorded_by_member_name(prometheus: Prometheus) -> None:
+    def named(record: str, *labels: str) -> set[tuple[str, ...]]:
+        return {tuple(found[each] for each in labels) for found, _ in prometheus.values(record)}
+
+    names = ("m0", "m1", "m2")
+    links = set(itertools.permutations(names, 2))
+    wait_until("fsyncs", lambda: named("member:wal_fsync_seconds:p99", "member") == {(each,) for each in names})
+    wait_until("round trips", lambda: named("member:peer_rtt_seconds:p99", "member", "peer") == links)
+    wait_until("links", lambda: named("member:peer_link:up == 1", "member", "peer") == links)
 
 
 def _pairs(prometheus: Prometheus) -> list[Any]:
