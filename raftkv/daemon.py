@@ -39,7 +39,7 @@ from raftkv.server.security.tls import MemberTls, load_tls
 from raftkv.state.etcdfiles.recognition import is_etcd_directory
 from raftkv.state.mvcc.children import has_entries
 from raftkv.system.crash_file import forget_crash, read_crash, record_crashes
-from raftkv.system.paths import exists
+from raftkv.system.paths import exists, write_durably
 from raftkv.system.reexec import STOP_SIGNALS, Restart
 from raftkv.system.systemd import STOPPING, notify
 
@@ -177,7 +177,7 @@ class _Opener:
         if not has_run:
             record_crashes(crash_file)
         forget_crash(crash_file)
-        running_resolver().save_with(addresses_file.write_bytes)
+        running_resolver().save_with(partial(write_durably, addresses_file))
         if self._server is not None:  # a socket cannot stop listening, and clients must be refused until the start
             self.bound_urls = listeners.bind(self._config)
         return booted
