@@ -9,9 +9,10 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Iterator
+from itertools import starmap
 from typing import Any
 
-from panels import ROWS, Panel, Stat
+from panels import OPTIONAL_ROWS, ROWS, Panel, Stat
 
 SCHEMA = 41
 """The schema of Grafana 12, which newer versions can read."""
@@ -68,18 +69,19 @@ def _leader_changes() -> dict[str, Any]:
 
 def _panels() -> Iterator[dict[str, Any]]:
     number = y = 0
-    for title, row in ROWS.items():
+    for title, row in (ROWS | OPTIONAL_ROWS).items():
         number += 1
-        yield {
+        header = {
             "id": number,
             "type": "row",
             "title": title,
-            "collapsed": False,
+            "collapsed": title in OPTIONAL_ROWS,
             "gridPos": {"x": 0, "y": y, "w": COLUMNS, "h": 1},
             "panels": [],
         }
         y += 1
         x = height = 0
+        placed = []
         for panel in row:
             is_stat = isinstance(panel, Stat)
             w, h = (STAT_WIDTH, STAT_HEIGHT) if is_stat else (WIDTH, HEIGHT)
@@ -95,15 +97,28 @@ def _panels() -> Iterator[dict[str, Any]]:
                 "datasource": SOURCE,
                 "gridPos": grid,
             }
-            yield (
+            placed.append(
                 head | (_stat(panel) if isinstance(panel, Stat) else _graph(panel)) | {"targets": list(_targets(panel))}
             )
             x += w
         y += height
+        # Grafana keeps the panels of a collapsed row inside it, and the others after their row.
+        yield from [header | {"panels": placed}] if title in OPTIONAL_ROWS else [header, *placed]
+
+
+def _with_names(legend: str, query: str) -> tuple[str, str]:
+    """etcd and earlier releases export no names, so they keep their addresses and ids."""
+    if "{{To}}" in legend:
+        ids = f'label_replace(group by (instance, To) ({query}), "peer", "$1", "To", "(.*)")'
+        query = f"({query}) * on (instance, To) group_left (peer) (raftkv_peer_info{{$S}} or on (instance, To) {ids})"
+    if "{{instance}}" in legend:
+        addresses = 'label_replace(group by (instance) (up{$S}), "member", "$1", "instance", "(.*)")'
+        query = f"({query}) * on (instance) group_left (member) (raftkv_member_info{{$S}} or on (instance) {addresses})"
+    return legend.replace("{{instance}}", "{{member}}").replace("{{To}}", "{{peer}}"), query
 
 
 def _targets(panel: Panel | Stat) -> Iterator[dict[str, Any]]:
-    for at, (legend, query) in enumerate(panel.queries.items()):
+    for at, (legend, query) in enumerate(starmap(_with_names, panel.queries.items())):
         yield {
             "refId": chr(ord("A") + at),
             "datasource": SOURCE,
@@ -126,14 +141,19 @@ def _graph(panel: Panel) -> dict[str, Any]:
 
 
 def _stat(panel: Stat) -> dict[str, Any]:
-    steps: list[dict[str, Any]] = [{"color": "green", "value": None}]
-    if panel.is_bad_above_zero:
-        steps.append({"color": "red", "value": 1})
+    # The first step also colors a tile without data. A count of members is never green: how many there should be is
+    # not known here.
+    colors = {None: "text", 0: "green", 1: "red"} if panel.is_bad_above_zero else {None: "red", 1: "text"}
+    steps = [{"color": color, "value": value} for value, color in colors.items()]
     reduced = {"calcs": ["lastNotNull"], "fields": "", "values": False}
     return {
         "type": "stat",
         "fieldConfig": {
-            "defaults": {"unit": panel.unit, "thresholds": {"mode": "absolute", "steps": steps}},
+            "defaults": {
+                "unit": panel.unit,
+                "noValue": panel.no_value,
+                "thresholds": {"mode": "absolute", "steps": steps},
+            },
             "overrides": [],
         },
         "options": {

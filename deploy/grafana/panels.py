@@ -1,7 +1,7 @@
 """The content of the dashboard: rows of panels with their queries. `make_dashboard` turns it into Grafana's JSON.
 
 $S stands for the selector of the chosen cluster and members. Queries use only metrics that are in
-docs/reference/metrics.md.
+docs/reference/metrics.md. In legends, `make_dashboard` replaces {{instance}} and {{To}} with the names of the members.
 """
 
 from __future__ import annotations
@@ -30,10 +30,17 @@ class Stat(NamedTuple):
     shows_name: bool = False
     """Show the legend instead of the value."""
     is_bad_above_zero: bool = False
+    """Otherwise it is bad at zero."""
+    no_value: str = "unknown"
 
 
 def quantile(share: float, name: str, by: str = "instance") -> str:
     return f"histogram_quantile({share}, sum by ({by}, le) (rate({name}_bucket{{$S}}[$__rate_interval])))"
+
+
+def write_quantile(share: float, name: str) -> str:
+    """For work that an idle cluster does not do. See IDLE."""
+    return f"{quantile(share, name)} >= 0 or histogram_quantile({share}, sum by (instance, le) ({name}_bucket{{$S}}))"
 
 
 def rate(name: str, by: str = "") -> str:
@@ -45,6 +52,11 @@ def each(legend: str, query: str) -> Queries:
     return {f"{{{{{legend}}}}}": query}
 
 
+IDLE = "Without writes, the value is that since the member started."
+OR_ZERO = " or on () 0 * count(etcd_server_has_leader{$S})"
+"""Unlike vector(0), it reports nothing while no member is scraped."""
+FSYNC = "etcd_disk_wal_fsync_duration_seconds"
+ROUND_TRIP = "etcd_network_peer_round_trip_time_seconds"
 FAILURES = "Unknown|DeadlineExceeded|ResourceExhausted|FailedPrecondition|Internal|Unavailable|DataLoss"
 STREAMS = (
     'sum(grpc_server_started_total{{$S, grpc_service="{0}", grpc_type="bidi_stream"}})'
@@ -53,25 +65,49 @@ STREAMS = (
 
 ROWS: dict[str, tuple[Panel | Stat, ...]] = {
     "Cluster": (
+        Stat("Leader", "none", each("instance", "etcd_server_is_leader{$S} == 1"), shows_name=True, no_value="none"),
         Stat("Members up", "none", {"up": 'sum(up{job="$cluster"})'}, "Members that Prometheus can scrape."),
         Stat("Members with a leader", "none", {"members": "sum(etcd_server_has_leader{$S})"}),
-        Stat("Leader", "none", each("instance", "etcd_server_is_leader{$S} == 1"), shows_name=True),
-        Stat("Revision", "none", {"revision": "max(etcd_debugging_mvcc_current_revision{$S})"}),
+        Stat(
+            "Links down",
+            "none",
+            {"links": "count(etcd_network_active_peers{$S} == 0)" + OR_ZERO},
+            "Connections from a member to a peer. Each direction counts.",
+            is_bad_above_zero=True,
+        ),
         Stat(
             "Alarms",
             "none",
-            {"alarms": "sum(max by (alarm_type, server_id) (etcd_debugging_server_alarms{$S})) or vector(0)"},
+            {"alarms": "sum(max by (alarm_type, server_id) (etcd_debugging_server_alarms{$S}))" + OR_ZERO},
             "Active NOSPACE and CORRUPT alarms.",
             is_bad_above_zero=True,
         ),
         Stat(
             "Firing alerts",
             "none",
-            {"alerts": 'count(ALERTS{job="$cluster", alertstate="firing"}) or vector(0)'},
+            {"alerts": 'count(ALERTS{job="$cluster", alertstate="firing"})' + OR_ZERO},
             "Alerts of deploy/prometheus/raftkv.rules.yaml.",
             is_bad_above_zero=True,
         ),
         Panel("Leader over time", "none", each("instance", "etcd_server_is_leader{$S}"), "1 for the leader."),
+        Panel(
+            "WAL fsync, p99",
+            "s",
+            each("instance", write_quantile(0.99, FSYNC)),
+            f"Every write waits for an fsync. Should be below 10 ms. {IDLE}",
+        ),
+        Panel(
+            "Peer RTT, p99",
+            "s",
+            {"{{instance}} to {{To}}": quantile(0.99, ROUND_TRIP, "instance, To")},
+            "Includes delays of both event loops. Should be below 10 ms. A gap means that the link was down.",
+        ),
+        Panel(
+            "Links",
+            "none",
+            {"{{instance}} to {{To}}": 'label_replace(etcd_network_active_peers{$S}, "To", "$1", "Remote", "(.*)")'},
+            "1 while a member is connected to that peer.",
+        ),
         Panel(
             "Leader changes",
             "none",
@@ -120,7 +156,8 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
             "none",
             {
                 "mean {{instance}}": "sum by (instance) (rate(raftkv_batch_requests_sum{$S}[$__rate_interval]))"
-                " / sum by (instance) (rate(raftkv_batch_requests_count{$S}[$__rate_interval]))"
+                " / sum by (instance) (rate(raftkv_batch_requests_count{$S}[$__rate_interval])) > 0"
+                " or 0 * sum by (instance) (raftkv_batch_requests_count{$S})"
             },
             "On the members that propose entries. Under load there are more requests in each entry.",
         ),
@@ -141,7 +178,8 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
             each(
                 "grpc_method",
                 'sum by (grpc_method) (rate(grpc_server_started_total{$S, grpc_type="unary"}[$__rate_interval])) > 0',
-            ),
+            )
+            | {"all": 'sum(rate(grpc_server_started_total{$S, grpc_type="unary"}[$__rate_interval]))' + OR_ZERO},
         ),
         Panel(
             "Failed calls",
@@ -152,16 +190,6 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
                 "[$__rate_interval]))",
             ),
             "By code. Excludes client errors.",
-        ),
-        Panel(
-            "Call latency, p99",
-            "s",
-            each(
-                "grpc_method",
-                "histogram_quantile(0.99, sum by (grpc_method, le) (rate(grpc_server_handling_seconds_bucket"
-                '{$S, grpc_type="unary"}[$__rate_interval])))',
-            ),
-            "Measured on the server. Needs --metrics=extensive.",
         ),
         Panel(
             "Operations",
@@ -209,31 +237,24 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
         ),
     ),
     "Disk": (
-        Panel(
-            "WAL fsync",
-            "s",
-            {
-                "p99 {{instance}}": quantile(0.99, "etcd_disk_wal_fsync_duration_seconds"),
-                "p50 {{instance}}": quantile(0.5, "etcd_disk_wal_fsync_duration_seconds"),
-            },
-            "Every write waits for an fsync. p99 should be below 10 ms.",
-        ),
+        Panel("WAL fsync, median", "s", each("instance", write_quantile(0.5, FSYNC)), IDLE),
         Panel(
             "Backend commit, p99",
             "s",
-            each("instance", quantile(0.99, "etcd_disk_backend_commit_duration_seconds")),
-            "Commits to the memory-mapped database, without fsync. 25 ms is slow.",
+            each("instance", write_quantile(0.99, "etcd_disk_backend_commit_duration_seconds")),
+            f"Commits to the memory-mapped database, without fsync. 25 ms is slow. {IDLE}",
         ),
         Panel(
             "Applying a batch, p99",
             "s",
-            each("instance", quantile(0.99, "etcd_server_apply_duration_seconds")),
+            each("instance", write_quantile(0.99, "etcd_server_apply_duration_seconds")),
+            IDLE,
         ),
         Panel(
             "Checkpoints, p99",
             "s",
-            each("instance", quantile(0.99, "raftkv_checkpoint_duration_seconds")),
-            "Time to sync the database, in a thread. Without writes there are none.",
+            each("instance", write_quantile(0.99, "raftkv_checkpoint_duration_seconds")),
+            f"Time to sync the database, in a thread. {IDLE}",
         ),
         Panel(
             "Age of the last checkpoint",
@@ -257,16 +278,6 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
             "percentunit",
             each("instance", "etcd_mvcc_db_total_size_in_use_in_bytes{$S} / (etcd_server_quota_backend_bytes{$S} > 0)"),
             "At 100 % all writes are rejected.",
-        ),
-        Panel(
-            "Prefix quota usage",
-            "percentunit",
-            {
-                f"{{{{prefix}}}} {unit}": f"max by (prefix) (raftkv_prefix_quota_used_{unit}{{$S}} "
-                f"/ raftkv_prefix_quota_max_{unit}{{$S}})"
-                for unit in ("bytes", "keys")
-            },
-            "Writes beyond 100 % are rejected. Empty unless a prefix has a quota.",
         ),
         Panel(
             "Keys",
@@ -297,12 +308,7 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
         ),
     ),
     "Peers": (
-        Panel(
-            "Round trip, p99",
-            "s",
-            {"{{instance}} to {{To}}": quantile(0.99, "etcd_network_peer_round_trip_time_seconds", "instance, To")},
-            "Includes delays of both event loops. Should be below 10 ms.",
-        ),
+        Panel("Peer RTT, median", "s", {"{{instance}} to {{To}}": quantile(0.5, ROUND_TRIP, "instance, To")}),
         Panel(
             "Bytes between members",
             "Bps",
@@ -351,18 +357,6 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
             },
             "All members grant and revoke the same leases. Only the leader counts renewed and expired ones.",
         ),
-    ),
-    "Kubernetes": (
-        Panel(
-            "Requests by resource",
-            "reqps",
-            {"{{method}} {{prefix}}": rate("raftkv_registry_requests_total", "method, prefix")},
-            "Requests of a Kubernetes API server: keys below /registry/.",
-        ),
-        Panel(
-            "Bytes received by resource", "Bps", each("prefix", rate("raftkv_registry_received_bytes_total", "prefix"))
-        ),
-        Panel("Bytes read by resource", "Bps", each("prefix", rate("raftkv_registry_sent_bytes_total", "prefix"))),
     ),
     "Process": (
         Panel(
@@ -429,6 +423,47 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
                 "deadlines exceeded": f"sum({rate('raftkv_rpc_calls_expired_total')})",
             },
         ),
+    ),
+}
+
+OPTIONAL_ROWS: dict[str, tuple[Panel | Stat, ...]] = {
+    "With Kubernetes": (
+        Panel(
+            "Requests by resource",
+            "reqps",
+            {"{{method}} {{prefix}}": rate("raftkv_registry_requests_total", "method, prefix")},
+            "Requests of a Kubernetes API server: keys below /registry/.",
+        ),
+        Panel(
+            "Bytes received by resource", "Bps", each("prefix", rate("raftkv_registry_received_bytes_total", "prefix"))
+        ),
+        Panel("Bytes read by resource", "Bps", each("prefix", rate("raftkv_registry_sent_bytes_total", "prefix"))),
+    ),
+    "With --metrics=extensive": (
+        Panel(
+            "Call latency, p99",
+            "s",
+            each(
+                "grpc_method",
+                "histogram_quantile(0.99, sum by (grpc_method, le) (rate(grpc_server_handling_seconds_bucket"
+                '{$S, grpc_type="unary"}[$__rate_interval])))',
+            ),
+            "Measured on the server. Needs --metrics=extensive.",
+        ),
+    ),
+    "With prefix quotas": (
+        Panel(
+            "Prefix quota usage",
+            "percentunit",
+            {
+                f"{{{{prefix}}}} {unit}": f"max by (prefix) (raftkv_prefix_quota_used_{unit}{{$S}} "
+                f"/ raftkv_prefix_quota_max_{unit}{{$S}})"
+                for unit in ("bytes", "keys")
+            },
+            "Writes beyond 100 % are rejected. Empty unless a prefix has a quota.",
+        ),
+    ),
+    "With TLS": (
         Panel(
             "TLS handshakes",
             "ops",
@@ -445,3 +480,4 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
         ),
     ),
 }
+"""Collapsed, because they have no data unless that feature is in use."""

@@ -67,15 +67,17 @@ def dashboard() -> dict[str, Any]:
     return parsed
 
 
-def panels() -> list[dict[str, Any]]:
+def panels(*, with_collapsed: bool = True) -> list[dict[str, Any]]:
     """Excludes row headers."""
-    return [panel for panel in dashboard()["panels"] if panel["type"] != "row"]
+    listed = dashboard()["panels"]
+    collapsed = [panel for row in listed for panel in row.get("panels", ())] if with_collapsed else []
+    return [panel for panel in listed if panel["type"] != "row"] + collapsed
 
 
-def dashboard_queries(window: str) -> Iterator[tuple[str, str]]:
-    """Title and legend -> query as Grafana would send it, for all members of the cluster."""
+def dashboard_queries(window: str, of: list[dict[str, Any]] | None = None) -> Iterator[tuple[str, str]]:
+    """Title and legend -> query as Grafana would send it, for all members of the cluster. `of`: only these panels."""
     values = {"$cluster": JOB, "$instance": ".*", "$__rate_interval": window}
-    for panel in panels():
+    for panel in of or panels():
         for target in panel["targets"]:
             query = target["expr"]
             for variable, value in values.items():
@@ -103,7 +105,7 @@ def known_names() -> set[str]:
 class Prometheus:
     """A Prometheus that scrapes every two seconds and evaluates raftkv's rules."""
 
-    def __init__(self, directory: Path, members: dict[str, str], backup: str) -> None:
+    def __init__(self, directory: Path, members: dict[str, str], backup: str = "") -> None:
         """`members`: name -> address; `backup`: the address of the backup service."""
         self._directory = directory
         self.url = f"http://127.0.0.1:{free_port()}"
@@ -114,7 +116,7 @@ class Prometheus:
             "rule_files": [str(RULES)],
             "scrape_configs": [
                 {"job_name": JOB, "static_configs": named},
-                {"job_name": "backup", "static_configs": [{"targets": [backup]}]},
+                {"job_name": "backup", "static_configs": [{"targets": [backup] if backup else []}]},
             ],
         }
         (directory / "prometheus.yaml").write_text(yaml.safe_dump(config))

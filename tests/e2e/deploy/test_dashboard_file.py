@@ -57,9 +57,30 @@ def test_a_change_of_the_leader_is_marked(tmp_path: Path) -> None:
         {"expr": query, "eval_time": "6m30s", "exp_samples": [{"labels": "{}", "value": 1}]},
     ]
     case = {"interval": "1m", "input_series": [{"series": series, "values": "1x5 2x20"}], "promql_expr_test": checks}
-    (tmp_path / "test.yaml").write_text(yaml.safe_dump({"tests": [case]}))
+    check_with_promtool(case, tmp_path)
+
+
+def test_members_are_shown_by_name_or_else_by_address(tmp_path: Path) -> None:
+    """The member at b is etcd or an earlier release."""
+    series = (
+        'up{job="etcd", instance="a"}',
+        'up{job="etcd", instance="b"}',
+        'raftkv_member_info{job="etcd", instance="a", member="n1"}',
+        'raftkv_peer_info{job="etcd", instance="a", member="n1", To="2", peer="n2"}',
+        'etcd_network_active_peers{job="etcd", instance="a", Remote="2"}',
+        'etcd_network_active_peers{job="etcd", instance="b", Remote="1"}',
+    )
+    query = dict(dashboard_queries("1m"))["Links: {{member}} to {{peer}}"]
+    expected = [{"labels": each, "value": 1} for each in ('{member="n1", peer="n2"}', '{member="b", peer="1"}')]
+    check = {"expr": f"sum by (member, peer) ({query})", "eval_time": "1m", "exp_samples": expected}
+    inputs = [{"series": each, "values": "1 1"} for each in series]
+    check_with_promtool({"interval": "1m", "input_series": inputs, "promql_expr_test": [check]}, tmp_path)
+
+
+def check_with_promtool(case: object, directory: Path) -> None:
+    (directory / "test.yaml").write_text(yaml.safe_dump({"tests": [case]}))
     tested = subprocess.run(
-        [tool("promtool"), "test", "rules", str(tmp_path / "test.yaml")], capture_output=True, text=True, check=False
+        [tool("promtool"), "test", "rules", str(directory / "test.yaml")], capture_output=True, text=True, check=False
     )
     assert tested.returncode == 0, tested.stdout + tested.stderr
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from raftkv.pb import quota_pb2, rpc_pb2
-from tests.e2e.deploy.prometheus_support import JOB, Prometheus, alerts, dashboard_queries, records, tool
+from tests.e2e.deploy.prometheus_support import JOB, Prometheus, alerts, dashboard_queries, panels, records, tool
 from tests.support.backup_service import Backup
 from tests.support.cluster import Cluster, Member
 from tests.support.grpc_calls import Calls, connect
@@ -148,6 +148,34 @@ def check_all(prometheus: Prometheus, queries: dict[str, str]) -> None:
         raise AssertionError(
             "no data for:\n" + "\n".join(f"{what}: {query}" for what, query in left.items())
         ) from timeout
+
+
+def test_dashboard_of_an_idle_cluster_is_full_and_not_green_once_it_stops(tmp_path: Path) -> None:
+    """With default flags, as under Compose."""
+    tool("prometheus")
+    cluster = Cluster(RAFTKV, tmp_path)
+    server = Prometheus(tmp_path, {member.name: member.endpoint for member in cluster.members})
+    shown = panels(with_collapsed=False)
+
+    def colors() -> Iterator[str]:
+        for tile in (each for each in shown if each["type"] == "stat"):
+            [(_, query)] = dashboard_queries(WINDOW, [tile])
+            value = max((value for _, value in server.values(query)), default=-1)
+            base, *steps = tile["fieldConfig"]["defaults"]["thresholds"]["steps"]
+            yield [base, *(each for each in steps if each["value"] <= value)][-1]["color"]
+
+    try:
+        cluster.start()
+        server.start()
+        either = (" or ".join(f"({query})" for _, query in dashboard_queries(WINDOW, [each])) for each in shown)
+        check_all(server, {f"{each['id']} {each['title']}": query for each, query in zip(shown, either, strict=True)})
+        wait_until("tiles are green", lambda: set(colors()) == {"green", "text"})
+        for member in cluster.members:
+            cluster.kill9(member)
+        wait_until("no tile is green", lambda: set(colors()) == {"red", "text"})
+    finally:
+        server.stop()
+        cluster.discard()
 
 
 def test_every_query_of_the_dashboard(prometheus: Prometheus) -> None:
