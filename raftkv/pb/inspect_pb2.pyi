@@ -49,12 +49,16 @@ class ClusterResponse(_message.Message):
     QUOTAS_FIELD_NUMBER: _builtins.int
     EVENTS_FIELD_NUMBER: _builtins.int
     TIME_FIELD_NUMBER: _builtins.int
+    LINKS_FIELD_NUMBER: _builtins.int
+    MAY_HAVE_QUORUM_ELSEWHERE_FIELD_NUMBER: _builtins.int
     verdict: _builtins.str
     """healthy, attention or down."""
     text: _builtins.str
     """The verdict as a sentence."""
     time: _builtins.int
     """The clock of this member, as Unix time in seconds."""
+    may_have_quorum_elsewhere: _builtins.bool
+    """The verdict "down" holds only for the members that responded: the others may work beyond a partition."""
     @_builtins.property
     def header(self) -> _rpc_pb2.ResponseHeader: ...
     @_builtins.property
@@ -69,6 +73,10 @@ class ClusterResponse(_message.Message):
     def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___TimelineEvent]:
         """At most 100 events that the responding members have witnessed since they started, the newest first."""
 
+    @_builtins.property
+    def links(self) -> _containers.RepeatedCompositeFieldContainer[Global___LinkState]:
+        """One for each ordered pair of members."""
+
     def __init__(
         self,
         *,
@@ -80,14 +88,49 @@ class ClusterResponse(_message.Message):
         quotas: _abc.Iterable[Global___QuotaState] | None = ...,
         events: _abc.Iterable[Global___TimelineEvent] | None = ...,
         time: _builtins.int = ...,
+        links: _abc.Iterable[Global___LinkState] | None = ...,
+        may_have_quorum_elsewhere: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "findings", b"findings", "header", b"header", "members", b"members", "quotas", b"quotas", "text", b"text", "time", b"time", "verdict", b"verdict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "findings", b"findings", "header", b"header", "links", b"links", "may_have_quorum_elsewhere", b"may_have_quorum_elsewhere", "members", b"members", "quotas", b"quotas", "text", b"text", "time", b"time", "verdict", b"verdict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ClusterResponse: _TypeAlias = ClusterResponse  # noqa: Y015
+
+@_typing.final
+class LinkState(_message.Message):
+    """The connection over which one member sends to another."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SOURCE_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    ROUND_TRIP_S_FIELD_NUMBER: _builtins.int
+    source: _builtins.int
+    """Member ids."""
+    target: _builtins.int
+    state: _builtins.str
+    """up, down, or unknown if the source did not respond."""
+    round_trip_s: _builtins.float
+    """The recent mean; 0: unknown."""
+    def __init__(
+        self,
+        *,
+        source: _builtins.int = ...,
+        target: _builtins.int = ...,
+        state: _builtins.str = ...,
+        round_trip_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["round_trip_s", b"round_trip_s", "source", b"source", "state", b"state", "target", b"target"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LinkState: _TypeAlias = LinkState  # noqa: Y015
 
 @_typing.final
 class TimelineEvent(_message.Message):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from raftkv.observability.health.findings import Finding
 from raftkv.observability.health.metrics import Metrics
 from raftkv.observability.health.view import Alarm, ClusterView, MemberView, Pages, Report
@@ -17,6 +19,7 @@ def healthy(
     metrics: str = 'raftkv_build_info{version="1.9.0"} 1.0\n',
     page: dict[str, object] | None = None,
     settings: dict[str, str] | None = None,
+    cannot_reach: Collection[int] = (),
     **status: object,
 ) -> MemberView:
     """A member that is healthy, except for what the arguments override."""
@@ -34,6 +37,9 @@ def healthy(
         ID=number, name=f"n{number}", peerURLs=[f"http://10.0.0.{number}:2380"], isLearner=is_learner
     )
     build = "" if "build_info" in metrics else 'raftkv_build_info{version="1.9.0"} 1.0\n'
+    if "active_peers" not in metrics:
+        for peer in set(range(1, 6)) - {number}:
+            build += f'etcd_network_active_peers{{Remote="{peer}"}} {int(peer not in cannot_reach)}\n'
     pages = Pages(Metrics(build + metrics), {"supervisor": "systemd:raftkv"} | (page or {}), None)
     return MemberView(
         member, Report(f"10.0.0.{number}:2379", rpc_pb2.StatusResponse(**fields), (), pages, settings), "", True

@@ -13,6 +13,7 @@ from raftkv.display import units
 from raftkv.observability.health.collector import Collector
 from raftkv.observability.health.commands import COMPOSE, Caller, supervisor_of
 from raftkv.observability.health.findings import Finding, findings
+from raftkv.observability.health.links import Link, links, may_have_quorum_elsewhere
 from raftkv.observability.health.metrics import Metrics
 from raftkv.observability.health.quotas import QUOTA_FAMILIES, prefix_quotas
 from raftkv.observability.health.readings import (
@@ -140,7 +141,7 @@ class ClusterCheck:
             return
         waiting, self._waiting = self._waiting, []
         try:
-            self._response = self._diagnose(collector.view())
+            self._response = self._diagnose(collector.view()._replace(is_from_member=True))
         except Exception as failure:  # otherwise these calls would never finish
             _log.exception("cluster health check failed")
             for call in waiting:
@@ -160,6 +161,8 @@ class ClusterCheck:
             quotas=(inspect_pb2.QuotaState(**each._asdict()) for each in prefix_quotas(view)),
             events=self._timeline(view),
             time=int(time.time()),
+            links=map(_link, links(view)),
+            may_have_quorum_elsewhere=may_have_quorum_elsewhere(view),
         )
         return self._context.header_now() + response.SerializeToString()
 
@@ -235,6 +238,12 @@ def _finding(found: Finding) -> inspect_pb2.Finding:
         remedy=found.remedy,
         command=found.command,
         is_there=found.is_there,
+    )
+
+
+def _link(link: Link) -> inspect_pb2.LinkState:
+    return inspect_pb2.LinkState(
+        source=link.source.id, target=link.target.id, state=link.state, round_trip_s=link.round_trip_s or 0.0
     )
 
 

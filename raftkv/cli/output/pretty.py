@@ -65,7 +65,8 @@ def table(columns: Sequence[Column], rows: Iterable[Sequence[str | bytes]], scre
         grid = Table(box=SIMPLE_HEAD if has_header else None, show_header=has_header, show_edge=False, pad_edge=False)
         for at, width in zip(shown, widths, strict=True):
             justify: JustifyMethod = "right" if columns[at].is_number else "left"
-            grid.add_column(columns[at].title, style=columns[at].style, justify=justify, width=width, overflow="fold")
+            title = Text(columns[at].title)  # not markup: it may be the name of a member
+            grid.add_column(title, style=columns[at].style, justify=justify, width=width, overflow="fold")
         for row in part:
             grid.add_row(*(Text(row[at]) for at in shown))
         screen.print(grid)

@@ -1,4 +1,4 @@
-"""The output of `raftkv status`: a verdict, the remedies, and a table of the members."""
+"""The output of `raftkv status`: a verdict, the remedies, and tables of the members and their links."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.cli.output.quotas import print_quotas
 from raftkv.display.escape import visible_line
 from raftkv.display.units import size
+from raftkv.observability.health.links import UNKNOWN, link_between, links
 from raftkv.observability.health.quotas import prefix_quotas
 from raftkv.observability.health.readings import (
     certificate_expiry_s,
@@ -85,6 +86,11 @@ def print_table(view: ClusterView, now_s: float) -> None:
     screen = console() if sys.stdout.isatty() else Screen(highlight=False, width=_PIPE_COLUMNS)
     with screen:  # buffers the output
         table(columns, [_row(view, each, now_s) for each in view.members], screen)
+        if any(each.state != UNKNOWN for each in links(view)):
+            screen.line()
+            targets = (Column(f"to {visible_line(each.name)}", is_number=True) for each in view.members)
+            rows = [[source.name, *(_link(source, target) for target in view.members)] for source in view.members]
+            table((Column("LINK FROM", "bold"), *targets), rows, screen)
         if quotas := prefix_quotas(view):
             screen.line()
             print_quotas(quotas, screen)
@@ -107,6 +113,13 @@ def _row(view: ClusterView, member: MemberView, now_s: float) -> list[str]:
         _ago(last_scrub_s(member), now_s),
         _ago(max((each["time_s"] for each in repairs(member)), default=None), now_s),
     ]
+
+
+def _link(source: MemberView, target: MemberView) -> str:
+    if source is target:
+        return "-"
+    link = link_between(source, target)
+    return link.state if link.round_trip_s is None else _milliseconds(link.round_trip_s)
 
 
 def _ago(time_s: float | None, now_s: float) -> str:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.framework.connection import endpoints_of_member
 from raftkv.cli.framework.failures import CommandError
-from raftkv.cli.status.caller import start_command
+from raftkv.cli.status.caller import caller_of, start_command
 from raftkv.client._endpoints import load_tls, parse_endpoints
 from raftkv.observability.health.collector import collect
 from raftkv.tools.member_report import fetch_pages, fetch_report
@@ -27,7 +27,7 @@ def view_of(session: Session) -> ClusterView:
     """Raises CommandError if no voter responds, and PermissionDenied if a login is needed."""
     view = collect(_ClientSource(session), session.endpoints)
     if view.members:
-        return view
+        return view._replace(is_from_member=bool(caller_of(session).service))
     if len(view.unreachable) < len(set(session.endpoints)):
         raise CommandError(
             "only learners responded, and they do not serve the member list", "Specify a voter in --endpoints"

@@ -4,6 +4,7 @@
    findings  the problems, each with its remedy
    commands  the commands to suggest, for systemd, Compose or `raftkv cluster`
       drift  settings that differ between members
+      links  the links between members, and how many failures they tolerate
    readings  values derived from a member's report
   collector  combines the reports of all members into a view
 member_page  a report from /raftkv/member, which needs no login

@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 from raftkv.observability.health.commands import Caller, Commands, legend, supervisor_of
 from raftkv.observability.health.drift import QUOTA, drifts
+from raftkv.observability.health.links import broken_links, leader_has_quorum, may_have_quorum_elsewhere, sides
 from raftkv.observability.health.quotas import prefix_quotas
 from raftkv.observability.health.readings import (
     certificate_expiry_s,
@@ -21,6 +22,7 @@ from raftkv.observability.health.readings import (
     has_full_disk,
     has_stalled_disk,
     is_etcd,
+    is_stopped,
     is_up,
     quota_bytes,
     quota_fraction,
@@ -43,13 +45,14 @@ SLOW_SYNC_S: Final = 0.5
 SLOW_ROUND_TRIP_S: Final = 0.15
 MANUAL: Final = "docs/operations"
 EXPIRED: Final = "docs/operations/security.md, 'When certificates have expired'"
+_RENEW: Final = f"Certificates may have expired. If so, no member is lost and renewing them is enough: {EXPIRED}."
 
 
 class Level(IntEnum):
     """The severity of a finding. The worst one is the health of the cluster."""
 
     DOWN = 0
-    """The cluster rejects writes."""
+    """The cluster rejects writes, or at least all members that responded do."""
     ATTENTION = 1
     """The cluster works, but an operator must act."""
     HEALTHY = 2
@@ -73,6 +76,7 @@ def findings(view: ClusterView, now_s: float, caller: Caller) -> list[Finding]:
         *_stalled_disks(view),
         *_no_quorum(view, commands),
         *_alarms(view, commands),
+        *_broken_links(view, commands),
         *(finding for member in view.members for finding in _of_member(view, member, now_s, commands)),
         *_repeated_repairs(view, now_s),
         *_full_prefixes(view, commands),
@@ -119,7 +123,9 @@ def _repeated_repairs(view: ClusterView, now_s: float) -> Iterator[Finding]:
 
 def _no_quorum(view: ClusterView, commands: Commands) -> Iterator[Finding]:
     up = [each for each in view.voters if is_up(each)]
-    if len(up) < view.quorum:
+    if may_have_quorum_elsewhere(view):
+        yield _minority(view, commands)
+    elif len(up) < view.quorum:
         lost = [each for each in view.voters if not is_up(each)]
         down = " or ".join(each.name for each in lost)
         text = (
@@ -127,8 +133,7 @@ def _no_quorum(view: ClusterView, commands: Commands) -> Iterator[Finding]:
             f"{view.quorum} are needed."
         )
         if any(_fails_with_tls(each) for each in lost):
-            remedy = f"Certificates may have expired. If so, no member is lost and renewing them is enough: {EXPIRED}."
-            yield Finding(Level.DOWN, text, remedy, "", down)
+            yield Finding(Level.DOWN, text, _RENEW, "", down)
             return
         stopped = [each for each in lost if each.info.name]
         if not stopped:  # `member add` has raised the quorum
@@ -141,19 +146,68 @@ def _no_quorum(view: ClusterView, commands: Commands) -> Iterator[Finding]:
         which = f"{names} again, with its"
         if missing > 1:
             which = f"at least {missing} of {', '.join(each.name for each in lost)} again, with their"
-        remedy = f"Start {which} data. Only if that is impossible: {MANUAL}/recovery.md, 'When the majority is gone'."
+        remedy = f"Start {which} data."
+        if all(is_stopped(view, each) for each in stopped):
+            remedy += f" Only if that is impossible: {MANUAL}/recovery.md, 'When the majority is gone'."
+        else:
+            remedy += " If a member is running already, repair the network to it."
         yield Finding(Level.DOWN, text, remedy, _start(stopped, commands), names, is_there=True)
-    elif not view.leader_id:
+    elif not leader_has_quorum(view):
         first = next((each for each in up if each.report is not None), up[0])
         yield Finding(
             Level.DOWN,
-            "There is no leader, although enough members are up.",
+            "The leader cannot reach a majority."
+            if view.leader_id
+            else "There is no leader, although enough members are up.",
             "If this lasts longer than a few seconds, the members cannot reach each other: test the network from each "
             "of them.",
             _test_network(view, first, commands),
             first.name,
             is_there=True,
         )
+
+
+def _minority(view: ClusterView, commands: Commands) -> Finding:
+    """Disaster recovery is never advised here: if the others are working, it would split the cluster."""
+    silent = [each for each in view.voters if each.report is None and each.info.name]
+    text = (
+        f"No response from {_names(silent)}. From here, members that are down look the same as a majority that keeps "
+        "working beyond a network partition."
+    )
+    if any(map(_fails_with_tls, silent)):
+        return Finding(Level.DOWN, text, _RENEW, "", _names(silent))
+    start = commands.control("start", *(each.name for each in silent))
+    remedy = (
+        "Check them directly, in their consoles or with `raftkv status`. If they are running, repair the network. If "
+        f"not, start them with their data{_in_parentheses(start)}. Do not restore or recreate the cluster while they "
+        f"may be running: that would split it. See {MANUAL}/health.md, 'Links and partitions'."
+    )
+    if not commands.is_remote and not view.is_from_member:  # on one machine, no network hides them from a client
+        return Finding(Level.DOWN, text, remedy, _start(silent, commands), _names(silent))
+    here = next((each for each in view.members if each.report is not None), silent[0])
+    return Finding(Level.DOWN, text, remedy, _test_network(view, here, commands), here.name, is_there=True)
+
+
+def _broken_links(view: ClusterView, commands: Commands) -> Iterator[Finding]:
+    broken = broken_links(view)
+    if not broken:
+        return
+    if len(groups := sides(view)) > 1:
+        text = f"The network is partitioned: {' | '.join(map(_names, groups))}."
+    else:
+        unreached = ((each, [link.target for link in broken if link.source is each]) for each in view.members)
+        cuts = "; ".join(f"{source.name} cannot reach {_names(targets)}" for source, targets in unreached if targets)
+        text = f"Links between running members are down: {cuts}."
+    source = max((each.source for each in broken), key=lambda member: sum(each.source is member for each in broken))
+    remedy = (
+        "Check firewalls, proxies, DNS and peer certificates; the members' logs give the reason. They reconnect by "
+        "themselves. Until then, stopping a member may stop all writes."
+    )
+    yield Finding(Level.ATTENTION, text, remedy, _test_network(view, source, commands), source.name, is_there=True)
+
+
+def _names(members: Sequence[MemberView]) -> str:
+    return ", ".join(each.name for each in members)
 
 
 def _start(members: Sequence[MemberView], commands: Commands) -> str:
@@ -303,7 +357,7 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
     if not status.leader and view.leader_id:
         yield Finding(
             attention,
-            f"{name} has no leader, but other members do. It is partitioned from them.",
+            f"{name} has no leader, but other members do. It is partitioned from the leader.",
             f"Test the network from {name}. Its logs show why it cannot reach a peer.",
             _test_network(view, member, commands),
             name,
@@ -393,11 +447,15 @@ def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> F
             "",
             name,
         )
+    error, is_down = member.error or "it advertises no address", is_stopped(view, member)
+    if not is_down and may_have_quorum_elsewhere(view):
+        return Finding(Level.ATTENTION, f"{name} is unreachable from here: {error}.", "", "", name)
     where = f" on {', '.join(sorted(hosts))}" if commands.is_remote else ""
-    remedy = f"Start it{where}, and it will catch up."
+    start = "Start" if is_down else "If it is running, repair the network to it. Otherwise start"
+    remedy = f"{start} it{where}, and it will catch up."
     if view.leader_id:  # without one, members cannot be changed
         remedy += f" If its data is lost: `{_replace(member, commands)}`"
-    text = f"{name} is down: {member.error or 'it advertises no address'}."
+    text = f"{name} is {'down' if is_down else 'down or partitioned'}: {error}."
     return Finding(Level.ATTENTION, text, remedy, _start([member], commands), name, is_there=True)
 
 

@@ -35,10 +35,12 @@ class Metrics:
         found = self.all(name)
         return found[0].value if found else None
 
-    def quantile(self, name: str, fraction: float, min_count: int) -> float | None:
+    def quantile(self, name: str, fraction: float, min_count: int, **labels: str) -> float | None:
         """The upper bound of the histogram bucket that holds this quantile. None below `min_count` observations."""
         bounds: dict[float, float] = {}
         for each in self.all(f"{name}_bucket"):
+            if not labels.items() <= each.labels.items():
+                continue
             try:
                 bound = float(each.labels.get("le", ""))
             except ValueError:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.observability.health.view import BUILD
+from raftkv.observability.health.view import BUILD, REPAIRING
 
 if TYPE_CHECKING:
     from raftkv.observability.health.view import ClusterView, MemberView, Report
@@ -15,6 +15,13 @@ MIN_FSYNCS: Final = 1000
 
 def is_up(member: MemberView) -> bool:
     return member.report is not None or member.is_connected
+
+
+def is_stopped(view: ClusterView, member: MemberView) -> bool:
+    """It is known not to serve. A timeout does not show that, nor does any failure on the path between members: a proxy
+    that cuts a link refuses connections too."""
+    is_refused = "connection refused" in member.error.lower() and not view.is_from_member
+    return not is_up(member) and (is_refused or REPAIRING in member.error)
 
 
 def is_etcd(view: ClusterView) -> bool:

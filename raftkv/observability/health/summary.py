@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.config.shared import PRIORITY
 from raftkv.observability.health.findings import Finding, Level
+from raftkv.observability.health.links import failures_tolerated, links, may_have_quorum_elsewhere
 from raftkv.observability.health.quotas import prefix_quotas
 from raftkv.observability.health.readings import (
     certificate_expiry_s,
     entries_behind,
-    has_full_disk,
-    has_stalled_disk,
+    is_stopped,
     is_up,
     last_scrub_s,
     quota_bytes,
@@ -40,6 +40,10 @@ def level_of(found: Sequence[Finding]) -> Level:
 
 
 def verdict(view: ClusterView, found: Sequence[Finding]) -> str:
+    if may_have_quorum_elsewhere(view):
+        here = ", ".join(each.name for each in view.members if each.report is not None)
+        missing = "majority" if view.leader_id or sum(map(is_up, view.voters)) < view.quorum else "leader"
+        return f"{here} cannot reach a {missing}, so writes fail here. The other members may still accept them."
     return f"{_VERDICTS[level_of(found)]} {_summary(view)}"
 
 
@@ -50,24 +54,17 @@ def _summary(view: ClusterView) -> str:
     led = f" {leader} is the leader." if leader else ""
     if len(voters) == 1:
         return f"It has only one member, so it cannot tolerate a failure.{led}"
-    spare = sum(map(_can_acknowledge, voters)) - view.quorum if leader else -1
-    may_fail = (
-        f" It can tolerate {spare} more failure{'' if spare == 1 else 's'}."
-        if spare > 0
-        else " It cannot tolerate another failure."
-        if spare == 0
-        else ""
-    )
-    return f"{up} of {len(voters)} members are up.{led}{may_fail}"
+    return f"{up} of {len(voters)} members are up.{led}{_tolerance(view)}"
 
 
-def _can_acknowledge(member: MemberView) -> bool:
-    """A member that is partitioned or has a full or stalled disk is up, but acknowledges no write."""
-    return (
-        member.is_connected
-        if member.report is None
-        else bool(member.report.status.leader) and not has_full_disk(member) and not has_stalled_disk(member)
-    )
+def _tolerance(view: ClusterView) -> str:
+    at_best = failures_tolerated(view, assume_up=True)
+    if at_best is None:
+        return ""
+    if at_best == 0:
+        return " It cannot tolerate another failure."
+    condition = "" if failures_tolerated(view) == at_best else ", if the links that could not be checked are up"
+    return f" It can tolerate {at_best} more failure{'' if at_best == 1 else 's'}{condition}."
 
 
 def state_of(view: ClusterView, member: MemberView) -> str:
@@ -76,7 +73,8 @@ def state_of(view: ClusterView, member: MemberView) -> str:
     if member.report is None and REPAIRING in member.error:
         return "repairing"
     if member.report is None:
-        return "unreachable" if member.is_connected else "down"
+        may_serve = member.is_connected or (not is_stopped(view, member) and may_have_quorum_elsewhere(view))
+        return "unreachable" if may_serve else "down"
     if view.leader_id == member.id:
         return "leader"
     return "learner" if member.info.isLearner else "follower" if member.report.status.leader else "no leader"
@@ -90,6 +88,8 @@ def as_json(view: ClusterView, found: Sequence[Finding]) -> dict[str, Any]:
         "cluster_id": _hex(view.cluster_id),
         "leader": _hex(view.leader_id) if view.leader_id else None,
         "quorum": view.quorum,
+        "failures_tolerated": failures_tolerated(view),
+        "may_have_quorum_elsewhere": may_have_quorum_elsewhere(view),
         "alarms": [{"member": _hex(each.member_id), "alarm": each.kind} for each in view.alarms],
         "findings": [
             {
@@ -102,6 +102,10 @@ def as_json(view: ClusterView, found: Sequence[Finding]) -> dict[str, Any]:
             for each in found
         ],
         "members": [_json_member(view, each) for each in view.members],
+        "links": [
+            {"from": each.source.name, "to": each.target.name, "state": each.state, "round_trip_s": each.round_trip_s}
+            for each in links(view)
+        ],
         "quotas": [each._asdict() for each in prefix_quotas(view)],
     }
 

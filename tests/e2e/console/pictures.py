@@ -114,5 +114,18 @@ def main(directory: Path) -> None:
             thread.join()
 
 
+def partitioned(directory: Path) -> None:
+    with Cluster(5) as cluster:
+        cluster.partition(["m3", "m4"])
+        browser = Browser(1200, 2000)
+        try:
+            browser.open(cluster.members[0].endpoint)
+            browser.wait_for("3 of 5 members are up.", "is the leader")
+            browser.driver.find_element("css selector", ".links").screenshot(str(directory / "console-links.png"))
+        finally:
+            browser.close()
+
+
 if __name__ == "__main__":
     main(Path(sys.argv[1]))
+    partitioned(Path(sys.argv[1]))

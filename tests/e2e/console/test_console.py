@@ -28,6 +28,11 @@ VIEWS = {
 pytestmark = pytest.mark.slow
 
 
+def drawn_links(browser: Browser) -> list[str]:
+    script = "return [...document.querySelectorAll('.links path')].map((each) => each.getAttribute('class'))"
+    return list(browser.driver.execute_script(script))
+
+
 def test_overview_follows_member_failures(browser: Browser) -> None:
     with Cluster(3) as cluster:
         browser.open(cluster.members[0].endpoint)
@@ -37,13 +42,16 @@ def test_overview_follows_member_failures(browser: Browser) -> None:
         seen = browser.wait_for(
             "The cluster is available, but needs attention.", "m3 is down", "raftkv member replace m3 "
         )
+        assert drawn_links(browser) == ["link-up", "link-down", "link-down"]
         assert "`" not in seen  # commands in the advice are rendered as code
         assert "systemctl" not in seen  # systemd has not started these members
         cluster.members[2].start()
         browser.wait_for("The cluster is healthy.")
         cluster.members[1].kill()
         cluster.members[2].kill()
-        browser.wait_for("The cluster is not accepting writes.")
+        seen = browser.wait_for("m1 cannot reach a majority", "no quorum here", "m2 is unreachable from here")
+        assert "recovery.md" not in seen  # m1 would see the same in a partition
+        assert drawn_links(browser) == ["link-down", "link-down", "link-unknown"]
     browser.wait_for("This member is not responding.")
 
 

@@ -157,7 +157,7 @@ def test_scrubs_repairs_and_a_stalled_disk_of_a_peer(check: ClusterCheck, link: 
 
 def test_disconnected_peer_is_not_waited_for(check: ClusterCheck, link: FakeLink) -> None:
     link.up = False
-    assert response_of(query(check)).members[1].state == "down"
+    assert response_of(query(check)).members[1].state == "unreachable"
 
 
 def test_internal_error_fails_only_the_waiting_calls(

@@ -114,7 +114,7 @@ function drawHealth() {
   const verdict = state.error ? null : state.response?.verdict;
   health.hidden = !verdict;
   health.className = verdict ?? "";
-  health.textContent = VERDICTS[verdict] ?? "";
+  health.textContent = state.response?.may_have_quorum_elsewhere ? "no quorum here" : VERDICTS[verdict] ?? "";
 }
 
 document.getElementById("find").addEventListener("submit", (event) => {

@@ -4,6 +4,7 @@ import { Unreachable } from "./api.js";
 import { latest } from "./chart.js";
 import { metric, follow, nameOf, state, total } from "./cluster.js";
 import { bar, h, show, table, withCode } from "./dom.js";
+import { linkSection } from "./links.js";
 import { fetchSamples, points } from "./samples.js";
 import { ago, counted, duration, inert, milliseconds, size, integer, timestamp } from "./text.js";
 import { charts, events, MEASURES } from "./timeline.js";
@@ -13,9 +14,9 @@ const STATES = {
   follower: "Follower: replicates the data and votes",
   learner: "Learner: replicates the data, but does not vote yet",
   "no leader": "Cannot reach a leader",
-  down: "Down",
+  down: "Down, or partitioned from its peers",
   repairing: "Offline: repairing corrupt data from its peers",
-  unreachable: "Running, but unreachable from this member",
+  unreachable: "Unreachable from this member",
   "not started": "Added, but never started",
 };
 
@@ -23,10 +24,11 @@ const STATES = {
 const wantsUser = (failure) => failure?.needsLogin || failure?.isDenied;
 
 export function overview(root, fail) {
-  const [verdict, figures, members, quotas] = [
+  const [verdict, figures, members, links, quotas] = [
     h("section", { role: "status" }),
     h("section", { class: "figures", "aria-label": "The cluster in numbers" }),
     h("div", { class: "grid" }),
+    h("div"),
     h("div"),
   ];
   const timeline = [charts(), events()];
@@ -44,6 +46,7 @@ export function overview(root, fail) {
     if (!response) return;
     show(figures, facts(response.members ?? []));
     show(members, (response.members ?? []).map((member) => memberCard(member, Number(response.time))));
+    show(links, linkSection(response));
     show(quotas, quotaTable(response.quotas ?? []));
     for (const each of timeline) each.draw(response);
   };
@@ -55,9 +58,9 @@ export function overview(root, fail) {
     const news = await Promise.all(all.map((member) => fetchSamples(member, Number(time))));
     if (news.includes(true) && !wantsUser(state.error)) draw();
   };
-  show(root, verdict, figures, h("h2", null, "Members"), members, quotas, timeline.map((each) => each.element),
+  show(root, verdict, figures, h("h2", null, "Members"), members, links, quotas, timeline.map((each) => each.element),
     h("details", null, h("summary", null, "What am I looking at?"),
-      h("p", null, "raftkv is a replicated key-value store. Every member has all the data. The leader orders writes, and a write is committed once a majority of members has it on disk. The cluster therefore works while a majority is up, and no acknowledged write is lost.")));
+      h("p", null, "raftkv is a replicated key-value store. Every member has all the data. The leader orders writes, and a write is committed once a majority of members has it on disk. The cluster therefore works while a majority is up and connected, and no acknowledged write is lost.")));
   // The error may predate the login, so wait for the next response.
   if (!wantsUser(state.error)) update();
   return follow(update);

@@ -1,0 +1,92 @@
+"""What `raftkv status` says about links. tests/sim/test_broken_links.py compares it with what happens."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from raftkv.cli.status.report import print_table
+from raftkv.observability.health.commands import Caller
+from raftkv.observability.health.findings import findings
+from raftkv.observability.health.summary import as_json
+from raftkv.observability.health.view import ClusterView
+from tests.support.health_views import NOW_S, down, healthy, view
+
+
+def status(of: ClusterView) -> dict[str, Any]:
+    return as_json(of, findings(of, NOW_S, Caller()))
+
+
+def with_cuts(size: int, cuts: str) -> ClusterView:
+    """`cuts`: "23" means that n2 cannot reach n3. n1 leads."""
+    numbers = range(1, size + 1)
+    return view(*(healthy(one, cannot_reach=[to for to in numbers if f"{one}{to}" in cuts]) for one in numbers))
+
+
+@pytest.mark.parametrize(
+    ("size", "cuts", "tolerated"),
+    [
+        (3, "", 1),
+        (3, "23", 0),
+        (3, "21 31", None),
+        (5, "", 2),
+        (5, "45", 1),  # n3 reaches n4 and n5, but its log may be older than theirs
+        (5, "25 35 45", 1),
+        (5, "34 35 45", 0),
+    ],
+)
+def test_tolerance_follows_from_the_links(size: int, cuts: str, tolerated: int | None) -> None:
+    found = status(with_cuts(size, cuts))
+    assert found["failures_tolerated"] == tolerated
+    assert found["verdict"] == ("down" if tolerated is None else "attention" if cuts else "healthy")
+
+
+@pytest.mark.parametrize(
+    ("cuts", "text"),
+    [
+        ("23 24 32", "Links between running members are down: n2 cannot reach n3, n4; n3 cannot reach n2."),
+        ("21 23 25 41 43 45", "The network is partitioned: n1, n3, n5 | n2, n4."),
+    ],
+)
+def test_broken_links_are_named_in_one_finding(cuts: str, text: str) -> None:
+    assert [each["text"] for each in status(with_cuts(5, cuts))["findings"]] == [text]
+
+
+def test_unchecked_links_are_not_promised() -> None:
+    found = status(view(healthy(1), down(2, is_connected=True), down(3, is_connected=True)))
+    assert found["text"].endswith("It can tolerate 1 more failure, if the links that could not be checked are up.")
+    assert found["failures_tolerated"] == 0
+
+
+@pytest.mark.parametrize(
+    ("error", "is_from_member", "are_down"),
+    [
+        ("Connection refused", False, True),
+        ("timed out", False, False),
+        ("No route to host", False, False),
+        ("Connection refused", True, False),  # in a container, the others' client URLs lead nowhere
+    ],
+)
+def test_recovery_is_mentioned_only_if_the_others_are_known_to_be_down(
+    error: str, is_from_member: bool, are_down: bool
+) -> None:
+    others = [down(each)._replace(error=error) for each in (2, 3)]
+    found = status(view(healthy(1, leader=0, cannot_reach=(2, 3)), *others, leader=0, is_from_member=is_from_member))
+    assert (found["verdict"], found["may_have_quorum_elsewhere"]) == ("down", not are_down)
+    for claim in ("recovery.md", "Quorum is lost", "n2 is down", "The cluster is not accepting writes"):
+        assert (claim in str(found)) == are_down, claim
+    assert found["members"][1]["state"] == ("down" if are_down else "unreachable")
+
+
+def test_table_shows_each_direction(capsys: pytest.CaptureFixture[str]) -> None:
+    """n2 has only a histogram, like etcd."""
+    bucket = "etcd_network_peer_round_trip_time_seconds_bucket"
+    first = healthy(1, cannot_reach=(3,), page={"peers": [None, {"id": "2", "mean_rtt_s": 0.0021}]})
+    second = healthy(2, metrics=f'{bucket}{{To="1",le="0.004"}} 1\n{bucket}{{To="9",le="0.001"}} 50\n')
+    third = down(3)
+    third.info.name = "[/n3]"  # not markup
+    print_table(view(first, second, third), NOW_S)
+    header, _, *rows = (" ".join(line.split()) for line in capsys.readouterr().out.splitlines()[-5:])
+    assert header == "LINK FROM to n1 to n2 to [/n3]"
+    assert rows == ["n1 - 2.1 ms down", "n2 4.0 ms - up", "[/n3] unknown unknown -"]
