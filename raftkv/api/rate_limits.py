@@ -1,4 +1,4 @@
-"""Request rate limits by user or certificate name (docs/reference/limits.md, "Rate limits").
+"""Request rate limits by user or certificate name (docs/operations/quotas.md, "Rate limits").
 
 The handlers are wrapped at startup, and only if a limit is set. A wrapper runs after admission has identified the
 caller, so nobody can use up another's limit.
