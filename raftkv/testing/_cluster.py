@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from raftkv.client import EtcdError, Refused
 from raftkv.system.launcher.command import initial_cluster
+from raftkv.system.launcher.links import Links
 from raftkv.system.launcher.process import START_TIMEOUT_S
 from raftkv.testing._block import Block
-from raftkv.testing._links import Links
 from raftkv.testing._member import Member, MemberFailed, peer_url
 from raftkv.testing._reaper import DIRECTORY_FLAG
 from raftkv.testing._sandbox import Sandbox, TlsChoice, clear_store, enable_auth

@@ -10,16 +10,17 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.devcluster import table
 from raftkv.cli.devcluster.changes import ChangeLog
 from raftkv.cli.output.stdio import write_stdout
+from raftkv.config.durations import parse_duration
 from raftkv.errors import StartError, UsageError
 from raftkv.system.launcher.process import tail
 from raftkv.system.remedies import remedy_for
-from raftkv.tools.devcluster import launcher
+from raftkv.tools.devcluster import faults, launcher, proxies
 from raftkv.tools.devcluster.directory import (
     DEFAULT_BASE_PORT,
     DEFAULT_SIZE,
@@ -30,6 +31,7 @@ from raftkv.tools.devcluster.directory import (
 )
 from raftkv.tools.devcluster.hints import DEFAULT_DIR, on_other_ports, typed, what_next
 from raftkv.tools.devcluster.processes import State
+from raftkv.tools.devcluster.toxiproxy import ComposeNetwork
 from raftkv.tools.devcluster.view import view_of
 
 if TYPE_CHECKING:
@@ -41,6 +43,7 @@ STOP_S: Final = 20.0
 """How long a member may take to stop after SIGTERM before it is killed. Acknowledged writes are on disk."""
 SIGNAL_S: Final = 5.0
 """How long to wait for a signal to take effect."""
+MAX_DELAY_MS: Final = 60_000
 
 
 def _subcommand(function: Callable[[ParsedArgs], None]) -> Callable[[Session], None]:
@@ -78,7 +81,7 @@ def start(args: ParsedArgs) -> None:
         cluster = _create(args)
     else:
         _reject_different_layout(cluster, args)
-    _start_members(cluster, _named(cluster, args.positional) or cluster.members, args["join"])
+    _start_members(cluster, _named(cluster, args.positional) or cluster.members, args["join"], args["direct"])
 
 
 def _create(args: ParsedArgs) -> LocalCluster:
@@ -103,10 +106,12 @@ def _reject_different_layout(cluster: LocalCluster, args: ParsedArgs) -> None:
             )
 
 
-def _start_members(cluster: LocalCluster, wanted: Sequence[LocalMember], join: bool = False) -> None:
+def _start_members(
+    cluster: LocalCluster, wanted: Sequence[LocalMember], join: bool = False, direct: bool = False
+) -> None:
     with locked(cluster.directory):
         dead = [each for each in wanted if each.process.state is State.DEAD]
-        launcher.spawn(cluster, dead, _say, join)
+        launcher.spawn(cluster, dead, _say, join, direct)
     for member in wanted:
         if member.process.state is State.PAUSED:
             _say(f"{member.name} is paused. Resume it: {typed(cluster.directory, 'resume', member.name)}")
@@ -114,6 +119,9 @@ def _start_members(cluster: LocalCluster, wanted: Sequence[LocalMember], join: b
             _say(f"{member.name} is already running")
     if not launcher.can_elect(cluster):
         _say(f"No leader can be elected until {cluster.quorum} of {len(cluster.members)} members are running.")
+        return
+    if lines := proxies.LocalNetwork(cluster).faults().lines():
+        _say("\n".join([*lines, f"Some members may not serve until: {typed(cluster.directory, 'heal')}"]))
         return
     with _progress() as progress:
         view = launcher.wait_serving(cluster, dead, progress)
@@ -229,6 +237,7 @@ def kill(args: ParsedArgs) -> None:
     with locked(cluster.directory):
         for member in _named(cluster, args.positional):
             _send(member, signal.SIGKILL, State.DEAD)
+            proxies.stop(member)
             _say(f"{member.name} killed. Start it again: {typed(cluster.directory, 'start', member.name)}")
 
 
@@ -291,6 +300,66 @@ def _stop_members(cluster: LocalCluster, members: Sequence[LocalMember]) -> None
             else:
                 _send(member, signal.SIGKILL, State.DEAD)
                 _say(f"{member.name} did not stop within {STOP_S:.0f} s and was killed; see {member.log}")
+            proxies.stop(member)
+
+
+# --- network faults ---------------------------------------------------------------------------------------------------
+
+
+@_subcommand
+def isolate(args: ParsedArgs) -> None:
+    with _changing_links(args) as network:
+        network.cut(faults.between(network, [[member] for member in args.positional]))
+
+
+@_subcommand
+def split(args: ParsedArgs) -> None:
+    with _changing_links(args) as network:
+        network.cut(faults.between(network, [side.split(",") for side in args.positional]))
+
+
+@_subcommand
+def cut(args: ParsedArgs) -> None:
+    with _changing_links(args) as network:
+        network.cut(faults.links_of(network, args.positional))
+
+
+@_subcommand
+def delay(args: ParsedArgs) -> None:
+    text, *members = args.positional
+    invalid = UsageError(f"{text!r} is not 0 or a time from 1ms to 1m", "For example: delay 50ms leader")
+    try:
+        delay_ms = parse_duration(text) / 1e6
+    except ValueError:
+        raise invalid from None
+    if delay_ms and not 1 <= delay_ms <= MAX_DELAY_MS:
+        raise invalid
+    with _changing_links(args) as network:
+        network.delay(faults.links_of(network, members), round(delay_ms))
+
+
+@_subcommand
+def heal(args: ParsedArgs) -> None:
+    with _changing_links(args) as network:
+        network.heal()
+
+
+@_subcommand
+def leader(args: ParsedArgs) -> None:
+    _say(_network(args).leader())
+
+
+@contextmanager
+def _changing_links(args: ParsedArgs) -> Iterator[faults.Network]:
+    """Prints all faults afterwards, including earlier ones."""
+    network = _network(args)
+    with nullcontext() if args["toxiproxy"] else locked(args["dir"]):
+        yield network
+    _say("\n".join(network.faults().lines()) or "no link is cut or delayed")
+
+
+def _network(args: ParsedArgs) -> faults.Network:
+    return ComposeNetwork(args["toxiproxy"]) if args["toxiproxy"] else proxies.LocalNetwork(_open(args))
 
 
 # --- selecting cluster and members ------------------------------------------------------------------------------------
@@ -314,17 +383,9 @@ def _named(cluster: LocalCluster, names: Sequence[str]) -> list[LocalMember]:
     """In the order given, each once. Raises UsageError for an unknown member, StartError if there is no leader."""
     chosen: dict[str, LocalMember] = {}
     for name in names:
-        member = _leader(cluster) if name == "leader" else cluster.member(name)
+        member = cluster.member(proxies.LocalNetwork(cluster).leader() if name == "leader" else name)
         if member is None:
             known = ", ".join(each.name for each in cluster.members)
             raise UsageError(f"there is no member {name!r} in {cluster.directory}", f"Choose one of {known}, or leader")
         chosen[member.name] = member
     return list(chosen.values())
-
-
-def _leader(cluster: LocalCluster) -> LocalMember:
-    leader = view_of(cluster).leader
-    member = None if leader is None else cluster.member(leader)
-    if member is None:
-        raise StartError("the cluster has no leader right now", f"See {typed(cluster.directory, 'status')}")
-    return member

@@ -54,7 +54,8 @@ def _milliseconds(seconds: float | None) -> str:
 
 def headline(view: View) -> str:
     size = len(view.rows)
-    serving = f"{sum(row.page is not None for row in view.rows)} of {size} members serving"
+    verb = "responding" if view.faults else "serving"  # an isolated member responds, but does not serve
+    serving = f"{sum(row.page is not None for row in view.rows)} of {size} members {verb}"
     if view.leader is not None:
         return f"{view.leader} is the leader in term {view.term}, {serving}"
     running = sum(row.state not in (State.DEAD.value, State.PAUSED.value) for row in view.rows)
@@ -66,13 +67,13 @@ def headline(view: View) -> str:
 
 
 def as_text(view: View) -> str:
-    """A line for each member, then the alarms, then the headline."""
+    """A line for each member, then alarms and faults, then the headline."""
     lines = [list(_COLUMNS), *([cell(row) for _, cell in _COLUMNS.values()] for row in view.rows)]
     widths = [max(len(line[at]) for line in lines) for at in range(len(_COLUMNS))]
     rights = [right for right, _ in _COLUMNS.values()]
     aligned = ["  ".join(_aligned(*each) for each in zip(line, widths, rights, strict=True)) for line in lines]
     notes = [f"alarm: {visible_line(alarm)}" for alarm in view.alarms]
-    return "".join(f"{line.rstrip()}\n" for line in [*aligned, *notes, headline(view)])
+    return "".join(f"{line.rstrip()}\n" for line in [*aligned, *notes, *view.faults, headline(view)])
 
 
 def _aligned(text: str, width: int, right: bool) -> str:
@@ -83,7 +84,7 @@ def as_json(view: View, cluster: LocalCluster) -> str:
     """One line. Times in seconds, sizes in bytes, ids in hex; `page` is the member's /raftkv/member."""
     members = [_json_row(row, cluster) for row in view.rows]
     whole = {"leader": view.leader, "term": view.term, "alarms": list(view.alarms), "members": members}
-    return json.dumps(whole) + "\n"
+    return json.dumps(whole | {"faults": list(view.faults)}) + "\n"
 
 
 def _json_row(row: Row, cluster: LocalCluster) -> dict[str, Any]:
@@ -108,5 +109,6 @@ def as_rich(view: View, width: int, changes: Sequence[str] = ()) -> RenderableTy
         table.add_row(*(cell(row) for _, cell in columns.values()), style=style)
     parts: list[RenderableType] = [table, Text(headline(view), style="" if view.leader else "bold red")]
     parts += [Text(f"alarm: {visible_line(alarm)}", style="bold red") for alarm in view.alarms]
+    parts += [Text(line, style="yellow") for line in view.faults]
     parts += [Text(visible_line(line), style="dim") for line in changes]
     return Group(*parts)

@@ -4,6 +4,8 @@
     m1/             data of a member
     m1.log          its output, across restarts
     m1.pid          its current or last process (see processes.py)
+    faults.json     the links that are cut or delayed
+    proxies/        for the proxy of each member: its process, its output, and the faults that it has applied
 
 This module defines the layout and the members' command lines. It never connects to a member.
 """
@@ -24,12 +26,15 @@ from raftkv.errors import StartError
 from raftkv.system.launcher.command import SERVE, MemberConfig, initial_cluster
 from raftkv.system.launcher.ports import HOST, is_in_use
 from raftkv.system.paths import contents, exists
+from raftkv.tools.devcluster.faults import Faults
 from raftkv.tools.devcluster.processes import DetachedProcess
 
 SIZES: Final = (3, 5)
 DEFAULT_SIZE: Final = 3
 DEFAULT_BASE_PORT: Final = 2379
 """The default client port, so that clients reach m1 without --endpoints."""
+BEHIND_PROXY: Final = "127.0.0.2"
+"""Where a member listens on its peer port, while its proxy has the advertised address."""
 _FORMAT: Final = 1
 _DESCRIPTION_NAME: Final = "cluster.json"
 
@@ -42,9 +47,11 @@ class LocalMember:
     client_port: int
     peer_port: int
     process: DetachedProcess = field(init=False, compare=False)
+    proxy: DetachedProcess = field(init=False, compare=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "process", DetachedProcess(self.directory / f"{self.name}.pid"))
+        object.__setattr__(self, "proxy", DetachedProcess(self.proxy_log.with_suffix(".pid")))
 
     @property
     def endpoint(self) -> str:
@@ -65,6 +72,23 @@ class LocalMember:
     @property
     def log(self) -> Path:
         return self.directory / f"{self.name}.log"
+
+    @property
+    def proxy_log(self) -> Path:
+        return self.directory / "proxies" / f"{self.name}.log"
+
+    @property
+    def faults_file(self) -> Path:
+        return self.proxy_log.with_suffix(".json")
+
+    @property
+    def url_behind_proxy(self) -> str:
+        return f"http://{BEHIND_PROXY}:{self.peer_port}"
+
+    @property
+    def is_behind_proxy(self) -> bool:
+        """False if it is not running."""
+        return f"--listen-peer-urls={self.url_behind_proxy}" in self.process.command
 
 
 @dataclass(frozen=True)
@@ -123,16 +147,35 @@ class LocalCluster:
     def endpoints(self) -> str:
         return ",".join(each.endpoint for each in self.members)
 
+    @property
+    def faults_file(self) -> Path:
+        return self.directory / "faults.json"
+
     def member(self, name: str) -> LocalMember | None:
         """Looks a member up by number or name: "2" or "m2"."""
         return next((each for each in self.members if name in (each.name, each.name[1:])), None)
 
-    def command(self, member: LocalMember) -> list[str]:
+    def command(self, member: LocalMember, direct: bool = False) -> list[str]:
         """The command line that starts this member."""
         peers = initial_cluster({each.name: each.peer_url for each in self.members})
         data_dir = member.data_dir.absolute()
         config = MemberConfig(member.name, data_dir, member.client_url, member.peer_url, peers, token=self.token)
-        return [*SERVE, *config.flags()]
+        return [*SERVE, *config._replace(listen_peer_urls="" if direct else member.url_behind_proxy).flags()]
+
+
+def read_faults(path: Path) -> Faults:
+    """A file that is missing or malformed has none."""
+    try:
+        found = json.loads(path.read_bytes())
+        return Faults({(a, b) for a, b in found["cut"]}, {(a, b): int(ms) for (a, b), ms in found["delays_ms"]})
+    except (FileNotFoundError, ValueError, KeyError, TypeError):
+        return Faults(set(), {})
+
+
+def write_faults(path: Path, faults: Faults) -> None:
+    new = path.with_suffix(".new")
+    new.write_text(json.dumps({"cut": sorted(faults.cut), "delays_ms": sorted(faults.delays_ms.items())}) + "\n")
+    new.rename(path)
 
 
 @contextmanager

@@ -37,6 +37,8 @@ def what_next(cluster: LocalCluster) -> str:
         typed(directory, "status", "--watch"): "watch the cluster (in a second terminal)",
         typed(directory, "kill", "leader"): "kill the leader; the others elect a new one",
         typed(directory, "start"): "start the stopped members",
+        typed(directory, "isolate", "leader"): "cut the leader's links",
+        typed(directory, "heal"): "restore all links",
         typed(directory, "stop"): "stop all members; data is kept",
         f'eval "$({typed(directory, "env")})"': "point clients at the members; then:",
         f"{shlex.quote(program())} put greeting hello": "",

@@ -13,8 +13,9 @@ from typing import Final
 
 from raftkv.errors import StartError
 from raftkv.system.launcher.process import tail
+from raftkv.tools.devcluster import proxies
 from raftkv.tools.devcluster.directory import LocalCluster, LocalMember, reject_taken_ports
-from raftkv.tools.devcluster.hints import on_other_ports
+from raftkv.tools.devcluster.hints import on_other_ports, typed
 from raftkv.tools.devcluster.processes import State
 from raftkv.tools.devcluster.view import View, view_of
 
@@ -25,13 +26,24 @@ _TAIL_LINES: Final = 8
 Output = Callable[[str], None]
 
 
-def spawn(cluster: LocalCluster, members: Sequence[LocalMember], output: Output, join: bool = False) -> None:
+def spawn(
+    cluster: LocalCluster, members: Sequence[LocalMember], output: Output, join: bool = False, direct: bool = False
+) -> None:
     """Raises StartError if a port is taken, before anything is started. The caller holds the lock of the directory."""
+    if all(each.process.state is State.DEAD for each in cluster.members):
+        cluster.faults_file.unlink(missing_ok=True)
+    if direct and members and proxies.LocalNetwork(cluster).faults().lines():
+        raise StartError("--direct would bypass the current faults", f"First: {typed(cluster.directory, 'heal')}")
+    proxies.revive(cluster)
+    for member in members:
+        proxies.stop(member)
     # A cluster keeps its ports, so other ports need another directory.
     reject_taken_ports(members, on_other_ports(cluster, Path(f"{cluster.directory}2")))
     for member in members:
         state = ["--initial-cluster-state=existing"] if join else []
-        pid = member.process.start([*cluster.command(member), *state], member.log)
+        pid = member.process.start([*cluster.command(member, direct), *state], member.log)
+        if not direct:
+            proxies.start(member)
         output(f"{member.name}  pid {pid:<7} clients {member.client_url}  peers {member.peer_url}  log {member.log}")
 
 

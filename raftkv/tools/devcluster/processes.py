@@ -21,7 +21,7 @@ from raftkv.observability.health.commands import LOCAL, SUPERVISOR_VARIABLE
 from raftkv.system.launcher.command import clean_environment
 
 _POLL_S: Final = 0.02
-_STATE, _START_TICKS = 0, 19
+_STATE, _THREADS, _START_TICKS = 0, 17, 19
 """Fields of /proc/<pid>/stat, counted from the first one after the command name."""
 
 
@@ -79,6 +79,14 @@ class DetachedProcess:
         identity = self._read()
         return State.DEAD if identity is None else _state(identity)
 
+    @property
+    def command(self) -> list[str]:
+        """Empty if it has exited."""
+        try:
+            return os.fsdecode(Path(f"/proc/{self.pid}/cmdline").read_bytes()).split("\0")[:-1]
+        except (FileNotFoundError, ProcessLookupError):
+            return []
+
     def send(self, number: signal.Signals) -> bool:
         """False if it has exited, and no signal was sent. Raises PermissionError."""
         pid = self.pid
@@ -132,7 +140,9 @@ def _stat(pid: int) -> tuple[str, int]:
     """(state letter, start in ticks since boot)."""
     # The command's name is in parentheses and may itself contain parentheses.
     fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
-    return fields[_STATE], int(fields[_START_TICKS])
+    # The main thread is a zombie first. Ports and locks are held until the last thread has exited.
+    is_exiting = fields[_STATE] == "Z" and int(fields[_THREADS]) > 1
+    return "R" if is_exiting else fields[_STATE], int(fields[_START_TICKS])
 
 
 def _boot_id() -> str:

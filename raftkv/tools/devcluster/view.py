@@ -15,7 +15,7 @@ from raftkv.observability.health.member_page import PATH, report_from_page
 from raftkv.observability.health.metrics import Metrics
 from raftkv.observability.health.view import ClusterView, Pages, Report, Unreachable
 from raftkv.system.launcher.ports import HOST
-from raftkv.tools.devcluster.directory import LocalCluster, LocalMember
+from raftkv.tools.devcluster.directory import LocalCluster, LocalMember, read_faults
 from raftkv.tools.devcluster.processes import State
 from raftkv.tools.http_client import HTTP_ERRORS, HttpClient
 
@@ -69,6 +69,8 @@ class View:
     """The highest term that any member reported."""
     alarms: tuple[str, ...]
     """Such as "CORRUPT at m2"."""
+    faults: tuple[str, ...] = ()
+    """Such as "cut: m1-m2"."""
 
     def row(self, name: str) -> Row:
         return next(row for row in self.rows if row.name == name)
@@ -121,6 +123,7 @@ def make_view(cluster: LocalCluster, health: ClusterView) -> View:
         leader=leader["name"] if leader is not None else None,
         term=max((page["term"] for page in pages.values()), default=None),
         alarms=tuple(sorted(f"{kind} at {names.get(id_, f'{id_:x}')}" for id_, kind in health.alarms)),
+        faults=tuple(read_faults(cluster.faults_file).lines()),
     )
 
 

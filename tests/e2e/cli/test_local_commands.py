@@ -42,6 +42,9 @@ def made() -> LocalCluster:
         (["start", "--size=4"], "raftkv: --size: '4' is not one of 3, 5"),
         (["start", "--base-port=x"], "raftkv: --base-port: 'x' is not an integer"),
         (["status", "-o", "xml"], "raftkv: --output: 'xml' is not one of"),
+        (["cut", "1"], "raftkv: missing argument MEMBER"),
+        (["delay", "50"], "raftkv: '50' is not 0 or a time from 1ms to 1m"),
+        (["delay", "2h"], "raftkv: '2h' is not 0 or a time from 1ms to 1m"),
         (["status", "--wat"], "raftkv: unknown flag --wat"),
     ],
 )

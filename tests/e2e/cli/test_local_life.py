@@ -153,3 +153,28 @@ def test_the_suggested_commands_repair_a_local_cluster(shell: Shell) -> None:
     steps = run_line(f"{replace} --wait=0s").stdout.split("\n\n")[2].splitlines()
     assert [run_line(step).returncode for step in steps] == [0, 0, 0]
     assert run_line(replace).stdout.endswith("m3 has caught up and is now a voting member.\n")
+
+
+@pytest.mark.slow
+def test_network_faults_in_a_cluster_that_was_created_without_proxies(shell: Shell) -> None:
+    shell.cluster("start", "--direct", "--base-port", str(free_ports()))
+    assert "cluster restart m1 m2 m3" in shell.cluster("isolate", "1", code=1)
+    shell.cluster("restart", "m1", "m2", "m3")
+
+    first = wait_until("there is a leader", lambda: shell.status()["leader"])
+    assert shell.cluster("isolate", first).count(first) == 2
+    wait_until("the others have a leader", lambda: shell.status()["leader"] not in (None, first))
+    wait_until("it has stepped down", lambda: shell.member(first)["role"] == "pre-candidate")
+    assert "may not serve until" in shell.cluster("restart", first)
+
+    proxy = json.loads((shell.directory / f"raftkv.cluster/proxies/{first}.pid").read_text())
+    os.kill(proxy["pid"], signal.SIGKILL)  # `heal` restarts it
+    assert shell.cluster("heal") == "no link is cut or delayed\n"
+    wait_until("it has caught up", lambda: (row := shell.member(first))["role"] and row["lag"] == 0)
+
+    shell.cluster("delay", "50ms")
+    wait_until("round trips are slow", lambda: any((row["rtt_s"] or 0) >= 0.1 for row in shell.status()["members"]))
+    shell.cluster("cut", "1", "2")
+    assert shell.status()["faults"] == ["cut: m1-m2", "delayed by 50 ms each way: m1-m3, m2-m3"]
+    shell.cluster("kill", "1", "2", "3")
+    assert "3 of 3 members serving" in shell.cluster("start")

@@ -7,7 +7,7 @@ from typing import Final
 
 from raftkv.cli.framework.command import OUTPUT, Command, Group
 from raftkv.cli.framework.connection import GLOBAL_FLAGS, TLS_FLAGS
-from raftkv.cli.framework.flags import DIRECTORY, NUMBER, Flag, Kind, choice_flag, ignored
+from raftkv.cli.framework.flags import DIRECTORY, NUMBER, TEXT, Flag, Kind, choice_flag, ignored
 from raftkv.config.durations import parse_seconds
 
 SERVE_SYNTAX: Final = (
@@ -40,6 +40,10 @@ def _cluster_command(name: str, usage: str, summary: str, *flags: Flag, details:
     return Command(name, usage, summary, f"cluster:{name}", (directory, *flags), details, is_admin=True)
 
 
+_TOXIPROXY: Final = Flag(
+    "toxiproxy", "act on a Compose cluster; deploy/cluster.sh sets this", TEXT, metavar="HOST:PORT"
+)
+
 CLUSTER: Final = Group(
     "cluster",
     "Run a local cluster for development and failure testing",
@@ -51,6 +55,7 @@ CLUSTER: Final = Group(
             choice_flag("size", "number of members of a new cluster (3)", ("3", "5")),
             Flag("base-port", "first port of a new cluster; each member uses two (2379)", NUMBER, metavar="PORT"),
             Flag("join", "start the named members without data, after `raftkv member replace`"),
+            Flag("direct", "start without proxies between the members: faster, but links cannot be cut or delayed"),
         ),
         _cluster_command(
             "status",
@@ -64,6 +69,23 @@ CLUSTER: Final = Group(
             "pause", "MEMBER...", "Freeze members with SIGSTOP: connections stay open but get no response"
         ),
         _cluster_command("resume", "MEMBER...", "Resume paused members"),
+        _cluster_command("isolate", "MEMBER...", "Cut all links of each of these members", _TOXIPROXY),
+        _cluster_command(
+            "split",
+            "SIDE...",
+            "Cut the links between groups of members",
+            _TOXIPROXY,
+            details="SIDE is a list such as m1,m2 or leader,3. The remaining members form one more side.",
+        ),
+        _cluster_command("cut", "MEMBER MEMBER", "Cut the link between two members", _TOXIPROXY),
+        _cluster_command(
+            "delay",
+            "TIME [MEMBER] [MEMBER]",
+            "Delay all links, those of a member, or one, in each direction",
+            _TOXIPROXY,
+        ),
+        _cluster_command("heal", "", "Restore all links that are cut or delayed", _TOXIPROXY),
+        _cluster_command("leader", "", "Print the name of the leader", _TOXIPROXY),
         _cluster_command("restart", "MEMBER...", "Stop members and start them again"),
         _cluster_command("stop", "[MEMBER...]", "Shut down the named members, or all of them, and keep their data"),
         _cluster_command(
@@ -88,6 +110,9 @@ CLUSTER: Final = Group(
         "raftkv cluster start            # restart the killed member; it catches up",
         "raftkv cluster pause 2          # freeze m2, as if its machine hung",
         "raftkv cluster resume 2",
+        "raftkv cluster isolate leader   # clients still reach it, but the other members do not",
+        "raftkv cluster delay 50ms 2     # the round trips of m2 take 100 ms longer",
+        "raftkv cluster heal",
         "raftkv cluster stop             # the next start continues with the same data",
     ),
 )
