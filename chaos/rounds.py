@@ -42,7 +42,8 @@ class Harness(NamedTuple):
 
     cluster: Cluster
     nemesis: Nemesis
-    operator: Operator
+    operator: Operator | None
+    """None for a cluster that the run must not administer."""
     admin: Admin
     connect: Connect
     connect_as_root: Connect
@@ -50,6 +51,8 @@ class Harness(NamedTuple):
     clock: Callable[[], float]
     fair_clock: Callable[[], float]
     log: Callable[[str], None]
+    prefix: str
+    """Of all keys that the run writes or deletes."""
 
 
 class Round:
@@ -84,12 +87,13 @@ class Round:
             f"{self._number}.",
             since,
             visitor,
+            prefix=harness.prefix,
         )
         self._workloads = [WORKLOADS[name](world) for name in self._names]
         planned = f"{len(steps)} faults and {sum(map(len, operations))} operations are planned"
         harness.log(f"{len(harness.cluster.members)} members serve; {planned}")
         settled, after = await self._run_faults(steps, operations, seconds)
-        verdicts = [settled, after.verdict]
+        verdicts = [*settled, after.verdict]
         if after.alive:
             harness.log(f"members accept writes again ({after.took}); running final reads")
             await asyncio.gather(*(each.finish(after.alive) for each in self._workloads))
@@ -100,15 +104,16 @@ class Round:
         for each in self._workloads:
             report.add_counts(each.name, each.counts())
             report.add_calls(each.ops())
-        verdicts += [*harness.operator.backups(), *harness.operator.repairs()]
+        if harness.operator is not None:
+            verdicts += [*harness.operator.backups(), *harness.operator.repairs()]
         return [*verdicts, *await asyncio.to_thread(self._check)]
 
     async def _clear_store(self) -> int:
         """Deletes the keys of the previous round. Returns the resulting revision."""
         admin = self._harness.admin
         try:
-            revision = await admin.delete_all("", CLEAR_TIMEOUT_S)
-            if self._number:
+            revision = await admin.delete_all(self._harness.prefix, CLEAR_TIMEOUT_S)
+            if self._number and self._harness.operator is not None:
                 await admin.compact(revision, CLEAR_TIMEOUT_S)
             return revision
         except GaveUpError as error:
@@ -116,28 +121,29 @@ class Round:
 
     async def _run_faults(
         self, steps: Sequence[plan.Step], operations: Sequence[Sequence[plan.Step]], seconds: float
-    ) -> tuple[Verdict, Aftermath]:
+    ) -> tuple[list[Verdict], Aftermath]:
         """Runs clients and faults, then heals everything. Returns whether members recovered."""
         harness = self._harness
         clients = asyncio.gather(*(each.run() for each in self._workloads))
         nemesis = asyncio.create_task(harness.nemesis.run(steps))
-        harness.operator.stopping = False
-        operator = asyncio.gather(*(harness.operator.run(each) for each in operations))
+        operator = asyncio.create_task(self._operate(operations))
         try:
             await self._wait_for(nemesis, clients)
             await self._wait_for(asyncio.create_task(harness.nemesis.sleep_until(seconds)), clients)
             harness.log("healing all faults")
             healed_s, fair_s = harness.clock(), harness.fair_clock()
             await harness.nemesis.heal()
-            harness.operator.stopping = True
-            await self._wait_for(asyncio.create_task(self._finish_operations(operator)), clients)
-            settled = await harness.operator.settle()
+            settled = []
+            if harness.operator is not None:
+                harness.operator.stopping = True
+                await self._wait_for(asyncio.create_task(self._finish_operations(operator)), clients)
+                settled.append(await harness.operator.settle())
             after = await aftermath.writes_again(
-                harness.cluster.names, harness.connect_as_root, now_s=harness.fair_clock
+                harness.cluster.names, harness.connect_as_root, now_s=harness.fair_clock, prefix=harness.prefix
             )
             elapsed_s = harness.clock() - healed_s
             busy = (elapsed_s, elapsed_s - (harness.fair_clock() - fair_s))
-            settled, recovered = _undecided_if_starved(settled, *busy), _undecided_if_starved(after.verdict, *busy)
+            *settled, recovered = (_undecided_if_starved(each, *busy) for each in (*settled, after.verdict))
             await self._wait_for(asyncio.create_task(asyncio.sleep(QUIET_PERIOD_S)), clients)
             self._stopping.set()
             if not await self._completes_within(clients, CLIENT_EXIT_TIMEOUT_S):
@@ -149,6 +155,13 @@ class Round:
             operator.cancel()
             await asyncio.gather(nemesis, operator, clients, return_exceptions=True)
         return settled, after._replace(verdict=recovered)
+
+    async def _operate(self, operations: Sequence[Sequence[plan.Step]]) -> list[None]:
+        operator = self._harness.operator
+        if operator is None:
+            return []
+        operator.stopping = False
+        return await asyncio.gather(*(operator.run(each) for each in operations))
 
     async def _finish_operations(self, operator: asyncio.Future[list[None]]) -> None:
         """Waits for the current operations; `settle` completes whatever remains."""

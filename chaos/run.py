@@ -24,9 +24,10 @@ from chaos.harness.access import access_of, connector, make_users
 from chaos.harness.admin import ROOT, TIMEOUT_S, Admin, GaveUpError
 from chaos.harness.clock import FairClock
 from chaos.harness.cluster import Cluster
+from chaos.harness.compose import ComposeCluster
 from chaos.harness.config import Authority, ClusterConfig
-from chaos.harness.links import Links
-from chaos.harness.member import State, free_port
+from chaos.harness.links import Links, LocalToxiproxy
+from chaos.harness.member import Member, State, free_port
 from chaos.harness.programs import Program
 from chaos.report.results import Report
 from chaos.rounds import Harness, Round
@@ -55,6 +56,8 @@ class Options:
     """Disable TLS and authentication."""
     keep: bool = False
     """Write the histories of all rounds, not only of one that failed."""
+    compose: ComposeCluster | None = None
+    """The running cluster to use. None: start one."""
 
 
 Log = Callable[[str], None]
@@ -70,21 +73,28 @@ def new_report(options: Options) -> Report:
 
 async def run(options: Options, log: Log, report: Report, publish: Publish) -> None:
     """Fills the report. Raises CannotRunError if a run is not possible here."""
+    if (compose := options.compose) is not None:
+        config = _cluster_config(options, (), options.members)
+        await _Run(options, compose, compose.links, config, log, report).execute(publish)
+        return
     namespace = hosts.namespace_prefix(options.directory)
     toxiproxy = await asyncio.to_thread(toxiproxy_server.find, log)
-    cluster = Cluster(options.members, options.directory, spare=1)
+    slots = [Member(number, options.directory) for number in range(1, options.members + 2)]  # one is spare
+    cluster = Cluster(slots, options.members)
     config = _cluster_config(options, namespace, len(cluster.slots))
     if config.authority is not None:
         report.security = f"TLS, users with {'signed' if config.token_keys else 'simple'} tokens"
-    links = Links(toxiproxy, options.directory / "toxiproxy.log", free_port(), options.seed, log)
+    peer_ports = {slot.number: slot.peer_port for slot in slots}
+    server = LocalToxiproxy(toxiproxy, options.directory / "toxiproxy.log", free_port(), options.seed, peer_ports)
+    links = Links({slot.number: slot.name for slot in slots}, server.api_port, server.restart, log)
     try:
-        await asyncio.to_thread(links.start, {slot.number: slot.peer_port for slot in cluster.slots})
+        await asyncio.to_thread(server.restart)
         cluster.start(config)
         await _Run(options, cluster, links, config, log, report).execute(publish)
     finally:
         # Not in a thread: a second Ctrl-C could interrupt that, and leave processes running.
         cluster.stop()
-        links.stop()
+        server.stop()
 
 
 def _cluster_config(options: Options, namespace: tuple[str, ...], slots: int) -> ClusterConfig:
@@ -165,7 +175,7 @@ class _Run:
         harness = Harness(
             self._cluster,
             self._nemesis,
-            self._operator,
+            None if self._options.compose else self._operator,
             self._admin,
             connector(self._cluster, self._config, "client"),
             connector(self._cluster, self._config, ROOT),
@@ -173,6 +183,7 @@ class _Run:
             self._clock,
             self._fair.now_s,
             self._log_timed,
+            self._options.compose.prefix if self._options.compose else "",
         )
         while left_s > 0 and not self._report.failed:
             duration_s = left_s if left_s < 1.5 * ROUND_S else ROUND_S

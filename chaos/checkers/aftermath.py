@@ -33,6 +33,7 @@ async def writes_again(
     connect: Connect,
     within_s: float = RECOVERY_TIMEOUT_S,
     now_s: Callable[[], float] = monotonic,
+    prefix: str = "",
 ) -> Aftermath:
     """Writes through every member until it succeeds. `now_s` is a fair clock."""
 
@@ -42,7 +43,7 @@ async def writes_again(
         async with connect(member, TIMEOUT_S) as client:
             while now_s() - started_s < within_s:
                 try:
-                    await client.put(f"after/{member}", "healed")
+                    await client.put(f"{prefix}after/{member}", "healed")
                     return member, max(0.0, now_s() - started_s), ""
                 except EtcdError as error:
                     last_error = str(error)

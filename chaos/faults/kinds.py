@@ -10,8 +10,9 @@ from typing import Final, NamedTuple
 
 from chaos.faults.plan import Step
 from chaos.harness.cluster import Cluster
-from chaos.harness.links import CUT, Direction, Links, Toxic
+from chaos.harness.links import Direction, Links
 from chaos.harness.member import Member, State
+from raftkv.tools.devcluster.toxiproxy import CUT, Toxic
 
 
 class Environment(NamedTuple):
@@ -106,19 +107,17 @@ def _end_toxic(environment: Environment, step: Step, _victims: Sequence[Member])
 # Steps overlap, so a member may already be down when it should be killed or paused, or may have left the cluster.
 
 
-def _begin_kill(environment: Environment, _step: Step, victims: Sequence[Member]) -> str:
+def _begin_kill(_environment: Environment, _step: Step, victims: Sequence[Member]) -> str:
     # Kill all before waiting: a member that survived longer could save what the others have lost.
     for victim in victims:
         victim.kill9()
     for victim in victims:
         victim.reap()
-        environment.links.refuse(victim.number)  # so that the others start an early election
     return ""
 
 
-def _end_kill(environment: Environment, _step: Step, victims: Sequence[Member]) -> None:
+def _end_kill(_environment: Environment, _step: Step, victims: Sequence[Member]) -> None:
     for victim in victims:
-        environment.links.refuse(victim.number, refuses=False)
         if victim.joined and victim.state is State.DOWN:
             victim.start()
 

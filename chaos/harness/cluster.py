@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pathlib import Path
+from collections.abc import Iterable
 from typing import Final
 
 from chaos.harness.config import ClusterConfig
@@ -12,8 +12,8 @@ from chaos.harness.member import Member, State
 class Cluster:
     """Slots for members, numbered from 1. The first `size` of them form the initial cluster."""
 
-    def __init__(self, size: int, directory: Path, spare: int = 0) -> None:
-        self.slots: Final = tuple(Member(number, directory) for number in range(1, size + spare + 1))
+    def __init__(self, slots: Iterable[Member], size: int) -> None:
+        self.slots: Final = tuple(slots)
         for member in self.slots[:size]:
             member.joined = True
 

@@ -1,9 +1,6 @@
 """The links between members: one Toxiproxy proxy for each ordered pair, and the toxics that disturb them.
 
-Proxy i-j has the connections that member i opens to member j. Data from i to j flows upstream on these, and downstream
-on those that j has opened. etcd uses both, so a toxic on "data from i to j" is always placed on both proxies.
-
-This module manages the Toxiproxy server. It identifies members only by number and port.
+`Links` places toxics on any Toxiproxy. `LocalToxiproxy` is the server of a run that starts its own members.
 """
 
 from __future__ import annotations
@@ -11,8 +8,10 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterable, Mapping
+from functools import cached_property
+from itertools import permutations
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from toxiproxy import Proxy, Toxiproxy
 from toxiproxy.exceptions import InvalidToxic, NotFound, ProxyExists
@@ -21,6 +20,7 @@ from chaos.errors import CannotRunError
 from chaos.harness.hosts import KILL_WITH_PARENT, LOOPBACK, link_address, own_address
 from chaos.harness.programs import environment
 from raftkv.system.launcher.process import Process
+from raftkv.tools.devcluster.toxiproxy import Placed, Toxic, places
 
 START_TIMEOUT_S: Final = 10.0
 STOP_TIMEOUT_S: Final = 5.0
@@ -33,41 +33,33 @@ Direction = tuple[int, int]
 """(from, to): data from the first member to the second."""
 
 
-class Toxic(NamedTuple):
-    """An effect on data, with the attributes of Toxiproxy. `toxicity`: the fraction of connections that it affects."""
+class LocalToxiproxy:
+    def __init__(self, program: Path, log_path: Path, api_port: int, seed: int, peer_ports: Mapping[int, int]) -> None:
+        self.api_port: Final = api_port
+        self._command = (str(program), "-host", LOOPBACK, "-port", str(api_port), "-seed", str(seed))
+        self._peer_ports = peer_ports
+        self._process = Process("Toxiproxy", log_path, error=CannotRunError)
 
-    type: str
-    attributes: Mapping[str, int]
-    toxicity: float = 1.0
+    def restart(self) -> None:
+        """Starts a new server with a proxy for every ordered pair of members. Raises CannotRunError."""
+        self.stop()
+        self._process.spawn([*KILL_WITH_PARENT, *self._command], environment() | {"LOG_LEVEL": "warn"})
+        server = _client(self.api_port)
+        self._process.wait_ready(server.running, START_TIMEOUT_S)
+        for dialer, listener in permutations(self._peer_ports, 2):
+            name, port = f"m{dialer}-m{listener}", self._peer_ports[listener]
+            listen = f"{link_address(dialer, listener)}:{port}"
+            try:
+                server.create(upstream=f"{own_address(listener)}:{port}", name=name, listen=listen)
+            except _FAILURES as error:
+                raise CannotRunError(f"Toxiproxy cannot listen on {listen} for the link {name}: {error}") from error
 
-
-CUT: Final = Toxic("timeout", {"timeout": 0})
-"""Drops data and keeps connections open. They are closed when the toxic is removed, because TCP cannot skip bytes."""
-
-
-class Placed(NamedTuple):
-    """The location of a toxic: a proxy, and one of its two streams."""
-
-    proxy: str
-    stream: str
-    name: str
-
-
-def proxy_name(dialer: int, listener: int) -> str:
-    return f"m{dialer}-m{listener}"
-
-
-def places(direction: Direction, label: str) -> tuple[Placed, Placed]:
-    """The two streams that carry data in this direction."""
-    sender, receiver = direction
-    return (
-        Placed(proxy_name(sender, receiver), "upstream", f"{label}-up"),
-        Placed(proxy_name(receiver, sender), "downstream", f"{label}-down"),
-    )
+    def stop(self) -> None:
+        self._process.stop(STOP_TIMEOUT_S)
 
 
 class Links:
-    """`start`, then `put` and `lift` toxics by label, then `stop`. Every method may block for a few milliseconds.
+    """`put` and `lift` toxics by label. Every method may block for a few milliseconds.
 
     Toxiproxy's own API sometimes hangs when toxics change under load (Shopify/toxiproxy issue 558). It gives up after
     25 s, but that proxy stays stuck. So a server that fails a change is replaced by a new one with the same toxics.
@@ -75,45 +67,19 @@ class Links:
     """
 
     def __init__(
-        self,
-        program: Path,
-        log_path: Path,
-        api_port: int,
-        seed: int,
-        log: Callable[[str], None] = lambda _text: None,
+        self, names: Mapping[int, str], api_port: int, restart: Callable[[], None], log: Callable[[str], None]
     ) -> None:
-        self._program = program
-        self._api_port = api_port
-        self._seed = seed
+        """`names`: of the members, by number. `restart` replaces the server."""
+        self._names = names
+        self._restart_server = restart
         self._log = log
-        self._peer_ports: Mapping[int, int] = {}
-        self._process = Process("Toxiproxy", log_path, error=CannotRunError)
-        self._server = Toxiproxy()
-        self._proxies: dict[str, Proxy] = {}
+        self._server = _client(api_port)
         self._placed: dict[str, dict[Placed, Toxic]] = {}
         """Label -> its toxics."""
 
-    def start(self, peer_ports: Mapping[int, int]) -> None:
-        """Starts the server with a proxy for every ordered pair of members. Raises CannotRunError."""
-        _bypass_http_proxies()
-        self._peer_ports = peer_ports
-        flags = ("-host", LOOPBACK, "-port", str(self._api_port), "-seed", str(self._seed))
-        self._process.spawn([*KILL_WITH_PARENT, str(self._program), *flags], environment() | {"LOG_LEVEL": "warn"})
-        self._server.update_api_consumer(LOOPBACK, self._api_port)
-        self._process.wait_ready(self._server.running, START_TIMEOUT_S)
-        for dialer in peer_ports:
-            for listener, port in peer_ports.items():
-                if dialer != listener:
-                    self._make_proxy(dialer, listener, port)
-
-    def _make_proxy(self, dialer: int, listener: int, port: int) -> None:
-        name = proxy_name(dialer, listener)
-        listen = f"{link_address(dialer, listener)}:{port}"
-        try:
-            upstream = f"{own_address(listener)}:{port}"
-            self._proxies[name] = self._server.create(upstream=upstream, name=name, listen=listen)
-        except _FAILURES as error:
-            raise CannotRunError(f"Toxiproxy cannot listen on {listen} for the link {name}: {error}") from error
+    @cached_property
+    def _proxies(self) -> dict[str, Proxy]:
+        return dict(self._server.proxies())
 
     def put(self, label: str, toxic: Toxic, directions: Iterable[Direction]) -> None:
         """Places a toxic on the data in these directions, under a new label. Raises CannotRunError.
@@ -121,7 +87,8 @@ class Links:
         Not atomic: the first link is affected a few milliseconds before the last.
         """
         assert label not in self._placed, f"label {label} is in use"
-        placed = self._placed[label] = {place: toxic for direction in directions for place in places(direction, label)}
+        named = [(self._names[sender], self._names[receiver]) for sender, receiver in directions]
+        placed = self._placed[label] = {place: toxic for ends in named for place in places(*ends, label)}
         try:
             for place in placed:
                 self._add(place, toxic)
@@ -152,23 +119,13 @@ class Links:
         except _FAILURES as error:
             self._restart(error)
 
-    def refuse(self, listener: int, *, refuses: bool = True) -> None:
-        """Closes or reopens the ports of the proxies to this member. An open one accepts connections even for a dead
-        member, whose own host would refuse them. Raises CannotRunError."""
-        try:
-            for proxy in [self._proxies[proxy_name(each, listener)] for each in self._peer_ports if each != listener]:
-                if proxy.enabled == refuses:
-                    (proxy.disable if refuses else proxy.enable)()
-        except _FAILURES as error:
-            self._restart(error)
-
     def heal(self) -> None:
-        """Removes all toxics, checks that none is left, and reopens all ports. Raises CannotRunError."""
-        for listener in self._peer_ports:
-            self.refuse(listener, refuses=False)
+        """Removes all toxics, whoever placed them, and checks that none is left. Raises CannotRunError."""
         for label in list(self._placed):
             self.lift(label)
         try:
+            if not self._server.reset():
+                raise ValueError("it did not reset the proxies")
             left = [toxic for proxy in self._proxies.values() for toxic in proxy.toxics()]
         except _FAILURES as error:
             self._restart(error)
@@ -179,8 +136,7 @@ class Links:
     def _restart(self, why: Exception) -> None:
         """Starts a new server with the current toxics."""
         self._log(f"Toxiproxy failed ({why}); restarting it, which breaks all connections between members")
-        self.stop()
-        self.start(self._peer_ports)
+        self._restart_server()
         for toxics in self._placed.values():
             for place, toxic in toxics.items():
                 try:
@@ -188,8 +144,12 @@ class Links:
                 except _FAILURES as error:
                     raise CannotRunError(f"Toxiproxy rejected {toxic} on {place}: {error}") from error
 
-    def stop(self) -> None:
-        self._process.stop(STOP_TIMEOUT_S)
+
+def _client(api_port: int) -> Toxiproxy:
+    _bypass_http_proxies()
+    server = Toxiproxy()
+    server.update_api_consumer(LOOPBACK, api_port)
+    return server
 
 
 def _bypass_http_proxies() -> None:

@@ -39,10 +39,12 @@ def free_port() -> int:
 class Member:
     """It keeps its name, ports and directory across restarts."""
 
-    def __init__(self, number: int, directory: Path, *, new_session: bool = True) -> None:
+    def __init__(
+        self, number: int, directory: Path, *, new_session: bool = True, name: str = "", endpoint: str = ""
+    ) -> None:
         self.number: Final = number
-        self.name: Final = f"m{number}"
-        self.endpoint: Final = f"{own_address(number)}:{free_port()}"
+        self.name: Final = name or f"m{number}"
+        self.endpoint: Final = endpoint or f"{own_address(number)}:{free_port()}"
         self.peer_port: Final = free_port()
         self.directory: Final = directory / self.name
         self.process: Final = Process(

@@ -69,6 +69,8 @@ class World(NamedTuple):
     """None if authentication is disabled."""
     max_clients: int | None = None
     """Only this many slots get clients. None: all."""
+    prefix: str = ""
+    """Precedes all keys, in a cluster that has other users."""
 
     def rng(self, client: str) -> random.Random:
         """The random numbers of one client. Its calls depend only on the seed and its name."""
@@ -93,7 +95,7 @@ class Workload(ABC):
 
     def __init__(self, world: World) -> None:
         self.world: Final = world
-        self.prefix: Final = f"{self.name}/{world.root}"
+        self.prefix: Final = f"{world.prefix}{self.name}/{world.root}"
         """The prefix of all keys."""
         self.history: Final = History(self.name, world.clock)
 

@@ -108,3 +108,10 @@ def test_keep_rejects_a_directory_that_is_not_empty(tmp_path: Path, capsys: pyte
 
 def test_docs_have_markers_for_a_recorded_run() -> None:
     record.check(programs.REPOSITORY / "docs" / "internals" / "reliability.md", 3)
+
+
+@pytest.mark.parametrize("flag", ["--faults=corruption", "--faults=kill,compaction", "--members=5", "--subject=etcd"])
+def test_a_compose_cluster_is_not_administered(flag: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match=r"^2$"):
+        cli.main(["--compose", flag])
+    assert "error: --compose" in capsys.readouterr().err

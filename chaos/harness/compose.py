@@ -1,0 +1,192 @@
+"""A Compose cluster that is already running, as the subject of a run.
+
+It belongs to the user. So a run keeps to a key prefix of its own, administers nothing, and undoes its faults.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import secrets
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any, Final
+
+from chaos.errors import CannotRunError
+from chaos.harness.cluster import Cluster
+from chaos.harness.links import START_TIMEOUT_S, Links
+from chaos.harness.member import LOG_TAIL_LINES, Member, State
+from chaos.harness.programs import Program
+from raftkv.client import Client, EtcdError
+
+_PROJECTS: Final = ("raftkv", "raftkv5", "raftkv-tls")
+_LABEL: Final = "com.docker.compose"
+_DOCKER_TIMEOUT_S: Final = 60.0
+_DELETE_TIMEOUT_S: Final = 30.0
+_POLL_S: Final = 0.1
+
+
+def _docker(*words: str) -> str:
+    """In its own session, so that Ctrl-C does not leave a change half done. Raises CannotRunError."""
+    try:
+        done = subprocess.run(
+            ("docker", *words), capture_output=True, text=True, timeout=_DOCKER_TIMEOUT_S, start_new_session=True
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise CannotRunError(f"cannot run docker: {error}") from error
+    if done.returncode:
+        raise CannotRunError(f"`docker {' '.join(words)}` failed: {done.stderr.strip()}")
+    return done.stdout + (done.stderr if words[0] == "logs" else "")
+
+
+def _inspect(container: str) -> dict[str, Any]:
+    return dict(json.loads(_docker("inspect", container))[0])
+
+
+def _port(container: str, port: int) -> int:
+    return int(_docker("port", container, str(port)).rpartition(":")[2])
+
+
+class Container(Member):
+    def __init__(self, name: str, container: str, directory: Path) -> None:
+        number, endpoint = int(name.removeprefix("node")), f"127.0.0.1:{_port(container, 2379)}"
+        super().__init__(number, directory, name=name, endpoint=endpoint)
+        self.id: Final = container
+        self._on_started()
+
+    def _on_started(self) -> None:
+        self._started = _inspect(self.id)["State"]
+        self.state = State.RUNNING
+
+    @property
+    def pid(self) -> int:
+        """The child of the container's init. 0 if it is not visible from here."""
+        init = self._started["Pid"]
+        try:
+            return int(Path(f"/proc/{init}/task/{init}/children").read_text().split()[0])
+        except (OSError, IndexError):
+            return 0
+
+    def start(self) -> None:
+        _docker("start", self.id)
+        self._on_started()
+
+    def kill9(self) -> None:
+        self.inspect()
+        if self.state is not State.DOWN:
+            self.state = State.DOWN
+            _docker("kill", self.id)
+
+    def pause(self) -> None:
+        """On a busy machine the kernel may not stop all threads in time, and Docker gives up."""
+        try:
+            _docker("pause", self.id)
+        except CannotRunError:
+            _docker("pause", self.id)
+        self.state = State.PAUSED
+
+    def resume(self) -> None:
+        _docker("unpause", self.id)
+        self.state = State.RUNNING
+
+    def detect_crash(self) -> None:
+        """Docker is too slow to be polled, and restarts the member anyway. `inspect` finds crashes afterwards."""
+
+    def inspect(self) -> None:
+        """Takes the state from Docker, and records any exit that the run has not caused."""
+        now = _inspect(self.id)["State"]
+        if self.state is not State.DOWN and (now["StartedAt"], now["Running"]) != (self._started["StartedAt"], True):
+            self.crashes.append(f"{self.name} exited at {now['FinishedAt']}\n{self.log_tail()}")
+        self._started = now
+        self.state = State.PAUSED if now["Paused"] else State.RUNNING if now["Running"] else State.DOWN
+
+    def log_tail(self) -> str:
+        return _docker("logs", f"--tail={LOG_TAIL_LINES}", self.id)
+
+
+class ComposeCluster(Cluster):
+    def __init__(self, directory: Path, log: Callable[[str], None]) -> None:
+        """Finds the cluster, and changes nothing. Raises CannotRunError."""
+        self.project, services = _running_project()
+        self._containers = [Container(name, id_, directory) for name, id_ in services.items() if name != "toxiproxy"]
+        super().__init__(self._containers, len(self._containers))
+        self._toxiproxy = services["toxiproxy"]
+        self._log = log
+        self.prefix: Final = f"raftkv-chaos/{secrets.token_hex(4)}/"
+        names = {each.number: each.name for each in self._containers}
+        self.links: Final = Links(names, _port(self._toxiproxy, 8474), self._restart_toxiproxy, log)
+        versions = json.loads(_docker("exec", self._containers[0].id, "raftkv", "version", "-o", "json"))
+        self.program: Final = Program("raftkv", versions["raftkv"], ())
+
+    @property
+    def crashes(self) -> list[str]:
+        for each in self._containers:
+            each.inspect()
+        return super().crashes
+
+    def revive(self) -> None:
+        for each in self._containers:
+            each.inspect()
+        super().revive()
+
+    @contextmanager
+    def borrowed(self) -> Iterator[None]:
+        """Heals the links first. However the block ends, undoes all faults and deletes the run's keys."""
+        self._log(f"chaos: Compose project {self.project}, with keys under {self.prefix}")
+        self.links.heal()
+        try:
+            yield
+        finally:
+            with ExitStack() as steps:  # in reverse order, each even if another one fails
+                for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+                    steps.callback(signal.signal, number, signal.signal(number, signal.SIG_IGN))
+                steps.callback(self._delete_keys)
+                steps.callback(self.revive)
+                steps.callback(self.links.heal)
+
+    def _delete_keys(self) -> None:
+        give_up_s = time.monotonic() + _DELETE_TIMEOUT_S
+        with Client([each.endpoint for each in self.members]) as client:
+            while True:
+                try:
+                    client.delete(prefix=self.prefix)
+                    return
+                except EtcdError as error:
+                    if time.monotonic() > give_up_s:
+                        self._log(f"chaos: keys may be left ({error}). Delete them: etcdctl del --prefix {self.prefix}")
+                        return
+                time.sleep(_POLL_S)
+
+    def _restart_toxiproxy(self) -> None:
+        _docker("restart", "-t", "1", self._toxiproxy)
+        give_up_s = time.monotonic() + START_TIMEOUT_S
+        while _inspect(self._toxiproxy)["State"]["Health"]["Status"] != "healthy" and time.monotonic() < give_up_s:
+            time.sleep(_POLL_S)
+
+
+def _running_project() -> tuple[str, dict[str, str]]:
+    """Its name, and the container of each member and of Toxiproxy. Raises CannotRunError."""
+    columns = f'{{{{.Label "{_LABEL}.project"}}}} {{{{.Label "{_LABEL}.service"}}}} {{{{.State}}}} {{{{.ID}}}}'
+    listing = _docker("ps", "--all", f"--filter=label={_LABEL}.oneoff=False", f"--format={columns}")
+    rows = sorted(line.split() for line in listing.splitlines())
+    wanted = (chosen,) if (chosen := os.environ.get("COMPOSE_PROJECT_NAME")) else _PROJECTS
+    projects = sorted({project for project, _, state, _ in rows if project in wanted and state == "running"})
+    if len(projects) > 1:
+        raise CannotRunError(f"{' and '.join(projects)} are running. Choose one with COMPOSE_PROJECT_NAME")
+    rows = [row for row in rows if row[0] in projects and re.fullmatch(r"node\d+|toxiproxy", row[1])]
+    services = {service: id_ for _, service, _, id_ in rows}
+    if "node1" not in services:
+        raise CannotRunError("no Compose cluster is running. Start one: deploy/cluster.sh up")
+    if idle := [f"{service} is {state}" for _, service, state, _ in rows if state != "running"]:
+        raise CannotRunError(f"{', '.join(idle)}. First run deploy/cluster.sh up, or deploy/cluster.sh resume")
+    first = _inspect(services["node1"])
+    if "toxiproxy" not in services or f"{projects[0]}_links1" not in first["NetworkSettings"]["Networks"]:
+        raise CannotRunError("the members run without Toxiproxy. To add it: deploy/cluster.sh up")
+    if any(each.startswith("ETCD_CERT_FILE=") for each in first["Config"]["Env"]):
+        raise CannotRunError("--compose needs a cluster without TLS. A run without --compose tests TLS")
+    return projects[0], services
