@@ -85,7 +85,7 @@ kubernetes: setup ## Run a real Kubernetes control plane on three members, and k
 kubeadm: setup  ## Run kubeadm, real kubelets and the StatefulSet on the images (needs root on Debian; KUBEADM="--help" for more)
 	@$(BIN)/python -m tests.e2e.kubeadm $(KUBEADM)
 
-chaos: setup    ## Break a real three-member cluster for a minute, and check what clients saw (CHAOS="--help" for more)
+chaos: setup    ## Break a real three-member cluster for a minute, and check what clients saw (CHAOS=--compose, CHAOS=--help)
 	@$(BIN)/python -m chaos $(CHAOS)
 
 sim: setup      ## Look for a seed that breaks a simulated cluster, with 200 seeds (SIM="--help" for more)
@@ -113,7 +113,8 @@ images:         ## Build the images raftkv:local and raftkv-etcd:local, and save
 	  docker save -o build/images/$$image.tar $$image:local; done'
 
 smoke: setup    ## Test the images, and a Compose cluster under faults (needs Docker or root; SMOKE=5, SMOKE="3 --tls")
-	@deploy/with-docker.sh sh -ec '$(BIN)/python -m pytest tests/e2e/deploy/test_images.py; COMPOSE_PROFILES= deploy/smoke.sh $(SMOKE)'
+	@deploy/with-docker.sh sh -ec '$(BIN)/python -m pytest tests/e2e/deploy/test_images.py; COMPOSE_PROFILES= deploy/smoke.sh $(SMOKE); \
+	  $(BIN)/python -m pytest tests/e2e/deploy/test_compose_faults.py -k $(if $(filter 5,$(SMOKE)),five,three)'
 
 docs: setup     ## Generate the reference pages (configuration, metrics, client API) and the dashboard
 	@$(BIN)/python -m docs.generate

@@ -2,6 +2,7 @@
 #   docker compose -f deploy/compose.yaml up
 # The same with Prometheus and Grafana:
 #   docker compose -f deploy/compose.yaml --profile monitoring up
+# deploy/cluster.sh runs these commands, and cuts and delays the links.
 # Clients: 127.0.0.1:2379, :22379 and :32379. Toxiproxy's API :8474, Prometheus :9090, Grafana :3000. All on this machine
 # only; change them with RAFTKV_PORT_1 and the other variables below. See also docs/operations/containers.md.
 #
@@ -49,6 +50,14 @@ x-cluster: &cluster
   # So that `raftkv status` suggests Compose commands.
   RAFTKV_SUPERVISOR: compose:${COMPOSE_PROJECT_NAME:-raftkv}
 
+# For services that mount files of the checkout. Under a umask such as 027 only the owner may read those, whose id is not
+# known here. So they run as root, with the one capability that overrides file modes; the mounts are read-only.
+x-reads-checkout: &reads-checkout
+  user: "0:0"
+  cap_drop: [ALL]
+  cap_add: [DAC_OVERRIDE]
+  security_opt: ["no-new-privileges:true"]
+
 services:
   node1:
     <<: *node
@@ -93,14 +102,13 @@ services:
       links3: {aliases: [node3.self.internal]}
 
   toxiproxy:
+    <<: *reads-checkout
     image: ghcr.io/shopify/toxiproxy:2.12.0
     command: ["-host=0.0.0.0", "-config=/etc/toxiproxy/links.json"]
     # With the level `debug` every health check would write a line.
     environment: {LOG_LEVEL: info}
     restart: unless-stopped
     read_only: true
-    cap_drop: [ALL]
-    security_opt: ["no-new-privileges:true"]
     volumes: ["./toxiproxy/links.3.json:/etc/toxiproxy/links.json:ro"]
     ports: ["127.0.0.1:${RAFTKV_TOXIPROXY_PORT:-8474}:8474"]
     networks:
@@ -109,19 +117,19 @@ services:
       links2: {aliases: [from-node2.internal, node1.peer.internal, node3.peer.internal]}
       links3: {aliases: [from-node3.internal, node1.peer.internal, node2.peer.internal]}
     healthcheck:
-      test: ["CMD", "/toxiproxy-cli", "list"]
+      # Toxiproxy also runs if it could not load its proxies.
+      test: ["CMD", "/toxiproxy-cli", "inspect", "node3-node2"]
       interval: 2s
       timeout: 10s
       retries: 10
 
   prometheus:
+    <<: *reads-checkout
     image: prom/prometheus:v3.13.5
     profiles: [monitoring]
     command: ["--config.file=/etc/prometheus/prometheus.yaml", "--storage.tsdb.path=/prometheus", "--storage.tsdb.retention.time=7d"]
     restart: unless-stopped
     read_only: true
-    cap_drop: [ALL]
-    security_opt: ["no-new-privileges:true"]
     volumes:
       - ./prometheus:/etc/prometheus:ro
       - ./prometheus/targets/members.3.yaml:/etc/prometheus-targets/members.yaml:ro
@@ -130,12 +138,13 @@ services:
     networks: [clients]
     healthcheck:
       test: ["CMD", "promtool", "query", "instant", "http://localhost:9090", "1"]
-      interval: 10s
+      interval: 5s
       timeout: 10s
       start_period: 90s
       retries: 3
 
   grafana:
+    <<: *reads-checkout
     image: grafana/grafana:12.1.1
     profiles: [monitoring]
     restart: unless-stopped

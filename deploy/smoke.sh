@@ -164,6 +164,7 @@ stop_writer() {
 
 # --- faults: begin and end of each, for the member at an index -------------------------------------------------------
 
+cluster() { COMPOSE_PROJECT_NAME=$PROJECT ./cluster.sh "$@" >/dev/null; }
 container() { compose ps -aq "${NODES[$1]}"; }
 toxiproxy() { "${CURL[@]}" --fail -o /dev/null "http://127.0.0.1:$RAFTKV_TOXIPROXY_PORT$1" -d "$2"; }
 links() { # INDEX: the proxies from it and to it, with the stream on which each carries data from it
@@ -173,25 +174,25 @@ links() { # INDEX: the proxies from it and to it, with the stream on which each 
   done
 }
 
-begin_kill() { docker kill -s KILL "$(container "$1")" >/dev/null; }
-end_kill() { docker start "$(container "$1")" >/dev/null; }
+begin_kill() { cluster kill "${NODES[$1]}"; }
+end_kill() { cluster start "${NODES[$1]}"; }
 # Retried, because on a busy machine the kernel may not stop all threads of a container in time.
-begin_pause() { await "${NODES[$1]} is paused" docker pause "$(container "$1")" >/dev/null; }
-end_pause() { docker unpause "$(container "$1")" >/dev/null; }
+begin_pause() { await "${NODES[$1]} is paused" cluster pause "${NODES[$1]}"; }
+end_pause() { cluster resume "${NODES[$1]}"; }
 # Disconnected from the other members. Clients still reach it, and it must reject their writes.
 begin_disconnect() { docker network disconnect "${PROJECT}_links$(($1 + 1))" "$(container "$1")"; }
 end_disconnect() {
   docker network connect --alias "${NODES[$1]}.self.internal" "${PROJECT}_links$(($1 + 1))" "$(container "$1")"
 }
-begin_partition() { links "$1" | while read -r link _; do toxiproxy "/proxies/$link" '{"enabled":false}'; done; }
+begin_partition() { cluster isolate "${NODES[$1]}"; }
 # Data from it is lost, data to it arrives, and all connections stay open.
 begin_mute() {
   links "$1" | while read -r link stream; do
     toxiproxy "/proxies/$link/toxics" "{\"name\":\"$stream\",\"type\":\"timeout\",\"stream\":\"$stream\",\"attributes\":{\"timeout\":0}}"
   done
 }
-end_partition() { toxiproxy /reset ''; }
-end_mute() { toxiproxy /reset ''; }
+end_partition() { cluster heal; }
+end_mute() { cluster heal; }
 
 rejects_writes() { # INDEX
   ! put "$1" "smoke-rejected" "a minority must not acknowledge this" || fail "${NODES[$1]} is isolated, but acknowledged a write"

@@ -5,8 +5,9 @@
 #
 # If the machine has a running Docker, the command uses it. Otherwise, as root on Debian, this starts a temporary daemon
 # in its own network namespace, and runs the command there. That daemon has no registry and no route out. It gets
-# stand-ins for the base image (Debian with its Python) and for Toxiproxy's (built with Go), and builds install their
-# packages from a server inside the namespace. Images and downloads stay in ~/.cache/raftkv-docker.
+# stand-ins for the base image (Debian with its Python), for Toxiproxy's (built with Go) and for Prometheus' (Debian's),
+# but none for Grafana's. Builds install their packages from a server inside the namespace. Images and downloads stay in
+# ~/.cache/raftkv-docker.
 set -euo pipefail
 
 [ $# != 0 ] || { sed -n '2,/^set /s/^# \{0,1\}//p' "$0"; exit 2; }
@@ -16,17 +17,18 @@ DEPLOY=$(cd "$(dirname "$0")" && pwd)
 CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/raftkv-docker
 BASE=$(sed -n 's/^ARG BASE=//p' "$DEPLOY/Dockerfile")
 TOXIPROXY=$(sed -n 's/^ *image: \(.*toxiproxy:.*\)/\1/p' "$DEPLOY/compose.yaml")
+PROMETHEUS=$(sed -n 's/^ *image: \(.*prometheus:.*\)/\1/p' "$DEPLOY/compose.yaml")
 BRIDGE=172.17.0.1 # the daemon's own address on its default network
 
 log() { echo "with-docker: $*" >&2; }
 cannot() { log "skipped: no Docker with Compose is running, and setting one up $*"; exit 77; }
 
 download() {
-  if ! hash dockerd mmdebstrap dpkg-scanpackages iptables ip 2>/dev/null; then
+  if ! hash dockerd mmdebstrap dpkg-scanpackages iptables ip prometheus promtool 2>/dev/null; then
     log "installing Docker"
     apt-get update -qq
     DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -qq --no-install-recommends \
-      docker.io mmdebstrap dpkg-dev iptables iproute2 >/dev/null
+      docker.io mmdebstrap dpkg-dev iptables iproute2 prometheus >/dev/null
   fi
   if [ ! -e config/cli-plugins/docker-compose ]; then
     # Debian 12 has only Compose 1, and Compose 5 needs a newer daemon than Debian's.
@@ -89,6 +91,16 @@ EOF
   docker image inspect "$TOXIPROXY" >/dev/null 2>&1 ||
     tar -C "toxiproxy/${TOXIPROXY##*:}" -c --transform 's/server/toxiproxy/;s/cli/toxiproxy-cli/' server cli |
     docker import --change 'ENTRYPOINT ["/toxiproxy"]' - "$TOXIPROXY" >/dev/null
+  if ! docker image inspect "$PROMETHEUS" >/dev/null 2>&1; then
+    install -D -t "$RUN/prometheus" "$(command -v prometheus)" "$(command -v promtool)"
+    docker build -q -t "$PROMETHEUS" -f - "$RUN/prometheus" >/dev/null <<EOF
+FROM $BASE
+COPY prometheus promtool /usr/bin/
+RUN install -d -o nobody /prometheus
+USER nobody
+ENTRYPOINT ["prometheus"]
+EOF
+  fi
 }
 
 stop() {
@@ -113,6 +125,7 @@ trap 'exit 130' INT TERM
 # Debian's client can use the daemon's own BuildKit; newer clients need a plugin for that.
 mkdir "$RUN/bin" && ln -s /usr/bin/docker "$RUN/bin"
 export DOCKER_HOST=unix://$RUN/docker.sock DOCKER_CONFIG=$CACHE/config DOCKER_BUILDKIT=1 PATH=$RUN/bin:$PATH
+export NO_REGISTRY=1 # for cluster.sh
 start
 import_stand_ins
 docker system prune --force --filter until=24h >/dev/null

@@ -60,3 +60,20 @@ def test_invalid_argument_prints_usage() -> None:
     assert done.returncode == 2
     assert "deploy/smoke.sh [3|5] [--tls]" in done.stdout
     assert "SMOKE_BASE_PORT" in done.stdout
+
+
+@pytest.mark.parametrize(
+    ("words", "docker", "code", "message"),
+    [
+        ("frob", "true", 2, "unknown command 'frob'"),
+        ("up 4", "true", 2, "up takes 3 or 5"),
+        ("kill", "true", 2, "kill needs a member"),
+        ("isolate leader", "true", 1, "there is no cluster. Start one"),
+        ("up", "false", 1, "no Docker daemon responds"),
+    ],
+)
+def test_cluster_script_says_what_is_wrong(words, docker, code, message):
+    environment = os.environ | {"DOCKER": docker, "COMPOSE": "false"}
+    done = subprocess.run((DEPLOY / "cluster.sh", *words.split()), capture_output=True, text=True, env=environment)
+    assert done.returncode == code
+    assert done.stderr.startswith(f"cluster: {message}")
