@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from raftkv.api.errors import (
+    DISK_STALLED,
     INVALID_CLIENT_API_VERSION,
     NO_LEADER,
     NOT_FOR_LEARNERS,
@@ -22,7 +23,7 @@ from raftkv.api.errors import (
     status_of,
 )
 from raftkv.api.leader_watch import Member
-from raftkv.api.methods import Access, MethodRow, OnLearner, method_rows
+from raftkv.api.methods import Access, MethodRow, OnLearner, OnStall, method_rows
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.service import Method, MethodKind
 from raftkv.state.auth import AuthError, AuthStore, Identity
@@ -30,6 +31,7 @@ from raftkv.state.auth import AuthError, AuthStore, Identity
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handler, Handlers
     from raftkv.api.methods import Check
+    from raftkv.api.rate_limits import RateLimiter
     from raftkv.rpc.codes import Code
     from raftkv.rpc.service import Call, Routes, StreamHandler, StreamReceiver, UnaryHandler
 
@@ -42,33 +44,61 @@ _ACCESS_CHECKS: Final[Mapping[Access, Callable[[AuthStore, Identity], None]]] = 
 class Admission:
     """Builds the routes that a member's servers dispatch to."""
 
-    def __init__(self, context: ApiContext, member: Member, max_txn_ops: int, *services: Handlers) -> None:
+    def __init__(
+        self,
+        context: ApiContext,
+        member: Member,
+        max_txn_ops: int,
+        *services: Handlers,
+        limiter: RateLimiter | None = None,
+    ) -> None:
         self._context = context
         self._member = member
         self.is_closed = False
-        """All calls are rejected, because the store is corrupt, or differs from that of most members."""
+        """All calls are rejected: see `Allowed.calls`."""
+        self.stalled: tuple[OnStall, ...] = ()
+        """The methods that are rejected now: see `Allowed.streams`."""
         self.report_if_corrupt: Callable[[Exception], bool] = _never
         """Gets what a handler raises: see `Lifecycle.report_if_corrupt`."""
         self.rows: Final = method_rows(max_txn_ops)
         handlers = {name: handler for service in services for name, handler in service.items()}
         assert handlers.keys() <= self.rows.keys(), "every method has a row"
-        self.for_voters: Final[Routes] = {
-            f"/{name}".encode(): self._admitted(name, row, handlers[name])
-            for name, row in self.rows.items()
-            if name in handlers
-        }
+        self.for_inner_calls: Final[Routes] = self._routes(handlers, None)
+        """For Lock and Election, whose callers are charged only once."""
+        self._for_voters: Final[Routes] = self._routes(handlers, limiter)
         self._for_learners: Final[Routes] = {
-            path: self._learner_admitted(self.rows[method.path[1:]], method) for path, method in self.for_voters.items()
+            path: self._learner_admitted(self.rows[method.path[1:]], method)
+            for path, method in self._for_voters.items()
         }
 
     def routes(self) -> Routes:
         """The routes to serve. A learner's routes keep working after its promotion, because connections cache their
         lookups. A voter never becomes a learner."""
-        return self._for_learners if self._member.is_learner else self.for_voters
+        return self._for_learners if self._member.is_learner else self._for_voters
 
-    def _admitted(self, name: str, row: MethodRow, handler: Any) -> Method:
+    def _routes(self, handlers: Handlers, limiter: RateLimiter | None) -> Routes:
+        return {
+            f"/{name}".encode(): self._admitted(name, row, handlers[name], limiter)
+            for name, row in self.rows.items()
+            if name in handlers
+        }
+
+    def _admitted(self, name: str, row: MethodRow, handler: Any, limiter: RateLimiter | None) -> Method:
+        if row.on_stall is not OnStall.SERVED:
+            handler = self._unless_stalled(row, handler)
+        if limiter is not None:
+            handler = limiter.limited(row, handler)
         admit = self._unary(row, handler) if row.kind is MethodKind.UNARY else self._stream(row, handler)
         return Method(f"/{name}", row.kind, admit, check_client_version, self.on_error)
+
+    def _unless_stalled(self, row: MethodRow, handler: Any) -> Any:
+        def handle(call: Call, *request: Any) -> Any:
+            if row.on_stall not in self.stalled:
+                return handler(call, *request)
+            reject(call, DISK_STALLED)
+            return RejectedStream()  # ignored for a unary call
+
+        return handle
 
     def on_error(self, error: Exception) -> tuple[Code, str] | None:
         """See `Method.on_error`."""

@@ -57,9 +57,21 @@ class OnLearner(Enum):
     """A linearizable read would need the leader."""
 
 
+class OnStall(Enum):
+    """What a member with a stalled disk does with a call."""
+
+    SERVED = "served"
+    REJECTED = "rejected"
+    """It would wait for changes that this member cannot apply."""
+    IF_ONLY_MEMBER = "if only member"
+    """Lease renewals need no disk. If no other member can serve them, rejecting them would only expire leases."""
+
+
 class MethodRow(NamedTuple):
     kind: MethodKind
     request: type[Message]
+    is_write: bool
+    """It may change something, so the audit log records it."""
     access: Access = Access.IDENTITY
     check: Check | None = None
     """Validates the request. As in etcd, a validation error takes precedence over a permission error."""
@@ -68,6 +80,9 @@ class MethodRow(NamedTuple):
     on_learner: OnLearner = OnLearner.REJECTED
     wants_leader: bool = True
     """A call with `hasleader: true` in its metadata is rejected while no leader is known."""
+    on_stall: OnStall = OnStall.SERVED
+    is_charged: bool = True
+    """Each request counts against the caller's rate limit."""
 
 
 def served_rows(config: Config) -> Mapping[str, MethodRow]:
@@ -84,73 +99,92 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
 
     def inspect_row(request: type[Message], access: Access = Access.ROOT) -> MethodRow:
         """Also served by a partitioned member or a learner."""
-        return MethodRow(unary, request, access, on_learner=OnLearner.SERVED, wants_leader=False)
+        return MethodRow(unary, request, read, access, on_learner=OnLearner.SERVED, wants_leader=False)
 
     unary, server_stream, bidi = MethodKind.UNARY, MethodKind.SERVER_STREAM, MethodKind.BIDI
+    read, write = False, True
     none, user, root = Access.NONE, Access.USER, Access.ROOT
     return {
         "etcdserverpb.KV/Range": MethodRow(
-            unary, rpc_pb2.RangeRequest, check=check_range, handler_checks=True, on_learner=OnLearner.IF_SERIALIZABLE
+            unary,
+            rpc_pb2.RangeRequest,
+            read,
+            check=check_range,
+            handler_checks=True,
+            on_learner=OnLearner.IF_SERIALIZABLE,
         ),
         "etcdserverpb.KV/RangeStream": MethodRow(
-            server_stream, rpc_pb2.RangeRequest, check=check_range_stream, handler_checks=True
+            server_stream, rpc_pb2.RangeRequest, read, check=check_range_stream, handler_checks=True
         ),
-        "etcdserverpb.KV/Put": MethodRow(unary, rpc_pb2.PutRequest, check=check_put, handler_checks=True),
-        "etcdserverpb.KV/DeleteRange": MethodRow(unary, rpc_pb2.DeleteRangeRequest, check=check_delete_range),
-        "etcdserverpb.KV/Txn": MethodRow(unary, rpc_pb2.TxnRequest, check=check_sized_txn, handler_checks=True),
-        "etcdserverpb.KV/Compact": MethodRow(unary, rpc_pb2.CompactionRequest, root),
-        "etcdserverpb.Watch/Watch": MethodRow(bidi, rpc_pb2.WatchRequest),
-        "etcdserverpb.Lease/LeaseGrant": MethodRow(unary, rpc_pb2.LeaseGrantRequest, user),
-        "etcdserverpb.Lease/LeaseRevoke": MethodRow(unary, rpc_pb2.LeaseRevokeRequest),
-        "etcdserverpb.Lease/LeaseKeepAlive": MethodRow(bidi, rpc_pb2.LeaseKeepAliveRequest),
-        "etcdserverpb.Lease/LeaseTimeToLive": MethodRow(unary, rpc_pb2.LeaseTimeToLiveRequest, user),
-        "etcdserverpb.Lease/LeaseLeases": MethodRow(unary, rpc_pb2.LeaseLeasesRequest),
-        "etcdserverpb.Cluster/MemberList": MethodRow(unary, rpc_pb2.MemberListRequest),
-        "etcdserverpb.Cluster/MemberAdd": MethodRow(unary, rpc_pb2.MemberAddRequest, root, check_peer_urls),
-        "etcdserverpb.Cluster/MemberRemove": MethodRow(unary, rpc_pb2.MemberRemoveRequest, root),
-        "etcdserverpb.Cluster/MemberUpdate": MethodRow(unary, rpc_pb2.MemberUpdateRequest, root, check_peer_urls),
-        "etcdserverpb.Cluster/MemberPromote": MethodRow(unary, rpc_pb2.MemberPromoteRequest, root),
-        "etcdserverpb.Maintenance/Status": MethodRow(unary, rpc_pb2.StatusRequest, user, on_learner=OnLearner.SERVED),
-        "etcdserverpb.Maintenance/Alarm": MethodRow(unary, rpc_pb2.AlarmRequest),
-        "etcdserverpb.Maintenance/Defragment": MethodRow(unary, rpc_pb2.DefragmentRequest, root),
-        "etcdserverpb.Maintenance/Hash": MethodRow(unary, rpc_pb2.HashRequest, root),
-        "etcdserverpb.Maintenance/HashKV": MethodRow(unary, rpc_pb2.HashKVRequest, root),
+        "etcdserverpb.KV/Put": MethodRow(unary, rpc_pb2.PutRequest, write, check=check_put, handler_checks=True),
+        "etcdserverpb.KV/DeleteRange": MethodRow(unary, rpc_pb2.DeleteRangeRequest, write, check=check_delete_range),
+        "etcdserverpb.KV/Txn": MethodRow(unary, rpc_pb2.TxnRequest, write, check=check_sized_txn, handler_checks=True),
+        "etcdserverpb.KV/Compact": MethodRow(unary, rpc_pb2.CompactionRequest, write, root),
+        # It charges each new watcher itself, so that a rejection does not end the stream's other watchers.
+        "etcdserverpb.Watch/Watch": MethodRow(
+            bidi, rpc_pb2.WatchRequest, read, on_stall=OnStall.REJECTED, is_charged=False
+        ),
+        "etcdserverpb.Lease/LeaseGrant": MethodRow(unary, rpc_pb2.LeaseGrantRequest, write, user),
+        "etcdserverpb.Lease/LeaseRevoke": MethodRow(unary, rpc_pb2.LeaseRevokeRequest, write),
+        "etcdserverpb.Lease/LeaseKeepAlive": MethodRow(
+            bidi, rpc_pb2.LeaseKeepAliveRequest, read, on_stall=OnStall.IF_ONLY_MEMBER, is_charged=False
+        ),
+        "etcdserverpb.Lease/LeaseTimeToLive": MethodRow(unary, rpc_pb2.LeaseTimeToLiveRequest, read, user),
+        "etcdserverpb.Lease/LeaseLeases": MethodRow(unary, rpc_pb2.LeaseLeasesRequest, read),
+        "etcdserverpb.Cluster/MemberList": MethodRow(unary, rpc_pb2.MemberListRequest, read),
+        "etcdserverpb.Cluster/MemberAdd": MethodRow(unary, rpc_pb2.MemberAddRequest, write, root, check_peer_urls),
+        "etcdserverpb.Cluster/MemberRemove": MethodRow(unary, rpc_pb2.MemberRemoveRequest, write, root),
+        "etcdserverpb.Cluster/MemberUpdate": MethodRow(
+            unary, rpc_pb2.MemberUpdateRequest, write, root, check_peer_urls
+        ),
+        "etcdserverpb.Cluster/MemberPromote": MethodRow(unary, rpc_pb2.MemberPromoteRequest, write, root),
+        "etcdserverpb.Maintenance/Status": MethodRow(
+            unary, rpc_pb2.StatusRequest, read, user, on_learner=OnLearner.SERVED
+        ),
+        "etcdserverpb.Maintenance/Alarm": MethodRow(unary, rpc_pb2.AlarmRequest, write),
+        "etcdserverpb.Maintenance/Defragment": MethodRow(unary, rpc_pb2.DefragmentRequest, write, root),
+        "etcdserverpb.Maintenance/Hash": MethodRow(unary, rpc_pb2.HashRequest, read, root),
+        "etcdserverpb.Maintenance/HashKV": MethodRow(unary, rpc_pb2.HashKVRequest, read, root),
         "etcdserverpb.Maintenance/Snapshot": MethodRow(
-            server_stream, rpc_pb2.SnapshotRequest, root, on_learner=OnLearner.SERVED
+            server_stream, rpc_pb2.SnapshotRequest, read, root, on_learner=OnLearner.SERVED, on_stall=OnStall.REJECTED
         ),
-        "etcdserverpb.Maintenance/MoveLeader": MethodRow(unary, rpc_pb2.MoveLeaderRequest, root),
-        "etcdserverpb.Maintenance/Downgrade": MethodRow(unary, rpc_pb2.DowngradeRequest, root),
-        "etcdserverpb.Auth/Authenticate": MethodRow(unary, rpc_pb2.AuthenticateRequest, none),
-        "etcdserverpb.Auth/AuthEnable": MethodRow(unary, rpc_pb2.AuthEnableRequest),
-        "etcdserverpb.Auth/AuthDisable": MethodRow(unary, rpc_pb2.AuthDisableRequest),
-        "etcdserverpb.Auth/AuthStatus": MethodRow(unary, rpc_pb2.AuthStatusRequest),
+        "etcdserverpb.Maintenance/MoveLeader": MethodRow(unary, rpc_pb2.MoveLeaderRequest, write, root),
+        "etcdserverpb.Maintenance/Downgrade": MethodRow(unary, rpc_pb2.DowngradeRequest, write, root),
+        "etcdserverpb.Auth/Authenticate": MethodRow(unary, rpc_pb2.AuthenticateRequest, read, none),
+        "etcdserverpb.Auth/AuthEnable": MethodRow(unary, rpc_pb2.AuthEnableRequest, write),
+        "etcdserverpb.Auth/AuthDisable": MethodRow(unary, rpc_pb2.AuthDisableRequest, write),
+        "etcdserverpb.Auth/AuthStatus": MethodRow(unary, rpc_pb2.AuthStatusRequest, read),
         # Checked before proposing: see UserChangePassword.
-        "etcdserverpb.Auth/UserAdd": MethodRow(unary, rpc_pb2.AuthUserAddRequest, root),
-        "etcdserverpb.Auth/UserGet": MethodRow(unary, rpc_pb2.AuthUserGetRequest),
-        "etcdserverpb.Auth/UserList": MethodRow(unary, rpc_pb2.AuthUserListRequest),
-        "etcdserverpb.Auth/UserDelete": MethodRow(unary, rpc_pb2.AuthUserDeleteRequest),
+        "etcdserverpb.Auth/UserAdd": MethodRow(unary, rpc_pb2.AuthUserAddRequest, write, root),
+        "etcdserverpb.Auth/UserGet": MethodRow(unary, rpc_pb2.AuthUserGetRequest, read),
+        "etcdserverpb.Auth/UserList": MethodRow(unary, rpc_pb2.AuthUserListRequest, read),
+        "etcdserverpb.Auth/UserDelete": MethodRow(unary, rpc_pb2.AuthUserDeleteRequest, write),
         # Checked before proposing: hashing a password costs too much to do it for every caller.
-        "etcdserverpb.Auth/UserChangePassword": MethodRow(unary, rpc_pb2.AuthUserChangePasswordRequest, root),
-        "etcdserverpb.Auth/UserGrantRole": MethodRow(unary, rpc_pb2.AuthUserGrantRoleRequest),
-        "etcdserverpb.Auth/UserRevokeRole": MethodRow(unary, rpc_pb2.AuthUserRevokeRoleRequest),
-        "etcdserverpb.Auth/RoleAdd": MethodRow(unary, rpc_pb2.AuthRoleAddRequest),
-        "etcdserverpb.Auth/RoleGet": MethodRow(unary, rpc_pb2.AuthRoleGetRequest),
-        "etcdserverpb.Auth/RoleList": MethodRow(unary, rpc_pb2.AuthRoleListRequest),
-        "etcdserverpb.Auth/RoleDelete": MethodRow(unary, rpc_pb2.AuthRoleDeleteRequest),
-        "etcdserverpb.Auth/RoleGrantPermission": MethodRow(unary, rpc_pb2.AuthRoleGrantPermissionRequest),
-        "etcdserverpb.Auth/RoleRevokePermission": MethodRow(unary, rpc_pb2.AuthRoleRevokePermissionRequest),
-        "v3lockpb.Lock/Lock": MethodRow(unary, lock_pb2.LockRequest),
-        "v3lockpb.Lock/Unlock": MethodRow(unary, lock_pb2.UnlockRequest, check=check_unlock),
-        "v3electionpb.Election/Campaign": MethodRow(unary, election_pb2.CampaignRequest),
-        "v3electionpb.Election/Proclaim": MethodRow(unary, election_pb2.ProclaimRequest, check=check_leader_key),
-        "v3electionpb.Election/Leader": MethodRow(unary, election_pb2.LeaderRequest),
-        "v3electionpb.Election/Observe": MethodRow(server_stream, election_pb2.LeaderRequest),
-        "v3electionpb.Election/Resign": MethodRow(unary, election_pb2.ResignRequest, check=check_leader_key),
-        "raftkvpb.History/RevisionAt": MethodRow(unary, history_pb2.RevisionAtRequest, user),
-        "raftkvpb.History/TimeOf": MethodRow(unary, history_pb2.TimeOfRequest, user),
-        "raftkvpb.Quota/Set": MethodRow(unary, quota_pb2.QuotaSetRequest, root, check_quota_set),
-        "raftkvpb.Quota/Remove": MethodRow(unary, quota_pb2.QuotaRemoveRequest, root, check_quota_prefix),
-        "raftkvpb.Quota/List": MethodRow(unary, quota_pb2.QuotaListRequest, root),
+        "etcdserverpb.Auth/UserChangePassword": MethodRow(unary, rpc_pb2.AuthUserChangePasswordRequest, write, root),
+        "etcdserverpb.Auth/UserGrantRole": MethodRow(unary, rpc_pb2.AuthUserGrantRoleRequest, write),
+        "etcdserverpb.Auth/UserRevokeRole": MethodRow(unary, rpc_pb2.AuthUserRevokeRoleRequest, write),
+        "etcdserverpb.Auth/RoleAdd": MethodRow(unary, rpc_pb2.AuthRoleAddRequest, write),
+        "etcdserverpb.Auth/RoleGet": MethodRow(unary, rpc_pb2.AuthRoleGetRequest, read),
+        "etcdserverpb.Auth/RoleList": MethodRow(unary, rpc_pb2.AuthRoleListRequest, read),
+        "etcdserverpb.Auth/RoleDelete": MethodRow(unary, rpc_pb2.AuthRoleDeleteRequest, write),
+        "etcdserverpb.Auth/RoleGrantPermission": MethodRow(unary, rpc_pb2.AuthRoleGrantPermissionRequest, write),
+        "etcdserverpb.Auth/RoleRevokePermission": MethodRow(unary, rpc_pb2.AuthRoleRevokePermissionRequest, write),
+        "v3lockpb.Lock/Lock": MethodRow(unary, lock_pb2.LockRequest, write, on_stall=OnStall.REJECTED),
+        "v3lockpb.Lock/Unlock": MethodRow(unary, lock_pb2.UnlockRequest, write, check=check_unlock),
+        "v3electionpb.Election/Campaign": MethodRow(
+            unary, election_pb2.CampaignRequest, write, on_stall=OnStall.REJECTED
+        ),
+        "v3electionpb.Election/Proclaim": MethodRow(unary, election_pb2.ProclaimRequest, write, check=check_leader_key),
+        "v3electionpb.Election/Leader": MethodRow(unary, election_pb2.LeaderRequest, read),
+        "v3electionpb.Election/Observe": MethodRow(
+            server_stream, election_pb2.LeaderRequest, read, on_stall=OnStall.REJECTED
+        ),
+        "v3electionpb.Election/Resign": MethodRow(unary, election_pb2.ResignRequest, write, check=check_leader_key),
+        "raftkvpb.History/RevisionAt": MethodRow(unary, history_pb2.RevisionAtRequest, read, user),
+        "raftkvpb.History/TimeOf": MethodRow(unary, history_pb2.TimeOfRequest, read, user),
+        "raftkvpb.Quota/Set": MethodRow(unary, quota_pb2.QuotaSetRequest, write, root, check_quota_set),
+        "raftkvpb.Quota/Remove": MethodRow(unary, quota_pb2.QuotaRemoveRequest, write, root, check_quota_prefix),
+        "raftkvpb.Quota/List": MethodRow(unary, quota_pb2.QuotaListRequest, read, root),
         "raftkvpb.Inspect/Cluster": inspect_row(inspect_pb2.ClusterRequest),
         "raftkvpb.Inspect/Samples": inspect_row(inspect_pb2.SamplesRequest),
         "raftkvpb.Inspect/Settings": inspect_row(inspect_pb2.SettingsRequest, user),
@@ -163,15 +197,17 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         "raftkvpb.Inspect/Changes": inspect_row(inspect_pb2.ChangesRequest, Access.IDENTITY),
         "raftkvpb.Inspect/Value": inspect_row(inspect_pb2.ValueRequest, Access.IDENTITY),
         "raftkvpb.Backup/Entries": MethodRow(
-            server_stream, backup_pb2.EntriesRequest, root, on_learner=OnLearner.SERVED
+            server_stream, backup_pb2.EntriesRequest, read, root, on_learner=OnLearner.SERVED, on_stall=OnStall.REJECTED
         ),
-        "grpc.health.v1.Health/Check": MethodRow(unary, health_pb2.HealthCheckRequest, none),
-        "grpc.health.v1.Health/List": MethodRow(unary, health_pb2.HealthListRequest, none),
-        "grpc.health.v1.Health/Watch": MethodRow(server_stream, health_pb2.HealthCheckRequest, none),
+        "grpc.health.v1.Health/Check": MethodRow(unary, health_pb2.HealthCheckRequest, read, none, is_charged=False),
+        "grpc.health.v1.Health/List": MethodRow(unary, health_pb2.HealthListRequest, read, none, is_charged=False),
+        "grpc.health.v1.Health/Watch": MethodRow(
+            server_stream, health_pb2.HealthCheckRequest, read, none, is_charged=False
+        ),
         "grpc.reflection.v1.ServerReflection/ServerReflectionInfo": MethodRow(
-            bidi, reflection_pb2.ServerReflectionRequest, wants_leader=False
+            bidi, reflection_pb2.ServerReflectionRequest, read, wants_leader=False
         ),
         "grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo": MethodRow(
-            bidi, reflection_pb2.ServerReflectionRequest, wants_leader=False
+            bidi, reflection_pb2.ServerReflectionRequest, read, wants_leader=False
         ),
     }

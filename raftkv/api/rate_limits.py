@@ -15,23 +15,12 @@ from raftkv.api.token_bucket import TokenBucket
 from raftkv.rpc.service import MethodKind
 
 if TYPE_CHECKING:
-    from raftkv.api.context import Handler, Handlers
+    from raftkv.api.context import Handler
     from raftkv.api.methods import MethodRow
     from raftkv.rpc.service import Call, StreamHandler, StreamReceiver
 
 MAX_BUCKETS: Final = 10_000
 """Beyond this, the client that has been idle longest is forgotten, and starts with a full bucket."""
-
-NOT_WRAPPED: Final = frozenset(
-    {
-        "etcdserverpb.Lease/LeaseKeepAlive",
-        "grpc.health.v1.Health/Check",
-        "grpc.health.v1.Health/List",
-        "grpc.health.v1.Health/Watch",
-        # It charges each new watcher itself, so that a rejection does not end the stream's other watchers.
-        "etcdserverpb.Watch/Watch",
-    }
-)
 
 
 class RateLimiter:
@@ -72,11 +61,9 @@ class RateLimiter:
             buckets[client] = TokenBucket(rate, rate, now_s)
         return buckets[client].take(1, now_s)
 
-    def limited(self, handlers: Handlers, rows: Mapping[str, MethodRow]) -> Handlers:
-        """The same handlers, which charge each request."""
-        return {name: self._limited(name, rows[name].kind, handler) for name, handler in handlers.items()}
+    def limited(self, row: MethodRow, handler: Any) -> Handler | StreamHandler:
+        """The same handler, which charges each request."""
 
-    def _limited(self, name: str, kind: MethodKind, handler: Any) -> Handler | StreamHandler:
         def handle(call: Call, request: Any, message: bytes) -> None:
             if self.admits(call):
                 handler(call, request, message)
@@ -86,8 +73,8 @@ class RateLimiter:
         def open_stream(call: Call) -> StreamReceiver:
             return _LimitedStream(self, call, handler(call))
 
-        wrapper: Handler | StreamHandler = handle if kind is MethodKind.UNARY else open_stream
-        return handler if name in NOT_WRAPPED else wrapper
+        wrapper: Handler | StreamHandler = handle if row.kind is MethodKind.UNARY else open_stream
+        return wrapper if row.is_charged else handler
 
 
 class _LimitedStream:

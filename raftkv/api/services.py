@@ -14,7 +14,7 @@ from raftkv.api.concurrency.local_client import LocalClient
 from raftkv.api.concurrency.lock import Lock
 from raftkv.api.concurrency.lock_queue import Claims
 from raftkv.api.context import ApiContext
-from raftkv.api.errors import DISK_STALLED
+from raftkv.api.errors import DISK_STALLED, STOPPED
 from raftkv.api.grpc.auth import Auth
 from raftkv.api.grpc.backup import Backup
 from raftkv.api.grpc.cluster import Cluster
@@ -34,10 +34,11 @@ from raftkv.api.grpc.watch import WatchService
 from raftkv.api.identity import Identifier
 from raftkv.api.inspect.service import Inspect
 from raftkv.api.leader_watch import LeaderWatch
+from raftkv.api.methods import OnStall
 from raftkv.api.rate_limits import RateLimiter
-from raftkv.api.stalled_calls import KEEP_ALIVE, LONG_CALLS, rejected_while
 from raftkv.display import units
 from raftkv.pb.responses import HeaderEncoder
+from raftkv.server.conditions import Allowed, Condition
 
 if TYPE_CHECKING:
     from raftkv.api.audit.calls import Recorder
@@ -120,29 +121,10 @@ class Services:
         inspect = Inspect(context, node, status.status, metrics)
         self.peer_service: Final = node.peer_service.service(inspect.on_peer_request)
         """What the peer URLs serve."""
-
-        def is_stalled() -> bool:
-            return bool(node.disk_stall.reason)
-
-        def moves_keep_alives() -> bool:
-            """Renewals need no disk. If no other member can serve them, rejecting them would only expire leases."""
-            return is_stalled() and not node.raft.is_only_member()
-
-        def on_stall_changed(stalled: bool) -> None:
-            health.set_serving(is_serving=not stalled)
-            if moves_keep_alives():
-                lease.end_streams(DISK_STALLED)
-            if stalled:
-                for each in (watch, claims, election, backup):
-                    each.end_streams(DISK_STALLED)
-            elif claims.ending is DISK_STALLED:
-                claims.ending = None
-
-        node.disk_stall.changed.subscribe(on_stall_changed)
         services: list[Handlers] = [
             KV(context, reads, node.quota, node.compactor, max_txn_ops=config.max_txn_ops).handlers(),
             watch.handlers(),
-            rejected_while(moves_keep_alives, KEEP_ALIVE, lease.handlers()),
+            lease.handlers(),
             Cluster(context, node.members, node.reconfiguration, node.leader_calls, node.linearizable).handlers(),
             status.handlers(),
             *_maintenance(node, context),
@@ -155,7 +137,6 @@ class Services:
             backup.handlers(),
             inspect.handlers,
         ]
-        services = [rejected_while(is_stalled, LONG_CALLS, handlers) for handlers in services]
         self._recorder = recorder
         self._streaming: list[_Streaming] = [watch, lease, health, claims, election, backup]
         if config.enable_grpc_reflection:
@@ -166,25 +147,33 @@ class Services:
             reflection = Reflection(context, names)
             services.append(reflection.handlers())
             self._streaming.append(reflection)
-        self._admission = Admission(context, node, config.max_txn_ops, *services)
-        local.bind(self._admission.for_voters)
-        if limiter is not None:  # Lock and Election keep the routes without limits: their callers are charged once
-            limited = (limiter.limited(handlers, self._admission.rows) for handlers in services)
-            self._admission = Admission(context, node, config.max_txn_ops, *limited)
+        self._admission = Admission(context, node, config.max_txn_ops, *services, limiter=limiter)
+        local.bind(self._admission.for_inner_calls)
         self._admission.report_if_corrupt = node.lifecycle.report_if_corrupt
         peer_methods = self.peer_service.methods  # they read the store too
         peer_methods[:] = [each._replace(on_error=self._admission.on_error) for each in peer_methods]
-        node.lifecycle.corrupted.subscribe(self._reject_new_calls)
-        node.divergence.outvoted.subscribe(partial(self._on_outvoted, (watch, election, backup)))
+        self._node, self._health, self._lease, self._claims = node, health, lease, claims
+        self._waiting_for_changes = (watch, claims, election, backup)
+        node.conditions.changed.subscribe(self._on_conditions_changed)
 
-    def _on_outvoted(self, sending_data: tuple[_Streaming, ...], is_outvoted: bool) -> None:
-        self._admission.is_closed = is_outvoted
-        if is_outvoted:
-            for each in sending_data:
-                each.end_streams()
-
-    def _reject_new_calls(self) -> None:
-        self._admission.is_closed = True
+    def _on_conditions_changed(self, allowed: Allowed) -> None:
+        admission = self._admission
+        admission.is_closed = not allowed.calls
+        if allowed.streams == (not admission.stalled):
+            return
+        self._health.set_serving(is_serving=allowed.streams)
+        if allowed.streams:
+            admission.stalled = ()
+            if Condition.STOPPING not in self._node.conditions:
+                self._claims.ending = None
+            return
+        status = DISK_STALLED if allowed.calls else STOPPED
+        admission.stalled = (OnStall.REJECTED,)
+        if not self._node.raft.is_only_member():
+            admission.stalled += (OnStall.IF_ONLY_MEMBER,)
+            self._lease.end_streams(status)
+        for each in self._waiting_for_changes:
+            each.end_streams(status)
 
     def routes(self) -> Routes:
         """Every method of every service. Call again after startup: a learner gets different routes."""

@@ -36,6 +36,7 @@ from raftkv.server.cluster.promotions import Promotions
 from raftkv.server.cluster.publish import Publisher
 from raftkv.server.cluster.reconfiguration import Reconfiguration
 from raftkv.server.cluster.snapshot_installer import Installer
+from raftkv.server.conditions import Allowed, Condition, Conditions
 from raftkv.server.consensus import apply_queue
 from raftkv.server.consensus.apply_queue import ApplyQueue
 from raftkv.server.consensus.apply_stage import ApplyMetrics, ApplyStage
@@ -135,7 +136,6 @@ class Node:
         self._loop_lag = LoopLag(loop, self.durations.loop_lag)
         self._last_tick_s = loop.time()
         self._tick_timer: asyncio.TimerHandle | None = None
-        self._is_serving = False
         self._ticked: Hook[[float]] = Hook()
         self._set_state(booted)
         self._make_raft()
@@ -155,6 +155,7 @@ class Node:
         self._apply_stage.applied.subscribe(self.authenticator.on_applied)
         self._ticked.subscribe(self.authenticator.on_tick, self.slow_requests.on_tick)
         self._prepare_repairs(booted)
+        self._make_conditions()
 
     # --- building the parts -------------------------------------------------------------------------------------------
 
@@ -305,14 +306,9 @@ class Node:
         self.peer_manager.store_replaced.subscribe(content.on_store_replaced, self.divergence.on_store_replaced)
         self._apply_stage.applied.subscribe(self.divergence.on_applied, content.on_applied)
         self._ticked.subscribe(self.content_checks.on_tick)
-        self.divergence.outvoted.subscribe(self._on_outvoted)
 
     def _forbids_repair(self) -> str:
         return record_lost_vote(self.config.data_dir) if self.config.auto_repair else "--auto-repair is off"
-
-    def _on_outvoted(self, is_outvoted: bool) -> None:
-        """No snapshot may leave a member whose data is in doubt."""
-        self.backend.reject_pins = is_outvoted
 
     def _make_cluster(self, status_of: Callable[[Exception], Status]) -> None:
         """Membership changes, and calls that only the leader can serve."""
@@ -372,7 +368,7 @@ class Node:
             log_is_full=self.log_writer.is_full,
             propose=self.propose,
             others=self.full_members,
-            lags=lambda: self.log_writer.lacks_space or self.store_space.lacks_space or self.installer.lacks_space,
+            lags=self._waits_for_space,
             auto_disarm=self.config.auto_disarm,
         )
         self.leader_calls.full_disk_reported.subscribe(self.full_members.on_report)
@@ -380,6 +376,9 @@ class Node:
         self._apply_stage.before_apply.subscribe(self.space.before_apply)
         self._apply_stage.before_respond.subscribe(self.space.after_apply)
         self._ticked.subscribe(self.space.on_tick)
+
+    def _waits_for_space(self) -> bool:
+        return self.log_writer.lacks_space or self.store_space.lacks_space or self.installer.lacks_space
 
     def _make_disk_stall(self) -> None:
         stall = self.disk_stall = DiskStall(
@@ -429,9 +428,7 @@ class Node:
         self.peer_service.disconnected.subscribe(self._failover.on_disconnected)
 
     def _can_lead(self) -> bool:
-        lacks_space = self.quota.has_full_disk or self.log_writer.lacks_space or self.store_space.lacks_space
-        lags = not self._leader_priority.keeps_up or self.apply_queue.is_paused
-        return self._is_serving and not (lacks_space or lags or self.disk_stall.reason)
+        return self.conditions.allowed.leadership
 
     def _describe(self, console_url: str) -> peer_pb2.ProbeResponse:
         return peer_pb2.ProbeResponse(
@@ -450,8 +447,25 @@ class Node:
         self.backend.corrupted.add_done_callback(lambda found: self.lifecycle.fail(found.result()))
 
     def _on_corrupted(self) -> None:
-        self.backend.reject_pins = True  # no snapshot may leave this member
+        self.conditions.set(Condition.CORRUPT, True)
         self.peer_manager.links.send(self.leadership.abdicate())
+
+    def _make_conditions(self) -> None:
+        conditions = self.conditions = Conditions()
+
+        def poll(_now: float) -> None:
+            conditions.set(Condition.STALLED, bool(self.disk_stall.reason), self.disk_stall.reason)
+            conditions.set(Condition.FULL, self.quota.has_full_disk or self._waits_for_space())
+            conditions.set(Condition.LAGGING, not self._leader_priority.keeps_up or self.apply_queue.is_paused)
+
+        def on_changed(allowed: Allowed) -> None:
+            self.backend.reject_pins = not allowed.snapshots
+
+        conditions.changed.subscribe(on_changed)
+        conditions.set(Condition.STARTING, True)
+        self.divergence.outvoted.subscribe(partial(conditions.set, Condition.OUTVOTED))
+        self.installer.draining.subscribe(partial(conditions.set, Condition.REPLACING))
+        self._ticked.subscribe(poll)
 
     def _make_timeline(self) -> None:
         self._fsyncs = RecentLatency()
@@ -520,7 +534,7 @@ class Node:
         # Under the alarm, this member may be the one that it names, or have the vote that the others lacked.
         if self.config.feature_gates["InitialCorruptCheck"] or self.alarms.active(CORRUPT):
             await self.content_checks.check_before_serving()
-        self._is_serving = True
+        self.conditions.set(Condition.STARTING, False)
 
     async def _publish(self) -> None:
         config = self.config
@@ -544,7 +558,7 @@ class Node:
 
     async def transfer_leadership(self) -> None:
         """Before `stop`: transfer leadership, so that the others need not wait for an election timeout."""
-        self._is_serving = False
+        self.conditions.set(Condition.STOPPING, True)
         if not self.stopped.done():
             await self.leadership.transfer_before_stop(self.config.election_timeout_ms / 1000)
 

@@ -37,12 +37,12 @@ class Recorder(Protocol):
 
 def audited(routes: Routes, rows: Mapping[str, MethodRow], recorder: Recorder) -> Routes:
     """The same methods, with a record of each write and each rejection."""
-    return {path: _audited(method, rows[method.path[1:]].request, recorder) for path, method in routes.items()}
+    return {path: _audited(method, rows[method.path[1:]], recorder) for path, method in routes.items()}
 
 
-def _audited(method: Method, request: type[Message], recorder: Recorder) -> Method:
+def _audited(method: Method, row: MethodRow, recorder: Recorder) -> Method:
     name = method.path[1:]
-    subject = Subject(name, request, recorder)
+    subject = Subject(name, row, recorder)
     if method.kind is MethodKind.UNARY:
         handler = cast("UnaryHandler", method.handler)
 
@@ -51,7 +51,7 @@ def _audited(method: Method, request: type[Message], recorder: Recorder) -> Meth
 
         return method._replace(handler=handle)
     open_stream = cast("StreamHandler", method.handler)
-    wrap: Callable[[Subject, Call], AuditedCall] = _STREAMS.get(request, AuditedCall)
+    wrap: Callable[[Subject, Call], AuditedCall] = _STREAMS.get(row.request, AuditedCall)
 
     def open_audited(call: Call) -> StreamReceiver:
         stream = wrap(subject, call)
@@ -65,10 +65,10 @@ class Subject:
 
     __slots__ = ("add", "is_put", "is_write", "name", "request")
 
-    def __init__(self, name: str, request: type[Message], recorder: Recorder) -> None:
+    def __init__(self, name: str, row: MethodRow, recorder: Recorder) -> None:
         self.name = name
-        self.request = request
-        self.is_write = name in requests.WRITES
+        self.request = row.request
+        self.is_write = row.is_write
         self.is_put = name == requests.PUT
         self.add = recorder.add
 

@@ -31,43 +31,6 @@ ITEM_BYTES: Final = 16
 """What a list item counts in addition to its names."""
 
 PUT: Final = "etcdserverpb.KV/Put"
-WRITES: Final = frozenset(
-    {
-        PUT,
-        "etcdserverpb.KV/DeleteRange",
-        "etcdserverpb.KV/Txn",
-        "etcdserverpb.KV/Compact",
-        "etcdserverpb.Lease/LeaseGrant",
-        "etcdserverpb.Lease/LeaseRevoke",
-        "etcdserverpb.Cluster/MemberAdd",
-        "etcdserverpb.Cluster/MemberRemove",
-        "etcdserverpb.Cluster/MemberUpdate",
-        "etcdserverpb.Cluster/MemberPromote",
-        "etcdserverpb.Maintenance/Alarm",
-        "etcdserverpb.Maintenance/Defragment",
-        "etcdserverpb.Maintenance/MoveLeader",
-        "etcdserverpb.Maintenance/Downgrade",
-        "etcdserverpb.Auth/AuthEnable",
-        "etcdserverpb.Auth/AuthDisable",
-        "etcdserverpb.Auth/UserAdd",
-        "etcdserverpb.Auth/UserDelete",
-        "etcdserverpb.Auth/UserChangePassword",
-        "etcdserverpb.Auth/UserGrantRole",
-        "etcdserverpb.Auth/UserRevokeRole",
-        "etcdserverpb.Auth/RoleAdd",
-        "etcdserverpb.Auth/RoleDelete",
-        "etcdserverpb.Auth/RoleGrantPermission",
-        "etcdserverpb.Auth/RoleRevokePermission",
-        "v3lockpb.Lock/Lock",
-        "v3lockpb.Lock/Unlock",
-        "v3electionpb.Election/Campaign",
-        "v3electionpb.Election/Proclaim",
-        "v3electionpb.Election/Resign",
-        "raftkvpb.Quota/Set",
-        "raftkvpb.Quota/Remove",
-    }
-)
-"""Methods that change something."""
 _READ_ONLY_WITHOUT_ACTION: Final = (rpc_pb2.AlarmRequest, rpc_pb2.DowngradeRequest)
 """These change nothing without an `action`."""
 

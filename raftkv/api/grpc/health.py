@@ -1,4 +1,4 @@
-"""grpc.health.v1.Health: SERVING for the empty service name, unless the disk is stalled. Other names are unknown."""
+"""grpc.health.v1.Health: SERVING for the empty service name, while streams are served. Other names are unknown."""
 
 from __future__ import annotations
 

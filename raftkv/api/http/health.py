@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from raftkv.api.http.request import Page, Request
     from raftkv.api.leader_watch import Member
     from raftkv.server.callbacks import Linearizable
-    from raftkv.server.maintenance.disk_stall import DiskStall
+    from raftkv.server.conditions import Conditions
     from raftkv.state.apply import Alarms
     from raftkv.state.mvcc import Store
     from raftkv.storage.backend import Backend
@@ -64,10 +64,10 @@ class HealthPages:
         linearizable: Linearizable,
         loop: asyncio.AbstractEventLoop,
         timeout_s: float,
-        stall: DiskStall,
+        conditions: Conditions,
     ) -> None:
         """`timeout_s`: how long a read may take."""
-        self._stall = stall
+        self._conditions = conditions
         self._member = member
         self._alarms = alarms
         self._store = store
@@ -113,7 +113,7 @@ class HealthPages:
         report = partial(self._respond_read_health, request)
         if request.query.get("serializable", [""])[0] == "true":
             self._serializable_read(report)
-        elif not self._member.leader_id and not self._stall.reason:
+        elif not self._member.leader_id and self._conditions.allowed.live:
             self._respond_health(request, "RAFT NO LEADER")
         else:
             self._linearizable_read(report)
@@ -159,13 +159,14 @@ class HealthPages:
     # --- checks -------------------------------------------------------------------------------------------------------
 
     def _data_corruption(self, report: Report) -> None:
-        """Fails while the CORRUPT alarm is active."""
-        report("alarm activated: CORRUPT" if self._alarms.active(CORRUPT) else "")
+        """Fails while the CORRUPT alarm is active, or this member rejects calls because its data is in doubt."""
+        in_doubt = self._conditions.why_not(lambda allowed: allowed.calls)
+        report("alarm activated: CORRUPT" if self._alarms.active(CORRUPT) else in_doubt)
 
     def _serializable_read(self, report: Report) -> None:
         """Fails on a stalled disk, as in etcd. Here the read itself would succeed, from the page cache."""
-        if self._stall.reason:
-            report(self._stall.reason)
+        if reason := self._conditions.why_not(lambda allowed: allowed.live):
+            report(reason)
             return
         try:
             self._store.get(self._backend.read(), b"health")
@@ -177,8 +178,8 @@ class HealthPages:
     def _linearizable_read(self, report: Report) -> None:
         """Fails after the request timeout if there is no quorum. The read itself may take twice as long, because it
         waits for the previous round."""
-        if self._stall.reason:
-            report(self._stall.reason)
+        if reason := self._conditions.why_not(lambda allowed: allowed.live):
+            report(reason)
             return
         waiting = _Waiting()
 
@@ -187,10 +188,12 @@ class HealthPages:
                 return
             waiting.cancelled = True
             timer.cancel()
-            if rejection is None:
-                self._serializable_read(report)
-            else:
+            if rejection is not None:
                 report(status_of(rejection).text)
+            elif reason := self._conditions.why_not(lambda allowed: allowed.ready):
+                report(reason)
+            else:
+                self._serializable_read(report)
 
         timer = self._loop.call_later(self._timeout_s, on_confirmed, waiting, RequestTimedOut())
         self._linearizable(on_confirmed, waiting)

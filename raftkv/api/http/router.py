@@ -78,7 +78,7 @@ def _host_name(host: str) -> str:
 def health_pages(node: Node) -> HealthPages:
     timeout_s = node.config.request_timeout_s
     return HealthPages(
-        node, node.alarms, node.store, node.backend, node.linearizable, node.loop, timeout_s, node.disk_stall
+        node, node.alarms, node.store, node.backend, node.linearizable, node.loop, timeout_s, node.conditions
     )
 
 

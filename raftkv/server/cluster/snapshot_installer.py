@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from raftkv.observability.metrics import new_histogram
 from raftkv.raft import Snapshot
 from raftkv.raft.codec import WireError, decode_conf_state
+from raftkv.server.hooks import Hook
 from raftkv.server.transport import PeerCallError, SnapshotInfo, fetch_snapshot
 from raftkv.server.transport.transfers import TransferTable
 from raftkv.storage.backend import BackendError, Expected, NoSpaceError, ReceivedSnapshot
@@ -95,6 +96,8 @@ class Installer:
         self._stopped = False
         self._full_at: int | None = None
         """The last log index when the disk was too full for a snapshot."""
+        self.draining: Final[Hook[[bool]]] = Hook()
+        """True while new long reads must be rejected, so that the store can be replaced."""
         self.installed = 0
         self.failed = 0
         self.transfers = TransferTable("etcd_network_snapshot_receive_total_duration_seconds")
@@ -273,7 +276,7 @@ class Installer:
             self._on_failed(failure)
             return
         finally:
-            self._backend.reject_pins = False
+            self.draining.emit(False)
         self._received = None
         self.installed += 1
         _log.info("installed snapshot from leader", extra={"kv": {"index": snapshot.index, "term": snapshot.term}})
@@ -287,7 +290,7 @@ class Installer:
         loop = asyncio.get_running_loop()
         drain_until_s = loop.time() + DRAIN_READS_S
         while self._backend.blocking_pin_count:
-            self._backend.reject_pins = loop.time() >= drain_until_s
+            self.draining.emit(loop.time() >= drain_until_s)
             await asyncio.sleep(RETRY_S)
 
     def stop(self) -> None:

@@ -37,7 +37,7 @@ def record_of(method: str, request: Message, *, is_rejected: bool = False, user:
     sink: Any = SimpleNamespace(add=records.append)
     call: Any = FakeCall()
     call.identity, call.tls_common_name = Identity(user, 1), user
-    audited = AuditedCall(Subject(method, ROWS[method].request, sink), call, request.SerializeToString())
+    audited = AuditedCall(Subject(method, ROWS[method], sink), call, request.SerializeToString())
     if is_rejected:
         audited.fail(Code.PERMISSION_DENIED, WORST)
     else:
@@ -138,3 +138,11 @@ async def test_queue_and_files_are_bounded_by_default(monkeypatch: pytest.Monkey
     assert 90 <= audit.lost < 99
     audit._link = link
     await audit.close()
+
+
+def test_every_method_is_audited_unless_it_only_reads() -> None:
+    reads = ("Range", "RangeStream", "Watch", "KeepAlive", "TimeToLive", "Leases", "List", "Get", "Status", "Hash")
+    reads += ("HashKV", "Snapshot", "Authenticate", "/Leader", "Observe", "Entries")
+    for name, row in ROWS.items():
+        is_read = name.startswith(("grpc.", "raftkvpb.Inspect/", "raftkvpb.History/")) or name.endswith(reads)
+        assert row.is_write is (not is_read or name.endswith("DeleteRange")), name

@@ -120,7 +120,9 @@ def test_the_key_of_a_put_is_the_one_that_is_written(message: bytes, key: bytes)
     records: list[Any] = []
     sink: Any = SimpleNamespace(add=records.append)
     call: Any = SimpleNamespace(identity=None, peer="", tls_common_name=None, reply=lambda _: None)
-    AuditedCall(Subject("etcdserverpb.KV/Put", rpc_pb2.PutRequest, sink), call, message).reply(RESPONSE)
+    AuditedCall(Subject("etcdserverpb.KV/Put", method_rows(128)["etcdserverpb.KV/Put"], sink), call, message).reply(
+        RESPONSE
+    )
     assert [record[-1] for record in records] == [key]
 
 
@@ -133,7 +135,7 @@ def test_large_txn_response_records_the_branch_that_ran(succeeded: bool, keys: l
     first, second = (rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key)) for key in (b"a", b"b"))
     request = rpc_pb2.TxnRequest(success=[first], failure=[second]).SerializeToString()
     rest = rpc_pb2.TxnResponse(succeeded=succeeded, responses=[rpc_pb2.ResponseOp()] * 100).SerializeToString()
-    subject = Subject("etcdserverpb.KV/Txn", rpc_pb2.TxnRequest, sink)
+    subject = Subject("etcdserverpb.KV/Txn", method_rows(128)["etcdserverpb.KV/Txn"], sink)
     AuditedCall(subject, call, request).reply_in_parts([RESPONSE, rest], lambda _: None)
     assert [record[-1] for record in records] == [{"keys": keys}]
 

@@ -10,6 +10,7 @@ import pytest
 from raftkv.api.http.router import Guard, Pages, health_pages
 from raftkv.raft import PeerStatus, ProgressState, Role
 from raftkv.rpc.http_exchange import HttpExchange
+from raftkv.server.conditions import Condition, Conditions
 from raftkv.server.errors import RequestTimedOut
 from raftkv.state.apply import CORRUPT, NOSPACE
 from tests.support.fakes import FakeLoop
@@ -23,7 +24,7 @@ class HealthNode:
     def __init__(self) -> None:
         self.config = SimpleNamespace(console="read-only", enable_grpc_gateway=True, request_timeout_s=7.0)
         self.loop = FakeLoop()
-        self.disk_stall = SimpleNamespace(reason="")
+        self.conditions = Conditions()
         self.raised: list[int] = []
         self.leader_id = 1
         self.member_id = 1
@@ -115,7 +116,8 @@ def test_probe_headers() -> None:
 
 def test_stalled_disk_fails_every_probe_immediately() -> None:
     node = HealthNode()
-    node.disk_stall.reason, node.hold_reads, node.leader_id = "stalled", True, 0
+    node.conditions.set(Condition.STALLED, True, "stalled")
+    node.hold_reads, node.leader_id = True, 0
     assert reply(node, "/livez") == (503, b"[-]serializable_read failed: stalled\n")
     assert reply(node, "/readyz/linearizable_read") == (503, b"[-]linearizable_read failed: stalled\n")
     for target in ("/health", "/health?serializable=true"):

@@ -12,7 +12,7 @@ from raftkv.api import rate_limits
 from raftkv.api.admission import RejectedStream
 from raftkv.api.errors import TOO_MANY_REQUESTS
 from raftkv.api.methods import method_rows
-from raftkv.api.rate_limits import NOT_WRAPPED, RateLimiter
+from raftkv.api.rate_limits import RateLimiter
 from raftkv.config import load
 from raftkv.errors import StartError
 from raftkv.rpc.service import MethodKind
@@ -80,12 +80,13 @@ def test_every_method_is_limited_unless_exempt(name: str) -> None:
 
     is_unary = ROWS[name].kind is MethodKind.UNARY
     handler: Any = (lambda *request: reached.append(request)) if is_unary else lambda _call: Receiver()
-    limited: Any = Limited(2).limiter.limited({name: handler}, ROWS)[name]
+    limited: Any = Limited(2).limiter.limited(ROWS[name], handler)
     call = FakeCall()
     send = (lambda message: limited(call, None, message)) if is_unary else limited(call).on_message
     for _ in range(3):
         send(b"")
-    assert (len(reached), call.failure) == ((3, None) if name in NOT_WRAPPED else (2, TOO_MANY_REQUESTS))
+    is_exempt = name.startswith("grpc.health.") or name.endswith(("/LeaseKeepAlive", "Watch/Watch"))
+    assert (len(reached), call.failure) == ((3, None) if is_exempt else (2, TOO_MANY_REQUESTS))
 
 
 def test_settings_come_from_flags_variables_and_yaml(tmp_path: Path) -> None:

@@ -85,6 +85,7 @@ class Harness:
         self.installer = Installer(
             identity, this, directory, (this,), self.swap_lock, this, self._spawn, self.failed.append
         )
+        self.installer.draining.subscribe(lambda is_draining: setattr(self, "reject_pins", is_draining))
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         self.tasks.append(asyncio.ensure_future(work))

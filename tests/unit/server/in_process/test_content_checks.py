@@ -17,6 +17,7 @@ from raftkv.state.apply import Kind, content_hash
 from raftkv.state.mvcc import hashkv
 from raftkv.storage.backend.schema import REVISION_BYTES, pack_lease, pack_lease_id, pack_u64
 from tests.support.async_waiting import until
+from tests.support.probes import probe
 from tests.unit.server.in_process.support import Api, InProcessCluster, InProcessMember, MakeCluster
 
 KEY, VALUE = b"balance", b"1000 coins"
@@ -139,6 +140,9 @@ async def test_outvoted_member_rejects_calls_until_it_is_cleared(make_cluster: M
     rejected = [api.call(RANGE, get), api.call(WATCH, WATCH_K)]
     assert [each.failure for each in rejected] == [(STOPPED.code, STOPPED.text)] * 2
     assert watch.failure is not None
+    statuses: list[int] = []
+    probe(member.node, "/readyz", statuses.append)
+    assert (await until(lambda: statuses), member.node.inbox.probed().can_lead) == ([503], False)
 
     for each in await cluster.followers():
         each.node.lifecycle.end(Corrupt("a checksum fails"))

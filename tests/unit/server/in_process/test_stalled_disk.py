@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from raftkv.api.errors import DISK_STALLED
-from raftkv.api.stalled_calls import KEEP_ALIVE, LONG_CALLS
 from raftkv.pb import election_pb2, health_pb2, lock_pb2, rpc_pb2
 from raftkv.server.maintenance import checkpoints, disk_stall
 from raftkv.state.apply import Kind
@@ -22,6 +21,15 @@ from tests.unit.server.in_process.support import Api, InProcessCluster, InProces
 
 WATCH = "etcdserverpb.Watch/Watch"
 LEASE_KEEP_ALIVE = "etcdserverpb.Lease/LeaseKeepAlive"
+LONG_CALLS = (
+    WATCH,
+    LEASE_KEEP_ALIVE,
+    "etcdserverpb.Maintenance/Snapshot",
+    "raftkvpb.Backup/Entries",
+    "v3electionpb.Election/Campaign",
+    "v3electionpb.Election/Observe",
+    "v3lockpb.Lock/Lock",
+)
 WATCH_K = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"k", start_revision=1))
 Health = health_pb2.HealthCheckResponse
 
@@ -73,7 +81,7 @@ async def test_stuck_wal(cluster: InProcessCluster, role: str) -> None:
         start_put(leader)
         assert "a write to the WAL" in await stalled(member)
         assert [each.failure for each in streams] == [DISK_STALLED] * len(streams)
-        for name in LONG_CALLS | KEEP_ALIVE:
+        for name in LONG_CALLS:
             assert api.call(name).failure == DISK_STALLED, name
         status = rpc_pb2.StatusResponse.FromString(api.call("etcdserverpb.Maintenance/Status").replies[0])
         assert member.node.disk_stall.reason in status.errors

@@ -1,0 +1,14 @@
+"""Requests the health pages of a member in this process, without HTTP."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from types import SimpleNamespace
+
+from raftkv.api.http.router import health_pages
+from raftkv.server import Node
+
+
+def probe(node: Node, path: str, on_status: Callable[[int], object]) -> None:
+    request = SimpleNamespace(path=path, query={}, respond=lambda status, _headers, _body: on_status(status))
+    health_pages(node).pages()[path](request)

@@ -1,0 +1,65 @@
+"""A member behaves as the table of conditions says, also while two of them overlap."""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import permutations
+
+import pytest
+
+from raftkv.api.errors import STOPPED
+from raftkv.pb import rpc_pb2
+from raftkv.server.conditions import ALLOWED, Allowed, Condition
+from raftkv.storage.backend.errors import TooManyPinsError
+from tests.support.fakes import FakeCall
+from tests.support.probes import probe
+from tests.unit.server.in_process.support import Api, InProcessMember, MakeCluster
+
+WATCH = "etcdserverpb.Watch/Watch"
+EVERYTHING = Allowed(*[True] * len(Allowed._fields))
+
+
+async def passes(member: InProcessMember, path: str) -> bool:
+    status = asyncio.get_running_loop().create_future()
+    probe(member.node, path, status.set_result)
+    return await status == 200
+
+
+async def observe(member: InProcessMember, api: Api, watch: FakeCall) -> Allowed:
+    try:
+        member.node.backend.pin().close()
+        pins = True
+    except TooManyPinsError:
+        pins = False
+    assert await passes(member, "/health") == await passes(member, "/readyz")
+    return Allowed(
+        calls=api.call("etcdserverpb.KV/Range", rpc_pb2.RangeRequest(key=b"k", serializable=True)).failure != STOPPED,
+        streams=watch.failure is None,
+        ready=await passes(member, "/readyz"),
+        live=await passes(member, "/livez"),
+        leadership=member.node.inbox.probed().can_lead,
+        snapshots=pins,
+    )
+
+
+def test_ready_member_serves_calls_and_streams() -> None:
+    assert all(row.calls and row.streams and row.live for row in ALLOWED.values() if row.ready)
+
+
+@pytest.mark.parametrize("flag", ["--rate-limit=0", "--rate-limit=100000"])
+async def test_every_condition_alone_and_after_another_has_ended(make_cluster: MakeCluster, flag: str) -> None:
+    [member] = (await make_cluster(flag, size=1).start()).members
+    api, conditions = Api(member), member.node.conditions
+    set_condition, conditions.set = conditions.set, lambda *_: None  # or the next tick would clear it
+    set_condition(Condition.LAGGING, False)
+    for staying, passing in permutations(Condition, 2):
+        watch = api.call(WATCH)
+        assert await observe(member, api, watch) == EVERYTHING
+        set_condition(staying, True)
+        row = ALLOWED[staying]
+        assert await observe(member, api, watch) == row, staying
+        set_condition(passing, True)
+        set_condition(passing, False)
+        expected = row._replace(streams=row.calls and row.streams)
+        assert await observe(member, api, api.call(WATCH)) == expected, (staying, passing)
+        set_condition(staying, False)
