@@ -10,10 +10,10 @@ import gc
 import logging
 import signal
 import sys
-from collections.abc import Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import uvloop
 
@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from raftkv.api.audit.recorder import AuditRecorder
     from raftkv.config import Config
     from raftkv.rpc.service import Routes
+    from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.security.authenticator import SignedTokens
 
 _log = logging.getLogger(__name__)
@@ -95,13 +96,12 @@ async def _run(config: Config) -> int:
         opened = await _unless_stopping(stopping, opener.open()) if _convert_etcd_data(config) else None
         if opened is None:
             return 0
-        node = _new_node(config, opened.result(), signed_tokens, tls)
+        node = new_node(config, opened.result(), signed_tokens, tls.to_peers)
     finally:
         if node is None:
             listeners.close(opener.bound_urls)
             if recorder is not None:
                 await recorder.close()
-    node.stopped.add_done_callback(lambda _: stopping.set())
     _watch_disks(node)
     server = listeners.Serving(loop, config, opener.bound_urls, tls, node.scheduler)
     if recorder is not None:
@@ -110,16 +110,49 @@ async def _run(config: Config) -> int:
     metrics = MetricsPage(node, server, health, registry, recorder)
     pages = Pages(node, Guard(config.host_whitelist, config.cors), {**health.pages(), MetricsPage.PATH: metrics.serve})
     services = Services(node, registry, metrics.excerpt, recorder)
-    stop = partial(_stop, node, server, recorder, signals)
-    try:
+    readiness = Readiness(loop.time(), config.election_timeout_ms / 1000, lambda: node.leader_id)
+    node.on_tick(readiness.on_tick)
+
+    async def open_peers() -> None:
         await server.open_probes(pages.handle_probe)
         await server.open_peers(services.peer_service, pages.handle_peer)
-        readiness = Readiness(loop.time(), config.election_timeout_ms / 1000, lambda: node.leader_id)
-        node.on_tick(readiness.on_tick)
+
+    async def open_clients(routes: Routes) -> None:
+        await server.open_clients(routes, partial(pages.handle, gateway=_gateway(node, routes, server)))
+        # Objects created during startup live until exit, so the garbage collector can skip them.
+        gc.collect()
+        gc.freeze()
+        readiness.serves_clients()
+
+    sockets = Sockets(open_peers, open_clients, lambda briefly: server.drain(briefly=briefly))
+    return await serve(node, services, sockets, stopping, recorder, signals)
+
+
+class Sockets(NamedTuple):
+    """A member's listeners. The simulator has its own."""
+
+    open_peers: Callable[[], Awaitable[None]]
+    open_clients: Callable[[Routes], Awaitable[None]]
+    drain: Callable[[bool], Awaitable[None]]
+    """See `Serving.drain`."""
+
+
+async def serve(
+    node: Node,
+    services: Services,
+    sockets: Sockets,
+    stopping: asyncio.Event,
+    recorder: AuditRecorder | None = None,
+    signals: Sequence[int] = (),
+) -> int:
+    """Start the member, and stop it when `stopping` is set or it fails. The outcome is that of `run`."""
+    node.stopped.add_done_callback(lambda _: stopping.set())
+    stop = partial(_stop, node, sockets, recorder, signals)
+    try:
+        await sockets.open_peers()
         is_started = await _unless_stopping(stopping, node.start()) is not None
         if is_started:
-            routes = services.routes()
-            await server.open_clients(routes, partial(pages.handle, gateway=_gateway(node, routes, server)))
+            await sockets.open_clients(services.routes())
     except Exception as failure:
         node.lifecycle.report_if_corrupt(failure)
         code = await stop()
@@ -130,10 +163,6 @@ async def _run(config: Config) -> int:
         raise StartError(f"failed to start member: {failure}") from failure
     if not is_started:
         return await stop()
-    # Objects created during startup live until exit, so the garbage collector can skip them.
-    gc.collect()
-    gc.freeze()
-    readiness.serves_clients()
     await stopping.wait()
     if node.lifecycle.corruption is None:  # otherwise systemd would kill the repair after its stop timeout
         notify(STOPPING)
@@ -189,9 +218,10 @@ class _Opener:
             await self._server.open_offline(partial(serve_offline, self._startup))
 
 
-def _new_node(config: Config, booted: Booted, signed_tokens: SignedTokens | None, tls: MemberTls) -> Node:
+def new_node(config: Config, booted: Booted, signed_tokens: SignedTokens | None, to_peers: Tls | None) -> Node:
+    """If the data is corrupt, raises Restart or StartError."""
     try:
-        return Node(asyncio.get_running_loop(), config, booted, errors.status_of, signed_tokens, tls.to_peers)
+        return Node(asyncio.get_running_loop(), config, booted, errors.status_of, signed_tokens, to_peers)
     except Exception as failure:
         if (found := as_corrupt(failure)) is not None:
             _restart_to_repair(config, found, has_peers=len(tuple(booted.members)) > 1)
@@ -283,10 +313,10 @@ async def _unless_stopping(stopping: asyncio.Event, work: Coroutine[Any, Any, Re
     return None
 
 
-async def _stop(node: Node, server: listeners.Serving, recorder: AuditRecorder | None, signals: Sequence[int]) -> int:
+async def _stop(node: Node, sockets: Sockets, recorder: AuditRecorder | None, signals: Sequence[int]) -> int:
     """Shut down and return the exit code. It is 0 for a removed member too, so that a supervisor does not restart it.
     If the data is corrupt, raises Restart or StartError. `signals`: the stop signals that have arrived."""
-    await server.drain(briefly=node.lifecycle.corruption is not None)
+    await sockets.drain(node.lifecycle.corruption is not None)
     if (found := node.lifecycle.corruption) is not None:
         with suppress(OSError):  # now, because stopping may hang on this disk. A failure is reported below
             write_marker(node.config.data_dir, found)

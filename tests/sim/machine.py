@@ -10,16 +10,17 @@ from inspect import isawaitable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.api.errors import status_of
+from raftkv import daemon
 from raftkv.api.registry_counts import new_registry_counts
 from raftkv.api.services import Services
 from raftkv.config import load
 from raftkv.errors import StartError
-from raftkv.rpc.service import build_routes
+from raftkv.rpc.service import Routes, build_routes
 from raftkv.server import Node
 from raftkv.server.errors import as_corrupt
 from raftkv.server.repair.history import read_history
-from raftkv.server.repair.startup import Startup, record
+from raftkv.server.repair.startup import Startup
+from raftkv.system.reexec import Restart
 from tests.sim.disk import Disk
 from tests.sim.invariants import InvariantViolation
 from tests.sim.loop import settle
@@ -228,6 +229,8 @@ class Machine:
             await self._serve(process)
         except StartError as failure:
             self._check_exit("failed to start", failure, errors)
+        except Restart as restart:  # the supervisor's restart stands in for the exec
+            self._check_corruption(str(self.node.lifecycle.corruption if self.node else restart.__context__))
         except InvariantViolation as failure:  # an I/O error does not excuse it
             self.world.violations.append(str(failure))
         except Exception as failure:
@@ -269,45 +272,33 @@ class Machine:
         return booted
 
     async def _serve(self, process: Process) -> None:
-        """Like `raftkv.daemon`, without sockets and HTTP endpoints."""
-        loop = asyncio.get_running_loop()
-        config = self.config()
-        booted = await self._open(config)
-        try:
-            node = self.node = Node(loop, config, booted, status_of)
-        except Exception as failure:
-            if (found := as_corrupt(failure)) is not None:
-                record(config, found, has_peers=len(tuple(booted.members)) > 1)
-            raise
+        """Runs the daemon's own start and stop on the simulated network."""
+        config, network = self.config(), self._network
+        node = self.node = daemon.new_node(config, await self._open(config), None, None)
         self._monitors.check_store(node)
         self._monitors.check_promises(node)
         self._monitors.watch_reads(node)
         self._monitors.writes.watch(node)
         self._monitors.watch_stalls(node, process)
-        stop_requested = self._stop_requested
-        node.stopped.add_done_callback(lambda _: stop_requested.set())
         services = Services(node, new_registry_counts(), lambda _families: "")
         peer_routes = build_routes((services.peer_service,))
-        self._network.listen(f"{self.name}:{PEER_PORT}", process, lambda: peer_routes)
-        starting, stopping = loop.create_task(node.start()), loop.create_task(stop_requested.wait())
-        await asyncio.wait((starting, stopping), return_when=asyncio.FIRST_COMPLETED)
-        if starting.done():
-            if isinstance(error := starting.exception(), Exception):
-                node.lifecycle.report_if_corrupt(error)
-            else:
-                routes = services.routes()
-                self._network.listen(self.client_address, process, lambda: routes, node.scheduler)
-                await stopping
-                services.end_streams()
-                await node.transfer_leadership()
-                self._network.close(self.client_address)
-        else:
-            starting.cancel()
-            await asyncio.wait((starting,))
-        await node.stop()
-        self._network.discard_input(process)  # the daemon closes its connections before it closes the store
-        if node.lifecycle.corruption is not None:  # the supervisor's restart stands in for the exec
-            record(config, node.lifecycle.corruption, has_peers=node.has_peers)
+        addresses: list[str] = []
+
+        async def open_peers() -> None:
+            addresses.append(f"{self.name}:{PEER_PORT}")
+            network.listen(addresses[-1], process, lambda: peer_routes)
+
+        async def open_clients(routes: Routes) -> None:
+            addresses.append(self.client_address)
+            network.listen(addresses[-1], process, lambda: routes, node.scheduler)
+            self._monitors.watch_readiness(node, routes)
+
+        async def drain(_briefly: bool) -> None:
+            for each in addresses:
+                network.close(each)
+            network.discard_input(process)
+
+        await daemon.serve(node, services, daemon.Sockets(open_peers, open_clients, drain), self._stop_requested)
         reason = node.stopped.result()
         if reason is not None:
             raise reason

@@ -11,7 +11,9 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from raftkv.api.errors import STOPPED
 from raftkv.raft import NOBODY, Message, MessageType
+from raftkv.rpc.service import Routes
 from raftkv.server.transport.protocol import unseal
 from raftkv.storage.backend.space.reservation import SpaceTracker
 from raftkv.storage.wal.reader import LogReader
@@ -19,6 +21,8 @@ from tests.sim.invariants import InvariantViolation
 from tests.sim.replacement import replaced
 from tests.sim.writes import LateProposals, WriteChecks
 from tests.support import store_check
+from tests.support.fakes import FakeCall
+from tests.support.probes import probe
 
 if TYPE_CHECKING:
     from raftkv.server import Node
@@ -162,6 +166,20 @@ class Monitors:
             stalled_ticks = 0
 
         node.on_tick(on_tick)
+
+    def watch_readiness(self, node: Node, routes: Routes) -> None:
+        """A member that passes /readyz must admit calls."""
+
+        def rejects_calls() -> bool:
+            call = FakeCall()
+            routes[b"/grpc.health.v1.Health/Check"].handler(call, b"")
+            return call.failure == STOPPED
+
+        def on_status(status: int) -> None:
+            if status == 200 and rejects_calls():
+                self._world.violations.append(f"{node.config.name} passes /readyz although it rejects calls")
+
+        node.on_tick(lambda _now: rejects_calls() and probe(node, "/readyz", on_status))
 
     # --- storage ------------------------------------------------------------------------------------------------------
 

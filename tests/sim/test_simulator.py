@@ -12,11 +12,13 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.server.conditions import Conditions
 from raftkv.system.compiled import IS_COMPILED
 from tests.sim import bugs, page, regressions
 from tests.sim.disk import Disk
 from tests.sim.faults import Fault
 from tests.sim.machine import Machine
+from tests.sim.monitors import Monitors
 from tests.sim.operations import Operator
 from tests.sim.record import Record, code_of
 from tests.sim.runner import find_bugs, run_all
@@ -107,6 +109,23 @@ def test_unexpected_exit_of_a_newly_joined_member_fails_the_run(monkeypatch: pyt
         draw(1), operations=("replace_member",), workloads=("register",), faults=(), old_data=False, recovery=""
     )
     assert "unexpected exit" in run(replace(fault_free, members=3, until_s=12.0)).failure
+
+
+@pytest.mark.parametrize("probes_know", [True, False])
+def test_outvoted_member_must_not_be_ready(monkeypatch: pytest.MonkeyPatch, probes_know: bool) -> None:
+    watch_readiness = Monitors.watch_readiness
+
+    def outvote_briefly(monitors: Monitors, node, routes) -> None:
+        watch_readiness(monitors, node, routes)
+        if node.config.name == "10.0.0.1":
+            node.divergence.outvoted.emit(True)
+            node.loop.call_later(1.0, node.divergence.outvoted.emit, False)
+
+    monkeypatch.setattr(Monitors, "watch_readiness", outvote_briefly)
+    if not probes_know:
+        monkeypatch.setattr(Conditions, "why_not", lambda *_: "")
+    failure = run(Scenario(1, (Fault(3.0, "stop", ("10.0.0.2",)),), ("register",), (), until_s=4.0)).failure
+    assert not failure if probes_know else "passes /readyz although it rejects calls" in failure
 
 
 def test_same_seed_gives_same_trace_in_another_process() -> None:
