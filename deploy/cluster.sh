@@ -105,13 +105,14 @@ heal() {
   links heal
 }
 
-query() { # A rate needs two scrapes, so just after the start an empty result is retried.
-  local id result until
+query() { # A rate needs two scrapes, so just after the start or the first write the query is retried.
+  local id result until nan_until=$((SECONDS + 12))
   id=$(container prometheus)
   [ "$id" ] || fail "Prometheus is not running. '$0 up' starts it"
   while true; do
     result=$(docker exec "$id" promtool query instant http://localhost:9090 "$1")
-    [ -z "$result" ] || break
+    # NaN is also the final result on an idle cluster, so it gets only a scrape and a rule evaluation.
+    if [ "$result" ] && { [[ $result != *NaN* ]] || ((SECONDS >= nan_until)); }; then break; fi
     [ "${until:-}" ] || echo "cluster: no result yet, waiting for more scrapes" >&2
     ((SECONDS < ${until:=$((SECONDS + 30))})) || fail "no series matches. If the image is old: $0 up --build"
     sleep 2
