@@ -37,7 +37,7 @@ from raftkv.server.repair import kept_files
 from raftkv.server.repair.history import Repair, add_to_history
 from raftkv.server.repair.identity import SavedIdentity, read_identity, salvage_identity, wal_location, write_identity
 from raftkv.server.repair.marker import clear_marker, read_marker, write_marker
-from raftkv.server.repair.survey import REPLACE, Unrepairable, name_of, survey
+from raftkv.server.repair.survey import REPLACE, Unrepairable, name_of, survey, verify_peer
 from raftkv.server.repair.threads import run_detached
 from raftkv.server.transport import (
     Identity,
@@ -310,11 +310,37 @@ class Rebuild:
     ) -> tuple[ReceivedSnapshot, LogPosition]:
         """Download, verify and fsync a snapshot next to the store. A failure leaves nothing behind. `check` may reject
         the snapshot before the download."""
+        offered: list[SnapshotInfo] = []
+
+        def check_offer(info: SnapshotInfo) -> None:
+            check(LogPosition(info.applied, info.term))
+            offered.append(info)
+
+        try:
+            return await self._download(source, min_index, check_offer)
+        except NoSpaceError as failure:
+            data, info = self._store_dir / DATA_NAME, offered[-1]
+            if self.found is None or not source.cluster.leader or _free_without(data) < info.size_bytes:
+                raise
+            # The corrupt store has to make way. If the peer's is corrupt too, it may have records that no other has.
+            _log.info("no disk space for both stores, waiting until the peer has verified its own")
+            if reason := await verify_peer(self._identity, source.peer.ID, source.url, info.applied, self._tls):
+                raise NoSpaceError(
+                    f"{failure}. The old store is kept, because {name_of(source.peer)} {reason}"
+                ) from failure
+        write_marker(self._data_dir, self.found)
+        _log.warning("deleting the old store, because the disk has no space for both it and the snapshot")
+        await run_detached(data.unlink)
+        return await self._download(source, min_index, check_offer)
+
+    async def _download(
+        self, source: _Source, min_index: int, check: Callable[[SnapshotInfo], None]
+    ) -> tuple[ReceivedSnapshot, LogPosition]:
         started: list[ReceivedSnapshot] = []
 
         def begin(info: SnapshotInfo) -> ReceivedSnapshot:
-            check(LogPosition(info.applied, info.term))
-            started.append(self._reserve(info.size_bytes, has_leader=bool(source.cluster.leader)))
+            check(info)
+            started.append(self._reserve(info.size_bytes))
             return started[0]
 
         try:
@@ -328,22 +354,12 @@ class Rebuild:
             raise
         return started[0], LogPosition(info.applied, info.term)
 
-    def _reserve(self, size_bytes: int, *, has_leader: bool) -> ReceivedSnapshot:
-        """On a full disk, the files of an earlier repair are deleted. So is a corrupt store, if that frees enough space
-        and the cluster works without it."""
+    def _reserve(self, size_bytes: int) -> ReceivedSnapshot:
+        """On a full disk, the files of an earlier repair are deleted."""
         with suppress(NoSpaceError):
             return ReceivedSnapshot(self._store_dir, size_bytes)
         kept_files.delete_kept(self._store_dir)
         kept_files.delete_kept(self._wal_dir)
-        try:
-            return ReceivedSnapshot(self._store_dir, size_bytes)
-        except NoSpaceError:
-            data = self._store_dir / DATA_NAME
-            if self.found is None or not has_leader or _free_without(data) < size_bytes:
-                raise
-            write_marker(self._data_dir, self.found)
-        _log.warning("deleting the old store, because the disk has no space for both it and the snapshot")
-        data.unlink()
         return ReceivedSnapshot(self._store_dir, size_bytes)
 
 

@@ -17,7 +17,7 @@ from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import RpcError
 from raftkv.server.bootstrap.initial_cluster import REQUEST_TIMEOUT_S
 from raftkv.server.transport.link import peer_channel
-from raftkv.server.transport.protocol import MEMBERS, PROBE
+from raftkv.server.transport.protocol import BALLOT, MEMBERS, PROBE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.transport import Identity
 
+VERIFY_POLL_S: Final = 0.2
+VERIFY_TIMEOUT_S: Final = 900.0
 REPLACE: Final = "Replace this member: raftkv member replace"
 
 
@@ -106,3 +108,31 @@ async def _ask(identity: Identity, member: peer_pb2.MemberRecord, tls: Tls | Non
         finally:
             channel.close()
     return f"{name_of(member)} does not: {reason}"
+
+
+async def verify_peer(identity: Identity, peer_id: int, url: str, index: int, tls: Tls | None) -> str:
+    """Has the peer verify its store, in which `index` is applied. Returns why that failed, or an empty string.
+
+    A member does so before it votes on a hash. Proposing its own hash starts no investigation.
+    """
+    loop = asyncio.get_running_loop()
+    channel, until_s = peer_channel(loop, url, tls=tls), loop.time() + VERIFY_TIMEOUT_S
+    request = peer_pb2.BallotRequest(kind=peer_pb2.BallotRequest.STATE, position=index)
+    try:
+        while loop.time() < until_s:
+            response = await channel.unary_future(
+                BALLOT, request.SerializeToString(), REQUEST_TIMEOUT_S, identity.metadata(peer_id)
+            )
+            ballot = peer_pb2.Ballot.FromString(response)
+            if ballot.checksums != ballot.UNVERIFIED:
+                return "" if ballot.checksums == ballot.INTACT else "is corrupt too"
+            if ballot.status != ballot.KNOWN:
+                break
+            if request.is_vote:
+                await asyncio.sleep(VERIFY_POLL_S)
+            request.is_vote, request.hash = True, ballot.hash
+    except (RpcError, DecodeError) as failure:
+        return f"did not verify its store: {failure}"
+    finally:
+        channel.close()
+    return "did not verify its store"

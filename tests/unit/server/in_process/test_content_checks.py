@@ -13,6 +13,7 @@ from raftkv.pb import auth_pb2, rpc_pb2
 from raftkv.server import Node
 from raftkv.server.cluster import content_checks, content_hashes
 from raftkv.server.errors import Corrupt, Diverged, Stopped
+from raftkv.server.repair.survey import verify_peer
 from raftkv.state.apply import Kind, content_hash
 from raftkv.state.mvcc import hashkv
 from raftkv.storage.backend.schema import REVISION_BYTES, pack_lease, pack_lease_id, pack_u64
@@ -232,3 +233,11 @@ async def test_initial_check_skips_peers_without_a_hash(make_cluster: MakeCluste
         checks.on_request = lambda _request: None
     await cluster.restart(member, INITIAL)
     assert member.node.content_checks.checked == 0
+
+
+async def test_peer_verifies_its_store_for_a_repair_without_holding_a_vote(make_cluster: MakeCluster) -> None:
+    cluster = await with_key(make_cluster("--scrub-interval=0"))
+    asking, peer = cluster.members[0].node.peer_manager, cluster.members[1].node
+    url = asking.links.get(peer.member_id).url
+    assert await verify_peer(asking.identity, peer.member_id, url, peer.applier.index, None) == ""
+    assert (peer.scrubber.passes, peer.divergence.deciding, peer.divergence.won) == (1, None, None)

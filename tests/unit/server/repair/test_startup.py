@@ -50,6 +50,7 @@ class Peer:
         self.identity = Identity(booted.cluster_id, booted.member_id, booted.data_id)
         self.members = booted.members
         self.probe = peer_pb2.ProbeResponse(term=TERM, last_index=LAST)
+        self.checksums = peer_pb2.Ballot.INTACT
         self.also_knows: list[peer_pb2.MemberRecord] = []
         loop, conf_state = asyncio.get_running_loop(), encode_conf_state(booted.applier.conf_state)
         self.snapshots = SnapshotServer(loop, booted.backend, lambda: conf_state, lambda _member, _received: None)
@@ -64,6 +65,9 @@ class Peer:
 
     def probed(self) -> peer_pb2.ProbeResponse:
         return self.probe
+
+    def ballot(self, _caller: int, _request: peer_pb2.BallotRequest) -> peer_pb2.Ballot:
+        return peer_pb2.Ballot(checksums=self.checksums)
 
     def known_members(self) -> peer_pb2.MembersResponse:
         records = [*(each.to_record() for each in self.members), *self.also_knows]
@@ -228,9 +232,9 @@ async def test_bad_store_is_kept_if_there_is_space(
     assert kept.items() <= before.items()
 
 
-@pytest.mark.parametrize("has_leader", [True, False])
-async def test_bad_store_makes_space_only_if_the_cluster_works(
-    three: Three, monkeypatch: pytest.MonkeyPatch, has_leader: bool
+@pytest.mark.parametrize("obstacle", ["", "not enough disk space", "is corrupt too", "did not verify its store"])
+async def test_bad_store_makes_space_only_if_the_cluster_works_and_the_source_is_intact(
+    three: Three, monkeypatch: pytest.MonkeyPatch, obstacle: str
 ) -> None:
     def reserve(directory: Path, size_bytes: int) -> ReceivedSnapshot:
         if (directory / "data.mdb").exists():
@@ -239,12 +243,16 @@ async def test_bad_store_makes_space_only_if_the_cluster_works(
 
     monkeypatch.setattr(rebuild, "ReceivedSnapshot", reserve)
     _rot_value(three)
-    if has_leader:
+    if not obstacle:
         await three.start()
         return
     for peer in three.peers:
-        peer.probe.leader = 0
-    await _expect_stop(three, "not enough disk space")
+        if obstacle == "not enough disk space":
+            peer.probe.leader = 0
+        else:
+            peer.checksums = peer_pb2.Ballot.FAILED if "corrupt" in obstacle else peer_pb2.Ballot.UNVERIFIED
+    await _expect_stop(three, obstacle)
+    assert (three.store_dir / "data.mdb").exists()
 
 
 # --- the WAL ----------------------------------------------------------------------------------------------------------
