@@ -232,6 +232,7 @@ class Node:
             config.scrub_interval_s,
             config.scrub_bytes_per_s,
             lambda: self.store.puts + self.store.deletions + self.store.ranges,
+            partial(self.loop.run_in_executor, None),
         )
         writers: tuple[Pausable, ...] = (self.apply_queue, self.compactor)
         self._pausables: tuple[Pausable, ...] = (*writers, self.checkpoints)

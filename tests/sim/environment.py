@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial, partialmethod
 from math import inf
@@ -15,7 +15,7 @@ from raftkv.api import write_window
 from raftkv.client._io import dial
 from raftkv.server.cluster import leader_priority
 from raftkv.server.consensus import apply_queue
-from raftkv.server.maintenance import checkpoints, disk_stall, free_memory, watch_catchup
+from raftkv.server.maintenance import checkpoints, disk_stall, free_memory, scrubber, watch_catchup
 from raftkv.server.transport import link
 from raftkv.state.apply import prefix_quotas
 from raftkv.state.lease import Lessor
@@ -54,6 +54,12 @@ def network_of(network: Network) -> dict[object, object]:
     }
 
 
+def _without_device(_scrubber: object) -> Generator[float, None, bool]:
+    """The simulated disk has no direct I/O."""
+    yield from ()
+    return True
+
+
 def small_limits() -> AbstractContextManager[None]:
     """Small files and few calls, so that runs are fast. Correctness does not depend on these values.
 
@@ -76,6 +82,7 @@ def small_limits() -> AbstractContextManager[None]:
             (disk_stall, "REQUEST_TIMEOUTS", 0.3),
             (leader_priority, "STABLE_ELECTION_TIMEOUTS", 1),
             (leader_priority, "MIN_STABLE_S", 1.5),
+            (scrubber.Scrubber, "_check_device", _without_device),
             (free_memory, "INTERVAL_S", inf),
             (watch_catchup, "EVENTS_PER_STEP", 5),
             (catchup, "LONG_REVISION", 10),

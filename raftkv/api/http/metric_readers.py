@@ -406,6 +406,7 @@ def _own(node: Node, server: Serving) -> dict[str, Reader]:
         "raftkv_store_format": lambda: node.backend.version,
         **repair_readers(node.repairs, is_repairing=False),
         "raftkv_scrub_passes_total": lambda: node.scrubber.passes,
+        "raftkv_scrub_bad_pages_total": lambda: node.scrubber.bad_pages,
         "raftkv_scrub_records_total": lambda: node.scrubber.records,
         "raftkv_scrub_last_success_timestamp_seconds": lambda: node.scrubber.last_finished_s,
         "raftkv_scrub_last_duration_seconds": lambda: node.scrubber.last_duration_s,

@@ -48,7 +48,7 @@ COMPACTION: Final = (
         DURATION,
         "1m",
         Group.COMPACTION,
-        "Minimum pause between two background verifications of the whole store. After a long one the pause is 20 times "
+        "Minimum pause between two background verifications of the whole store. After a long one the pause is 10 times "
         "its duration, up to 6 hours. 0 disables them. raftkv only.",
         minimum=0,
     ),

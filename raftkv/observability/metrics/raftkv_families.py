@@ -70,6 +70,7 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
     ),
     gauge("raftkv_store_format", "The format of the store. From format 3 on, its records have checksums."),
     counter("raftkv_scrub_passes_total", "Background verifications of the whole store that found it intact."),
+    counter("raftkv_scrub_bad_pages_total", "Pages of the store that differed between the disk and the page cache."),
     counter("raftkv_scrub_records_total", "Records verified in the background."),
     gauge(
         "raftkv_scrub_last_success_timestamp_seconds", "When the last such pass ended; 0 if none has since the start."

@@ -268,6 +268,16 @@ class Backend:
     def has_checksums(self) -> bool:
         return self._open.has_checksums
 
+    def duplicate_descriptor(self) -> int:
+        """For a thread that reads the data file, which may be replaced meanwhile. Raises OSError."""
+        return os.dup(self._fd)
+
+    def rewrite(self, offset: int, page: bytes) -> None:
+        """Makes the kernel write this page to the device again, if it still has this content. That changes nothing,
+        because only the calling thread writes to the file. Raises OSError."""
+        if os.pread(self._fd, len(page), offset) == page:
+            os.pwrite(self._fd, page, offset)
+
     def verify_header(self) -> None:
         """Raises CorruptionError."""
         self._open.verify_header()

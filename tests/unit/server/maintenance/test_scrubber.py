@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import re
 from collections.abc import Iterator
+from concurrent.futures import Future
 from pathlib import Path
 
 import pytest
@@ -13,7 +15,7 @@ import pytest
 from raftkv.scheduler import Scheduler
 from raftkv.server.errors import Stopped
 from raftkv.server.maintenance.scrubber import BUSY_SLOWDOWN, REST_FACTOR, STEP_BYTES, Scrubber
-from raftkv.storage.backend import Backend, CorruptionError, install
+from raftkv.storage.backend import Backend, CorruptionError, device, install
 from raftkv.storage.backend.scrub import RECORD_BYTES
 from tests.support.fakes import FakeLoop
 from tests.support.tables import make_old_data_file
@@ -206,3 +208,84 @@ async def test_store_without_checksums_is_scrubbed_once_it_is_converted(stores: 
     harness.tick()
     harness.finish_pass()
     assert harness.scrubber.passes == 1
+
+
+# --- the device -------------------------------------------------------------------------------------------------------
+
+
+class Device(Harness):
+    """One page has another content on the device than in the cache, until it is written."""
+
+    def __init__(self, backend: Backend, monkeypatch: pytest.MonkeyPatch, fault: str) -> None:
+        super().__init__(backend)
+        self.scrubber._run_in_thread = self._run
+        self.fault, self.writes = fault, []
+        self.offset = os.pread(backend._fd, backend.size_bytes, 0).rindex(ITEMS[b"0600"])
+        self._preadv, self._pwrite = os.preadv, os.pwrite
+        monkeypatch.setattr(os, "O_DIRECT", 0)
+        monkeypatch.setattr(os, "preadv", self._read)
+        monkeypatch.setattr(os, "pwrite", self._write)
+
+    def _run(self, work, *arguments) -> Future:
+        future: Future = Future()
+        try:
+            future.set_result(work(*arguments))
+        except OSError as error:
+            future.set_exception(error)
+        return future
+
+    def _read(self, fd: int, buffers, start: int) -> int:
+        count = self._preadv(fd, buffers, start)
+        if self.fault and start <= self.offset < start + count:
+            if self.fault in errno.errorcode.values():
+                raise OSError(getattr(errno, self.fault), self.fault)
+            if self.fault == "memory":
+                self.corrupt(b"0600")
+            buffers[0][self.offset - start] ^= 1
+            if self.fault == "once" and count == device.PAGE_BYTES:
+                self.fault = ""
+        return count
+
+    def _write(self, fd: int, data: bytes, start: int) -> int:
+        if len(data) == device.PAGE_BYTES:
+            self.writes.append(start)
+            self.fault = self.fault if self.fault == "stuck" else ""
+        return self._pwrite(fd, data, start)
+
+    def run_pass(self) -> tuple[int, int]:
+        assert self.tick(INTERVAL_S * 100)
+        self.finish_pass()
+        return self.scrubber.passes, self.scrubber.bad_pages
+
+
+@pytest.mark.parametrize("fault", ["flipped bit", "EIO"])
+def test_page_that_is_bad_only_on_the_device_is_rewritten(backend: Backend, monkeypatch, fault: str) -> None:
+    before, disk = os.pread(backend._fd, backend.size_bytes, 0), Device(backend, monkeypatch, fault)
+    assert [disk.run_pass(), disk.run_pass()] == [(0, 1), (1, 1)]
+    assert disk.writes == [disk.offset - disk.offset % device.PAGE_BYTES]
+    assert os.pread(backend._fd, backend.size_bytes, 0) == before
+
+
+def test_page_that_stays_bad_fails_every_pass_but_stops_nothing(backend: Backend, monkeypatch, caplog) -> None:
+    disk = Device(backend, monkeypatch, "stuck")
+    assert [disk.run_pass(), disk.run_pass()] == [(0, 1), (0, 2)]
+    assert not backend.corrupted.done()
+    assert "cannot be rewritten" in caplog.text
+
+
+def test_corrupt_cache_is_never_written_to_the_device(backend: Backend, monkeypatch) -> None:
+    disk = Device(backend, monkeypatch, "memory")
+    disk.run_pass()
+    assert (backend.corrupted.done(), disk.writes) == (True, [])
+
+
+@pytest.mark.parametrize(("fault", "passes"), [("", 1), ("once", 1), ("EINVAL", 1), ("ENOMEM", 0)])
+def test_race_or_failed_comparison_is_no_corruption(backend: Backend, monkeypatch, fault: str, passes: int) -> None:
+    disk = Device(backend, monkeypatch, fault)
+    assert (disk.run_pass(), disk.writes) == ((passes, 0), [])
+
+
+def test_device_is_read_within_the_rate_limit(backend: Backend, monkeypatch) -> None:
+    disk = Device(backend, monkeypatch, "")
+    disk.run_pass()
+    assert disk.scrubber.last_duration_s >= (COST_BYTES + backend.size_bytes) / (1 << 20)
