@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+from chaos.checkers.verdict import Result
 from chaos.errors import CannotRunError
 from chaos.report.page import duration
 from chaos.report.results import Report
@@ -48,12 +49,11 @@ def text(report: Report, command: str) -> str:
         f" `{report.version}`, seed {report.seed}, {report.security}. {len(report.timeline):,} faults and operations,"
         f" {calls:,} calls, {report.rounds} rounds of faults, recovery and checking."
     )
+    rest = [each for each in report.verdicts if each.result is not Result.PASSED]
     lines = [
         summary,
-        "",
-        "| rule | checked | result |",
-        "|---|---|---|",
-        *(f"| {each.workload}: {each.law} | {each.checked} | {each.result} |" for each in report.verdicts),
+        f"{len(report.verdicts) - len(rest)} of {len(report.verdicts)} rules passed.",
+        *(f"- **{each.result}**: {each.workload}: {each.law} ({each.checked})" for each in rest),
         "",
         "```console",
         f"$ {command}",

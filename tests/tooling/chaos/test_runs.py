@@ -12,7 +12,7 @@ import pytest
 
 from chaos import cli
 from chaos.broken import _launch
-from chaos.checkers.verdict import Result, Verdict
+from chaos.checkers.verdict import Result, Verdict, verdict
 from chaos.errors import CannotRunError
 from chaos.faults import plan
 from chaos.harness import hosts, programs, toxiproxy_server
@@ -108,6 +108,14 @@ def test_keep_rejects_a_directory_that_is_not_empty(tmp_path: Path, capsys: pyte
 
 def test_docs_have_markers_for_a_recorded_run() -> None:
     record.check(programs.REPOSITORY / "docs" / "internals" / "reliability.md", 3)
+
+
+def test_a_recorded_run_names_only_the_rules_that_did_not_pass() -> None:
+    report = Report("raftkv", "1.0", seed=1, seconds=60, members=3)
+    report.add_verdicts([verdict("lock", "exclusive", "2 owners", []), verdict("watch", "in order", "9 events", ["3"])])
+    text = record.text(report, "python -m chaos")
+    assert "1 of 2 rules passed.\n- **FAILED**: watch: in order (9 events)\n" in text
+    assert "exclusive" not in text
 
 
 @pytest.mark.parametrize("flag", ["--faults=corruption", "--faults=kill,compaction", "--members=5", "--subject=etcd"])
