@@ -11,17 +11,20 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Final
 
 from chaos.faults.corruption import SECTOR_BYTES, Kind, Patch, corrupt, nonzero_sectors
+from chaos.workloads.base import Workload
 from raftkv.server.repair.identity import read_identity
 from raftkv.storage.backend import CorruptionError
 from raftkv.storage.backend.checksums import EVENT_TRAILER_BYTES
 from raftkv.storage.backend.durability.datadir import load_checkpoint
 from raftkv.storage.backend.integrity import check_file
 from raftkv.storage.backend.lmdb_file import MetaPages, parse_metas
+from raftkv.storage.backend.table import Record
 from raftkv.storage.wal import records, synced_mark
 from raftkv.system.member_paths import MemberPaths
 from tests.sim.invariants import InvariantViolation
@@ -81,7 +84,8 @@ class Corrupter:
 
     def _deliver(self, machine: Machine, state: str, kind: Kind, target: str) -> None:
         self._count += 1
-        hit = _Hit(machine, self._world.rng(f"corruption {self._count}"), kind, target, self._hit_events)
+        rng = self._world.rng(f"corruption {self._count}")
+        hit = _Hit(machine, rng, kind, target, self._hit_events, self._simulation.workloads)
         if state == "running" and machine.process is not None and machine.runs:
             machine.process.loop.call_soon(self._while_running, hit)
             return
@@ -144,8 +148,11 @@ def _what_is_wrong(machine: Machine) -> str:
 class _Hit:
     """One corruption."""
 
-    def __init__(self, machine: Machine, rng: Random, kind: Kind, target: str, hit_events: set[bytes]) -> None:
+    def __init__(
+        self, machine: Machine, rng: Random, kind: Kind, target: str, hit_events: set[bytes], workloads: list[Workload]
+    ) -> None:
         self.machine = machine
+        self._workloads = workloads
         self._hit_events = hit_events
         self._disk = machine.disk
         self._rng = rng
@@ -259,7 +266,7 @@ class _Hit:
         table = layout.tables[name]
         chosen = records_in(table)[-NEWEST_EVENTS if target == "value" else 0 :]
         if target == "old event":
-            superseded = {revision for _, revision in layout.tables["history"].records}
+            superseded = self._expendable(layout.tables["history"].records)
             chosen = [each for each in chosen if each[0] in superseded][:1]
         elif target == "own event":
             chosen = [each for each in chosen if each[0] not in self._hit_events]
@@ -278,6 +285,15 @@ class _Hit:
                 patch = corrupt(rng, Kind.FLIPPED_BITS, whole[start:end][-SECTOR_BYTES:], [0])
                 return patch and Patch(at + end - len(patch.data), patch.data)
         return None  # a large value, which has pages of its own
+
+    def _expendable(self, history: list[Record]) -> set[bytes]:
+        """The events that a compaction may drop by now. The loss of another one would fail a workload's checks."""
+        needed = min(each.needed() for each in self._workloads)
+        return {
+            revision
+            for (key, revision), (next_key, successor) in pairwise(history)
+            if key == next_key and int.from_bytes(successor[:8]) < needed
+        }
 
 
 def _is_segment(name: str) -> bool:
