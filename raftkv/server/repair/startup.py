@@ -32,7 +32,7 @@ from raftkv.server.repair.salvage import SelfSalvage
 from raftkv.server.repair.survey import Unrepairable
 from raftkv.server.repair.threads import run_detached
 from raftkv.server.transport.protocol import REPAIR_NOTICE_INTERVAL_S
-from raftkv.storage.backend import CorruptionError
+from raftkv.storage.backend import CorruptionError, NoSpaceError
 from raftkv.storage.backend.integrity import check_directory, directory_bytes
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import is_directory
@@ -57,6 +57,7 @@ MAX_REPAIRS_PER_START: Final = 3
 RETRY_S: Final = (0.1, 5.0)
 """The first and the longest wait after all peers were tried."""
 PROGRESS_S: Final = 5.0
+_FREE_SPACE: Final = "Free disk space for a second copy of the store and start it again, or salvage it to another disk"
 
 
 def record(config: Config, found: Corrupt, *, has_peers: bool) -> None:
@@ -184,16 +185,30 @@ class Startup:
                 with closing(SelfSalvage(config, rebuild, urls, self._tls)) as salvage:
                     await (self._repair_with_peers(rebuild, salvage, urls) if urls else self._repair_alone(salvage))
         except Unrepairable as failure:
-            hint = failure.hint if urls else _hint(config, has_peers=False)
+            hint = failure.hint if urls else ". ".join(filter(None, (failure.hint, _hint(config, has_peers=False))))
             raise StartError(f"{found}. It cannot be repaired: {failure.text}", hint) from failure
         self.is_repairing = False
 
     async def _repair_alone(self, salvage: SelfSalvage) -> None:
-        try:
-            if not await salvage.attempt(()):
-                raise Unrepairable(salvage.obstacle)
-        except StartError as failure:
-            raise Unrepairable(str(failure)) from failure
+        """Waits for disk space, as a running member would. Raises Unrepairable."""
+        loop, activity = asyncio.get_running_loop(), self.activity
+        until_s, wait_s = loop.time() + self._config.auto_repair_timeout_s, RETRY_S[0]
+        while True:
+            try:
+                is_repaired = await salvage.attempt(())
+                break
+            except StartError as failure:
+                if not _is_disk_full(failure.__cause__):
+                    raise Unrepairable(str(failure)) from failure
+                if loop.time() >= until_s:
+                    raise Unrepairable(failure.text, _FREE_SPACE) from failure
+            if self.activity == activity:
+                self.activity = f"{activity}: waiting for disk space"
+                _log.warning("salvage is waiting for disk space for a second copy of the store")
+            await asyncio.sleep(min(wait_s, until_s - loop.time()))
+            wait_s = min(2 * wait_s, RETRY_S[1])
+        if not is_repaired:
+            raise Unrepairable(salvage.obstacle)
 
     async def _repair_with_peers(self, rebuild: Rebuild, salvage: SelfSalvage, urls: Sequence[str]) -> None:
         notices = [asyncio.create_task(self._send_notices(url, rebuild.ids.member_id)) for url in urls]
@@ -299,6 +314,12 @@ class Startup:
                 _log.info("repair in progress", extra={"kv": {"percent": percent, "bytes": done_bytes}})
 
         return progress
+
+
+def _is_disk_full(failure: BaseException | None) -> bool:
+    if isinstance(failure, OSError):
+        return failure.errno in (errno.ENOSPC, errno.EDQUOT)
+    return isinstance(failure, NoSpaceError)
 
 
 def _command(config: Config) -> str:
