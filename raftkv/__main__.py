@@ -1,5 +1,6 @@
 """`python -m raftkv` and the installed `raftkv` command, also through links named etcd, etcdctl or etcdutl."""
 
+import codecs
 import gc
 import io
 import os
@@ -17,11 +18,14 @@ def main() -> int:
         sys.exit("raftkv runs on Linux only")
     if os.path.basename(sys.argv[0]) == "etcd" or sys.argv[1:2] == ["serve"]:
         _ignore_unused_signals()
+    if sys.getfilesystemencoding() == "ascii":
+        _restart_in_utf8_mode()
     signal.pthread_sigmask(signal.SIG_UNBLOCK, (signal.SIGINT, signal.SIGTERM))  # `system.reexec` blocks them
     _open_missing_streams()
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout = _buffered(sys.stdout)
-        sys.stdout.reconfigure(errors="surrogateescape")  # file names may not be UTF-8
+        codecs.register_error("raftkv.utf8", _as_utf8)
+        sys.stdout.reconfigure(errors="raftkv.utf8")
     # Imported after the handler is set: importing takes a while, and a container may be stopped meanwhile.
     try:
         from raftkv.cli.main import run
@@ -38,6 +42,20 @@ def _ignore_unused_signals() -> None:
     named = (signal.Signals[name] for name in _IGNORED_BY_MEMBERS)
     for number in (*named, *range(signal.SIGRTMIN, signal.SIGRTMAX + 1)):
         signal.signal(number, signal.SIG_IGN)
+
+
+def _restart_in_utf8_mode() -> None:
+    """In an ASCII locale Python cannot handle other characters in arguments, variables and paths. Go programs can."""
+    from raftkv.system.reexec import inherited_descriptors, reexec
+
+    if "utf8" not in sys._xoptions:  # noqa: SLF001  # documented
+        reexec(inherited_descriptors(), "-X", "utf8")
+
+
+def _as_utf8(error: UnicodeError) -> tuple[bytes, int]:
+    """For what the encoding of stdout lacks: characters outside a legacy locale, and names that are not UTF-8."""
+    assert isinstance(error, UnicodeEncodeError)
+    return error.object[error.start : error.end].encode(errors="surrogateescape"), error.end
 
 
 def _open_missing_streams() -> None:

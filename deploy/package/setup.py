@@ -25,7 +25,7 @@ RELATIVE_LINK = re.compile(r"(?P<image>!?)\[(?P<text>[^]]+)\]\((?!https?:|#)(?P<
 def repository() -> str:
     """The repository's web address, or "" if it is unknown."""
     if (TOP / "PKG-INFO").exists():  # a source package
-        urls = HeaderParser().parsestr((TOP / "PKG-INFO").read_text()).get_all("Project-URL", [])
+        urls = HeaderParser().parsestr((TOP / "PKG-INFO").read_text("utf-8")).get_all("Project-URL", [])
         return next((url for name, _, url in (each.partition(", ") for each in urls) if name == SOURCE), "")
     if not (TOP / ".git").exists():
         return ""

@@ -38,6 +38,8 @@ Exit codes: 0 after a clean shutdown, 2 for an unknown flag or an unparsable fla
 
 Flags, variables and the file use the same syntax. Spaces, carriage returns and quotes around a value are removed,
 because Compose files, env files and templates tend to add them. Only `discovery-password` is used verbatim.
+systemd and Docker pass an inline `# comment` of an env file as part of the value. It is removed from a variable that is
+invalid with it. In a name, token, password or directory it stays, with a warning.
 
 | Type | Syntax | Rejected as ambiguous |
 |---|---|---|

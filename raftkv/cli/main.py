@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from raftkv.cli.commands.tables import RAFTKV
+from raftkv.cli.framework.connection import warn_about_env_file
 from raftkv.cli.framework.program import EXIT_INTERRUPTED, EXIT_OK, error_text, program_name
 from raftkv.cli.framework.runner import dispatch
 from raftkv.cli.output.stdio import write_stderr
@@ -20,6 +21,8 @@ def run(argv: Sequence[str]) -> int:
     try:
         code = _dispatch(argv)
         sys.stdout.flush()
+        if code != EXIT_OK:
+            warn_about_env_file()
     except StartError as error:
         with suppress(BrokenPipeError):  # for example `raftkv get x 2>&1 | true`
             _report(error, argv)
@@ -57,6 +60,7 @@ def _report(error: StartError, argv: Sequence[str]) -> None:
         names = [command.name for command in RAFTKV.listed] if program_name() == "raftkv" else []
         topic = f" {argv[0]}" if argv and argv[0] in names else ""
         write_stderr(f"See `{program_name()}{topic} --help`.\n")
+    warn_about_env_file()
 
 
 def _drop_unwritable_output() -> None:

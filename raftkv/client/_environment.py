@@ -13,15 +13,16 @@ _UNIX: Final = ("unix:", "unixs:")
 def client_arguments(environ: Mapping[str, str], overrides: Mapping[str, Any]) -> dict[str, Any]:
     """An empty variable counts as unset. Raises ValueError."""
     from raftkv.config.durations import parse_seconds  # importing the client loads no part of the configuration
+    from raftkv.config.env_files import client_value
 
     def read(name: str, parse: Callable[[str], T]) -> T | None:
-        text = environ.get(f"ETCDCTL_{name}")
+        text = client_value(f"ETCDCTL_{name}", environ.get(f"ETCDCTL_{name}", ""))
         try:
             return parse(text) if text else None
         except ValueError as error:
             raise ValueError(f"ETCDCTL_{name} is {text!r}: {error}") from None
 
-    if "endpoints" not in overrides and environ.get("ETCDCTL_DISCOVERY_SRV"):
+    if "endpoints" not in overrides and read("DISCOVERY_SRV", bool):
         raise ValueError("the client does not support ETCDCTL_DISCOVERY_SRV: unset it, and set ETCDCTL_ENDPOINTS")
     files = {"ca": read("CACERT", str), "cert": read("CERT", str), "key": read("KEY", str)}
     given = overrides.get("endpoints", read("ENDPOINTS", str) or "127.0.0.1:2379")
@@ -38,9 +39,14 @@ def client_arguments(environ: Mapping[str, str], overrides: Mapping[str, Any]) -
     if "user" not in overrides and "token" not in overrides:
         if token := read("AUTH_JWT_TOKEN", str):
             found["token"] = token
-        elif user := read("USER", str):
-            found |= {"user": user, "password": None if ":" in user else read("PASSWORD", str)}
+        elif user := read("USER", _utf8):
+            found |= {"user": user, "password": None if ":" in user else read("PASSWORD", _utf8)}
     return {name: value for name, value in found.items() if value is not None} | {**overrides, "endpoints": endpoints}
+
+
+def _utf8(text: str) -> str:
+    """In an ASCII locale, Python turns each other byte of a variable into a surrogate."""
+    return text.encode(errors="surrogateescape").decode(errors="surrogateescape")
 
 
 def _boolean(text: str) -> bool:

@@ -29,11 +29,11 @@ _CHANGES = (
 def generate(target: Path) -> None:
     """Write all modules into the folder `target`."""
     for path in sorted(SOURCE.glob("*.py")):
-        text = _without_parentheses(path.read_text())
+        text = _without_parentheses(path.read_text("utf-8"))
         for pattern, replacement in _CHANGES:
             text = re.sub(pattern, replacement, text)
         origin = f"# Generated from _aio/{path.name} by _make_sync.py: edit that file instead.\n"
-        (target / path.name).write_text(origin + text)
+        (target / path.name).write_text(origin + text, "utf-8")
     settings = ["--config", str(HERE.parent.parent / "pyproject.toml")]
     ruff = [sys.executable, "-m", "ruff"]
     subprocess.run([*ruff, "check", "--select=I,F401", "--fix-only", "--quiet", *settings, str(target)], check=True)

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from raftkv.config.kinds import BOOL, Kind
 from raftkv.config.nearest import nearest
 from raftkv.config.problems import Problems
-from raftkv.config.settings import FeatureGate, Setting, env_name
+from raftkv.config.settings import FeatureGate, Setting
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
 from raftkv.config.tables.retired import RETIRED
 from raftkv.config.tidy import has_placeholder, tidy
@@ -118,36 +118,6 @@ class Inputs:
         if spelling.deprecated and earlier is None:
             fields = {"setting": origin, "instead": spelling.deprecated}
             self.notices.append(Notice("setting is deprecated", fields))
-
-
-def read_environ(environ: Mapping[str, str], inputs: Inputs) -> None:
-    """Adds every ETCD_* variable that is not empty. Unknown ones become notices.
-
-    Invalid values, and settings that a flag has set too, become problems of `inputs`.
-    """
-    known = {env_name(name): spelling for name, spelling in SPELLINGS.items()}
-    retired = {env_name(name): gone.why for name, gone in RETIRED.items()}
-    for variable in sorted(environ):
-        text = environ[variable]
-        if not variable.startswith("ETCD_") or not text:
-            continue
-        spelling = known.get(variable)
-        if variable in retired:
-            inputs.no_effect[variable] = retired[variable]
-            continue
-        if spelling is None:
-            inputs.notices.append(Notice("unrecognized environment variable", {"variable": variable}))
-            continue
-        origin = f"environment variable {variable}"
-        cleaned = inputs.clean(spelling, text, origin)
-        if not cleaned:
-            continue
-        try:
-            inputs.add(spelling, spelling.parse(cleaned), origin)
-        except ValueError as why:
-            inputs.problems.add_parse_error(ConfigError(f"{origin}: {why}"), spelling.about)
-        except ConfigError as why:
-            inputs.problems.add_parse_error(why, spelling.about)
 
 
 def unknown_name_hint(name: str, names: Iterable[str], prefix: str = "") -> str:

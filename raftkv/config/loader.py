@@ -21,14 +21,14 @@ from raftkv.config.compound import (
     parse_rate_limit_overrides,
 )
 from raftkv.config.durations import format_duration, parse_duration
+from raftkv.config.environment import file_named, read_environ
 from raftkv.config.flags import FlagLine, read_flags
-from raftkv.config.inputs import Given, Inputs, Notice, read_environ
+from raftkv.config.inputs import Given, Inputs, Notice
 from raftkv.config.model import AuditConfig, Config, Discovery, LogConfig, TlsFiles
 from raftkv.config.problems import Problems
 from raftkv.config.settings import MIB, SECOND_NS, env_name
 from raftkv.config.shared import shared_of
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
-from raftkv.config.tidy import tidy
 from raftkv.errors import ConfigError, StartError
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists
@@ -154,7 +154,7 @@ def _has_data_in_builtin_directory(inputs: Inputs) -> bool:
 
 def _config_file(flags: Inputs, environ: Mapping[str, str]) -> Given | None:
     named = flags.values.get("config-file")
-    variable = tidy(environ.get(_FILE_VARIABLE, ""))
+    variable = file_named(environ.get(_FILE_VARIABLE, ""))
     if named is not None and variable:
         raise ConfigError(
             f"{named.origin} and environment variable {_FILE_VARIABLE} set the same thing",

@@ -7,6 +7,8 @@ import subprocess
 import sys
 from typing import Final
 
+from raftkv.system.reexec import python_options
+
 EXIT_TIMEOUT_S: Final = 5.0
 """A process that has not exited after this long is killed."""
 
@@ -14,7 +16,7 @@ EXIT_TIMEOUT_S: Final = 5.0
 def python_command(module: str, *arguments: str) -> tuple[list[str], dict[str, str]]:
     """Command line and environment of a process that finds the same modules as this one."""
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
-    return [sys.executable, "-P", "-m", module, *arguments], environment
+    return [sys.executable, *python_options(), "-P", "-m", module, *arguments], environment
 
 
 def wait_for(process: subprocess.Popen[bytes]) -> None:

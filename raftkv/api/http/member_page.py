@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.api.http.request import JSON, Request
+from raftkv.config.env_files import without_comment
 from raftkv.observability.health.commands import SUPERVISOR_VARIABLE, SYSTEMD
 from raftkv.pb import rpc_pb2
 from raftkv.version import RAFTKV_VERSION
@@ -78,13 +79,13 @@ def describe(node: Node) -> dict[str, Any]:
 @cache
 def supervisor() -> str | None:
     """The supervisor that started this process, in the form that `observability.health` parses."""
-    if named := os.environ.get(SUPERVISOR_VARIABLE):
+    if named := without_comment(os.environ.get(SUPERVISOR_VARIABLE, "")):
         return named
     # Every descendant of a service is in its cgroup, but only the main process is what `systemctl start` starts.
     if os.environ.get("SYSTEMD_EXEC_PID") != str(os.getpid()):
         return None
     try:
-        unit = _SYSTEM_UNIT.search(_CGROUPS.read_text())
+        unit = _SYSTEM_UNIT.search(_CGROUPS.read_text("utf-8", "replace"))
     except OSError:
         return None
     return f"{SYSTEMD}:{unit[1]}" if unit else None

@@ -16,7 +16,14 @@ from typing import TYPE_CHECKING, Any, Final
 from raftkv.cli.commands.encryption import identities_of, recipients_of
 from raftkv.cli.commands.snapshot import new_member, restore_from
 from raftkv.cli.commands.tables.backups import RESTORE_FLAGS
-from raftkv.cli.framework.connection import Login, client_arguments, endpoints_of, read_password_file, with_environment
+from raftkv.cli.framework.connection import (
+    Login,
+    client_arguments,
+    endpoints_of,
+    read_password_file,
+    warn_about_env_file,
+    with_environment,
+)
 from raftkv.cli.framework.failures import translating_storage_errors
 from raftkv.cli.framework.progress import progress_bar
 from raftkv.cli.output.stdio import write_stderr, write_stdout
@@ -117,6 +124,7 @@ def _client(flags: ParsedArgs) -> AsyncClient:
     if flags["auth-jwt-token"]:
         raise UsageError("--auth-jwt-token: every user of this machine could read it", "Set ETCDCTL_AUTH_JWT_TOKEN")
     args = with_environment(flags, os.environ)
+    warn_about_env_file()  # a service retries instead of failing
     try:
         return AsyncClient(**client_arguments(args, endpoints_of(args), _login(args)))
     except ValueError as why:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.cli.commands.tables.keys import WATCH
 from raftkv.cli.commands.txn_text import words_of
+from raftkv.cli.framework.connection import warn_about_env_file
 from raftkv.cli.framework.failures import (
     EXIT_BAD_ARGUMENTS,
     EXIT_BAD_INPUT,
@@ -68,6 +69,8 @@ def _spec_of(args: ParsedArgs) -> WatchSpec:
     if key and words:
         text = f"the key {words[0]!r} is given, and ETCDCTL_WATCH_KEY names another one"
         raise CommandError(text, "Omit one of them", EXIT_BAD_ARGUMENTS)
+    if key:
+        warn_about_env_file()  # watching the wrong key is no error
     words = words or ((key, end) if end else (key,) if key else ())
     if not words or len(words) > 2:
         raise CommandError(_NO_KEY, code=EXIT_BAD_ARGUMENTS)

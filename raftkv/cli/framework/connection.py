@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Mapping, Sequence
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, ArgumentError, CommandError
@@ -16,6 +17,7 @@ from raftkv.cli.framework.flags import DURATION, LIST, NUMBER, TEXT, Flag, Parse
 from raftkv.cli.framework.program import program_name
 from raftkv.cli.framework.stdin import read_hidden, read_prompted
 from raftkv.cli.output.stdio import write_stderr
+from raftkv.config.env_files import client_value, client_warnings
 from raftkv.config.nearest import nearest
 from raftkv.errors import StartError, UsageError
 
@@ -78,11 +80,19 @@ def with_environment(args: ParsedArgs, environ: Mapping[str, str]) -> ParsedArgs
                 write_stderr(f"raftkv: {each} is set, but has no effect. Did you mean {variable(GLOBAL[match])}?\n")
             continue
         flag = args.table.get(names[each])
-        if flag is None or flag.is_ignored or args.has(flag.name) or not environ[each]:
+        text = client_value(each, environ[each])
+        if flag is None or flag.is_ignored or args.has(flag.name) or not text:
             continue
         if flag.name != "password" or ":" not in args["user"]:  # --user=NAME:PASSWORD overrides the variable
-            store(values, flag, environ[each], each)
+            store(values, flag, text, each)
     return args.with_values(values)
+
+
+@cache
+def warn_about_env_file() -> None:
+    """Once. Not for every command: a password may really contain " #", and its owner could not silence the warning."""
+    for warning in client_warnings(os.environ):
+        write_stderr(f"raftkv: warning: {warning}\n")
 
 
 def print_global_flags(args: ParsedArgs) -> None:
@@ -107,7 +117,7 @@ def endpoints_of(args: ParsedArgs) -> tuple[str, ...]:
 
 def endpoints_of_member(member: rpc_pb2.Member) -> tuple[str, ...]:
     """Its advertised client URLs, unless RAFTKV_MEMBER_URL overrides them. Raises CommandError."""
-    template = os.environ.get("RAFTKV_MEMBER_URL")
+    template = client_value("RAFTKV_MEMBER_URL", os.environ.get("RAFTKV_MEMBER_URL", ""))
     if not template or not member.name:
         return tuple(member.clientURLs)
     if "{name}" not in template:

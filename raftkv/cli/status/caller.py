@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.framework.connection import DEFAULT_ENDPOINTS, GLOBAL, variable
+from raftkv.config.env_files import client_value, without_comment
 from raftkv.errors import StartError
 from raftkv.observability.health.commands import COMPOSE, SUPERVISOR_VARIABLE, Caller, Commands, Supervisor
 from raftkv.tools.devcluster.directory import LocalCluster, LocalMember
@@ -36,7 +37,7 @@ def start_command(session: Session) -> str:
 
 
 def _own_supervisor() -> Supervisor:
-    return Supervisor.parse(os.environ.get(SUPERVISOR_VARIABLE))
+    return Supervisor.parse(without_comment(os.environ.get(SUPERVISOR_VARIABLE, "")))
 
 
 def _default_members(session: Session) -> list[LocalMember]:
@@ -66,7 +67,7 @@ def _flags(session: Session) -> Iterator[str]:
 
 def _without_flag(name: str) -> object:
     flag = GLOBAL[name]
-    text = os.environ.get(variable(flag))
+    text = client_value(variable(flag), os.environ.get(variable(flag), ""))
     try:
         return flag.kind.parse(text) if text else flag.unset
     except ValueError:  # the flag overrides an invalid variable, and must do so again

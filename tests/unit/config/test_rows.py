@@ -8,8 +8,9 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from raftkv.config.environment import read_environ
 from raftkv.config.flags import read_flags
-from raftkv.config.inputs import Inputs, read_environ
+from raftkv.config.inputs import Inputs
 from raftkv.config.settings import env_name
 from raftkv.config.tables import SETTINGS
 from raftkv.config.urls import Url

@@ -21,6 +21,7 @@ import lmdb
 
 from raftkv.storage.backend.environment import from_lmdb
 from raftkv.storage.backend.errors import BackendError, CorruptionError, NoSpaceError, SchemaError
+from raftkv.system.reexec import python_options
 
 _ROOT: Final = Path(__file__).resolve().parents[4]
 # -P, and the root at the end of the path: a module in the member's working directory must not shadow ours.
@@ -63,7 +64,8 @@ def start_child(
     function: Callable[..., None], *arguments: str, pass_fds: Sequence[int] = ()
 ) -> subprocess.Popen[bytes]:
     """Like `run_in_child`, but does not wait. Always call `wait_for_child` afterwards, even after killing the child."""
-    command = [sys.executable, "-P", "-c", _START, function.__module__, function.__name__, *arguments]
+    python = [sys.executable, *python_options(), "-P"]
+    command = [*python, "-c", _START, function.__module__, function.__name__, *arguments]
     # Its standard input stays open as long as this process lives, so EOF means that the parent has exited.
     return subprocess.Popen(
         command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, pass_fds=pass_fds

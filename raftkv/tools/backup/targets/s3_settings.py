@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
+from raftkv.config.env_files import client_value
 from raftkv.tools.backup.errors import BackupError
 
 _log = logging.getLogger(__name__)
@@ -53,7 +54,8 @@ class Settings(NamedTuple):
 
 def read_settings(environ: Mapping[str, str]) -> Settings:
     """Raises BackupError."""
-    given = {name: value for name in environ if name.startswith("AWS_") and (value := _cleaned(environ[name]))}
+    values = {name: _cleaned(client_value(name, text)) for name, text in environ.items() if name.startswith("AWS_")}
+    given = {name: value for name, value in values.items() if value}
     for name in _IN_HEADERS:
         if not re.fullmatch("[ -~]*", given.get(name, "")):
             raise BackupError(f"{name} contains a line break or a non-ASCII character", "Set it to the value alone")
