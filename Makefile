@@ -17,7 +17,7 @@ TESTS  := $(if $(filter 1,$(COMPILED)),$(COMPILE) build && $(COMPILE) run $(BIN)
 
 .DEFAULT_GOAL := help
 
-.PHONY: help setup run cluster cluster-stop test test-all compiled bytecode compatibility lint format proto bench kubernetes kubeadm chaos sim differential upstream release-data dist images smoke docs clean
+.PHONY: help setup run cluster cluster-stop test test-all compiled bytecode compatibility lint format proto bench kubernetes kubeadm chaos sim differential upstream release-check release-data dist images smoke docs clean
 
 help:           ## Show this list
 	@grep -hE '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 14
@@ -97,6 +97,9 @@ differential: setup ## Run random scripts on raftkv and the real etcd, and compa
 upstream: bytecode ## Run etcd's own end-to-end tests on raftkv (needs Go and root; UPSTREAM="--help" for more)
 	@$(BIN)/python -m tests.e2e.upstream $(UPSTREAM)
 
+release-check:  ## Run every stage of .ci/run strictly, as a release requires: hours (needs root on Debian, and Go)
+	@.ci/run --strict
+
 release-data: setup ## Store data of this release, for the tests of later ones (tests/e2e/releases)
 	@$(BIN)/python -m tests.e2e.releases.make_archive
 	@$(BIN)/python -m tests.e2e.releases.make_backup
@@ -116,7 +119,8 @@ images:         ## Build the images raftkv:local and raftkv-etcd:local, and save
 	  docker save -o build/images/$$image.tar $$image:local; done'
 
 smoke: setup    ## Test the images, and a Compose cluster under faults (needs Docker or root; SMOKE=5, SMOKE="3 --tls")
-	@deploy/with-docker.sh sh -ec '$(BIN)/python -m pytest tests/e2e/deploy/test_images.py; COMPOSE_PROFILES= deploy/smoke.sh $(SMOKE); \
+	@deploy/with-docker.sh sh -ec '$(BIN)/python -m pytest -m docker tests/e2e/deploy/test_images.py tests/e2e/deploy/test_compose_files.py; \
+	  COMPOSE_PROFILES= deploy/smoke.sh $(SMOKE); \
 	  $(BIN)/python -m pytest tests/e2e/deploy/test_compose_faults.py -k $(if $(filter 5,$(SMOKE)),five,three)'
 
 docs: setup     ## Generate the reference pages (configuration, metrics, client API) and the dashboard

@@ -42,7 +42,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     if IS_COMPILED:
         for item in items:
             if item.get_closest_marker("sources"):
-                item.add_marker(pytest.mark.skip(reason="replaces parts of compiled modules: needs the Python sources"))
+                item.add_marker(pytest.mark.skip(reason="not applicable: it replaces parts of compiled modules"))
     if subject_kind() == "etcd":
         for item in items:
             if mark := item.get_closest_marker("beyond_etcd"):

@@ -182,7 +182,7 @@ def test_same_seed_gives_same_trace_in_another_process() -> None:
     assert trace_of(7, "1") == trace_of(7, "2")
 
 
-@pytest.mark.skipif(not IS_COMPILED, reason="compares compiled modules with their sources: make test COMPILED=1")
+@pytest.mark.skipif(not IS_COMPILED, reason="not applicable without compiled modules: make test COMPILED=1")
 @pytest.mark.parametrize("seed", range(20, 25))
 def test_compiled_modules_give_the_same_trace_as_their_sources(seed: int) -> None:
     """`trace_of` runs the sources."""

@@ -4,13 +4,12 @@ A test is slow if it has the mark `slow`, is in one of SLOW_FOLDERS, or uses one
 these out. At the end of every run there is a list of the other tests that took longer than LIMIT_S. It is only a list,
 because a busy machine makes every test slow.
 
-With `--time-limit=MINUTES`, tests that would begin later are skipped, and say so.
+Tests that need an earlier release are slow too, and get the mark `upgrade`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from time import monotonic
 from typing import Final
 
 import pytest
@@ -27,33 +26,24 @@ SLOW_FIXTURES: Final = frozenset(
         "three_members",
         # build another program first
         "etcd_program",
-        "old_program",
         "go_client",
         "grpcurl",
         "h2spec",
     }
 )
-
-
-_began_s: Final = monotonic()
-
-
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--time-limit", type=float, metavar="MINUTES", help="skip the tests that would begin later")
-
-
-@pytest.hookimpl(tryfirst=True)  # before the fixtures are made
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    minutes = item.config.getoption("--time-limit")
-    if minutes is not None and monotonic() - _began_s > 60 * minutes:
-        pytest.skip(f"the time limit of {minutes:g} minutes was reached before this test")
+RELEASE_FOLDER: Final = "tests/e2e/releases/"
+RELEASE_FIXTURES: Final = frozenset({"old_program", "second_program", "third_program"})
 
 
 @pytest.hookimpl(tryfirst=True)  # before pytest chooses by marks
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         is_in_slow_folder = item.nodeid.startswith(SLOW_FOLDERS) and not item.nodeid.startswith(FAST_FILES)
-        if is_in_slow_folder or not SLOW_FIXTURES.isdisjoint(getattr(item, "fixturenames", ())):
+        fixtures = getattr(item, "fixturenames", ())
+        is_upgrade = item.nodeid.startswith(RELEASE_FOLDER) or not RELEASE_FIXTURES.isdisjoint(fixtures)
+        if is_upgrade:
+            item.add_marker("upgrade")
+        if is_upgrade or is_in_slow_folder or not SLOW_FIXTURES.isdisjoint(fixtures):
             item.add_marker("slow")
 
 

@@ -19,7 +19,7 @@ from tests.e2e.deploy.compose_support import DEPLOY, skip_without_docker
 from tests.support.processes import clean_environment, free_port
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.docker, pytest.mark.timeout(1200)]
 PATIENCE_S = 90
 CHAOS = (sys.executable, "-m", "chaos", "--compose", "--seed=1", "--output=json")
 

@@ -224,6 +224,7 @@ def test_grafana_finds_what_is_provisioned() -> None:
         assert list((DEPLOY / mounts[provider["options"]["path"]]).glob("*.json"))
 
 
+@pytest.mark.docker
 def test_compose_reads_the_files_as_these_tests_do(name: str, tree: Tree) -> None:
     command = compose_command()
     if command is None:

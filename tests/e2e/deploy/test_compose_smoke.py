@@ -23,6 +23,7 @@ def smoke(*words: str, **environment: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.slow
 @pytest.mark.timeout(60 * MINUTES)
+@pytest.mark.docker
 @pytest.mark.parametrize("words", [("3",), ("5",), ("3", "--tls")], ids=" ".join)
 def test_smoke(words: tuple[str, ...]) -> None:
     skip_without_docker()

@@ -9,7 +9,7 @@ from raftkv.version import RAFTKV_VERSION
 from tests.e2e.deploy.compose_support import DEPLOY, skip_without_docker
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.docker, pytest.mark.timeout(1200)]
 LOCKED_DOWN = ("--read-only", "--cap-drop=ALL", "--security-opt=no-new-privileges")
 
 

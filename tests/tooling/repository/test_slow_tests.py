@@ -35,16 +35,5 @@ def test_a_slow_fixture_makes_a_test_slow(request: pytest.FixtureRequest, monkey
 def test_every_slow_fixture_exists(request: pytest.FixtureRequest) -> None:
     """One that was renamed would let its tests into `make test`."""
     sources = "\n".join(path.read_text() for path in request.config.rootpath.glob("tests/**/*.py"))
-    missing = [name for name in slow_tests.SLOW_FIXTURES if f"def {name}(" not in sources]
+    missing = [name for name in slow_tests.SLOW_FIXTURES | slow_tests.RELEASE_FIXTURES if f"def {name}(" not in sources]
     assert not missing
-
-
-def test_after_the_time_limit_tests_are_skipped(
-    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(request.config.option, "time_limit", 20.0)
-    monkeypatch.setattr(slow_tests, "_began_s", slow_tests.monotonic() - 19 * 60)
-    slow_tests.pytest_runtest_setup(request.node)
-    monkeypatch.setattr(slow_tests, "_began_s", slow_tests.monotonic() - 21 * 60)
-    with pytest.raises(pytest.skip.Exception, match="the time limit of 20 minutes was reached"):
-        slow_tests.pytest_runtest_setup(request.node)
