@@ -76,14 +76,11 @@ def subject_program(tmp_path_factory: pytest.TempPathFactory) -> "Program":
 
 
 def _release(commit: str, subject_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Program":
-    from tests.support.old_releases import HistoryMissingError, first_release
+    from tests.support.old_releases import first_release
 
     if subject_program.kind != "raftkv":
         pytest.skip("about releases of raftkv")
-    try:
-        return first_release(tmp_path_factory.mktemp(f"release-{commit}"), commit)
-    except HistoryMissingError as reason:
-        pytest.skip(f"the release {commit} is not in this repository's history: {reason}")
+    return first_release(tmp_path_factory.mktemp(f"release-{commit[:8]}"), commit)
 
 
 @pytest.fixture(scope="session")
