@@ -43,7 +43,7 @@ MEMBER: Final = (
         "false",
         Group.MEMBER,
         "Convert the data directory of a single-node etcd in place at startup. etcd's files are moved aside and "
-        "kept. Enabled by default if the executable is named etcd.",
+        "kept. Enabled by default if the executable is named etcd. raftkv only.",
     ),
     Setting(
         "snapshot-count",

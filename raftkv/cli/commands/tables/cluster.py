@@ -168,7 +168,7 @@ MOVE_LEADER: Final = Command(
 )
 DOWNGRADE: Final = Group(
     "downgrade",
-    "Prepare a cluster for an older version",
+    "Prepare an etcd cluster for an older version (raftkv rejects this)",
     (
         Command(
             "validate",
