@@ -21,7 +21,7 @@ from chaos.faults.operator import Operator
 from chaos.harness.admin import Admin, GaveUpError
 from chaos.harness.cluster import Cluster
 from chaos.report.results import Report
-from chaos.workloads import WORKLOADS, Visitor, Workload, World
+from chaos.workloads import Visitor, Workload, World
 from chaos.workloads.base import Connect
 
 QUIET_PERIOD_S: Final = 1.0
@@ -35,6 +35,12 @@ CHECK_TIMEOUT_S: Final = 60.0
 MAX_CPU_WAIT_FRACTION: Final = 0.4
 """If members waited for a CPU for more than this fraction of the time, a missed deadline is not their fault."""
 CLEAR_TIMEOUT_S: Final = 30.0
+
+
+class Pace(NamedTuple):
+    slowdown: float = 1.0
+    """Multiplies the clients' pauses between calls."""
+    between_faults_s: tuple[float, float] = plan.BETWEEN_S
 
 
 class Harness(NamedTuple):
@@ -53,16 +59,17 @@ class Harness(NamedTuple):
     log: Callable[[str], None]
     prefix: str
     """Of all keys that the run writes or deletes."""
+    workloads: Sequence[Callable[[World], Workload]]
+    pace: Pace
 
 
 class Round:
     """Call `run`, then `write` to keep the histories."""
 
-    def __init__(self, harness: Harness, seed: str, number: int, workloads: Sequence[str]) -> None:
+    def __init__(self, harness: Harness, seed: str, number: int) -> None:
         self._harness = harness
         self._seed = seed
         self._number = number
-        self._names = workloads
         self._workloads: list[Workload] = []
         self._stopping = asyncio.Event()
 
@@ -72,7 +79,7 @@ class Round:
 
     async def run(self, seconds: float, faults: Sequence[str], report: Report) -> list[Verdict]:
         harness = self._harness
-        steps = plan.generate(self._seed, seconds, faults)
+        steps = plan.generate(self._seed, seconds, faults, harness.pace.between_faults_s)
         operations = plan.generate_operations(self._seed, seconds, faults)
         since = await self._clear_store()
         visitor = None if harness.connect_as_visitor is None else Visitor(harness.connect_as_visitor, harness.admin)
@@ -88,8 +95,9 @@ class Round:
             since,
             visitor,
             prefix=harness.prefix,
+            slowdown=harness.pace.slowdown,
         )
-        self._workloads = [WORKLOADS[name](world) for name in self._names]
+        self._workloads = [create(world) for create in harness.workloads]
         planned = f"{len(steps)} faults and {sum(map(len, operations))} operations are planned"
         harness.log(f"{len(harness.cluster.members)} members serve; {planned}")
         settled, after = await self._run_faults(steps, operations, seconds)

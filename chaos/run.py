@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from time import monotonic
@@ -30,7 +30,10 @@ from chaos.harness.links import Links, LocalToxiproxy
 from chaos.harness.member import Member, State, free_port
 from chaos.harness.programs import Program
 from chaos.report.results import Report
-from chaos.rounds import Harness, Round
+from chaos.rounds import Harness, Pace, Round
+from chaos.soak import settings
+from chaos.soak.soak import Soak
+from chaos.workloads import WORKLOADS
 
 START_TIMEOUT_S: Final = 40.0
 START_STATUS_TIMEOUT_S: Final = 5.0
@@ -58,6 +61,8 @@ class Options:
     """Write the histories of all rounds, not only of one that failed."""
     compose: ComposeCluster | None = None
     """The running cluster to use. None: start one."""
+    soak: bool = False
+    """Enable all features, and look for leaks."""
 
 
 Log = Callable[[str], None]
@@ -103,9 +108,12 @@ def _cluster_config(options: Options, namespace: tuple[str, ...], slots: int) ->
         return ClusterConfig(options.program, namespace, token, slots)
     authority = Authority(options.directory / "pki")
     signed = random.Random(f"{options.seed}/tokens").random() < 0.5
-    return ClusterConfig(
-        options.program, namespace, token, slots, authority, authority.token_keys() if signed else None
-    )
+    keys = authority.token_keys() if signed else None
+    config = ClusterConfig(options.program, namespace, token, slots, authority, keys)
+    if options.soak:
+        program = options.program._replace(settings=settings.shared_flags(options.seconds))
+        return replace(config, program=program, own_flags=settings.audit_flags)
+    return config
 
 
 class _Run:
@@ -139,6 +147,7 @@ class _Run:
             self._fair.now_s,
         )
         self._operator = Operator(context, self._nemesis, self._clock, self._log_timed)
+        self._soak = Soak(context, options.seconds, self._clock) if options.soak else None
 
     def _clock(self) -> float:
         return monotonic() - self._started_s
@@ -152,16 +161,30 @@ class _Run:
             await self._wait_serving()
             if self._config.authority is not None:
                 await make_users(self._admin)
+            if self._soak is not None:
+                await self._soak.start()
             self._started_s = monotonic()
             self._report.timeline = self._nemesis.timeline
-            recording = asyncio.create_task(self._record_leaders())
+            observers = [asyncio.create_task(self._record_leaders())]
+            if self._soak is not None:
+                observers.append(asyncio.create_task(self._soak.observe()))
             try:
                 await self._rounds(publish)
             finally:
-                recording.cancel()
+                for task in observers:
+                    task.cancel()
+            for task in observers:
+                if task.done():
+                    task.result()  # a bug of the harness, which must not pass for a complete run
+            if self._soak is not None:
+                self._log_timed("restoring the last backup, and looking for leaks")
+                await self._soak.finish(self._report)
+                publish(self._report)
         except GaveUpError as error:
-            raise CannotRunError(f"cannot create the users: {error}") from error
+            raise CannotRunError(f"cannot set up the cluster: {error}") from error
         finally:
+            if self._soak is not None:
+                self._soak.stop()
             self._report.took_s = self._clock()
             self._report.waited_s = self._fair.waited_s
             monitoring.cancel()
@@ -184,11 +207,13 @@ class _Run:
             self._fair.now_s,
             self._log_timed,
             self._options.compose.prefix if self._options.compose else "",
+            [*(WORKLOADS[name] for name in self._options.workloads), *([self._soak.churn] if self._soak else [])],
+            settings.PACE if self._soak else Pace(),
         )
         while left_s > 0 and not self._report.failed:
             duration_s = left_s if left_s < 1.5 * ROUND_S else ROUND_S
             left_s -= duration_s
-            current = Round(harness, f"{self._options.seed}.{number}", number, self._options.workloads)
+            current = Round(harness, f"{self._options.seed}.{number}", number)
             self._needed = current.needed
             verdicts = await current.run(duration_s, self._options.faults, self._report)
             self._cluster.detect_crashes()
@@ -197,6 +222,7 @@ class _Run:
             )
             self._report.add_verdicts([crashes, *verdicts])
             self._report.rounds += 1
+            self._report.forget_old_events()
             self._report.took_s = self._clock()
             self._report.waited_s = self._fair.waited_s
             if self._options.keep or not self._report.passed:
@@ -206,6 +232,8 @@ class _Run:
             if left_s > 0:
                 state = "stopping after a violation" if self._report.failed else "no violations so far"
                 self._log_timed(f"round {number} finished, {left_s / 60:.0f} minutes to go: {state}")
+                if self._soak is not None:
+                    self._log_timed(self._soak.save_progress())
 
     async def _monitor(self) -> None:
         while True:

@@ -10,7 +10,6 @@ import functools
 import json
 import shutil
 import subprocess
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -38,31 +37,41 @@ async def restore_backup(context: Context, _step: Step, _victim: Member) -> str:
         file = directory / "backup.db"
         maintenance = context.admin.client.maintenance
         await context.admin.until_done(lambda: maintenance.snapshot(file), REQUEST_TIMEOUT_S)
-        status = json.loads(await _tool(context, "status", str(file), "-w", "json"))
-        revision = int(status["revision"])
-        restored = await _restored(context, file, revision)
-        original = await context.admin.until_done(lambda: maintenance.hash_kv(revision), REQUEST_TIMEOUT_S)
-        assert original is not None
+        revision = await compare(context, file)
     finally:
         shutil.rmtree(directory, ignore_errors=True)
     context.drills.append(revision)
+    return f"a backup of revision {revision:,} was restored and compared"
+
+
+async def compare(context: Context, file: Path) -> int:
+    """Starts a member on this snapshot, in the file's directory, and records it if its hash is not the cluster's.
+    Returns the snapshot's revision. Raises GaveUpError."""
+    status = json.loads(await _tool(context, "status", str(file), "-w", "json"))
+    revision = int(status["revision"])
+    restored = await _restored(context, file, revision)
+    maintenance = context.admin.client.maintenance
+    original = await context.admin.until_done(lambda: maintenance.hash_kv(revision), REQUEST_TIMEOUT_S)
+    assert original is not None
     if (restored.hash, restored.compact_revision) != (original.hash, original.compact_revision):
         context.backup_violations.append(
             f"a backup at revision {revision} was restored: its hash is {restored.hash:#010x} (compacted at"
             f" {restored.compact_revision}), the cluster's {original.hash:#010x}"
             f" (compacted at {original.compact_revision})"
         )
-    return f"a backup of revision {revision:,} was restored and compared"
+    return revision
 
 
 async def _tool(context: Context, *words: str) -> str:
     """Runs the program's `snapshot` command."""
-    command = [*context.config.program.restore[:-1], *words]
-    return await asyncio.to_thread(_run, command)
+    return await run(*context.config.program.restore[:-1], *words)
 
 
-def _run(command: Sequence[str]) -> str:
-    done = subprocess.run(command, capture_output=True, text=True, cwd=REPOSITORY, env=environment())
+async def run(*command: str) -> str:
+    """Returns the command's output. Raises GaveUpError."""
+    done = await asyncio.to_thread(
+        lambda: subprocess.run(command, capture_output=True, text=True, cwd=REPOSITORY, env=environment())
+    )
     if done.returncode:
         raise GaveUpError(f"`{' '.join(command)}` exited with code {done.returncode}: {done.stderr.strip()[-300:]}")
     return done.stdout

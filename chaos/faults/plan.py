@@ -114,10 +114,12 @@ class Step(NamedTuple):
     """In [0, 1), for faults with a strength."""
 
 
-def generate(seed: int | str, seconds: float, groups: Collection[str]) -> list[Step]:
+def generate(
+    seed: int | str, seconds: float, groups: Collection[str], between_s: tuple[float, float] = BETWEEN_S
+) -> list[Step]:
     """The faults of a run in order of time. All end before `seconds`."""
     return _generate(
-        random.Random(f"{seed}/plan"), seconds, [spec for spec in FAULTS if spec.group in groups], BETWEEN_S
+        random.Random(f"{seed}/plan"), seconds, [spec for spec in FAULTS if spec.group in groups], between_s
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -63,6 +63,8 @@ class ClusterConfig:
     """None: no TLS and no authentication."""
     token_keys: tuple[Path, Path] | None = None
     """The public and the private key of signed tokens. None: simple tokens."""
+    own_flags: Callable[[Member], Sequence[str]] | None = None
+    """More flags, which differ between members."""
 
     @property
     def _scheme(self) -> str:
@@ -94,6 +96,7 @@ class ClusterConfig:
             "--strict-reconfig-check=false",
             *self.program.settings,
             *self._security_flags(member),
+            *(self.own_flags(member) if self.own_flags else ()),
         ]
         return with_hosts_file(self.namespace, hosts, [*self.program.command, *flags])
 

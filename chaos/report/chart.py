@@ -26,7 +26,7 @@ _OPERATION_GROUPS: Final = frozenset(spec.group for spec in plan.OPERATIONS)
 
 def timeline(report: Report) -> str:
     ends = [report.took_s, *(each.until_s for each in report.timeline), *(second + 1.0 for second in report.buckets)]
-    axis = _Axis(max(1.0, *ends))
+    axis = _Axis(max(1.0, *ends), report.bucket_s)
     parts: list[str] = []
     y = _leaders(parts, axis, report)
     y = _faults(parts, axis, report.timeline, y + _GAP)
@@ -39,9 +39,9 @@ def timeline(report: Report) -> str:
 
 
 class _Axis:
-    def __init__(self, seconds: float) -> None:
+    def __init__(self, seconds: float, bucket_s: int) -> None:
         self.seconds: Final = seconds
-        self.step_s: Final = max(1, math.ceil(seconds / _COLUMNS))
+        self.step_s: Final = math.ceil(seconds / _COLUMNS / bucket_s) * bucket_s
         """Seconds in one column of the graphs."""
 
     def x(self, at_s: float) -> float:

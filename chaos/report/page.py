@@ -5,13 +5,14 @@ Every text that comes from a run is escaped. `chart` draws the timeline.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from html import escape
 from typing import Final
 
 from chaos.checkers.verdict import Result, Verdict
 from chaos.report.chart import timeline
 from chaos.report.results import Report
+from chaos.report.text import soak_tables
 
 _STYLE: Final = """\
 :root { color-scheme: light dark; --ink: #1c1f24; --dim: #626b78; --paper: #fff; --card: #f4f5f7; --line: #d9dde3;
@@ -46,6 +47,7 @@ def html(report: Report, command: str) -> str:
     if report.interrupted and not any(each.result is Result.FAILED for each in report.verdicts):
         result = Result.UNDECIDED
     title = f"{report.subject} {report.version} under faults: {_word(report, result)}"
+    listed = "The last" if report.forgotten else "All"
     return "\n".join(
         (
             "<!doctype html>",
@@ -67,7 +69,11 @@ def html(report: Report, command: str) -> str:
                 [(name, *(f"{count:,}" for count in counts)) for name, counts in report.counts.items()],
                 {1, 2, 3},
             ),
-            f"<details><summary>All {len(report.timeline):,} faults and operations</summary>",
+            *(
+                f"<h2>{each.title.capitalize()}</h2>{_table(each.head, each.rows, each.numbers)}"
+                for each in soak_tables(report)
+            ),
+            f"<details><summary>{listed} {len(report.timeline):,} faults and operations</summary>",
             _faults(report),
             "</details>",
             "<h2>Reproduce</h2>",
@@ -88,7 +94,7 @@ def _facts(report: Report) -> str:
     facts = (
         (f"{report.members}", "members"),
         (duration(report.took_s), f"in {report.rounds} {'round' if report.rounds == 1 else 'rounds'}"),
-        (f"{len(report.timeline):,}", "faults and operations"),
+        (f"{report.injected:,}", "faults and operations"),
         (f"{calls:,}", "calls"),
         (f"{report.seed}", "seed"),
         (duration(report.waited_s), "waiting for a CPU"),
@@ -127,7 +133,7 @@ def _faults(report: Report) -> str:
     return _table(("start (s)", "duration (s)", "fault", "members", "details"), rows, {0, 1})
 
 
-def _table(head: tuple[str, ...], rows: Sequence[tuple[str, ...]], numbers: set[int]) -> str:
+def _table(head: tuple[str, ...], rows: Sequence[tuple[str, ...]], numbers: Collection[int]) -> str:
     def line(cells: tuple[str, ...], tag: str) -> str:
         classes = (' class="n"' if column in numbers else "" for column in range(len(cells)))
         return "".join(f"<{tag}{kind}>{escape(cell)}</{tag}>" for kind, cell in zip(classes, cells, strict=True))

@@ -46,7 +46,7 @@ def text(report: Report, command: str) -> str:
     state = "interrupted" if report.interrupted else "complete"
     summary = (
         f"**{report.members} members, {duration(report.took_s)}, {state}.** {report.started}, version"
-        f" `{report.version}`, seed {report.seed}, {report.security}. {len(report.timeline):,} faults and operations,"
+        f" `{report.version}`, seed {report.seed}, {report.security}. {report.injected:,} faults and operations,"
         f" {calls:,} calls, {report.rounds} rounds of faults, recovery and checking."
     )
     rest = [each for each in report.verdicts if each.result is not Result.PASSED]

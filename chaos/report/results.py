@@ -6,14 +6,17 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from math import log10
-from typing import Final
+from math import ceil, log10
+from typing import Final, NamedTuple
 
 from chaos.checkers.verdict import Result, Verdict
 from chaos.history import Counts, Op, Outcome
 
 _STEPS: Final = 8
 """Latencies are kept in steps of an eighth of a decade: 33 %."""
+MAX_BUCKETS: Final = 600
+MAX_EVENTS: Final = 5000
+"""Faults, operations and leaders of about three hours."""
 _NUMBER: Final = re.compile(r"\d[\d,]*")
 
 
@@ -55,6 +58,19 @@ class Bucket:
         return None
 
 
+class Used(NamedTuple):
+    """How much of a resource a process used during a soak."""
+
+    process: str
+    resource: str
+    is_bytes: bool
+    start: int
+    middle: int
+    end: int
+    growth: int | None
+    """As `leaks.growth` defines it."""
+
+
 @dataclass(slots=True)
 class Report:
     """The results of a run so far."""
@@ -74,12 +90,26 @@ class Report:
     waited_s: float = 0.0
     """How long members waited for a CPU."""
     timeline: list[Injected] = field(default_factory=list)
+    forgotten: int = 0
+    """How many of the earliest faults and operations were dropped from `timeline`."""
     leaders: list[tuple[float, str]] = field(default_factory=list)
     """(start time, member). The name is empty while there was no leader."""
     buckets: dict[int, Bucket] = field(default_factory=dict)
-    """Second of the run -> its calls."""
+    """Second of the run -> the calls in the `bucket_s` seconds from then."""
     counts: dict[str, Counts] = field(default_factory=dict)
     verdicts: list[Verdict] = field(default_factory=list)
+    features: dict[str, int] = field(default_factory=dict)
+    """Of a soak: what happened -> how often."""
+    used: list[Used] = field(default_factory=list)
+
+    @property
+    def bucket_s(self) -> int:
+        return ceil(self.seconds / MAX_BUCKETS)
+
+    @property
+    def injected(self) -> int:
+        """The number of faults and operations."""
+        return self.forgotten + len(self.timeline)
 
     @property
     def passed(self) -> bool:
@@ -89,6 +119,11 @@ class Report:
     def failed(self) -> bool:
         """Whether a rule was violated. A run that has neither passed nor failed could not check everything."""
         return any(each.result is Result.FAILED for each in self.verdicts)
+
+    def forget_old_events(self) -> None:
+        """Keeps the memory of a long run bounded."""
+        self.forgotten += max(0, len(self.timeline) - MAX_EVENTS)
+        del self.timeline[:-MAX_EVENTS], self.leaders[:-MAX_EVENTS]
 
     def add_leader(self, name: str, at_s: float) -> None:
         if not self.leaders or self.leaders[-1][1] != name:
@@ -101,12 +136,15 @@ class Report:
     def add_calls(self, ops: Iterable[Op]) -> None:
         for op in ops:
             if op.outcome is Outcome.OK:
-                bucket = self.buckets.setdefault(int(op.returned_s), Bucket())
+                bucket = self._bucket_at(op.returned_s)
                 bucket.ok += 1
                 milliseconds = max((op.returned_s - op.called_s) * 1000, 0.01)
                 bucket.latencies[round(log10(milliseconds) * _STEPS)] += 1
             else:
-                self.buckets.setdefault(int(op.called_s), Bucket()).failed += 1
+                self._bucket_at(op.called_s).failed += 1
+
+    def _bucket_at(self, at_s: float) -> Bucket:
+        return self.buckets.setdefault(int(at_s) // self.bucket_s * self.bucket_s, Bucket())
 
     def add_verdicts(self, verdicts: Sequence[Verdict]) -> None:
         """Merges the verdicts of a round into the earlier ones for the same rules."""

@@ -11,8 +11,9 @@ from rich.console import Console
 from rich.markup import escape
 from rich.table import Table as RichTable
 
+from chaos.checkers.leaks import MIB
 from chaos.checkers.verdict import Result
-from chaos.report.results import Report
+from chaos.report.results import Report, Used
 
 _COLOURS: Final = {Result.PASSED: "green", Result.FAILED: "bold red", Result.UNDECIDED: "bold yellow"}
 
@@ -30,7 +31,7 @@ class Table(NamedTuple):
 
 
 def timeline_table(report: Report) -> Table:
-    """Only the last faults of a long run. The HTML report has all of them."""
+    """Only the last faults of a long run. The HTML report has more."""
     rows = [
         (
             f"{each.at_s:.1f}",
@@ -57,8 +58,25 @@ def verdict_table(report: Report) -> Table:
     return Table("verdicts", ("", "workload", "rule", "checked"), rows, frozenset())
 
 
+def soak_tables(report: Report) -> list[Table]:
+    """Empty for other runs."""
+    features = [(what, f"{count:,}") for what, count in report.features.items()]
+    head = ("process", "resource", "start", "middle", "end", "rise of the floor")
+    found = (
+        Table("features", ("what", "count"), features, frozenset({1})),
+        Table("resources", head, [_used_row(each) for each in report.used], frozenset({2, 3, 4, 5})),
+    )
+    return [table for table in found if table.rows]
+
+
+def _used_row(used: Used) -> tuple[str, ...]:
+    values = (used.start, used.middle, used.end, used.growth)
+    cells = ("-" if value is None else f"{value / MIB:.1f} MiB" if used.is_bytes else str(value) for value in values)
+    return (used.process, used.resource, *cells)
+
+
 def tables(report: Report) -> list[Table]:
-    return [timeline_table(report), counts_table(report), verdict_table(report)]
+    return [timeline_table(report), counts_table(report), *soak_tables(report), verdict_table(report)]
 
 
 def headline(report: Report) -> str:
@@ -144,5 +162,6 @@ def as_json(report: Report, command: str, directory: str) -> str:
     found["command"] = command
     found["directory"] = directory or None
     found["counts"] = {name: counts._asdict() for name, counts in report.counts.items()}
+    found["used"] = [each._asdict() for each in report.used]
     found["verdicts"] = [each._asdict() for each in report.verdicts]
     return json.dumps(found, indent=2)

@@ -71,6 +71,8 @@ class World(NamedTuple):
     """Only this many slots get clients. None: all."""
     prefix: str = ""
     """Precedes all keys, in a cluster that has other users."""
+    slowdown: float = 1.0
+    """Multiplies the pauses between calls."""
 
     def rng(self, client: str) -> random.Random:
         """The random numbers of one client. Its calls depend only on the seed and its name."""
@@ -119,7 +121,8 @@ class Workload(ABC):
                 succeeded = await self.step(name, member, client, rng, count)
                 # Spend at most half of the time in calls, to leave the members some CPU on a slow machine.
                 took_s = min(self.world.clock() - started_s, MAX_THINK_TIME_S)
-                await asyncio.sleep(rng.uniform(*THINK_S) + took_s if succeeded else RETRY_INTERVAL_S)
+                slowdown = self.world.slowdown
+                await asyncio.sleep(rng.uniform(*THINK_S) * slowdown + took_s if succeeded else RETRY_INTERVAL_S)
 
     @abstractmethod
     async def step(self, name: str, member: str, client: AsyncClient, rng: random.Random, count: int) -> bool:

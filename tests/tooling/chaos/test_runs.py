@@ -16,8 +16,9 @@ from chaos.checkers.verdict import Result, Verdict, verdict
 from chaos.errors import CannotRunError
 from chaos.faults import plan
 from chaos.harness import hosts, programs, toxiproxy_server
+from chaos.history import Kind, Op
 from chaos.report import page, record
-from chaos.report.results import Injected, Report
+from chaos.report.results import MAX_BUCKETS, MAX_EVENTS, Injected, Report
 
 
 @pytest.fixture
@@ -63,6 +64,17 @@ def test_stale_reads_fail_the_run(run_chaos) -> None:
     assert {verdict["workload"] for verdict in violated(report)} & {"register", "all"}
 
 
+@pytest.mark.slow
+def test_a_short_soak_restores_its_backup_but_does_not_pass(run_chaos) -> None:
+    code, report = run_chaos("--soak --seconds=2 --faults=none --workloads=register")
+    assert violated(report) == []
+    assert code == cli.EXIT_FAILED
+    results = {verdict["law"]: verdict["result"] for verdict in report["verdicts"]}
+    assert results["the last backup verifies, and restores to the cluster's data"] == Result.PASSED
+    assert results["the resource use of m1 levels off"] == Result.UNDECIDED
+    assert all(report["features"][what] for what in ("TLS handshakes with peers", "logins", "audit records"))
+
+
 @pytest.mark.sources
 @pytest.mark.parametrize("name", programs.broken_builds())
 def test_broken_build_replaces_an_existing_function(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -90,6 +102,17 @@ def test_run_passes_only_if_every_rule_held_in_every_round(result: Result) -> No
     report.add_verdicts([held])
     assert report.verdicts == [held._replace(result=result, checked="3,600 events")]
     assert not report.passed
+
+
+def test_the_report_of_a_long_run_is_bounded() -> None:
+    week_s = 7 * 86_400
+    report = Report("raftkv", "1.0", 7, week_s, 3)
+    report.timeline += (Injected("cut", "leader", ["m1"], at_s) for at_s in range(MAX_EVENTS + 10))
+    report.add_calls(Op(0, "register", "c", "m1", Kind.READ, "key", at_s) for at_s in range(0, week_s, 100))
+    report.forget_old_events()
+    assert (len(report.timeline), report.injected, report.timeline[0].at_s) == (MAX_EVENTS, MAX_EVENTS + 10, 10)
+    assert len(report.buckets) == MAX_BUCKETS
+    assert sum(bucket.failed for bucket in report.buckets.values()) == week_s // 100
 
 
 def test_html_report_escapes_text() -> None:
@@ -123,3 +146,10 @@ def test_a_compose_cluster_is_not_administered(flag: str, capsys: pytest.Capture
     with pytest.raises(SystemExit, match=r"^2$"):
         cli.main(["--compose", flag])
     assert "error: --compose" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("flag", ["--compose", "--plain", "--subject=etcd"])
+def test_a_soak_needs_all_features(flag: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match=r"^2$"):
+        cli.main(["--soak", flag])
+    assert "error: --soak" in capsys.readouterr().err
