@@ -58,22 +58,14 @@ invalid with it. In a name, token, password or directory it stays, with a warnin
 - `initial-cluster` and `feature-gates` may be YAML maps: `n1: http://10.0.0.1:2380`.
 - The file may be UTF-8, UTF-16 or UTF-32, with or without a byte-order mark.
 
-## Files from older releases of etcd
+## Files written for etcd
 
-etcd's sample file, and files written for etcd 3.3 or later, work unchanged. Settings that etcd has removed
-(`enable-v2`, `proxy: off`, `log-package-levels`, `debug` and others) have no effect, and one warning lists them. Two
-are errors, because ignoring them would be unsafe: `proxy: on`, since raftkv has no proxy mode, and a non-empty
-`ca-file`, since without `trusted-ca-file` clients could connect without a certificate.
+etcd's sample file, and files written for etcd 3.3 or later, work unchanged. Settings that etcd has removed, such as
+`enable-v2`, have no effect, and one warning lists them. A few
+[are errors](../guide/drop-in.md#settings-that-only-etcd-accepts). TLS settings may also appear at the top level of the
+file, under their flag names.
 
-## Where raftkv differs from etcd
-
-- In the configuration file, a duplicate key is an error, and so is an unknown one that may be a misspelt setting for
-  security or the data's location. etcd ignores them.
-- `log-format` defaults to `auto`, which is plain text. etcd's default is `json`.
-- Values accept more spellings than in etcd, and TLS settings may also appear at the top level of the file, under their
-  flag names.
-- Settings marked *raftkv only* do not exist in etcd.
-- Settings marked *not supported yet* are errors, unless they have their default value.
+Below, settings marked *raftkv only* do not exist in etcd. Those marked *not supported yet* must keep their default.
 """
 
 _GATES: Final = """\

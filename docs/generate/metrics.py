@@ -18,16 +18,10 @@ HEAD = """\
 set. `--listen-metrics-urls` serve it too, even during startup. No auth token is needed. With `--client-cert-auth`,
 https URLs require a client certificate.
 
-etcd's metrics keep their names, types, labels and buckets, so its dashboards and alerts work unchanged. The tables say
-what each metric means, and where raftkv differs from etcd. A few are
-[missing](#metrics-of-etcd-that-raftkv-does-not-have).
-
-- Metrics without labels are present from startup. Labelled series appear on first use, except the `grpc_server_*`
-  counters, which start at 0 for every method and code.
-- Member IDs in labels are lowercase hex.
-- A scrape runs in steps of about a millisecond, so it does not hold up requests.
-- `--metrics=extensive` adds `grpc_server_handling_seconds`. It costs a little CPU per RPC, so it is off by default, as
-  in etcd.
+etcd's metrics keep their names, types, labels and buckets, so its dashboards and alerts work unchanged, except for
+[those that raftkv does not have](#metrics-of-etcd-that-raftkv-does-not-have). Member IDs in labels are lowercase hex.
+Labelled series appear on first use, except the `grpc_server_*` counters, which start at 0 for every method and code.
+`grpc_server_handling_seconds` needs `--metrics=extensive`, as in etcd.
 """
 
 SECTIONS = (
@@ -69,8 +63,11 @@ def _parts() -> Iterator[str]:
         yield from _table(families)
     yield PROCESS
     yield ABSENT_HEAD
+    by_reason: dict[str, list[str]] = {}
     for name, why in etcd_families.ABSENT:
-        yield f"| `{name}` | {why} |\n"
+        by_reason.setdefault(why, []).append(f"`{name}`")
+    for why, names in by_reason.items():
+        yield f"| {', '.join(names)} | {why} |\n"
 
 
 def _table(families: Iterable[Family]) -> Iterator[str]:

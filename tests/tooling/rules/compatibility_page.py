@@ -29,8 +29,8 @@ _PAGE_HEAD: Final = """\
 <!-- Written by `make compatibility`; edit tests/tooling/rules/rules.toml and tests/differential/differ/known.py. -->
 
 raftkv serves the client API of etcd 3.7: the same messages, error texts, flags and HTTP paths. This page lists where it
-differs, and which clients were tested. `make compatibility` runs the tests for each rule of the API and writes the
-results to `build/compatibility.md`. `make differential` runs random operations on raftkv and etcd, and compares them.
+differs, and which clients were tested. `make compatibility` tests each rule of the API, and writes the results to
+`build/compatibility.md`, with what older releases of etcd do differently.
 """
 _UPSTREAM_HEAD: Final = """\
 ## etcd's own tests
@@ -152,12 +152,19 @@ def differences(rules: RuleList) -> str:
     every = [row for row in rows if not row.before and row.rule not in excepted]
     intentional = [(_area(ids[0], rules), reason) for (status, reason), ids in _exceptions(rules) if status == DIFFERS]
     intentional += [(_area(row.rule, rules), _sentence(row.reason)) for row in every]
-    older = [(row.before, _area(row.rule, rules), _sentence(row.reason)) for row in rows if row.before]
     order = {area: place for place, area in enumerate(_AREAS.values())}
     lines = ["## Differences from etcd 3.7\n", "| Subject | raftkv |", "|---|---|"]
     lines += [f"| {area} | {_cell(reason)} |" for area, reason in sorted(intentional, key=lambda row: order[row[0]])]
-    lines += [
-        "",
+    return "\n".join([*lines, ""])
+
+
+def _older_releases(rules: RuleList) -> str:
+    tolerated, avoided = known_differences()
+    older = [
+        (row.before, _area(row.rule, rules), _sentence(row.reason)) for row in (*tolerated, *avoided) if row.before
+    ]
+    order = {area: place for place, area in enumerate(_AREAS.values())}
+    lines = [
         "## Older releases of etcd\n",
         "Where an older etcd differs from 3.7, and so from raftkv:\n",
         "| etcd before | Subject | Behaviour |",
@@ -194,6 +201,7 @@ def render_evidence(rules: RuleList, tests: Mapping[str, Record]) -> str:
         _EVIDENCE_HEAD,
         _summary(found, tests),
         _not_as_etcd(rules, found),
+        _older_releases(rules),
         "## Rule by rule\n",
         *(_section(section, found) for section in rules.sections),
     ]
