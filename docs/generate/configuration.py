@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from raftkv.config.capabilities import UNSUPPORTED
 from raftkv.config.settings import Group, Setting, Status
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
 
@@ -65,7 +64,7 @@ etcd's sample file, and files written for etcd 3.3 or later, work unchanged. Set
 [are errors](../guide/drop-in.md#settings-that-only-etcd-accepts). TLS settings may also appear at the top level of the
 file, under their flag names.
 
-Below, settings marked *raftkv only* do not exist in etcd. Those marked *not supported yet* must keep their default.
+Below, settings marked *raftkv only* do not exist in etcd.
 """
 
 _GATES: Final = """\
@@ -80,16 +79,26 @@ unknown name is an error.
 
 
 _COLUMNS: Final = """\
-| Setting | Type | Default | Description | Status |
-|---|---|---|---|---|
+| Setting | Type | Default | Description |
+|---|---|---|---|
+"""
+
+_WITHOUT_EFFECT: Final = """\
+## Settings without effect
+
+These are accepted, so that existing configurations work. `raftkv serve --help` describes them.
+
+| Settings | Why |
+|---|---|
 """
 
 
 def render() -> str:
     parts = [_INTRODUCTION]
     for group in Group:
-        rows = "".join(_row(setting) for setting in SETTINGS.values() if setting.group is group)
+        rows = "".join(_row(each) for each in SETTINGS.values() if each.group is group and not each.why_no_effect())
         parts.append(f"## {group.value}\n\n{_COLUMNS}{rows}")
+    parts.append(_WITHOUT_EFFECT + "".join(_rows_without_effect()))
     parts.append(_GATES + "".join(_gate_rows()))
     return "\n".join(parts)
 
@@ -100,8 +109,7 @@ def _row(setting: Setting) -> str:
         f"`--{setting.name}`<br>`{setting.env}`",
         setting.kind.name,
         f"`{setting.default_note or setting.default or '(empty)'}`",
-        setting.help + (f" One of {choices}." if choices else "") + _other_names(setting),
-        _status(setting),
+        setting.help + (f" One of {choices}." if choices else "") + _other_names(setting) + _unsupported(setting),
     )
     return "| " + " | ".join(_cell(cell) for cell in cells) + " |\n"
 
@@ -115,19 +123,22 @@ def _other_names(setting: Setting) -> str:
     return "".join(notes)
 
 
-def _status(setting: Setting) -> str:
-    status = setting.status()
-    if status is Status.NO_EFFECT:
-        return f"{status.value}: {setting.why_no_effect()}"
-    if status is Status.UNSUPPORTED:
-        assert setting.needs is not None
-        return f"{status.value}: {setting.needs.value}. {UNSUPPORTED[setting.needs]}"
-    return str(status.value)
+def _unsupported(setting: Setting) -> str:
+    return " **Not supported yet**: setting it is an error." if setting.status() is Status.UNSUPPORTED else ""
+
+
+def _rows_without_effect() -> Iterator[str]:
+    by_reason: dict[str, list[str]] = {}
+    for setting in SETTINGS.values():
+        if why := setting.why_no_effect():
+            by_reason.setdefault(why, []).append(f"`--{setting.name}`")
+    for why, names in by_reason.items():
+        yield f"| {', '.join(names)} | {_cell(why)} |\n"
 
 
 def _gate_rows() -> Iterator[str]:
     for gate in FEATURE_GATES.values():
-        text = gate.help + (f" No effect: {gate.no_effect}." if gate.no_effect else "")
+        text = f"No effect: {gate.no_effect}." if gate.no_effect else gate.help
         alias = f"`--{gate.alias}`" if gate.alias else ""
         default = str(gate.default).lower()
         yield f"| `{gate.name}` | {default} | {gate.stage} | {_cell(text)} | {alias} |\n"

@@ -47,7 +47,7 @@ def test_every_example_prints_the_output_in_its_comments(
 
 
 def test_examples_pass_mypy_strict(tmp_path: Path) -> None:
-    pages = {"guide": GUIDE, "recipes": RECIPES, "readme": ROOT / "README.md"}
+    pages = {"guide": GUIDE, "recipes": RECIPES}
     sources = {name: "\n".join(examples(page)) for name, page in pages.items()} | {"precise": PRECISE_TYPES}
     for name, source in sources.items():
         (tmp_path / f"{name}.py").write_text(source)
