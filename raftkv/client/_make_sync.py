@@ -1,7 +1,7 @@
 """Generates raftkv/client/_sync, the blocking client, from the asyncio client.
 
 The two differ only in `async`, `await` and a few names, so they are written once. Run it after a change in
-raftkv/client/_aio: `python raftkv/client/_make_sync.py`.
+raftkv/client/_aio: `make client`.
 """
 
 import re

@@ -48,12 +48,8 @@ def test_lock_file_satisfies_pyproject(lock: str, table: str, key: str) -> None:
     assert wanted
     for each in wanted:
         version = pinned.get(canonicalize_name(each.name))
-        assert version is not None, (
-            f"{each} is not in deploy/{lock}: regenerate it (docs/operations/containers.md, The pins)"
-        )
-        assert version in each.specifier, (
-            f"deploy/{lock} has {each.name} {version}: regenerate it (docs/operations/containers.md)"
-        )
+        assert version is not None, f"{each} is not in deploy/{lock}: run `make lock`"
+        assert version in each.specifier, f"deploy/{lock} has {each.name} {version}: run `make lock`"
 
 
 def test_the_image_can_back_up_to_s3_and_encrypt() -> None:
