@@ -107,9 +107,10 @@ upstream: bytecode ## Run etcd's own end-to-end tests on raftkv (needs Go and ro
 release-check:  ## Run every stage of .ci/run strictly, as a release requires: hours (needs root on Debian, and Go)
 	@.ci/run --strict
 
-release-data: setup ## Store data of this release, for the tests of later ones (tests/e2e/releases)
+release-data: setup ## Store the data and the surface of this release, for the tests of later ones (tests/e2e/releases)
 	@$(BIN)/python -m tests.e2e.releases.make_archive
 	@$(BIN)/python -m tests.e2e.releases.make_backup
+	@$(BIN)/python -m tests.e2e.releases.surface
 
 dist: setup     ## Build the source package, the pure wheel and a compiled manylinux wheel into dist/
 	@$(BIN)/python -m pip install --quiet -c $(LOCK) --group dist

@@ -18,6 +18,6 @@ def commit_of(directory: Path) -> str:
 
 
 def version_of_checkout() -> str:
-    """The version with the commit, such as 0.2.0+f3c2af7. Without git, the version alone."""
+    """The version with the commit, such as 0.3.0+f3c2af7. Without git, the version alone."""
     commit = commit_of(Path(__file__).parent)
     return f"{RAFTKV_VERSION}+{commit}" if commit else RAFTKV_VERSION

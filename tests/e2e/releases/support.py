@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import subprocess
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from raftkv.client import Client
+from raftkv.pb import quota_pb2
+from raftkv.version import RAFTKV_VERSION
 from tests.support.cluster import Member
 from tests.support.processes import RAFTKV, Program
 
@@ -14,6 +18,19 @@ HERE: Final = Path(__file__).parent
 ARCHIVES: Final = sorted(HERE.glob("*.tar.xz"))
 NAME: Final = "n1"
 """The name of every archived member."""
+
+
+def unreleased_version() -> str:
+    """The version that names new archives and listings. They may be written again until it is tagged."""
+    if subprocess.check_output(["git", "tag", "--list", f"v{RAFTKV_VERSION}"], cwd=HERE):
+        raise SystemExit(f"{RAFTKV_VERSION} is released, so its data must not change. Set raftkv/version.py first.")
+    return RAFTKV_VERSION
+
+
+def set_quota(endpoint: str, prefix: bytes, max_bytes: int, max_keys: int = 0) -> None:
+    request = quota_pb2.QuotaSetRequest(prefix=prefix, max_bytes=max_bytes, max_keys=max_keys)
+    with Client(endpoint, timeout=30) as client:
+        client.call("raftkvpb.Quota/Set", request, quota_pb2.QuotaSetResponse)
 
 
 @contextmanager

@@ -1,25 +1,35 @@
 """This release reads all the data of earlier releases, and can modify it as if it had written it."""
 
+import json
+import shutil
 import subprocess
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from raftkv.client import Client
+from raftkv.pb import quota_pb2
+from raftkv.rpc.resolver import Resolver
+from raftkv.server.repair.conflict import CONFLICT
+from raftkv.state.apply.lineage import Lineage
+from raftkv.storage.backend import Backend, Meta
 from raftkv.storage.backend.integrity import check_directory
+from raftkv.system.member_paths import MemberPaths
 from tests.contract.gateway import Gateway
 from tests.e2e.releases.support import ARCHIVES, HERE, NAME, member_on
-from tests.support.archive_workload import continue_workload, write_before_kill, write_before_restart
+from tests.support.archive_workload import continue_workload, pod, write_before_kill, write_before_restart
 from tests.support.archives import differences, unpack
 from tests.support.auth_calls import AuthCalls
 from tests.support.cluster import Member
 from tests.support.member_client import MemberClient
-from tests.support.processes import RAFTKV, Program
+from tests.support.processes import RAFTKV, Program, ServerNotServingError
 from tests.support.state_dump import dump_state
 from tests.support.waiting import wait_until
 
 
 def _name(archive: Path) -> str:
-    return archive.name.partition(".")[0]
+    return archive.name.removesuffix(".tar.xz")
 
 
 def _event_kinds(member: Member) -> set[str]:
@@ -71,6 +81,29 @@ def test_archived_directory_can_be_modified_like_a_new_one(archive: Path, direct
             assert then == now, f"response {number}"
         assert not differences(expected, dump_state(old.client))
         _check_old_passwords(old.client)
+
+
+def test_records_that_0_3_0_added_keep_their_meaning(directory: Path) -> None:
+    unpack(HERE / "full-3-0.3.0.tar.xz", directory)
+    paths = MemberPaths(directory / "data")
+    resolver = Resolver()
+    resolver.restore(paths.addresses.read_bytes())
+    [name] = json.loads(paths.addresses.read_text())
+    assert resolver.knows(name)
+
+    with closing(Backend.open(paths.store)) as backend:
+        lineage = Lineage(bytes(backend.tables.meta.get(backend.read(), Meta.LINEAGE)))
+    # Both are at the same entry, but the other one was in that term from the start.
+    assert lineage.conflict((10_000, 99), Lineage(), (1, 99))
+
+    with member_on(directory) as member, Client(member.endpoint, timeout=30) as client:
+        listed = client.call("raftkvpb.Quota/List", quota_pb2.QuotaListRequest(), quota_pb2.QuotaListResponse)
+    [exceeded] = [each for each in listed.quotas if each.prefix == pod(0)]
+    assert (exceeded.max_bytes, exceeded.used_bytes) == (1, len(pod(0)) + 200)
+
+    shutil.copytree(directory / "conflict", directory / "data", dirs_exist_ok=True)
+    with pytest.raises(ServerNotServingError, match=CONFLICT), member_on(directory):
+        pass
 
 
 @pytest.mark.parametrize(
