@@ -65,7 +65,7 @@ def test_cluster_serves_with_the_printed_flags(certs, tmp_path):
     cluster.use_initial_cluster(cluster.members)
     url = cluster.members[0].client_url
 
-    def version(*, with_certificate):
+    def version(url, *, with_certificate):
         context = ssl.create_default_context(cafile="tls/alice/ca.pem")
         context.verify_flags |= ssl.VERIFY_X509_STRICT  # the default since Python 3.13
         if with_certificate:
@@ -79,9 +79,11 @@ def test_cluster_serves_with_the_printed_flags(certs, tmp_path):
             member.spawn()
         put = ["put", "greeting", "hello", f"--endpoints={url}", ca, cert, key]
         wait_until("a quorum accepts a write", lambda: run(put) == 0, START_S)
-        assert b"etcdserver" in version(with_certificate=True)
+        assert b"etcdserver" in version(url, with_certificate=True)
         with pytest.raises(OSError, match=r"(?i)certificate.required|closed|reset|EOF|broken pipe"):
-            version(with_certificate=False)
+            version(url, with_certificate=False)
+        with pytest.raises(OSError, match=r"(?i)certificate|closed|reset|EOF|broken pipe"):
+            version(cluster.members[0].peer_url, with_certificate=True)
     finally:
         cluster.discard()
 
