@@ -353,7 +353,7 @@ class Serving:
     async def _open_grpcio(self, routes: Routes) -> None:
         from raftkv.rpc.grpcio.server import GrpcioServer  # an optional dependency
 
-        server = GrpcioServer(routes, self._limits, self.stats)
+        server = GrpcioServer(routes, self._limits, self.stats, reuse_port=self._config.socket_reuse_port)
         self._servers.append(server)
         for bound in self._bound_urls:
             if bound.purpose is Purpose.CLIENT:

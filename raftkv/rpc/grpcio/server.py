@@ -40,7 +40,7 @@ MAX_PENDING_REQUESTS: Final = 50_000
 """Default of grpcio: 1000."""
 
 
-def server_options(limits: Limits) -> list[tuple[str, int]]:
+def server_options(limits: Limits, *, reuse_port: bool = False) -> list[tuple[str, int]]:
     """Channel arguments that make grpcio behave like etcd."""
     pings = limits.keepalive_interval_s > 0 and limits.keepalive_timeout_s > 0
     interval_ms = int(limits.keepalive_interval_s * 1000) if pings else 2**31 - 1
@@ -52,7 +52,7 @@ def server_options(limits: Limits) -> list[tuple[str, int]]:
         ("grpc.keepalive_time_ms", interval_ms),
         ("grpc.keepalive_timeout_ms", int(limits.keepalive_timeout_s * 1000)),
         ("grpc.max_concurrent_streams", min(limits.max_concurrent_streams, 2**31 - 1)),
-        ("grpc.so_reuseport", 0),
+        ("grpc.so_reuseport", int(reuse_port)),
         # Above the first limit grpcio drops waiting calls at random, which must not happen in a burst.
         ("grpc.server.max_pending_requests", MAX_PENDING_REQUESTS),
         ("grpc.server.max_pending_requests_hard_limit", 2 * MAX_PENDING_REQUESTS),
@@ -62,13 +62,15 @@ def server_options(limits: Limits) -> list[tuple[str, int]]:
 class GrpcioServer:
     """Serves routes with grpc.aio in the running event loop. Its ports do not serve HTTP/1.1."""
 
-    def __init__(self, routes: Routes, limits: Limits = DEFAULT_LIMITS, stats: Stats | None = None) -> None:
+    def __init__(
+        self, routes: Routes, limits: Limits = DEFAULT_LIMITS, stats: Stats | None = None, *, reuse_port: bool = False
+    ) -> None:
         import grpc
 
         self._routes: Final = routes
         self.limits: Final = limits
         self.stats: Final = stats if stats is not None else Stats()
-        self._server: Final = grpc.aio.server(options=server_options(limits))
+        self._server: Final = grpc.aio.server(options=server_options(limits, reuse_port=reuse_port))
         self._server.add_generic_rpc_handlers((_make_generic_handler(self),))
         self._tls: GrpcioTls | None = None
 

@@ -30,6 +30,12 @@ def test_a_server_serves_and_leaves_nothing():
     assert not os.path.exists(f"/proc/{pid}")
 
 
+def test_it_serves_with_grpcio_too():
+    with Server(flags=["--rpc-server=grpcio"]) as server, server.client() as client:
+        client.put("greeting", "hello")
+        assert client.get("greeting").text == "hello"
+
+
 @pytest.mark.parametrize("action", ["kill", "restart"])
 def test_it_keeps_its_data_and_its_address(server, action):
     with server.client() as client:
