@@ -232,6 +232,35 @@ class Calls:
         metadata = self.cluster.leader_metadata if needs_leader else self.cluster.metadata
         return member.stream(path, (*metadata, *more_metadata))
 
+    def request_stream(
+        self,
+        path: bytes,
+        request: Message,
+        member: Member,
+        silence_s: float,
+        *,
+        needs_leader: bool = True,
+        more_metadata: Metadata = (),
+    ) -> tuple[Stream, bytes | None]:
+        """Start a call with one request and many responses. Returns its stream, which the caller must cancel, and the
+        first response, or None after `silence_s`. Like `call`, it replaces a token that has expired. Raises RpcError,
+        or EtcdError if the login fails."""
+        logins = 0
+        while True:
+            stream = self.open_stream(path, member, needs_leader=needs_leader, more_metadata=more_metadata)
+            token = self.cluster.metadata
+            try:
+                stream.send(request.SerializeToString())
+                stream.half_close()
+                return stream, stream.receive(silence_s)
+            except BaseException as error:
+                stream.cancel()
+                is_stale = isinstance(error, RpcError) and outcome_of(error) is Outcome.LOG_IN
+                if not is_stale or self.cluster.credentials is None or logins == MAX_LOGINS:
+                    raise
+            logins += 1
+            self.log_in(token)
+
     def _log_in(self, stale: Metadata | None) -> None:
         cluster = self.cluster
         if cluster.credentials is None or (cluster.metadata != stale and not cluster.must_log_in):

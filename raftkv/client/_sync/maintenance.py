@@ -122,17 +122,23 @@ class Maintenance:
         """Stream a snapshot in chunks, each with a `blob` and the `remaining_bytes`. The last 32 bytes are the SHA-256
         of the rest, which the caller must verify."""
         member = self._member(endpoint)
-        # This finds a member that responds, and renews the token if it has expired.
+        # This finds a member that responds.
         self._calls.call(LOCAL_RANGE, range_request(b"\0", serializable=True, keys_only=True), member)
         member = member or self._calls.cluster.member
         try:
             wanted = _OWN_FORMAT if own_format else ()
-            stream = self._calls.open_stream(SNAPSHOT, member, needs_leader=False, more_metadata=wanted)
+            stream, message = self._calls.request_stream(
+                SNAPSHOT,
+                rpc_pb2.SnapshotRequest(),
+                member,
+                SNAPSHOT_SILENCE_S,
+                needs_leader=False,
+                more_metadata=wanted,
+            )
             try:
-                stream.send(rpc_pb2.SnapshotRequest().SerializeToString())
-                stream.half_close()
-                while (message := stream.receive(SNAPSHOT_SILENCE_S)) is not None:
+                while message is not None:
                     yield rpc_pb2.SnapshotResponse.FromString(message)
+                    message = stream.receive(SNAPSHOT_SILENCE_S)
                 raise Unavailable(f"{member.endpoint} has sent nothing for {SNAPSHOT_SILENCE_S:g} s", Code.UNAVAILABLE)
             finally:
                 stream.cancel()
@@ -153,15 +159,13 @@ class Maintenance:
         member = cluster.member
         stream: Stream | None = None
         try:
-            stream = self._calls.open_stream(LOG_ENTRIES, member)
-            stream.send(backup_pb2.EntriesRequest(index=index, term=term).SerializeToString())
-            stream.half_close()
-            while True:
-                message = stream.receive(SILENCE_S)
-                if message is None:
-                    cluster.leave(member)
-                    raise Unavailable("the member stopped responding", Code.DEADLINE_EXCEEDED)
+            request = backup_pb2.EntriesRequest(index=index, term=term)
+            stream, message = self._calls.request_stream(LOG_ENTRIES, request, member, SILENCE_S)
+            while message is not None:
                 yield backup_pb2.LogPiece.FromString(message)
+                message = stream.receive(SILENCE_S)
+            cluster.leave(member)
+            raise Unavailable("the member stopped responding", Code.DEADLINE_EXCEEDED)
         except RpcError as end:
             outcome = outcome_of(end)
             if outcome is Outcome.LOG_IN and cluster.credentials is not None:
