@@ -43,6 +43,7 @@ from raftkv.state.etcdfiles.recognition import is_etcd_directory
 from raftkv.state.mvcc.children import has_entries
 from raftkv.system.claims import Claim, Displaced, guarded
 from raftkv.system.crash_file import forget_crash, read_crash, record_crashes
+from raftkv.system.garbage import collect_regularly
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists, write_durably
 from raftkv.system.reexec import STOP_SIGNALS, Restart
@@ -79,6 +80,7 @@ def run(config: Config) -> int:
 
 async def _run(config: Config) -> int:
     loop = asyncio.get_running_loop()
+    collect_regularly(loop)
     stopping = asyncio.Event()
     signals: list[int] = []
 

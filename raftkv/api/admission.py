@@ -28,6 +28,7 @@ from raftkv.api.methods import Access, MethodRow, OnLearner, OnStall, method_row
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.service import Method, MethodKind
 from raftkv.state.auth import AuthError, AuthStore, Identity
+from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handler, Handlers
@@ -189,7 +190,7 @@ class Admission:
             try:
                 check(self._context.auth, found)
             except AuthError as rejection:
-                return rejection
+                return detached(rejection)
         return None
 
     # --- learners -----------------------------------------------------------------------------------------------------

@@ -21,6 +21,7 @@ from raftkv.state.apply import LEASE_GRANT_COST_BYTES, Kind
 from raftkv.state.apply.access import check_lease_read, check_lease_write
 from raftkv.state.auth import AuthError, PermissionDenied
 from raftkv.state.lease import granted_ttl_s
+from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers
@@ -336,7 +337,7 @@ class KeepAliveStream:
             lease_id = rpc_pb2.LeaseKeepAliveRequest.FromString(renewal.message).ID
             check_lease_write(self._context.caller(found), lease_id)
         except (AuthError, NodeError) as rejection:
-            self._on_result(renewal, rejection)
+            self._on_result(renewal, detached(rejection))
         else:
             self._renew(renewal)
             self._advance()

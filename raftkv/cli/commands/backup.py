@@ -54,6 +54,7 @@ def _say(text: str) -> None:
 def run(session: Session) -> None:
     from raftkv.config.model import LogConfig
     from raftkv.observability.logging import setup
+    from raftkv.system.garbage import unmap_large_blocks
     from raftkv.tools.backup.drill import run_drills
     from raftkv.tools.backup.health import Health, serve_health
     from raftkv.tools.backup.scratch import remove_on_signal
@@ -79,6 +80,7 @@ def run(session: Session) -> None:
     server = serve_health(health, args["listen-metrics"]) if args["listen-metrics"] else None
 
     remove_on_signal()
+    unmap_large_blocks()
 
     async def work() -> None:
         async with _client(args) as client:

@@ -147,7 +147,9 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         state = self._state
         if state in (_State.OPEN, _State.CLOSING):
             self._state = _State.CLOSED
-            self._inner.connection_lost(self._failure or exc)
+            # The protocol refers to this layer, and a cycle would keep the session's buffers until a collection.
+            inner, self._inner = self._inner, asyncio.Protocol()
+            inner.connection_lost(self._failure or exc)
         elif state is not _State.CLOSED:
             self.was_dropped = True
             self._fail("connection lost" if exc is None else str(exc))

@@ -26,6 +26,7 @@ from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import NotLeader, ProposalLost, RequestTimedOut, TooManyRequests
 from raftkv.state.apply import MemberChange, encode_member_change
 from raftkv.state.membership import Member, MembershipError, added_member_id, checks
+from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
     from raftkv.config import Config
@@ -121,7 +122,7 @@ class Reconfiguration:
             else:
                 return NotLeader()
         except MembershipError as rejection:
-            return rejection
+            return detached(rejection)
         return None
 
     def _connectivity(self) -> checks.Links:

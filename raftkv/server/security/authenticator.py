@@ -36,6 +36,7 @@ from raftkv.state.auth import (
     InvalidAuthToken,
     PasswordlessUser,
 )
+from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
     from raftkv.config import Config
@@ -187,7 +188,7 @@ class Authenticator:
         try:
             return self._signed.verify(token)
         except InvalidAuthToken as rejection:
-            return rejection
+            return detached(rejection)
 
     def on_applied(self, applied: int) -> None:
         enabled = self._auth.enabled

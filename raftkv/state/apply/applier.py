@@ -39,6 +39,7 @@ from raftkv.state.mvcc.watch import RevisionEvents
 from raftkv.steps import Steps, run_to_end
 from raftkv.storage.backend import Meta, SchemaError
 from raftkv.storage.backend.schema import pack_consistent_index, pack_u64, unpack_consistent_index, unpack_u64
+from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
     from raftkv.state.apply.state_machines import StateMachines
@@ -185,7 +186,7 @@ class Applier:
             try:
                 response = yield from handlers.apply(scope, kind, message)
             except REJECTIONS as rejection:
-                results.append(rejection)
+                results.append(detached(rejection))
             else:
                 results.append(response)
                 # The size of a single value is known only now. If it was large, the next requests must wait.
@@ -229,7 +230,7 @@ class Applier:
             else:
                 self.conf_state, body = change_members(txn, self._members, self.conf_state, change, request)
         except MembershipError as rejection:
-            result = rejection
+            result = detached(rejection)
         else:
             result = Response(0, body)
             self._backend.tables.meta.put(txn, Meta.CONF_STATE, encode_conf_state(self.conf_state))

@@ -15,6 +15,7 @@ from raftkv.state.apply.response_size import Repeats
 from raftkv.state.apply.txn import Snapshot, choose
 from raftkv.state.mvcc import MvccError, RangeQuery, RangeScan
 from raftkv.state.mvcc.scan import BYTES_PER_STEP, KEYS_PER_STEP
+from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -82,7 +83,7 @@ class ReadOnlyTxn:
         try:
             return [RangeScan(store, txn, query, store.current_revision) for query in queries]
         except MvccError as rejection:
-            return rejection
+            return detached(rejection)
 
     @property
     def txn(self) -> ReadTxn:
