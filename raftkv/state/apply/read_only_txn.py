@@ -37,6 +37,7 @@ class ReadOnlyTxn:
         "_done",
         "_done_bytes",
         "_max_bytes",
+        "_rejections",
         "_request",
         "_responses",
         "_revision",
@@ -61,8 +62,10 @@ class ReadOnlyTxn:
         self._view = Snapshot(store, txn)
         self._succeeded = False
         self._revision = store.current_revision
+        self._rejections: dict[bool, MvccError] = {}
+        """Why the branch for this outcome of the compares cannot run."""
         # Create all scans now: each one is planned for the current state.
-        self._branches = (self._plan(request.failure), self._plan(request.success))
+        self._branches = (self._plan(request.failure, False), self._plan(request.success, True))
         self._scan: RangeScan | None = None
         """The range that is being read."""
         self._responses: list[list[bytes]] = []
@@ -76,14 +79,14 @@ class ReadOnlyTxn:
         """Keys read in this step. It also ends at KEYS_PER_STEP."""
         self.is_done = False
 
-    def _plan(self, branch: Iterable[rpc_pb2.RequestOp]) -> list[RangeScan] | MvccError:
-        """The scans of a branch, or why it cannot run."""
+    def _plan(self, branch: Iterable[rpc_pb2.RequestOp], succeeded: bool) -> list[RangeScan]:
         store, txn = self._store, self._view.txn
         queries = [RangeQuery.from_request(op.request_range) for op in branch]
         try:
             return [RangeScan(store, txn, query, store.current_revision) for query in queries]
         except MvccError as rejection:
-            return detached(rejection)
+            self._rejections[succeeded] = detached(rejection)
+            return []
 
     @property
     def txn(self) -> ReadTxn:
@@ -109,9 +112,9 @@ class ReadOnlyTxn:
         TooManyRanges, but not in the first step."""
         choice = yield from choose(self._view, self._request)
         self._succeeded = choice.succeeded
+        if choice.succeeded in self._rejections:
+            raise self._rejections.pop(choice.succeeded)  # if it stayed, its traceback would close a cycle
         scans = self._branches[choice.succeeded]
-        if isinstance(scans, MvccError):
-            raise scans
         self._store.ranges += len(scans)
         for scan in scans:
             is_full = self._step_work >= KEYS_PER_STEP or self._done_bytes > self._step_end_bytes
