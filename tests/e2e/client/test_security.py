@@ -69,6 +69,20 @@ def test_a_snapshot_renews_the_token_too(auth_server: Server, tmp_path: Path) ->
         assert client.maintenance.snapshot(tmp_path / "backup.db") > 0
 
 
+def test_a_snapshot_renews_a_token_that_expires_at_the_last_moment(auth_server: Server, tmp_path: Path) -> None:
+    with Client(auth_server.endpoint, user="root:secret", timeout=60) as client:
+        calls, call = client._calls, client._calls.call
+        calls.call = lambda *arguments: (call(*arguments), calls.cluster.set_token("expired"))[0]
+        assert client.maintenance.snapshot(tmp_path / "backup.db") > 0
+
+
+def test_the_log_stream_renews_the_token_too(auth_server: Server) -> None:
+    """The backup service opens one after each download, and discards the snapshot if that fails."""
+    with Client(auth_server.endpoint, user="root:secret", timeout=60) as client:
+        client._calls.cluster.set_token("expired")
+        assert next(client.maintenance.log()).index
+
+
 def test_only_root_may_take_a_snapshot(auth_server: Server, tmp_path: Path) -> None:
     with Client(auth_server.endpoint, user="root:secret", timeout=60) as root:
         root.auth.add_role("reader")

@@ -17,6 +17,7 @@ from raftkv.rpc.service import MethodKind
 from raftkv.state.apply import CLIENT_KINDS, Kind, decode_as_user
 from raftkv.state.apply.batch import QUOTA_CHANGES
 from raftkv.state.auth import AuthStore, Identity
+from tests.support.cycles import cyclic_garbage
 from tests.support.fakes import FakeCall
 from tests.unit.api.auth_support import DENIED, EMPTY, INVALID, OLD, WRITE, Guarded
 from tests.unit.api.support import FakeNode, raw
@@ -593,3 +594,34 @@ def test_password_never_enters_the_raft_log(
     assert b64decode(proposed.hashedPassword) == kept
     assert hasher.hashed == hashed
     assert guarded.node.auth.user(request_.name).password == kept
+
+
+# --- memory -----------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("user", [None, "bob", "nobody", "outdated"])
+def test_a_rejected_request_is_freed_at_once(guarded: Guarded, user: str | None) -> None:
+    """A client that retries a large write would otherwise fill the memory of every member."""
+    guarded.tokens.fixed["outdated"] = Identity("alice", 1)
+    put = rpc_pb2.PutRequest(key=b"a")
+    requests = {
+        "KV/Put": put,
+        "KV/Range": RANGE_A,
+        "KV/DeleteRange": rpc_pb2.DeleteRangeRequest(key=b"a"),
+        "KV/Txn": rpc_pb2.TxnRequest(success=[Op(request_put=put)]),
+        "Auth/RoleAdd": rpc_pb2.AuthRoleAddRequest(name="new"),
+        "Maintenance/Defragment": rpc_pb2.DefragmentRequest(),
+    }
+    with cyclic_garbage() as found:
+        for path, request in requests.items():
+            assert guarded.call(path, request, user).failure, path
+    assert not found
+
+
+@pytest.mark.parametrize(
+    "operation", [Op(request_put={"key": b"a", "lease": 9}), Op(request_range={"key": b"a", "revision": 99})]
+)
+def test_a_transaction_that_the_store_rejects_is_freed_at_once(guarded: Guarded, operation: Op) -> None:
+    with cyclic_garbage() as found:
+        assert guarded.call("KV/Txn", rpc_pb2.TxnRequest(success=[operation]), "root").failure
+    assert not found

@@ -26,9 +26,11 @@ from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.grpcio import tls as grpcio_tls
 from raftkv.rpc.http2.frames import PREFACE
 from raftkv.rpc.tls.contexts import TlsFilesError, TlsSettings, client_tls, server_tls
+from raftkv.rpc.tls.layer import TlsLayer
 from raftkv.rpc.tls.names import common_name_in
 from tests.support.async_waiting import until
 from tests.support.certificates import CLIENT_AUTH, SERVER_AUTH, Authority, Pair, write
+from tests.support.cycles import cyclic_garbage
 from tests.support.permissions import UNPRIVILEGED
 from tests.unit.rpc.tls_kit import (
     LIMITS,
@@ -692,3 +694,16 @@ async def test_the_server_sends_close_notify(authority: Authority, server_pair: 
             response += chunk
         assert response.endswith(b"page for None")
         writer.close()
+
+
+async def test_a_closed_session_is_freed_at_once(authority: Authority, server_pair: Pair) -> None:
+    async with serving(settings(authority, server_pair)) as server:
+        context = context_of(authority, authority.client("alice"))
+        with cyclic_garbage() as found:
+            reader, writer = await asyncio.open_connection("127.0.0.1", server.port, ssl=context)
+            writer.write(b"GET / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+            assert b"page for alice" in await reader.read()
+            writer.close()
+            await writer.wait_closed()
+            await until(lambda: server.stats.connections_closed)
+        assert not found[TlsLayer]
