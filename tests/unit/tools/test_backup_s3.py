@@ -313,7 +313,7 @@ def test_values_are_read_as_secrets_and_env_files_deliver_them(
         ("AWS_ENDPOINT_URL", "http://127.0.0.256"),
         ("AWS_ENDPOINT_URL", "http://[::1"),
         ("AWS_ENDPOINT_URL_S3", "http://${HOST}:9000"),
-        ("AWS_ENDPOINT_URL_S3", "http://127.0.0.1:9000 # MinIO"),
+        ("AWS_ENDPOINT_URL_S3", "http://127.0.0.1:9000 (MinIO)"),
         ("AWS_REGION", "EU (Frankfurt)"),
         ("AWS_ACCESS_KEY_ID", "test\nkey"),
         ("AWS_ACCESS_KEY_ID", ""),
