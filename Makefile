@@ -48,10 +48,10 @@ cluster-stop: setup ## Stop these members; their data is kept
 compiled: setup ## Compile what every request passes, for `make run` (COMPILED=0 runs the sources)
 	@$(COMPILE) build
 
-test: bytecode  ## Run the tests that are not marked slow: 3 to 4 minutes (PYTEST="-k name" to choose, COMPILED=1: compiled)
+test: bytecode  ## Run the tests that are not marked slow: 5 to 7 minutes (PYTEST="-k name" to choose, COMPILED=1: compiled)
 	@$(TESTS) -m "not slow" $(PYTEST)
 
-test-all: bytecode ## Run all tests: about 30 minutes (some need Go, Docker or root: see tests/README.md)
+test-all: bytecode ## Run all tests: about 45 minutes (some need Go, Docker or root: see tests/README.md)
 	@$(TESTS) $(PYTEST)
 
 bytecode: setup
