@@ -99,7 +99,7 @@ class Report:
     counts: dict[str, Counts] = field(default_factory=dict)
     verdicts: list[Verdict] = field(default_factory=list)
     features: dict[str, int] = field(default_factory=dict)
-    """Of a soak: what happened -> how often."""
+    """How often each feature ran during a soak, by name."""
     used: list[Used] = field(default_factory=list)
 
     @property
