@@ -152,7 +152,7 @@ def read_id_reused() -> Iterator[Replacement]:
 
 def _counted_from_one(part: Any) -> Iterator[Replacement]:
     init = part.__init__
-    yield part, "__init__", lambda self, owner, _first, *more: init(self, owner, 1, *more)
+    yield part, "__init__", lambda self, owner, _first, *more, **named: init(self, owner, 1, *more, **named)
 
 
 @bug("a user who was once allowed to write a key may write it forever", workloads="permission")
