@@ -112,6 +112,18 @@ def test_corruptions_of_all_members_lead_to_a_salvage(members: int, target: str,
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("members", "operations"), [(1, ("add_learner",)), (2, ())], ids=["learner", "two voters"])
+def test_a_corrupt_wal_is_salvaged_if_running_peers_are_no_quorum(members: int, operations: tuple[str, ...]) -> None:
+    plan = (Fault(6.0, "corrupt_any", ("10.0.0.1", "power cut", "old entry")),)
+    lines: list[str] = []
+    outcome = run(Scenario(1, plan, ("register",), operations, members=members, until_s=8.0), lines.append)
+    assert not outcome.failure
+    log = "\n".join(lines)
+    assert "10.0.0.2 info: published" in log.partition("corrupt any")[0]
+    assert "10.0.0.1 warning: salvaged the store" in log
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("kept_entries", [20, 5000], ids=["snapshot", "appends"])
 @pytest.mark.parametrize(("members", "keepers", "away"), [(3, "1", "3"), (5, "13", "45")])

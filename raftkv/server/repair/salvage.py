@@ -57,7 +57,7 @@ STATUS_TIMEOUT_S: Final = 2.0
 RECORDS_TIMEOUT_S: Final = 900.0
 """The peer may have to read its whole store first."""
 GRACE_S: Final = 10.0
-"""How long members that are down may take to start, before history is given up without their records."""
+"""How long members may take to start or to catch up, before history is given up without their records."""
 MAX_NAMED_KEYS: Final = 5
 
 
@@ -78,14 +78,15 @@ class SelfSalvage:
         self.obstacle = ""
         """Why the last attempt has failed. Empty if there was none since the last new records."""
 
-    async def attempt(self, urls: Sequence[str]) -> bool:
-        """Whether the member is repaired. `urls`: of the peers that are not running. Raises StartError."""
+    async def attempt(self, urls: Sequence[str], stranded: frozenset[int] = frozenset()) -> bool:
+        """Whether the member is repaired. `urls`: of the peers that cannot provide a snapshot. `stranded`: the ids of
+        those that are running, but need a leader before they can. Raises StartError."""
         try:
-            return await self._attempt(urls)
+            return await self._attempt(urls, stranded)
         except (BackendError, WalError, OSError) as failure:
             raise StartError(f"salvaging it failed: {failure}", remedy_for(failure)) from failure
 
-    async def _attempt(self, urls: Sequence[str]) -> bool:
+    async def _attempt(self, urls: Sequence[str], stranded: frozenset[int]) -> bool:
         responses = await asyncio.gather(*(self._call(url, Wanted([], [])) for url in urls))
         donors = {each.member_id: (url, each) for url, each in zip(urls, responses, strict=True) if each is not None}
         stores = await self._open()
@@ -95,7 +96,10 @@ class SelfSalvage:
             return False
         gaps, own_id = stores[0], self._rebuild.ids.member_id
         voters = set(gaps.conf_state.voters) or {own_id, *donors}
-        if urls and not donors and (voters != {own_id} or not gaps.conf_state.voters):
+        absent = voters - {own_id, *donors}
+        # Half of the voters elect no leader, but one of them that is down may return with an intact store.
+        may_get_snapshot = 2 * len(absent) > len(voters) or (2 * len(absent) == len(voters) and not absent <= stranded)
+        if urls and not donors and (may_get_snapshot or not gaps.conf_state.voters):
             return False
         is_only_voter = voters == {own_id}
         wal = self._wal = self._wal or await run_detached(partial(self._read_wal, is_only_voter=is_only_voter))
@@ -110,8 +114,7 @@ class SelfSalvage:
             self._had |= set(donors)
             now_s = asyncio.get_running_loop().time()
             self._grace_until_s = self._grace_until_s or now_s + GRACE_S
-            is_down = voters - {own_id, *donors}
-            if urls and (2 * len(is_down) >= len(voters) or (is_down and now_s < self._grace_until_s)):
+            if urls and (may_get_snapshot or ((absent or stranded) and now_s < self._grace_until_s)):
                 return False
             if not all(response.is_stuck for _, response in donors.values()):
                 return False

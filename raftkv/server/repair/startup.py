@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.config.bootstrap import verify_bootstrap
 from raftkv.errors import StartError
+from raftkv.raft import NOBODY
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.bootstrap.data_dir import CorruptData, DirectoryLock, boot
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
@@ -29,8 +30,9 @@ from raftkv.server.repair.identity import read_identity, salvage_identity, wal_l
 from raftkv.server.repair.marker import clear_marker, read_marker, write_marker
 from raftkv.server.repair.rebuild import is_wal_lost, open_rebuild
 from raftkv.server.repair.salvage import SelfSalvage
-from raftkv.server.repair.survey import Unrepairable
+from raftkv.server.repair.survey import NoQuorum, Unrepairable
 from raftkv.server.repair.threads import run_detached
+from raftkv.server.transport import PeerCallError
 from raftkv.server.transport.protocol import REPAIR_NOTICE_INTERVAL_S
 from raftkv.storage.backend import CorruptionError, NoSpaceError
 from raftkv.storage.backend.integrity import check_directory, directory_bytes
@@ -185,7 +187,10 @@ class Startup:
                 with closing(SelfSalvage(config, rebuild, urls, self._tls)) as salvage:
                     await (self._repair_with_peers(rebuild, salvage, urls) if urls else self._repair_alone(salvage))
         except Unrepairable as failure:
-            hint = failure.hint if urls else ". ".join(filter(None, (failure.hint, _hint(config, has_peers=False))))
+            if urls:
+                hint = failure.hint or _salvage_hint(config, has_peers=True)
+            else:
+                hint = ". ".join(filter(None, (failure.hint, _hint(config, has_peers=False))))
             raise StartError(f"{found}. It cannot be repaired: {failure.text}", hint) from failure
         self.is_repairing = False
 
@@ -246,22 +251,27 @@ class Startup:
             self.activity = f"{activity}: waiting for peers"
             reasons: list[str] = []
             sources = await self._find_sources(rebuild, urls, reasons)
-            for url in sources:
+            behind: set[int] = set()
+            for url, member_id in sources.items():
                 try:
                     return await rebuild.run(url, self._progress(activity))
+                except NoQuorum:
+                    if await _is_salvaged(salvage, urls, frozenset(sources.values()), reasons):
+                        return None
+                    raise
                 except Unrepairable:
                     raise
                 except StartError as failure:
                     reasons.append(failure.text)
-            if offline := [url for url in urls if url not in sources]:
+                    if isinstance(failure.__cause__, PeerCallError) and failure.__cause__.code is Code.OUT_OF_RANGE:
+                        behind.add(member_id)
+            offline = [url for url in urls if url not in sources]
+            if unable := offline + [url for url, member_id in sources.items() if member_id in behind]:
                 if (serve_peers := self._serve_peers) is not None:
                     self._serve_peers = None
                     await serve_peers(salvage.service())
-                try:
-                    if await salvage.attempt(offline):
-                        return None
-                except StartError as failure:
-                    reasons.append(str(failure))
+                if await _is_salvaged(salvage, unable, frozenset(behind), reasons):
+                    return None
                 if salvage.obstacle:
                     reasons.append(f"{salvage.obstacle}. {_salvage_hint(self._config, has_peers=True)}")
             reasons = list(dict.fromkeys(reasons))
@@ -274,9 +284,9 @@ class Startup:
             await asyncio.sleep(min(wait_s, until_s - loop.time()))
             wait_s = min(2 * wait_s, RETRY_S[1])
 
-    async def _find_sources(self, rebuild: Rebuild, urls: Sequence[str], reasons: list[str]) -> list[str]:
-        """The peer URLs of running members, the most up-to-date first. The members at `urls` may know of more. Adds to
-        `reasons` why a URL is left out."""
+    async def _find_sources(self, rebuild: Rebuild, urls: Sequence[str], reasons: list[str]) -> dict[str, int]:
+        """The ids of running members by their peer URLs, the most up-to-date first. The members at `urls` may know of
+        more. Adds to `reasons` why a URL is left out."""
 
         async def ask(url: str) -> peer_pb2.MembersResponse | None:
             try:
@@ -292,13 +302,14 @@ class Startup:
             return None
 
         responses: dict[str, peer_pb2.MembersResponse | None] = {}
+        ids: dict[str, int] = {}
         while urls:
             responses |= zip(urls, await asyncio.gather(*map(ask, urls)), strict=True)
             members = [each for response in responses.values() if response is not None for each in response.members]
-            listed = (url for each in members if rebuild.ids.member_id != each.ID for url in each.peerURLs)
-            urls = [url for url in dict.fromkeys(listed) if url not in responses]
+            ids = {url: each.ID for each in members if rebuild.ids.member_id != each.ID for url in each.peerURLs}
+            urls = [url for url in ids if url not in responses]
         applied = {url: response.committed for url, response in responses.items() if response is not None}
-        return sorted(applied, key=lambda url: -applied[url])
+        return {url: ids.get(url, NOBODY) for url in sorted(applied, key=lambda url: -applied[url])}
 
     def _progress(self, activity: str) -> Callable[[int, int], None]:
         loop = asyncio.get_running_loop()
@@ -314,6 +325,15 @@ class Startup:
                 _log.info("repair in progress", extra={"kv": {"percent": percent, "bytes": done_bytes}})
 
         return progress
+
+
+async def _is_salvaged(salvage: SelfSalvage, urls: Sequence[str], stranded: frozenset[int], reasons: list[str]) -> bool:
+    """Adds the error of a failed attempt to `reasons`."""
+    try:
+        return await salvage.attempt(urls, stranded)
+    except StartError as failure:
+        reasons.append(str(failure))
+        return False
 
 
 def _is_disk_full(failure: BaseException | None) -> bool:

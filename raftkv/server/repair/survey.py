@@ -34,6 +34,10 @@ class Unrepairable(StartError):
     """Neither waiting nor another peer would help."""
 
 
+class NoQuorum(Unrepairable):
+    """The other members cannot elect a leader without this one."""
+
+
 class Promises(NamedTuple):
     term: int
     """The member has not voted in a later term."""
@@ -69,10 +73,9 @@ async def survey(identity: Identity, members: Iterable[peer_pb2.MemberRecord], t
             replies[member.ID] = reply
             known |= {each.ID: each for each in reply.cluster.members}
     if replies and not any(_has_quorum_without(identity.member_id, each.cluster) for each in replies.values()):
-        raise Unrepairable(
-            "the other members are no quorum, so they cannot tell which entries of the lost WAL were committed",
-            "Restart the surviving voter with --force-new-cluster, then add this member again: raftkv member add",
-        )
+        text = "the other members are no quorum, so they cannot tell which entries of the lost WAL were committed"
+        hint = "Restart the surviving voter with --force-new-cluster, then add this member again: raftkv member add"
+        raise NoQuorum(text, "" if all(known[each].isLearner for each in replies) else hint)
     term = max((each.probe.term for each in replies.values()), default=0)
     for member_id, (probe, cluster) in replies.items():
         if (probe.term, probe.leader) == (term, member_id) and _has_quorum_without(identity.member_id, cluster):

@@ -117,8 +117,8 @@ def _slowest_source_first() -> Replacement:
     """Any order is correct. With this one, a snapshot is often behind the member's log."""
     find = Startup._find_sources
 
-    async def find_reversed(*arguments: Any) -> list[str]:
-        return (await find(*arguments))[::-1]
+    async def find_reversed(*arguments: Any) -> dict[str, int]:
+        return dict(reversed((await find(*arguments)).items()))
 
     return Startup, "_find_sources", find_reversed
 
