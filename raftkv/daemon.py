@@ -151,6 +151,7 @@ async def serve(
     signals: Sequence[int] = (),
 ) -> int:
     """Start the member, and stop it when `stopping` is set or it fails. The outcome is that of `run`."""
+    node.loop.set_exception_handler(node.lifecycle.on_loop_error)
     node.stopped.add_done_callback(lambda _: stopping.set())
     stop = partial(_stop, node, sockets, recorder, signals)
     try:

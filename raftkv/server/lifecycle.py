@@ -67,6 +67,12 @@ class Lifecycle:
             self.fail(found)
         return found is not None
 
+    def on_loop_error(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        """The event loop's exception handler. Any callback that reads the store may be the one to find corruption."""
+        failure = context.get("exception")
+        if not (isinstance(failure, Exception) and self.report_if_corrupt(failure)):
+            loop.default_exception_handler(context)
+
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run a coroutine in the background. It handles its own errors; an unexpected one stops the member, so that
         nothing waits forever for the result."""

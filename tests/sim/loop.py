@@ -62,7 +62,8 @@ class Task(asyncio.Task):
 class Loop(asyncio.AbstractEventLoop):
     """An event loop without sockets: the simulated network calls the members directly.
 
-    An exception in a callback fails the simulation. asyncio would log it and continue, so it is always a bug.
+    An exception in a callback fails the simulation, unless the exception handler deals with it. asyncio would log it
+    and continue, so it is always a bug.
     """
 
     def __init__(self, world: World, process: Process) -> None:
@@ -79,6 +80,7 @@ class Loop(asyncio.AbstractEventLoop):
         self._readers: dict[int, Callable[[], object]] = {}
         self.tasks: dict[asyncio.Task[Any], None] = {}
         self.after_iteration: Callable[[], None] = lambda: None
+        self._on_error: Callable[[Loop, dict[str, Any]], object] = Loop.default_exception_handler
         self._thread = Thread(world, process, self._run, has_loop=True)
 
     def start(self) -> None:
@@ -100,7 +102,10 @@ class Loop(asyncio.AbstractEventLoop):
             self._arrived.clear()
             for _ in ITERATIONS:
                 for _ in range(len(ready)):
-                    ready.popleft().run()
+                    try:
+                        ready.popleft().run()
+                    except Exception as failure:
+                        self._on_error(self, {"exception": failure})
                     if process.ended:  # a task has swallowed GreenletExit
                         raise GreenletExit
                 self.after_iteration()
@@ -195,6 +200,12 @@ class Loop(asyncio.AbstractEventLoop):
 
     def is_closed(self) -> bool:
         return self._process.ended
+
+    def set_exception_handler(self, handler: Any) -> None:
+        self._on_error = handler
+
+    def default_exception_handler(self, context: dict[str, Any]) -> None:
+        raise context["exception"]
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """Called for a future whose exception is never retrieved, and for a task that is destroyed while pending."""
