@@ -43,7 +43,7 @@ from raftkv.state.etcdfiles.recognition import is_etcd_directory
 from raftkv.state.mvcc.children import has_entries
 from raftkv.system.claims import Claim, Displaced, guarded
 from raftkv.system.crash_file import forget_crash, read_crash, record_crashes
-from raftkv.system.garbage import collect_regularly
+from raftkv.system.garbage import collect_regularly, share_one_heap
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists, write_durably
 from raftkv.system.reexec import STOP_SIGNALS, Restart
@@ -74,6 +74,7 @@ def run(config: Config) -> int:
     """Serve until SIGINT, SIGTERM or a failure, and return the exit code. Raises StartError and Restart."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.set_threshold(GC_THRESHOLD)
+    share_one_heap()
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         return runner.run(_run(config))
 

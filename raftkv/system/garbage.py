@@ -17,6 +17,7 @@ MIN_INTERVAL_S: Final = 30.0
 REST_FACTOR: Final = 2000
 """A collection blocks the event loop for longer the more objects there are, so they then become rarer."""
 _M_MMAP_THRESHOLD: Final = -3
+_M_ARENA_MAX: Final = -8
 _LARGE_BYTES: Final = 256 << 10
 
 E = TypeVar("E", bound=BaseException)
@@ -39,6 +40,13 @@ def collect_regularly(loop: asyncio.AbstractEventLoop, after_s: float = MIN_INTE
         collect_regularly(loop, max(MIN_INTERVAL_S, REST_FACTOR * (time.thread_time() - started_s)))
 
     loop.call_later(after_s, collect)
+
+
+def share_one_heap() -> None:
+    """Makes threads that start later allocate from the main heap. `malloc_trim` does not shrink the top of the others,
+    so each would keep its peak. Under the GIL, threads rarely allocate at the same time."""
+    if (mallopt := find_function("mallopt")) is not None:
+        mallopt(_M_ARENA_MAX, 1)
 
 
 def unmap_large_blocks() -> None:

@@ -1,5 +1,8 @@
 """Memory that only the cycle collector would free."""
 
+import platform
+import subprocess
+import sys
 from types import SimpleNamespace
 
 import pytest
@@ -36,3 +39,32 @@ def test_collections_become_rarer_when_they_take_long(monkeypatch: pytest.Monkey
     while durations_s:
         timers[-1][1]()
     assert [after_s for after_s, _ in timers] == pytest.approx([30, 30, 500])
+
+
+_PEAK_IN_A_THREAD = """
+import re, sys, threading
+from raftkv.system import garbage, libc
+
+def anonymous_mib():
+    libc.find_function("malloc_trim")(0)
+    return int(re.search(r"RssAnon:\\s*(\\d+)", open("/proc/self/status").read())[1]) >> 10
+
+def peak():
+    for _ in range(2):  # the first block is mapped, and raises the threshold for that
+        b"x" * (20 << 20)
+
+if sys.argv[1] == "True":
+    garbage.share_one_heap()
+before = anonymous_mib()
+thread = threading.Thread(target=peak)
+thread.start()
+thread.join()
+print(anonymous_mib() - before)
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="not applicable without glibc")
+@pytest.mark.parametrize("is_shared", [True, False])
+def test_the_peak_of_a_thread_is_returned_only_from_a_shared_heap(is_shared: bool) -> None:
+    kept_mib = int(subprocess.check_output([sys.executable, "-c", _PEAK_IN_A_THREAD, str(is_shared)], env={}))
+    assert kept_mib < 4 if is_shared else kept_mib > 16
