@@ -366,7 +366,7 @@ def test_error_has_etcds_code_and_text(
     """Section 9, ER-01."""
     row = BY_NAME[name]
     if name == "ErrGRPCInvalidClientAPIVersion" and "grpcio" in request.node.name:
-        pytest.skip("grpcio's server reads bytes that are not UTF-8 as Latin-1 and so hides them")
+        pytest.skip("not applicable: grpcio's server reads bytes that are not UTF-8 as Latin-1 and so hides them")
     code = CODES_OF_ETCD.get(name, row.code) if subject_program.kind == "etcd" else row.code
     with rejected((code, row.text)):
         TRIGGERS[name](members)

@@ -83,7 +83,7 @@ def test_snapshot_of_a_newer_etcd(files: EtcdFiles, tmp_path: Path) -> None:
     path = tmp_path / "snapshot.db"
     path.write_bytes(_of_a_newer_etcd(files.snapshot.read_bytes()))
     if files.version.startswith("3.5"):
-        pytest.skip("etcd 3.5 does not store its version")
+        pytest.skip("not applicable: etcd 3.5 does not store its version")
     rejected(path, tmp_path, "written by etcd 3.8, but this raftkv supports etcd 3.4 to 3.7; upgrade raftkv")
 
 

@@ -95,4 +95,5 @@ def test_etcd3(record_client: RecordClient) -> None:
     """The project that pyetcd was forked from."""
     why = "its generated code cannot be imported with protobuf 4 or newer; pyetcd is its maintained fork"
     record_client("etcd3", "0.12.0", "keys, watches, leases, locks")
-    record_client.skip(why)
+    record_client.note(why)
+    pytest.skip(f"not applicable: etcd3: {why}")
