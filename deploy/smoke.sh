@@ -12,6 +12,7 @@
 # the end, with its volumes.
 #
 #   COMPOSE_PROFILES  default `monitoring`: with Prometheus and Grafana. Empty: only members and Toxiproxy
+#   NO_REGISTRY       if set, COMPOSE_PROFILES is empty by default, because Grafana's image cannot be pulled
 #   SMOKE_FILES       additional Compose files, separated by spaces
 #   SMOKE_UP          flags of `up`; default --build. --no-build uses the existing image
 #   SMOKE_BASE_PORT   the first of nine ports on 127.0.0.1; default 24790
@@ -31,6 +32,7 @@ done
 TIMEOUT_S=${SMOKE_PATIENCE_S:-60}
 BASE_PORT=${SMOKE_BASE_PORT:-24790}
 PROJECT=raftkv-smoke
+[ -z "${NO_REGISTRY:-}" ] || COMPOSE_PROFILES=${COMPOSE_PROFILES-}
 export COMPOSE_PROFILES=${COMPOSE_PROFILES-monitoring}
 SCHEME=http
 STARTED=$SECONDS
