@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import os
 import time
 from typing import Final, TypeVar
 
@@ -44,8 +45,10 @@ def collect_regularly(loop: asyncio.AbstractEventLoop, after_s: float = MIN_INTE
 
 def share_one_heap() -> None:
     """Makes threads that start later allocate from the main heap. `malloc_trim` does not shrink the top of the others,
-    so each would keep its peak. Under the GIL, threads rarely allocate at the same time."""
-    if (mallopt := find_function("mallopt")) is not None:
+    so each would keep its peak. Under the GIL, threads rarely allocate at the same time. A number of heaps that
+    the operator has chosen is left alone."""
+    is_chosen = "MALLOC_ARENA_MAX" in os.environ or "glibc.malloc.arena_max" in os.environ.get("GLIBC_TUNABLES", "")
+    if not is_chosen and (mallopt := find_function("mallopt")) is not None:
         mallopt(_M_ARENA_MAX, 1)
 
 

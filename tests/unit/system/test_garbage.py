@@ -53,8 +53,7 @@ def peak():
     for _ in range(2):  # the first block is mapped, and raises the threshold for that
         b"x" * (20 << 20)
 
-if sys.argv[1] == "True":
-    garbage.share_one_heap()
+garbage.share_one_heap()
 before = anonymous_mib()
 thread = threading.Thread(target=peak)
 thread.start()
@@ -64,7 +63,7 @@ print(anonymous_mib() - before)
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="not applicable without glibc")
-@pytest.mark.parametrize("is_shared", [True, False])
-def test_the_peak_of_a_thread_is_returned_only_from_a_shared_heap(is_shared: bool) -> None:
-    kept_mib = int(subprocess.check_output([sys.executable, "-c", _PEAK_IN_A_THREAD, str(is_shared)], env={}))
-    assert kept_mib < 4 if is_shared else kept_mib > 16
+@pytest.mark.parametrize("setting", [{}, {"MALLOC_ARENA_MAX": "4"}, {"GLIBC_TUNABLES": "glibc.malloc.arena_max=4"}])
+def test_the_peak_of_a_thread_is_returned_unless_the_operator_chose_more_heaps(setting: dict[str, str]) -> None:
+    kept_mib = int(subprocess.check_output([sys.executable, "-c", _PEAK_IN_A_THREAD], env=setting))
+    assert kept_mib > 16 if setting else kept_mib < 4
