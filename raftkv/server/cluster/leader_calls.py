@@ -306,6 +306,7 @@ class LeaderCalls:
     ) -> Steps[None]:
         parts = [response.SerializeToString()]
         try:
+            yield  # counting the keys was a step
             for batch in self._lessor.keys_in_steps(pin.txn, response.ID):
                 if is_abandoned(context):
                     respond(context, RequestTimedOut())

@@ -49,18 +49,16 @@ def put_record(txn: WriteTxn, tables: Tables, key: bytes, record: bytes) -> None
     if len(key) <= KEY_CHUNK:
         tables.current.put(txn, key, record)
         return
-    table, entry, at = tables.current, key[:KEY_CHUNK] + LONGER, KEY_CHUNK
-    while True:
-        node = table.get(txn, entry)
-        if node is None:
-            node = _new_node_id(txn, tables)
-            table.put(txn, entry, node)
-        table = tables.current_ext
-        if len(key) - at <= KEY_CHUNK:
-            table.put(txn, node + key[at:], record)
-            return
-        entry = node + key[at : at + KEY_CHUNK] + LONGER
-        at += KEY_CHUNK
+    table, node, at = tables.current, b"", 0
+    while len(key) - at > KEY_CHUNK:
+        child = table.get(txn, node + key[at : at + KEY_CHUNK] + LONGER)
+        if child is None:
+            break
+        table, node, at = tables.current_ext, child, at + KEY_CHUNK
+    for child in _new_node_ids(txn, tables, (len(key) - at - 1) // KEY_CHUNK):
+        table.put(txn, node + key[at : at + KEY_CHUNK] + LONGER, child)
+        table, node, at = tables.current_ext, child, at + KEY_CHUNK
+    table.put(txn, node + key[at:], record)
 
 
 def delete_record(txn: WriteTxn, tables: Tables, key: bytes) -> None:
@@ -118,23 +116,37 @@ def _walk_below(
         at += KEY_CHUNK
     # If the rest of `start` is still longer than a chunk, its branch does not exist. Continue where it would be.
     entries = table.items(txn, nodes[-1] + start[at : at + KEY_CHUNK] + LONGER * (len(start) - at > KEY_CHUNK))
+    entry, record = next(entries, _NOTHING)
+    # A seek costs several reads. The nodes of one key have consecutive ids, so it usually needs none: the entry after a
+    # branch tells whether its node has more, and is often the first one below it.
+    finished: set[bytes] = set()
     while True:
-        entry, record = next(entries, _NOTHING)
         if entry[:NODE_ID_BYTES] != nodes[-1]:
             nodes.pop()
             left = chunks.pop()
             if not nodes:
                 return
+            if nodes[-1] in finished:
+                finished.remove(nodes[-1])
+                entry = b""
+                continue
             entries = table.items(txn, nodes[-1] + left + LONGER + LONGER)
         elif len(record) == NODE_ID_BYTES:
-            nodes.append(record)
+            parent, child = nodes[-1], record
+            nodes.append(child)
             chunks.append(entry[NODE_ID_BYTES : NODE_ID_BYTES + KEY_CHUNK])
-            entries = table.items(txn, record)
+            entry, record = next(entries, _NOTHING)
+            if entry[:NODE_ID_BYTES] != parent:
+                finished.add(parent)
+            if entry[:NODE_ID_BYTES] == child:
+                continue
+            entries = table.items(txn, child)
         else:
             key = b"".join(chunks) + entry[NODE_ID_BYTES:]
             if end is not None and key >= end:
                 return
             yield key, record
+        entry, record = next(entries, _NOTHING)
 
 
 def _descend(txn: ReadTxn, tables: Tables, key: bytes) -> list[tuple[Table, bytes]] | None:
@@ -154,8 +166,10 @@ def _descend(txn: ReadTxn, tables: Tables, key: bytes) -> list[tuple[Table, byte
         at += KEY_CHUNK
 
 
-def _new_node_id(txn: WriteTxn, tables: Tables) -> bytes:
+def _new_node_ids(txn: WriteTxn, tables: Tables, count: int) -> list[bytes]:
+    if not count:
+        return []
     raw = tables.meta.get(txn, Meta.NEXT_NODE_ID)
-    node_id = 1 if raw is None else unpack_u64(raw)
-    tables.meta.put(txn, Meta.NEXT_NODE_ID, pack_u64(node_id + 1))
-    return pack_u64(node_id)
+    first = 1 if raw is None else unpack_u64(raw)
+    tables.meta.put(txn, Meta.NEXT_NODE_ID, pack_u64(first + count))
+    return [pack_u64(node_id) for node_id in range(first, first + count)]

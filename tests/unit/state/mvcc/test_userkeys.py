@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from raftkv.state.mvcc.userkeys import delete_record, get_record, put_record, walk
 from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.schema import KEY_CHUNK, LONGER
+from tests.support.call_count import calls_during
 from tests.unit.state.mvcc.support import Disk
 
 RECORD = b"r" * 36
@@ -56,6 +57,21 @@ def test_the_longest_key_a_request_can_carry(disk: Disk) -> None:
     with disk.read() as txn:
         assert disk.tables.current_ext.count(txn) == 0
         assert disk.tables.current.count(txn) == 1
+
+
+def test_a_chunk_of_a_long_key_costs_about_as_much_as_a_short_key(disk: Disk) -> None:
+    """The work budget counts them alike, and the longest key is never split over steps."""
+    count = 1000
+
+    def costs(keys: list[bytes], start: bytes, end: bytes) -> tuple[int, int]:
+        with disk.write() as txn:
+            writing = calls_during(lambda: [put_record(txn, disk.tables, key, RECORD) for key in keys])
+            return writing, calls_during(lambda: list(walk(txn, disk.tables, start, end)))
+
+    short_write, short_walk = costs([b"a%04d" % number for number in range(count)], b"a", b"b")
+    long_write, long_walk = costs([b"k" * KEY_CHUNK * count], b"k", b"l")
+    assert long_write < 1.2 * short_write
+    assert long_walk < 2 * short_walk
 
 
 def test_branch_is_removed_only_with_its_last_key(disk: Disk) -> None:
