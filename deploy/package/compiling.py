@@ -129,7 +129,7 @@ def extensions() -> list[Extension]:
     return mypycify(
         [*options, *sources],
         group_name=GROUP,
-        opt_level="2",
+        opt_level=os.environ.get("MYPYC_OPT_LEVEL", "2"),
         debug_level="0",
         multi_file=True,  # one file would take three times as long
         target_dir="build/c",

@@ -49,7 +49,9 @@ def programs(kind, packages, tmp_path_factory):
     if kind == "pure":
         run(*install, packages / f"raftkv-{RAFTKV_VERSION}-py3-none-any.whl")
     else:
-        run("env", "RAFTKV_COMPILED=1", *install, "--no-cache-dir", packages / f"raftkv-{RAFTKV_VERSION}.tar.gz")
+        # Optimizing takes most of the time. The images and `make test COMPILED=1` run the optimized build.
+        source = packages / f"raftkv-{RAFTKV_VERSION}.tar.gz"
+        run("env", "RAFTKV_COMPILED=1", "MYPYC_OPT_LEVEL=0", *install, "--no-cache-dir", source)
     return home / "bin"
 
 
