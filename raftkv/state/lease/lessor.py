@@ -47,7 +47,7 @@ KEYS_PER_STEP: Final = 500
 """Keys that are detached in one step when a lease is revoked."""
 _ORDERED_BYTES: Final = LEASE_ID.size + SHORT_KEY_PREFIX_BYTES
 """The first bytes of a key in `lease_keys`. Up to here, the table has the order of the user keys."""
-LISTED_KEYS: Final = 5000
+LISTED_KEYS: Final = 2000
 """Keys that are listed in one step: a few milliseconds."""
 EXPIRED_LIMIT: Final = 500
 """Maximum leases that one `expired` call returns."""

@@ -51,12 +51,12 @@ def put_record(txn: WriteTxn, tables: Tables, key: bytes, record: bytes) -> None
         return
     table, node, at = tables.current, b"", 0
     while len(key) - at > KEY_CHUNK:
-        child = table.get(txn, node + key[at : at + KEY_CHUNK] + LONGER)
+        child = table.get(txn, node + _chunk_at(key, at))
         if child is None:
             break
         table, node, at = tables.current_ext, child, at + KEY_CHUNK
     for child in _new_node_ids(txn, tables, (len(key) - at - 1) // KEY_CHUNK):
-        table.put(txn, node + key[at : at + KEY_CHUNK] + LONGER, child)
+        table.put(txn, node + _chunk_at(key, at), child)
         table, node, at = tables.current_ext, child, at + KEY_CHUNK
     table.put(txn, node + key[at:], record)
 
@@ -105,17 +105,7 @@ def _walk_below(
     """
     table = tables.current_ext
     nodes, chunks = [node], [branch[:KEY_CHUNK]]
-    at = KEY_CHUNK
-    while len(start) - at > KEY_CHUNK:
-        chunk = start[at : at + KEY_CHUNK]
-        child = table.get(txn, nodes[-1] + chunk + LONGER)
-        if child is None:
-            break
-        nodes.append(child)
-        chunks.append(chunk)
-        at += KEY_CHUNK
-    # If the rest of `start` is still longer than a chunk, its branch does not exist. Continue where it would be.
-    entries = table.items(txn, nodes[-1] + start[at : at + KEY_CHUNK] + LONGER * (len(start) - at > KEY_CHUNK))
+    entries = table.items(txn, node + _chunk_at(start, KEY_CHUNK))
     entry, record = next(entries, _NOTHING)
     # A seek costs several reads. The nodes of one key have consecutive ids, so it usually needs none: the entry after a
     # branch tells whether its node has more, and is often the first one below it.
@@ -132,21 +122,29 @@ def _walk_below(
                 continue
             entries = table.items(txn, nodes[-1] + left + LONGER + LONGER)
         elif len(record) == NODE_ID_BYTES:
-            parent, child = nodes[-1], record
-            nodes.append(child)
+            parent, at = nodes[-1], len(chunks) * KEY_CHUNK
+            nodes.append(record)
             chunks.append(entry[NODE_ID_BYTES : NODE_ID_BYTES + KEY_CHUNK])
+            if start and not start.startswith(chunks[-1], at):
+                start = b""  # this branch and all later ones are after it
+            first = record + _chunk_at(start, at + KEY_CHUNK)
             entry, record = next(entries, _NOTHING)
             if entry[:NODE_ID_BYTES] != parent:
                 finished.add(parent)
-            if entry[:NODE_ID_BYTES] == child:
+            if entry[:NODE_ID_BYTES] == nodes[-1] and entry >= first:
                 continue
-            entries = table.items(txn, child)
+            entries = table.items(txn, first)
         else:
             key = b"".join(chunks) + entry[NODE_ID_BYTES:]
             if end is not None and key >= end:
                 return
             yield key, record
         entry, record = next(entries, _NOTHING)
+
+
+def _chunk_at(key: bytes, at: int) -> bytes:
+    """The chunk of `key` that begins at `at`, as its entry has it."""
+    return key[at : at + KEY_CHUNK] + LONGER * (len(key) - at > KEY_CHUNK)
 
 
 def _descend(txn: ReadTxn, tables: Tables, key: bytes) -> list[tuple[Table, bytes]] | None:

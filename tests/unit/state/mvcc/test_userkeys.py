@@ -72,6 +72,8 @@ def test_a_chunk_of_a_long_key_costs_about_as_much_as_a_short_key(disk: Disk) ->
     long_write, long_walk = costs([b"k" * KEY_CHUNK * count], b"k", b"l")
     assert long_write < 1.2 * short_write
     assert long_walk < 2 * short_walk
+    after = b"k" * KEY_CHUNK * count + b"\x00"
+    assert costs([], after, b"l")[1] < 2.5 * short_walk
 
 
 def test_branch_is_removed_only_with_its_last_key(disk: Disk) -> None:
