@@ -66,7 +66,7 @@ def new_machine(tmp_path):
 
 def start_three(machine, host, listen, scheme="http", flags=()):
     cluster = ",".join(f"m{n}={scheme}://{host}:{n}2380" for n in (1, 2, 3))
-    for n in (1, 2, 3):
+    members = [
         machine.start(
             f"m{n}",
             f"--listen-client-urls={scheme}://{listen}:{n}2379",
@@ -76,6 +76,10 @@ def start_three(machine, host, listen, scheme="http", flags=()):
             f"--initial-cluster={cluster}",
             *flags,
         )
+        for n in (1, 2, 3)
+    ]
+    # Two members serve without the third, and `--cluster` leaves out a member that has not published its client URLs.
+    wait_until("all members serve", lambda: all("ready to serve client" in each.log_text() for each in members), 90)
 
 
 def mutual_tls(directory, address):
