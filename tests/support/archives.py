@@ -16,13 +16,19 @@ StateDump = dict[str, Any]
 """Query name -> its result as JSON values. Protobuf messages are base64-encoded."""
 
 
+def extract(archive: tarfile.TarFile, directory: Path) -> None:
+    """Newer Pythons warn without a filter, and Debian 12's 3.11.2 has none."""
+    archive.extraction_filter = getattr(tarfile, "data_filter", None)
+    archive.extractall(directory)
+
+
 def unpack(archive: Path, directory: Path) -> StateDump:
     """Extract an archive into `directory` and return its state dump.
 
     The database file is as long as its 64 GiB map but sparse, and tarfile preserves the hole.
     """
     with tarfile.open(archive) as stored:
-        stored.extractall(directory, filter="data")
+        extract(stored, directory)
     dump: StateDump = json.loads((directory / "answers.json").read_text())
     return dump
 

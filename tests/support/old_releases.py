@@ -13,6 +13,7 @@ from typing import Final
 
 import pytest
 
+from tests.support.archives import extract
 from tests.support.processes import Program
 
 COMMIT: Final = "fa5b51d4768e2b9f62e3fb7d1698d40589ae7cec"
@@ -43,7 +44,7 @@ def first_release(directory: Path, commit: str = COMMIT) -> Program:
     """Extract a release into `directory`, to be run by this interpreter."""
     archive = _sources(commit)
     with tarfile.open(fileobj=io.BytesIO(archive)) as sources:
-        sources.extractall(directory, filter="data")
+        extract(sources, directory)
     # PYTHONSAFEPATH: in the directory of the repository, `python -m raftkv` would run the sources there.
     python = ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={directory}", sys.executable)
     locate = [*python, "-c", "import raftkv; print(raftkv.__path__[0])"]

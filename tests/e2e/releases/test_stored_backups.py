@@ -9,6 +9,7 @@ import pytest
 
 from raftkv.tools.snapshot.save import snapshot_hash
 from tests.e2e.releases.support import HERE, NAME, member_on
+from tests.support.archives import extract
 from tests.support.backup_service import Backup
 
 
@@ -16,7 +17,7 @@ from tests.support.backup_service import Backup
 def test_archived_backup_restores_to_the_original_hashes(archive, directory):
     """The last restored snapshot is also served, and converted to the current format."""
     with tarfile.open(archive) as stored:
-        stored.extractall(directory, filter="data")
+        extract(stored, directory)
     backup = Backup(str(directory / "backup"), "", directory)
     identities = [f"--identity={key}" for key in directory.glob("*.key")]
     verified = backup.run("verify", "--full", *identities)
