@@ -16,9 +16,12 @@ COMPILE := deploy/package/compile.sh
 SERVE  := $(if $(filter 0,$(COMPILED)),,$(COMPILE) serve)
 TESTS  := $(if $(filter 1,$(COMPILED)),$(COMPILE) build && $(COMPILE) run $(BIN)/python -m pytest -o pythonpath=,$(BIN)/python -m pytest)
 
+# Tests start thousands of processes, which would each compile raftkv, an earlier release or the tests again.
+unexport PYTHONDONTWRITEBYTECODE
+
 .DEFAULT_GOAL := help
 
-.PHONY: help setup run cluster cluster-stop test test-all compiled bytecode compatibility lint format proto client lock bench kubernetes kubeadm chaos sim differential upstream release-check release-data dist images smoke docs clean
+.PHONY: help setup run cluster cluster-stop test test-all compiled compatibility lint format proto client lock bench kubernetes kubeadm chaos sim differential upstream release-check release-data dist images smoke docs clean
 
 help:           ## Show this list
 	@grep -hE '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 14
@@ -48,14 +51,11 @@ cluster-stop: setup ## Stop these members; their data is kept
 compiled: setup ## Compile what every request passes, for `make run` (COMPILED=0 runs the sources)
 	@$(COMPILE) build
 
-test: bytecode  ## Run the tests that are not marked slow: 5 to 7 minutes (PYTEST="-k name" to choose, COMPILED=1: compiled)
+test: setup     ## Run the tests that are not marked slow: 5 to 7 minutes (PYTEST="-k name" to choose, COMPILED=1: compiled)
 	@$(TESTS) -m "not slow" $(PYTEST)
 
-test-all: bytecode ## Run all tests: about 45 minutes (some need Go, Docker or root: see tests/README.md)
+test-all: setup ## Run all tests: about 45 minutes (some need Go, Docker or root: see tests/README.md)
 	@$(TESTS) $(PYTEST)
-
-bytecode: setup
-	@$(BIN)/python -m compileall -q raftkv  # tests start hundreds of members, also where PYTHONDONTWRITEBYTECODE is set
 
 compatibility: setup ## Test every rule of the etcd API; write docs/reference/compatibility.md, and the evidence to build/
 	@rm -f $(RULES); $(BIN)/python -m pytest $(PYTEST) --rules=all --compatibility-report=$(RULES); status=$$?; \
@@ -101,7 +101,7 @@ sim: setup      ## Look for a seed that breaks a simulated cluster, with 200 see
 differential: setup ## Run random scripts on raftkv and the real etcd, and compare the results (DIFFERENTIAL="--help" for more)
 	@$(BIN)/python -m tests.differential.differ $(DIFFERENTIAL)
 
-upstream: bytecode ## Run etcd's own end-to-end tests on raftkv (needs Go and root; UPSTREAM="--help" for more)
+upstream: setup ## Run etcd's own end-to-end tests on raftkv (needs Go and root; UPSTREAM="--help" for more)
 	@$(BIN)/python -m tests.e2e.upstream $(UPSTREAM)
 
 release-check:  ## Run every stage of .ci/run strictly, as a release requires: hours (needs root on Debian, and Go)

@@ -9,6 +9,7 @@ version of the rules that only counts.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import cache
 from itertools import combinations_with_replacement, product
 from typing import Any, NamedTuple, cast
 
@@ -92,7 +93,9 @@ def views() -> Iterator[ClusterView]:
                 yield ClusterView(states, own_id, members, links)
 
 
-ALL_VIEWS = list(views())
+@cache
+def all_views() -> list[ClusterView]:
+    return list(views())
 
 
 def quorum(count: int) -> int:
@@ -169,7 +172,7 @@ def test_additions(learner: bool, strict: bool) -> None:
     """CL-22, CL-24, CL-25."""
     newcomer = Member(STRANGER, ("http://new:2380",), is_learner=learner)
     seen: set[Rejection] = set()
-    for view in ALL_VIEWS:
+    for view in all_views():
         for max_learners in (1, 2):
             expected = rule_add(view, learner, max_learners, strict)
             found = rejection(check_add, view.members, newcomer, view.links, strict=strict, max_learners=max_learners)
@@ -183,7 +186,7 @@ def test_additions(learner: bool, strict: bool) -> None:
 def test_removals(strict: bool) -> None:
     """CL-31, CL-32. Removes each member, the checking member itself, and an unknown one."""
     seen: set[Rejection] = set()
-    for view in ALL_VIEWS:
+    for view in all_views():
         for target in (*view.states, STRANGER):
             found = rejection(check_remove, view.members, target, view.links, strict=strict)
             assert found is rule_remove(view, target, strict), (view.states, target)
@@ -196,7 +199,7 @@ def test_promotions(strict: bool) -> None:
     """CL-41 to CL-43."""
     matches: list[int | None] = [None, 0, 89, 90, 91, 100]
     seen: set[Rejection] = set()
-    for view in ALL_VIEWS:
+    for view in all_views():
         if view.own_id != 1:
             continue  # connections do not matter here
         for target, match in product((*view.states, STRANGER), matches):
@@ -231,7 +234,7 @@ LEARNER = MemberState(False, True, LONG)
 
 def view_of(*states: MemberState) -> ClusterView:
     wanted = dict(enumerate(states, 1))
-    return next(each for each in ALL_VIEWS if each.own_id == 1 and each.states == wanted)
+    return next(each for each in all_views() if each.own_id == 1 and each.states == wanted)
 
 
 def test_single_member_can_add_others_but_not_be_removed() -> None:
