@@ -22,11 +22,11 @@ def ci(tmp_path):
         (tmp_path / folder).mkdir(parents=True)
     shutil.copy(ROOT / ".ci/run", tmp_path / ".ci")
 
-    def run(*words, make="", git=""):
-        for name, script in (("make", make), ("git", git)):
+    def run(*words, python="python3", **scripts):
+        for name, script in ({"make": "", "git": ""} | scripts).items():
             (tmp_path / "bin" / name).write_text(f"#!/bin/sh\n{script}\n")
             (tmp_path / "bin" / name).chmod(0o755)
-        environment = os.environ | {"PATH": f"{tmp_path / 'bin'}:{os.environ['PATH']}"}
+        environment = os.environ | {"PATH": f"{tmp_path / 'bin'}:{os.environ['PATH']}", "PYTHON": python}
         done = subprocess.run(["bash", tmp_path / ".ci/run", *words], env=environment, capture_output=True, text=True)
         return done.returncode, " ".join((done.stdout.rpartition("== summary")[2] + done.stderr).split())
 
@@ -82,6 +82,12 @@ def test_a_strict_run_needs_a_commit(ci):
     status, said = ci("--strict", git="echo ' M README.md'")
     assert status == 2
     assert "uncommitted changes" in said
+
+
+@pytest.mark.parametrize(("installed", "chosen"), [("exit 0", "/build/python/bin/python"), ("exit 1", "")])
+def test_a_slow_python_is_replaced_if_a_faster_one_can_be_installed(ci, tmp_path, installed, chosen):
+    assert ci("lint", python="", python3="echo 3.11", micromamba=installed, make='printf %s "$PYTHON" >chosen')[0] == 0
+    assert (tmp_path / "chosen").read_text().removeprefix(str(tmp_path)) == chosen
 
 
 def test_the_hosted_workflow_runs_every_stage():
