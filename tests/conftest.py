@@ -16,7 +16,12 @@ from raftkv.system.compiled import IS_COMPILED
 if TYPE_CHECKING:  # grpcio is loaded only by tests that start a server
     from tests.support.processes import Program, Server
 
-pytest_plugins = ["tests.support.lmdb_cleanup", "tests.tooling.rules.rule_report", "tests.support.slow_tests"]
+pytest_plugins = [
+    "tests.support.forking",
+    "tests.support.lmdb_cleanup",
+    "tests.tooling.rules.rule_report",
+    "tests.support.slow_tests",
+]
 
 
 # A background job or nohup ignores these signals. Child processes would inherit that and could not be interrupted.

@@ -25,10 +25,10 @@ from tests.differential.etcdctl import (
     test_compare_txn,
     test_compare_watch,
 )
+from tests.support.cli import raftkv_script, run_cli
 from tests.support.comparison import Pair, align_revisions, difference, running_pair
 from tests.support.ctl_steps import Ctl, Scenario, ScenarioRunner, Step
 from tests.support.etcd_tools import ETCDCTL_VERSIONS, Tool, ToolMissingError, etcdctl
-from tests.support.forked_cli import ForkedCli, raftkv_script
 from tests.support.processes import RAFTKV
 
 pytestmark = [pytest.mark.differential, pytest.mark.slow]
@@ -64,18 +64,8 @@ def is_comparable(step: Step) -> bool:
 class RaftkvRunner(ScenarioRunner):
     """A member that is called with raftkv instead of etcdctl."""
 
-    def __init__(self, *arguments: object, cli: ForkedCli) -> None:
-        super().__init__(*arguments)
-        self._cli = cli
-
     def _run(self, command: str, stdin: bytes) -> subprocess.CompletedProcess[bytes]:
-        return self._cli.run(self._argv(command)[1:], stdin, self._directory)
-
-
-@pytest.fixture(scope="module")
-def cli() -> Iterator[ForkedCli]:
-    with ForkedCli() as running:
-        yield running
+        return run_cli(self._argv(command)[1:], stdin, self._directory)
 
 
 @pytest.fixture(scope="module")
@@ -101,21 +91,21 @@ def raftkv_tool(tmp_path_factory: pytest.TempPathFactory) -> Tool:
 
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_same_as_etcdctl(
-    name: str, cli: ForkedCli, tool: Tool, raftkv_tool: Tool, request: pytest.FixtureRequest, tmp_path: Path
+    name: str, tool: Tool, raftkv_tool: Tool, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
     scenario = SCENARIOS[name]
     scenario = replace(scenario, steps=tuple(filter(is_comparable, scenario.steps)))
     if scenario.fresh or scenario.flags:
         directories = request.getfixturevalue("tmp_path_factory")
         with running_pair(RAFTKV, RAFTKV, directories, scenario.flags) as both:
-            _compare(both, scenario, cli, tool, raftkv_tool, tmp_path)
+            _compare(both, scenario, tool, raftkv_tool, tmp_path)
         return
     both = request.getfixturevalue("pair")
     align_revisions(both)
-    _compare(both, scenario, cli, tool, raftkv_tool, tmp_path)
+    _compare(both, scenario, tool, raftkv_tool, tmp_path)
 
 
-def _compare(pair: Pair, scenario: Scenario, cli: ForkedCli, tool: Tool, raftkv_tool: Tool, directory: Path) -> None:
+def _compare(pair: Pair, scenario: Scenario, tool: Tool, raftkv_tool: Tool, directory: Path) -> None:
     def place(name: str) -> Path:
         path = directory / name
         path.mkdir()
@@ -123,7 +113,7 @@ def _compare(pair: Pair, scenario: Scenario, cli: ForkedCli, tool: Tool, raftkv_
 
     mine, theirs = pair.subject, pair.etcd
     runners = (
-        RaftkvRunner(mine.server.endpoint, mine.server.peer_url, mine.calls, raftkv_tool, place("raftkv"), cli=cli),
+        RaftkvRunner(mine.server.endpoint, mine.server.peer_url, mine.calls, raftkv_tool, place("raftkv")),
         ScenarioRunner(theirs.server.endpoint, theirs.server.peer_url, theirs.calls, tool, place("etcdctl")),
     )
     with ThreadPoolExecutor(max_workers=2) as pool:

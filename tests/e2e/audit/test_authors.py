@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client
+from tests.support.cli import run_cli
 from tests.support.cluster import Cluster
-from tests.support.forked_cli import ForkedCli
 from tests.support.processes import RAFTKV
 from tests.support.waiting import wait_until
 
@@ -32,11 +32,10 @@ def test_history_shows_authors_from_all_members(cluster: Cluster) -> None:
         deleted = client.delete("k").revision
     log = third.log_path.parent / "audit.log"
     wait_until("the deletion is logged", lambda: f'"revision":{deleted}' in log.read_text())
-    with ForkedCli() as cli:
-        argv = ("history", "k", f"--endpoints={first.endpoint}")
-        methods = [line.rpartition(" ")[2] for line in cli.run(argv).stdout.decode().splitlines()]
-        assert methods == ["Put", "DeleteRange"]
-        cluster.kill9(third)
-        less = cli.run(argv)
-        assert [line.rpartition(" ")[2] for line in less.stdout.decode().splitlines()] == ["Put", "-"]
-        assert b"a member's audit log is unavailable. m2: " in less.stderr
+    argv = ("history", "k", f"--endpoints={first.endpoint}")
+    methods = [line.rpartition(" ")[2] for line in run_cli(argv).stdout.decode().splitlines()]
+    assert methods == ["Put", "DeleteRange"]
+    cluster.kill9(third)
+    less = run_cli(argv)
+    assert [line.rpartition(" ")[2] for line in less.stdout.decode().splitlines()] == ["Put", "-"]
+    assert b"a member's audit log is unavailable. m2: " in less.stderr

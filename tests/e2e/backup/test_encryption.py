@@ -25,8 +25,7 @@ from raftkv.storage.encryption import (
 )
 from raftkv.tools.backup import logfile
 from tests.support.backup_service import Backup
-from tests.support.cli import run_raising
-from tests.support.forked_cli import ForkedCli
+from tests.support.cli import run_cli, run_raising
 from tests.support.processes import Server
 from tests.support.waiting import wait_until
 
@@ -67,21 +66,14 @@ def other(tmp_path: Path) -> Key:
     return make_key(tmp_path / "other.key")
 
 
-@pytest.fixture(scope="module")
-def forked() -> Iterator[ForkedCli]:
-    with ForkedCli() as made:
-        yield made
-
-
 class Raftkv:
     """Commands in an empty directory, which is also the one for temporary files."""
 
-    def __init__(self, forked: ForkedCli, directory: Path) -> None:
-        self._forked = forked
+    def __init__(self, directory: Path) -> None:
         self.directory = directory
 
     def _run(self, words: tuple[object, ...], stdin: bytes) -> subprocess.CompletedProcess[bytes]:
-        return self._forked.run(list(map(str, words)), stdin, self.directory, {"TMPDIR": str(self.directory)})
+        return run_cli(list(map(str, words)), stdin, self.directory, {"TMPDIR": str(self.directory)})
 
     def __call__(self, *words: object, stdin: bytes = b"") -> bytes:
         done = self._run(words, stdin)
@@ -102,9 +94,9 @@ class Raftkv:
 
 
 @pytest.fixture
-def raftkv(forked: ForkedCli, tmp_path: Path) -> Raftkv:
+def raftkv(tmp_path: Path) -> Raftkv:
     (tmp_path / "work").mkdir()
-    return Raftkv(forked, tmp_path / "work")
+    return Raftkv(tmp_path / "work")
 
 
 def age(*words: object, stdin: bytes = b"") -> bytes:

@@ -5,14 +5,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.forked_cli import ForkedCli, Run
+from tests.support.cli import Run, run_cli
 from tests.support.processes import RAFTKV, Server
-
-
-@pytest.fixture(scope="session")
-def cli() -> Iterator[ForkedCli]:
-    with ForkedCli() as running:
-        yield running
 
 
 @pytest.fixture(scope="module")
@@ -26,8 +20,8 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 
 @pytest.fixture
-def run(cli: ForkedCli, member: Server) -> Run:
+def run(member: Server) -> Run:
     def call(*argv: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
-        return cli.run(argv, stdin, environ={"ETCDCTL_ENDPOINTS": member.endpoint})
+        return run_cli(argv, stdin, environ={"ETCDCTL_ENDPOINTS": member.endpoint})
 
     return call

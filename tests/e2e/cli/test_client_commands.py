@@ -12,7 +12,7 @@ from collections.abc import Callable
 import pytest
 
 from raftkv.tools.remedies import remedy
-from tests.support.forked_cli import ForkedCli, Run
+from tests.support.cli import Run, run_cli
 from tests.support.processes import Server, clean_environment, free_port
 from tests.support.terminal import Seen, on_terminal
 
@@ -40,10 +40,10 @@ def test_bytes_pass_through_a_pipe_unchanged(run: Run) -> None:
     assert run("get", "k\udcff\n", "--hex").stdout.startswith(rb"\x6b\xff\x0a" + b"\n" + rb"\x00\x01")
 
 
-def test_flags_may_precede_a_command_or_its_prefix(cli: ForkedCli, member: Server) -> None:
-    done = cli.run(("--endpoints", member.endpoint, "-w=json", "get", "a"))
+def test_flags_may_precede_a_command_or_its_prefix(member: Server) -> None:
+    done = run_cli(("--endpoints", member.endpoint, "-w=json", "get", "a"))
     assert set(json.loads(done.stdout)) == {"header"}
-    done = cli.run(("--endpoints", member.endpoint, "-w=json", "mem", "l"))
+    done = run_cli(("--endpoints", member.endpoint, "-w=json", "mem", "l"))
     assert len(json.loads(done.stdout)["members"]) == 1
 
 
@@ -116,10 +116,10 @@ def test_invalid_command_line_is_rejected(run: Run, argv: str, code: int, messag
     assert done.stderr.decode().startswith(f"raftkv: {message}")
 
 
-def test_nested_lock_gets_its_own_variables(cli: ForkedCli, member: Server) -> None:
+def test_nested_lock_gets_its_own_variables(member: Server) -> None:
     """The outer lock's key and fencing token must not leak into the inner one."""
     outer = {"ETCDCTL_ENDPOINTS": member.endpoint, "ETCD_LOCK_KEY": "outer/1", "ETCD_LOCK_REV": "1"}
-    done = cli.run(("lock", "inner", "--", "sh", "-c", "echo $ETCD_LOCK_KEY $ETCD_LOCK_REV"), environ=outer)
+    done = run_cli(("lock", "inner", "--", "sh", "-c", "echo $ETCD_LOCK_KEY $ETCD_LOCK_REV"), environ=outer)
     key, revision = done.stdout.split()
     assert key.startswith(b"inner/")
     assert int(revision) > 1
@@ -153,32 +153,32 @@ def test_downgrade_points_to_the_manual(run: Run) -> None:
     assert b"docs/operations/upgrading.md, 'Going back'" in rejected.stderr
 
 
-def test_move_leader_skips_an_unreachable_endpoint(cli: ForkedCli, run: Run, member: Server) -> None:
+def test_move_leader_skips_an_unreachable_endpoint(run: Run, member: Server) -> None:
     """It tries the next endpoint."""
     leader = json.loads(run("member", "list", "-o", "json").stdout)["members"][0]["id"]
     down = f"127.0.0.1:{free_port()}"
-    done = cli.run(("move-leader", leader, f"--endpoints={down},{member.endpoint}"))
+    done = run_cli(("move-leader", leader, f"--endpoints={down},{member.endpoint}"))
     assert done.stdout.decode() == f"Leadership transferred from {leader} to {leader}\n"
     assert (
         b"onnection refused"
-        in cli.run(("move-leader", leader, f"--endpoints={down}", "--command-timeout=100ms")).stderr
+        in run_cli(("move-leader", leader, f"--endpoints={down}", "--command-timeout=100ms")).stderr
     )
 
 
-def test_https_to_a_plaintext_member_has_a_hint(cli: ForkedCli, member: Server) -> None:
-    done = cli.run(("get", "k", f"--endpoints=https://{member.endpoint}", "--command-timeout=1s"))
+def test_https_to_a_plaintext_member_has_a_hint(member: Server) -> None:
+    done = run_cli(("get", "k", f"--endpoints=https://{member.endpoint}", "--command-timeout=1s"))
     assert (done.returncode, done.stdout) == (1, b"")
     assert b"It does not seem to use TLS: prefix its address with http://" in done.stderr
 
 
-def test_peer_address_has_a_hint(cli: ForkedCli, member: Server) -> None:
-    done = cli.run(("get", "k", f"--endpoints=127.0.0.1:{member.peer_port}"))
+def test_peer_address_has_a_hint(member: Server) -> None:
+    done = run_cli(("get", "k", f"--endpoints=127.0.0.1:{member.peer_port}"))
     assert (done.returncode, done.stdout) == (1, b"")
     assert b"That is the peer address" in done.stderr
 
 
-def test_a_misspelt_variable_is_noticed(cli: ForkedCli, member: Server) -> None:
-    done = cli.run(
+def test_a_misspelt_variable_is_noticed(member: Server) -> None:
+    done = run_cli(
         ("get", "k"), environ={"ETCDCTL_ENDPOINTS": member.endpoint, "ETCDCTL_USRE": "x", "ETCDCTL_API": "3"}
     )
     assert done.stderr == b"raftkv: ETCDCTL_USRE is set, but has no effect. Did you mean ETCDCTL_USER?\n"

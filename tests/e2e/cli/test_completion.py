@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.cli.commands.completion.shells import _lines, split
-from tests.support.forked_cli import ForkedCli, raftkv_script
+from tests.support.cli import raftkv_script, run_cli
 from tests.support.processes import Server, clean_environment
 from tests.support.terminal import on_terminal
 
@@ -26,13 +26,13 @@ def environ(member: Server, tmp_path_factory: pytest.TempPathFactory) -> Mapping
 
 
 @pytest.fixture(scope="module")
-def keys(cli: ForkedCli, member: Server) -> None:
+def keys(member: Server) -> None:
     for key in ("greeting", "jobs/a/1", "jobs/a/2", "jobs/b", "with space", "host:2379/x", "\x1b[2J"):
-        assert cli.run(("put", key, "v", f"--endpoints={member.endpoint}")).returncode == 0
+        assert run_cli(("put", key, "v", f"--endpoints={member.endpoint}")).returncode == 0
 
 
-def completed(cli: ForkedCli, member: Server, *words: str) -> list[str]:
-    done = cli.run(("__complete", "fish", *words), environ={"ETCDCTL_ENDPOINTS": member.endpoint})
+def completed(member: Server, *words: str) -> list[str]:
+    done = run_cli(("__complete", "fish", *words), environ={"ETCDCTL_ENDPOINTS": member.endpoint})
     assert done.stderr == b""
     return [line.partition("\t")[0] for line in done.stdout.decode().splitlines()]
 
@@ -62,37 +62,37 @@ def completed(cli: ForkedCli, member: Server, *words: str) -> list[str]:
         (("get", "--no-such-flag", "--pre"), ["--prefix"]),
     ],
 )
-def test_commands_and_flags(cli: ForkedCli, member: Server, words: tuple[str, ...], found: list[str]) -> None:
-    assert sorted(completed(cli, member, *words)) == sorted(found)
+def test_commands_and_flags(member: Server, words: tuple[str, ...], found: list[str]) -> None:
+    assert sorted(completed(member, *words)) == sorted(found)
 
 
 @pytest.mark.usefixtures("keys")
-def test_keys_complete_one_path_segment_at_a_time(cli: ForkedCli, member: Server) -> None:
-    assert completed(cli, member, "get", "") == ["greeting", "host:2379/", "jobs/", "with space"]
-    assert completed(cli, member, "get", "jobs/") == ["jobs/a/", "jobs/b"]
-    assert completed(cli, member, "watch", "--prefix", "jobs/a/") == ["jobs/a/1", "jobs/a/2"]
-    assert completed(cli, member, "put", "gr") == ["greeting"]
-    assert completed(cli, member, "put", "greeting", "gr") == []
+def test_keys_complete_one_path_segment_at_a_time(member: Server) -> None:
+    assert completed(member, "get", "") == ["greeting", "host:2379/", "jobs/", "with space"]
+    assert completed(member, "get", "jobs/") == ["jobs/a/", "jobs/b"]
+    assert completed(member, "watch", "--prefix", "jobs/a/") == ["jobs/a/1", "jobs/a/2"]
+    assert completed(member, "put", "gr") == ["greeting"]
+    assert completed(member, "put", "greeting", "gr") == []
 
 
-def test_lease_and_member_ids(cli: ForkedCli, member: Server) -> None:
+def test_lease_and_member_ids(member: Server) -> None:
     endpoint = {"ETCDCTL_ENDPOINTS": member.endpoint}
-    lease = cli.run(("lease", "grant", "60"), environ=endpoint).stdout.decode().split()[1]
-    assert completed(cli, member, "put", "k", "v", "--lease", "") == [lease]
-    assert completed(cli, member, "lease", "revoke", lease[:3]) == [lease]
-    name = cli.run(("member", "list"), environ=endpoint).stdout.decode().partition(",")[0]
-    assert completed(cli, member, "member", "remove", "") == [name]
+    lease = run_cli(("lease", "grant", "60"), environ=endpoint).stdout.decode().split()[1]
+    assert completed(member, "put", "k", "v", "--lease", "") == [lease]
+    assert completed(member, "lease", "revoke", lease[:3]) == [lease]
+    name = run_cli(("member", "list"), environ=endpoint).stdout.decode().partition(",")[0]
+    assert completed(member, "member", "remove", "") == [name]
 
 
-def test_files(cli: ForkedCli, tmp_path: Path) -> None:
+def test_files(tmp_path: Path) -> None:
     (tmp_path / "ca.pem").touch()
     (tmp_path / "certs").mkdir()
-    done = cli.run(("__complete", "fish", "get", "--cacert", f"{tmp_path}/c"))
+    done = run_cli(("__complete", "fish", "get", "--cacert", f"{tmp_path}/c"))
     assert done.stdout.decode().split() == [f"{tmp_path}/ca.pem", f"{tmp_path}/certs/"]
 
 
-def test_without_a_server_there_are_no_keys_and_no_errors(cli: ForkedCli) -> None:
-    done = cli.run(("__complete", "fish", "get", ""), environ={"ETCDCTL_ENDPOINTS": "127.0.0.1:1"})
+def test_without_a_server_there_are_no_keys_and_no_errors() -> None:
+    done = run_cli(("__complete", "fish", "get", ""), environ={"ETCDCTL_ENDPOINTS": "127.0.0.1:1"})
     assert (done.returncode, done.stdout, done.stderr) == (0, b"", b"")
 
 

@@ -15,7 +15,7 @@ from raftkv.storage.backend import header
 from raftkv.testing import Cluster, Server
 from raftkv.tools.snapshot.check import check
 from tests.support.archives import unpack
-from tests.support.forked_cli import ForkedCli
+from tests.support.cli import run_cli
 from tests.support.waiting import wait_until
 
 GOOD, BAD = b"balance=1000", b"balance=9000"
@@ -26,8 +26,7 @@ RELEASES = Path(__file__).parents[1] / "releases"
 
 @pytest.fixture(scope="module")
 def raftkv():
-    with ForkedCli() as cli:
-        yield lambda *argv: cli.run([str(each) for each in argv])
+    return lambda *argv: run_cli([str(each) for each in argv])
 
 
 @pytest.fixture(scope="module")

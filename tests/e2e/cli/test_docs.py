@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from tests.support.forked_cli import raftkv_script
+from tests.support.cli import raftkv_script
 from tests.support.processes import RAFTKV, Server, clean_environment
 
 PAGE: Final = Path(__file__).parents[3] / "docs" / "guide" / "cli.md"

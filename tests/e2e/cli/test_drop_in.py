@@ -12,6 +12,7 @@ import pytest
 
 from raftkv.client import Client
 from raftkv.version import ETCD_VERSION
+from tests.support.cli import run_cli
 from tests.support.etcd_names import EtcdNames
 from tests.support.etcd_tools import ETCDCTL_VERSIONS, ToolMissingError, program_of
 from tests.support.processes import Server
@@ -126,14 +127,14 @@ def test_completion_offers_the_commands_of_the_name(names, name, typed, found):
         "--timeout 5s snapshot restore FILE --data-dir backup --initial-memory-map-size 1024 --initial-cluster-token=",
     ],
 )
-def test_restore_takes_flags_anywhere(cli, snapshot, tmp_path, line):
-    done = cli.run(line.replace("FILE", str(snapshot)).split(), cwd=tmp_path)
+def test_restore_takes_flags_anywhere(snapshot, tmp_path, line):
+    done = run_cli(line.replace("FILE", str(snapshot)).split(), cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     assert (tmp_path / "backup" / "member" / "snap" / "data.mdb").exists()
 
 
-def test_status_ignores_connection_flags(cli, snapshot):
-    done = cli.run(["--endpoints=127.0.0.1:1", "-w", "fields", "snapshot", "status", str(snapshot), "--cacert=no"])
+def test_status_ignores_connection_flags(snapshot):
+    done = run_cli(["--endpoints=127.0.0.1:1", "-w", "fields", "snapshot", "status", str(snapshot), "--cacert=no"])
     assert b'"Keys" : 1\n' in done.stdout
 
 

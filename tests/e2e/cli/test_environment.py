@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.cli.commands.tables import RAFTKV as COMMANDS
-from tests.support.forked_cli import ForkedCli
+from tests.support.cli import run_cli
 from tests.support.processes import RAFTKV, Program, Server
 
 ASCII = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
@@ -22,25 +22,23 @@ def python(*argv: str, **environ: str) -> str:
 
 
 @pytest.mark.parametrize("rest", [" # why", "\r"])
-def test_comment_and_carriage_return_are_removed(cli: ForkedCli, member: Server, rest: str) -> None:
+def test_comment_and_carriage_return_are_removed(member: Server, rest: str) -> None:
     plain = {"ETCDCTL_ENDPOINTS": member.endpoint, "ETCDCTL_COMMAND_TIMEOUT": "1m", "ETCDCTL_CACERT": ""}
-    done = cli.run(["put", "k", "v"], b"", environ={name: text + rest for name, text in plain.items()})
+    done = run_cli(["put", "k", "v"], b"", environ={name: text + rest for name, text in plain.items()})
     assert (done.returncode, done.stdout, done.stderr) == (0, b"OK\n", b"")
 
 
 @pytest.mark.parametrize(("rest", "warning"), [(" # why", b"a # and the text"), ("\r", b"a carriage return")])
-def test_password_is_used_whole_and_suspected_on_failure(
-    cli: ForkedCli, tmp_path: Path, rest: str, warning: bytes
-) -> None:
+def test_password_is_used_whole_and_suspected_on_failure(tmp_path: Path, rest: str, warning: bytes) -> None:
     server = Server(RAFTKV, tmp_path, ("--bcrypt-cost=4",))
     server.start()
     try:
         environ = {"ETCDCTL_ENDPOINTS": server.endpoint}
         for argv in (["user", "add", f"root:a{rest}"], ["auth", "enable"]):
-            assert cli.run(argv, b"", environ=environ).returncode == 0
+            assert run_cli(argv, b"", environ=environ).returncode == 0
         environ["ETCDCTL_USER"] = "root"
-        right = cli.run(["get", "k"], b"", environ=environ | {"ETCDCTL_PASSWORD": f"a{rest}"})
-        wrong = cli.run(["get", "k"], b"", environ=environ | {"ETCDCTL_PASSWORD": f"b{rest}"})
+        right = run_cli(["get", "k"], b"", environ=environ | {"ETCDCTL_PASSWORD": f"a{rest}"})
+        wrong = run_cli(["get", "k"], b"", environ=environ | {"ETCDCTL_PASSWORD": f"b{rest}"})
     finally:
         server.stop()
     assert (right.returncode, right.stderr) == (0, b"")

@@ -18,8 +18,8 @@ from raftkv.api.traffic import COUNTERS
 from raftkv.client import Client, Op
 from raftkv.pb import election_pb2, inspect_pb2, kv_pb2
 from raftkv.pb import rpc_pb2 as pb
+from tests.support.cli import Run
 from tests.support.endpoints import open_channel
-from tests.support.forked_cli import Run
 from tests.support.processes import Server, clean_environment
 from tests.support.terminal import on_terminal
 

@@ -15,8 +15,8 @@ from raftkv.cli.commands.authors import in_files
 from raftkv.cli.framework.failures import CommandError
 from raftkv.cli.main import run as run_command
 from raftkv.client import Client, Compacted, EtcdError, OutcomeUnknown
+from tests.support.cli import Run, run_cli
 from tests.support.etcd_tools import ToolMissingError, older_etcd_program
-from tests.support.forked_cli import ForkedCli, Run
 from tests.support.processes import RAFTKV, Server
 from tests.support.waiting import wait_until
 
@@ -113,20 +113,20 @@ def test_get_at_a_time(run: Run, member: Server) -> None:
     assert run("get", "at", "--at=soon").returncode == 4
 
 
-def test_the_history_of_a_key_in_etcd(cli: ForkedCli, etcd_server: Server) -> None:
+def test_the_history_of_a_key_in_etcd(etcd_server: Server) -> None:
     first = write_four(etcd_server.endpoint, "e")
     with Client(etcd_server.endpoint) as client:
         client.delete("e")
-    done = cli.run(("history", "e", f"--endpoints={etcd_server.endpoint}"))
+    done = run_cli(("history", "e", f"--endpoints={etcd_server.endpoint}"))
     assert done.stdout.decode().splitlines()[0] == f"{first}, -, put, 1, 1, -, -"
     assert len(done.stdout.splitlines()) == 5
     assert done.stderr.startswith(b"Times are unavailable")
-    done = cli.run(("get", "e", "--at=now", f"--endpoints={etcd_server.endpoint}"))
+    done = run_cli(("get", "e", "--at=now", f"--endpoints={etcd_server.endpoint}"))
     assert done.returncode == 1
     assert b"does not record when revisions were written" in done.stderr
 
 
-def test_the_history_of_a_deleted_key_in_an_older_etcd(cli: ForkedCli, tmp_path: Path) -> None:
+def test_the_history_of_a_deleted_key_in_an_older_etcd(tmp_path: Path) -> None:
     """Its progress notification may overtake the first event."""
     try:
         program = older_etcd_program(tmp_path)
@@ -137,7 +137,7 @@ def test_the_history_of_a_deleted_key_in_an_older_etcd(cli: ForkedCli, tmp_path:
         first = write_four(server.start().endpoint, "e")
         with Client(server.endpoint) as client:
             client.delete("e")
-        lines = cli.run(("history", "e", f"--endpoints={server.endpoint}")).stdout.decode().splitlines()
+        lines = run_cli(("history", "e", f"--endpoints={server.endpoint}")).stdout.decode().splitlines()
         assert lines[0] == f"{first}, -, put, 1, 1, -, -"
         assert len(lines) == 5
     finally:
@@ -147,7 +147,7 @@ def test_the_history_of_a_deleted_key_in_an_older_etcd(cli: ForkedCli, tmp_path:
 # --- authors ----------------------------------------------------------------------------------------------------------
 
 
-def test_history_shows_authors_from_the_audit_log(cli: ForkedCli, tmp_path: Path) -> None:
+def test_history_shows_authors_from_the_audit_log(tmp_path: Path) -> None:
     log = tmp_path / "audit.log"
     server = Server(RAFTKV, tmp_path, (f"--audit-log={log}",))
     server.start()
@@ -155,7 +155,7 @@ def test_history_shows_authors_from_the_audit_log(cli: ForkedCli, tmp_path: Path
         first = write_four(server.endpoint, "k")
         wait_until("the audit log has the last write", lambda: f'"revision":{first + 4}' in log.read_text())
         for flags in ((f"--audit-log={log}",), ()):  # the member also reads its own log
-            done = cli.run(("history", "k", *flags, f"--endpoints={server.endpoint}"))
+            done = run_cli(("history", "k", *flags, f"--endpoints={server.endpoint}"))
             methods = [line.rpartition(" ")[2] for line in done.stdout.decode().splitlines()]
             assert methods == ["Put", "Put", "DeleteRange", "Put"]
     finally:

@@ -20,7 +20,7 @@ from raftkv.observability.metrics import Exposition
 from raftkv.observability.metrics.family import gauge
 from raftkv.testing import Server
 from tests.support import processes
-from tests.support.forked_cli import ForkedCli
+from tests.support.cli import run_cli
 from tests.support.processes import clean_environment
 from tests.support.terminal import on_terminal
 from tests.support.waiting import wait_until
@@ -143,17 +143,16 @@ def test_terminal(member: Member, words: tuple[str, ...]) -> None:
 @pytest.mark.slow
 def test_pipes_errors_and_completion(member: Member) -> None:
     flags = member.argv()[3:]
-    with ForkedCli() as cli:
-        assert cli.run(["get", KEY, "--keys-only", *flags]).stdout == f"{KEY}\n\n".encode()
-        native = cli.run(["get", KEY, "-o", "json", *flags]).stdout.decode()
-        assert_inert(native)
-        assert json.loads(native)["kvs"][0]["key"] == KEY
-        error = cli.run(["snapshot", "status", ALL]).stderr.decode()
-        assert r"n\x9b8mz" in error
-        assert_inert(error)
-        for command in ("user", "role"):
-            offered = cli.run(["__complete", "zsh", command, "get", *flags, "n"]).stdout.decode()
-            assert offered == "n[/bold]z\n"
+    assert run_cli(["get", KEY, "--keys-only", *flags]).stdout == f"{KEY}\n\n".encode()
+    native = run_cli(["get", KEY, "-o", "json", *flags]).stdout.decode()
+    assert_inert(native)
+    assert json.loads(native)["kvs"][0]["key"] == KEY
+    error = run_cli(["snapshot", "status", ALL]).stderr.decode()
+    assert r"n\x9b8mz" in error
+    assert_inert(error)
+    for command in ("user", "role"):
+        offered = run_cli(["__complete", "zsh", command, "get", *flags, "n"]).stdout.decode()
+        assert offered == "n[/bold]z\n"
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ from raftkv.display.kube.schema import message_type
 from raftkv.display.kube.secrets import LAST_APPLIED, Mask
 from raftkv.display.text import readable
 from raftkv.pb import kubernetes_pb2 as pb
-from tests.support.forked_cli import Run
+from tests.support.cli import Run
 
 KEY = b"/registry/x/default/web"
 SECRET_KEY = b"/registry/secrets/default/web"

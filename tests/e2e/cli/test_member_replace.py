@@ -12,8 +12,8 @@ import pytest
 from raftkv.client import Client
 from raftkv.observability.health.commands import Caller, Commands, Supervisor
 from raftkv.tools.replace import replacement
+from tests.support.cli import run_cli
 from tests.support.cluster import Cluster
-from tests.support.forked_cli import ForkedCli
 from tests.support.processes import RAFTKV, Server, clean_environment, free_port
 
 
@@ -27,8 +27,8 @@ from tests.support.processes import RAFTKV, Server, clean_environment, free_port
         ("replace n9 http://127.0.0.1:1", 1, "there is no member 'n9'"),
     ],
 )
-def test_invalid_replacement_is_rejected(cli: ForkedCli, member: Server, argv: str, code: int, message: str) -> None:
-    done = cli.run(("member", *argv.split()), environ={"ETCDCTL_ENDPOINTS": member.endpoint})
+def test_invalid_replacement_is_rejected(member: Server, argv: str, code: int, message: str) -> None:
+    done = run_cli(("member", *argv.split()), environ={"ETCDCTL_ENDPOINTS": member.endpoint})
     assert (done.returncode, done.stdout) == (code, b"")
     assert done.stderr.decode().startswith(f"raftkv: {message}")
 
@@ -45,7 +45,7 @@ def test_the_leader_may_promote_the_learner_first(member: Server, monkeypatch: p
 
 
 @pytest.mark.slow
-def test_a_lost_member_is_replaced(cli: ForkedCli, tmp_path: Path) -> None:
+def test_a_lost_member_is_replaced(tmp_path: Path) -> None:
     settings = ("--quota-backend-bytes=1GiB", "--auto-compaction-retention=1", "--max-txn-ops=500", "--audit-log=-")
     cluster = Cluster(RAFTKV, tmp_path, flags=settings)
     started: subprocess.Popen[bytes] | None = None
@@ -53,7 +53,7 @@ def test_a_lost_member_is_replaced(cli: ForkedCli, tmp_path: Path) -> None:
     more = (f"--client-url=http://127.0.0.1:{free_port()}", f"--data-dir={tmp_path / 'new'}")
 
     def replace(*argv: str) -> tuple[int, str]:
-        done = cli.run(("member", "replace", *argv, *more, f"--endpoints={cluster.members[0].endpoint}"))
+        done = run_cli(("member", "replace", *argv, *more, f"--endpoints={cluster.members[0].endpoint}"))
         return done.returncode, (done.stdout + done.stderr).decode()
 
     try:
@@ -83,7 +83,7 @@ def test_a_lost_member_is_replaced(cli: ForkedCli, tmp_path: Path) -> None:
         members = cluster.members[0].client.members().members
         assert sorted((each.name, each.isLearner) for each in members) == [("m0", False), ("m1", False), ("m2", False)]
         assert "--quota-backend-bytes=1073741824" in command
-        status = cli.run(("status", f"--endpoints={cluster.members[0].endpoint}")).stdout
+        status = run_cli(("status", f"--endpoints={cluster.members[0].endpoint}")).stdout
         assert b"3 of 3 members are up" in status
         assert b"The members disagree" not in status
         assert "There is nothing left to do" in replace("m2", url)[1]

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.cli import run_cli
 from tests.support.processes import RAFTKV, Server, free_port
 
 
@@ -19,19 +20,19 @@ def member(tmp_path_factory):
     server.stop()
 
 
-def raftkv(cli, member, template, *words):
-    return cli.run((*words, "--cluster", f"--endpoints={member.endpoint}"), environ={"RAFTKV_MEMBER_URL": template})
+def raftkv(member, template, *words):
+    return run_cli((*words, "--cluster", f"--endpoints={member.endpoint}"), environ={"RAFTKV_MEMBER_URL": template})
 
 
 @pytest.mark.parametrize("command", ["endpoint health", "endpoint status", "endpoint hashkv", "defrag"])
-def test_it_replaces_the_advertised_urls(cli, member, command):
+def test_it_replaces_the_advertised_urls(member, command):
     port = member.endpoint.rpartition(":")[2]
-    done = raftkv(cli, member, f"http://{{name}}:{port}", *command.split())
+    done = raftkv(member, f"http://{{name}}:{port}", *command.split())
     assert done.returncode == 0, done.stderr
     assert f"http://localhost:{port}" in (done.stdout + done.stderr).decode()
 
 
-def test_one_url_for_all_members_is_rejected(cli, member):
-    done = raftkv(cli, member, f"http://{member.endpoint}", "endpoint", "health")
+def test_one_url_for_all_members_is_rejected(member):
+    done = raftkv(member, f"http://{member.endpoint}", "endpoint", "health")
     assert done.returncode == 128
     assert b"RAFTKV_MEMBER_URL lacks {name}" in done.stderr

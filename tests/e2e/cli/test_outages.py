@@ -7,6 +7,7 @@ import pytest
 from raftkv.cli.framework.failures import CommandError, translating_client_errors
 from raftkv.client import Client, Unavailable
 from raftkv.client._errors import is_tls_failure
+from tests.support.cli import run_cli
 from tests.support.etcd_names import EtcdNames
 from tests.support.processes import RAFTKV, Server, free_port
 from tests.support.terminal import Terminal
@@ -27,8 +28,8 @@ from tests.support.terminal import Terminal
         ("elect --listen name", 1),
     ],
 )
-def test_the_error_after_the_wait_names_the_cause(cli, line, code):
-    done = cli.run((*line.split(), f"--endpoints=127.0.0.1:{free_port()}", "--command-timeout=50ms"))
+def test_the_error_after_the_wait_names_the_cause(line, code):
+    done = run_cli((*line.split(), f"--endpoints=127.0.0.1:{free_port()}", "--command-timeout=50ms"))
     assert done.returncode == code
     assert b"Connection refused" in done.stderr
     assert b"Start one with `raftkv serve`" in done.stderr
@@ -47,9 +48,9 @@ def test_only_a_client_that_waits_tries_again(monkeypatch):
             client.get("k")
 
 
-def test_status_does_not_wait(cli):
+def test_status_does_not_wait():
     """Otherwise this would run into the timeout of the test."""
-    assert cli.run(("status", f"--endpoints=127.0.0.1:{free_port()}", "--command-timeout=1h")).returncode == 1
+    assert run_cli(("status", f"--endpoints=127.0.0.1:{free_port()}", "--command-timeout=1h")).returncode == 1
 
 
 def test_a_rejected_certificate_is_not_an_absent_server():

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.client import Client, Code, Op, PermissionDenied, Refused
 from tests.contract.gateway import Gateway, b64
-from tests.support.forked_cli import ForkedCli, Run
+from tests.support.cli import Run, run_cli
 from tests.support.processes import RAFTKV, Server
 from tests.support.quotas import quotas_of, remove_quota, set_quota
 from tests.support.waiting import wait_until
@@ -159,12 +159,12 @@ def test_defragmentation_and_restore_keep_quotas(run: Run, client: Client, membe
 
 
 @pytest.mark.slow
-def test_only_root_manages_quotas_and_changes_are_audited(cli: ForkedCli, tmp_path: Path) -> None:
+def test_only_root_manages_quotas_and_changes_are_audited(tmp_path: Path) -> None:
     audit_log = tmp_path / "audit.log"
     server = Server(RAFTKV, tmp_path, ("--bcrypt-cost=4", f"--audit-log={audit_log}")).start()
 
     def as_root(*argv: str) -> subprocess.CompletedProcess[bytes]:
-        return cli.run((*argv, "--user=root:pass", f"--endpoints={server.endpoint}"))
+        return run_cli((*argv, "--user=root:pass", f"--endpoints={server.endpoint}"))
 
     try:
         gateway = Gateway(server)

@@ -29,11 +29,10 @@ from raftkv.tools.backup.verify import Verified
 from raftkv.tools.snapshot.restore import Restored
 from raftkv.tools.snapshot.save import SavedOffline, SnapshotStatus
 from raftkv.tools.target import Target
-from tests.support.cli import parse
+from tests.support.cli import parse, run_cli
 from tests.support.processes import free_port
 
 if TYPE_CHECKING:
-    from tests.support.forked_cli import ForkedCli
     from tests.support.processes import Program, Server
 
 Capture = pytest.CaptureFixture[str]
@@ -194,11 +193,11 @@ def test_flags_without_effect_cause_a_warning(member: Server, tmp_path: Path, ca
 
 
 @pytest.mark.parametrize("form", ["raftkv", "etcd"])
-def test_standard_output_and_input(form: str, member: Server, cli: ForkedCli, tmp_path: Path) -> None:
+def test_standard_output_and_input(form: str, member: Server, tmp_path: Path) -> None:
     def snapshot(*argv: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
-        return cli.run(["snapshot", *argv], stdin, tmp_path, {"ETCDCTL_ENDPOINTS": member.endpoint})
+        return run_cli(["snapshot", *argv], stdin, tmp_path, {"ETCDCTL_ENDPOINTS": member.endpoint})
 
-    assert cli.run(["put", "k", form, f"--endpoints={member.endpoint}"]).returncode == 0
+    assert run_cli(["put", "k", form, f"--endpoints={member.endpoint}"]).returncode == 0
     saved = snapshot("save", "-", f"--format={form}")
     assert saved.returncode == 0
     assert saved.stderr.startswith(b"Snapshot saved at standard output: ")

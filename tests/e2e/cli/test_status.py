@@ -13,8 +13,8 @@ import pytest
 
 from raftkv.client import Client, PermissionDenied
 from raftkv.tools.member_report import fetch_settings
+from tests.support.cli import run_cli
 from tests.support.cluster import Cluster
-from tests.support.forked_cli import ForkedCli
 from tests.support.old_releases import SECOND_COMMIT, first_release
 from tests.support.processes import RAFTKV, Server, clean_environment, free_port
 from tests.support.secure import SecureCluster, SecureServer, ctl_flags
@@ -22,11 +22,11 @@ from tests.support.terminal import on_terminal
 from tests.support.waiting import wait_until
 
 
-def test_status_of_one_member(cli: ForkedCli, member: Server) -> None:
-    done = cli.run(("status", f"--endpoints={member.endpoint}"))
+def test_status_of_one_member(member: Server) -> None:
+    done = run_cli(("status", f"--endpoints={member.endpoint}"))
     assert done.returncode == 0, done.stdout
     assert done.stdout.startswith(b"The cluster is healthy. It has only one member")
-    found = json.loads(cli.run(("status", f"--endpoints={member.endpoint}", "-o", "json")).stdout)
+    found = json.loads(run_cli(("status", f"--endpoints={member.endpoint}", "-o", "json")).stdout)
     assert (found["verdict"], found["findings"]) == ("healthy", [])
     assert found["members"][0]["state"] == "leader"
     assert found["members"][0]["version"].startswith("raftkv ")
@@ -60,12 +60,12 @@ def test_status_is_readable_at_60_columns(member: Server) -> None:
     assert re.search(r"default +leader", shown)
 
 
-def test_status_over_tls_reports_certificate_expiry(cli: ForkedCli, tmp_path: Path) -> None:
+def test_status_over_tls_reports_certificate_expiry(tmp_path: Path) -> None:
     server = SecureServer(RAFTKV, tmp_path)  # its certificate expires tomorrow
     server.start()
     try:
         flags = ctl_flags(server.authority, server.authority.client("admin"))
-        done = cli.run(("status", f"--endpoints={server.endpoint}", *flags))
+        done = run_cli(("status", f"--endpoints={server.endpoint}", *flags))
         assert done.returncode == 6, done.stderr
         assert b"- A certificate of default expires on " in done.stdout
         assert b"1 day   raftkv " in done.stdout
@@ -73,29 +73,29 @@ def test_status_over_tls_reports_certificate_expiry(cli: ForkedCli, tmp_path: Pa
         server.stop()
 
 
-def test_status_without_a_member(cli: ForkedCli) -> None:
-    done = cli.run(("status", f"--endpoints=127.0.0.1:{free_port()}"))
+def test_status_without_a_member() -> None:
+    done = run_cli(("status", f"--endpoints=127.0.0.1:{free_port()}"))
     assert (done.returncode, done.stdout) == (1, b"")
     assert b"raftkv: no member responded." in done.stderr
     assert b"Start the members (a new one with `raftkv serve`)" in done.stderr
 
 
 @pytest.mark.slow
-def test_status_while_members_fail(cli: ForkedCli, tmp_path: Path) -> None:
+def test_status_while_members_fail(tmp_path: Path) -> None:
     cluster = Cluster(RAFTKV, tmp_path)
     try:
         cluster.start()
         first, second, third = cluster.members
         argv = ("status", f"--endpoints={first.endpoint}")
-        wait_until("it is healthy", lambda: cli.run(argv).returncode == 0)  # a busy machine has slow round trips
+        wait_until("it is healthy", lambda: run_cli(argv).returncode == 0)  # a busy machine has slow round trips
         cluster.kill9(third)
         cluster.leader()
-        done = cli.run(argv)
+        done = run_cli(argv)
         assert done.returncode == 6
         assert b"- m2 is down: " in done.stdout
         cluster.kill9(second)
         wait_until("m0 has no leader", lambda: not first.client.status().leader)
-        done = cli.run(argv)
+        done = run_cli(argv)
         assert done.returncode == 7
         assert done.stdout.startswith(b"The cluster is not accepting writes. 1 of 3 members are up.")
     finally:
@@ -104,7 +104,7 @@ def test_status_while_members_fail(cli: ForkedCli, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("setup", ["tls", "earlier release", "etcd"])
-def test_a_lost_quorum_is_reported_although_logins_fail(setup: str, cli: ForkedCli, tmp_path: Path, request) -> None:
+def test_a_lost_quorum_is_reported_although_logins_fail(setup: str, tmp_path: Path, request) -> None:
     flags, tls = [], {}
     if setup == "tls":
         cluster = SecureCluster(RAFTKV, tmp_path)
@@ -122,7 +122,7 @@ def test_a_lost_quorum_is_reported_although_logins_fail(setup: str, cli: ForkedC
             client.auth.add_user("root", "hunter2")
             client.auth.grant_role("root", "root")
             client.auth.enable()
-        plan = cli.run(("member", "replace", "m2", others[1].peer_url.replace("127.0.0.1", "m9"), "--dry-run", *flags))
+        plan = run_cli(("member", "replace", "m2", others[1].peer_url.replace("127.0.0.1", "m9"), "--dry-run", *flags))
         assert plan.returncode == 0, plan.stderr
         assert (b"The members do not report their settings" in plan.stdout) == (setup != "tls")
         assert (f"--trusted-ca-file={tls.get('ca')}".encode() in plan.stdout) == (setup == "tls")
@@ -130,7 +130,7 @@ def test_a_lost_quorum_is_reported_although_logins_fail(setup: str, cli: ForkedC
         cluster.kill9(*others)
 
         def report() -> bytes:
-            done = cli.run(("status", *flags))
+            done = run_cli(("status", *flags))
             return done.stdout + done.stderr if done.returncode == 7 else b""
 
         text = wait_until("status reports that no writes are taken", report)

@@ -20,7 +20,7 @@ from raftkv.cli.commands.top import Measured, Row, _lines, _query_members, top
 from raftkv.cli.output.stream import Format, Output
 from raftkv.client import Client, Op, OutcomeUnknown
 from raftkv.pb import rpc_pb2
-from tests.support.forked_cli import ForkedCli, Run
+from tests.support.cli import Run, run_cli
 from tests.support.processes import Server, clean_environment, free_port
 from tests.support.terminal import on_terminal
 
@@ -218,19 +218,19 @@ def test_invalid_command_line_is_rejected(run: Run, argv: str, code: int, messag
     assert done.stderr.decode().startswith(f"raftkv: {message}")
 
 
-def test_fallbacks_on_etcd(cli: ForkedCli, etcd_server: Server) -> None:
+def test_fallbacks_on_etcd(etcd_server: Server) -> None:
     with Client(etcd_server.endpoint) as client:
         client.delete(prefix="")
         for start in range(0, 1200, 100):  # more than a page
             client.txn().then(*(Op.put(f"many/{start + number}", "x") for number in range(100))).commit()
-    done = cli.run(("du", f"--endpoints={etcd_server.endpoint}"))
+    done = run_cli(("du", f"--endpoints={etcd_server.endpoint}"))
     assert lines(done) == [["1200", "-", "many/"], ["1200", "-", ""]]
     assert b"etcd and older raftkv do not report" in done.stderr
-    done = cli.run(("watchers", f"--endpoints={etcd_server.endpoint}"))
+    done = run_cli(("watchers", f"--endpoints={etcd_server.endpoint}"))
     assert done.returncode == 1
     assert b"cannot list its watchers" in done.stderr
     with busy_client(etcd_server.endpoint):
-        done = cli.run(("top", "--interval=500ms", f"--endpoints={etcd_server.endpoint}"))
+        done = run_cli(("top", "--interval=500ms", f"--endpoints={etcd_server.endpoint}"))
     assert done.returncode == 0
     assert b"Only changes are shown" in done.stderr
     assert b", -, " in next(line for line in done.stdout.splitlines() if line.endswith(b"jobs/a/"))

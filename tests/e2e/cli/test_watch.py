@@ -8,21 +8,19 @@ from typing import IO
 
 import pytest
 
-from tests.support.forked_cli import ForkedCli, Run
+from tests.support.cli import Run, run_cli
 from tests.support.processes import Server, clean_environment
 
 KEY, END = "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"
 
 
 @pytest.mark.parametrize(("variables", "seen"), [({KEY: "env/b"}, "env/b"), ({KEY: "env/", END: "env/b"}, "env/a")])
-def test_key_may_come_from_the_environment(
-    cli: ForkedCli, run: Run, member: Server, variables: dict[str, str], seen: str
-) -> None:
+def test_key_may_come_from_the_environment(run: Run, member: Server, variables: dict[str, str], seen: str) -> None:
     """As for etcdctl. The command fails, which ends the watch."""
     first = json.loads(run("put", "env/a", "1", "-o", "json").stdout)["revision"]
     run("put", "env/b", "1")
     environ = {"ETCDCTL_ENDPOINTS": member.endpoint, **variables}
-    done = cli.run(("watch", f"--rev={first}", "--", "false"), environ=environ)
+    done = run_cli(("watch", f"--rev={first}", "--", "false"), environ=environ)
     assert done.stdout.decode() == f"PUT\n{seen}\n1\n"
     assert done.stderr.startswith(b"raftkv: false failed with exit code 1")
 
@@ -35,11 +33,11 @@ def test_key_may_come_from_the_environment(
     ],
 )
 def test_conflicting_watch_variables_are_rejected(
-    cli: ForkedCli, run: Run, member: Server, words: list[str], variables: dict[str, str], message: str
+    run: Run, member: Server, words: list[str], variables: dict[str, str], message: str
 ) -> None:
     run("put", "a", "1")  # if the watch starts anyway, it exits at its first event
     environ = {"ETCDCTL_ENDPOINTS": member.endpoint, **variables}
-    done = cli.run(["watch", *words, "--rev=1", "--", "false"], environ=environ)
+    done = run_cli(["watch", *words, "--rev=1", "--", "false"], environ=environ)
     assert (done.returncode, done.stdout) == (128, b"")
     assert done.stderr.decode().startswith(f"raftkv: {message}")
 

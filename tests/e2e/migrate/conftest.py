@@ -9,7 +9,7 @@ import pytest
 from raftkv.client import Client
 from raftkv.testing._sandbox import clear_store
 from tests.e2e.migrate.support import RunImport
-from tests.support.forked_cli import ForkedCli
+from tests.support.cli import run_cli
 from tests.support.processes import RAFTKV, Server
 
 
@@ -34,11 +34,10 @@ def new_member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 @pytest.fixture(scope="session")
 def run_import() -> Iterator[RunImport]:
     def run(*argv: str, environ: Mapping[str, str] | None = None) -> tuple[int, str]:
-        done = cli.run(("import", "--command-timeout=60s", *argv), environ=environ)
+        done = run_cli(("import", "--command-timeout=60s", *argv), environ=environ)
         return done.returncode, (done.stdout + done.stderr).decode()
 
-    with ForkedCli() as cli:
-        yield run
+    return run
 
 
 def _emptied(server: Server) -> Iterator[Client]:

@@ -9,7 +9,7 @@ from typing import Final
 
 from raftkv.client import Client, Op
 from tests.e2e.migrate.support import content
-from tests.support.forked_cli import raftkv_script
+from tests.support.cli import raftkv_script
 from tests.support.processes import clean_environment
 from tests.support.terminal import on_terminal
 
