@@ -37,6 +37,8 @@ from tests.contract.support import (
     txn_op,
 )
 
+pytestmark = pytest.mark.all_rpc_servers
+
 BAD_URLS = (Code.INVALID_ARGUMENT, "etcdserver: given member URLs are invalid")
 VALUE_PROVIDED = (Code.INVALID_ARGUMENT, "etcdserver: value is provided")
 LATER = "a check that later patch releases have"
@@ -99,6 +101,27 @@ def test_open_ended_grant(guarded: Guarded, prefix: bytes) -> None:
     for key, range_end in ((b"\xff", b"\0"), (b"\xff", b""), (b"\0", b"\0")):
         with rejected(DENIED):
             user.range(key, range_end)
+
+
+@pytest.mark.parametrize("in_txn", [False, True])
+def test_a_delete_returns_previous_values_only_if_all_may_be_read(
+    guarded: Guarded, prefix: bytes, in_txn: bool
+) -> None:
+    """DEL-06."""
+    first, secret, end = prefix + b"a", prefix + b"b", prefix + b"c"
+    guarded.root.put(secret)
+    user = guarded.new_user((WRITE, first, end), (READ, first, secret))
+
+    def delete(range_end: bytes) -> None:
+        if in_txn:
+            user.txn([], [delete_op(first, range_end, prev_kv=True)])
+        else:
+            user.delete(first, range_end, prev_kv=True)
+
+    delete(secret)
+    with rejected(DENIED):
+        delete(secret + b"\0")
+    assert guarded.root.range(secret).count == 1
 
 
 @pytest.mark.parametrize("kind", [READ, WRITE, BOTH], ids=["READ", "WRITE", "READWRITE"])

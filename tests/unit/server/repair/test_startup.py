@@ -8,7 +8,7 @@ import os
 import shutil
 import socket
 from collections.abc import AsyncIterator, Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -17,24 +17,26 @@ import pytest
 
 from raftkv.config import Config, load
 from raftkv.errors import StartError
-from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.pb import peer_pb2
 from raftkv.raft import Entry, HardState
 from raftkv.raft.codec import encode_conf_state
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import build_routes
 from raftkv.server.bootstrap.data_dir import Booted, Ids, boot
-from raftkv.server.errors import Corrupt, CorruptWal
+from raftkv.server.errors import CHECKSUMS_INTACT, Corrupt, CorruptWal
 from raftkv.server.repair import kept_files, rebuild, startup
 from raftkv.server.repair.history import read_history
 from raftkv.server.repair.identity import SavedIdentity, other_urls, write_identity
 from raftkv.server.repair.marker import read_marker, write_marker
+from raftkv.server.repair.salvage import SelfSalvage
 from raftkv.server.repair.startup import Startup
 from raftkv.server.transport import Identity, SnapshotServer
-from raftkv.state.apply import Kind, encode_batch
+from raftkv.state.apply import encode_batch
 from raftkv.storage.backend import ReceivedSnapshot, header
 from raftkv.storage.backend.errors import CorruptionError, NoSpaceError
 from raftkv.storage.wal import Wal, files
 from raftkv.tools.snapshot.rebuild import rebuild as rebuild_command
+from tests.support.salvage import flip, put
 from tests.unit.server.peers_support import no_inspection, peer_service
 
 NAMES: Final = ("ours", "leader", "follower")
@@ -106,8 +108,7 @@ class Three:
 
     def _create(self, name: str) -> Booted:
         booted = boot(self._config(name))
-        put = rpc_pb2.PutRequest(key=b"k", value=VALUE).SerializeToString()
-        log = [Entry(TERM, index, data=encode_batch(1, index, [(Kind.PUT, put)])) for index in range(2, LAST + 1)]
+        log = [Entry(TERM, index, data=encode_batch(1, index, [put(b"k", VALUE)])) for index in range(2, LAST + 1)]
         booted.wal.stage(HardState(TERM, VOTE, LAST), log)
         booted.wal.sync()
         booted.applier.apply(log)
@@ -402,3 +403,58 @@ async def test_only_an_unreadable_sector_counts_as_corruption(
         assert three.repaired == ["store"]
     else:
         await _expect_stop(three, "The data is not corrupt")
+
+
+# --- salvage, when no peer has a snapshot -----------------------------------------------------------------------------
+
+
+@pytest.fixture
+def unaided(three: Three, monkeypatch: pytest.MonkeyPatch) -> Three:
+    """One peer is down. The other is being repaired too, and has no records to give."""
+
+    async def respond(_salvage: SelfSalvage, url: str, _wanted: object) -> peer_pb2.SalvageResponse | None:
+        stuck = peer_pb2.SalvageResponse(member_id=three.follower.identity.member_id, is_stuck=True)
+        return stuck if url == three.urls["follower"] else None
+
+    for peer in three.peers:
+        _stop(peer)
+    monkeypatch.setattr(SelfSalvage, "_call", respond)
+    return three
+
+
+def _append(three: Three, hard_state: HardState, *entries: Entry) -> None:
+    with closing(boot(three.config)) as booted:
+        booted.wal.stage(hard_state, list(entries))
+        booted.wal.sync()
+
+
+async def test_a_store_that_has_diverged_is_not_salvaged(unaided: Three) -> None:
+    write_marker(unaided.config.data_dir, Corrupt(f"its hash differs, {CHECKSUMS_INTACT}"))
+    before = unaided.contents()
+    with pytest.raises(StartError, match="no peer could help"):
+        await unaided.start()
+    assert (unaided.repaired, unaided.contents()) == ([], before)
+
+
+async def test_salvage_keeps_an_uncommitted_entry_without_applying_it(unaided: Three) -> None:
+    entry = Entry(TERM, LAST + 1, data=encode_batch(1, LAST + 1, [put(b"k", b"never committed")]))
+    _append(unaided, HardState(TERM, VOTE, LAST), entry)
+    write_marker(unaided.config.data_dir, Corrupt("a record does not match its checksum"))
+    with closing(await Startup(unaided.config).open()) as booted:
+        assert unaided.repaired == ["store"]
+        assert (booted.applier.index, booted.storage.last_index()) == (LAST, LAST + 1)
+        assert booted.store.get(booted.backend.read(), b"k").value == VALUE
+
+
+@pytest.mark.parametrize("has_voted_since", [False, True])
+async def test_a_wal_is_salvaged_only_with_its_last_vote(unaided: Three, has_voted_since: bool) -> None:
+    candidate, later = b"\x5a" * 8, HardState(TERM + 2, VOTE, LAST)
+    _append(unaided, HardState(TERM + 1, int.from_bytes(candidate), LAST))
+    if has_voted_since:
+        _append(unaided, later)
+    flip(unaided.segment, candidate)
+    if has_voted_since:
+        assert await unaided.start() == later
+    else:
+        with pytest.raises(StartError, match="its last vote or its last entries are corrupt"):
+            await unaided.start()
