@@ -89,11 +89,3 @@ def test_gateway_client(client_server: Server, record_client: RecordClient, clie
     if any(importlib.util.find_spec(module) is None for module in _REQUIRED_MODULES[client]):
         record_client.skip("the client library is not installed")
     _drive(client, case, "raftkv-first", client_server)
-
-
-def test_etcd3(record_client: RecordClient) -> None:
-    """The project that pyetcd was forked from."""
-    why = "its generated code cannot be imported with protobuf 4 or newer; pyetcd is its maintained fork"
-    record_client("etcd3", "0.12.0", "keys, watches, leases, locks")
-    record_client.note(why)
-    pytest.skip(f"not applicable: etcd3: {why}")
