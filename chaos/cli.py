@@ -172,8 +172,8 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
     if arguments.faults is None:
         arguments.faults = defaults
     if arguments.soak:
-        if arguments.compose or arguments.plain or arguments.subject == "etcd":
-            parser.error("--soak starts raftkv with all its features; omit --compose, --plain and --subject etcd")
+        if arguments.compose or arguments.plain or arguments.subject in ("etcd", "grpcio"):
+            parser.error("--soak starts raftkv with all its features; omit --compose, --plain and --subject")
         arguments.faults = _with_soak_operations(arguments.faults)
     if arguments.compose:
         if arguments.subject != "raftkv" or arguments.etcd or arguments.members:

@@ -15,7 +15,7 @@ pins() {
     --no-emit-index-url --no-emit-trusted-host --no-emit-find-links "$@"
 }
 
-pins "$@" --generate-hashes --extra s3 --extra encryption --output-file deploy/requirements.lock pyproject.toml
+pins "$@" --generate-hashes --all-extras --output-file deploy/requirements.lock pyproject.toml
 RAFTKV_COMPILED=1 pins "$@" --generate-hashes --allow-unsafe --only-build-deps --build-deps-for wheel \
   --output-file deploy/requirements-build.lock pyproject.toml
 

@@ -58,7 +58,7 @@ def connector(cluster: Cluster, config: ClusterConfig, user: str) -> Connect:
 
     def connect(member: str, timeout_s: float) -> AsyncClient:
         number = next(opened)
-        own = access if number % 2 == 0 else access._replace(ca=None)
+        own = access._replace(ca=None) if number % 2 and config.program.has_plaintext_beside_tls else access
         return own.client(endpoints[member], timeout_s, require_leader=number % 4 < 2)
 
     return connect

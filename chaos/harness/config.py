@@ -77,7 +77,8 @@ class ClusterConfig:
         """`members` includes this one. `new`: they bootstrap the cluster, as opposed to joining it."""
         hosts = member.directory.with_suffix(".hosts")
         hosts.write_text(hosts_text(member.number, self.slots))
-        client_urls = [f"{scheme}://{member.endpoint}" for scheme in dict.fromkeys(("http", self._scheme))]
+        schemes = ("http", self._scheme) if self.program.has_plaintext_beside_tls else (self._scheme,)
+        client_urls = [f"{scheme}://{member.endpoint}" for scheme in dict.fromkeys(schemes)]
         config = MemberConfig(
             name=member.name,
             data_dir=member.directory,

@@ -32,6 +32,11 @@ class Program(NamedTuple):
     restore: tuple[str, ...] = ()
     """The command that creates a member's data directory, given a snapshot file and etcd's flags."""
 
+    @property
+    def has_plaintext_beside_tls(self) -> bool:
+        """Whether one client port can serve both."""
+        return self.subject != "grpcio"
+
 
 def broken_builds() -> dict[str, str]:
     """Name -> the first line of its module's docstring."""
@@ -46,7 +51,12 @@ def broken_builds() -> dict[str, str]:
 
 def subjects() -> dict[str, str]:
     """Every value of `--subject`, with a description."""
-    return {"raftkv": "this checkout", "etcd": "the real etcd (--etcd chooses another binary)"} | broken_builds()
+    return {
+        "raftkv": "this checkout",
+        "grpcio": "this checkout with --rpc-server=grpcio",
+        "etcd": "the real etcd (--etcd chooses another binary)",
+        **broken_builds(),
+    }
 
 
 def program_of(subject: str, etcd: Path | None = None) -> Program:
@@ -57,14 +67,15 @@ def program_of(subject: str, etcd: Path | None = None) -> Program:
         version = output.partition("\n")[0].rpartition(" ")[2]
         restore = (str(path.with_name("etcdutl")), "snapshot", "restore")
         return Program(subject, version, (str(path),), ("--snapshot-count=500",), restore)
-    if subject == "raftkv":
+    if subject in ("raftkv", "grpcio"):
         command = (sys.executable, "-m", "raftkv")
     elif subject in broken_builds():
         command = (sys.executable, "-m", f"chaos.broken.{subject}")
     else:
         raise CannotRunError(f"unknown subject {subject!r}; choose from: {', '.join(subjects())}")
     output = json.loads(_output_of((sys.executable, "-m", "raftkv", "version", "-o", "json")))
-    return Program(subject, output["raftkv"], (*command, "serve"), ("--snapshot-catchup-entries=100",), _RESTORE)
+    serve = ("serve", "--rpc-server=grpcio") if subject == "grpcio" else ("serve",)
+    return Program(subject, output["raftkv"], (*command, *serve), ("--snapshot-catchup-entries=100",), _RESTORE)
 
 
 def _packaged_etcd() -> Path:

@@ -22,14 +22,15 @@ _NATIVE = "native"
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "all_rpc_servers: runs on raftkv's RPC server and on grpcio's")
+    config.addinivalue_line("markers", "all_rpc_servers(quick): also runs on grpcio's server; if quick, in make test")
     config.addinivalue_line("markers", "native_only(reason): needs a feature that the grpcio server lacks")
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """All RPC servers call the same handlers, so one of them is enough to test a handler."""
-    needs_all = metafunc.definition.get_closest_marker("all_rpc_servers") is not None
-    servers = ["etcd"] if _ETCD else [_NATIVE, GRPCIO] if needs_all else [_NATIVE]
+    """The RPC servers share their handlers, but those take other branches under grpcio, whose calls have no flow."""
+    servers = ["etcd" if _ETCD else _NATIVE]
+    if not _ETCD and (mark := metafunc.definition.get_closest_marker("all_rpc_servers")):
+        servers.append("grpcio" if mark.kwargs.get("quick") else GRPCIO)
     for fixture, scope in (("shared_server", "session"), ("start_server", "function")):
         if fixture in metafunc.fixturenames:
             metafunc.parametrize(fixture, servers, indirect=True, scope=scope)

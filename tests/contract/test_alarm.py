@@ -26,6 +26,8 @@ from tests.contract.support import (
 from tests.support.processes import Program
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.all_rpc_servers
+
 _GET, _ACTIVATE, _DEACTIVATE = (
     rpc_pb2.AlarmRequest.GET,
     rpc_pb2.AlarmRequest.ACTIVATE,

@@ -5,6 +5,8 @@ import pytest
 from tests.contract.support import COMPACTED, DELETE, FUTURE, Client, Connected, StartServer, prefix_end, rejected
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.all_rpc_servers
+
 
 @pytest.mark.parametrize("physical", [False, True])
 def test_compaction_removes_older_revisions(client: Client, prefix: bytes, physical: bool) -> None:

@@ -23,6 +23,8 @@ from tests.contract.support import (
 )
 from tests.support.processes import Program
 
+pytestmark = pytest.mark.all_rpc_servers
+
 _NOT_LEADER = (Code.UNKNOWN, "election: not leader")
 _NO_LEADER = (Code.UNKNOWN, "election: no leader")
 _NO_KEY = (Code.UNKNOWN, '"leader" field must be provided')

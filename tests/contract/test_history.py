@@ -14,6 +14,8 @@ from tests.contract.gateway import Gateway
 from tests.support.processes import Server
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.all_rpc_servers
+
 NO_TIMES = "etcd does not record timestamps"
 
 

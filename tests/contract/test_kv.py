@@ -23,6 +23,8 @@ from tests.contract.support import (
     txn_op,
 )
 
+pytestmark = pytest.mark.all_rpc_servers(quick=True)
+
 
 def test_one_revision_for_a_whole_transaction(client: Client, prefix: bytes) -> None:
     """KV-02, KV-03, TXN-54."""

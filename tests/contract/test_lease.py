@@ -19,6 +19,8 @@ from tests.contract.support import (
 )
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.all_rpc_servers
+
 _EXISTS = (Code.FAILED_PRECONDITION, "etcdserver: lease already exists")
 _TOO_LARGE = (Code.OUT_OF_RANGE, "etcdserver: too large lease TTL")
 _MAX_TTL_S = 9_000_000_000

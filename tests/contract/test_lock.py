@@ -31,6 +31,8 @@ from tests.support.grpc_calls import connect
 from tests.support.processes import Server
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.all_rpc_servers
+
 _EXPIRED = (Code.UNKNOWN, "mutex: session is expired")
 _STOPPED = (Code.UNAVAILABLE, "etcdserver: server stopped")
 

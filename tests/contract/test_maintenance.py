@@ -13,6 +13,8 @@ from raftkv.pb import rpc_pb2
 from tests.contract.support import TIMEOUT_S, Client, Code, Connected, StartServer, put_op, rejected
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.all_rpc_servers
+
 VALIDATE, ENABLE, CANCEL = (
     rpc_pb2.DowngradeRequest.VALIDATE,
     rpc_pb2.DowngradeRequest.ENABLE,

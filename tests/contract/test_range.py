@@ -7,6 +7,8 @@ import pytest
 from raftkv.pb import rpc_pb2
 from tests.contract.support import COMPACTED, FUTURE, Client, Code, prefix_end, rejected
 
+pytestmark = pytest.mark.all_rpc_servers
+
 _Range = rpc_pb2.RangeRequest
 _SORT_OPTION = (Code.INVALID_ARGUMENT, "etcdserver: invalid sort option")
 

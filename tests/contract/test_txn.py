@@ -24,6 +24,8 @@ from tests.contract.support import (
     txn_op,
 )
 
+pytestmark = pytest.mark.all_rpc_servers
+
 _Compare = rpc_pb2.Compare
 _Ops = Sequence[rpc_pb2.RequestOp]
 

@@ -52,10 +52,10 @@ def test_lock_file_satisfies_pyproject(lock: str, table: str, key: str) -> None:
         assert version in each.specifier, f"deploy/{lock} has {each.name} {version}: run `make lock`"
 
 
-def test_the_image_can_back_up_to_s3_and_encrypt() -> None:
+def test_the_image_has_the_optional_dependencies() -> None:
     pinned = pins("requirements.lock")
     extras = tomllib.loads((TOP / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-    for each in map(Requirement, extras["s3"] + extras["encryption"]):
+    for each in map(Requirement, extras["s3"] + extras["encryption"] + extras["grpcio"]):
         assert pinned[each.name] in each.specifier
 
 

@@ -70,6 +70,17 @@ def test_it_serves_without_root_and_stops_on_sigterm(image, start):
     assert docker("inspect", "-f", "{{.State.ExitCode}}", container) == "0"
 
 
+def test_both_images_serve_with_grpcio(image, etcd_image, start):
+    for container in (
+        start_healthy(start, image, "serve", "--rpc-server=grpcio"),
+        start(etcd_image, "etcd", "--rpc-server=grpcio"),
+    ):
+        put(container, "etcdctl")
+        assert "cygrpc" in docker("exec", container, "cat", "/proc/1/maps")
+        docker("stop", "-t", 60, container)
+        assert docker("inspect", "-f", "{{.State.ExitCode}}", container) == "0"
+
+
 SETTINGS = {
     "data-dir": "/var/lib/raftkv/other",
     "listen-client-urls": "http://0.0.0.0:4001",
