@@ -21,7 +21,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 
-.PHONY: help setup run cluster cluster-stop test test-all compiled compatibility lint format proto client lock bench kubernetes kubeadm chaos sim differential upstream release-check release-data dist images smoke docs clean
+.PHONY: help setup run cluster cluster-stop test test-all coverage compiled compatibility lint format proto client lock bench kubernetes kubeadm chaos sim differential upstream release-check release-data dist images smoke docs clean
 
 help:           ## Show this list
 	@grep -hE '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 14
@@ -56,6 +56,14 @@ test: setup     ## Run the tests that are not marked slow: 6 to 10 minutes (PYTE
 
 test-all: setup ## Run all tests: about 50 minutes (some need Go, Docker or root: see tests/README.md)
 	@$(TESTS) $(PYTEST)
+
+coverage: setup ## Show the branches that no test takes, child processes included (much faster on Python 3.14)
+	@rm -rf build/coverage; mkdir -p build/coverage
+	@RAFTKV_SOURCES="$(CURDIR)/raftkv" $(BIN)/coverage run -m pytest -m "not nightly and not docker" $(PYTEST); status=$$?; \
+	 $(BIN)/coverage combine -q && $(BIN)/coverage json -q -o build/coverage/report.json && \
+	 $(BIN)/coverage report --show-missing --skip-covered > build/coverage/missing.txt && \
+	 $(BIN)/python -m tests.tooling.branch_coverage build/coverage/report.json || exit 1; \
+	 echo "The lines and branches that no test takes are in build/coverage/missing.txt"; exit $$status
 
 compatibility: setup ## Test every rule of the etcd API; write docs/reference/compatibility.md, and the evidence to build/
 	@rm -f $(RULES); $(BIN)/python -m pytest $(PYTEST) --rules=all --compatibility-report=$(RULES); status=$$?; \

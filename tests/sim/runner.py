@@ -48,6 +48,13 @@ class _Worker:
             return Outcome(self.scenario, "" if is_excused else f"the process was killed by signal {number}")
         return outcome
 
+    def finish(self) -> None:
+        """Lets an idle worker exit by itself, so that it can save its coverage."""
+        if self.process.is_alive():
+            self.connection.send(None)
+            self.process.join()
+        self.end()
+
     def end(self) -> None:
         """Other workers have inherited the pipe, so closing it is not enough to stop this one."""
         self.connection.close()
@@ -63,8 +70,10 @@ def _work(connection: Connection) -> None:
     while os.getppid() == parent:  # a killed parent does not close the pipe, because other workers have it too
         if connection.poll(POLL_S):
             try:
-                scenario: Scenario = connection.recv()
+                scenario: Scenario | None = connection.recv()
             except EOFError:
+                return
+            if scenario is None:
                 return
             connection.send(run(scenario))
 
@@ -84,7 +93,7 @@ def run_all(scenarios: Iterable[Scenario], jobs: int) -> Iterator[Outcome]:
                 outcome = worker.result()
                 following = next(waiting, None)
                 if following is None:
-                    worker.end()
+                    worker.finish()
                 else:
                     if not worker.process.is_alive():
                         worker = _Worker()

@@ -98,6 +98,8 @@ def _main():
     gc.disable()
     for name in _MODULES:
         importlib.import_module(f"raftkv.{name}")
+    if "coverage" in sys.modules:
+        sys.modules["coverage"].Coverage.current().save()  # or each fork would save the imports again
     gc.freeze()
     gc.enable()
     tests = socket.socket(fileno=int(sys.argv[1]))
