@@ -52,7 +52,7 @@ compiled: setup ## Compile what every request passes, for `make run` (COMPILED=0
 	@$(COMPILE) build
 
 test: setup     ## Run the tests that are not marked slow: 6 to 10 minutes (PYTEST="-k name" to choose, COMPILED=1: compiled)
-	@$(TESTS) -m "not slow" $(PYTEST)
+	@$(TESTS) -m "not slow" --hypothesis-profile=quick $(PYTEST)
 
 test-all: setup ## Run all tests: about 50 minutes (some need Go, Docker or root: see tests/README.md)
 	@$(TESTS) $(PYTEST)

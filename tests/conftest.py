@@ -3,15 +3,16 @@
 With RAFTKV_TEST_SUBJECT=etcd the tests run against etcd 3.5.1, to check the tests themselves.
 """
 
+import gc
 import os
 import signal
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import pytest
-from hypothesis import HealthCheck, settings
 
 from raftkv.system.compiled import IS_COMPILED
+from tests.support.examples import register_profiles
 
 if TYPE_CHECKING:  # grpcio is loaded only by tests that start a server
     from tests.support.processes import Program, Server
@@ -30,9 +31,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
-# Machine load must not affect the result of a test.
-settings.register_profile("raftkv", deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.load_profile("raftkv")
+register_profiles()
 
 
 def subject_kind() -> str:
@@ -40,6 +39,17 @@ def subject_kind() -> str:
     if kind not in {"raftkv", "etcd"}:
         raise pytest.UsageError(f"RAFTKV_TEST_SUBJECT is {kind!r}; it must be raftkv or etcd")
     return kind
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """The modules and the tests last until the end, so no garbage collection needs to scan them."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -1,4 +1,4 @@
-"""Three real members in typical use: with etcdctl, like a Kubernetes API server, and through a crash.
+"""Three real members in typical use: with etcdctl, like a Kubernetes API server, and through faults.
 
 `make test` runs these, so they stay few and short. The other contract and cluster tests cover the details.
 """
@@ -14,6 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv import testing
+from raftkv.client import EtcdError
 from raftkv.pb import rpc_pb2
 from tests.support import etcd_tools
 from tests.support.cluster import Cluster
@@ -125,6 +127,23 @@ def test_etcdctl_watches(etcdctl: Etcdctl) -> None:
         assert [read_line() for _ in range(3)] == ["PUT", "w", "1"]
         etcdctl("del", "w")
         assert [read_line() for _ in range(2)] == ["DELETE", "w"]
+
+
+def test_a_partitioned_leader_is_replaced_and_acknowledges_nothing() -> None:
+    with testing.Cluster(3) as cluster:
+        old = cluster.wait_for_leader()
+        with old.client(timeout=_TIMEOUT_S) as minority:
+            minority.put("k", "before")
+            cluster.partition(old)
+            with pytest.raises(EtcdError):
+                minority.with_timeout(0.2).put("unacknowledged", "v")
+            with cluster.wait_for_leader().client(timeout=_TIMEOUT_S) as majority:
+                assert majority.get("k").value == b"before"
+                majority.put("k", "after")
+            with pytest.raises(EtcdError):
+                minority.with_timeout(0.2).get("k")
+            cluster.heal()
+            assert minority.get("k").value == b"after"
 
 
 # --- a Kubernetes API server ------------------------------------------------------------------------------------------

@@ -66,6 +66,7 @@ def trace_of(seed: int, hash_seed: str) -> str:
     return done.stdout.splitlines()[-1]
 
 
+@pytest.mark.slow
 def test_operator_actions_succeed() -> None:
     """Otherwise they would test nothing."""
     jobs = ("defragment", "compact", "move_leader", "large_writes", "quotas")
@@ -158,6 +159,7 @@ def test_overtaken_directory_sync_does_not_revert_names(tmp_path: Path) -> None:
     assert disk._names == [made, removed]
 
 
+@pytest.mark.slow
 def test_unexpected_exit_of_a_newly_joined_member_fails_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
     remove = Operator._remove_other_than
 
@@ -172,6 +174,7 @@ def test_unexpected_exit_of_a_newly_joined_member_fails_the_run(monkeypatch: pyt
     assert "unexpected exit" in run(replace(fault_free, members=3, until_s=12.0)).failure
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("probes_know", [True, False])
 def test_outvoted_member_must_not_be_ready(monkeypatch: pytest.MonkeyPatch, probes_know: bool) -> None:
     watch_readiness = Monitors.watch_readiness
@@ -189,6 +192,7 @@ def test_outvoted_member_must_not_be_ready(monkeypatch: pytest.MonkeyPatch, prob
     assert not failure if probes_know else "passes /readyz although it rejects calls" in failure
 
 
+@pytest.mark.slow
 def test_same_seed_gives_same_trace_in_another_process() -> None:
     assert any(each.name == "corrupt" for each in draw(7).faults)
     assert trace_of(7, "1") == trace_of(7, "2")
@@ -207,6 +211,7 @@ def test_invariants_hold(seed: int) -> None:
     assert not outcome.failure, f'reproduce with: make sim SIM="--seed {seed}"\n{outcome.failure}\n{outcome.trace}'
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", regressions.names())
 def test_regression_scenario_passes(name: str) -> None:
     outcome = run(regressions.load(name))
@@ -215,6 +220,7 @@ def test_regression_scenario_passes(name: str) -> None:
     )
 
 
+@pytest.mark.slow
 def test_idle_workers_exit() -> None:
     """Otherwise they would keep the descriptors that they inherited open."""
     before = set(active_children())
@@ -300,6 +306,7 @@ def test_source_digest_ignores_comments() -> None:
     assert "".join(code_of(first)) != "".join(code_of(third))
 
 
+@pytest.mark.slow
 def test_run_imports_nothing_that_the_source_digest_excludes() -> None:
     program = """
 import sys
@@ -317,6 +324,7 @@ print([name for name in sys.modules if f"{name.replace('.', '/')}/".startswith(_
     assert done.stdout.strip() == "[]"
 
 
+@pytest.mark.slow
 def test_runs_do_not_leak_memory() -> None:
     """A worker performs thousands of runs."""
     run(draw(1))

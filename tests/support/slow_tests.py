@@ -1,15 +1,19 @@
-"""A pytest plugin: which tests are too slow for `make test`.
+"""A pytest plugin: which tests are too slow for `make test`, and which for the CI of every change.
 
-A test is slow if it has the mark `slow`, is in one of SLOW_FOLDERS, or uses one of SLOW_FIXTURES. `make test` leaves
-these out. At the end of every run there is a list of the other tests that took longer than LIMIT_S. It is only a list,
-because a busy machine makes every test slow.
+A test is slow if it has the mark `slow` or `nightly`, is in one of SLOW_FOLDERS, uses one of SLOW_FIXTURES, or repeats
+another with a later `seed`. It is nightly if it has that mark or uses one of NIGHTLY_FIXTURES.
+
+At the end of every run there is a list of the other tests that took longer than LIMIT_S. It is only a list, because a
+busy machine makes every test slow.
 
 Tests that need an earlier release are slow too, and get the mark `upgrade`.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Final
 
 import pytest
@@ -25,26 +29,50 @@ SLOW_FIXTURES: Final = frozenset(
         "shared_cluster",
         "three_members",
         # build another program first
+        "bbolt",
         "etcd_program",
         "go_client",
-        "grpcurl",
         "h2spec",
     }
 )
+NIGHTLY_FIXTURES: Final = frozenset({"grpcurl", "porcupine"})
+QUICK_SEEDS: Final = 2
 RELEASE_FOLDER: Final = "tests/e2e/releases/"
 RELEASE_FIXTURES: Final = frozenset({"old_program", "second_program", "third_program"})
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Saves importing the files whose tests would all be deselected."""
+    name = os.path.relpath(collection_path, config.rootpath)
+    is_slow = f"{name}/".startswith(SLOW_FOLDERS) and not any(each.startswith(name) for each in FAST_FILES)
+    return True if is_slow and config.getoption("markexpr") == "not slow" else None
+
+
 @pytest.hookimpl(tryfirst=True)  # before pytest chooses by marks
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    quick_seeds: dict[str, set[object]] = {}
     for item in items:
         is_in_slow_folder = item.nodeid.startswith(SLOW_FOLDERS) and not item.nodeid.startswith(FAST_FILES)
         fixtures = getattr(item, "fixturenames", ())
         is_upgrade = item.nodeid.startswith(RELEASE_FOLDER) or not RELEASE_FIXTURES.isdisjoint(fixtures)
         if is_upgrade:
             item.add_marker("upgrade")
-        if is_upgrade or is_in_slow_folder or not SLOW_FIXTURES.isdisjoint(fixtures):
+        if not NIGHTLY_FIXTURES.isdisjoint(fixtures):
+            item.add_marker("nightly")
+        is_long = item.get_closest_marker("nightly") or _has_later_seed(item, quick_seeds)
+        if is_upgrade or is_in_slow_folder or is_long or not SLOW_FIXTURES.isdisjoint(fixtures):
             item.add_marker("slow")
+
+
+def _has_later_seed(item: pytest.Item, quick_seeds: dict[str, set[object]]) -> bool:
+    """`quick_seeds`: the first seeds of each test function."""
+    parameters = item.callspec.params if hasattr(item, "callspec") else {}
+    if "seed" not in parameters:
+        return False
+    quick = quick_seeds.setdefault(item.nodeid.partition("[")[0], set())
+    if len(quick) < QUICK_SEEDS:
+        quick.add(parameters["seed"])
+    return parameters["seed"] not in quick
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

@@ -37,7 +37,11 @@ def found(find: Callable[..., Any], *arguments: Any) -> Any:
 
 
 @pytest.fixture(
-    params=[etcd_tools.etcd_program, etcd_tools.etcd_3_6_program, etcd_tools.older_etcd_program],
+    params=[
+        etcd_tools.etcd_program,
+        pytest.param(etcd_tools.etcd_3_6_program, marks=pytest.mark.nightly),
+        etcd_tools.older_etcd_program,
+    ],
     ids=["newest", "3.6", "3.5.1"],
 )
 def etcd(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Server]:

@@ -38,7 +38,7 @@ class Etcd:
         return done.stdout
 
 
-@pytest.fixture(scope="session", params=["3.5.1", OLDER, VERSION])
+@pytest.fixture(scope="session", params=["3.5.1", pytest.param(OLDER, marks=pytest.mark.nightly), VERSION])
 def etcd(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Etcd:
     found = Etcd(request.param, tmp_path_factory.mktemp("etcd-programs"))
     try:

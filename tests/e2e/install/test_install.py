@@ -33,7 +33,7 @@ def packages(tmp_path_factory):
     return copy.parent / "dist"
 
 
-@pytest.fixture(scope="module", params=["pure", "compiled"])
+@pytest.fixture(scope="module", params=["pure", pytest.param("compiled", marks=pytest.mark.nightly)])
 def kind(request):
     if request.param == "compiled" and not which("cc"):
         pytest.skip("the compiled wheel needs a C compiler")

@@ -28,7 +28,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     return report
 
 
-@pytest.fixture(scope="session", params=["subject", pytest.param("etcd", marks=pytest.mark.slow)])
+@pytest.fixture(scope="session", params=["subject", pytest.param("etcd", marks=pytest.mark.nightly)])
 def program(request: pytest.FixtureRequest, subject_program: Program) -> Program:
     """The program under test, then the real etcd: the same requests, the same checks."""
     if request.param == "subject":

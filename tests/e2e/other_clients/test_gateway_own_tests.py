@@ -29,7 +29,7 @@ driver lacks."""
 _RESULT: Final = re.compile(r"^Ran (\d+) tests in .*?^OK(?: \(skipped=(\d+)\))?$", re.MULTILINE | re.DOTALL)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.timeout(_LIMIT_S + 60)
 @pytest.mark.parametrize("client", _MODULES)
 def test_upstream_test_suite_passes(

@@ -9,7 +9,7 @@ from tests.e2e.other_clients.client_program import RunScenario, check_it_can_fai
 from tests.e2e.other_clients.client_table import RecordClient
 from tests.support.processes import Server
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.nightly
 
 _ON_ONE_SERVER = {
     "kv": "keys, ranges, namespaces, error messages",

@@ -284,8 +284,8 @@ def test_the_generator_rejects_a_corrupt_or_missing_object(tmp_path: Path) -> No
                 operations("pages")
 
 
+@pytest.mark.nightly
 @needs_go
-@pytest.mark.slow
 @pytest.mark.timeout(1500)  # the first run builds etcd and the generators
 def test_a_short_run_measures_every_row_and_survives_a_broken_subject(tmp_path: Path) -> None:
     output = tmp_path / "run.json"

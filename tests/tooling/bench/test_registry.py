@@ -89,7 +89,7 @@ def test_bad_sizes_are_rejected(nodes: str, capsys: pytest.CaptureFixture[str]) 
     assert "argument --nodes" in capsys.readouterr().err
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_short_run_measures_everything_without_errors(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     sizes = ["--nodes=100", "--pods=600", "--bindings=1200", "--seconds=0.5"]
     code = main(["registry", *sizes, "--subjects=pure", f"--data-root={tmp_path}"])

@@ -11,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from chaos.checkers.linearizability import Interval, Order, first_failure, search, until
+from tests.support.examples import examples
 
 Action = tuple[str, int]
 """("write", what) or ("read", what it saw), on a register that begins with 0."""
@@ -107,13 +108,13 @@ def histories(draw: st.DrawFn) -> list[Interval[Action]]:
 
 
 @given(histories())
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=examples(400))
 def test_search_agrees_with_brute_force(history: list[Interval[Action]]) -> None:
     assert (search(history, 0, step) is Order.EXISTS) == every_order(history)
 
 
 @given(histories())
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200))
 def test_first_failure_finds_the_shortest_invalid_prefix(history: list[Interval[Action]]) -> None:
     """Up to the culprit's return there is no order; up to every earlier return there is one."""
     if search(history, 0, step) is not Order.IMPOSSIBLE:

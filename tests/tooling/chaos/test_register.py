@@ -14,6 +14,7 @@ from chaos.checkers.linearizability import Interval, Order, Step, search
 from chaos.checkers.register import Action
 from chaos.checkers.verdict import Result
 from chaos.history import Kind, Op
+from tests.support.examples import examples
 from tests.tooling.chaos.support import cas, delete, failed, missed, read, unknown, write
 
 GOOD = {
@@ -192,7 +193,7 @@ def key_histories(draw: st.DrawFn) -> list[Op]:
 
 
 @given(key_histories())
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300))
 def test_simplifications_do_not_change_the_verdict(history: list[Op]) -> None:
     kept = [interval for _, interval in register.intervals_of(history)]
     everything = [interval for interval in kept if interval.returned < math.inf]
@@ -205,7 +206,7 @@ def test_simplifications_do_not_change_the_verdict(history: list[Op]) -> None:
 
 
 @given(key_histories())
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300))
 def test_shrinking_never_invalidates_a_valid_history(history: list[Op]) -> None:
     """Otherwise the evidence could show calls that are correct."""
     plain = dict(enumerate(interval for _, interval in register.intervals_of(history)))

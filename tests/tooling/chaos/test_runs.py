@@ -64,7 +64,7 @@ def test_stale_reads_fail_the_run(run_chaos) -> None:
     assert {verdict["workload"] for verdict in violated(report)} & {"register", "all"}
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_short_soak_restores_its_backup_but_does_not_pass(run_chaos) -> None:
     code, report = run_chaos("--soak --seconds=2 --faults=none --workloads=register")
     assert violated(report) == []

@@ -14,6 +14,7 @@ from raftkv.rpc.codes import Code
 from raftkv.server.consensus.reads import _is_abandoned
 from raftkv.server.errors import RequestTimedOut
 from raftkv.state.apply import Kind
+from tests.support.examples import examples
 from tests.unit.api.claims_support import Services, WaitingCall, delete, observed, put
 
 NOT_LEADER = (Code.UNKNOWN, "election: not leader")
@@ -247,7 +248,7 @@ def test_observer_ignores_a_read_that_completes_after_it_closed(services: Servic
     assert not services.watchers
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=examples(100))
 @given(
     st.lists(
         st.tuples(st.sampled_from(("put", "delete", "commit", "settle", "stall", "resume")), st.integers(1, 3)),

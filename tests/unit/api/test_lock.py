@@ -17,6 +17,7 @@ from raftkv.rpc.service import Method, MethodKind
 from raftkv.server.errors import ProposalLost, RequestTimedOut, Stopped
 from raftkv.state.apply import Kind
 from raftkv.state.auth import AuthOldRevision, Identity, InvalidAuthToken
+from tests.support.examples import examples
 from tests.unit.api.auth_support import Tokens
 from tests.unit.api.claims_support import Services, WaitingCall, delete, locked
 from tests.unit.api.support import raw
@@ -415,7 +416,7 @@ def test_cleanup_works_with_an_expired_token(monkeypatch: pytest.MonkeyPatch) ->
 _STEPS = ("lock", "cancel", "unlock", "revoke", "commit", "iterate", "settle")
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150))
 @given(st.lists(st.tuples(st.sampled_from(_STEPS), st.integers(0, 3)), max_size=40))
 def test_there_is_one_owner_at_a_time(steps: list[tuple[str, int]]) -> None:
     """LK-03 to LK-08, LK-11: a granted lock was the oldest claim at the revision in its response.

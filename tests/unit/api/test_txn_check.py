@@ -11,6 +11,7 @@ from raftkv.api.errors import Status
 from raftkv.api.txn_check import TxnSummary, _Overlaps, check_txn
 from raftkv.pb import rpc_pb2
 from raftkv.steps import run_to_end
+from tests.support.examples import examples
 
 Op = rpc_pb2.RequestOp
 Txn = rpc_pb2.TxnRequest
@@ -107,7 +108,7 @@ def txns(depth: int) -> st.SearchStrategy[Txn]:
     return st.builds(lambda success, failure: Txn(success=success, failure=failure), branch, branch)
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=examples(400))
 @given(txns(depth=2))
 def test_overlap_check_matches_the_model(txn: Txn) -> None:
     """TXN-20 to TXN-27."""

@@ -14,6 +14,7 @@ from raftkv.pb.splice import framed
 from raftkv.rpc.codes import Code
 from raftkv.state.apply import Kind
 from raftkv.state.mvcc.watch import EventBatch
+from tests.support.examples import examples
 from tests.support.fakes import FakeCall
 from tests.unit.api.support import MEMBER_ID, FakeNode, Served, raw
 
@@ -109,7 +110,7 @@ def big_events(*sizes: int) -> list[bytes]:
     return [framed(b"\x5a", raw(event)) for event in events]
 
 
-@settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=examples(100), suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.lists(st.integers(0, 120) | st.integers(250, 400), min_size=1, max_size=8))
 def test_fragments_are_as_few_as_the_limit_allows(fake_node: FakeNode, sizes: list[int]) -> None:
     """W-80, W-81: cut between events only, each fragment filled until the next event would reach the limit."""

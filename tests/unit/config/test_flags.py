@@ -11,6 +11,7 @@ from raftkv.config.flags import read_flags
 from raftkv.config.inputs import SPELLINGS
 from raftkv.config.settings import env_name
 from raftkv.errors import ConfigError, UsageError
+from tests.support.examples import examples
 
 
 def test_value_as_next_argument() -> None:
@@ -177,7 +178,7 @@ _FLAGS = st.sampled_from([f"--{name}" for name in sorted(SPELLINGS) if name != "
 _TEXTS = st.sampled_from(["", "0", "-1", "1s", "a=b", "http://h:1", "jwt", "[]", "1" * 5000]) | st.text(max_size=9)
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300))
 @given(st.lists(st.builds(lambda flag, text: f"{flag}={text}", _FLAGS, _TEXTS) | _FLAGS | _TEXTS, max_size=4))
 def test_arbitrary_command_lines_raise_only_config_errors(argv: list[str]) -> None:
     with contextlib.suppress(ConfigError):

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from raftkv.config import Config, load
 from raftkv.config.yamlfile import MAX_FILE_BYTES, YAML_PATHS, read_yaml
 from raftkv.errors import ConfigError
+from tests.support.examples import examples
 
 
 @pytest.fixture
@@ -211,7 +212,7 @@ _VALUES = st.recursive(
 )
 
 
-@settings(max_examples=150, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
+@settings(max_examples=examples(150), suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(
     text=st.dictionaries(_KEYS, _VALUES, max_size=4).map(lambda tree: yaml.safe_dump(tree).encode())
     | st.binary(max_size=60)

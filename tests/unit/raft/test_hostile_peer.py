@@ -26,6 +26,7 @@ from raftkv.raft import (
     Snapshot,
     WalCorrupt,
 )
+from tests.support.examples import examples
 
 SMALL = st.integers(0, 6)
 CONFS = st.builds(
@@ -100,7 +101,7 @@ class Victim:
                 self.node.advance_apply(ready.committed_entries[-1].index)
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=examples(400))
 @given(EVENTS)
 def test_follower_raises_only_documented_errors(events: list[Message | str]) -> None:
     victim = Victim()
@@ -117,7 +118,7 @@ def test_follower_raises_only_documented_errors(events: list[Message | str]) -> 
         committed, term = victim.node.committed, victim.node.term
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200))
 @given(EVENTS)
 def test_leader_raises_only_documented_errors(events: list[Message | str]) -> None:
     victim = Victim()

@@ -12,9 +12,6 @@ from raftkv.raft.raft import _HANDLERS, Raft
 from raftkv.raft.types import Role
 from tests.unit.raft.simulator import Simulator
 
-SEEDS_PER_BLOCK = 20
-BLOCKS = 20
-
 
 def _run(seed: int, steps: int = 900) -> Simulator:
     simulator = Simulator(seed)
@@ -27,10 +24,9 @@ def _run(seed: int, steps: int = 900) -> Simulator:
     return simulator
 
 
-@pytest.mark.parametrize("block", range(BLOCKS))
-def test_safety_and_liveness_hold_for_every_seed(block: int) -> None:
-    for seed in range(block * SEEDS_PER_BLOCK, (block + 1) * SEEDS_PER_BLOCK):
-        _run(seed)
+@pytest.mark.parametrize("seed", range(400))
+def test_safety_and_liveness_hold_for_every_seed(seed: int) -> None:
+    _run(seed)
 
 
 def test_seed_from_the_environment() -> None:
@@ -104,6 +100,7 @@ PLANTED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.sources
 @pytest.mark.parametrize("plant", PLANTED)
 def test_a_missing_condition_of_the_read_rule_gives_a_stale_read(plant, monkeypatch) -> None:

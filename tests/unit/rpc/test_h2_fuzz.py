@@ -16,6 +16,7 @@ from raftkv.rpc.http2.frames import END_HEADERS, END_STREAM, PREFACE, frame
 from raftkv.rpc.limits import DEFAULT_LIMITS
 from raftkv.rpc.stats import Stats
 from tests.support.call_count import calls_during
+from tests.support.examples import examples
 from tests.unit.rpc.kit import Peer, message, plain_block, request
 
 BLOCKS = [plain_block(request(f"/test.Echo/{name}")) for name in ("Unary", "Hold", "Bidi", "Count", "None")]
@@ -61,13 +62,13 @@ def feed(data: bytes, cuts: list[int]) -> bytes:
     return written
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300))
 @given(sessions, st.lists(st.integers(1, 400), max_size=8))
 def test_chunking_changes_nothing(data: bytes, cuts: list[int]) -> None:
     assert feed(data, cuts) == feed(data, [])
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200))
 @given(sessions, st.lists(st.tuples(st.integers(0, 600), st.integers(0, 255)), max_size=6))
 def test_corrupt_sessions(data: bytes, mutations: list[tuple[int, int]]) -> None:
     mutated = bytearray(data)
@@ -77,7 +78,7 @@ def test_corrupt_sessions(data: bytes, mutations: list[tuple[int, int]]) -> None
     feed(bytes(mutated), [])
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200))
 @given(st.binary(max_size=300), st.booleans())
 def test_noise(data: bytes, after_preface: bool) -> None:
     peer = Peer(start=False)
@@ -85,7 +86,7 @@ def test_noise(data: bytes, after_preface: bool) -> None:
     peer.connection.connection_lost()
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200))
 @given(sessions)
 def test_noise_for_a_client(data: bytes) -> None:
     connection = ClientConnection(DEFAULT_LIMITS, Stats(), lambda: None, lambda: None, 0.0)

@@ -9,11 +9,12 @@ from hypothesis import strategies as st
 
 from raftkv.rpc.http2.frames import ErrorCode, Http2Error
 from raftkv.rpc.http2.headers import _HUFFMAN_BITS, HeaderReader, HeaderWriter, literal, literal_indexed_name
+from tests.support.examples import examples
 
 texts = st.sampled_from([b"a", b"bb", b"token", b"x" * 300, b"grpc-timeout", b"0", b"\xff"])
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150))
 @given(st.lists(st.lists(st.tuples(texts, texts), max_size=5), max_size=40), st.sampled_from([4096, 100, 0]))
 def test_cached_blocks_equal_decoded_ones(lists: list[list[tuple[bytes, bytes]]], table_bytes: int) -> None:
     encoder = hpack.Encoder()
@@ -26,7 +27,7 @@ def test_cached_blocks_equal_decoded_ones(lists: list[list[tuple[bytes, bytes]]]
         assert (known if known is not None else reader.read(block)) == headers
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=examples(100))
 @given(st.lists(st.lists(st.tuples(texts, texts), max_size=5).map(tuple), max_size=30))
 def test_encoded_blocks_are_decoded_by_another_implementation(lists: list[tuple[tuple[bytes, bytes], ...]]) -> None:
     writer = HeaderWriter()

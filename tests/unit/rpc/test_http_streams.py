@@ -20,6 +20,7 @@ from raftkv.rpc.http2 import frames
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.limits import Limits
 from raftkv.rpc.stats import Stats
+from tests.support.examples import examples
 from tests.unit.rpc.kit import HTTP_REQUEST, Peer
 
 GET = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"
@@ -469,7 +470,7 @@ _FRAGMENTS = st.one_of(
 )
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300))
 @given(st.lists(_FRAGMENTS, max_size=12).map(b"".join), st.lists(st.integers(1, 500), max_size=6))
 def test_random_input_raises_nothing(data: bytes, cuts: list[int]) -> None:
     """H-28."""

@@ -9,6 +9,7 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invaria
 
 from raftkv.server.errors import TooManyRequests
 from raftkv.server.maintenance.list_budget import MIN_PROGRESS_BYTES, STALLED_S, BudgetShare, ListBudget
+from tests.support.examples import examples
 
 
 class Recorder:
@@ -249,5 +250,5 @@ class Model(RuleBasedStateMachine):
         assert (self.budget.in_flight_bytes, self.budget.waiting) == (0, 0)
 
 
-Model.TestCase.settings = settings(max_examples=100, stateful_step_count=40, deadline=None)
+Model.TestCase.settings = settings(max_examples=examples(100), stateful_step_count=40)
 TestModel = Model.TestCase

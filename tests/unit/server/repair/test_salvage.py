@@ -120,13 +120,15 @@ async def check_any_corruption(original: Original, work: Path, seed: int) -> Non
     assert found.revision > right.revision
 
 
-@pytest.mark.parametrize("seed", [*range(15), *(pytest.param(each, marks=pytest.mark.slow) for each in range(15, 200))])
+@pytest.mark.parametrize(
+    "seed", [*range(15), *(pytest.param(each, marks=pytest.mark.nightly) for each in range(15, 200))]
+)
 async def test_any_corruption_costs_only_what_it_has_hit(original: Original, tmp_path: Path, seed: int) -> None:
     await check_any_corruption(original, tmp_path, seed)
     shutil.rmtree(tmp_path)
 
 
-@pytest.mark.parametrize("seed", [*range(3), *(pytest.param(each, marks=pytest.mark.slow) for each in range(3, 30))])
+@pytest.mark.parametrize("seed", [*range(3), *(pytest.param(each, marks=pytest.mark.nightly) for each in range(3, 30))])
 def test_corrupt_copies_complete_each_other(original: Original, tmp_path: Path, seed: int) -> None:
     rng, copies = Random(seed), [tmp_path / name for name in "abc"]
     for copy in copies:

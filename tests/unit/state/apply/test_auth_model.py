@@ -29,6 +29,7 @@ from raftkv.state.auth import (
     UserExists,
     UserNotFound,
 )
+from tests.support.examples import examples
 from tests.unit.state.apply.auth_requests import (
     NEVER_STALE,
     READ,
@@ -339,7 +340,7 @@ def state(machine: Machine) -> tuple[bool, int, dict[str, set[str]], dict[str, d
     )
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150))
 @given(logs)
 def test_every_result_follows_the_rules(log: list[list[Step]]) -> None:
     """AU-03, AU-10 to AU-35, AU-37, AU-40, AU-41, AU-49, AU-51, AU-70 to AU-76; in memory and after a restart."""
@@ -356,7 +357,7 @@ def test_every_result_follows_the_rules(log: list[list[Step]]) -> None:
         assert state(machine) == expected
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=examples(40))
 @given(log=logs, commits=st.sets(st.integers(1, 10)), died_after=st.integers(0, 10), data=st.data())
 def test_batches_and_crashes_do_not_change_the_results(
     log: list[list[Step]], commits: set[int], died_after: int, data: st.DataObject

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from raftkv.raft import Entry
 from raftkv.state.apply import Applied
+from tests.support.examples import examples
 from tests.unit.state.apply.logs import logs
 from tests.unit.state.apply.support import Machine, machines, plain
 
@@ -34,7 +35,7 @@ def assert_same_state(one: Machine, other: Machine) -> None:
     assert one.alarms.active() == other.alarms.active()
 
 
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=examples(30))
 @given(entries=logs(), commits=st.sets(st.integers(1, 8)))
 def test_batches_and_commits_do_not_change_the_results(entries: list[Entry], commits: set[int]) -> None:
     """RF-52: two members apply the same log in different groups."""
@@ -45,7 +46,7 @@ def test_batches_and_commits_do_not_change_the_results(entries: list[Entry], com
         assert_same_state(one, other)
 
 
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=examples(30))
 @given(entries=logs(), commits=st.sets(st.integers(1, 8)), died_after=st.integers(0, 8), data=st.data())
 def test_crash_at_any_point_does_not_change_the_results(
     entries: list[Entry], commits: set[int], died_after: int, data: st.DataObject

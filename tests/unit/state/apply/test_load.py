@@ -16,6 +16,7 @@ from raftkv.raft import ConfState, Entry
 from raftkv.state.apply import CORRUPT, NOSPACE, Applier, Kind, NoSpaceAlarm
 from raftkv.state.lease import NotPrimaryLessor
 from raftkv.storage.backend import Meta, SchemaError
+from tests.support.examples import examples
 from tests.support.store_check import check
 from tests.unit.state.apply.logs import logs
 from tests.unit.state.apply.support import (
@@ -158,7 +159,7 @@ def test_both_members_behave_identically_afterwards(both: tuple[Machine, Machine
     assert old.applier.state_hash == new.applier.state_hash
 
 
-@settings(max_examples=15, deadline=None)
+@settings(max_examples=examples(15))
 @given(past=logs(), log=logs(), more=logs())
 def test_any_history_can_be_replaced(past: list[Entry], log: list[Entry], more: list[Entry]) -> None:
     """Any old state, any snapshot, any later entries."""

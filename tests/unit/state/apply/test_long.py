@@ -15,6 +15,7 @@ from raftkv.state.apply import txn as transactions
 from raftkv.state.lease import lessor
 from raftkv.state.mvcc import range_cache, writer
 from raftkv.steps import run_to_end
+from tests.support.examples import examples
 from tests.unit.state.apply.logs import logs
 from tests.unit.state.apply.support import Machine, delete, entry, machines, plain, put, txn
 from tests.unit.state.apply.test_determinism import assert_same_state
@@ -70,7 +71,7 @@ def small_steps() -> object:
         yield
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60))
 @given(entries=logs(KEYS), max_work=st.integers(0, 6))
 def test_steps_do_not_change_the_result(entries: list[Entry], max_work: int) -> None:
     with machines(2) as (one, other):
@@ -82,7 +83,7 @@ def test_steps_do_not_change_the_result(entries: list[Entry], max_work: int) -> 
         assert seen(one) == seen(other), "lists had read the state before"
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=examples(40))
 @given(entries=logs(KEYS), max_work=st.integers(0, 6), die_after=st.integers(0, 12))
 def test_crash_between_two_steps_leaves_nothing_of_the_entry(
     entries: list[Entry], max_work: int, die_after: int

@@ -36,6 +36,7 @@ from raftkv.state.membership import (
     TooManyLearners,
 )
 from raftkv.storage.backend import BackendError, Meta
+from tests.support.examples import examples
 from tests.unit.state.apply.support import (
     MEMBER_ID,
     TERM,
@@ -317,7 +318,7 @@ STEPS = st.one_of(
 )
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60))
 @given(steps=st.lists(st.tuples(STEPS, st.sampled_from(ConfChangeTransition)), max_size=14))
 def test_members_and_configuration_always_match(
     shared_machine: Machine, steps: list[tuple[tuple[Any, ...], ConfChangeTransition]]

@@ -23,6 +23,7 @@ from raftkv.state.mvcc import Writer
 from raftkv.state.mvcc.userkeys import get_record
 from raftkv.storage.backend import Meta
 from raftkv.storage.backend.schema import REVISION_BYTES, pack_u64
+from tests.support.examples import examples
 from tests.support.tables import overwrite
 from tests.unit.state.apply.logs import logs
 from tests.unit.state.apply.support import (
@@ -196,7 +197,7 @@ def hash_after_each(machine: Machine, entries: Sequence[Entry]) -> dict[int, int
     return hashes
 
 
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=examples(30))
 @given(entries=logs(), data=st.data())
 def test_batches_commits_compactions_and_crashes_do_not_change_the_hash(
     entries: list[Entry], data: st.DataObject
@@ -445,7 +446,7 @@ def pair() -> Iterator[tuple[Machine, Machine]]:
         each.close()
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=examples(100))
 @given(ours=logs(), theirs=logs(), common=st.integers(1, 8))
 def test_hashes_differ_from_the_first_different_effect_on(
     pair: tuple[Machine, Machine], ours: list[Entry], theirs: list[Entry], common: int

@@ -15,6 +15,7 @@ from raftkv.state.apply import read_only_txn as module
 from raftkv.state.apply import txn as txn_module
 from raftkv.state.mvcc import MvccError
 from raftkv.state.mvcc import scan as scan_module
+from tests.support.examples import examples
 from tests.unit.state.apply.support import Machine, compact, delete, grant, outcome, put, raw, txn
 from tests.unit.state.apply.txn_model import Model
 
@@ -112,7 +113,7 @@ def attached(machine: Machine) -> dict[int, list[bytes]]:
     return {lease: machine.lessor.keys(machine.backend.read(), lease) for lease in (1, 2)}
 
 
-@settings(max_examples=250, deadline=None, suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much])
+@settings(max_examples=examples(250), suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much])
 @given(requests=st.lists(VALID, min_size=1, max_size=4))
 def test_transactions_follow_the_rules(shared_machine: Machine, requests: list[rpc_pb2.TxnRequest]) -> None:
     """Compares the result, every header in it, the keys afterwards, and their leases."""
@@ -142,7 +143,7 @@ READ_ONLY = st.builds(
 )
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60))
 @given(request=READ_ONLY)
 def test_read_only_transaction_gives_the_same_response_as_through_the_log(
     shared_machine: Machine, request: rpc_pb2.TxnRequest
@@ -177,7 +178,7 @@ SOME_ORDER = st.fixed_dictionaries({"sort_order": st.integers(0, 2), "sort_targe
 
 
 @pytest.mark.parametrize(("step_keys", "max_scans"), [(1, 8), (2, 1), (2000, 1)])
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=examples(30))
 @given(request=READ_ONLY, orders=st.lists(SOME_ORDER, min_size=6, max_size=6))
 def test_read_only_transaction_in_steps_reads_one_state(
     step_keys: int, max_scans: int, request: rpc_pb2.TxnRequest, orders: list[dict[str, Any]]

@@ -16,6 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from raftkv.state.lease import LeaseExists, LeaseExpired, LeaseNotFound, Lessor
 from raftkv.state.lease.expiry import REVOKE_RETRY_S
 from raftkv.steps import run_to_end
+from tests.support.examples import examples
 from tests.support.store_writes import revoke_lease
 from tests.support.tables import open_tables
 
@@ -242,4 +243,4 @@ class LessorModel(RuleBasedStateMachine):
 
 
 TestLessorModel = LessorModel.TestCase
-TestLessorModel.settings = settings(max_examples=100, stateful_step_count=40, deadline=None)
+TestLessorModel.settings = settings(max_examples=examples(100), stateful_step_count=40)

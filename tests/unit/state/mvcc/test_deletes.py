@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from raftkv.state.mvcc import Writer, writer
 from raftkv.storage.backend.schema import Tables
+from tests.support.examples import examples
 from tests.support.store_writes import delete_range
 from tests.unit.state.mvcc.support import Disk
 
@@ -24,7 +25,7 @@ def one_by_one(batch: Writer, start: bytes, end: bytes) -> list[bytes]:
     return [revision for key in keys for revision in delete_range(batch, key)]
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60))
 @given(script=SCRIPTS, step_keys=st.sampled_from([1, 2, 5, 1000]))
 def test_range_delete_equals_single_deletes(
     script: list[tuple[list[tuple[bytes, bytes, int]], bytes, bytes]], step_keys: int

@@ -14,6 +14,7 @@ from raftkv.state.mvcc import scan as scan_module
 from raftkv.state.mvcc import sort as ordering_module
 from raftkv.state.mvcc.codec import KeyState, parse_event
 from raftkv.storage.backend.schema import pack_revision, unpack_revision
+from tests.support.examples import examples
 from tests.support.store_writes import delete_range, new_writer
 from tests.unit.state.mvcc.support import Disk, Model, Write, key_value, response, run
 
@@ -316,10 +317,10 @@ def _after_put(old: KeyState | None, key: bytes, main: int, value: bytes | None,
 
 TestStoreModel = StoreModel.TestCase
 TestStoreModel.settings = settings(
-    max_examples=60,
+    max_examples=examples(60),
     stateful_step_count=30,
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much],
 )
 TestUncheckedStoreModel = UncheckedStoreModel.TestCase
-TestUncheckedStoreModel.settings = settings(TestStoreModel.settings, max_examples=25)
+TestUncheckedStoreModel.settings = settings(TestStoreModel.settings, max_examples=examples(25))

@@ -13,6 +13,7 @@ from raftkv.state.mvcc import RangeQuery
 from raftkv.state.mvcc import scan as scan_module
 from raftkv.state.mvcc import sort as module
 from raftkv.state.mvcc.sort import KV_OVERHEAD_BYTES, Backwards, Ordering, SortedRuns
+from tests.support.examples import examples
 from tests.unit.state.mvcc.support import Disk, response
 
 RUNS = st.lists(st.lists(st.integers(0, 5), max_size=6), max_size=6)
@@ -31,7 +32,7 @@ def fill(order: Ordering, runs: list[list[int]]) -> list[tuple[int, bytes]]:
 
 
 @pytest.mark.sources
-@settings(max_examples=300)
+@settings(max_examples=examples(300))
 @given(RUNS, st.booleans(), st.integers(0, 9), st.sampled_from([0, 4, 10_000]))
 def test_merged_runs_equal_a_single_sort(runs: list[list[int]], descend: bool, limit: int, max_best: int) -> None:
     """RNG-06, RNG-11: equal values stay in the order of the keys, in both directions."""
@@ -47,7 +48,7 @@ def test_merged_runs_equal_a_single_sort(runs: list[list[int]], descend: bool, l
     assert list(order.encoded_kvs()) == wanted[: limit or None]
 
 
-@settings(max_examples=300)
+@settings(max_examples=examples(300))
 @given(RUNS, st.integers(0, 9))
 def test_descending_key_order(runs: list[list[int]], limit: int) -> None:
     """RNG-06, RNG-11: no more is kept than the limit and one run."""

@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftkv.state.mvcc import times
+from tests.support.examples import examples
 from tests.unit.state.mvcc.support import Disk
 
 NOON_S = 1_800_000_000
@@ -52,7 +53,7 @@ def clock() -> Iterator[Clock]:
     made.disk.close()
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60))
 @given(st.lists(st.tuples(st.integers(-30, 100), st.integers(0, 4)), min_size=1, max_size=25))
 def test_lookups_match_the_list_of_all_writes(steps: list[tuple[int, int]]) -> None:
     """Even if the clock goes backwards."""

@@ -10,6 +10,7 @@ from raftkv.state.mvcc.userkeys import delete_record, get_record, put_record, wa
 from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.schema import KEY_CHUNK, LONGER
 from tests.support.call_count import calls_during
+from tests.support.examples import examples
 from tests.unit.state.mvcc.support import Disk
 
 RECORD = b"r" * 36
@@ -19,7 +20,7 @@ chunk = st.sampled_from([b"\x00", b"\xff", b"c" * 479, b"c" * 480, b"c" * 481, b
 some_key = st.lists(chunk, min_size=1, max_size=4).map(b"".join)
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60))
 @given(st.lists(some_key, max_size=12, unique=True), some_key, some_key, st.data())
 def test_walk_yields_the_interval_in_order(keys: list[bytes], start: bytes, end: bytes, data: st.DataObject) -> None:
     disk = Disk()

@@ -17,6 +17,7 @@ from raftkv.state.mvcc.watch.range_index import (
     prefix_end,
     watch_interval,
 )
+from tests.support.examples import examples
 
 KEYS = st.text(alphabet="\x00a\xff", min_size=1, max_size=4).map(lambda text: text.encode("latin-1"))
 
@@ -114,11 +115,11 @@ class IndexModel(RuleBasedStateMachine):
 
 
 TestIndexModel = IndexModel.TestCase
-TestIndexModel.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestIndexModel.settings = settings(max_examples=examples(60), stateful_step_count=40)
 
 
 @given(st.lists(st.tuples(st.integers(0, 60), st.integers(1, 30)), unique=True, max_size=80), st.data())
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60))
 def test_tree_stays_balanced_whatever_the_order(spans: list[tuple[int, int]], data: st.DataObject) -> None:
     tree: IntervalTree[int] = IntervalTree()
     named = [(bytes((lo,)), bytes((lo + size,))) for lo, size in spans]

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from raftkv.state.mvcc.watch import EventBatch, Watcher, WatchHub, catchup, hub
+from tests.support.examples import examples
 from tests.unit.state.mvcc.watch_history import DELETE, PUT, Change, RecordingSink, WatchedHistory, parsed_events
 
 KEYS = [b"a", b"a\x00", b"ab", b"abc", b"b", b"b\xff", b"\xff", b"\xff\xff", b"n" * 200]
@@ -291,4 +292,4 @@ class HubModel(RuleBasedStateMachine):
 
 
 TestHubModel = HubModel.TestCase
-TestHubModel.settings = settings(max_examples=150, stateful_step_count=40, deadline=None)
+TestHubModel.settings = settings(max_examples=examples(150), stateful_step_count=40)

@@ -206,6 +206,7 @@ def test_copy_on_write_file_system_needs_space_for_rewrites(tmp_path: Path, monk
     backend.close()
 
 
+@pytest.mark.disk
 @pytest.mark.usefixtures("no_shared_memory")
 def test_existing_blocks_are_not_allocated_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A full XFS would reject them, although they exist, and the log must be replayed."""

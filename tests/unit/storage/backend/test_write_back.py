@@ -13,6 +13,8 @@ import pytest
 from raftkv.storage.backend.durability import write_back as module
 from raftkv.storage.backend.durability.write_back import STEP_BYTES, write_back
 
+pytestmark = pytest.mark.disk
+
 
 class Kernel:
     def __init__(self, *errors: int) -> None:

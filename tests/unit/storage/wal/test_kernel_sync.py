@@ -10,6 +10,8 @@ import pytest
 from raftkv.raft import Entry, HardState
 from raftkv.storage.wal import KernelSync, Wal, WalIoError
 
+pytestmark = pytest.mark.disk
+
 
 @pytest.fixture
 def kernel() -> KernelSync:

@@ -10,6 +10,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from raftkv.raft import HardState
 from raftkv.storage.wal import LogPosition
+from tests.support.examples import examples
 from tests.unit.storage.wal.support import LogModel, abandon, create, entries, reopen
 
 
@@ -102,4 +103,4 @@ class WalModel(RuleBasedStateMachine):
 
 
 TestWalModel = WalModel.TestCase
-TestWalModel.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestWalModel.settings = settings(max_examples=examples(60), stateful_step_count=40)
