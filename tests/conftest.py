@@ -41,6 +41,11 @@ def subject_kind() -> str:
     return kind
 
 
+def pytest_xdist_auto_num_workers() -> int:
+    """More than there are cores, since tests spend much of their time waiting for elections, leases and disks."""
+    return len(os.sched_getaffinity(0)) + 2
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[None]:
     """The modules and the tests last until the end, so no garbage collection needs to scan them."""

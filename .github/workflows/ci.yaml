@@ -1,4 +1,4 @@
-# The stages of .ci/run that every change must pass, one job each.
+# The stages of .ci/run, one job each: those that every change must pass, and the long ones every night.
 # This file is checked with actionlint, but has never run on GitHub.
 name: CI
 
@@ -6,12 +6,15 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 3 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
@@ -22,8 +25,9 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [lint, sim, seeds, test, cluster, chaos, upgrade, compiled, smoke, e2e]
-    steps:
+        stage: [lint, sim, test, cluster, chaos, upgrade, compiled, smoke, e2e]
+        flags: [""]
+    steps: &steps
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # the tests run earlier releases from the history
@@ -36,9 +40,21 @@ jobs:
           go-version: stable
           cache-dependency-path: "**/go.sum"
       # Root installs the optional tools, mounts small disks and creates network namespaces.
-      - run: sudo env "PATH=$PATH" "LD_LIBRARY_PATH=$LD_LIBRARY_PATH" .ci/run ${{ matrix.stage }}
+      - run: sudo env "PATH=$PATH" "LD_LIBRARY_PATH=$LD_LIBRARY_PATH" .ci/run ${{ matrix.flags }} ${{ matrix.stage }}
       - if: always()
         uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.stage }}
           path: build/ci
+
+  nightly:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    name: ${{ matrix.stage }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [seeds, long, bugs, grpcio]
+        flags: [--strict] # or a failing seed would go unnoticed
+    steps: *steps

@@ -93,6 +93,6 @@ def test_a_slow_python_is_replaced_if_a_faster_one_can_be_installed(ci, tmp_path
 def test_the_hosted_workflow_runs_every_stage():
     listed = subprocess.run(["bash", ROOT / ".ci/run", "--list"], capture_output=True, text=True, check=True).stdout
     jobs = yaml.safe_load((ROOT / ".github/workflows/ci.yaml").read_text())["jobs"]
-    assert jobs["change"]["strategy"]["matrix"]["stage"] == [
-        line.split()[0] for line in listed.splitlines() if not line.endswith("(release)")
-    ]
+    change, nightly = (jobs[each]["strategy"]["matrix"]["stage"] for each in ("change", "nightly"))
+    assert change == [line.split()[0] for line in listed.splitlines() if not line.endswith(("(nightly)", "(release)"))]
+    assert nightly == [line.split()[0] for line in listed.splitlines() if line.endswith("(nightly)")]

@@ -1,5 +1,6 @@
 """Which tests `make test` leaves out, and which it should."""
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -35,5 +36,17 @@ def test_a_slow_fixture_makes_a_test_slow(request: pytest.FixtureRequest, monkey
 def test_every_slow_fixture_exists(request: pytest.FixtureRequest) -> None:
     """One that was renamed would let its tests into `make test`."""
     sources = "\n".join(path.read_text() for path in request.config.rootpath.glob("tests/**/*.py"))
-    missing = [name for name in slow_tests.SLOW_FIXTURES | slow_tests.RELEASE_FIXTURES if f"def {name}(" not in sources]
+    names = slow_tests.SLOW_FIXTURES | slow_tests.NIGHTLY_FIXTURES | slow_tests.RELEASE_FIXTURES
+    missing = [name for name in names if f"def {name}(" not in sources]
     assert not missing
+
+
+def test_only_the_first_seeds_of_each_test_are_quick() -> None:
+    def is_slow(test: str, **parameters: object) -> bool:
+        item = SimpleNamespace(nodeid=f"{test}[x]", callspec=SimpleNamespace(params=parameters))
+        return slow_tests._has_later_seed(item, quick)
+
+    quick: dict[str, set[object]] = {}
+    assert [is_slow("a", seed=seed) for seed in (5, 6, 7, 5)] == [False, False, True, False]
+    assert not is_slow("b", seed=7)
+    assert not is_slow("a", size=7)
