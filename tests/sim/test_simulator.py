@@ -250,7 +250,7 @@ def test_every_planted_bug_can_be_planted() -> None:
             pass
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.sources
 def test_failing_scenario_is_shrunk() -> None:
     failed = next(each for seed in range(1, 31) if (each := run(bugs.draw_with("event_dropped", seed))).failure)
