@@ -245,7 +245,7 @@ def choose(*words: str) -> list[subjects.Program]:
 
 def test_subjects_are_directories_or_commands() -> None:
     other, tuned = choose(
-        "--subjects=other", f"--subject=tuned=A=1 {REPOSITORY} --list-cache-bytes=0", "--subject=other=B='x y' srv -v"
+        "--subjects=other", f"--subject=tuned=A=1 '{REPOSITORY}' --list-cache-bytes=0", "--subject=other=B='x y' srv -v"
     )
     assert (other.name, other.command, other.environment) == ("other", ("srv", "-v"), {"B": "x y"})
     assert tuned.command == (sys.executable, "-m", "raftkv", "serve", "--list-cache-bytes=0")

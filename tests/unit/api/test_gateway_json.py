@@ -281,6 +281,7 @@ _ANY_JSON = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(_ANY_JSON, st.sampled_from(REQUESTS))
 def test_any_json_is_parsed_or_rejected(value: Any, kind: type[Message]) -> None:
     try:

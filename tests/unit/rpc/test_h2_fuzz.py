@@ -7,6 +7,7 @@ import random
 from functools import partial
 from itertools import pairwise
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -115,6 +116,7 @@ def _mutated(rng: random.Random, seeds: list[bytes]) -> bytes:
     return bytes(data)
 
 
+@pytest.mark.slow
 def test_many_corrupt_sessions() -> None:
     """RAFTKV_FUZZ_INPUTS sets their number, 2000 by default. A million take about five minutes.
 

@@ -53,6 +53,7 @@ PROTOCOLS: dict[str, Callable[[], tuple[Callable[[bytes], None], Iterable[bytes]
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_body_in_tiny_fragments_takes_little_memory(protocol: str) -> None:
     send, fragments = PROTOCOLS[protocol]()

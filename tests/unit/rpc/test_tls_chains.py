@@ -54,6 +54,7 @@ def rejection(*args):
     return None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", cases())
 def test_a_handshake_accepts_the_chain_or_explains_why_not(name, tmp_path):
     case = cases()[name]

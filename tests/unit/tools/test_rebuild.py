@@ -441,6 +441,7 @@ async def test_crash_with_the_log_kept(where: str, new: bool, directories: tuple
         assert value(booted) == b"right 5"
 
 
+@pytest.mark.slow
 @pytest.mark.crash
 @pytest.mark.parametrize(("where", "new"), [(FINISH, False), (RECORD, False), (INSTALL, True), (SWAP, True)])
 async def test_crash_with_the_log_restarted(where: str, new: bool, directories: tuple[Path, Path]) -> None:

@@ -416,6 +416,7 @@ sys.exit(run(["snapshot", "restore", *sys.argv[2:]]))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.crash
 @pytest.mark.parametrize(
     "where",

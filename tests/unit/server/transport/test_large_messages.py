@@ -35,6 +35,7 @@ class Owner:
     def on_rejected(self, peer_id: int, rejection: Exception) -> None: ...
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["http", "https"])
 async def test_append_of_any_size_is_delivered(tmp_path: Path, scheme: str) -> None:
     """LIM-03. An entry can be as large as --max-request-bytes allows, and is sent whole."""

@@ -29,6 +29,7 @@ def test_writes_stay_within_the_reserved_space(machine: Machine, key_bytes: int)
     assert machine.backend.size_bytes <= machine.backend._space.reserved_bytes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lease", [0, 1])
 @pytest.mark.parametrize("key_bytes", [100, 300, 480, 481, 900, 100_000])
 def test_keys_stay_within_the_reserved_space(machine: Machine, key_bytes: int, lease: int) -> None:

@@ -124,6 +124,7 @@ GETS = [Op(request_range=rpc_pb2.RangeRequest(key=b"p/%d" % number)) for number 
 PUTS = [Op(request_put=rpc_pb2.PutRequest(key=b"p/%d" % number, prev_kv=True)) for number in range(10)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "write"),
     [

@@ -166,6 +166,7 @@ def rule_promote(view: ClusterView, target: int, match: int | None, leader_match
 # --- against the code -------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("strict", [True, False])
 @pytest.mark.parametrize("learner", [True, False])
 def test_additions(learner: bool, strict: bool) -> None:
@@ -194,6 +195,7 @@ def test_removals(strict: bool) -> None:
     assert seen == ({None, NotEnoughStarted, UnhealthyCluster} if strict else {None})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("strict", [True, False])
 def test_promotions(strict: bool) -> None:
     """CL-41 to CL-43."""

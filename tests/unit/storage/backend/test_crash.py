@@ -138,6 +138,7 @@ def test_defragment_survives_a_crash_at_each_step(tmp_path: Path, stores: Stores
     assert [each.content for each in found] == [OLD] * first + [NEW] * (len(found) - first)
 
 
+@pytest.mark.slow
 def test_creating_survives_a_crash_at_each_step(tmp_path: Path, stores: Stores) -> None:
     step = 0
     while (status := in_child(partial(_create, tmp_path / str(step), step))) == CRASHED:

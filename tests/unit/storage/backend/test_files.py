@@ -92,6 +92,7 @@ def test_installed_and_defragmented_files_are_small(tmp_path: Path) -> None:
         backend.close()
 
 
+@pytest.mark.disk
 def test_reserved_blocks_survive_a_restart(tmp_path: Path) -> None:
     """The disk may be full by now, but replaying the log needs the space that was reserved for it."""
     backend = Backend.open(tmp_path)

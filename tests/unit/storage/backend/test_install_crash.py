@@ -187,6 +187,7 @@ class PowerCuts:
         return outcome
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_power_cut_at_each_step_of_receiving_and_installing(
     tmp_path: Path, stores: Stores, data: bytes, monkeypatch: pytest.MonkeyPatch, seed: int
@@ -206,6 +207,7 @@ def test_a_power_cut_at_each_step_of_receiving_and_installing(
     assert len(cuts.outcomes) - len(certain) < 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("staged", [False, True])
 def test_a_power_cut_at_each_step_of_the_start_that_installs(
     tmp_path: Path, stores: Stores, data: bytes, monkeypatch: pytest.MonkeyPatch, staged: bool

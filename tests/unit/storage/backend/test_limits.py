@@ -103,6 +103,7 @@ def test_io_error_during_open_is_reported(tmp_path: Path, stores: Stores, monkey
     stores.open(tmp_path)
 
 
+@pytest.mark.disk
 def test_quota_beyond_the_maximum_map_size_is_rejected(tmp_path: Path) -> None:
     """The largest map is tried; the kernel decides whether it is possible."""
     with pytest.raises(LimitError):

@@ -234,6 +234,7 @@ def test_replaced_checkpoint_is_not_overwritten_before_the_rename_is_durable(
         assert (os.fstat(kept.fileno()).st_ino, kept.read()) == (older, before)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_waiting")
 def test_a_power_cut_soon_after_a_process_was_killed_in_a_checkpoint(
     tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
