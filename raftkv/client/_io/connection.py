@@ -259,6 +259,8 @@ def reason_of(error: OSError) -> str:
         return f"TLS: {error.verify_message}"
     if isinstance(error, ssl.SSLError) and error.reason:
         return f"TLS: {error.reason.lower().replace('_', ' ')}"
+    if isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError):  # without a reason on Debian 12's Python
+        return "TLS: unexpected eof"
     if isinstance(error, TimeoutError):
         return "timed out"
     return error.strerror or str(error)

@@ -92,6 +92,12 @@ def test_installed_and_defragmented_files_are_small(tmp_path: Path) -> None:
         backend.close()
 
 
+def skip_without_extents(directory: Path) -> None:
+    with (directory / "data.mdb").open("rb") as file:
+        if not blocks_end(file.fileno()):
+            pytest.skip("this file system does not report the extents of a file")
+
+
 @pytest.mark.disk
 def test_reserved_blocks_survive_a_restart(tmp_path: Path) -> None:
     """The disk may be full by now, but replaying the log needs the space that was reserved for it."""
@@ -99,6 +105,7 @@ def test_reserved_blocks_survive_a_restart(tmp_path: Path) -> None:
     backend.reserve(40 * MIB)
     before_bytes = (tmp_path / "data.mdb").stat().st_blocks
     backend.close()
+    skip_without_extents(tmp_path)
     backend = Backend.open(tmp_path)
     assert (tmp_path / "data.mdb").stat().st_blocks >= before_bytes
     backend.close()
@@ -214,9 +221,7 @@ def test_existing_blocks_are_not_allocated_again(tmp_path: Path, monkeypatch: py
     backend = Backend.open(tmp_path)
     backend.reserve(20 * MIB)
     backend.close()
-    with (tmp_path / "data.mdb").open("rb") as file:
-        if not blocks_end(file.fileno()):
-            pytest.skip("this file system does not report the extents of a file")
+    skip_without_extents(tmp_path)
 
     def no_space(_fd: int, _offset: int, _size: int) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")

@@ -103,11 +103,14 @@ def test_io_error_during_open_is_reported(tmp_path: Path, stores: Stores, monkey
     stores.open(tmp_path)
 
 
-@pytest.mark.disk
 def test_quota_beyond_the_maximum_map_size_is_rejected(tmp_path: Path) -> None:
     """The largest map is tried; the kernel decides whether it is possible."""
-    with pytest.raises(LimitError):
-        choose_map_size(tmp_path, MAX_BYTES, 0)
+
+    def work() -> None:
+        with pytest.raises(LimitError, match=f"{MAX_BYTES // GIB} GiB"):
+            choose_map_size(tmp_path, MAX_BYTES, 0)
+
+    with_address_space(MAX_BYTES // 2, work)
 
 
 def test_failed_mmap_is_not_reported_as_corruption(tmp_path: Path) -> None:
