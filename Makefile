@@ -51,10 +51,10 @@ cluster-stop: setup ## Stop these members; their data is kept
 compiled: setup ## Compile what every request passes, for `make run` (COMPILED=0 runs the sources)
 	@$(COMPILE) build
 
-test: setup     ## Run the tests that are not marked slow: 6 to 10 minutes (PYTEST="-k name" to choose, COMPILED=1: compiled)
+test: setup     ## Run the tests that are not marked slow: about 3 minutes (PYTEST="-k name" to choose, COMPILED=1: compiled)
 	@$(TESTS) -m "not slow" --hypothesis-profile=quick $(PYTEST)
 
-test-all: setup ## Run all tests: about 50 minutes (some need Go, Docker or root: see tests/README.md)
+test-all: setup ## Run all tests, the nightly ones too (some need Go, Docker or root: see tests/README.md)
 	@$(TESTS) $(PYTEST)
 
 coverage: setup ## Show the branches that no test takes, child processes included (much faster on Python 3.14)

@@ -10,7 +10,7 @@ import pytest
 from tests.cluster.load import History, Load, check_nothing_lost, check_watch_replays_history
 from tests.support.processes import Program, Server, ServerNotServingError
 
-pytestmark = [pytest.mark.crash, pytest.mark.slow]
+pytestmark = [pytest.mark.real_exec, pytest.mark.crash, pytest.mark.slow]
 
 _KILLS = 10
 _LONGEST_RUN_S = 0.4

@@ -24,7 +24,7 @@ from tests.support.processes import Program
 from tests.support.secure import SecureCluster
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.beyond_etcd("etcd does not repair itself")]
+pytestmark = [pytest.mark.real_exec, pytest.mark.slow, pytest.mark.beyond_etcd("etcd does not repair itself")]
 
 NewCluster = Callable[..., Cluster]
 

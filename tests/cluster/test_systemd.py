@@ -11,6 +11,8 @@ import pytest
 from tests.support import processes
 from tests.support.cluster import Cluster
 
+pytestmark = pytest.mark.real_exec
+
 NewCluster = Callable[..., Cluster]
 
 READY_TIMEOUT_S = 30.0

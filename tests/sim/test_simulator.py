@@ -1,4 +1,4 @@
-"""Runs are deterministic, regressions stay fixed, and planted bugs are found. `.ci/run` also tries new seeds."""
+"""Runs are deterministic, regressions stay fixed, and planted bugs are found. `.ci/run seeds` tries new seeds."""
 
 import gc
 import os

@@ -11,6 +11,8 @@ from raftkv.cli.commands.tables import RAFTKV as COMMANDS
 from tests.support.cli import run_cli
 from tests.support.processes import RAFTKV, Program, Server
 
+pytestmark = pytest.mark.real_exec
+
 ASCII = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
 """With less, Python switches to UTF-8 by itself."""
 

@@ -9,6 +9,8 @@ import pytest
 
 from raftkv.cli.framework.failures import print_error
 
+pytestmark = pytest.mark.real_exec
+
 
 def raftkv(*argv: str, cwd: Path, **environ: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "raftkv", *argv]
@@ -88,7 +90,7 @@ def test_print_error_tolerates_closed_stderr(monkeypatch: pytest.MonkeyPatch) ->
 )
 def test_a_process_without_streams(arguments: str, code: int, tmp_path: Path) -> None:
     """A member wrote its log to a file called `stderr`, and its files got the descriptors of the standard streams."""
-    command = f"exec {sys.executable} -m raftkv {arguments} <&- >&- 2>&-"
+    command = f"exec '{sys.executable}' -m raftkv {arguments} <&- >&- 2>&-"
     assert subprocess.run(["sh", "-c", command], cwd=tmp_path, timeout=30, check=False).returncode == code
     assert list(tmp_path.iterdir()) == []
 

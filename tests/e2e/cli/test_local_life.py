@@ -17,7 +17,7 @@ import pytest
 from tests.support.processes import clean_environment, free_port
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.crash
+pytestmark = [pytest.mark.real_exec, pytest.mark.crash]
 
 PORTS = 6
 

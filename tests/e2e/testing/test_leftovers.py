@@ -10,6 +10,8 @@ import pytest
 from raftkv.testing._reaper import DIRECTORY_FLAG
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.real_exec
+
 TESTS = """
 import os, sys, time
 from raftkv.testing import Server
