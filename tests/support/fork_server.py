@@ -68,6 +68,14 @@ def _become(tests, descriptors, *, command, numbers, cwd, environ, umask, new_se
         setattr(sys, f"__{name}__", new)
 
 
+def _prepare_coverage(coverage):
+    """Or each fork would save the imports again, and take a second to tokenize the sources."""
+    coverage.save()
+    with suppress(AttributeError):  # only the tracer for Python 3.14 does that
+        for name in coverage.get_data().measured_files():
+            coverage._collector.tracers[0].get_multiline_map(name)
+
+
 def _save_and_die(*_):
     sys.modules["coverage"].Coverage.current().save()
     os.kill(os.getpid(), signal.SIGKILL)
@@ -99,7 +107,7 @@ def _main():
     for name in _MODULES:
         importlib.import_module(f"raftkv.{name}")
     if "coverage" in sys.modules:
-        sys.modules["coverage"].Coverage.current().save()  # or each fork would save the imports again
+        _prepare_coverage(sys.modules["coverage"].Coverage.current())
     gc.freeze()
     gc.enable()
     tests = socket.socket(fileno=int(sys.argv[1]))
