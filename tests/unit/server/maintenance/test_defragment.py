@@ -97,9 +97,12 @@ def after_each_round(monkeypatch: pytest.MonkeyPatch, action: Callable[[], None]
     """`action` runs on the event loop, before the defragmenter continues."""
     loop, sync = asyncio.get_running_loop(), Defragmentation.sync
 
+    async def act() -> None:
+        action()
+
     def sync_and_act(job: Defragmentation) -> None:
         sync(job)
-        loop.call_soon_threadsafe(action)
+        asyncio.run_coroutine_threadsafe(act(), loop).result()
 
     monkeypatch.setattr(Defragmentation, "sync", sync_and_act)
 

@@ -512,7 +512,11 @@ async def test_remembered_passwords_are_bounded(
 async def test_login_beyond_the_queue_is_counted(authenticator: Authenticator) -> None:
     before = HITS.counts[Limit.LOGINS]
     logins = [authenticator.authenticate("alice", "right") for _ in range(module.THREADS + MAX_WAITING + 1)]
-    *admitted, last = await asyncio.gather(*logins, return_exceptions=True)
+    tasks, all_arrived = [asyncio.create_task(each) for each in logins], threading.Event()
+    for _ in range(module.THREADS):  # so that no login finishes before the last one arrives
+        authenticator._threads.submit(all_arrived.wait, 30)
+    tasks[-1].add_done_callback(lambda _: all_arrived.set())
+    *admitted, last = await asyncio.gather(*tasks, return_exceptions=True)
     assert {type(each) for each in admitted} == {tuple}
     assert (type(last), HITS.counts[Limit.LOGINS]) == (TooManyRequests, before + 1)
 
