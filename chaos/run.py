@@ -20,7 +20,7 @@ from chaos.faults.nemesis import Nemesis, leader_of
 from chaos.faults.operations import Context
 from chaos.faults.operator import Operator
 from chaos.harness import hosts, toxiproxy_server
-from chaos.harness.access import access_of, connector, make_users
+from chaos.harness.access import access_of, connector, make_users, without_tls
 from chaos.harness.admin import ROOT, TIMEOUT_S, Admin, GaveUpError
 from chaos.harness.clock import FairClock
 from chaos.harness.cluster import Cluster
@@ -132,7 +132,7 @@ class _Run:
         root = access_of(config, ROOT)
         endpoints = [slot.endpoint for slot in cluster.slots]
         self._admin = Admin(root.client(endpoints, TIMEOUT_S), self._fair.now_s)
-        self._observer = root._replace(ca=None).client(endpoints, TIMEOUT_S)
+        self._observer = without_tls(config, root).client(endpoints, TIMEOUT_S)
         self._nemesis = Nemesis(cluster, links, self._clock, self._log_timed, self._observer, self._fair.active_s)
         self._needed: Callable[[], int] = lambda: 0
         context = Context(

@@ -49,6 +49,11 @@ def access_of(config: ClusterConfig, user: str) -> Access:
     return PLAIN if config.authority is None else Access(config.authority.ca, user)
 
 
+def without_tls(config: ClusterConfig, access: Access) -> Access:
+    """If the members allow that."""
+    return access._replace(ca=None) if config.program.has_plaintext_beside_tls else access
+
+
 def connector(cluster: Cluster, config: ClusterConfig, user: str) -> Connect:
     """A factory for this user's clients, each connected to one member. Half of them use TLS, if it is enabled.
     Independently, half of them keep their requests and watches on a member that has no leader."""
@@ -58,7 +63,7 @@ def connector(cluster: Cluster, config: ClusterConfig, user: str) -> Connect:
 
     def connect(member: str, timeout_s: float) -> AsyncClient:
         number = next(opened)
-        own = access._replace(ca=None) if number % 2 and config.program.has_plaintext_beside_tls else access
+        own = without_tls(config, access) if number % 2 else access
         return own.client(endpoints[member], timeout_s, require_leader=number % 4 < 2)
 
     return connect
