@@ -8,6 +8,7 @@ import os
 import shutil
 import signal
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,12 +16,14 @@ from raftkv.config import Config, load
 from raftkv.errors import StartError
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry, HardState
-from raftkv.server.bootstrap.data_dir import Booted, DirectoryLock, boot
+from raftkv.raft.codec import WireError
+from raftkv.server.bootstrap.data_dir import Booted, CorruptData, DirectoryLock, boot
 from raftkv.state.apply import Kind, encode_batch
-from raftkv.storage.backend import Backend, Defragmentation, NoSpaceError
+from raftkv.storage.backend import Backend, CorruptionError, Defragmentation, NoSpaceError
+from raftkv.storage.backend.schema import Meta
 from raftkv.storage.backend.snapshot.child_process import KilledBySignal
 from raftkv.storage.backend.space import map_size
-from raftkv.storage.wal import Wal, WalMissingError
+from raftkv.storage.wal import LogPosition, Wal, WalFullError, WalMissingError
 from tests.support.stopped_member import close
 
 DEFAULT_MEMBER, DEFAULT_CLUSTER = 0x8E9E05C52164694D, 0xCDF818194E3A8C32
@@ -317,6 +320,60 @@ def test_failed_defragmentation_does_not_prevent_startup(
     booted.backend.tables.meta.put(booted.backend.begin_write(), b"goes on", b"1")
     booted.backend.commit()
     close(booted)
+
+
+def test_corruption_found_by_defragmentation_prevents_startup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    _store_with_free_pages(tmp_path)
+    monkeypatch.setattr(Defragmentation, "verify", Mock(side_effect=CorruptionError(tmp_path, "a bad page", "")))
+    with pytest.raises(CorruptData, match="a bad page"):
+        boot(config(tmp_path, "--bootstrap-defrag-threshold-megabytes=3"))
+
+
+# --- what counts as corruption ----------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("stored", "text"), [(None, "has no cluster membership"), (b"\xff", "is corrupt")])
+def test_store_without_readable_voters_is_corrupt(tmp_path: Path, stored: bytes | None, text: str) -> None:
+    booted = boot(config(tmp_path))
+    meta, txn = booted.backend.tables.meta, booted.backend.begin_write()
+    if stored is None:
+        meta.delete(txn, Meta.CONF_STATE)
+    else:
+        meta.put(txn, Meta.CONF_STATE, stored)
+    booted.backend.commit()
+    close(booted)
+    with pytest.raises(CorruptData, match=text):
+        boot(config(tmp_path))
+
+
+def test_gap_between_store_and_wal_is_corrupt(tmp_path: Path) -> None:
+    create(tmp_path, entries=3, applied=3)
+    booted = boot(config(tmp_path))
+    booted.wal.stage(HardState(1, booted.member_id, 4), (), LogPosition(4, 1))
+    booted.wal.sync()
+    close(booted)
+    with pytest.raises(CorruptData, match=r"applied entry 3, but .* starts after entry 4"):
+        boot(config(tmp_path))
+
+
+def test_wrong_data_directory_is_not_a_lost_store(tmp_path: Path) -> None:
+    flag = f"--wal-dir={tmp_path / 'wal'}"
+    create(tmp_path / "right", flag)
+    with pytest.raises(StartError, match=r"but no store.*change it back") as raised:
+        boot(config(tmp_path / "wrong", flag))
+    assert not isinstance(raised.value, CorruptData)
+
+
+@pytest.mark.parametrize(
+    ("failure", "text"), [(WireError("truncated"), "is corrupt"), (WalFullError("no space"), "Free up disk space")]
+)
+def test_malformed_record_is_corruption_but_a_full_disk_is_not(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failure: Exception, text: str
+) -> None:
+    monkeypatch.setattr(Wal, "create", Mock(side_effect=failure))
+    with pytest.raises(StartError, match=text) as raised:
+        boot(config(tmp_path))
+    assert isinstance(raised.value, CorruptData) == isinstance(failure, WireError)
 
 
 # --- system limits ----------------------------------------------------------------------------------------------------

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import shutil
 import tracemalloc
 from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,7 +18,7 @@ from chaos.faults.corruption import corrupt, nonzero_sectors
 from raftkv.errors import StartError
 from raftkv.pb import rpc_pb2
 from raftkv.server.bootstrap.data_dir import boot
-from raftkv.server.repair import kept_files, rebuild
+from raftkv.server.repair import kept_files, rebuild, salvage
 from raftkv.server.repair.history import read_history
 from raftkv.server.repair.startup import Startup
 from raftkv.state.apply import Kind
@@ -324,3 +326,20 @@ def test_a_lost_member_record_costs_no_key(writer: Writer, tmp_path: Path) -> No
     flip(store_file(data_dir), b"localhost:2380")
     found, report = salvaged(tmp_path, data_dir)
     assert (found.keys, report.losses.problems) == (right.keys, ["the list of members is incomplete"])
+
+
+@pytest.mark.parametrize(("code", "is_full"), [(errno.ENOSPC, True), (errno.EDQUOT, True), (errno.EIO, False)])
+async def test_a_disk_error_during_salvage_keeps_the_store(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, is_full: bool
+) -> None:
+    writer, data_dir = Writer(tmp_path / "live"), tmp_path / "data"
+    writer.write(put(b"k", b"the value"))
+    writer.checkpoint()
+    writer.crash(data_dir)
+    flip(store_file(data_dir), b"the value")
+    before = files_of(store_file(data_dir).parent)
+    monkeypatch.setattr(salvage, "salvage", Mock(side_effect=OSError(code, "disk error")))
+    with pytest.raises(StartError, match="salvaging it failed") as raised:
+        await Startup(settings(data_dir, "--auto-repair-timeout=0s")).open()
+    assert ("second copy of the store" in raised.value.hint) == is_full
+    assert files_of(store_file(data_dir).parent) == before

@@ -11,7 +11,9 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, Final
+from unittest.mock import Mock
 
 import pytest
 
@@ -20,21 +22,24 @@ from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
 from raftkv.raft import Entry, HardState
 from raftkv.raft.codec import encode_conf_state
+from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import build_routes
 from raftkv.server.bootstrap.data_dir import Booted, Ids, boot
 from raftkv.server.errors import CHECKSUMS_INTACT, Corrupt, CorruptWal
-from raftkv.server.repair import kept_files, rebuild, startup
+from raftkv.server.repair import conflict, history, kept_files, rebuild, salvage, startup, survey
 from raftkv.server.repair.history import read_history
 from raftkv.server.repair.identity import SavedIdentity, other_urls, write_identity
 from raftkv.server.repair.marker import read_marker, write_marker
 from raftkv.server.repair.salvage import SelfSalvage
 from raftkv.server.repair.startup import Startup
-from raftkv.server.transport import Identity, SnapshotServer
+from raftkv.server.transport import Identity, SnapshotServer, protocol
+from raftkv.server.transport.link import peer_channel
 from raftkv.state.apply import encode_batch
 from raftkv.storage.backend import ReceivedSnapshot, header
 from raftkv.storage.backend.errors import CorruptionError, NoSpaceError
-from raftkv.storage.wal import Wal, files
+from raftkv.storage.backend.schema import pack_revision
+from raftkv.storage.wal import Wal, WalFormatError, files
 from raftkv.tools.snapshot.rebuild import rebuild as rebuild_command
 from tests.support.salvage import flip, put
 from tests.unit.server.peers_support import no_inspection, peer_service
@@ -169,6 +174,14 @@ def _rot_wal(three: Three) -> None:
     _flip(three.segment, three.segment.read_bytes().index(VALUE))
 
 
+def _malformed(*_args: object) -> Any:
+    return SimpleNamespace(SerializeToString=lambda: b"\xff")
+
+
+def _os_error(code: int) -> Mock:
+    return Mock(side_effect=OSError(code, os.strerror(code)))
+
+
 def _stop(peer: Peer) -> None:
     peer.listener.close()
     peer.sock.shutdown(socket.SHUT_RD)  # it refuses connections, but keeps its port
@@ -256,6 +269,48 @@ async def test_bad_store_makes_space_only_if_the_cluster_works_and_the_source_is
     assert (three.store_dir / "data.mdb").exists()
 
 
+@pytest.mark.parametrize("fault", ["down", "malformed", "slow"])
+async def test_a_peer_without_a_verdict_has_not_verified_its_store(
+    three: Three, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    if fault == "down":
+        _stop(three.leader)
+    elif fault == "malformed":
+        monkeypatch.setattr(three.leader, "ballot", _malformed)
+    else:
+        monkeypatch.setattr(survey, "VERIFY_TIMEOUT_S", 0)
+    leader = three.leader.identity.member_id
+    reason = await survey.verify_peer(three.follower.identity, leader, three.urls["leader"], LAST, None)
+    assert reason.startswith("did not verify its store")
+
+
+async def test_a_failed_installation_is_retried_only_by_the_next_start(three: Three) -> None:
+    """The WAL may have changed, so it must be read again first."""
+    _rot_value(three)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(rebuild, "install", install := _os_error(errno.EIO))
+        with pytest.raises(StartError, match="cannot be repaired: rebuilding"):
+            await three.start()
+    assert install.call_count == 1
+    assert await three.start() == HardState(TERM, VOTE, LAST)
+
+
+async def test_a_disk_that_corrupts_every_repair_stops_the_member(
+    three: Three, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(startup, "MAX_REPAIRS_PER_START", 2)
+    monkeypatch.setattr(startup, "check_directory", _os_error(errno.EIO))
+    with pytest.raises(StartError, match="cannot be read"):
+        await three.start()
+    assert three.repaired == ["store", "store"]
+
+
+async def test_a_repair_succeeds_without_its_history(three: Three, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(history, "write_checked", _os_error(errno.ENOSPC))
+    _rot_value(three)
+    assert await three.start() == HardState(TERM, VOTE, LAST)
+
+
 # --- the WAL ----------------------------------------------------------------------------------------------------------
 
 WAL_FAULTS: Final[dict[str, Callable[[Three], object]]] = {
@@ -300,6 +355,10 @@ UNSAFE: Final[dict[str, Callable[[Three], object]]] = {
     "but new does not": lambda three: three.follower.also_knows.append(
         peer_pb2.MemberRecord(ID=9, name="new", peerURLs=[three.urls["absent"]], isLearner=True)
     ),
+    "but odd does not": lambda three: three.follower.also_knows.append(
+        peer_pb2.MemberRecord(ID=9, name="odd", peerURLs=["http://127.0.0.1:port"])
+    ),
+    "its response is malformed": lambda three: setattr(three.follower, "probed", _malformed),
     f"no leader in term {TERM + 1}": lambda three: setattr(three.follower.probe, "term", TERM + 1),
     "runs a release that cannot help": lambda three: setattr(three.leader.probe, "last_index", 0),
     f"entry {LAST + 1} is required": lambda three: setattr(three.leader.probe, "last_index", LAST + 1),
@@ -314,6 +373,14 @@ async def test_wal_is_not_replaced_unless_that_is_safe(
     _rot_wal(three)
     UNSAFE[text](three)
     await _expect_stop(three, f"{text}.*raftkv member replace")
+
+
+async def test_wal_is_not_replaced_if_the_others_are_no_quorum(three: Three) -> None:
+    learner = three.follower.identity.member_id
+    for peer in three.peers:
+        peer.members._by_id[learner] = replace(peer.members._by_id[learner], is_learner=True)
+    shutil.rmtree(three.wal_dir)
+    await _expect_stop(three, "the other members are no quorum.*--force-new-cluster")
 
 
 async def test_a_member_that_the_snapshot_adds_must_respond_too(three: Three, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -348,6 +415,21 @@ async def test_interrupted_wal_repair_starts_over(three: Three, owner: object, s
     for peer in three.peers:
         peer.probe.term = TERM + 1
     assert await three.start() == HardState(TERM + 1, three.ids.member_id, LAST)
+
+
+async def test_a_corrupt_wal_that_cannot_be_kept_is_deleted(three: Three, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "rename", _os_error(errno.ENOSPC))
+        kept_files.retire_wal(three.wal_dir)
+    assert list(three.wal_dir.rglob("*.wal")) == []
+
+
+async def test_only_the_rebuild_command_ends_a_conflict(three: Three) -> None:
+    conflict.record_conflict(three.config, LAST)
+    await _expect_stop(three, conflict.CONFLICT)
+    assert (await rebuild_command(three.config.data_dir, three.wal_dir, three.urls["follower"])).wal_replaced
+    assert await three.start() == HardState(TERM, three.ids.member_id, LAST)
+    assert three.repaired == []
 
 
 # --- no repair --------------------------------------------------------------------------------------------------------
@@ -405,6 +487,62 @@ async def test_only_an_unreadable_sector_counts_as_corruption(
         await _expect_stop(three, "The data is not corrupt")
 
 
+async def test_a_wal_in_a_newer_format_is_not_replaced(three: Three, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Wal, "open", Mock(side_effect=WalFormatError(three.segment, 0, "format 99")))
+    await _expect_stop(three, "Use the version of raftkv that wrote it")
+    _rot_value(three)
+    await _expect_stop(three, "Use the version of raftkv that wrote it")
+
+
+async def test_a_wal_with_unknown_metadata_is_not_replaced(three: Three) -> None:
+    shutil.rmtree(three.wal_dir)
+    Wal.create(three.wal_dir, b"of a later release").close()
+    _rot_value(three)
+    await _expect_stop(three, "not written by this version")
+
+
+async def test_a_member_without_any_intact_ids_is_not_repaired(three: Three) -> None:
+    _flip(three.segment, 40)
+    shutil.rmtree(three.store_dir)
+    (three.config.data_dir / "member" / "identity").unlink()
+    await _expect_stop(three, "has the ids of this member")
+
+
+async def test_a_directory_that_the_peers_reject_is_not_repaired(three: Three, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Peer, "accepts", lambda *_: False)
+    _rot_value(three)
+    await _expect_stop(three, "cannot be repaired: the member at .* rejected the request")
+
+
+async def test_another_cluster_is_no_source(three: Three) -> None:
+    for peer in three.peers:
+        peer.identity = peer.identity._replace(cluster_id=1)
+    _rot_value(three)
+    await _expect_stop(three, "belongs to another cluster")
+
+
+async def test_a_corrupt_member_cannot_force_a_new_cluster(three: Three) -> None:
+    _rot_value(three)
+    await _expect_stop(three, "Use --force-new-cluster on another member", force_new_cluster=True)
+
+
+async def test_corruption_is_recorded_even_without_auto_repair(three: Three) -> None:
+    with pytest.raises(StartError, match="raftkv rebuild"):
+        startup.record(replace(three.config, auto_repair=False), Corrupt("a bad record"), has_peers=True)
+    await _expect_stop(three, "a bad record", auto_repair=False)
+
+
+def test_a_member_that_cannot_record_its_fault_is_not_to_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = load([f"--data-dir={tmp_path}"], {})
+    monkeypatch.setattr(startup, "write_marker", _os_error(errno.EROFS))
+    monkeypatch.setattr(conflict, "write_checked", _os_error(errno.EROFS))
+    with pytest.raises(StartError, match="cannot be recorded"):
+        startup.record(config, Corrupt("a bad record"), has_peers=True)
+    assert "Do not restart it" in conflict.record_conflict(config, LAST)
+
+
 # --- salvage, when no peer has a snapshot -----------------------------------------------------------------------------
 
 
@@ -458,3 +596,71 @@ async def test_a_wal_is_salvaged_only_with_its_last_vote(unaided: Three, has_vot
     else:
         with pytest.raises(StartError, match="its last vote or its last entries are corrupt"):
             await unaided.start()
+
+
+async def test_a_failed_salvage_keeps_the_store(unaided: Three, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(salvage, "check_directory", _os_error(errno.EIO))
+    write_marker(unaided.config.data_dir, Corrupt("a record does not match its checksum"))
+    await _expect_stop(unaided, "salvaging it failed")
+
+
+async def test_nothing_is_given_up_when_a_donor_stops_responding(
+    unaided: Three, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It may be about to serve a snapshot."""
+    status, asked = SelfSalvage._call, []
+
+    async def respond(own: SelfSalvage, url: str, wanted: Any) -> peer_pb2.SalvageResponse | None:
+        asked.extend(wanted.revisions)
+        return None if any(wanted) else await status(own, url, wanted)
+
+    monkeypatch.setattr(SelfSalvage, "_call", respond)
+    monkeypatch.setattr(salvage, "GRACE_S", 0)
+    _rot_value(unaided)
+    await _expect_stop(unaided, "no peer could help")
+    assert asked
+
+
+REVISIONS: Final = [pack_revision(2, 0), pack_revision(3, 0)]
+WANTED: Final = peer_pb2.SalvageRequest(revisions=REVISIONS).SerializeToString()
+
+
+async def _donated(three: Three, caller: Identity, request: bytes = WANTED) -> list[bytes]:
+    """The revisions that the stopped member gives to the caller during its repair."""
+    loop = asyncio.get_running_loop()
+    with (
+        rebuild.open_rebuild(three.config.data_dir, three.wal_dir, None) as opened,
+        closing(SelfSalvage(three.config, opened, (), None)) as donor,
+        closing(Listener(loop, build_routes((donor.service(),)))) as listener,
+    ):
+        await listener.start(three._sockets["ours"].dup())
+        with closing(peer_channel(loop, three.urls["ours"], tls=None)) as channel:
+            raw = await channel.unary_future(protocol.SALVAGE, request, 30, caller.metadata(0))
+    return [each.key for each in peer_pb2.SalvageResponse.FromString(raw).records]
+
+
+@pytest.mark.parametrize(("max_bytes", "count"), [(1 << 20, 2), (1, 1)])
+async def test_a_peer_gets_records_up_to_the_size_limit(
+    three: Three, monkeypatch: pytest.MonkeyPatch, max_bytes: int, count: int
+) -> None:
+    monkeypatch.setattr(salvage, "MAX_RESPONSE_BYTES", max_bytes)
+    assert await _donated(three, three.follower.identity) == REVISIONS[:count]
+
+
+async def test_another_cluster_gets_no_records(three: Three) -> None:
+    with pytest.raises(RpcError, match=protocol.TEXT_OTHER_CLUSTER):
+        await _donated(three, three.follower.identity._replace(cluster_id=1))
+
+
+async def test_a_removed_member_gets_no_records(three: Three) -> None:
+    with closing(boot(three.config)) as booted:
+        booted.members.remove(booted.backend.begin_write(), three.follower.identity.member_id)
+        booted.backend.make_durable()
+    with pytest.raises(RpcError, match=protocol.TEXT_REMOVED):
+        await _donated(three, three.follower.identity)
+
+
+async def test_a_malformed_request_gets_no_records(three: Three) -> None:
+    with pytest.raises(RpcError) as raised:
+        await _donated(three, three.follower.identity, b"\xff")
+    assert raised.value.code is Code.UNAVAILABLE
