@@ -18,7 +18,7 @@ from raftkv.server.checked_file import write_checked
 from raftkv.server.cluster import divergence as module
 from raftkv.server.cluster import lost_votes
 from raftkv.server.cluster.divergence import Divergence, Subject
-from raftkv.server.cluster.hash_vote import Ballot, BallotRequest
+from raftkv.server.cluster.hash_vote import Ballot, BallotRequest, fetch_state_hashes
 from raftkv.server.errors import Corrupt, Diverged
 from raftkv.server.transport import PeerCallError
 from raftkv.server.transport.protocol import BALLOT, DIVERGED, STATE_HASHES
@@ -385,3 +385,9 @@ def test_third_divergence_within_a_month_is_not_repaired(tmp_path: Path) -> None
 
 def test_repair_that_cannot_be_counted_is_not_made(tmp_path: Path) -> None:
     assert "cannot be recorded" in lost_votes.record_lost_vote(tmp_path / "missing")
+
+
+@pytest.mark.parametrize("response", [PeerCallError(Code.UNAVAILABLE, "away"), b"\xff"], ids=["silent", "malformed"])
+async def test_peer_without_a_valid_response_has_no_hashes(response: object) -> None:
+    link: Any = SimpleNamespace(request=AsyncMock(side_effect=[response]))
+    assert await fetch_state_hashes(link, 1, 50) == (0, [])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -27,7 +28,7 @@ class Harness:
         self.campaigns_ms: list[int] = []
         self.leader = FakeLink(LEADER, None)
         self.others = [FakeLink(each, self.started_s - 1) for each in voters if each not in (ME, LEADER)]
-        lifecycle = SimpleNamespace(stopped=SimpleNamespace(done=bool), fail=pytest.fail)
+        lifecycle = self.lifecycle = SimpleNamespace(stopped=SimpleNamespace(done=bool), fail=pytest.fail)
         raft: Any = SimpleNamespace(
             loop=self.loop, core=self, member_id=ME, voters=lambda: voters, wake=bool, lifecycle=lifecycle
         )
@@ -136,3 +137,10 @@ def test_candidate_does_not_give_up_an_election_that_waits_for_disks() -> None:
     harness.term, harness.saves_in_flight = 5, 1
     harness.run(300).saves_in_flight = 0
     assert len(harness.run(300).campaigns_ms) == 1
+
+
+def test_error_in_a_campaign_stops_the_member(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness, failure = Harness(), MemoryError()
+    harness.lifecycle.fail = Mock()
+    monkeypatch.setattr(harness, "pre_campaign", Mock(side_effect=failure))
+    harness.refuse().run(200).lifecycle.fail.assert_called_with(failure)

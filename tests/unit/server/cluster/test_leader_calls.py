@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterator
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -31,6 +32,7 @@ from raftkv.state import lease
 from raftkv.state.apply import Response
 from raftkv.state.lease import LeaseExpired, LeaseNotFound
 from raftkv.state.membership import LearnerNotReady
+from raftkv.storage.backend import TooManyPinsError
 from tests.support.fakes import FakeCall
 
 LEADER = 2
@@ -237,6 +239,35 @@ async def test_time_to_live_is_minus_one_for_unknown_lease(leader: Harness) -> N
         leader.call(TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id).SerializeToString())
     responses = [rpc_pb2.LeaseTimeToLiveResponse.FromString(raw) for _, raw in leader.responses]
     assert [(each.ID, each.TTL, each.grantedTTL) for each in responses] == [(7, 42, 60), (404, -1, 0)]
+
+
+@pytest.mark.parametrize("error", [TooManyPinsError, RequestTimedOut, Stopped])
+async def test_interrupted_listing_returns_no_keys_and_keeps_no_pin(
+    leader: Harness, monkeypatch: pytest.MonkeyPatch, error: type[Exception]
+) -> None:
+    monkeypatch.setattr(module, "LISTED_KEYS", 2)
+    leader.node.lessor.attached = [b"a", b"b"]
+    if error is TooManyPinsError:
+        monkeypatch.setattr(leader.node, "pin", Mock(side_effect=error))
+    leader.call(TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=7, keys=True).SerializeToString())
+    monkeypatch.setattr(module, "is_abandoned", lambda _context: error is RequestTimedOut)
+    if error is Stopped:
+        leader.scheduler.stop()
+    assert (type(await leader.result()), leader.node.pins) == (error, 0)
+
+
+async def test_lease_revoked_before_listing_has_no_time_to_live(
+    leader: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(leader.node.lessor, "keys", Mock(side_effect=LeaseNotFound))
+    leader.call(TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=7, keys=True).SerializeToString())
+    assert await leader.result() == rpc_pb2.LeaseTimeToLiveResponse(ID=7, TTL=-1).SerializeToString()
+
+
+async def test_failed_renewal_is_not_acknowledged(leader: Harness) -> None:
+    leader.node.renewal = RequestTimedOut()
+    leader.call()
+    assert await leader.result() is leader.node.renewal
 
 
 @pytest.mark.parametrize("most", [3, 5000])
@@ -506,6 +537,13 @@ def lagging() -> Harness:
     harness.calls.call(KEEP_ALIVE, ALIVE, lambda _context, response: harness.responses.append((None, response)), None)
     assert harness.responses == []
     return harness
+
+
+async def test_renewal_that_has_failed_while_waiting_is_not_made_later() -> None:
+    harness, error = lagging(), Stopped()
+    harness.calls.fail_all(error)
+    harness.calls.on_applied(7)
+    assert (harness.responses, harness.node.renewed) == ([(None, error)], [])
 
 
 async def test_unknown_lease_waits_until_leader_has_applied_committed_entries() -> None:

@@ -139,3 +139,17 @@ def test_long_wait_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     harness.own_removal.on_tick(REPORT_EVERY_S)
     harness.own_removal.on_tick(REPORT_EVERY_S + 1)
     assert len(caplog.records) == 1
+
+
+def test_malformed_response_is_no_confirmation(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = Harness(1)
+    harness.own_removal.begin(0.0)
+    with monkeypatch.context() as patch:
+        patch.setattr(FakeLink, "call", lambda _link, _path, _request, done, ctx, _s: done(ctx, Code.OK, "", b"\xff"))
+        for _ in range(2):
+            harness.own_removal.on_tick(REMOVED_LINGER_S)
+    assert harness.left == 0
+    harness.links.removed = {1: [ME]}
+    for _ in range(2):
+        harness.own_removal.on_tick(REMOVED_LINGER_S)
+    assert harness.left == 1

@@ -213,6 +213,26 @@ async def test_only_one_snapshot_is_fetched_at_a_time(harness: Harness) -> None:
     assert harness.fetched == [(PEER, URL)] * 2
 
 
+async def test_file_that_is_allocated_after_a_cancellation_is_discarded(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A thread allocates it, and may outlive the transfer."""
+    begins: list[Any] = []
+
+    async def stall(_identity: Any, _peer_id: int, _url: str, _index: int, begin: Any, *_: Any, **__: Any) -> None:
+        begins.append(begin)
+        await harness.arrives
+
+    monkeypatch.setattr(module, "fetch_snapshot", stall)
+    harness.offer()
+    await iterations()
+    harness.tasks[0].cancel()
+    await harness.settle()
+    with pytest.raises(BackendError, match="cancelled"):
+        begins[0](INFO)
+    assert harness.steps() == [("receive", 4096), "discarded"]
+
+
 async def test_offer_of_new_leader_replaces_fetch_in_progress(harness: Harness) -> None:
     """RF-45. The old leader may no longer respond."""
     harness.arrives.set_result(INFO)
