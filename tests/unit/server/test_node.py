@@ -4,6 +4,7 @@ import asyncio
 import errno
 import threading
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -228,3 +229,25 @@ async def test_writers_paused_by_defragmentation_stay_paused_on_stop(
         await defragmenting
     await asyncio.sleep(0.05)
     assert deletions == []
+
+
+async def _put_result(node: Node) -> object:
+    done: asyncio.Future[object] = asyncio.get_running_loop().create_future()
+    node.propose(Kind.PUT, rpc_pb2.PutRequest(key=b"k").SerializeToString(), asyncio.Future.set_result, done)
+    return await asyncio.wait_for(done, 30)
+
+
+async def test_error_after_a_sync_stops_the_node_without_acknowledging(tmp_path: Path) -> None:
+    node, failure = await _start(tmp_path), MemoryError()
+    node.log_writer.synced.subscribe(Mock(side_effect=failure))
+    assert isinstance(await _put_result(node), Exception)
+    assert node.stopped.result() is failure
+    await node.stop()
+
+
+async def test_error_in_a_tick_stops_the_node(tmp_path: Path) -> None:
+    node, failure = await _start(tmp_path), MemoryError()
+    node._ticked.subscribe(Mock(side_effect=failure))
+    node._tick()
+    assert node.stopped.result() is failure
+    await node.stop()

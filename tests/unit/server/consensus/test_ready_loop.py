@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 
-from raftkv.raft import Entry, Message, MessageType
+from raftkv.raft import Entry, Message, MessageType, ProposalDropped
 from raftkv.server.consensus import batcher
+from raftkv.server.errors import ProposalLost, TooManyRequests
 from raftkv.state.apply import Kind, encode_batch
 from tests.unit.server.consensus.support import ME, Harness, fake_wal_syncer
 
@@ -219,3 +221,17 @@ async def test_pause_settles_when_long_entry_finishes_or_is_abandoned(three_entr
     harness.apply_queue.resume()
     harness.loop.run()
     assert harness.applied == ([b"a"] if stops else [b"a", b"b", b"c"])
+
+
+@pytest.mark.parametrize("error", [TooManyRequests, ProposalLost])
+def test_request_that_is_not_accepted_fails_once(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch, error: type[Exception]
+) -> None:
+    if error is TooManyRequests:
+        monkeypatch.setattr(type(harness.proposals), "add", Mock(return_value=False))
+    else:
+        monkeypatch.setattr(type(harness.core), "propose", Mock(side_effect=ProposalDropped))
+    results: list[object] = []
+    harness.raft.propose(Kind.PUT, b"a", list.append, results)
+    harness.loop.run()
+    assert ([type(each) for each in results], harness.events, harness.fatal) == ([error], [], [])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -243,3 +244,9 @@ def test_renewal_resets_checkpoint_in_flight(outcome: Any) -> None:
     leader.complete(1, Response(7))
     assert early == [600]
     assert renew(leader, 7) == [600]
+
+
+def test_new_id_is_neither_zero_nor_in_use(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Lessor, "__contains__", lambda _lessor, lease_id: lease_id == 7, raising=False)
+    monkeypatch.setattr("secrets.randbits", Mock(side_effect=[0, 7, 8]))
+    assert Leader().keeper.new_id() == 8

@@ -553,3 +553,9 @@ async def test_forged_tokens_do_not_lock_out_another_connection(authenticator: A
         caller: Any = SimpleNamespace(flow=flow, cancelled=False)
         authenticator.identify("made-up.99", lambda context, _error: rejected.append(context), flow, caller)
     assert rejected == ["greedy"]
+
+
+@pytest.mark.parametrize("hashed", [b"$2b$03$" + b"." * 53, b"$2b$04$" + b"!" * 53], ids=["cost", "salt"])
+def test_hash_that_bcrypt_rejects_matches_no_password(hashed: bytes) -> None:
+    assert not module._password_matches(b"", hashed)
+    assert not module._password_matches(hashed, hashed)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
 from typing import Any
 
 import google_crc32c
@@ -12,7 +13,7 @@ from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.transport import SnapshotServer
 from raftkv.server.transport import snapshot_server as module
-from raftkv.storage.backend import SCHEMA_VERSION, BackendError
+from raftkv.storage.backend import SCHEMA_VERSION, BackendError, CorruptionError
 from tests.support.fakes import FakeCall, FakeLoop
 
 READER, OTHER = 0xB, 0xC
@@ -193,6 +194,14 @@ def test_failure_to_open_is_reported(harness: Harness, failure: Exception) -> No
     harness.failure = failure
     rejected = harness.open()
     assert rejected.status == (Code.UNAVAILABLE, f"cannot create a snapshot: {failure}")
+
+
+def test_corruption_found_when_opening_starts_a_repair(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    reported: list[Exception] = []
+    monkeypatch.setattr(harness, "report_corruption", reported.append, raising=False)
+    harness.failure = CorruptionError(Path("data.mdb"), "a bad page", "")
+    assert harness.open().status == (Code.UNAVAILABLE, f"cannot create a snapshot: {harness.failure}")
+    assert reported == [harness.failure]
 
 
 def test_failure_to_read_is_reported(harness: Harness) -> None:

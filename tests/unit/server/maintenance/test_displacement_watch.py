@@ -1,0 +1,17 @@
+"""Only evidence that its files were moved stops a member."""
+
+import asyncio
+from unittest.mock import Mock
+
+import pytest
+
+from raftkv.server.maintenance import displacement_watch
+from raftkv.system.claims import Displaced
+
+
+async def test_a_failed_check_stops_neither_the_member_nor_the_watch(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(displacement_watch, "INTERVAL_S", 0)
+    loop, moved = asyncio.get_running_loop(), Displaced("moved")
+    stopped: asyncio.Future[Exception] = loop.create_future()
+    displacement_watch.DisplacementWatch(loop, [Mock(side_effect=[OSError(), moved])], stopped.set_result)
+    assert await asyncio.wait_for(stopped, 30) is moved
