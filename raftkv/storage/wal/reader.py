@@ -202,7 +202,7 @@ class LogReader:
         try:
             header = records.decode_segment_header(frame.payload)
         except MalformedRecord as error:
-            raise _malformed(path, 0, error) from error
+            raise from_malformed(path, 0, error) from error
         if (header.sequence, header.first_index) != name:
             raise WalCorruptError(path, 0, "the file was renamed: its header names another segment")
         if self._replay is None:
@@ -234,14 +234,14 @@ class LogReader:
         try:
             self._replay.apply(frame.payload)
         except MalformedRecord as error:
-            raise _malformed(path, frame.offset, error) from error
+            raise from_malformed(path, frame.offset, error) from error
 
     def _reject(self, reason: str) -> None:
         assert self._ended_at is not None
         raise WalCorruptError(*self._ended_at, reason)
 
 
-def _malformed(path: Path, offset: int, error: MalformedRecord) -> WalCorruptError:
+def from_malformed(path: Path, offset: int, error: MalformedRecord) -> WalCorruptError:
     kind = WalFormatError if isinstance(error, records.UnknownFormat) else WalCorruptError
     return kind(path, offset, str(error))
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from raftkv.raft import Entry, HardState
 from raftkv.storage.wal import records
 from raftkv.storage.wal.errors import WalCorruptError, WalFormatError, WalMissingError
-from raftkv.storage.wal.reader import LogReader, data_end
+from raftkv.storage.wal.reader import LogReader, data_end, from_malformed
 from raftkv.storage.wal.records import FRAME_HEADER, Frame, Kind, MalformedRecord
 from raftkv.storage.wal.synced_mark import MARK_NAME, read_mark
 from raftkv.system.paths import files_with_suffix, is_directory
@@ -75,7 +75,7 @@ class _Scan:
         secret = self._find_secret(segments)
         mark = read_mark(self._directory, secret)
         for sequence, path in segments:
-            self._read_segment(sequence, _read(path), secret, mark if path == segments[-1][1] else (sequence + 1, 0))
+            self._read_segment(sequence, path, secret, mark if path == segments[-1][1] else (sequence + 1, 0))
         if not segments or (mark is not None and mark > self._end):
             self._on_gap(is_legible=False)
         return self._remains
@@ -94,8 +94,9 @@ class _Scan:
                     return secrets[-1]
         return secrets[0] if secrets else 0
 
-    def _read_segment(self, sequence: int, data: bytes, secret: int, synced: tuple[int, int] | None) -> None:
+    def _read_segment(self, sequence: int, path: Path, secret: int, synced: tuple[int, int] | None) -> None:
         """`synced`: the WAL is known to have been on disk up to this (segment, offset)."""
+        data = _read(path)
         head = records.decode_frame(data, 0, sequence, salt=0)
         frames = [
             *filter(None, [head]),
@@ -114,7 +115,10 @@ class _Scan:
                 self._read_gap(data, offset, frame.offset)
             elif self._chain not in (None, frame.previous):
                 self._on_gap(is_legible=False)
-            self._read_frame(frame)
+            try:
+                self._read_frame(frame)
+            except MalformedRecord as error:
+                raise from_malformed(path, frame.offset, error) from error
             offset, self._chain, self._end = frame.end, frame.crc, (sequence, frame.end)
         if offset < proven and (is_last or any(data[offset : offset + FRAME_HEADER.size])):
             end = proven if is_last else offset + records.frame_size(FRAME_HEADER.unpack_from(data, offset)[6])
