@@ -244,3 +244,10 @@ def test_a_snapshot_replaces_only_a_file(tmp_path: Path) -> None:
         with pytest.raises(FileExistsError, match="not a regular file"):
             SnapshotWriter(path)
     assert sorted(tmp_path.iterdir()) == before
+
+
+def test_a_file_that_shrinks_while_it_is_read_is_rejected(snapshot: Path) -> None:
+    saved = open_snapshot(snapshot)
+    os.truncate(snapshot, saved.size_bytes - 512)
+    with pytest.raises(CorruptionError, match="truncated while being read"):
+        list(store_chunks(saved, verify=False))
