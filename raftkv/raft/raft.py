@@ -1030,9 +1030,8 @@ class Raft:
 
     def _release_held_reads(self) -> None:
         """With the first committed entry of our term, we know everything that earlier leaders committed."""
-        if self.committed_in_term:
-            for requester, context in self.read_only.take_held():
-                self._start_read(requester, context)
+        for requester, context in self.read_only.take_held():
+            self._start_read(requester, context)
 
     def _on_read_round(self, progress: Progress, round_: int) -> None:
         """A member has responded to a message that carried this round, so it still followed us then."""
