@@ -183,3 +183,10 @@ def test_encoding_never_changes() -> None:
         "01000000010000000000000002000000000000000301000000026162"
     )
     assert encode_conf_state(ConfState((7,), auto_leave=True)).hex() == ("010100010000000000000000000000000007")
+
+
+def test_the_flag_for_entries_needs_entries() -> None:
+    entries = [Entry(1, 1)]
+    head = encode_message(Message(MessageType.PROP, 1, 2, entries=entries)).removesuffix(encode_entries(entries))
+    with pytest.raises(WireError, match="but no entries"):
+        decode_message(head + encode_entries([]))

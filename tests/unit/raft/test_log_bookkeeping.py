@@ -260,3 +260,20 @@ class TestProgress:
         assert progress.paused
         progress.become_probe()
         assert (progress.state, progress.next, progress.pending_snapshot) == (ProgressState.PROBE, 8, 0)
+
+
+def test_an_unsaved_snapshot_hides_the_entries_that_it_replaces() -> None:
+    log = RaftLog(stored((1, 1), (2, 1)), 0, 0, 100)
+    log.restore(Snapshot(5, 2, ConfState((1,))))
+    with pytest.raises(Compacted):
+        log.term(2)
+    with pytest.raises(Compacted):
+        log.entries(2, 100)
+
+
+def test_an_older_snapshot_does_not_replace_a_newer_one() -> None:
+    storage = stored((1, 1), (2, 1))
+    newer = storage.create_snapshot(2, ConfState((1,)))
+    with pytest.raises(Compacted):
+        storage.create_snapshot(1, ConfState((1,)))
+    assert storage.snapshot() == newer

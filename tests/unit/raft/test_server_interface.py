@@ -4,6 +4,7 @@ index on followers."""
 from __future__ import annotations
 
 import random
+from typing import Any
 
 import pytest
 from hypothesis import given
@@ -24,8 +25,10 @@ from raftkv.raft import (
     RawNode,
     Ready,
     Snapshot,
+    WalCorrupt,
     encode_conf_change,
 )
+from raftkv.raft.errors import BadConfig
 
 ME, ONE, TWO = 1, 2, 3
 
@@ -220,3 +223,52 @@ def test_ignored_snapshot_is_not_pending() -> None:
             Message(MessageType.SNAP, ME, sender=ONE, term=term, snapshot=Snapshot(index, 1, ConfState(voters=voters)))
         )
         assert member.node.pending_snapshot is None
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"id": 0}, "must not be 0"),
+        ({"heartbeat_ticks": 10}, "less than election_ticks"),
+        ({"max_inflight_bytes": 1}, "at least max_size_per_msg"),
+        ({"max_pending_reads": 0}, "limits must be positive"),
+    ],
+)
+def test_invalid_settings_are_rejected(options: dict[str, Any], text: str) -> None:
+    options = {"id": ME} | options
+    with pytest.raises(BadConfig, match=text):
+        RawNode(Config(**options), MemoryStorage(), random.Random(1))
+
+
+def test_a_stored_voter_cannot_also_be_a_learner() -> None:
+    storage = MemoryStorage(conf_state=ConfState(voters=(ME, ONE), learners=(ONE,)))
+    with pytest.raises(WalCorrupt, match="stored configuration is invalid"):
+        RawNode(Config(id=ME), storage, random.Random(1))
+
+
+def test_a_learner_starts_no_early_election() -> None:
+    node = RawNode(Config(id=ME), MemoryStorage(conf_state=ConfState(voters=(ONE,), learners=(ME,))), random.Random(1))
+    node.pre_campaign()
+    assert not node.has_ready()
+
+
+@pytest.mark.parametrize("has_older", [False, True])
+def test_a_leader_waits_for_a_snapshot_that_names_the_follower(has_older: bool) -> None:
+    member = Member()
+
+    def snapshots_after(kind: MessageType, sender: int, index: int = 0) -> list[int]:
+        member.node.step(Message(kind, ME, sender, term=1, index=index))
+        member.run()
+        return [each.to for each in member.sent if each.snapshot]
+
+    member.node.campaign()
+    member.run()
+    snapshots_after(MessageType.PRE_VOTE_RESP, ONE)
+    snapshots_after(MessageType.VOTE_RESP, ONE)
+    snapshots_after(MessageType.APP_RESP, ONE, 1)
+    if has_older:
+        member.storage.create_snapshot(1, ConfState(voters=(ME, ONE)))
+    member.storage.compact(1)
+    assert snapshots_after(MessageType.HEARTBEAT_RESP, TWO) == []
+    member.storage.create_snapshot(1, ConfState(voters=(ME, ONE, TWO)))
+    assert snapshots_after(MessageType.HEARTBEAT_RESP, TWO) == [TWO]
