@@ -237,3 +237,31 @@ def test_a_corrupt_file_is_rejected_or_read_to_its_end(
         else:
             assert sum(map(len, found.values())) <= sum(map(len, whole.values())) + 1
     assert rejected or corrupt is flip
+
+
+@pytest.mark.parametrize(
+    ("root", "text"),
+    [
+        (leaf(2, [(b"a", b"123")], BUCKET_FLAG), "a header of 3 bytes"),
+        (leaf(2, [(b"a", BUCKET.pack(0, 0) + b"123")], BUCKET_FLAG), "only 3 bytes"),
+        (page(2, BRANCH_PAGE, b"", 999), "cannot have 999 children"),
+        (page(2, BRANCH_PAGE, b"", 0, 1), "page 2 is empty"),
+    ],
+    ids=["header", "inline", "children", "empty"],
+)
+def test_an_invalid_root_is_rejected(root: bytes, text: str, tmp_path: Path) -> None:
+    path = file_of(tmp_path / "file", leaf(3, []))
+    with path.open("r+b") as file:
+        file.seek(2 * PAGE_BYTES)
+        file.write(root)
+    with pytest.raises(BboltError, match=text):
+        read(path)
+
+
+@pytest.mark.parametrize(
+    ("page_bytes", "root", "text"), [(5000, 2, "cannot have 5000 bytes"), (PAGE_BYTES, 4, "in page 4 of 4")]
+)
+def test_an_impossible_meta_page_is_rejected(page_bytes: int, root: int, text: str, tmp_path: Path) -> None:
+    (tmp_path / "file").write_bytes(page(0, META_PAGE, pack_meta(Meta(page_bytes, root, 0, 0, 4, 1)), 0))
+    with pytest.raises(BboltError, match=text):
+        read(tmp_path / "file")

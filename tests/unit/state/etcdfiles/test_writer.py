@@ -123,3 +123,8 @@ def test_items_that_went_missing_after_the_first_pass_are_rejected() -> None:
     file_writer.plan()
     with pytest.raises(BboltError, match="differ from the first pass"):
         list(file_writer.pages())
+
+
+def test_an_item_that_bbolt_cannot_read_is_rejected() -> None:
+    with pytest.raises(BboltError, match="bbolt takes at most"):
+        FileWriter([Generated(b"key", 2, lambda _: b"", guess_bytes=1 << 31)]).plan()
