@@ -13,7 +13,7 @@ from raftkv.state.apply import CORRUPT, NOSPACE, CorruptAlarm, Kind, MalformedEn
 from raftkv.state.lease import LeaseExists, LeaseNotFound, LeaseTTLTooLarge, NotPrimaryLessor
 from raftkv.state.membership import DataDirectoryChanged, MemberNotFound
 from raftkv.state.mvcc import CompactedError, FutureRevisionError, KeyNotFoundError, times
-from raftkv.storage.backend import BackendError, Meta, NoSpaceError
+from raftkv.storage.backend import Backend, BackendError, Meta, NoSpaceError
 from tests.unit.state.apply.support import (
     MEMBER_ID,
     TERM,
@@ -383,3 +383,21 @@ def test_checkpoint_is_rejected_in_a_later_term(machine: Machine) -> None:
     [rejection] = machine.apply(_checkpoint(TERM - 1, (7, 250)))
     assert isinstance(rejection, NotPrimaryLessor)
     assert not machine.lessor.has_checkpoint(7)
+
+
+@pytest.mark.sources
+def test_a_full_disk_does_not_skip_the_correction_of_times(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    def reserve_more(_backend: Backend, pages: int) -> None:
+        if pages == times.MAX_PAGES:
+            raise NoSpaceError("full")
+
+    monkeypatch.setattr(Backend, "reserve_more", reserve_more)
+    request = peer_pb2.LeaseCheckpoints(term=TERM, time_s=100, replaces_later_times=True)
+    with pytest.raises(NoSpaceError):
+        machine.apply((Kind.LEASE_CHECKPOINT, raw(request)))
+
+
+def test_the_first_key_of_a_lease_is_found_among_long_keys(machine: Machine) -> None:
+    keys = [b"l" * 600 + b"%d" % number for number in range(5)]
+    machine.apply(grant(1), *(put(key, lease=1) for key in keys))
+    assert [machine.lessor.first_key(machine.backend.read(), 1, key) for key in keys] == keys

@@ -20,6 +20,7 @@ from raftkv.state.apply import (
     NoSpaceAlarm,
     Response,
 )
+from raftkv.state.apply.txn import OPERATIONS_PER_STEP
 from raftkv.state.auth import (
     ROOT,
     AuthError,
@@ -491,3 +492,12 @@ def test_state_hash_does_not_include_the_user() -> None:
         other.apply(as_user("carol", put(b"k")))
         assert one.content() == other.content()
         assert one.applier.state_hash == other.applier.state_hash
+
+
+@pytest.mark.parametrize(("last", "is_allowed"), [(b"w/new", True), (b"r/new", False)])
+def test_permissions_are_checked_beyond_the_first_step(secured: Machine, last: bytes, is_allowed: bool) -> None:
+    reads = [Op(request_range=rpc_pb2.RangeRequest(key=b"r/1"))] * OPERATIONS_PER_STEP
+    request = rpc_pb2.TxnRequest(success=[*reads, Op(request_put=rpc_pb2.PutRequest(key=last))])
+    (result,) = secured.apply(as_user("alice", txn(request)))
+    assert isinstance(result, Response if is_allowed else PermissionDenied)
+    assert secured.read(last).count == is_allowed

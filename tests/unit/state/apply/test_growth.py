@@ -8,7 +8,7 @@ from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryType
 from raftkv.state.apply import Kind, encode_as_user, encode_batch
 from raftkv.state.apply.batch import CLIENT_KINDS
-from raftkv.state.apply.growth import KeyCounter
+from raftkv.state.apply.growth import KeyCounter, put_bytes
 from raftkv.state.auth import Identity
 
 ONE = rpc_pb2.DeleteRangeRequest(key=b"a")
@@ -57,3 +57,9 @@ def test_requests_for_several_keys_are_not_multiplied() -> None:
     member waits for that space forever."""
     two_keys = rpc_pb2.TxnRequest(success=[op(rpc_pb2.PutRequest(key=b"b")), op(ONE)])
     assert keys(*[(Kind.TXN, two_keys.SerializeToString())] * 1000) <= 4 * 1000
+
+
+def test_a_value_that_a_nested_put_keeps_is_counted() -> None:
+    inner = rpc_pb2.TxnRequest(failure=[op(rpc_pb2.PutRequest(key=b"a", ignore_value=True))])
+    message = rpc_pb2.TxnRequest(success=[op(inner)]).SerializeToString()
+    assert put_bytes([Entry(1, 1, data=encode_batch(1, 1, [(Kind.TXN, message)]))], lambda _key: 50_000) >= 50_000

@@ -12,9 +12,11 @@ from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry
 from raftkv.state.apply import Applied, Kind, Policy, ReadOnlyTxn, applier
 from raftkv.state.apply import txn as transactions
-from raftkv.state.lease import lessor
+from raftkv.state.lease import LeaseNotFound, lessor
 from raftkv.state.mvcc import range_cache, writer
+from raftkv.state.mvcc.long_writer import MAX_SPANS
 from raftkv.steps import run_to_end
+from raftkv.storage.backend.errors import BackendError
 from tests.support.examples import examples
 from tests.unit.state.apply.logs import logs
 from tests.unit.state.apply.support import Machine, delete, entry, machines, plain, put, txn
@@ -192,3 +194,43 @@ def test_transaction_is_long_if_only_all_its_parts_together_are() -> None:
         in_one_go = one.applier.apply(entries).applied
         assert plain(apply_in_steps(other, entries, len(KEYS))) == plain(in_one_go)
         assert_same_state(one, other)
+
+
+@pytest.mark.parametrize("version", [b"3.6.0", b"3.7.0"])
+def test_txn_with_a_missing_lease_writes_nothing(machine: Machine, version: bytes) -> None:
+    machine.apply((Kind.CLUSTER_VERSION, version))
+    puts = [rpc_pb2.PutRequest(key=b"a"), rpc_pb2.PutRequest(key=b"b", lease=9)]
+    (result,) = machine.apply(txn(rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=each) for each in puts])))
+    assert isinstance(result, LeaseNotFound)
+    assert machine.read(b"a", b"z").count == 0
+
+
+def test_compare_that_fails_on_the_last_key_of_a_step_fails(machine: Machine) -> None:
+    machine.apply(put(b"a", b"other"), put(b"b", b"v"))
+    compare = rpc_pb2.Compare(key=b"a", range_end=b"c", target=rpc_pb2.Compare.VALUE, value=b"v")
+    write = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"failed"))
+    machine.apply(txn(rpc_pb2.TxnRequest(compare=[compare], failure=[write])))
+    assert machine.read(b"failed").count == 1
+
+
+def test_merged_spans_cover_every_changed_key(machine: Machine) -> None:
+    """Otherwise a watcher would miss an event."""
+    keys = [b"%03d" % number for number in reversed(range(MAX_SPANS + 5))]
+    machine.apply(put(b"x"), put(b"y"))
+    steps = machine.applier.apply([machine.entry(delete(b"x", b"z"), *map(put, keys))], Policy(0)).long_entry
+    assert steps is not None
+    spans = run_to_end(steps).spans
+    assert len(spans) <= MAX_SPANS
+    assert all(any(first <= key <= last for first, last in spans) for key in (*keys, b"x", b"y"))
+
+
+def test_long_entry_that_fails_cannot_be_committed(machine: Machine) -> None:
+    machine.apply(*map(put, KEYS))
+    steps = machine.applier.apply([machine.entry(delete(b"a", b"z"))], Policy(0)).long_entry
+    assert steps is not None
+    for _ in range(3):
+        next(steps)
+    with pytest.raises(OSError, match="broken disk"):
+        steps.throw(OSError("broken disk"))
+    with pytest.raises(BackendError):
+        machine.backend.commit()

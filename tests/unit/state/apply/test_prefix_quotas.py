@@ -24,6 +24,7 @@ from raftkv.state.apply import (
     prefix_quotas,
 )
 from raftkv.state.apply.batch import COMPRESSED_VALUES, ENFORCED_QUOTAS, QUOTA_MARGINS
+from raftkv.state.apply.store_hash import hash_store
 from raftkv.state.lease import LeaseNotFound
 from raftkv.state.mvcc import KeyNotFoundError
 from raftkv.state.mvcc.prefix_quotas import MAX_PREFIX_BYTES, MAX_QUOTAS
@@ -357,3 +358,13 @@ def test_an_older_member_lowers_the_version_only_without_quotas(machine: Machine
     older: list[str | None] = [LOCAL_RESPONSES_VERSION]
     ClusterVersion(machine.applier, lambda: True, lambda: older, propose, lambda: has_quotas).on_tick(CHECK_EVERY_S)  # type: ignore[arg-type]
     assert proposed == ([] if has_quotas else [LOCAL_RESPONSES_VERSION.encode()])
+
+
+def test_the_hash_of_a_store_covers_its_quotas(machine: Machine) -> None:
+    machine.apply(version(QUOTAS_VERSION))
+    hashes = []
+    for max_keys in (1, 2, 1):
+        machine.apply(set_quota(b"a", max_keys=max_keys))
+        machine.backend.commit()
+        hashes.append(run_to_end(hash_store(machine.backend.read(), machine.backend.tables)))
+    assert hashes[0] == hashes[2] != hashes[1]

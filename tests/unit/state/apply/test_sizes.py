@@ -11,6 +11,8 @@ from raftkv.pb import rpc_pb2
 from raftkv.prefix_tree import PrefixTree
 from raftkv.state.apply import Policy, ReadOnlyTxn, batch_growth
 from raftkv.state.apply import txn as transactions
+from raftkv.state.apply.errors import TooManyRanges
+from raftkv.state.apply.response_size import ResponseSize
 from raftkv.state.mvcc import RangeQuery, blocks, scan
 from raftkv.state.mvcc.children import list_children
 from raftkv.state.mvcc.query import DESCEND, VALUE, Filters
@@ -154,3 +156,13 @@ def test_large_write_runs_in_steps_with_the_same_result(before: list[Any], write
             next(long_entry)
         assert plain([run_to_end(long_entry).applied]) == plain(expected)
         assert_same_state(in_steps, at_once)
+
+
+@pytest.mark.parametrize("limits", [(500, 10_000), (10_000, 1500)], ids=["repeated", "total"])
+def test_ranges_without_an_end_count_against_both_limits(member: Machine, limits: tuple[int, int]) -> None:
+    member.apply(put(b"k", bytes(1000)))
+    read = Op(request_range=rpc_pb2.RangeRequest(key=b"a", range_end=b"\0"))
+    size = ResponseSize(member.store, member.backend.read, *limits)
+    assert run_to_end(size.of_txn(rpc_pb2.TxnRequest(success=[read]))) >= 1000
+    with pytest.raises(TooManyRanges):
+        run_to_end(size.of_txn(rpc_pb2.TxnRequest(success=[read, read])))

@@ -12,8 +12,10 @@ from raftkv.state.mvcc.codec import (
     delete_event,
     encode_kv,
     event_key,
+    is_creation,
     key_value,
     live_change,
+    locate_key,
     number,
     parse_event,
 )
@@ -61,3 +63,15 @@ def test_corrupt_events_are_rejected(corrupt: bytes) -> None:
 def test_an_event_without_a_key_is_rejected() -> None:
     with pytest.raises(SchemaError):
         event_key(b"\x12\x00")
+
+
+def test_an_event_that_starts_with_another_field_is_rejected() -> None:
+    with pytest.raises(SchemaError, match="where the key begins"):
+        locate_key(b"\x12\x02\x10\x01")
+
+
+def test_an_event_that_ends_inside_its_revisions_is_rejected() -> None:
+    event = encode_kv(b"k", 300, 300, 1, b"", 0)
+    key_end = locate_key(event)[1]
+    with pytest.raises(SchemaError, match="ends inside its revisions"):
+        is_creation(event[: key_end + 2], key_end)

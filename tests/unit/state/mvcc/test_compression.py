@@ -85,3 +85,9 @@ def test_huge_claimed_size_is_rejected_without_allocating() -> None:
     compressed[3:7] = (1 << 31).to_bytes(4, "big")
     with pytest.raises(SchemaError, match="claims"):
         compression.decompress_event(bytes(compressed))
+
+
+def test_a_corrupt_frame_has_no_size() -> None:
+    before, head, frame = compression.compress_event(b"head" + TEXT, 4).partition(b"head")
+    with pytest.raises(SchemaError, match="cannot decompress"):
+        compression.compressed_bytes(before + head + bytes(len(frame)))

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from raftkv.state.mvcc import Store, loader
-from raftkv.state.mvcc.codec import DELETE_TYPE, key_value, parse_event
+from raftkv.state.mvcc.codec import DELETE_TYPE, encode_kv, key_value, parse_event
 from raftkv.state.mvcc.compression import decompress_event
 from raftkv.state.mvcc.loader import HistoryItem, load_history, set_revisions
 from raftkv.state.mvcc.userkeys import walk
@@ -87,3 +87,13 @@ def test_an_empty_history(disk: Disk, tmp_path: Path) -> None:
         store = Store(opened.tables)
         store.load(opened.txn)
         assert (store.current_revision, store.live_keys) == (1, 0)
+
+
+def test_an_unknown_field_of_a_large_value_is_kept(tmp_path: Path) -> None:
+    raw = key_value(encode_kv(b"k", 2, 2, 1, b"text " * 500, 0)) + b"\x78\x01"
+    new = NewStore(tmp_path / "new", 1 << 24)
+    load_history(new, iter([(2, 0, b"k", 2, 1, 0, raw)]), {}.__setitem__)
+    set_revisions(new, 2, -1, -1)
+    new.finish()
+    with SavedStore(tmp_path / "new") as opened:
+        assert [key_value(event) for _, event in opened.tables.events.items(opened.txn)] == [raw]

@@ -439,3 +439,46 @@ def test_a_long_revision_is_encoded_while_it_is_read(
     (batch,) = sink.batches(watcher)
     assert [event.kv.key for event in parsed_events(batch)] == keys
     assert sizes == [50] * 6
+
+
+@pytest.mark.sources
+def test_a_revision_with_too_many_matches_arrives_whole_later(
+    history: WatchedHistory, hub: WatchHub, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(hub_module, "LIVE_DELIVERIES", 1)
+    sink, keys = RecordingSink(), (b"a", b"b", b"c")
+    watcher = hub.watch(sink, 0, b"a", b"z")
+    write(history, hub, *((key, b"v") for key in keys))
+    assert sink.seen(watcher) == []
+    while catch_up(history, hub):
+        pass
+    assert sink.seen(watcher) == [(2, PUT, key, b"v") for key in keys]
+
+
+def test_a_full_sink_gets_a_long_revision_once_it_is_ready(history: WatchedHistory, hub: WatchHub) -> None:
+    keys = [b"k%04d" % number for number in range(3 * catchup.LONG_REVISION)]
+    write(history, hub, *((key, b"v") for key in keys))
+    sink = RecordingSink(0)
+    watcher = hub.watch(sink, 0, b"k", b"l", start_revision=2)
+    while catch_up(history, hub, budget=10):
+        pass
+    assert sink.rejections == 1
+    sink.capacity = None
+    hub.sink_ready(sink)
+    while catch_up(history, hub):
+        pass
+    assert sink.seen(watcher) == [(2, PUT, key, b"v") for key in keys]
+
+
+def test_a_watcher_that_joins_during_a_long_revision_gets_only_later_ones(
+    history: WatchedHistory, hub: WatchHub
+) -> None:
+    write(history, hub, *((b"k%04d" % number, b"v") for number in range(3 * catchup.LONG_REVISION)))
+    write(history, hub, (b"k", b"v"))
+    sink = RecordingSink()
+    hub.watch(sink, 0, b"k", b"l", start_revision=2)
+    catch_up(history, hub, budget=10)
+    later = hub.watch(sink, 1, b"k", b"l", start_revision=3)
+    while catch_up(history, hub, budget=10):
+        pass
+    assert sink.seen(later) == [(3, PUT, b"k", b"v")]
