@@ -586,8 +586,8 @@ class Backend:
         if self.is_partially_applied:
             raise TooManyPinsError("a large write is being applied; retry later")
         pin = self._pin(streaming=True)
-        metas = self._metas()
         try:
+            metas = self._metas()
             consistent = environment.consistent_index(pin.txn, self.tables.meta)
             return SnapshotReader(pin, os.dup(self._fd), self._path, metas, consistent)
         except BaseException:

@@ -13,10 +13,12 @@ from raftkv.config import Config, load
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryType, HardState, Ready
 from raftkv.server import Node, boot
+from raftkv.server.conditions import Condition
 from raftkv.server.consensus.apply_queue import MAX_WORK
 from raftkv.server.errors import Stopped
 from raftkv.server.maintenance.compactor import Compactor
 from raftkv.server.maintenance.defragment import DefragmentRejected
+from raftkv.server.maintenance.lost_history import LostHistory
 from raftkv.state.apply import Kind, MalformedEntry, decode_batch, encode_batch
 from raftkv.state.apply.growth import PAGES_PER_REQUEST
 from raftkv.storage.backend import Backend, Defragmentation, NoSpaceError
@@ -63,6 +65,28 @@ async def test_restart_reuses_no_batch_number_after_clock_is_set_back(
     batches = [each.data for each in contents.entries if each.type is EntryType.NORMAL and each.data]
     numbers = [decode_batch(data).number for data in batches]
     assert len(set(numbers)) == len(numbers) >= 4
+
+
+async def test_salvaged_member_waits_before_serving(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Until its lost history is compacted."""
+    monkeypatch.setattr(LostHistory, "check", lambda *_: None)
+    config, publish, published = _config(tmp_path), Node._publish, asyncio.Event()
+
+    async def publish_and_tell(node: Node) -> None:
+        await publish(node)
+        published.set()
+
+    monkeypatch.setattr(Node, "_publish", publish_and_tell)
+    node = Node(asyncio.get_running_loop(), config, boot(config), status_of)
+    node.conditions.set(Condition.SALVAGED, True)
+    starting = asyncio.create_task(node.start())
+    await asyncio.wait_for(published.wait(), 30)
+    assert not starting.done()
+    assert Condition.STARTING in node.conditions
+    node.conditions.set(Condition.SALVAGED, False)
+    await asyncio.wait_for(starting, 30)
+    assert Condition.STARTING not in node.conditions
+    await node.stop()
 
 
 async def test_failed_node_accepts_no_requests(tmp_path: Path) -> None:

@@ -217,6 +217,15 @@ async def test_store_is_replaced_only_if_a_majority_has_another_hash(
     assert not any(member == ME for reports in harness.reports for member, _ in reports)
 
 
+async def test_outvoted_member_stops_although_its_links_to_the_majority_are_gone() -> None:
+    """It cannot ask for the first difference, so it names the entry of the vote."""
+    harness = Harness(Peer(2), Peer(3), right_to=40)
+    await harness.divergence._stop(Subject(BallotRequest.STATE, 45), [])
+    [reason] = harness.stop_reasons
+    assert isinstance(reason, Corrupt)
+    assert "diverged from the cluster at entry 45" in str(reason)
+
+
 async def test_three_different_hashes_raise_the_alarm_once() -> None:
     harness = Harness(Peer(2), Peer(3, right_to=40, wrong=3000), right_to=40)
     for _ in range(2):

@@ -6,12 +6,13 @@ import os
 from functools import partial
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
 from raftkv.storage.backend import Backend, BackendError, CorruptionError, Defragmentation, NoSpaceError
 from raftkv.storage.backend.schema import pack_revision
-from raftkv.storage.backend.snapshot import changes, defragmentation
+from raftkv.storage.backend.snapshot import changes, defragmentation, verification
 from tests.unit.storage.backend.support import CRASHED, CrashAt, Stores, checkpoint, content, fill, in_child
 from tests.unit.storage.backend.test_defragmentation import everything, revisions
 
@@ -113,6 +114,40 @@ def test_missed_entry_is_detected(tmp_path: Path, stores: Stores, monkeypatch: p
     monkeypatch.setattr(changes, "_nodes", lambda leaf: {node for node in nodes(leaf) if changes._key(node) != b"k"})
     with pytest.raises(BackendError, match="has 1 entries instead of 2"):
         copy_round(backend, job)
+
+
+def test_entries_out_of_order_are_not_copied(tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
+    backend = stores.open(tmp_path)
+    fill(backend, {b"a": b"1", b"b": b"2"})
+    in_order = changes.Pages.changes
+    monkeypatch.setattr(changes.Pages, "changes", lambda *trees: reversed(list(in_order(*trees))))
+    job = backend.begin_defragment()
+    with pytest.raises(BackendError, match="not in key order"):
+        copy_round(backend, job)
+
+
+def test_deleted_entry_must_be_in_the_copy(tmp_path: Path, stores: Stores) -> None:
+    backend = stores.open(tmp_path)
+    fill(backend, {b"the key": b"v"})
+    job = backend.begin_defragment()
+    copy_round(backend, job)
+    job.path.write_bytes(job.path.read_bytes().replace(b"the key", b"another"))
+    assert backend.tables.current.delete(backend.begin_write(), b"the key")
+    with pytest.raises(BackendError, match="not in key order"):
+        copy_round(backend, job)
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_cancellation_reaches_a_verification_that_starts_later(
+    tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch, is_cancelled: bool
+) -> None:
+    job, child = stores.open(tmp_path).begin_defragment(), Mock()
+    monkeypatch.setattr(verification, "SMALL_BYTES", 0)
+    monkeypatch.setattr(verification, "run_in_child", lambda *_, on_start, **_options: on_start(child))
+    if is_cancelled:
+        job.cancel()
+    job.verify()
+    assert child.kill.called == is_cancelled
 
 
 def test_write_after_the_last_round_prevents_the_swap(tmp_path: Path, stores: Stores) -> None:

@@ -8,14 +8,16 @@ import subprocess
 import sys
 import threading
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from raftkv.server.maintenance.quota import AHEAD_BYTES, Quota
 from raftkv.storage.backend import Backend, NoSpaceError, install
 from raftkv.storage.backend.pins import MAX_PINS
-from raftkv.storage.backend.space import reader_table, volume
+from raftkv.storage.backend.space import copy_on_write, reader_table, volume
 from raftkv.storage.backend.space.extents import blocks_end, has_shared_blocks
+from raftkv.storage.backend.space.reservation import Reservation, SpaceTracker
 from tests.unit.storage.backend.support import Stores, checkpoint, content, fill
 
 MIB = 1 << 20
@@ -190,6 +192,42 @@ def test_headroom_needs_free_disk_space(tmp_path: Path, monkeypatch: pytest.Monk
     with pytest.raises(NoSpaceError):
         backend.ensure_headroom(AHEAD_BYTES)
     backend.close()
+
+
+def test_the_reader_table_needs_at_least_one_block(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reader_table, "MEMORY_DIRECTORY", str(tmp_path))
+    monkeypatch.setattr(os, "posix_fallocate", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    with pytest.raises(NoSpaceError, match="the disk is full"), reader_table.placed(tmp_path, 100):
+        pass
+
+
+def test_a_full_disk_prevents_writes_but_not_the_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(os, "posix_fallocate", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    with (tmp_path / "data.mdb").open("wb") as file:
+        reservation = Reservation(file.fileno(), MIB, 16 * MIB, kept_bytes=0, size_bytes=MIB)
+        space = SpaceTracker(reservation, 4096, lambda: 0, lambda: False)
+        space.note_end(MIB)
+        space.reserve_if_possible()
+        assert "no free disk space for the store to grow" in caplog.text
+        with pytest.raises(NoSpaceError):
+            space.check(1, 1)
+
+
+@pytest.mark.parametrize(
+    ("filesystem", "expected"), [("btrfs", [True] * 3), ("ext4", [False] * 3), ("xfs", [True, True, False])]
+)
+def test_rewriting_takes_blocks_if_they_are_copied_or_shared(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, filesystem: str, expected: list[bool]
+) -> None:
+    """The blocks are shared only at the first check, whose result is cached."""
+    times = [0.0, copy_on_write.RECHECK_S / 2, copy_on_write.RECHECK_S]
+    monkeypatch.setattr(copy_on_write, "time", Mock(monotonic=Mock(side_effect=times)))
+    monkeypatch.setattr(copy_on_write, "mount_of", lambda path: volume.Mount(path, filesystem, "", (), ""))
+    monkeypatch.setattr(copy_on_write, "has_shared_blocks", Mock(side_effect=[True, False]))
+    takes_blocks = copy_on_write.CopyOnWrite(-1, tmp_path)
+    assert [takes_blocks() for _ in times] == expected
 
 
 def test_copy_on_write_file_system_needs_space_for_rewrites(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -58,3 +58,13 @@ def test_any_failed_commit_poisons_the_backend(backend: Backend, tmp_path: Path)
         backend.commit()
     backend.close()
     assert _committed(tmp_path) == [b"committed"]
+
+
+def test_the_first_failure_stays_the_cause(backend: Backend) -> None:
+    first = RuntimeError("a bug")
+    backend.poison(first)
+    backend.poison(RuntimeError("its consequence"))
+    with pytest.raises(BackendError) as raised:
+        backend.commit()
+    assert raised.value.__cause__ is backend.failed.result() is first
+    backend.close()

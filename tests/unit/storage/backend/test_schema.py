@@ -155,6 +155,7 @@ def test_invalid_values_are_rejected(call: Callable[[], object]) -> None:
         (lambda: schema.pack_revision(1 << 63, 0), False),
         (lambda: schema.pack_lease_id(0), False),
         (lambda: schema.short_key(b""), False),
+        (lambda: schema.short_key(bytes(schema.MAX_USER_KEY_BYTES + 1)), False),  # its pages are never touched
     ],
 )
 def test_only_stored_bytes_count_as_corruption(call: Callable[[], object], is_corruption: bool) -> None:

@@ -8,17 +8,19 @@ from unittest.mock import Mock
 import lmdb
 import pytest
 
-from raftkv.storage.backend import CorruptionError
+from raftkv.storage.backend import CorruptionError, install
 from raftkv.storage.backend.checksums import END, Mismatch
 from raftkv.storage.backend.durability.checkpoint_file import write_checkpoint
 from raftkv.storage.backend.durability.datadir import check_data_file, load_checkpoint
 from raftkv.storage.backend.environment import from_lmdb
 from raftkv.storage.backend.errors import BackendError, NewerFormatError
-from raftkv.storage.backend.integrity.check import check_file
+from raftkv.storage.backend.integrity.check import check_file, salvage_table
+from raftkv.storage.backend.integrity.leaves import Leaves
 from raftkv.storage.backend.integrity.pages import PageWalk
-from raftkv.storage.backend.integrity.remains import Remains, remains_of_file
+from raftkv.storage.backend.integrity.remains import Remains, remains_of_directory, remains_of_file
 from raftkv.storage.backend.lmdb_file import (
     BIG_DATA,
+    BRANCH_PAGE,
     DUPLICATES,
     DUPSORT,
     EMPTY,
@@ -29,7 +31,9 @@ from raftkv.storage.backend.lmdb_file import (
     SUBTREE,
     TREE,
     MetaPage,
+    MetaPages,
     Tree,
+    find_value,
     free_pages,
     parse_metas,
 )
@@ -39,6 +43,8 @@ from raftkv.storage.backend.snapshot.changes import Pages
 from raftkv.storage.backend.snapshot.copy_targets import ConvertedCopy, ExactCopy
 from raftkv.storage.backend.snapshot.new_store import NewStore
 from raftkv.storage.backend.snapshot.saved_store import SavedStore
+from raftkv.storage.backend.table import Editor, Table
+from tests.support.tables import make_old_data_file
 from tests.unit.storage.backend.support import fill
 
 PAGE = 512
@@ -341,6 +347,7 @@ def test_no_snapshot_is_taken_from_meta_pages_that_have_reverted(backend, tmp_pa
     monkeypatch.setattr(os, "pread", lambda *_: older)
     with pytest.raises(CorruptionError, match="its meta page has transaction"):
         backend.begin_snapshot()
+    assert backend.pin_count == 0
 
 
 @pytest.mark.parametrize(
@@ -389,3 +396,86 @@ def test_a_search_that_ends_at_the_wrong_record_is_noticed(backend, monkeypatch,
     arguments = (first, 0, 4) if method == "since" else (first,)
     with pytest.raises(CorruptionError, match="missing or misplaced"):
         list(getattr(table, method)(backend.read(), *arguments))
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda table, broken: table.put(broken, b"k", b"v"),
+        lambda table, broken: Editor(table, broken).find(b"k"),
+        lambda table, broken: Editor(table, broken).store(b"k", b"v"),
+    ],
+    ids=["put", "find", "store"],
+)
+def test_a_table_without_checksums_reports_the_corruption_that_lmdb_finds(tmp_path, use):
+    table = Table("current", Mock(), lambda found: CorruptionError(tmp_path, found, ""))
+    fail = Mock(side_effect=lmdb.CorruptedError("bad page"))
+    with pytest.raises(CorruptionError, match=r"table current: .*bad page"):
+        use(table, Mock(get=fail, put=fail))
+
+
+def test_a_revision_of_the_wrong_length_is_not_returned(backend):
+    history, txn = backend.tables.history, backend.begin_write()
+    txn.put(b"a", b"short", db=history.db)
+    with pytest.raises(CorruptionError, match="a revision has 5 bytes"):
+        history.get(txn, b"a")
+    assert backend.corrupted.done()
+
+
+def test_a_table_whose_description_is_too_short_is_rejected(closed):
+    whole, short = (NODE.pack(size, SUBTREE, 6) + b"leases" for size in (TREE.size, TREE.size - 1))
+    closed.write_bytes(closed.read_bytes().replace(whole, short))
+    with pytest.raises(CorruptionError, match="an entry is not a table"):
+        check_file(closed)
+
+
+def test_a_single_table_is_salvaged_only_if_it_is_intact(closed):
+    closed.write_bytes(closed.read_bytes().replace(pack_revision(3, 0) + b"event", pack_revision(3, 0) + b"EVENT"))
+    assert salvage_table(closed.parent, "events") == {}
+    assert salvage_table(closed.parent, "current") == dict.fromkeys([b"a", b"b", b"c"], b"value")
+
+
+def test_no_single_table_is_salvaged_without_a_checkpoint(closed):
+    (closed.parent / "checkpoint").unlink()
+    assert salvage_table(closed.parent, "current") == {}
+
+
+@pytest.mark.parametrize("name", ["meta", "members"])
+def test_a_single_table_without_checksums_is_salvaged_as_it_is(tmp_path, name):
+    source = make_old_data_file(tmp_path, 2)
+    edit(source, lambda txn, db: txn.put(b"key", b"the whole value", db=db(name.encode())))
+    install(tmp_path / "store", source)
+    assert salvage_table(tmp_path / "store", name)[b"key"] == b"the whole value"
+
+
+def test_a_checkpoint_without_its_data_file_leaves_nothing_to_salvage(closed):
+    assert [each.path for each in remains_of_directory(closed.parent)] == [closed]
+    closed.unlink()
+    assert remains_of_directory(closed.parent) == []
+
+
+def test_records_are_salvaged_without_a_header(closed):
+    closed.write_bytes(closed.read_bytes().replace(b"schema_version", bytes(14)).replace(b"digests", bytes(7)))
+    remains = remains_of_file(closed)
+    assert dict(remains.records("current")) == dict.fromkeys([b"a", b"b", b"c"], b"value")
+    assert remains.deficit("current") == 0, "without a digest, the number of entries shows that it is whole"
+
+
+@pytest.mark.parametrize(
+    ("pages", "found"),
+    [(leaf(numbers(99), BIG_DATA), []), (leaf()[:16] + b"\xff\xff" + leaf()[18:], [(b"kk", b"vv")])],
+    ids=["value beyond the file", "node beyond the page"],
+)
+def test_a_salvage_follows_no_pointer_that_is_out_of_bounds(fd, pages, found):
+    os.pwrite(fd, pages, 2 * PAGE)
+    assert list(Leaves(fd, MetaPages(b"", META)).candidates(2)) == found
+
+
+def test_a_search_in_a_cycle_of_pages_ends(closed):
+    metas = parse_metas(closed.read_bytes())
+    root, page_size = metas.main_tree.root, metas.newest.page_size
+    cycle = HEADER.pack(root, 0, BRANCH_PAGE, 18, 18) + struct.pack("<H", 18) + NODE.pack(root, 0, 0)
+    with closed.open("r+b") as file:
+        os.pwrite(file.fileno(), cycle, root * page_size)
+        with pytest.raises(LookupError, match="meta"):
+            find_value(file.fileno(), page_size, metas.newest_raw, b"meta", b"schema_version")

@@ -137,3 +137,13 @@ def test_deleting_small_segments_makes_space_on_a_full_disk(directory: Path, mon
         assert not wal.preallocate_failed
     wal.close()
     assert reopen(directory)[1].last.index == index - 1
+
+
+def test_spare_that_has_become_too_small_is_deleted(directory: Path) -> None:
+    directory.mkdir()
+    pool = files.SegmentPool(directory, LARGEST_BYTES)
+    (directory / "released").write_bytes(bytes(FIRST_BYTES))
+    pool.recycle(directory / "released")
+    assert pool.has_next
+    pool.follow(FIRST_BYTES)
+    assert (pool.has_next, list(directory.iterdir())) == (False, [])
