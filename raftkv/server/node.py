@@ -554,8 +554,10 @@ class Node:
         self.compactor.wake()
         self._lost_history.check()
         await self._publish()
-        while Condition.SALVAGED in self.conditions and not self.stopped.done():
+        while Condition.SALVAGED in self.conditions:
             await asyncio.wait((self.stopped,), timeout=self.config.heartbeat_interval_ms / 1000)
+            if self.stopped.done():
+                raise self.stopped.result() or Stopped
         self._witness.start(self.applier.index)
         self._ticked.subscribe(self.samples.on_tick)
         # Under the alarm, this member may be the one that it names, or have the vote that the others lacked.

@@ -67,7 +67,10 @@ async def test_restart_reuses_no_batch_number_after_clock_is_set_back(
     assert len(set(numbers)) == len(numbers) >= 4
 
 
-async def test_salvaged_member_waits_before_serving(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("fails", [False, True])
+async def test_salvaged_member_waits_before_serving(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fails: bool
+) -> None:
     """Until its lost history is compacted."""
     monkeypatch.setattr(LostHistory, "check", lambda *_: None)
     config, publish, published = _config(tmp_path), Node._publish, asyncio.Event()
@@ -83,9 +86,14 @@ async def test_salvaged_member_waits_before_serving(tmp_path: Path, monkeypatch:
     await asyncio.wait_for(published.wait(), 30)
     assert not starting.done()
     assert Condition.STARTING in node.conditions
-    node.conditions.set(Condition.SALVAGED, False)
-    await asyncio.wait_for(starting, 30)
-    assert Condition.STARTING not in node.conditions
+    if fails:
+        node.backend.poison(RuntimeError("a bug"))
+        with pytest.raises(RuntimeError, match="a bug"):
+            await asyncio.wait_for(starting, 30)
+    else:
+        node.conditions.set(Condition.SALVAGED, False)
+        await asyncio.wait_for(starting, 30)
+    assert (Condition.STARTING in node.conditions) == fails
     await node.stop()
 
 
