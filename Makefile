@@ -40,7 +40,7 @@ $(READY): pyproject.toml $(LOCK) raftkv/version.py
 
 run: setup      ## Serve etcd v3 on 127.0.0.1:2379, data in ./raftkv.data (DATA=dir for another place)
 	@echo "Data directory: $(DATA)"
-	@exec $(SERVE) $(BIN)/raftkv serve --data-dir $(DATA)
+	@exec $(SERVE) $(BIN)/raftkv serve --data-dir $(DATA) --initial-auto-compaction-on-quota
 
 cluster: setup  ## Start three members in ./raftkv.cluster, or those that are stopped (SIZE=5, PORT=12379, CLUSTER=dir)
 	@$(SERVE) $(BIN)/raftkv cluster start --dir $(CLUSTER) $(if $(SIZE),--size $(SIZE)) $(if $(PORT),--base-port $(PORT))

@@ -45,6 +45,8 @@ x-cluster: &cluster
   ETCD_INITIAL_CLUSTER_TOKEN: raftkv-compose
   # `existing` for a member that joins without data, after `raftkv member replace`.
   ETCD_INITIAL_CLUSTER_STATE: "${RAFTKV_CLUSTER_STATE:-}"
+  # Near the quota, a cluster that was created with this compacts its oldest history.
+  ETCD_INITIAL_AUTO_COMPACTION_ON_QUOTA: "true"
   # For `docker compose exec node1 raftkv ...`: the advertised client URLs lead to the members only on the host.
   RAFTKV_MEMBER_URL: http://{name}:2379
   # So that `raftkv status` suggests Compose commands.

@@ -48,6 +48,12 @@ groups:
       # No result without a quota, which the metric shows as -1.
       - record: instance:etcd_mvcc_db_total_size_in_use:ratio_of_quota
         expr: etcd_mvcc_db_total_size_in_use_in_bytes / (etcd_server_quota_backend_bytes > 0)
+      # Without the history that --auto-compaction-on-quota would discard.
+      - record: instance:raftkv_db_retained:ratio_of_quota
+        expr: >-
+          instance:etcd_mvcc_db_total_size_in_use:ratio_of_quota
+          - raftkv_history_bytes * raftkv_auto_compaction_on_quota / etcd_server_quota_backend_bytes
+          or instance:etcd_mvcc_db_total_size_in_use:ratio_of_quota
       - record: instance_port:raftkv_abuse:rate5m
         expr: >-
           rate(raftkv_http2_floods_total[5m]) + rate(raftkv_http2_ping_strikes_total[5m])
@@ -198,7 +204,7 @@ groups:
             cleared when space is available again.
           runbook: docs/operations/alerts.md#raftkvnospace
       - alert: RaftkvDatabaseNearQuota
-        expr: instance:etcd_mvcc_db_total_size_in_use:ratio_of_quota > 0.8
+        expr: instance:raftkv_db_retained:ratio_of_quota > 0.8
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -206,7 +212,7 @@ groups:
           description: "The store of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
           runbook: docs/operations/alerts.md#raftkvdatabasenearquota
       - alert: RaftkvDatabaseNearQuota
-        expr: instance:etcd_mvcc_db_total_size_in_use:ratio_of_quota > 0.95
+        expr: instance:raftkv_db_retained:ratio_of_quota > 0.95
         for: 5m
         labels: {severity: critical}
         annotations:

@@ -73,6 +73,8 @@ def build_config(inputs: Inputs, unsupported: Unsupported = UNSUPPORTED) -> Conf
     """The second half of `load`: adds the built-in defaults, and validates the result."""
     values = {name: setting.default_value() for name, setting in SETTINGS.items()}
     values |= {name: given.value for name, given in inputs.values.items()}
+    if "auto-compaction-on-quota" in inputs.values:
+        values["initial-auto-compaction-on-quota"] = False
     unparsed = dict(values)
     _fill_in(values, inputs)
     _warn_about_no_effect_gates(values["feature-gates"], inputs)
@@ -349,6 +351,8 @@ def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) ->
         raft_read_timeout_s=seconds("raft-read-timeout"),
         raft_write_timeout_s=seconds("raft-write-timeout"),
         auto_compaction=take("auto-compaction"),
+        auto_compaction_on_quota=take("auto-compaction-on-quota"),
+        initial_auto_compaction_on_quota=take("initial-auto-compaction-on-quota"),
         compaction_batch_limit=take("compaction-batch-limit"),
         scrub_interval_s=seconds("scrub-interval"),
         scrub_bytes_per_s=take("scrub-rate-bytes"),

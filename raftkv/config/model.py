@@ -208,6 +208,9 @@ class Config:
 
     auto_compaction: AutoCompaction | None
     """None: off."""
+    auto_compaction_on_quota: bool
+    initial_auto_compaction_on_quota: bool
+    """False if --auto-compaction-on-quota is given, which decides then."""
     compaction_batch_limit: int
     compaction_sleep_interval_s: float
     scrub_interval_s: float

@@ -44,6 +44,8 @@ PLAIN: Final = (
     "learner-auto-promote",
     "auto-compaction-mode",
     "auto-compaction-retention",
+    "auto-compaction-on-quota",
+    "initial-auto-compaction-on-quota",
     "compaction-batch-limit",
     "compaction-sleep-interval",
     "scrub-interval",

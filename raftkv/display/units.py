@@ -14,3 +14,11 @@ def size(size_bytes: int) -> str:
 def counted(number: int, noun: str) -> str:
     """1 key, 2 keys."""
     return f"{number:,} {noun}{'s' * (number != 1)}"
+
+
+def rough_duration(seconds: float) -> str:
+    """For an estimate: 5 minutes, 30 hours, 9 days."""
+    for unit, unit_s in (("day", 86400), ("hour", 3600)):
+        if seconds >= 2 * unit_s:
+            return counted(round(seconds / unit_s), unit)
+    return counted(max(round(seconds / 60), 1), "minute")

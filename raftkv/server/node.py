@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 import secrets
+import sys
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -54,7 +55,7 @@ from raftkv.server.durations import Durations
 from raftkv.server.errors import RequestTimedOut, Stopped
 from raftkv.server.hooks import Hook
 from raftkv.server.lifecycle import Lifecycle
-from raftkv.server.maintenance.autocompact import AutoCompactor, make_plan
+from raftkv.server.maintenance.autocompact import AutoCompactor, RevisionAges, make_plan
 from raftkv.server.maintenance.checkpoints import Checkpoints
 from raftkv.server.maintenance.compactor import Compactor
 from raftkv.server.maintenance.converter import Converter
@@ -62,6 +63,7 @@ from raftkv.server.maintenance.defragment import Defragmenter
 from raftkv.server.maintenance.disk_stall import CHECKPOINT_LIMITS, DiskStall
 from raftkv.server.maintenance.free_memory import FreeMemory
 from raftkv.server.maintenance.full_members import FullMembers
+from raftkv.server.maintenance.history_space import HistoryForecast, HistoryMeter, QuotaCompactor
 from raftkv.server.maintenance.lease_keeper import LeaseKeeper
 from raftkv.server.maintenance.list_budget import ListBudget
 from raftkv.server.maintenance.loop_lag import LoopLag
@@ -80,7 +82,7 @@ from raftkv.server.timeline.events import Events
 from raftkv.server.timeline.samples import Samples
 from raftkv.server.timeline.witness import Witness
 from raftkv.server.transport import PeerService
-from raftkv.state.apply import CORRUPT, Growth, Policy
+from raftkv.state.apply import CORRUPT, NOSPACE, Growth, Policy
 from raftkv.state.lease import min_ttl_s
 from raftkv.state.mvcc import times
 from raftkv.state.mvcc.watch import WatchHub
@@ -148,6 +150,7 @@ class Node:
         self._make_comparisons()
         self._make_cluster(status_of)
         self._make_space_watch()
+        self._make_auto_compaction()
         self._make_disk_stall()
         self._make_ready_loop()
         self._make_peer_service()
@@ -268,9 +271,6 @@ class Node:
         self._apply_stage.applied.subscribe(lambda _index: self.compactor.wake())
         free_memory = FreeMemory(self.loop.time(), self.store.range_cache)
         self._ticked.subscribe(self.lease_keeper.on_tick, self.checkpoints.on_tick, free_memory.on_tick)
-        if config.auto_compaction is not None:
-            plan = make_plan(config.auto_compaction)
-            self._ticked.subscribe(AutoCompactor(plan, self.store, lambda: self.is_leader, self.propose).on_tick)
 
     def _make_peer_manager(self, booted: Booted, tls: Tls | None) -> None:
         """The peer links, and the parts that depend only on them."""
@@ -400,6 +400,31 @@ class Node:
 
     def _waits_for_space(self) -> bool:
         return self.log_writer.lacks_space or self.store_space.lacks_space or self.installer.lacks_space
+
+    def _make_auto_compaction(self) -> None:
+        config, backend, store, clock = self.config, self.backend, self.store, self._time_marks.clock_s
+
+        def is_full() -> bool:
+            return bool(self.alarms.active(NOSPACE))
+
+        if config.auto_compaction is not None:
+            plan = make_plan(config.auto_compaction, RevisionAges(backend, store, clock).revision_aged)
+            self._ticked.subscribe(AutoCompactor(plan, store, lambda: self.is_leader, is_full, self.propose).on_tick)
+        self.history = HistoryMeter(self.scheduler, backend, store, config.quota_backend_bytes or sys.maxsize)
+        self.quota_compactor = QuotaCompactor(self.history, store, self.quota, is_full, self.propose)
+        self.history_forecast = HistoryForecast(self.history, backend, store, config.auto_compaction, clock)
+        self._ticked.subscribe(self._limit_history)
+
+    def _limit_history(self, now: float) -> None:
+        (self.quota_compactor if self.compacts_on_quota else self.history_forecast).on_tick(now)
+
+    @property
+    def compacts_on_quota(self) -> bool:
+        """A member that joins learns only from its first snapshot how its cluster was created."""
+        config = self.config
+        return config.auto_compaction_on_quota or (
+            config.initial_auto_compaction_on_quota and self.store.is_history_expendable
+        )
 
     def _make_disk_stall(self) -> None:
         stall = self.disk_stall = DiskStall(

@@ -90,6 +90,22 @@ tests:
         eval_time: 55m
         exp_samples: [{labels: '{alertname="RaftkvStateUnchecked", instance="c", severity="warning"}', value: 1}]
 
+  - name: history counts unless the member compacts it by itself
+    interval: 1m
+    input_series:
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="etcd", instance="a"}', values: 85x30}
+      - {series: 'etcd_server_quota_backend_bytes{job="etcd", instance="a"}', values: 100x30}
+      - {series: 'raftkv_history_bytes{job="etcd", instance="a"}', values: 40x30}
+      - {series: 'raftkv_auto_compaction_on_quota{job="etcd", instance="a"}', values: 0x30}
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="etcd", instance="b"}', values: 85x30}
+      - {series: 'etcd_server_quota_backend_bytes{job="etcd", instance="b"}', values: 100x30}
+      - {series: 'raftkv_history_bytes{job="etcd", instance="b"}', values: 40x30}
+      - {series: 'raftkv_auto_compaction_on_quota{job="etcd", instance="b"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="RaftkvDatabaseNearQuota", instance="a"}', value: 1}]
+
   - name: the store fills up; one without a quota does not
     interval: 1m
     input_series:

@@ -26,6 +26,21 @@ COMPACTION: Final = (
         "revisions. 0 disables automatic compaction.",
     ),
     Setting(
+        "auto-compaction-on-quota",
+        BOOL,
+        "false",
+        Group.COMPACTION,
+        "Near the quota, compact the oldest history, even if it is within the retention. raftkv only.",
+    ),
+    Setting(
+        "initial-auto-compaction-on-quota",
+        BOOL,
+        "false",
+        Group.COMPACTION,
+        "Make --auto-compaction-on-quota the default, but only if the cluster was created with this flag. For "
+        "templates that existing clusters use too. raftkv only.",
+    ),
+    Setting(
         "compaction-batch-limit",
         INT,
         "1000",

@@ -22,6 +22,7 @@ _CONSEQUENCES: Final[Mapping[str, str]] = {
     "auto-disarm": "Whether the NOSPACE alarm clears automatically depends on which member raised it.",
     "auto-compaction-mode": _HISTORY,
     "auto-compaction-retention": _HISTORY,
+    "auto-compaction-on-quota": "One member with it discards history for the whole cluster, but only while it runs.",
     "heartbeat-interval": _ELECTIONS,
     "election-timeout": _ELECTIONS,
     "pre-vote": "A member without it disrupts the leader when it returns from a partition.",

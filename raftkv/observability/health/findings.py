@@ -12,6 +12,7 @@ from enum import IntEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import urlsplit
 
+from raftkv.display.units import rough_duration, size
 from raftkv.observability.health.commands import Caller, Commands, legend, supervisor_of
 from raftkv.observability.health.drift import QUOTA, drifts
 from raftkv.observability.health.links import broken_links, leader_has_quorum, may_have_quorum_elsewhere, sides
@@ -21,9 +22,11 @@ from raftkv.observability.health.readings import (
     entries_behind,
     has_full_disk,
     has_stalled_disk,
+    history_fills_quota_s,
     is_etcd,
     is_stopped,
     is_up,
+    metric,
     quota_bytes,
     quota_fraction,
     repairs,
@@ -34,7 +37,7 @@ from raftkv.observability.health.readings import (
 from raftkv.observability.health.view import OLDER_RELEASE, REPAIRING
 
 if TYPE_CHECKING:
-    from raftkv.observability.health.view import ClusterView, MemberView
+    from raftkv.observability.health.view import ClusterView, MemberView, Report
 
 MAX_ENTRIES_BEHIND: Final = 5000
 """Committed entries that a member has not applied yet."""
@@ -45,6 +48,7 @@ SLOW_SYNC_S: Final = 0.5
 SLOW_ROUND_TRIP_S: Final = 0.15
 MANUAL: Final = "docs/operations"
 EXPIRED: Final = "docs/operations/security.md, 'When certificates have expired'"
+_PREVENT_FULL: Final = "Members with --auto-compaction-on-quota compact the oldest history by themselves."
 _RENEW: Final = f"Certificates may have expired. If so, no member is lost and renewing them is enough: {EXPIRED}."
 
 
@@ -321,7 +325,8 @@ def _free_space(view: ClusterView, commands: Commands) -> str:
         "Deleted keys cannot be recovered after that."
     )
     if not is_etcd(view):
-        return remedy
+        is_history = any(history_fills_quota_s(each) is not None for each in view.members)
+        return f"{remedy} {_PREVENT_FULL}" if is_history else remedy
     defragment, disarm = commands.client("defrag", "--cluster"), commands.client("alarm", "disarm")
     return f"{remedy} Then etcd needs `{defragment}` and `{disarm}`."
 
@@ -389,14 +394,8 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
             name,
             is_there=True,
         )
-    if quota_fraction(report) >= QUOTA_FRACTION and not view.alarms:
-        yield Finding(
-            attention,
-            f"The store on {name} uses {quota_fraction(report):.0%} of its quota. At 100%, puts are rejected.",
-            _free_space(view, commands),
-            commands.client("compact", str(status.header.revision)),
-            name,
-        )
+    if not view.alarms:
+        yield from _filling(view, member, report, commands)
     yield from _slow(view, member, commands)
     expiry_s = certificate_expiry_s(member)
     if expiry_s is not None and expiry_s < now_s + CERTIFICATE_DAYS * 86400:
@@ -472,6 +471,21 @@ def _host(url: str) -> str:
         return urlsplit(url).hostname or url
     except ValueError:  # etcd accepts URLs that urlsplit rejects, especially in newer versions of Python
         return url
+
+
+def _filling(view: ClusterView, member: MemberView, report: Report, commands: Commands) -> Iterator[Finding]:
+    name, used = member.name, quota_fraction(report)
+    history_bytes = int(metric(member, "raftkv_history_bytes") or 0)
+    full_in_s = history_fills_quota_s(member)
+    expendable_bytes = history_bytes if metric(member, "raftkv_auto_compaction_on_quota") else 0
+    text = f"The store on {name} uses {used:.0%} of its quota. At 100%, puts are rejected."
+    compact = commands.client("compact", str(report.status.header.revision))
+    if full_in_s is not None:
+        text += f" History takes {size(history_bytes)}, and will fill the store in about {rough_duration(full_in_s)}."
+        remedy = f"{_PREVENT_FULL} Or discard all history now."
+        yield Finding(Level.ATTENTION, text, remedy, compact, name)
+    elif used - expendable_bytes / (quota_bytes(report) or 1) >= QUOTA_FRACTION:
+        yield Finding(Level.ATTENTION, text, _free_space(view, commands), compact, name)
 
 
 def _slow(view: ClusterView, member: MemberView, commands: Commands) -> Iterator[Finding]:

@@ -47,6 +47,12 @@ def quota_fraction(report: Report) -> float:
     return used_bytes(report) / quota if quota else 0.0
 
 
+def history_fills_quota_s(member: MemberView) -> float | None:
+    """None unless the member expects that."""
+    seconds = metric(member, "raftkv_history_fills_quota_seconds")
+    return seconds if seconds is not None and seconds >= 0 else None
+
+
 def metric(member: MemberView, name: str) -> float | None:
     return member.pages.metrics.one(name) if member.pages is not None else None
 

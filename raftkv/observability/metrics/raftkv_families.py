@@ -48,6 +48,17 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
         "Time since the last checkpoint. After a crash, the WAL is replayed from there.",
     ),
     gauge(
+        "raftkv_history_bytes",
+        "Estimate of the space that a compaction would free. Updated only while over half of the quota is in use, "
+        "and either --auto-compaction-on-quota is in effect or nothing else compacts the store.",
+    ),
+    gauge(
+        "raftkv_history_fills_quota_seconds",
+        "Estimate of the time until history that nothing compacts has filled the quota; -1 if that is not expected.",
+    ),
+    gauge("raftkv_auto_compaction_on_quota", "1 if --auto-compaction-on-quota is in effect."),
+    counter("raftkv_quota_compactions_total", "Compactions that this member started because it was near its quota."),
+    gauge(
         "raftkv_disk_full",
         "1 if there is no disk space for the backend or the WAL to grow. The member then lags behind, provided that "
         "a majority still has space.",

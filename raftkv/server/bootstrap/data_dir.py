@@ -364,6 +364,8 @@ def _create(config: Config, store_dir: Path, initial: InitialCluster) -> None:
     base = GENESIS if len(initial.members) > 1 and not initial.joins else ORIGIN
     backend = Backend.open(store_dir)
     write_initial_cluster(backend.begin_write(), backend.tables, initial, base)
+    if config.initial_auto_compaction_on_quota and not initial.joins:
+        backend.tables.meta.put(backend.begin_write(), Meta.EXPENDABLE_HISTORY, b"\x01")
     backend.commit()
     backend.close()  # durable before the WAL
     ids = Ids(initial.member_id, initial.cluster_id, secrets.randbits(64) or 1)

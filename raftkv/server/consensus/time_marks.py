@@ -64,13 +64,17 @@ class TimeMarks:
         if isinstance(result, Exception):
             self._due_s = 0.0  # it may not have reached the log, so the next batch retries
 
+    def clock_s(self) -> float:
+        """The median of the members' clocks, as Unix time."""
+        clocks = sorted([0.0, *(each for each in self._clocks_ahead_s() if each is not None)])
+        return time.time() + clocks[(len(clocks) - 1) // 2]
+
     def _mark(self) -> bytes | None:
         """The timestamp request to add to the log, if one is due."""
         if time.monotonic() < self._due_s:
             return None
         newest_s, ahead_s = self._newest_s(), self._clocks_ahead_s()
-        clocks = sorted([0.0, *(each for each in ahead_s if each is not None)])
-        clock_s = time.time() + clocks[(len(clocks) - 1) // 2]
+        clock_s = self.clock_s()
         now_s = int(clock_s)
         self._due_s = time.monotonic() + now_s + 1 - clock_s
         if newest_s is None and None in ahead_s:

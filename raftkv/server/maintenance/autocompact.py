@@ -1,25 +1,28 @@
 """Automatic compaction: decides which revision is old enough, and proposes to compact it.
 
 A plan samples the current revision at regular intervals and says what may be compacted. On the leader `AutoCompactor`
-proposes it. Followers take samples too, so that a new leader knows the earlier revisions.
+proposes it. Followers take samples too, so that a new leader knows the earlier revisions. For the time before the
+process started, the revisions' own timestamps take the place of samples.
 """
 
 from __future__ import annotations
 
 import logging
 import math
+import time
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol
 
 from raftkv.pb import rpc_pb2
 from raftkv.state.apply import Kind, Response, Result
-from raftkv.state.mvcc import CompactedError
+from raftkv.state.mvcc import CompactedError, times
 
 if TYPE_CHECKING:
     from raftkv.config import AutoCompaction
     from raftkv.server.callbacks import Propose
     from raftkv.state.mvcc import Store
+    from raftkv.storage.backend import Backend
 
 _log = logging.getLogger(__name__)
 
@@ -28,6 +31,8 @@ SAMPLES_PER_COMPACTION: Final = 10
 """Periodic mode samples this often between two compactions."""
 REVISION_INTERVAL_S: Final = 300.0
 """Revision mode samples this often."""
+FULL_INTERVAL_S: Final = 5.0
+"""Under a NOSPACE alarm, what has expired is compacted this often."""
 
 
 class Plan(Protocol):
@@ -40,6 +45,9 @@ class Plan(Protocol):
     def sample(self, revision: int) -> int:
         """Record the current revision; returns what may be compacted now, 0 or less for nothing."""
 
+    def expired(self, revision: int) -> int:
+        """The same without recording it, and whether or not a compaction is due."""
+
     def on_compacted(self) -> None:
         """The revision that `sample` returned last has been compacted."""
 
@@ -50,9 +58,22 @@ class Periodic:
     It counts samples instead of comparing times, so a late sample keeps more history and never less.
     """
 
-    __slots__ = ("_samples", "_since_compaction", "first_sample_s", "interval_s", "mode")
+    __slots__ = (
+        "_oldest",
+        "_period_s",
+        "_revision_aged",
+        "_samples",
+        "_since_compaction",
+        "first_sample_s",
+        "interval_s",
+        "mode",
+    )
 
-    def __init__(self, period_s: float) -> None:
+    def __init__(self, period_s: float, revision_aged: Callable[[float], int]) -> None:
+        self._period_s = period_s
+        self._revision_aged = revision_aged
+        self._oldest = 0
+        """The last sample that has expired."""
         self.mode = "periodic"
         self.first_sample_s = 0.0
         self.interval_s = min(period_s, HOUR_S) / SAMPLES_PER_COMPACTION
@@ -66,10 +87,13 @@ class Periodic:
     def sample(self, revision: int) -> int:
         samples = self._samples
         self._since_compaction += 1
-        full = len(samples) == samples.maxlen
-        oldest = samples[0] if full else 0
+        if len(samples) == samples.maxlen:
+            self._oldest = samples[0]
         samples.append(revision)
-        return oldest if self._since_compaction >= SAMPLES_PER_COMPACTION else 0
+        return self.expired(revision) if self._since_compaction >= SAMPLES_PER_COMPACTION else 0
+
+    def expired(self, revision: int) -> int:
+        return self._oldest or self._revision_aged(self._period_s)
 
     def on_compacted(self) -> None:
         self._since_compaction = 0
@@ -86,25 +110,62 @@ class LastRevisions:
         self._kept = revisions
 
     def sample(self, revision: int) -> int:
+        return self.expired(revision)
+
+    def expired(self, revision: int) -> int:
         return revision - self._kept
 
     def on_compacted(self) -> None: ...
 
 
-def make_plan(settings: AutoCompaction) -> Plan:
-    return Periodic(settings.period_s) if settings.period_s else LastRevisions(settings.revisions)
+class RevisionAges:
+    """Reads the timestamps of revisions. A clock that jumps ahead after the start makes none of them older."""
+
+    def __init__(self, backend: Backend, store: Store, cluster_clock: Callable[[], float]) -> None:
+        self._backend = backend
+        self._store = store
+        self._cluster_clock = cluster_clock
+        self._offset_s = time.time() - time.monotonic()
+
+    def revision_aged(self, age_s: float) -> int:
+        """The revision that was current that long ago. 0 if it is unknown or compacted."""
+        txn, store = self._backend.read(), self._store
+        now_s = min(self._cluster_clock(), time.monotonic() + self._offset_s)
+        second = int(now_s - age_s) - 1  # the last one that has ended by then
+        span = times.span_s(txn, store.tables)
+        if span is None or second < span[0]:
+            return 0
+        revision = times.revision_at(txn, store.tables, second, store.current_revision)
+        return revision if revision > store.compacted_revision else 0
+
+
+def make_plan(settings: AutoCompaction, revision_aged: Callable[[float], int]) -> Plan:
+    return Periodic(settings.period_s, revision_aged) if settings.period_s else LastRevisions(settings.revisions)
 
 
 class AutoCompactor:
-    __slots__ = ("_compacted", "_in_flight", "_is_leader", "_next_sample_s", "_plan", "_propose", "_store")
+    __slots__ = (
+        "_compacted",
+        "_in_flight",
+        "_is_full",
+        "_is_leader",
+        "_next_full_s",
+        "_next_sample_s",
+        "_plan",
+        "_propose",
+        "_store",
+    )
 
     def __init__(
         self,
         plan: Plan,
         store: Store,
         is_leader: Callable[[], bool],
+        is_full: Callable[[], bool],
         propose: Propose,
     ) -> None:
+        self._is_full = is_full
+        self._next_full_s = 0.0
         self._plan = plan
         self._store = store
         self._is_leader = is_leader
@@ -122,10 +183,12 @@ class AutoCompactor:
             self._next_sample_s = now + self._plan.first_sample_s
         if now >= self._next_sample_s:
             self._next_sample_s = now + self._plan.interval_s
-            self._sample()
+            self._compact(self._plan.sample(self._store.current_revision))
+        elif now >= self._next_full_s and self._is_leader() and self._is_full() and not self._store.compaction.pending:
+            self._next_full_s = now + FULL_INTERVAL_S
+            self._compact(self._plan.expired(self._store.current_revision))
 
-    def _sample(self) -> None:
-        revision = self._plan.sample(self._store.current_revision)
+    def _compact(self, revision: int) -> None:
         if revision <= 0 or revision == self._compacted or self._in_flight or not self._is_leader():
             return
         self._in_flight = True

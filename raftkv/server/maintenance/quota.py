@@ -75,11 +75,16 @@ class Quota:
     @property
     def has_enough_headroom(self) -> bool:
         """There is space for more than the next few requests, as of the last `update`."""
+        return self.headroom_bytes > self.disarm_bytes
+
+    @property
+    def disarm_bytes(self) -> int:
+        """More than this must be free before the alarm is disarmed."""
         if self._limit_bytes is None:
-            return self.headroom_bytes > 0
+            return 0
         # One request that never fits must not keep the alarm raised forever.
         rejected_bytes = min(2 * self._rejected_bytes, self._limit_bytes // 2)
-        return self.headroom_bytes > max(self._limit_bytes // DISARM_QUOTA_DIVISOR, rejected_bytes)
+        return max(self._limit_bytes // DISARM_QUOTA_DIVISOR, rejected_bytes)
 
     def update(self) -> None:
         """After every commit."""

@@ -32,6 +32,7 @@ class StoreState:
         "deletes",
         "deletions",
         "follows_36",
+        "is_history_expendable",
         "list_counts",
         "lost_before",
         "puts",
@@ -53,6 +54,8 @@ class StoreState:
         """The oldest revision that can be read. Never decreases. Compaction deletes older ones later."""
         self.lost_before = 0
         """See `Meta.LOST_BEFORE`."""
+        self.is_history_expendable = False
+        """See `Meta.EXPENDABLE_HISTORY`."""
         self.blocks = Blocks(tables, block_entries)
         self.range_cache = RangeCache(cache_bytes)
         self.list_counts = ListCounts()

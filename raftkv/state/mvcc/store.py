@@ -63,6 +63,7 @@ class Store(StoreState):
             self.compacted_revision,
             unpack_u64(tables.meta.get(txn, Meta.CURRENT_REVISION) or bytes(8)),
         )
+        self.is_history_expendable = tables.meta.get(txn, Meta.EXPENDABLE_HISTORY) is not None
         self.lost_before = unpack_u64(tables.meta.get(txn, Meta.LOST_BEFORE) or bytes(8))
         self.blocks.load(txn)
         self.quotas = load_quotas(txn, tables, self.current_revision)

@@ -103,6 +103,8 @@ class Meta:
     LOST_BEFORE: Final = b"lost_before"
     """U64. A salvage could not find all revisions that were superseded up to here. The store must not be read until it
     is compacted that far."""
+    EXPENDABLE_HISTORY: Final = b"expendable_history"
+    """b"\\x01" if the cluster was created with --initial-auto-compaction-on-quota. Not part of any hash."""
     CONVERSION_POSITION: Final = b"conversion_position"
     """Left by an earlier release that was converting from format 1. Not used."""
     NEXT_NODE_ID: Final = b"next_node_id"

@@ -160,7 +160,8 @@ class LocalCluster:
         peers = initial_cluster({each.name: each.peer_url for each in self.members})
         data_dir = member.data_dir.absolute()
         config = MemberConfig(member.name, data_dir, member.client_url, member.peer_url, peers, token=self.token)
-        return [*SERVE, *config._replace(listen_peer_urls="" if direct else member.url_behind_proxy).flags()]
+        flags = config._replace(listen_peer_urls="" if direct else member.url_behind_proxy).flags()
+        return [*SERVE, *flags, "--initial-auto-compaction-on-quota=true"]
 
 
 def read_faults(path: Path) -> Faults:

@@ -77,6 +77,8 @@ MEMBER = (
     number("max-wals", 5),
     Row("quota-backend-bytes", 0, "-1", -1, "-1"),
     switch("auto-disarm", True),
+    switch("auto-compaction-on-quota"),
+    switch("initial-auto-compaction-on-quota"),
     switch("auto-repair", True),
     duration("auto-repair-timeout", 300_000 * MS, "100ms", 100 * MS),
     duration("backend-batch-interval", 0, "100ms", 100 * MS),

@@ -39,6 +39,17 @@ def test_a_healthy_cluster() -> None:
         (healthy(3, raftAppliedIndex=100), "n3 is 8,900 log entries behind.", "raftkv status"),
         (healthy(3, metrics="raftkv_disk_full 1.0\n"), "The disk on n3 is full", "df -h"),
         (healthy(3, metrics="raftkv_disk_stalled 1.0\n"), "The disk on n3 is stalled", ""),
+        (
+            healthy(3, dbSizeInUse=600, metrics="raftkv_history_bytes 500\nraftkv_history_fills_quota_seconds 7e5\n"),
+            "The store on n3 uses 60% of its quota. At 100%, puts are rejected. "
+            "History takes 500 B, and will fill the store in about 8 days.",
+            "raftkv compact 70",
+        ),
+        (
+            healthy(3, dbSizeInUse=900, metrics="raftkv_history_bytes 50\nraftkv_auto_compaction_on_quota 1\n"),
+            "The store on n3 uses 90% of its quota.",
+            "raftkv compact 70",
+        ),
         (healthy(3, dbSizeInUse=850), "The store on n3 uses 85% of its quota.", "raftkv compact 70"),
         (
             healthy(3, page={"peers": [{"mean_rtt_s": 0.2}, {"mean_rtt_s": None}]}),
@@ -255,3 +266,8 @@ def test_non_numeric_metrics_are_skipped() -> None:
     assert [(each.labels, each.value) for each in metrics.all("a")] == [({"x": "1"}, 2.0)]
     assert metrics.quantile("b", 0.99, 1) is None
     assert metrics.one("c") is None
+
+
+def test_history_that_a_member_compacts_by_itself_is_no_finding() -> None:
+    member = healthy(1, dbSizeInUse=900, metrics="raftkv_history_bytes 400\nraftkv_auto_compaction_on_quota 1\n")
+    assert findings(view(member), NOW_S, Caller()) == []

@@ -24,16 +24,19 @@ class FakeNode:
     def __init__(self, **settings: Any) -> None:
         self.now = 5000.0
         """Not zero: a monotonic clock starts anywhere."""
-        self.store = SimpleNamespace(current_revision=1)
+        self.store = SimpleNamespace(current_revision=1, compaction=SimpleNamespace(pending=False))
+        self.is_full = False
+        self.aged = 0
+        """The revision that has expired according to its timestamp."""
         self.is_leader = True
         self.result: Any = DONE
         self.waiting: list[Any] = []
         self.proposed: list[tuple[float, int]] = []
         """(seconds since the start, revision) of every proposal."""
         self._start = self.now
-        plan = make_plan(AutoCompaction(**settings))
+        plan = make_plan(AutoCompaction(**settings), lambda _age_s: self.aged)
         store: Any = self.store
-        self._compactor = AutoCompactor(plan, store, lambda: self.is_leader, self._propose)
+        self._compactor = AutoCompactor(plan, store, lambda: self.is_leader, lambda: self.is_full, self._propose)
         self._compactor.on_tick(self.now)
 
     def _propose(self, kind: int, message: bytes, finish: Any, context: Any) -> None:
@@ -161,3 +164,18 @@ def test_revision_mode_keeps_last_revisions() -> None:
     node.store.current_revision = 131
     node.run(5 * MINUTE, step=MINUTE, revisions_per_step=0)
     assert node.proposed[1:] == [(25 * MINUTE, 31)]
+
+
+def test_timestamps_stand_in_for_the_samples_from_before_the_start() -> None:
+    node = FakeNode(period_s=24 * HOUR)
+    node.aged = 70
+    node.run(HOUR, step=MINUTE)
+    assert node.proposed == [(6 * MINUTE, 70)]
+
+
+@pytest.mark.parametrize("settings", [{"period_s": HOUR}, {"revisions": 30}])
+def test_a_full_store_does_not_wait_for_the_next_sample(settings: dict[str, float]) -> None:
+    node = FakeNode(**settings)
+    node.store.current_revision, node.aged, node.is_full = 100, 70, True
+    node.run(MINUTE, step=1, revisions_per_step=0)
+    assert node.proposed == [(1, 70)]

@@ -1,0 +1,82 @@
+"""History that outgrows the quota of real members."""
+
+import os
+from contextlib import suppress
+
+import grpc
+import pytest
+
+from tests.support.backup_service import Backup
+from tests.support.cli import run_cli
+from tests.support.member_client import WatchStream
+from tests.support.waiting import wait_until
+
+QUOTA = f"--quota-backend-bytes={8 << 20}"
+ON, INITIAL = "--auto-compaction-on-quota", "--initial-auto-compaction-on-quota"
+
+pytestmark = pytest.mark.beyond_etcd("etcd has no such setting")
+
+
+def update(member):
+    """Takes a hundredth of the quota."""
+    return member.client.put(b"k", os.urandom(80_000))
+
+
+def restart(cluster, member, *flags):
+    member.terminate()
+    member.once = flags
+    cluster.restart(member)
+
+
+def test_writes_a_watch_and_a_backup_outlast_twice_the_quota(new_cluster, tmp_path):
+    cluster = new_cluster(3, QUOTA, INITIAL).start()
+    writer, reader, source = cluster.members
+    (tmp_path / "backup").mkdir()
+    backup = Backup(str(tmp_path / "backup"), source.endpoint, tmp_path)
+    backup.start()
+    try:
+        backup.wait_for(1)
+        with WatchStream(reader.client, b"k", b"", 2) as watch:
+            for revision in range(2, 202):
+                wait_until("a put is accepted", lambda: update(writer))
+                assert len(watch.events_until(revision)) == revision - 1
+        backup.wait_for(revision)
+    finally:
+        backup.kill()
+    assert sum(each.metric("raftkv_quota_compactions_total") for each in cluster.members) > 1
+    assert backup.hash_at("10", tmp_path / "early.db")[1] == 10
+    assert reader.client.range(b"k", revision=revision - 40).count == 1
+    cluster.wait_same_hash()
+
+
+@pytest.mark.parametrize("remedy", [(ON,), ("--auto-compaction-mode=revision", "--auto-compaction-retention=10")])
+def test_status_warns_early_and_a_setting_revives_the_full_store(new_cluster, remedy):
+    cluster = new_cluster(1, QUOTA).start()
+    [member] = cluster.members
+
+    def status():
+        return " ".join(run_cli(["status", f"--endpoints={member.endpoint}"]).stdout.decode().split())
+
+    for _ in range(60):
+        update(member)
+    wait_until("status warns", lambda: "will fill the store in about" in status())
+    assert ON in member.log_text()
+    with suppress(grpc.RpcError):
+        for _ in range(60):
+            update(member)
+    wait_until("the alarm is raised", lambda: "no space left" in status())
+    assert ON in status()
+    restart(cluster, member, *remedy)
+    wait_until("a put is accepted", lambda: update(member))
+
+
+def test_the_initial_flag_applies_only_to_a_cluster_that_was_created_with_it(new_cluster):
+    old, new = new_cluster(1).start(), new_cluster(1, INITIAL).start()
+    for cluster in (old, new):
+        restart(cluster, cluster.members[0], INITIAL)
+        joined, _ = cluster.add("m1", cluster.members[0])
+        joined.once = (INITIAL,)
+        cluster.restart(joined)
+        assert [each.metric("raftkv_auto_compaction_on_quota") for each in cluster.members] == [cluster is new] * 2
+    restart(new, joined, f"{ON}=false")
+    assert joined.metric("raftkv_auto_compaction_on_quota") == 0

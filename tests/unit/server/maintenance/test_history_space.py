@@ -1,0 +1,196 @@
+"""History near the quota, on a real store and a fake clock: what is compacted, what is spared, and when it warns."""
+
+import os
+import time
+from contextlib import closing
+
+import pytest
+
+from raftkv.config import AutoCompaction
+from raftkv.pb import rpc_pb2
+from raftkv.server.errors import RequestTimedOut
+from raftkv.server.maintenance.autocompact import RevisionAges
+from raftkv.server.maintenance.history_space import NEVER, RECENT_S, HistoryForecast, HistoryMeter, QuotaCompactor
+from raftkv.server.maintenance.quota import Quota
+from raftkv.state.apply import Kind, Response
+from raftkv.state.mvcc import times
+from raftkv.steps import run_to_end
+from tests.support.salvage import Writer, put
+
+QUOTA = 8 << 20
+PERCENT = QUOTA // 100
+HOUR, DAY = 3600, 86400
+
+
+class Member(Writer):
+    add = staticmethod(run_to_end)
+    """As the scheduler."""
+
+    def __init__(self, data_dir):
+        super().__init__(data_dir)
+        self.backend, self.store = self.member.backend, self.member.store
+        self.now, self.has_alarm, self.error, self.proposed = 1_000_000, False, None, []
+        self.meter = HistoryMeter(self, self.backend, self.store, QUOTA)
+        self.quota = Quota(self.backend, QUOTA)
+        self.compactor = QuotaCompactor(self.meter, self.store, self.quota, lambda: self.has_alarm, self._propose)
+
+    def _propose(self, _kind, message, finish, context):
+        self.proposed.append(rpc_pb2.CompactionRequest.FromString(message).revision)
+        if self.error is None:
+            self.compact(self.proposed[-1])
+        finish(context, self.error or Response(0))
+
+    @property
+    def used(self):
+        """In percent."""
+        self.backend.commit()
+        return self.backend.in_use_bytes / PERCENT
+
+    def put(self, key, after_s=0):
+        self.now += after_s
+        times.mark(self.backend.begin_write(), self.backend.tables, self.store.current_revision + 1, self.now, 0)
+        self.write(put(key, os.urandom(PERCENT // 2 - 200)))
+
+    def fill(self, live, history=0, every_s=0):
+        while self.used < live:
+            self.put(b"live/%d" % self.store.current_revision)
+        while self.used < live + history:
+            self.put(b"hot", every_s)
+
+    def tick(self, seconds=1):
+        for _ in range(seconds):
+            self.now += 1
+            if self.has_alarm:
+                self.quota.measure()  # as `SpaceWatch` does
+            self.compactor.on_tick(self.now)
+
+    def full_in_s(self, retention=None):
+        forecast = HistoryForecast(self.meter, self.backend, self.store, retention, lambda: self.now)
+        for second in range(4):
+            forecast.on_tick(self.now + second)
+        return forecast.full_in_s
+
+
+@pytest.fixture
+def member(tmp_path):
+    made = Member(tmp_path)
+    with closing(made.member):
+        yield made
+
+
+@pytest.mark.parametrize(("value_bytes", "rounds"), [(10, 200), (1000, 20), (2500, 10), (9000, 5)])
+def test_the_estimate_is_close_to_what_a_compaction_frees(member, value_bytes, rounds):
+    for _ in range(rounds):
+        member.write(*(put(b"key/%d" % number, os.urandom(value_bytes)) for number in range(50)))
+    member.meter.update()
+    estimate, before = member.meter.sizes.total_bytes / PERCENT, member.used
+    member.compact(member.store.current_revision)
+    assert estimate == pytest.approx(before - member.used, rel=0.25)
+    assert member.meter.sizes.total_bytes == 0
+
+
+@pytest.mark.parametrize("live", [0, 40, 85])
+def test_a_steady_writer_never_fills_the_store_and_most_history_stays(member, live):
+    member.fill(live)
+    used = []
+    for _ in range(300):
+        member.put(b"hot")
+        member.tick()
+        used += [member.used] * bool(member.proposed)
+    assert live + 0.65 * (100 - live) < min(used) < max(used) < live + 0.9 * (100 - live)
+    assert member.compactor.compactions == len(member.proposed) < 100
+
+
+def test_a_client_that_compacts_in_time_is_left_alone(member):
+    member.fill(live=82)
+    for _ in range(5):
+        member.fill(live=0, history=92)
+        member.tick(100)
+        member.compact(member.store.current_revision - 5)
+    assert member.proposed == []
+
+
+@pytest.mark.parametrize("live", [0, 85])
+def test_a_full_store_gets_enough_space_to_disarm_the_alarm(member, live):
+    member.fill(live, 100 - live)
+    member.has_alarm = True
+    member.tick(10)
+    member.quota.measure()
+    assert member.quota.has_enough_headroom
+    assert member.used > 65
+
+
+def test_history_stays_if_live_data_fills_the_store(member):
+    member.fill(live=95, history=5)
+    member.has_alarm = True
+    member.tick(100)
+    assert member.proposed == []
+
+
+def test_watchers_get_time_to_read_a_large_delete(member):
+    member.fill(live=90)
+    member.tick(100)
+    member.write((Kind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=b"live/", range_end=b"live0").SerializeToString()))
+    member.tick(int(RECENT_S) - 1)
+    assert member.proposed == []
+    member.tick(3)
+    assert member.proposed == [member.store.current_revision]
+
+
+def test_a_failed_compaction_is_retried_after_a_pause(member):
+    member.fill(live=0, history=90)
+    member.error = RequestTimedOut()
+    member.tick(4)
+    assert (len(member.proposed), member.compactor.compactions) == (1, 0)
+    member.error = None
+    member.tick(10)
+    assert (len(member.proposed), member.compactor.compactions) == (2, 1)
+
+
+def test_the_warning_has_the_size_the_time_left_and_the_setting(member, caplog):
+    member.fill(live=10, history=30, every_s=HOUR)
+    assert member.full_in_s() == NEVER
+    member.fill(live=10, history=50, every_s=HOUR)
+    assert member.full_in_s() == pytest.approx(80 * HOUR, rel=0.1)
+    [warning] = caplog.records
+    assert "--auto-compaction-on-quota" in warning.message
+    assert (warning.kv["history"][:2], warning.kv["full_in"]) == ("4.", "3 days")
+
+
+@pytest.mark.parametrize(
+    ("retention", "warns"),
+    [
+        ({"period_s": 7 * DAY}, False),
+        ({"period_s": 30 * DAY}, True),
+        ({"revisions": 150}, False),
+        ({"revisions": 900}, True),
+    ],
+)
+def test_a_retention_prevents_the_warning_only_if_it_fits(member, retention, warns):
+    member.fill(live=0, history=60, every_s=HOUR)
+    assert (member.full_in_s(AutoCompaction(**retention)) != NEVER) == warns
+
+
+@pytest.mark.parametrize(("every_s", "warns"), [(5, False), (1400, False), (DAY, True)])
+def test_a_client_that_has_compacted_recently_prevents_the_warning(member, every_s, warns):
+    member.fill(live=30)
+    member.compact(member.store.current_revision)
+    member.fill(live=30, history=30, every_s=every_s)
+    assert (member.full_in_s() != NEVER) == warns
+
+
+def test_live_data_causes_no_warning_about_history(member):
+    member.fill(live=70, history=5, every_s=DAY)
+    assert member.full_in_s() == NEVER
+
+
+def test_a_revision_is_as_old_as_its_timestamp_by_the_slower_clock(member):
+    member.now = int(time.time()) - 10 * HOUR
+    for _ in range(10):
+        member.put(b"k", HOUR)
+    ages = RevisionAges(member.backend, member.store, lambda: member.now)
+    assert [ages.revision_aged(hours * HOUR) for hours in (0.5, 2.5, 9.5)] == [10, 8, 0]
+    member.now += DAY
+    assert ages.revision_aged(2.5 * HOUR) == 8
+    member.now -= DAY + HOUR
+    assert ages.revision_aged(2.5 * HOUR) == 7
