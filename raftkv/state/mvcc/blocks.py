@@ -28,6 +28,8 @@ FLUSH_CHANGES: Final = 2048
 """After this many creations and deletions the table is updated early. That takes a few milliseconds."""
 MAX_SPLIT_CHUNKS: Final = 4000
 """Chunks of long keys that one split reads. It leaves the rest of the block to the next one."""
+MAX_SPLIT_ENTRIES: Final = 2000
+"""The same for entries, beyond twice those that have changed. So splits keep up with writes, and cost no more."""
 
 COUNTERS: Final = Struct(">II")
 """live, entries: value in `blocks`."""
@@ -52,7 +54,7 @@ class Blocks:
         self._changes = 0
         """Creations and deletions since the last flush."""
         self._dirty: set[bytes] = set()
-        """Starts of the blocks that differ from the table."""
+        """Starts of the blocks that differ from the table, or whose split is unfinished."""
 
     def load(self, txn: ReadTxn) -> None:
         self.starts, self.live, self.entries = [FIRST_KEY], [0], [0]
@@ -148,19 +150,19 @@ class Blocks:
     def _ends_at(self, last: int, end: bytes | None) -> bool:
         return end is None or (last < len(self.starts) and self.starts[last] == end)
 
-    def flush(self, txn: WriteTxn) -> None:
+    def flush(self, txn: WriteTxn, max_split_entries: int = MAX_SPLIT_ENTRIES) -> None:
         """Updates the table, and splits or merges blocks that grew or shrank. Call it before every commit."""
-        for start in sorted(self._dirty):
+        dirty, self._dirty = self._dirty, set()
+        for start in sorted(dirty):
             at = bisect_left(self.starts, start)
             if at == len(self.starts) or self.starts[at] != start:
                 continue  # merged into its neighbour earlier in this loop
             if self.entries[at] > self._split_above[at]:
-                self._split(txn, at)
+                self._split(txn, at, max_split_entries + 2 * self._changes)
             elif at and self._fits_left(at):
                 self._merge_left(txn, at)
             else:
                 self._store(txn, at)
-        self._dirty.clear()
         self._changes = 0
 
     def _fits_left(self, at: int) -> bool:
@@ -175,7 +177,7 @@ class Blocks:
             del column[at]
         self._store(txn, at - 1)
 
-    def _split(self, txn: WriteTxn, at: int) -> None:
+    def _split(self, txn: WriteTxn, at: int, entries_left: int) -> None:
         """Divides a block into blocks of TARGET_ENTRIES.
 
         A boundary is the first KEY_CHUNK bytes of a key. It is only placed between keys that differ in these bytes, so
@@ -183,11 +185,12 @@ class Blocks:
         """
         end = self.starts[at + 1] if at + 1 < len(self.starts) else None
         starts, live, entries = [self.starts[at]], [0], [0]
-        boundary, chunks = b"", 0
+        boundary, chunks, is_last = b"", 0, False
         for key, record in walk(txn, self._tables, self.starts[at], end):
             before, boundary = boundary, key[:KEY_CHUNK]
             chunks += key_work(key) - 1
-            is_last = chunks > MAX_SPLIT_CHUNKS
+            entries_left -= 1
+            is_last = chunks > MAX_SPLIT_CHUNKS or entries_left < 0
             if boundary != before and entries[-1] >= (1 if is_last else self._target):
                 starts.append(boundary)
                 live.append(0)
@@ -208,7 +211,8 @@ class Blocks:
         self.live[at : at + 1] = live
         self.entries[at : at + 1] = entries
         self._split_above[at : at + 1] = [2 * (n if n > 2 * self._target else self._target) for n in entries]
-        if chunks > MAX_SPLIT_CHUNKS and len(starts) > 1:
+        if is_last and len(starts) > 1:
+            self._dirty.add(starts[-1])
             self._split_above[at + len(starts) - 1] = 2 * self._target
         for chunk in range(at, at + len(starts)):
             self._store(txn, chunk)

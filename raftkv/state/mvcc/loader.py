@@ -73,7 +73,7 @@ def load_history(
         long.close()
     blocks = Blocks(store.tables)
     blocks.change(FIRST_KEY, live + more_live, entries + more_entries)
-    blocks.flush(store.txn)  # divides that one block
+    blocks.flush(store.txn, entries + more_entries)  # divides that one block
 
 
 def set_revisions(store: NewStore, current: int, compacted: int, finished: int) -> None:

@@ -134,3 +134,17 @@ def test_a_pinned_scan_counts_with_the_counters_of_its_start(small_blocks: Disk)
         for _ in scan.steps():
             pass
         assert scan.result().total == 50
+
+
+def test_an_oversized_block_is_split_over_several_commits(disk: Disk) -> None:
+    disk.block_entries = 10_000
+    disk.load()
+    fill(disk, list(range(6000)), batch=6000)
+    disk.block_entries = blocks.TARGET_ENTRIES
+    disk.load()
+    disk.put(b"last")
+    assert max(disk.store.blocks.entries) > 6000 - blocks.MAX_SPLIT_ENTRIES - 10
+    for _ in range(2):
+        disk.put(b"last")
+    assert max(disk.store.blocks.entries) <= 2 * blocks.TARGET_ENTRIES
+    assert disk.range(b"k000100", b"k005900", count_only=True).count == 5800
