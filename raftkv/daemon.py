@@ -36,6 +36,7 @@ from raftkv.server.errors import Corrupt, Removed, StopReason, as_corrupt
 from raftkv.server.maintenance.disk_probe import DiskProbe
 from raftkv.server.maintenance.displacement_watch import DisplacementWatch
 from raftkv.server.maintenance.loop_watchdog import LoopWatchdog
+from raftkv.server.maintenance.prefetcher import Prefetcher
 from raftkv.server.repair.marker import write_marker
 from raftkv.server.repair.startup import Startup, record
 from raftkv.server.security.tls import MemberTls, load_tls
@@ -257,14 +258,17 @@ def _guard(config: Config) -> Config:
 
 
 def _watch_disks(node: Node, booted: Booted) -> None:
-    """Start the threads that detect a stalled disk or displaced files. They end when the member stops."""
+    """Start the threads that prefetch the store, and detect a stalled disk or displaced files, until the stop."""
     config = node.config
     checks = (
         Claim(MemberPaths(config.data_dir).member).check,
         booted.backend.check_in_place,
         booted.wal.check_in_place,
     )
-    threads: list[DiskProbe | LoopWatchdog | DisplacementWatch] = [
+    prefetcher = Prefetcher(booted.backend)
+    node.on_tick(prefetcher.on_tick)
+    threads: list[DiskProbe | LoopWatchdog | DisplacementWatch | Prefetcher] = [
+        prefetcher,
         LoopWatchdog(node.loop, node.disk_stall.limit_s),
         DisplacementWatch(node.loop, checks, node.lifecycle.fail),
     ]

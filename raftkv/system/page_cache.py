@@ -1,8 +1,22 @@
-"""Drops a file from the kernel's page cache after a write to disk may have failed."""
+"""Inspects and drops the kernel's page cache of a file."""
 
 from __future__ import annotations
 
+import ctypes
+import mmap
 import os
+
+from raftkv.system.libc import find_function
+
+
+def is_cached(descriptor: int, offset: int) -> bool:
+    """Whether the page at this offset is in memory, without reading it. False if that is unknown. Raises OSError."""
+    mincore, state = find_function("mincore"), ctypes.c_ubyte()
+    if mincore is None or offset + mmap.PAGESIZE > os.fstat(descriptor).st_size:
+        return False
+    with mmap.mmap(descriptor, mmap.PAGESIZE, access=mmap.ACCESS_COPY, offset=offset) as page:
+        address = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(page)))
+        return not mincore(address, ctypes.c_size_t(mmap.PAGESIZE), ctypes.byref(state)) and bool(state.value & 1)
 
 
 def drop_page_cache(descriptor: int) -> OSError | None:

@@ -22,6 +22,7 @@ from raftkv.state.lease import Lessor
 from raftkv.state.membership import checks
 from raftkv.state.mvcc import pages, scan, writer
 from raftkv.state.mvcc.watch import catchup
+from raftkv.storage.backend import caching
 from raftkv.storage.backend.space import map_size, reservation
 from raftkv.storage.wal import Wal, files, wal
 from tests.sim.network import Channel
@@ -79,6 +80,7 @@ def small_limits() -> AbstractContextManager[None]:
             (base, "THINK_S", (0.05, 0.3)),
             (watch, "PROGRESS_EVERY_S", 0.2),
             (checkpoints, "INTERVAL_S", 1.0),
+            (caching, "SMALL_BYTES", 1 << 60),  # a run must not depend on the real page cache
             (disk_stall, "REQUEST_TIMEOUTS", 0.3),
             (leader_priority, "STABLE_ELECTION_TIMEOUTS", 1),
             (leader_priority, "MIN_STABLE_S", 1.5),

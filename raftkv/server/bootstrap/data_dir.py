@@ -242,7 +242,9 @@ def _open(
         _check_wal_not_behind(contents, last_applied(store_dir), config)
     _check_store_not_lost(config, store_dir)
     commit_durations = new_histogram("etcd_disk_backend_commit_duration_seconds")
-    backend = Backend.open(store_dir, quota_bytes=config.quota_backend_bytes, commit_durations=commit_durations)
+    backend = Backend.open(
+        store_dir, quota_bytes=config.quota_backend_bytes, commit_durations=commit_durations, readahead=False
+    )
     on_failure.callback(_abandon, backend)
     _verify_loaded_tables(backend)
     _defragment_if_due(config, backend)

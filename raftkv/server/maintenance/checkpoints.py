@@ -25,7 +25,12 @@ _log = logging.getLogger(__name__)
 
 INTERVAL_S: Final = 5.0
 """After a crash, the next start replays everything since the last checkpoint from the WAL."""
-APPLIED_S: Final = 0.5
+MAX_INTERVAL_S: Final = 25.0
+"""While one transaction stays open under load, it changes the same index pages again and again. The kernel writes them
+after 30 s in any case. After a commit, waiting would only keep the replaced pages from being reused."""
+BUSY_SHARE: Final = 0.01
+"""The share of the time spent applying that counts as load."""
+APPLIED_S: Final = 2.5
 """A checkpoint is due earlier after this much time spent applying: replaying takes about as long."""
 LOG_BYTES: Final = 64 << 20
 """A checkpoint is due earlier after this much WAL, one segment. Large values fill it in less than five seconds."""
@@ -86,7 +91,7 @@ class Checkpoints:
     def on_tick(self, now: float) -> None:
         if self._paused or self._checkpoint is not None or self._backend.is_partially_applied:
             return
-        if now - self._last_s < INTERVAL_S and self.log_bytes < LOG_BYTES and not self._much_was_applied:
+        if not self._is_due(now - self._last_s):
             return
         self._last_s = now
         self._applied_s = self._applied.total
@@ -104,9 +109,11 @@ class Checkpoints:
         """A number that identifies the checkpoint in flight, if there is one."""
         return None if self._checkpoint is None else self._started
 
-    @property
-    def _much_was_applied(self) -> bool:
-        return self._applied.total - self._applied_s >= APPLIED_S
+    def _is_due(self, waited_s: float) -> bool:
+        applied_s = self._applied.total - self._applied_s
+        saves_writes = applied_s > BUSY_SHARE * waited_s and self._backend.is_last_commit_durable
+        interval_s = MAX_INTERVAL_S if saves_writes else INTERVAL_S
+        return waited_s >= interval_s or self.log_bytes >= LOG_BYTES or applied_s >= APPLIED_S
 
     def _on_synced(self, future: asyncio.Future[None]) -> None:
         checkpoint, self._checkpoint = self._checkpoint, None

@@ -25,7 +25,7 @@ from typing import Final
 import lmdb
 
 from raftkv.observability.histogram import Histogram
-from raftkv.storage.backend import environment
+from raftkv.storage.backend import caching, environment
 from raftkv.storage.backend.durability import datadir
 from raftkv.storage.backend.durability.checkpoint_file import CheckpointRecord, read_boot_id, write_checkpoint
 from raftkv.storage.backend.durability.checkpoints import Checkpoint, Durability
@@ -89,6 +89,7 @@ class Backend:
         "_poisoned",
         "_quota_bytes",
         "_read",
+        "_readahead",
         "_space",
         "_step_bytes",
         "_txn_id",
@@ -132,6 +133,7 @@ class Backend:
         map_size_bytes: int | None,
         step_bytes: int,
         commit_durations: Histogram,
+        readahead: bool,
     ) -> None:
         """Use `Backend.open`."""
         self._directory = directory
@@ -140,6 +142,7 @@ class Backend:
         self._quota_bytes = quota_bytes
         self._map_size_bytes = map_size_bytes
         self._step_bytes = step_bytes
+        self._readahead = readahead
         self._pins = Pins()
         self.reject_pins = False
         """Set while open pins are being drained: `pin` and `begin_snapshot` raise TooManyPinsError."""
@@ -176,21 +179,33 @@ class Backend:
         reserve_step_bytes: int = RESERVE_STEP_BYTES,
         boot_id: str | None = None,
         commit_durations: Histogram | None = None,
+        readahead: bool = True,
     ) -> Backend:
         """Opens the store in `directory`, or creates an empty one there.
 
         A store that was not closed rolls back to its last checkpoint; `recovered` reports that. `quota_bytes`: the size
         that the store must be able to reach; None means the whole disk. `map_size_bytes` and `boot_id` are detected
-        unless given. Raises LockedError, LimitError, CorruptionError, OSError.
+        unless given. `readahead` suits a tool that scans the store, but not a member: see caching.py.
+
+        Raises LockedError, LimitError, CorruptionError, OSError.
         """
         datadir.make_directory(directory)
         directory = guarded(directory)
         lock = datadir.DirectoryLock(directory)
         try:
             self = cls(
-                directory, lock, quota_bytes, map_size_bytes, reserve_step_bytes, commit_durations or Histogram(())
+                directory,
+                lock,
+                quota_bytes,
+                map_size_bytes,
+                reserve_step_bytes,
+                commit_durations or Histogram(()),
+                readahead,
             )
             record, self.recovered = recover(directory, boot_id or read_boot_id())
+            if not readahead:  # a restore, a copy or an earlier release leaves large folios
+                with (directory / DATA_NAME).open("rb") as file:
+                    caching.drop_large_folios(file.fileno(), record.metas.size_bytes)
             self._attach(record)
         except lmdb.Error as error:
             lock.release()
@@ -210,6 +225,8 @@ class Backend:
         self._partial_txn_id = 0  # another file may have lower numbers
         self._fd = open_without_atime(self._path)
         try:
+            if not self._readahead:
+                caching.disable_readahead(self._fd)
             self._claim = Claim(self._path, self._fd)
             map_size_bytes = self._map_size_bytes or choose_map_size(
                 self._directory, self._quota_bytes, record.metas.size_bytes
@@ -218,7 +235,9 @@ class Backend:
             readers = MAX_PINS + _OWN_READERS
             with reader_table.placed(self._directory, readers) as (place, possible):
                 self._pins.limit = possible - _OWN_READERS
-                self._env = environment.open_environment(place, self._path, map_size_bytes, readers)
+                self._env = environment.open_environment(
+                    place, self._path, map_size_bytes, readers, readahead=self._readahead
+                )
         except BaseException:
             os.close(self._fd)
             self._fd = -1
@@ -544,6 +563,10 @@ class Backend:
         """Consistent index of the last durable checkpoint. The WAL must keep all entries above it."""
         return self._durability.record.consistent_index
 
+    @property
+    def is_last_commit_durable(self) -> bool:
+        return self._txn_id == self._durability.record.metas.newest.txn_id
+
     def begin_checkpoint(self) -> Checkpoint | None:
         """Pins the newest snapshot for `Checkpoint.sync`; None if it is already durable, or if `is_partially_applied`.
         One at a time.
@@ -553,7 +576,7 @@ class Backend:
         if self._durability.distrusted:
             raise BackendError(f"{self._directory}: the kernel failed to write pages to disk; restart this member")
         self.commit()
-        if self.is_partially_applied or self._txn_id == self._durability.record.metas.newest.txn_id:
+        if self.is_partially_applied or self.is_last_commit_durable:
             return None
         return self._new_checkpoint(clean=False)
 

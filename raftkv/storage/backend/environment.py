@@ -39,7 +39,9 @@ _NEW_STORE_BYTES: Final = 1 << 20
 """Space preallocated for a new store, so that the first writes of a new member need no further blocks."""
 
 
-def open_environment(directory: Path, path: Path, map_size_bytes: int, max_readers: int) -> lmdb.Environment:
+def open_environment(
+    directory: Path, path: Path, map_size_bytes: int, max_readers: int, *, readahead: bool
+) -> lmdb.Environment:
     """`path`: for messages. Raises CorruptionError if LMDB does not recognise the file, OSError."""
     try:
         return lmdb.open(
@@ -48,7 +50,7 @@ def open_environment(directory: Path, path: Path, map_size_bytes: int, max_reade
             writemap=True,
             sync=False,
             metasync=False,
-            readahead=True,  # the quota usually fits in memory; after a start, reading ahead warms the cache
+            readahead=readahead,
             max_dbs=len(Tables._fields) + 1,
             max_readers=max_readers,
             max_spare_txns=1,  # halves the cost of `read` after a commit

@@ -41,8 +41,10 @@ def test_a_healthy_cluster() -> None:
         (healthy(3, metrics="raftkv_disk_stalled 1.0\n"), "The disk on n3 is stalled", ""),
         (
             healthy(3, dbSizeInUse=600, metrics="raftkv_history_bytes 500\nraftkv_history_fills_quota_seconds 7e5\n"),
-            "The store on n3 uses 60% of its quota. At 100%, puts are rejected. "
-            "History takes 500 B, and will fill the store in about 8 days.",
+            (
+                "The store on n3 uses 60% of its quota. At 100%, puts are rejected. "
+                "History takes 500 B, and will fill the store in about 8 days."
+            ),
             "raftkv compact 70",
         ),
         (

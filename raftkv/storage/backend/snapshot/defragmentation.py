@@ -23,7 +23,9 @@ from typing import Final, NamedTuple
 
 import lmdb
 
+from raftkv.storage.backend.caching import drop_large_folios, prefetch
 from raftkv.storage.backend.durability.datadir import TMP_NAME
+from raftkv.storage.backend.durability.write_back import write_back
 from raftkv.storage.backend.environment import from_lmdb, open_file
 from raftkv.storage.backend.errors import BackendError, NoSpaceError
 from raftkv.storage.backend.files import FULL_ERRNOS, remove_large
@@ -110,6 +112,11 @@ class Defragmentation:
             arguments = (str(self._directory / DATA_NAME), json.dumps(self._round), str(fd))
             run_in_child("defragmentation", copy_tables, *arguments, pass_fds=(fd,), on_start=self._on_start)
         self.sync()
+        with self._open() as fd:  # now, so that the store is not cold after the swap
+            drop_large_folios(fd, size_bytes := os.fstat(fd).st_size)
+            for _ in prefetch(fd, size_bytes):
+                if self._cancelled:
+                    break
 
     def steps(self) -> Generator[None, None, None]:
         """Writes the round in this process."""
@@ -119,7 +126,8 @@ class Defragmentation:
     def sync(self) -> None:
         """Runs in a worker thread."""
         with self._open() as fd:
-            os.ftruncate(fd, read_metas(fd, self.path).size_bytes)
+            os.ftruncate(fd, size_bytes := read_metas(fd, self.path).size_bytes)
+            write_back(fd, size_bytes)
             os.fsync(fd)
         self.done = True
 
@@ -170,7 +178,8 @@ def _write_round(source: Path, work: _Round, target_fd: int, commit_bytes: int) 
             os.ftruncate(target_fd, 0)
         # The copy cannot need many more pages than the store has. The map is only address space.
         map_size_bytes = 2 * work.size_bytes + 4 * COMMIT_BYTES
-        with closing(open_file(Path(f"/proc/self/fd/{target_fd}"), map_size_bytes, readonly=False)) as env:
+        target = Path(f"/proc/self/fd/{target_fd}")
+        with closing(open_file(target, map_size_bytes, readonly=False, readahead=False)) as env:
             pages, path = Pages(source_fd, work.page_size, source), source.with_name(TMP_NAME)
             yield from _Copier(pages, work, env, target_fd, commit_bytes).steps(path)
     except lmdb.Error as error:
@@ -234,6 +243,8 @@ class _Copier:
         if not self._appends or self._work.converts:  # else the first reservation is enough
             self._reserve(2 * self._open_bytes)
         copy.commit()
+        if self._commit_bytes > LOOP_COMMIT_BYTES:  # or the kernel would write gigabytes at once, ahead of the WAL
+            write_back(self._fd, (self._env.info()["last_pgno"] + 1) * self._work.page_size)
         self._open_bytes = 0
 
     def _reserve(self, more_bytes: int) -> None:

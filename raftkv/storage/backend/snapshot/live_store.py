@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING
 
 import lmdb
 
+from raftkv.steps import run_to_end
+from raftkv.storage.backend.caching import fits_in_memory, prefetch
 from raftkv.storage.backend.environment import OpenTables, from_lmdb, open_file
 from raftkv.storage.backend.errors import BackendError
 
@@ -33,7 +35,10 @@ class LiveStore:
         """`fd`: a descriptor of the data file, which may have been replaced since. Raises CorruptionError, OSError,
         BackendError."""
         path = Path(f"/proc/self/fd/{fd}")
-        self._env = open_file(path, os.fstat(fd).st_size + _GROWTH_BYTES)
+        size_bytes = os.fstat(fd).st_size
+        # Readahead would leave large folios to the member. It is only for a store that cannot stay cached anyway.
+        self._env = open_file(path, size_bytes + _GROWTH_BYTES, readahead=not fits_in_memory(size_bytes))
+        run_to_end(prefetch(fd, size_bytes))
         try:
             self.tables = OpenTables(self._env, path).tables
             self.txn, self.views = self._begin()

@@ -23,6 +23,7 @@ import threading
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from raftkv.storage.backend.caching import drop_large_folios
 from raftkv.storage.backend.durability.datadir import (
     INCOMING_DIR_NAME,
     DirectoryLock,
@@ -182,6 +183,7 @@ class ReceivedSnapshot:
             claim_store(self._incoming, expect.member_id)
             # Content and name must be durable before the WAL names the file: after a crash the file is used unchecked.
             os.fsync(self._fd)
+            drop_large_folios(self._fd, self.size_bytes)
             os.close(self._fd)
             self._fd = -1
             os.rename(self._incoming, path)

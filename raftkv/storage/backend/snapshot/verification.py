@@ -7,6 +7,8 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
+from raftkv.steps import run_to_end
+from raftkv.storage.backend.caching import prefetch
 from raftkv.storage.backend.integrity.check import check_store
 from raftkv.storage.backend.lmdb_file import MetaPages, parse_meta
 from raftkv.storage.backend.snapshot.child_process import run_in_child
@@ -53,4 +55,6 @@ def check_snapshot(fd: str, meta_hex: str, path: str) -> None:
     raw = bytes.fromhex(meta_hex)
     meta = parse_meta(raw)
     assert meta is not None
-    check_store(int(fd), MetaPages(raw, meta), Path(path))
+    metas = MetaPages(raw, meta)
+    run_to_end(prefetch(int(fd), metas.size_bytes))
+    check_store(int(fd), metas, Path(path))

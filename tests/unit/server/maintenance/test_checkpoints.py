@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from raftkv.observability.histogram import Histogram
-from raftkv.server.maintenance.checkpoints import APPLIED_S, INTERVAL_S, LOG_BYTES, Checkpoints
+from raftkv.server.maintenance.checkpoints import APPLIED_S, INTERVAL_S, LOG_BYTES, MAX_INTERVAL_S, Checkpoints
 
 CATCH_UP = 10
 """Entries that a follower may still want."""
@@ -36,6 +36,7 @@ class Harness:
     def __init__(self) -> None:
         self.durable_index = 100
         self.nothing_new = False
+        self.is_last_commit_durable = True
         self.is_partially_applied = False
         self.started: list[Checkpoint] = []
         self.ended: list[Checkpoint] = []
@@ -102,6 +103,16 @@ async def test_checkpoint_is_due_after_much_apply_time(harness: Harness) -> None
     assert harness.tick(0.2) == 1
     await harness.end()
     assert harness.tick(0.3) == 1
+
+
+async def test_checkpoint_waits_while_one_transaction_stays_open_under_load(harness: Harness) -> None:
+    harness.applied.observe(APPLIED_S / 2)
+    assert harness.tick(MAX_INTERVAL_S - 0.1) == 0
+    assert harness.tick(MAX_INTERVAL_S + 0.1) == 1
+    await harness.end()
+    harness.applied.observe(APPLIED_S / 2)
+    harness.is_last_commit_durable = False
+    assert harness.tick(MAX_INTERVAL_S + INTERVAL_S + 0.2) == 2
 
 
 async def test_only_one_checkpoint_is_in_progress(harness: Harness) -> None:
