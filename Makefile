@@ -91,7 +91,7 @@ client: setup   ## Generate the blocking client raftkv/client/_sync from raftkv/
 lock:           ## Regenerate deploy/*.lock from pyproject.toml (needs Python 3.11; UPGRADE=1: the newest versions)
 	@PYTHON=$(PYTHON) deploy/lock.sh $(if $(filter 1,$(UPGRADE)),--upgrade)
 
-bench: setup    ## Run the reference benchmark against etcd: up to 18 minutes (needs Go, and root for some rows; BENCH="--help" for more)
+bench: setup    ## Run the reference benchmark against etcd: about half an hour (needs Go, and root for some rows; BENCH="--help" for more)
 	@$(BIN)/python -m bench $(BENCH)
 
 kubernetes: setup ## Run a real Kubernetes control plane on three members, and kill their leader (needs Go; see docs/guide/kubernetes.md)

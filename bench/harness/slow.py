@@ -35,6 +35,11 @@ class Disk(NamedTuple):
     directory: Path
     pid: int
 
+    def written_bytes(self) -> int:
+        """As the device counts them. Dirty pages are written first, so that deferring them hides nothing."""
+        _run("sync", "--file-system", self.directory)
+        return 512 * int(Path("/sys/block", Path(self.device).name, "stat").read_text().split()[6])
+
     def drop_cache(self) -> None:
         """Empties the page cache of this disk alone. No file may be open. Raises ServerError."""
         _run("umount", self.directory)

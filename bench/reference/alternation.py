@@ -13,7 +13,7 @@ from bench.harness.errors import BenchError
 from bench.harness.servers import Program
 from bench.harness.subjects import CONTROL
 from bench.reference.results import Measurement, Values
-from bench.reference.rows import FILL, LARGE, Plan, Row, Site
+from bench.reference.rows import AGE, DISK, FILL, LARGE, LOAD_KEYS, MANY_KEYS, Kind, Plan, Row, Site
 from bench.reference.trial import Binaries, Trial, started
 from raftkv.client import EtcdError
 
@@ -37,10 +37,18 @@ def measure(
 
 
 def _present_at(site: Site, programs: Sequence[Program]) -> Sequence[Program]:
-    """The large store takes minutes to fill and has no slices, so the control joins only if it is compared alone."""
-    if site == LARGE and len(programs) > 2:
+    """Large stores take minutes to fill and have no rounds, so the control joins only if it is compared alone."""
+    if (site == LARGE or site.is_sustained) and len(programs) > 2:
         return [program for program in programs if program.name != CONTROL]
     return programs
+
+
+def _with_preparation(site: Site, rows: Sequence[Row]) -> list[Row]:
+    """Adds the rows that fill and age the store."""
+    first = [LOAD_KEYS] if site == MANY_KEYS else []
+    if site.is_filled:
+        first = [FILL, DISK, AGE] if set(rows) - {FILL, DISK} else [FILL]
+    return list(dict.fromkeys([*first, *rows]))
 
 
 def alternate(readings: Mapping[str, Iterator[Values]], row: str, rounds: int) -> list[Measurement]:
@@ -78,11 +86,11 @@ class _Subjects:
             self._drop(subject, str(failure) or repr(failure))
 
     def run(self, site: Site, rows: Sequence[Row], plan: Plan) -> Iterator[tuple[Row, list[Measurement]]]:
-        if site.is_filled and FILL not in rows:
-            self._measure(FILL, plan)
-        for row in rows:
+        for row in _with_preparation(site, rows):
             failed = [Measurement(row.name, subject, 1, {}, reason) for subject, reason in self._dropped.items()]
-            yield row, failed + self._measure(row, plan)
+            measurements = failed + self._measure(row, plan)
+            if row in rows:
+                yield row, measurements
             if row.compacts and row is not rows[-1]:
                 for subject, trial in list(self.trials.items()):
                     with self.dropping(subject):
@@ -93,7 +101,7 @@ class _Subjects:
             readings = {name: stack.enter_context(closing(trial.readings(row))) for name, trial in self.trials.items()}
             measurements = alternate(readings, row.name, plan.rounds_of(row))
         for each in measurements:
-            if each.error and row is FILL:
+            if each.error and row.kind is Kind.FILL:
                 self._drop(each.subject, f"the store could not be filled: {each.error}")
         return measurements
 

@@ -33,7 +33,7 @@ def add_commands(commands: Commands) -> None:
     parser = commands.add_parser(
         "reference",
         help="the reference benchmark (the default command)",
-        description="The reference benchmark: at most 18 minutes with the defaults. Needs Go; slow disks need root.",
+        description="The reference benchmark: about half an hour with the defaults. Needs Go; slow disks need root.",
         epilog="rows:\n"
         + "\n".join(f"  {row.name:14}{row.title}{' (slow disk)' * row.site.has_slow_disk}" for row in ROWS)
         + "\n\nother commands, each with its own --help: report, large, overload, registry",
@@ -44,6 +44,7 @@ def add_commands(commands: Commands) -> None:
     for flag, about in (
         ("rounds", "slices for each row and subject"),
         ("objects", "of 10 KB"),
+        ("keys", "of 100 bytes, in the rows with many keys"),
         ("kills", "of the leader, in the row failover"),
         ("restarts", "in the row restart"),
         ("restart-objects", "of 10 KB, in the row restart"),
@@ -103,6 +104,7 @@ def _plan(arguments: argparse.Namespace, rows: tuple[str, ...]) -> Plan:
         rounds=arguments.rounds,
         seconds=arguments.seconds,
         objects=arguments.objects,
+        keys=arguments.keys,
         kills=arguments.kills,
         restarts=arguments.restarts,
         restart_objects=arguments.restart_objects,

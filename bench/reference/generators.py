@@ -45,7 +45,7 @@ def go_client(
     command = [
         str(binary),
         f"-endpoints={','.join(server.url for server in servers)}",
-        *(f"-objects={plan.objects}", f"-slices={plan.rounds}"),
+        *(f"-objects={plan.objects}", f"-keys={plan.keys}", f"-slices={plan.rounds}"),
         *(f"-duration={plan.seconds:f}s", f"-warmup={plan.warmup_s:f}s"),
         f"-leader-pid={servers[0].pid}",
         *((f"-cert={certificate.cert}", f"-key={certificate.key}") if certificate else ()),

@@ -36,6 +36,9 @@ _P50: Final = Metric("p50", " ms", lambda values: values["p50_ms"])
 _P99: Final = Metric("p99", " ms", lambda values: values["p99_ms"])
 _CPU: Final = Metric("CPU per operation", " µs", lambda values: values["cpu_s"] / values["operations"] * 1e6)
 _OVERALL_P99: Final = Metric("p99 of all slices", " ms", lambda values: values["p99_so_far_ms"], is_cumulative=True)
+_WRITTEN: Final = Metric(
+    "written per operation", " kB", lambda values: values["written_bytes"] / values["operations"] / 1e3
+)
 _METRICS: Final = {
     "update-list": (_RATE, _PAGES, _P99, _CPU),
     "disk": (_megabytes("data directory", "bytes"),),
@@ -55,6 +58,8 @@ _METRICS: Final = {
 
 def metrics_of(row: Row) -> tuple[Metric, ...]:
     """The first is the row's headline."""
+    if row.site.is_sustained:
+        return _P99 if row.kind is Kind.FIXED_RATE else _RATE, _WRITTEN, _CPU
     if row.kind is Kind.FIXED_RATE:
         return _P50, _P99, _OVERALL_P99, _CPU
     return _METRICS.get(row.name, (_RATE, _P99, _CPU))

@@ -30,6 +30,8 @@ class Site(NamedTuple):
     """One member, whatever the plan says."""
     round_trip_ms: float = 0
     has_slow_disk: bool = False
+    is_sustained: bool = False
+    """Its rows have one long slice, since pauses would hide the cost of checkpoints. They report the bytes written."""
 
 
 LOOPBACK: Final = Site(is_filled=True)
@@ -37,6 +39,8 @@ SINGLE: Final = Site(is_single=True)
 ZONES: Final = Site(round_trip_ms=1, has_slow_disk=True)
 REGIONS: Final = Site(round_trip_ms=10, has_slow_disk=True)
 LARGE: Final = Site(is_filled=True, is_single=True, has_slow_disk=True)
+AGED: Final = Site(is_filled=True, is_single=True, has_slow_disk=True, is_sustained=True)
+MANY_KEYS: Final = Site(is_single=True, has_slow_disk=True, is_sustained=True)
 
 
 class Row(NamedTuple):
@@ -48,6 +52,8 @@ class Row(NamedTuple):
     site: Site = LOOPBACK
     compacts: bool = False
     """It leaves old revisions behind, which are compacted before the next row."""
+    length: int = 1
+    """Its slice takes this many times as long as the plan says."""
 
 
 _MANY: Final = "-conns=100 -clients=1000"
@@ -55,10 +61,16 @@ _ONE: Final = "-clients=1 -leader"
 _TOOL_CLIENTS: Final = "--conns=8 --clients=64"
 
 FILL: Final = Row("fill", "fill with 10 KB objects", Kind.FILL, "fill")
+DISK: Final = Row("disk", "disk after the fill", Kind.DISK)
+"""Only then do all subjects hold the same data: later, the faster one has written more."""
+AGE: Final = Row("age", "overwrite random objects", Kind.FILL, "age", compacts=True)
+"""Not reported. It precedes all other rows of a filled store."""
+LOAD_KEYS: Final = Row(
+    "load-keys", "many keys: load in transactions of 100", Kind.FILL, "-clients=8 load-keys", MANY_KEYS
+)
 ROWS: Final = (
     FILL,
-    # Only here do all subjects hold the same data: later, the faster one has written more.
-    Row("disk", "disk after the fill", Kind.DISK),
+    DISK,
     Row("pages", "pages of 500 objects", Kind.CLIENTS, "pages"),
     Row("update", "get + compare-and-swap, 3 watchers", Kind.CLIENTS, "update", compacts=True),
     Row("update-list", "updates while 2 clients list", Kind.CLIENTS, "update-list", compacts=True),
@@ -82,6 +94,10 @@ ROWS: Final = (
     Row("put-1ms", "300 puts/s, members 1 ms apart", Kind.FIXED_RATE, "-rate=300 put", ZONES),
     Row("get-10ms", "300 gets/s, members 10 ms apart", Kind.FIXED_RATE, "-rate=300 get", REGIONS),
     Row("put-10ms", "300 puts/s, members 10 ms apart", Kind.FIXED_RATE, "-rate=300 put", REGIONS),
+    LOAD_KEYS,
+    Row("keys-steady", "many keys: 1,000 updates/s", Kind.FIXED_RATE, "-rate=1000 update-keys", MANY_KEYS, length=30),
+    Row("keys-busy", "many keys: updates, 200 clients", Kind.CLIENTS, "-clients=200 update-keys", MANY_KEYS, length=15),
+    Row("aged-steady", "aged objects: 200 updates/s", Kind.FIXED_RATE, "-rate=200 put-objects", AGED, length=30),
     Row("restart", "first list after a restart", Kind.RESTART, "first-list", LARGE),
 )
 """In the order in which they run."""
@@ -102,6 +118,7 @@ class Plan(NamedTuple):
     restarts: int = 2
     """The rounds of the row `restart`."""
     restart_objects: int = 100_000
+    keys: int = 1_000_000
     members: int = 3
     tls: bool = True
 
@@ -115,7 +132,7 @@ class Plan(NamedTuple):
 
     def rounds_of(self, row: Row) -> int:
         special = {Kind.DISK: 1, Kind.MEMORY: 1, Kind.FAILOVER: self.kills, Kind.RESTART: self.restarts}
-        return special.get(row.kind, self.rounds)
+        return 1 if row.site.is_sustained or row is AGE else special.get(row.kind, self.rounds)
 
     def members_at(self, site: Site) -> int:
         return 1 if site.is_single else self.members

@@ -76,34 +76,40 @@ class Trial:
                 self._settle()
                 yield values
         elif row.kind is Kind.TOOL:
-            yield from self._slices(Tool(self._binaries.tool, self._cluster, self._plan, row.arguments))
+            yield from self._slices(row, Tool(self._binaries.tool, self._cluster, self._plan, row.arguments))
         else:
             with self._go_client(row, self._leader_first()) as load:
-                yield from self._slices(load)
+                yield from self._slices(row, load)
 
     def compact(self) -> None:
         with connect(self._cluster, wait_leader(self._cluster).server, COMPACTION_TIMEOUT_S) as client:
             client.compact(client.maintenance.status().header.revision, physical=True)
         self._settle()
 
-    def _slices(self, load: Load) -> Iterator[Values]:
+    def _slices(self, row: Row, load: Load) -> Iterator[Values]:
         term = wait_leader(self._cluster).term
         self._settle()
-        for rounds_left in reversed(range(self._plan.rounds)):
+        for rounds_left in reversed(range(self._plan.rounds_of(row))):
+            written_bytes = self._written_bytes() if row.site.is_sustained else 0
             start = _Clocks.read(self._cluster, load)
             values = load.run_slice()
             self._settle()  # so the CPU time includes the work that the members have deferred
             values |= _Clocks.read(self._cluster, load).since(start)
+            if row.site.is_sustained:
+                values["written_bytes"] = self._written_bytes() - written_bytes
             if not rounds_left:
                 values["elections"] = wait_leader(self._cluster).term - term
             yield values
+
+    def _written_bytes(self) -> int:
+        return sum(disk.written_bytes() for disk in self._cluster.disks)
 
     def _leader_first(self) -> list[Server]:
         leader = wait_leader(self._cluster).server
         return sorted(self._cluster.servers, key=lambda server: server is not leader)
 
     def _go_client(self, row: Row, servers: list[Server]) -> AbstractContextManager[Load]:
-        plan = self._plan._replace(objects=self._plan.objects_at(self._site))
+        plan = self._plan._replace(objects=self._plan.objects_at(self._site), seconds=self._plan.seconds * row.length)
         return go_client(self._binaries.go_client, servers, self._cluster.certificate, plan, row.arguments)
 
     def _memory(self) -> Values:

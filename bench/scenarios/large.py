@@ -1,4 +1,4 @@
-"""Scenario: the life of a large store. Fill it, list it in pages, compact it, save it, restart it, and restore it.
+"""Scenario: the life of a large store. Fill, list, save, restart and restore it, then delete, compact and defragment.
 
 Measures one subject after the other, and deletes the data in between. So the disk must hold only one store, and the
 subjects do not share the page cache.
@@ -16,7 +16,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from bench import pods
 from bench.harness import subjects
-from bench.harness.arguments import Commands, positive
+from bench.harness.arguments import Commands, positive, positive_int
 from bench.harness.disk import check_free, scratch
 from bench.harness.errors import LoadError
 from bench.harness.peaks import Peaks, Sampler
@@ -24,16 +24,25 @@ from bench.harness.progress import Steps, progress
 from bench.harness.servers import NO_QUOTA, Server, running
 from bench.harness.status import wait_leader
 from bench.harness.table import Series, comparison
-from bench.load.filling import MIXED_BYTES, Mixture, put_objects
+from bench.load.filling import MIXED_BYTES, Mixture, SmallKeys, put_objects
 from bench.load.steady import steady_puts
-from bench.scenarios.whole_store import Tool, backup_tool, compact, count_objects, list_pages, start_and_read
+from bench.scenarios.whole_store import (
+    Tool,
+    backup_tool,
+    compact,
+    count_objects,
+    defragment,
+    delete_namespaces,
+    list_pages,
+    start_and_read,
+)
 from raftkv.system.launcher.ports import HOST
 
 T = TypeVar("T")
 
 UPDATED: Final = 10
 """One in this many objects is written twice, so that the compaction has something to delete."""
-FILL, UPDATE, LIST, COMPACT, SAVE, RESTART, RECOVER, RESTORE, START = STEPS = (
+FILL, UPDATE, LIST, COMPACT, SAVE, RESTART, RECOVER, RESTORE, START, DELETE, PURGE, DEFRAGMENT = STEPS = (
     "fill",
     "update a tenth",
     "list in pages",
@@ -43,7 +52,16 @@ FILL, UPDATE, LIST, COMPACT, SAVE, RESTART, RECOVER, RESTORE, START = STEPS = (
     "restart after kill -9",
     "snapshot restore",
     "start restored",
+    "delete a twentieth",
+    "compact after deleting half",
+    "defragment",
 )
+_TWENTIETH: Final = 10
+"""Of the namespaces."""
+_PUTS_PER_S: Final = 50
+_AFTERMATH_S: Final = 2.0
+"""Puts continue for this long after a step, since it may leave the disk busy."""
+_SMALL_KEY_BYTES: Final = 500
 STOP_LIMIT_S: Final = 600.0
 """Long, because a large store may have much to write. A kill after the timeout would not be a graceful stop."""
 _LOAD_BEFORE_KILL_S: Final = 5.0
@@ -55,20 +73,23 @@ _WAL_BYTES: Final = 1_000_000_000
 class Step(NamedTuple):
     seconds: float
     peaks: Peaks
+    worst_put_ms: float = 0
 
 
 def add_commands(commands: Commands) -> None:
     about = f"a large store on one member: {', '.join(STEPS)}"
     parser = commands.add_parser("large", help=about, description=f"Measures {about}.")
     parser.add_argument("--size-gb", type=positive, default=10.0, metavar="GB", help="default %(default)g")
+    parser.add_argument("--small-keys", type=positive_int, metavar="N", help="that many of 100 bytes instead")
     subjects.add_options(parser)
     parser.set_defaults(run=_run)
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    size_bytes = int(arguments.size_gb * 1e9)
+    size_bytes = (arguments.small_keys or 0) * _SMALL_KEY_BYTES or int(arguments.size_gb * 1e9)
     print(check_free("large", arguments.data_root, size_bytes * _DISK_FACTOR + _WAL_BYTES), file=sys.stderr)
-    stock = Mixture(max(size_bytes * len(MIXED_BYTES) // sum(MIXED_BYTES), UPDATED))
+    objects = max(size_bytes * len(MIXED_BYTES) // sum(MIXED_BYTES), UPDATED)
+    stock = SmallKeys(arguments.small_keys) if arguments.small_keys else Mixture(objects)
     programs = subjects.chosen(arguments)
     findings: dict[str, dict[str, Step]] = {}
     try:
@@ -88,7 +109,7 @@ def _run(arguments: argparse.Namespace) -> int:
 class _Trial:
     """Runs all steps with one subject."""
 
-    def __init__(self, server: Server, stock: Mixture, steps: Steps) -> None:
+    def __init__(self, server: Server, stock: Mixture | SmallKeys, steps: Steps) -> None:
         self._server: Final = server
         self._stock: Final = stock
         self._progress: Final = steps
@@ -116,7 +137,21 @@ class _Trial:
         self._do(RESTORE, restoring.run, restoring)
         self._do(START, lambda: start_and_read(server))
         self._check_complete(count_objects(server))
+        asyncio.run(self._do_beside_puts(DELETE, lambda: delete_namespaces(server, 0, _TWENTIETH)))
+        for first in range(_TWENTIETH, 10 * _TWENTIETH, _TWENTIETH):
+            delete_namespaces(server, first, first + _TWENTIETH)
+        asyncio.run(self._do_beside_puts(PURGE, lambda: compact(server)))
+        asyncio.run(self._do_beside_puts(DEFRAGMENT, lambda: defragment(server)))
         return self._steps
+
+    async def _do_beside_puts(self, title: str, work: Callable[[], None]) -> None:
+        """A put that fails counts as having waited for the whole step."""
+        async with steady_puts(HOST, self._server.port, _PUTS_PER_S, keys=100, values=[b"v"]) as meter:
+            await asyncio.to_thread(self._do, title, work)
+            await asyncio.sleep(_AFTERMATH_S)
+            step = self._steps[title]
+            worst_ms = max(meter.histogram.percentile_ms(100), step.seconds * 1000 if meter.errors else 0)
+        self._steps[title] = step._replace(worst_put_ms=worst_ms)
 
     def _do(self, title: str, work: Callable[[], T], tool: Tool | None = None) -> T:
         """`tool`: the process whose memory is measured, if it is not the server."""
@@ -143,7 +178,8 @@ class _Trial:
             self._server.kill()
 
     def _putting(self, pairs: Iterable[tuple[bytes, bytes]]) -> Callable[[], None]:
-        return lambda: asyncio.run(put_objects(HOST, self._server.port, pairs, self._show_count))
+        per_txn = 100 if isinstance(self._stock, SmallKeys) else 0
+        return lambda: asyncio.run(put_objects(HOST, self._server.port, pairs, self._show_count, per_txn))
 
     def _show_count(self, count: int) -> None:
         self._progress.working(f"{self._activity}, {count:,} objects")
@@ -159,6 +195,7 @@ class _Trial:
 
 _METRICS: Final[tuple[tuple[str, str, Callable[[Step], float]], ...]] = (
     ("time", " s", lambda step: step.seconds),
+    ("worst put", " ms", lambda step: step.worst_put_ms),
     ("peak disk", " MB", lambda step: step.peaks.disk_bytes / 1e6),
     ("peak anonymous memory", " MB", lambda step: step.peaks.anon_bytes / 1e6),
     ("peak resident memory", " MB", lambda step: step.peaks.rss_bytes / 1e6),
@@ -170,4 +207,5 @@ def series_of(findings: Mapping[str, Mapping[str, Step]]) -> list[Series]:
         Series(title, metric, unit, {subject: [read(steps[title])] for subject, steps in findings.items()})
         for title in STEPS
         for metric, unit, read in _METRICS
+        if any(read(steps[title]) for steps in findings.values())
     ]

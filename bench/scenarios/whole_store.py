@@ -55,10 +55,25 @@ def count_objects(server: Server) -> int:
         return client.count(prefix=pods.PREFIX)
 
 
-def compact(server: Server, revision: int) -> None:
-    """Returns when the old revisions are deleted. Raises LoadError."""
+def delete_namespaces(server: Server, first: int, end: int) -> None:
+    """Deletes them in one request. Raises LoadError."""
+    request = rpc_pb2.DeleteRangeRequest(key=pods.key(first), range_end=pods.key(end))
     with _connect(server) as client:
-        client.compact(revision, physical=True)
+        client.call("etcdserverpb.KV/DeleteRange", request, rpc_pb2.DeleteRangeResponse)
+
+
+def compact(server: Server, revision: int = 0) -> None:
+    """Returns when the old revisions are deleted; by default all, tombstones included. Raises LoadError."""
+    with _connect(server) as client:
+        if not revision:
+            client.put("compacted", "")
+        client.compact(revision or client.maintenance.status().header.revision, physical=True)
+
+
+def defragment(server: Server) -> None:
+    """Raises LoadError."""
+    with _connect(server) as client:
+        client.maintenance.defragment()
 
 
 def start_and_read(server: Server) -> None:
@@ -98,14 +113,14 @@ class BackupTool(NamedTuple):
 
 
 def backup_tool(program: Program) -> BackupTool:
-    """May build the tools of etcd first. Raises ServerError if there are none."""
+    """May build the tools of etcd first. Both save the file that etcdctl gets. Raises ServerError without tools."""
     if program.is_etcd:
         save, restore = (str(etcd_tool(program, name)) for name in ("etcdctl", "etcdutl"))
         return BackupTool((save, "snapshot", "save"), (restore, "snapshot", "restore"))
     if "serve" not in program.command:
         raise LoadError(f"cannot derive the snapshot commands of {program.name}: its command has no `serve`")
     own = (*program.command[: program.command.index("serve")], "snapshot")
-    return BackupTool((*own, "save"), (*own, "restore"))
+    return BackupTool((*own, "save", "--format=etcd"), (*own, "restore"))
 
 
 class Tool:

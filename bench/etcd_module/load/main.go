@@ -38,6 +38,7 @@ var (
 	certFile   = flag.String("cert", "", "certificate of the client and of the CA; empty for plaintext")
 	keyFile    = flag.String("key", "", "private key of the certificate")
 	objects    = flag.Int("objects", 30000, "number of objects in the store")
+	keyCount   = flag.Int("keys", 1_000_000, "for load-keys and update-keys: the number of small keys")
 	fillSlices = flag.Int("slices", 1, "for fill: the number of slices that create all objects")
 	clients    = flag.Int("clients", 64, "number of requests in flight")
 	conns      = flag.Int("conns", 1, "for get and put: the number of connections to each member")
@@ -53,6 +54,10 @@ type result map[string]float64
 // A workload prepares itself, and returns the function that measures a slice.
 var workloads = map[string]func() func() result{
 	"fill":        fill,
+	"age":         age,
+	"load-keys":   loadKeys,
+	"update-keys": updateKeys,
+	"put-objects": putObjects,
 	"pages":       pages,
 	"update":      func() func() result { return update(0) },
 	"update-list": func() func() result { return update(2) },

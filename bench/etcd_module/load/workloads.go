@@ -53,14 +53,18 @@ func fill() func() result {
 	})
 	return func() result {
 		filled := slice()
-		ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
-		defer cancel()
-		response, err := client.Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
-		check(err)
-		if response.Count != created.Load() {
-			fail("the store has %d of %d objects", response.Count, created.Load())
-		}
+		checkCount(client, prefix, created.Load())
 		return filled
+	}
+}
+
+func checkCount(client *clientv3.Client, prefix string, want int64) {
+	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
+	defer cancel()
+	response, err := client.Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
+	check(err)
+	if response.Count != want {
+		fail("the store has %d of %d keys under %s", response.Count, want, prefix)
 	}
 }
 

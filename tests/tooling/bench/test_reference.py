@@ -291,7 +291,7 @@ def test_a_short_run_measures_every_row_and_survives_a_broken_subject(tmp_path: 
     output = tmp_path / "run.json"
     sizes = ["--rounds=2", "--seconds=0.1", "--objects=600", "--kills=1", "--restarts=1", "--restart-objects=600"]
     chosen = ["--subjects=etcd,broken,pure", "--subject=broken=false"]
-    assert main([*sizes, *chosen, f"--data-root={tmp_path}", f"--output={output}"]) == 1
+    assert main([*sizes, "--keys=950", *chosen, f"--data-root={tmp_path}", f"--output={output}"]) == 1
     results = load(output)
     assert results.complete
     rows = [row for row in ROWS if not (row.site.has_slow_disk and slow.missing_for_disks())]

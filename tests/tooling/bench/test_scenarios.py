@@ -16,6 +16,7 @@ from bench.kubernetes import programs
     ("arguments", "row"),
     [
         ("large --size-gb=0.002", "start restored"),
+        ("large --small-keys=450", "worst put"),
         ("overload --clients=2 --list-mb=1 --puts-per-s=20 --baseline-s=0.2", "longest list"),
     ],
 )
