@@ -6,7 +6,9 @@ The database is converted to a raftkv store. For a data directory, the WAL is th
 from __future__ import annotations
 
 import os
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
@@ -50,9 +52,13 @@ class Replayed(NamedTuple):
 
 
 class EtcdSource:
-    """etcd's files, verified and open. Close it, or use it in a `with`."""
+    """etcd's files, open. Close it, or use it in a `with`."""
 
-    def __init__(self, database: EtcdDatabase, directory: EtcdDirectory | None = None) -> None:
+    def __init__(
+        self, database: EtcdDatabase, directory: EtcdDirectory | None = None, *, verifies: bool = False
+    ) -> None:
+        """`verifies`: `fill` compares the checksum at the end of the database."""
+        self._verifies = verifies
         self._database = database
         self._directory = directory
 
@@ -65,7 +71,8 @@ class EtcdSource:
     def fill(self, store_dir: Path, member_id: int, progress: Progress | None) -> Replayed | None:
         """Replaces the store in `store_dir`. None if there is no WAL. Raises CorruptionError, NoSpaceError, OSError."""
         path = store_dir / _CONVERTED_NAME
-        convert(self._database, path, progress)
+        with _verifying(self._database.path) if self._verifies else nullcontext():
+            convert(self._database, path, progress)
         claim_store(path, member_id)
         install(store_dir, path)
         backend = Backend.open(store_dir)
@@ -87,24 +94,21 @@ def is_of_etcd(path: Path) -> bool:
         return is_bbolt(file.read(2 * MAX_PAGE_BYTES))
 
 
-def open_etcd_source(
-    path: Path, wal_dir: Path | None, *, skip_hash_check: bool, progress: Progress | None
-) -> EtcdSource:
-    """Verifies what can be verified before anything is written. Raises StartError, CorruptionError, LockedError,
-    OSError."""
+def open_etcd_source(path: Path, wal_dir: Path | None, *, skip_hash_check: bool) -> EtcdSource:
+    """Raises StartError, CorruptionError, LockedError, OSError."""
     if is_directory(path):
         directory = EtcdDirectory(path, wal_dir)
         return EtcdSource(directory.database, directory)
     with ExitStack() as stack:
         database = stack.enter_context(open_database(path))
-        if not skip_hash_check and not verify_database(path, progress):
+        if not skip_hash_check and not ends_with_digest(path.stat().st_size):
             raise StartError(
                 f"{path} has no trailing checksum, so `snapshot save` did not write it, or it is incomplete",
                 "If it is the database of a stopped member, pass its data directory instead, so that its WAL is "
                 "replayed too; or add --skip-hash-check",
             )
         stack.pop_all()
-    return EtcdSource(database)
+    return EtcdSource(database, verifies=not skip_hash_check)
 
 
 def open_database(path: Path) -> EtcdDatabase:
@@ -123,6 +127,28 @@ def verify_database(path: Path, progress: Progress | None) -> bool:
         file.seek(-DIGEST_BYTES, os.SEEK_END)
         verify_snapshot(SnapshotFile(path, size - DIGEST_BYTES, file.read()), progress)
     return True
+
+
+@contextmanager
+def _verifying(path: Path) -> Iterator[None]:
+    """Compares the checksum in a thread, since a restore is downtime. A mismatch replaces the block's own error."""
+    is_over = False
+
+    def check_interrupted(_done_bytes: int, _size_bytes: int) -> None:
+        if is_over:
+            raise InterruptedError
+
+    with ThreadPoolExecutor(1) as thread:
+        verified = thread.submit(verify_database, path, check_interrupted)
+        try:
+            try:
+                yield
+            except Exception:
+                verified.result()
+                raise
+            verified.result()
+        finally:
+            is_over = True
 
 
 def _replay(directory: EtcdDirectory, backend: Backend, progress: Progress | None) -> Replayed:

@@ -110,7 +110,7 @@ def restore(
             return Filled(same_cluster=info.cluster_id == initial.cluster_id)
 
         return create_member(config, fill, bump)
-    with open_etcd_source(path, etcd_wal_dir, skip_hash_check=skip_hash_check, progress=progress) as source:
+    with open_etcd_source(path, etcd_wal_dir, skip_hash_check=skip_hash_check) as source:
 
         def fill_from_etcd(store_dir: Path, initial: InitialCluster) -> Filled:
             return Filled(replayed=source.fill(store_dir, initial.member_id, progress))
