@@ -27,6 +27,8 @@ _log = logging.getLogger(__name__)
 RETRY_S: Final = 1.0
 HELD_RETRY_S: Final = 0.01
 """Retry interval while an entry that is applied in several steps holds the write transaction (`Backend.hold`)."""
+IDLE_REQUESTS: Final = 2
+"""Per step."""
 PAGES_PER_EVENT: Final = 3
 """Tables that one superseded revision is deleted from; each may copy a page."""
 
@@ -41,6 +43,7 @@ class Compactor:
         self._batch_events = batch_events
         self.hashes = CompactionHashes(backend, store)
         self._pause_s = pause_s
+        self._requests = 0
         self._working = False
         self._waiting: list[Callable[[], None]] = []
         """Called when nothing is left to delete. Bounded by the open Compact requests."""
@@ -87,7 +90,7 @@ class Compactor:
                 yield 0.0 if self._waiting else self._pause_s
                 yield from self._wait_for_store()
             try:
-                self._delete_batch()
+                took_s = self._delete_batch()
             except NoSpaceError as failure:
                 # Deleting needs a few new pages. It can wait until the disk has them.
                 _log.warning("compaction is waiting for disk space", extra={"kv": {"error": str(failure)}})
@@ -95,7 +98,7 @@ class Compactor:
                 continue
             if not self._store.compaction.pending:
                 break
-            yield self._pause_s
+            yield self._pause_after(took_s)
         took_ms = (time.perf_counter() - started_s) * 1000
         self.totals_ms.observe(took_ms)
         fields = {"revision": self._store.compacted_revision, "took_ms": round(took_ms, 3)}
@@ -105,7 +108,13 @@ class Compactor:
         for callback in waiting:
             callback()
 
-    def _delete_batch(self) -> None:
+    def _pause_after(self, took_s: float) -> float:
+        """The pause is for clients. While there are hardly any, it counts from the start of the step."""
+        before, self._requests = self._requests, self._store.puts + self._store.deletions + self._store.ranges
+        return self._pause_s if self._requests - before > IDLE_REQUESTS else max(self._pause_s - took_s, 0.0)
+
+    def _delete_batch(self) -> float:
+        """Returns how long it took."""
         began_s, compaction, events = time.perf_counter(), self._store.compaction, self._batch_events
         self._backend.reserve_batch(0, PAGES_PER_EVENT * events)
         try:
@@ -115,4 +124,6 @@ class Compactor:
             raise
         if self._backend.commit_due or (self._waiting and not compaction.pending):
             self._backend.commit()  # the response to `compact --physical` says that the deletion is committed
-        self.steps_ms.observe((time.perf_counter() - began_s) * 1000)
+        took_s = time.perf_counter() - began_s
+        self.steps_ms.observe(took_s * 1000)
+        return took_s

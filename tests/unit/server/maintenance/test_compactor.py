@@ -24,7 +24,7 @@ class Harness:
         self.compacted_revision = 9
         self.unhashed = None
         self.steps_left = 0
-        self.done = 0
+        self.done = self.puts = self.deletions = self.ranges = 0
         self.no_space = False
         self.is_held = False
         self.failure: Exception | None = None
@@ -46,6 +46,7 @@ class Harness:
             raise self.failure
         self.steps_left -= 1
         self.done += 1
+        self.puts += 100
 
     def begin_write(self) -> object:
         return object()
@@ -190,3 +191,9 @@ def test_compaction_waits_for_long_entry(harness: Harness) -> None:
     harness.is_held = False
     harness.loop.advance(1)
     assert harness.done == 1
+
+
+def test_an_idle_member_counts_the_step_towards_the_pause(harness: Harness) -> None:
+    assert [harness.compactor._pause_after(took_s) for took_s in (PAUSE_S / 2, 1.0)] == [PAUSE_S / 2, 0]
+    harness.ranges += 100
+    assert harness.compactor._pause_after(1.0) == PAUSE_S
