@@ -56,6 +56,10 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
         "raftkv_history_fills_quota_seconds",
         "Estimate of the time until history that nothing compacts has filled the quota; -1 if that is not expected.",
     ),
+    counter(
+        "raftkv_watch_write_delay_seconds_total",
+        "Time for which writes were delayed because watchers that keep reading were falling behind.",
+    ),
     gauge("raftkv_auto_compaction_on_quota", "1 if --auto-compaction-on-quota is in effect."),
     counter("raftkv_quota_compactions_total", "Compactions that this member started because it was near its quota."),
     gauge(

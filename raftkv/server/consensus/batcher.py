@@ -48,6 +48,7 @@ class Batcher:
         apply_queue: ApplyQueue,
         network: Network,
         before_batch: Callable[[], None],
+        is_delayed: Callable[[], bool],
     ) -> None:
         """`before_batch` is called before this leader turns the queue into log entries. It may add to the queue."""
         self._raft = raft
@@ -57,6 +58,7 @@ class Batcher:
         self._apply_queue = apply_queue
         self._network = network
         self._before_batch = before_batch
+        self._is_delayed = is_delayed
         self._in_flight: deque[int] = deque()
         """As leader: the last index of each batch in flight."""
         self._max_in_flight = 1
@@ -76,6 +78,8 @@ class Batcher:
                 return
         elif core.is_leader or core.lead == NOBODY or not self._network.reaches(core.lead):
             self._waited_for_leader = True
+            return
+        if self._is_delayed():
             return
         if self._waited_for_leader:
             self._waited_for_leader = False

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from raftkv.scheduler import Scheduler
     from raftkv.state.mvcc import Span
@@ -18,9 +18,12 @@ EVENTS_PER_STEP: Final = 500
 
 
 class WatchCatchUp:
-    __slots__ = ("_backend", "_hub", "_running", "_scheduler")
+    __slots__ = ("_backend", "_hub", "_note_backlog", "_running", "_scheduler")
 
-    def __init__(self, hub: WatchHub, backend: Backend, scheduler: Scheduler) -> None:
+    def __init__(
+        self, hub: WatchHub, backend: Backend, scheduler: Scheduler, note_backlog: Callable[[int], None]
+    ) -> None:
+        self._note_backlog = note_backlog
         self._hub = hub
         self._backend = backend
         self._scheduler = scheduler
@@ -37,6 +40,7 @@ class WatchCatchUp:
 
     def wake(self) -> None:
         """A watcher has history to read."""
+        self._note_backlog(self._hub.statistics().backlog_revisions)
         if not self._running:
             self._running = True
             self._scheduler.add(self._catch_up())
