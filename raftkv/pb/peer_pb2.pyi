@@ -279,6 +279,7 @@ class ProbeResponse(_message.Message):
     CAN_LEAD_FIELD_NUMBER: _builtins.int
     PINS_LEADER_FIELD_NUMBER: _builtins.int
     LINKS_FIELD_NUMBER: _builtins.int
+    IS_HISTORY_EXPENDABLE_FIELD_NUMBER: _builtins.int
     version: _builtins.str
     leader: _builtins.int
     term: _builtins.int
@@ -296,6 +297,8 @@ class ProbeResponse(_message.Message):
     """The member serves clients, keeps up with applying, and its disk is neither full nor stalled."""
     pins_leader: _builtins.bool
     """An operator recently moved leadership from this member to the current leader, so priorities do not apply."""
+    is_history_expendable: _builtins.bool
+    """Its store was created with --initial-auto-compaction-on-quota. Absent from earlier releases."""
     @_builtins.property
     def links(self) -> Global___ProbedLinks:
         """Absent from earlier releases."""
@@ -314,10 +317,11 @@ class ProbeResponse(_message.Message):
         can_lead: _builtins.bool = ...,
         pins_leader: _builtins.bool = ...,
         links: Global___ProbedLinks | None = ...,
+        is_history_expendable: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_console_url", b"_console_url", "console_url", b"console_url", "links", b"links"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_console_url", b"_console_url", "can_lead", b"can_lead", "clock_ms", b"clock_ms", "cluster_version", b"cluster_version", "console_url", b"console_url", "last_index", b"last_index", "leader", b"leader", "leader_priority", b"leader_priority", "links", b"links", "pins_leader", b"pins_leader", "term", b"term", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_console_url", b"_console_url", "can_lead", b"can_lead", "clock_ms", b"clock_ms", "cluster_version", b"cluster_version", "console_url", b"console_url", "is_history_expendable", b"is_history_expendable", "last_index", b"last_index", "leader", b"leader", "leader_priority", b"leader_priority", "links", b"links", "pins_leader", b"pins_leader", "term", b"term", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__console_url: _TypeAlias = _typing.Literal["console_url"]  # noqa: Y015
     _WhichOneofArgType__console_url: _TypeAlias = _typing.Literal["_console_url", b"_console_url"]  # noqa: Y015

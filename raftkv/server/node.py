@@ -63,7 +63,13 @@ from raftkv.server.maintenance.defragment import Defragmenter
 from raftkv.server.maintenance.disk_stall import CHECKPOINT_LIMITS, DiskStall
 from raftkv.server.maintenance.free_memory import FreeMemory
 from raftkv.server.maintenance.full_members import FullMembers
-from raftkv.server.maintenance.history_space import HistoryForecast, HistoryMeter, QuotaCompactor
+from raftkv.server.maintenance.history_space import (
+    NEVER,
+    HistoryForecast,
+    HistoryMeter,
+    QuotaCompactor,
+    defragment_full_store,
+)
 from raftkv.server.maintenance.lease_keeper import LeaseKeeper
 from raftkv.server.maintenance.list_budget import ListBudget
 from raftkv.server.maintenance.loop_lag import LoopLag
@@ -413,20 +419,31 @@ class Node:
             plan = make_plan(config.auto_compaction, RevisionAges(backend, store, clock).revision_aged)
             self._ticked.subscribe(AutoCompactor(plan, store, lambda: self.is_leader, is_full, self.propose).on_tick)
         self.history = HistoryMeter(self.scheduler, backend, store, config.quota_backend_bytes or sys.maxsize)
-        self.quota_compactor = QuotaCompactor(self.history, store, self.quota, is_full, self.propose)
+        self.quota_compactor = QuotaCompactor(
+            self.history,
+            store,
+            self.quota,
+            is_full,
+            self.propose,
+            lambda: self.spawn(defragment_full_store(self.defragment)),
+        )
         self.history_forecast = HistoryForecast(self.history, backend, store, config.auto_compaction, clock)
         self._ticked.subscribe(self._limit_history)
 
     def _limit_history(self, now: float) -> None:
-        (self.quota_compactor if self.compacts_on_quota else self.history_forecast).on_tick(now)
+        if self.compacts_on_quota:
+            self.history_forecast.full_in_s = NEVER
+            self.quota_compactor.on_tick(now)
+        else:
+            self.history_forecast.on_tick(now)
 
     @property
     def compacts_on_quota(self) -> bool:
-        """A member that joins learns only from its first snapshot how its cluster was created."""
-        config = self.config
-        return config.auto_compaction_on_quota or (
-            config.initial_auto_compaction_on_quota and self.store.is_history_expendable
-        )
+        """A majority decides how the cluster was created: a founding member may first start after an upgrade."""
+        if not (self.config.initial_auto_compaction_on_quota and self.store.is_history_expendable):
+            return self.config.auto_compaction_on_quota
+        agreeing = {self.member_id, *(link.peer_id for link in self.peer_manager.links if link.is_history_expendable)}
+        return 2 * len(agreeing.intersection(self.raft.voters())) > len(self.raft.voters())
 
     def _make_disk_stall(self) -> None:
         stall = self.disk_stall = DiskStall(
@@ -488,6 +505,7 @@ class Node:
             can_lead=self._can_lead(),
             links=self.peer_manager.links.describe(),
             pins_leader=self.leadership.is_pinned(),
+            is_history_expendable=self.store.is_history_expendable,
         )
 
     def _prepare_repairs(self, booted: Booted) -> None:

@@ -6,10 +6,11 @@ from contextlib import suppress
 import grpc
 import pytest
 
+from raftkv.client import Client, Op, Refused
 from tests.support.backup_service import Backup
 from tests.support.cli import run_cli
 from tests.support.member_client import WatchStream
-from tests.support.waiting import wait_until
+from tests.support.waiting import stays_true, wait_until
 
 QUOTA = f"--quota-backend-bytes={8 << 20}"
 ON, INITIAL = "--auto-compaction-on-quota", "--initial-auto-compaction-on-quota"
@@ -20,6 +21,10 @@ pytestmark = pytest.mark.beyond_etcd("etcd has no such setting")
 def update(member):
     """Takes a hundredth of the quota."""
     return member.client.put(b"k", os.urandom(80_000))
+
+
+def is_enabled(member):
+    return member.metric("raftkv_auto_compaction_on_quota")
 
 
 def restart(cluster, member, *flags):
@@ -77,6 +82,30 @@ def test_the_initial_flag_applies_only_to_a_cluster_that_was_created_with_it(new
         joined, _ = cluster.add("m1", cluster.members[0])
         joined.once = (INITIAL,)
         cluster.restart(joined)
-        assert [each.metric("raftkv_auto_compaction_on_quota") for each in cluster.members] == [cluster is new] * 2
+    wait_until("both members have it", lambda: all(map(is_enabled, new.members)))
+    assert not any(map(is_enabled, old.members))
     restart(new, joined, f"{ON}=false")
-    assert joined.metric("raftkv_auto_compaction_on_quota") == 0
+    assert not is_enabled(joined)
+
+
+def test_a_founder_that_starts_late_does_not_enable_it(new_cluster):
+    cluster = new_cluster(3)
+    cluster.members[2].once = (INITIAL,)
+    cluster.start()
+    stays_true("it is off", lambda: not any(map(is_enabled, cluster.members)), 2)
+
+
+@pytest.mark.parametrize("history", ["between live keys", "one large delete"])
+def test_a_store_full_of_small_revisions_is_revived(new_cluster, history):
+    cluster = new_cluster(1, f"--quota-backend-bytes={2 << 20}").start()
+    [member] = cluster.members
+    with Client(member.endpoint, timeout=60) as client:
+        with suppress(Refused):
+            for batch in range(1000):
+                keys = (f"{batch if number % 2 else 0:030}/{number:030}" for number in range(99))
+                client.txn().then(*(Op.put(key, bytes(100)) for key in keys)).commit()
+        wait_until("the alarm is raised", client.maintenance.alarms)
+        if history == "one large delete":
+            client.delete(prefix="0")
+    restart(cluster, member, ON)
+    wait_until("a put is accepted", lambda: member.client.put(b"k", b"v"))

@@ -132,6 +132,8 @@ class RevisionAges:
         txn, store = self._backend.read(), self._store
         now_s = min(self._cluster_clock(), time.monotonic() + self._offset_s)
         second = int(now_s - age_s) - 1  # the last one that has ended by then
+        if age_s >= times.WEEK_S:
+            second -= times.MINUTE_S  # such timestamps are exact to the minute
         span = times.span_s(txn, store.tables)
         if span is None or second < span[0]:
             return 0

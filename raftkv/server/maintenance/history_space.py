@@ -12,12 +12,15 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.display import units
 from raftkv.pb import rpc_pb2
+from raftkv.server.errors import NodeError
+from raftkv.server.maintenance.quota import DISARM_QUOTA_DIVISOR
 from raftkv.state.apply import Kind, Response
 from raftkv.state.mvcc import CompactedError, times
 from raftkv.state.mvcc.history_sizes import HistorySizes
+from raftkv.storage.backend import BackendError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
     from raftkv.config import AutoCompaction
     from raftkv.scheduler import Job, Scheduler
@@ -64,6 +67,10 @@ class HistoryMeter:
         return self.quota_bytes - self._backend.in_use_bytes - self._backend.open_bytes
 
     @property
+    def is_nearly_full(self) -> bool:
+        return self.free_bytes < self.quota_bytes // DISARM_QUOTA_DIVISOR
+
+    @property
     def is_large(self) -> bool:
         limit_bytes = COUNT_FROM * self.quota_bytes - self._backend.open_bytes
         return self._backend.size_bytes > limit_bytes and self._backend.in_use_bytes > limit_bytes
@@ -86,8 +93,17 @@ class QuotaCompactor:
     """Runs on every member, since their stores and quotas may differ, and any of them can raise NOSPACE."""
 
     def __init__(
-        self, meter: HistoryMeter, store: Store, quota: Quota, has_alarm: Callable[[], bool], propose: Propose
+        self,
+        meter: HistoryMeter,
+        store: Store,
+        quota: Quota,
+        has_alarm: Callable[[], bool],
+        propose: Propose,
+        defragment: Callable[[], object],
     ) -> None:
+        self._defragment = defragment
+        self._has_defragmented = False
+        """Since the alarm was raised."""
         self._meter = meter
         self._store = store
         self._quota = quota
@@ -102,11 +118,15 @@ class QuotaCompactor:
         meter = self._meter
         if not self._recent or now >= self._recent[-1][0] + 1:
             self._recent.append((now, self._store.current_revision))
+        self._has_defragmented = self._has_defragmented and self._has_alarm()
         if not meter.is_large:
             return
         # After a start the count may take a minute, and a full store need not wait for its end.
         is_known = meter.update() or meter.sizes.total_bytes > meter.quota_bytes // 4
-        if not is_known or now < self._next_s or self._store.compaction.pending or not self._revision(now):
+        if not is_known or now < self._next_s or self._store.compaction.pending:
+            return
+        if not self._revision(now):
+            self._defragment_if_stuck()
             return
         self._quota.measure()  # the open transaction may have freed enough
         if revision := self._revision(now):
@@ -115,12 +135,21 @@ class QuotaCompactor:
             request = rpc_pb2.CompactionRequest(revision=revision).SerializeToString()
             self._propose(Kind.COMPACT, request, self._on_result, fields)
 
+    def _defragment_if_stuck(self) -> None:
+        """Small revisions share their pages with live ones, so compacting them may have freed no page."""
+        may_help = self._store.compacted_revision > 0 and not self._has_defragmented
+        if may_help and self._has_alarm() and not self._quota.is_tight:
+            self._quota.measure()
+            if not self._quota.has_enough_headroom and not (self._meter.sizes.total_bytes and self._wanted_bytes()):
+                self._has_defragmented = True
+                self._defragment()
+
     def _revision(self, now: float) -> int:
         """The revision to compact; 0 for none."""
         sizes, wanted_bytes = self._meter.sizes, self._wanted_bytes()
         if wanted_bytes <= 0:
             return 0
-        recent_s = RECENT_IF_FULL_S if self._has_alarm() else RECENT_S
+        recent_s = RECENT_IF_FULL_S if self._has_alarm() or self._meter.is_nearly_full else RECENT_S
         settled = max((revision for time_s, revision in self._recent if time_s <= now - recent_s), default=0)
         # If the quota fills within that time, a reader keeps up only by staying in the newer half of the history.
         limit = max(settled, sizes.revision_freeing_at_most(sizes.total_bytes // 2))
@@ -134,7 +163,8 @@ class QuotaCompactor:
         is_due = history_bytes > MAX_HISTORY * space_bytes and space_bytes > min_bytes
         wanted_bytes = history_bytes - int(KEPT_HISTORY * space_bytes) if is_due else 0
         if self._has_alarm() and (missing_bytes := self._quota.disarm_bytes - free_bytes) >= 0:
-            return max(wanted_bytes, missing_bytes + min_bytes) if history_bytes > missing_bytes else 0
+            may_suffice = history_bytes + self._meter.sizes.later_bytes > missing_bytes
+            return max(wanted_bytes, missing_bytes + min_bytes) if may_suffice else 0
         return wanted_bytes
 
     def _on_result(self, fields: dict[str, int], result: Result) -> None:
@@ -146,6 +176,14 @@ class QuotaCompactor:
             self._next_s = self._recent[-1][0] + RETRY_S
             failure = {"mode": "quota", "error": str(result) or type(result).__name__, "retry_s": RETRY_S}
             _log.warning("automatic compaction failed", extra={"kv": {**fields, **failure}})
+
+
+async def defragment_full_store(defragment: Callable[[], Awaitable[None]]) -> None:
+    _log.info("defragmenting because compaction cannot free enough space")
+    try:
+        await defragment()
+    except (NodeError, BackendError, OSError) as failure:
+        _log.warning("automatic defragmentation failed", extra={"kv": {"error": str(failure)}})
 
 
 class HistoryForecast:
@@ -194,6 +232,8 @@ class HistoryForecast:
 
     def _is_compacted_in_time(self, factor: float) -> bool:
         """Whether a compaction is to be expected before the history has grown by this factor."""
+        if self._meter.is_nearly_full:
+            return False
         retention, compacted, age_s = self._retention, self._store.compacted_revision, self._age_s()
         if compacted > 0 and (age_s < REGULAR_S or age_s < DAILY_S < factor * age_s):
             return True
@@ -204,9 +244,12 @@ class HistoryForecast:
         return retention.revisions <= factor * (self._store.current_revision - compacted)
 
     def _age_s(self) -> float:
-        """How old the oldest readable revision is at least."""
+        """How old the oldest readable revision is. Those without a time, as from etcd, count at today's rate."""
         txn, tables = self._backend.read(), self._store.tables
         if (span := times.span_s(txn, tables)) is None:
             return 0.0
-        since_s = times.time_of(txn, tables, max(self._store.compacted_revision, 0) + 1) or span[0]
-        return max(self._clock() - since_s, 0.0)
+        compacted, current = max(self._store.compacted_revision, 1), self._store.current_revision
+        if since_s := times.time_of(txn, tables, compacted + 1):
+            return max(self._clock() - since_s, 0.0)
+        timed = current - times.revision_at(txn, tables, span[0], current)
+        return max(self._clock() - span[0], 0.0) * (current - compacted) / max(timed, 1)

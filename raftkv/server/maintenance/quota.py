@@ -70,7 +70,7 @@ class Quota:
         side, and the pages that it frees are not known."""
         if self._backend.is_writing:
             self._backend.commit()
-            self.update()
+        self.update()  # also after a checkpoint's commit
 
     @property
     def has_enough_headroom(self) -> bool:

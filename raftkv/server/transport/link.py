@@ -126,6 +126,7 @@ class Link:
         self._recent_rtt_s: deque[float] = deque(maxlen=RTT_SAMPLES)
         self.version = ""
         """The version that the peer reports."""
+        self.is_history_expendable = False
         self.console_url: str | None = None
         """Empty if the peer has no console. None until it has responded once, and for an earlier release."""
         self.cluster_version: str | None = None
@@ -361,6 +362,7 @@ class Link:
         if code is Code.OK:
             probe = peer_pb2.ProbeResponse.FromString(response)
             self.version = probe.version
+            self.is_history_expendable = probe.is_history_expendable
             self.console_url = probe.console_url if probe.HasField("console_url") else None
             if self.up:
                 self.cluster_version = probe.cluster_version or FIRST_CLUSTER_VERSION

@@ -87,6 +87,11 @@ class HistorySizes:
         self._forget_compacted()
         return self._sums[-1] - self._sums[0]
 
+    @property
+    def later_bytes(self) -> int:
+        """What is not in `total_bytes` until a later revision: mostly the tombstones of the newest one."""
+        return self._sum - self._sums[-1]
+
     def revision_freeing_at_least(self, size_bytes: int) -> int:
         """The oldest such revision, or else the one that frees the most."""
         self._forget_compacted()

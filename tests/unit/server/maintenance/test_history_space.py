@@ -32,7 +32,9 @@ class Member(Writer):
         self.now, self.has_alarm, self.error, self.proposed = 1_000_000, False, None, []
         self.meter = HistoryMeter(self, self.backend, self.store, QUOTA)
         self.quota = Quota(self.backend, QUOTA)
-        self.compactor = QuotaCompactor(self.meter, self.store, self.quota, lambda: self.has_alarm, self._propose)
+        self.compactor = QuotaCompactor(
+            self.meter, self.store, self.quota, lambda: self.has_alarm, self._propose, lambda: None
+        )
 
     def _propose(self, _kind, message, finish, context):
         self.proposed.append(rpc_pb2.CompactionRequest.FromString(message).revision)
@@ -128,7 +130,7 @@ def test_history_stays_if_live_data_fills_the_store(member):
 
 
 def test_watchers_get_time_to_read_a_large_delete(member):
-    member.fill(live=90)
+    member.fill(live=85)
     member.tick(100)
     member.write((Kind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=b"live/", range_end=b"live0").SerializeToString()))
     member.tick(int(RECENT_S) - 1)
@@ -194,3 +196,17 @@ def test_a_revision_is_as_old_as_its_timestamp_by_the_slower_clock(member):
     assert ages.revision_aged(2.5 * HOUR) == 8
     member.now -= DAY + HOUR
     assert ages.revision_aged(2.5 * HOUR) == 7
+
+
+def test_a_nearly_full_store_warns_despite_a_recent_compaction(member):
+    member.fill(live=5)
+    member.compact(2)
+    member.fill(live=5, history=90, every_s=1)
+    assert member.full_in_s() == pytest.approx(10, abs=3)
+
+
+def test_history_without_timestamps_is_not_taken_for_recent_growth(member):
+    while member.used < 60:
+        member.write(put(b"hot", os.urandom(PERCENT // 2)))
+    member.fill(live=0, history=70, every_s=HOUR)
+    assert member.full_in_s() == pytest.approx(60 * HOUR, rel=0.2)
