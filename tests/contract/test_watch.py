@@ -286,6 +286,7 @@ def test_a_live_watcher_gets_one_response_for_each_revision(client: Client, pref
     ]
 
 
+@pytest.mark.slow
 def test_history_is_ordered_and_never_splits_a_revision(client: Client, prefix: bytes) -> None:
     """W-54, W-55, W-57: 1100 revisions, some of several keys."""
     start = client.revision() + 1

@@ -34,6 +34,7 @@ READINGS = {
     "pages": 50,
     "outage_s": 1,
     "bytes": 5e8,
+    "written_bytes": 2e6,
     "cpu_s": 6,
     "busiest_cpu_s": 3,
     "p99_so_far_ms": 5,

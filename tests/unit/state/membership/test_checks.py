@@ -183,6 +183,7 @@ def test_additions(learner: bool, strict: bool) -> None:
     assert seen == expected_kinds | ({NotEnoughStarted} if strict and not learner else set())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("strict", [True, False])
 def test_removals(strict: bool) -> None:
     """CL-31, CL-32. Removes each member, the checking member itself, and an unknown one."""

@@ -12,7 +12,7 @@ from raftkv.storage.backend.snapshot import live_store
 def open_store(directory: Path, monkeypatch: pytest.MonkeyPatch, txns: list[Mock]) -> live_store.LiveStore:
     """LMDB begins these transactions, and its last commit is number 7."""
     env = Mock(begin=Mock(side_effect=txns), info=lambda: {"last_txnid": 7})
-    monkeypatch.setattr(live_store, "open_file", lambda *_: env)
+    monkeypatch.setattr(live_store, "open_file", lambda *_, **__: env)
     monkeypatch.setattr(live_store, "OpenTables", Mock())
     monkeypatch.setattr(live_store, "_TRIES", 3)
     with (directory / "data.mdb").open("wb") as file:
