@@ -102,6 +102,7 @@ tests:
       - {series: 'raftkv_history_bytes{job="etcd", instance="b"}', values: 40x30}
       - {series: 'raftkv_auto_compaction_on_quota{job="etcd", instance="b"}', values: 1x30}
     promql_expr_test:
+      - {expr: 'ALERTS{instance="b"}', eval_time: 25m, exp_samples: []}
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 25m
         exp_samples: [{labels: '{alertname="RaftkvDatabaseNearQuota", instance="a"}', value: 1}]
