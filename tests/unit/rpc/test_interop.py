@@ -64,6 +64,7 @@ async def _run_go(program: Path, *flags: str) -> tuple[int | None, str]:
     return process.returncode, output.decode()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("kind", "is_tls"), [("native", False), ("native", True), ("grpcio", False)])
 async def test_go_client_passes(
     go_client: Path, kind: str, is_tls: bool, authority: Authority, server_pair: Pair
