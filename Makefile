@@ -51,7 +51,7 @@ cluster-stop: setup ## Stop these members; their data is kept
 compiled: setup ## Compile what every request passes, for `make run` (COMPILED=0 runs the sources)
 	@$(COMPILE) build
 
-test: setup     ## Run the tests that are not marked slow: about 3 minutes (PYTEST="-k name" to choose, COMPILED=1: compiled)
+test: setup     ## Run the tests that are not marked slow: about 4 minutes (PYTEST="-k name" to choose, COMPILED=1: compiled)
 	@$(TESTS) -m "not slow" --hypothesis-profile=quick $(PYTEST)
 
 test-all: setup ## Run all tests, the nightly ones too (some need Go, Docker or root: see tests/README.md)
