@@ -36,8 +36,9 @@ _STEP_ITEMS: Final = 4096
 """Revisions between two reports of progress."""
 
 
-def convert(database: EtcdDatabase, path: Path, progress: Progress | None = None) -> None:
-    """Creates the file `path`. Raises CorruptionError, NoSpaceError or OSError, and then leaves no file."""
+def convert(database: EtcdDatabase, path: Path, progress: Progress | None = None) -> int | None:
+    """Creates the file `path`. Returns its HashKV, if it has keys. Raises CorruptionError, NoSpaceError or OSError, and
+    then leaves no file."""
     store = NewStore(path, _MAX_TIMES * database.size_bytes)
     try:
         leases = _write_leases(store, database)
@@ -48,10 +49,10 @@ def convert(database: EtcdDatabase, path: Path, progress: Progress | None = None
                 store.tables.lease_keys.put(store.txn, *entry)
                 store.note(sum(map(len, entry)))
 
-        load_history(store, _reported(database, progress), attach)
+        compacted, finished = database.compaction()
+        hashed = load_history(store, _reported(database, progress), attach, compacted=compacted)
         if progress is not None:
             progress(database.size_bytes, database.size_bytes)
-        compacted, finished = database.compaction()
         set_revisions(store, max(database.revision, compacted, 1), compacted, finished)
         _write_users(store, database)
         for alarm in database.alarms():
@@ -65,6 +66,7 @@ def convert(database: EtcdDatabase, path: Path, progress: Progress | None = None
     except BaseException:
         store.discard()
         raise
+    return hashed
 
 
 def _reported(database: EtcdDatabase, progress: Progress | None) -> Iterator[HistoryItem]:

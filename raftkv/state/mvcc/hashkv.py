@@ -15,6 +15,7 @@ is chosen at the end.
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
@@ -66,6 +67,53 @@ def hash_kv(state: StoreState, read: Callable[[], ReadTxn], revision: int, compa
     return HashResult(sums.crc, compacted, revision, current)
 
 
+class LoadedHash:
+    """The hash of a history at its newest revision, computed while it is loaded. Valid only if a key exists then.
+
+    Which compacted puts are superseded is known only at the end, and reading them again would make a restore a third
+    longer. A CRC is linear, so the length and the CRC of each event are enough: 20 bytes of memory.
+    """
+
+    __slots__ = ("_compact_end", "_crcs", "_lengths", "_revisions", "_superseded")
+
+    def __init__(self, compacted: int) -> None:
+        self._compact_end = pack_revision(max(compacted, 0), LAST_SUB)
+        self._revisions = bytearray()
+        self._lengths = array("I")
+        self._crcs = array("I")
+        self._superseded: set[bytes] = set()
+
+    def add_put(self, revision: bytes, serialized: bytes) -> None:
+        self._add(revision, etcd_revision(revision) + serialized)
+
+    def add_delete(self, revision: bytes, key: bytes) -> None:
+        if revision > self._compact_end:
+            self._add(revision, _hashed_tombstone(revision, key))
+
+    def _add(self, revision: bytes, hashed: bytes) -> None:
+        self._revisions.extend(revision)
+        self._lengths.append(len(hashed))
+        self._crcs.append(google_crc32c.extend(_EMPTY_REGISTER, hashed) ^ _EMPTY_REGISTER)
+
+    def supersede(self, revision: bytes) -> None:
+        """The key of this event has a newer one."""
+        if revision <= self._compact_end:
+            self._superseded.add(revision)
+
+    def result(self) -> int:
+        crc: int = google_crc32c.extend(0, _BUCKET)
+        revisions, at = bytes(self._revisions), 0
+        for length, own_crc in zip(self._lengths, self._crcs, strict=True):
+            if revisions[at : at + REVISION_BYTES] not in self._superseded:
+                crc = google_crc32c.extend(crc, bytes(length)) ^ own_crc
+            at += REVISION_BYTES
+        return crc
+
+
+def _hashed_tombstone(revision: bytes, key: bytes) -> bytes:
+    return etcd_revision(revision) + b"t" + key_only(key)
+
+
 class _Sums:
     __slots__ = ("_any_alive", "_compact", "_crc", "_crc_if_dead", "_events_left", "_revision", "_state")
 
@@ -102,7 +150,7 @@ class _Sums:
 
     def _add_readable(self, txn: ReadTxn, revision: bytes, event: bytes) -> None:
         if event[0] == DELETE_TYPE:
-            hashed = etcd_revision(revision) + b"t" + key_only(event_key(event))
+            hashed = _hashed_tombstone(revision, event_key(event))
         else:
             hashed = etcd_revision(revision) + key_value(decompress_event(event))
         self._crc = google_crc32c.extend(self._crc, hashed)

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from raftkv.state.mvcc.blocks import Blocks
 from raftkv.state.mvcc.codec import delete_event, encode_kv, parse_event, put_head_bytes, wrap_kv
 from raftkv.state.mvcc.compression import MIN_COMPRESSED_BYTES, compress_event
+from raftkv.state.mvcc.hashkv import LoadedHash
 from raftkv.state.mvcc.records import LAST_SUB, has_lease, is_live
 from raftkv.state.mvcc.userkeys import FIRST_KEY, put_record
 from raftkv.storage.backend.schema import (
@@ -57,23 +58,31 @@ _KEY: Final = itemgetter(0)
 
 
 def load_history(
-    store: NewStore, history: Iterable[HistoryItem], on_leased: Callable[[bytes, int], None], *, compress: bool = True
-) -> None:
+    store: NewStore,
+    history: Iterable[HistoryItem],
+    on_leased: Callable[[bytes, int], None],
+    *,
+    compacted: int = -1,
+    compress: bool = True,
+) -> int | None:
     """Writes all tables of keys. `on_leased(key, lease)` is called for each key that has a lease at the end.
 
     `history`: ascending revisions, already validated. Sorts in temporary files next to the store, which it deletes.
+    Returns HashKV at the newest revision for the compact revision `compacted`, or None if no key exists.
     """
+    hashed = LoadedHash(compacted)
     short, long = _Sorter(store.path, "short"), _Sorter(store.path, "long")
     try:
-        _write_events(store, history, short, long, compress)
-        live, entries = _write_keys(store, short, on_leased)
-        more_live, more_entries = _write_long_keys(store, long, on_leased)
+        _write_events(store, history, short, long, hashed, compress)
+        live, entries = _write_keys(store, short, hashed, on_leased)
+        more_live, more_entries = _write_long_keys(store, long, hashed, on_leased)
     finally:
         short.close()
         long.close()
     blocks = Blocks(store.tables)
     blocks.change(FIRST_KEY, live + more_live, entries + more_entries)
     blocks.flush(store.txn, entries + more_entries)  # divides that one block
+    return hashed.result() if live + more_live else None
 
 
 def set_revisions(store: NewStore, current: int, compacted: int, finished: int) -> None:
@@ -91,7 +100,7 @@ def set_revisions(store: NewStore, current: int, compacted: int, finished: int) 
 
 
 def _write_events(
-    store: NewStore, history: Iterable[HistoryItem], short: _Sorter, long: _Sorter, compress: bool
+    store: NewStore, history: Iterable[HistoryItem], short: _Sorter, long: _Sorter, hashed: LoadedHash, compress: bool
 ) -> None:
     pack_header = CURRENT_HEADER.pack
     entries: list[_Record] = []
@@ -103,10 +112,14 @@ def _write_events(
             if compress and len(event) >= MIN_COMPRESSED_BYTES:
                 event = _compressed(event)
             record = pack_header(main, sub, create, version, lease) + LIVE
+            revision = record[:REVISION_BYTES]
+            hashed.add_put(revision, key_value)
         else:
             event = delete_event(key, main)
             record = pack_header(main, sub, 0, 0, 0)
-        entries.append((record[:REVISION_BYTES], event))
+            revision = record[:REVISION_BYTES]
+            hashed.add_delete(revision, key)
+        entries.append((revision, event))
         if len(key) <= KEY_CHUNK:
             records.append((key, record))
         else:
@@ -127,7 +140,9 @@ def _compressed(event: bytes) -> bytes:
     return compress_event(event, put_head_bytes(event, state.value, state.lease))
 
 
-def _write_keys(store: NewStore, sorter: _Sorter, on_leased: Callable[[bytes, int], None]) -> tuple[int, int]:
+def _write_keys(
+    store: NewStore, sorter: _Sorter, hashed: LoadedHash, on_leased: Callable[[bytes, int], None]
+) -> tuple[int, int]:
     """(live keys, all entries)."""
     tables = store.tables
     live = entries = 0
@@ -145,6 +160,8 @@ def _write_keys(store: NewStore, sorter: _Sorter, on_leased: Callable[[bytes, in
         if len(current) + len(history) < _BATCH_ITEMS:
             current.append(before)
             before = None
+        for _, revision in history:
+            hashed.supersede(revision)
         store.append(tables.history, history)
         store.append(tables.current, current)
         entries += len(current)
@@ -160,11 +177,14 @@ def _lease_of(record: bytes) -> int:
     return int(CURRENT_HEADER.unpack_from(record)[4])
 
 
-def _write_long_keys(store: NewStore, records: _Sorter, on_leased: Callable[[bytes, int], None]) -> tuple[int, int]:
+def _write_long_keys(
+    store: NewStore, records: _Sorter, hashed: LoadedHash, on_leased: Callable[[bytes, int], None]
+) -> tuple[int, int]:
     live = entries = 0
     for key, record, is_newest in _with_newest(records.sorted()):
         if not is_newest:
             store.tables.history.put(store.txn, short_key(key), record[:REVISION_BYTES])
+            hashed.supersede(record[:REVISION_BYTES])
         else:
             put_record(store.txn, store.tables, key, record)
             entries += 1

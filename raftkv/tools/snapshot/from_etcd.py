@@ -72,13 +72,13 @@ class EtcdSource:
         """Replaces the store in `store_dir`. None if there is no WAL. Raises CorruptionError, NoSpaceError, OSError."""
         path = store_dir / _CONVERTED_NAME
         with _verifying(self._database.path) if self._verifies else nullcontext():
-            convert(self._database, path, progress)
+            hashed = convert(self._database, path, progress)
         claim_store(path, member_id)
         install(store_dir, path)
         backend = Backend.open(store_dir)
         try:
             replayed = None if self._directory is None else _replay(self._directory, backend, progress)
-            _forget_position(backend)
+            _forget_position(backend, None if replayed and replayed.entries else hashed)
         finally:
             backend.close()
         return replayed
@@ -170,8 +170,8 @@ def _replay(directory: EtcdDirectory, backend: Backend, progress: Progress | Non
     return Replayed(total, directory.left_out)
 
 
-def _forget_position(backend: Backend) -> None:
-    """Reset the log position, and derive the state hash from the content alone.
+def _forget_position(backend: Backend, hashed: int | None) -> None:
+    """Reset the log position, and derive the state hash from the content alone. `hashed`: HashKV, if it is known.
 
     Members that are restored from different directories of one cluster have the same state hash if they have the same
     keys, however much of it came from the WAL.
@@ -179,9 +179,10 @@ def _forget_position(backend: Backend) -> None:
     store = Store(backend.tables)
     for part in (store, Lessor(backend.tables), AuthStore(backend.tables)):
         part.load(backend.read())  # what would prevent a start must be found now
-    hashed = run_to_end(store.hash_kv(backend.read, 0))
+    if hashed is None:
+        hashed = run_to_end(store.hash_kv(backend.read, 0)).hash
     backend.reserve(_RESERVE_BYTES)
     txn, meta = backend.begin_write(), backend.tables.meta
-    meta.put(txn, Meta.STATE_HASH, pack_u64(hashed.hash))
+    meta.put(txn, Meta.STATE_HASH, pack_u64(hashed))
     meta.put(txn, Meta.CONSISTENT_INDEX, pack_consistent_index(*_POSITION))
     backend.commit()

@@ -13,6 +13,7 @@ from raftkv.state.mvcc.codec import DELETE_TYPE, encode_kv, key_value, parse_eve
 from raftkv.state.mvcc.compression import decompress_event
 from raftkv.state.mvcc.loader import HistoryItem, load_history, set_revisions
 from raftkv.state.mvcc.userkeys import walk
+from raftkv.steps import run_to_end
 from raftkv.storage.backend.schema import unpack_revision
 from raftkv.storage.backend.snapshot.new_store import NewStore
 from raftkv.storage.backend.snapshot.saved_store import SavedStore
@@ -57,7 +58,7 @@ def test_a_loaded_store_equals_one_that_was_written(
         disk.compact(30, finish=compaction == "finished")
     leased: dict[bytes, int] = {}
     new = NewStore(tmp_path / "new", 1 << 24)
-    load_history(new, history(disk), leased.__setitem__)
+    hashed = load_history(new, history(disk), leased.__setitem__, compacted=disk.store.compacted_revision)
     set_revisions(new, disk.store.current_revision, disk.store.compacted_revision, disk.store.compaction.finished)
     new.finish()
     assert [path.name for path in tmp_path.iterdir()] == ["new"]
@@ -75,12 +76,13 @@ def test_a_loaded_store_equals_one_that_was_written(
         )
         assert store.compaction.pending == disk.store.compaction.pending
         assert check(opened.txn, store) == []
+        assert hashed == run_to_end(disk.store.hash_kv(lambda: txn, 0)).hash
         assert leased == {state.key: state.lease for state in disk.store.states(txn, b"\0", b"\0") if state.lease}
 
 
 def test_an_empty_history(disk: Disk, tmp_path: Path) -> None:
     new = NewStore(tmp_path / "new", 1 << 24)
-    load_history(new, iter(()), {}.__setitem__)
+    assert load_history(new, iter(()), {}.__setitem__) is None
     set_revisions(new, 1, -1, -1)
     new.finish()
     with SavedStore(tmp_path / "new") as opened:
