@@ -1,7 +1,8 @@
-"""Scenario: the life of a large store. Fill, list, save, restart and restore it, then delete, compact and defragment.
+"""Scenario: the life of a large store. Fill, save, restart and restore it, then delete, compact and defragment.
 
 Measures one subject after the other, and deletes the data in between. So the disk must hold only one store, and the
-subjects do not share the page cache.
+subjects do not share the page cache. Nothing is listed: etcd counts all remaining keys for each page, which takes an hour
+with three million.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import shutil
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from time import perf_counter
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from bench import pods
 from bench.harness import subjects
@@ -33,19 +34,15 @@ from bench.scenarios.whole_store import (
     count_objects,
     defragment,
     delete_namespaces,
-    list_pages,
     start_and_read,
 )
 from raftkv.system.launcher.ports import HOST
 
-T = TypeVar("T")
-
 UPDATED: Final = 10
 """One in this many objects is written twice, so that the compaction has something to delete."""
-FILL, UPDATE, LIST, COMPACT, SAVE, RESTART, RECOVER, RESTORE, START, DELETE, PURGE, DEFRAGMENT = STEPS = (
+FILL, UPDATE, COMPACT, SAVE, RESTART, RECOVER, RESTORE, START, DELETE, PURGE, DEFRAGMENT = STEPS = (
     "fill",
     "update a tenth",
-    "list in pages",
     "compact",
     "snapshot save",
     "restart",
@@ -123,9 +120,8 @@ class _Trial:
         backup, log = str(self._directory / "backup.db"), self._directory / "tool.log"
         self._do(FILL, self._putting(stock.pairs()))
         self._do(UPDATE, self._putting(stock.pairs(version=1, every=UPDATED)))
-        listing = self._do(LIST, lambda: list_pages(server, self._show_count))
-        self._check_complete(listing.number)
-        self._do(COMPACT, lambda: compact(server, listing.revision))
+        self._check_complete(count_objects(server))
+        self._do(COMPACT, lambda: compact(server))
         self._do(SAVE, Tool((*tool.save, backup, f"--endpoints={server.url}"), server.program, log).run)
         self._stop()
         self._do(RESTART, lambda: start_and_read(server))
@@ -153,7 +149,7 @@ class _Trial:
             worst_ms = max(meter.histogram.percentile_ms(100), step.seconds * 1000 if meter.errors else 0)
         self._steps[title] = step._replace(worst_put_ms=worst_ms)
 
-    def _do(self, title: str, work: Callable[[], T], tool: Tool | None = None) -> T:
+    def _do(self, title: str, work: Callable[[], None], tool: Tool | None = None) -> None:
         """`tool`: the process whose memory is measured, if it is not the server."""
         self._activity = f"{self._server.program.name}: {title}"
         self._progress.working(self._activity)
@@ -161,14 +157,13 @@ class _Trial:
         with Sampler(lambda: [process.pid] if process.pid else [], self._directory) as sampler:
             started_s = perf_counter()
             try:
-                done = work()
+                work()
             except LoadError as error:
                 self._server.check_running()
                 raise LoadError(f"{self._activity}: {error}") from None
             seconds = perf_counter() - started_s
         self._steps[title] = Step(seconds, sampler.peaks)
         self._progress.done(f"{self._activity} {seconds:,.1f} s, {sampler.peaks.disk_bytes / 1e9:,.2f} GB on disk")
-        return done
 
     async def _kill_under_load(self) -> None:
         """The rate is fixed, so that all subjects have the same amount to recover."""

@@ -1,9 +1,9 @@
-"""Operations on a whole store: list it in pages, compact it, start it, save and restore it with its own tools."""
+"""Operations on a whole store: count it, compact it, start it, save and restore it with its own tools."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -12,41 +12,15 @@ from bench import pods
 from bench.etcd import etcd_tool
 from bench.harness.errors import LoadError
 from bench.harness.servers import REPOSITORY, Program, Server, clean_environment
-from bench.load.requests import prefix_end
 from raftkv.client import Client, EtcdError
 from raftkv.pb import rpc_pb2
 from raftkv.system.launcher.process import Process
 
-PAGE_KEYS: Final = 500
-"""The page size of Kubernetes clients."""
 CALL_LIMIT_S: Final = 3600.0
 START_LIMIT_S: Final = 1200.0
 READ_LIMIT_S: Final = 10.0
 RETRY_S: Final = 0.002
 """The resolution of the measured start time."""
-
-
-class Listing(NamedTuple):
-    number: int
-    """Number of received keys."""
-    revision: int
-    """The revision of all pages."""
-
-
-def list_pages(server: Server, on_progress: Callable[[int], None]) -> Listing:
-    """Reads all objects with their values. Raises LoadError."""
-    number = revision = 0
-    request = rpc_pb2.RangeRequest(key=pods.PREFIX, range_end=prefix_end(pods.PREFIX), limit=PAGE_KEYS)
-    with _connect(server) as client:
-        while True:
-            # `client.pages` would create Python objects for all keys, which would count toward the measured time.
-            page = client.call("etcdserverpb.KV/Range", request, rpc_pb2.RangeResponse, repeatable=True)
-            revision = request.revision = revision or page.header.revision
-            number += len(page.kvs)
-            on_progress(number)
-            if not page.more:
-                return Listing(number, revision)
-            request.key = page.kvs[-1].key + b"\0"
 
 
 def count_objects(server: Server) -> int:
@@ -62,12 +36,11 @@ def delete_namespaces(server: Server, first: int, end: int) -> None:
         client.call("etcdserverpb.KV/DeleteRange", request, rpc_pb2.DeleteRangeResponse)
 
 
-def compact(server: Server, revision: int = 0) -> None:
-    """Returns when the old revisions are deleted; by default all, tombstones included. Raises LoadError."""
+def compact(server: Server) -> None:
+    """Returns when all old revisions are deleted, tombstones included. Raises LoadError."""
     with _connect(server) as client:
-        if not revision:
-            client.put("compacted", "")
-        client.compact(revision or client.maintenance.status().header.revision, physical=True)
+        client.put("compacted", "")
+        client.compact(client.maintenance.status().header.revision, physical=True)
 
 
 def defragment(server: Server) -> None:
