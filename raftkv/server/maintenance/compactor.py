@@ -28,7 +28,10 @@ RETRY_S: Final = 1.0
 HELD_RETRY_S: Final = 0.01
 """Retry interval while an entry that is applied in several steps holds the write transaction (`Backend.hold`)."""
 IDLE_REQUESTS: Final = 2
-"""Per step."""
+"""Per batch."""
+STEP_EVENTS: Final = 125
+"""A batch is deleted in steps of this many events. A put takes several loop iterations, and waits for a step in each."""
+HASH_STEPS_PER_PAUSE: Final = 4
 PAGES_PER_EVENT: Final = 3
 """Tables that one superseded revision is deleted from; each may copy a page."""
 
@@ -84,13 +87,15 @@ class Compactor:
 
     def _compact(self) -> Job:
         started_s = time.perf_counter()
+        left, batch_s = self._batch_events, 0.0
         while True:
             yield from self._wait_for_store()
             for _ in self.hashes.steps():  # in each round, because a newer compaction may have arrived
-                yield 0.0 if self._waiting else self._pause_s
+                yield 0.0 if self._waiting else self._pause_s / HASH_STEPS_PER_PAUSE
                 yield from self._wait_for_store()
+            events = min(left, STEP_EVENTS)
             try:
-                took_s = self._delete_batch()
+                batch_s += self._delete(events)
             except NoSpaceError as failure:
                 # Deleting needs a few new pages. It can wait until the disk has them.
                 _log.warning("compaction is waiting for disk space", extra={"kv": {"error": str(failure)}})
@@ -98,7 +103,12 @@ class Compactor:
                 continue
             if not self._store.compaction.pending:
                 break
-            yield self._pause_after(took_s)
+            left -= events
+            if left:
+                yield 0.0
+            else:
+                yield self._pause_after(batch_s)
+                left, batch_s = self._batch_events, 0.0
         took_ms = (time.perf_counter() - started_s) * 1000
         self.totals_ms.observe(took_ms)
         fields = {"revision": self._store.compacted_revision, "took_ms": round(took_ms, 3)}
@@ -109,13 +119,13 @@ class Compactor:
             callback()
 
     def _pause_after(self, took_s: float) -> float:
-        """The pause is for clients. While there are hardly any, it counts from the start of the step."""
+        """The pause is for clients. While there are hardly any, it counts from the start of the batch."""
         before, self._requests = self._requests, self._store.puts + self._store.deletions + self._store.ranges
         return self._pause_s if self._requests - before > IDLE_REQUESTS else max(self._pause_s - took_s, 0.0)
 
-    def _delete_batch(self) -> float:
-        """Returns how long it took."""
-        began_s, compaction, events = time.perf_counter(), self._store.compaction, self._batch_events
+    def _delete(self, events: int) -> float:
+        """Runs one step. Returns how long it took."""
+        began_s, compaction = time.perf_counter(), self._store.compaction
         self._backend.reserve_batch(0, PAGES_PER_EVENT * events)
         try:
             compaction.remove_batch(self._backend.begin_write(), events)

@@ -32,7 +32,7 @@ from raftkv.storage.backend.schema import (
 
 EVENTS_PER_STEP: Final = 1000
 """Events per step, like etcd's --compaction-batch-limit."""
-BYTES_PER_STEP: Final = 4 << 20
+BYTES_PER_STEP: Final = 1 << 20
 """Bytes of events per step. The last one may exceed it."""
 
 

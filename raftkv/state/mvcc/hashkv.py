@@ -30,13 +30,15 @@ from raftkv.steps import Steps
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.schema import REVISION_BYTES, pack_revision
 
-EVENTS_PER_STEP: Final = 2000
-"""Events per step: about 3 ms."""
-BYTES_PER_STEP: Final = 4 << 20
+EVENTS_PER_STEP: Final = 500
+"""Events per step: 2 to 4 ms."""
+BYTES_PER_STEP: Final = 1 << 20
 """Bytes of events per step, before compression. The last one may exceed it."""
 
 _BUCKET: Final = b"key"
 """etcd starts with the name of its bucket."""
+_EMPTY_REGISTER: Final = 0xFFFF_FFFF
+"""The CRC that stays the same when zeros are appended."""
 
 
 class HashResult(NamedTuple):

@@ -249,7 +249,7 @@ async def test_writers_paused_by_defragmentation_stay_paused_on_stop(
     while not copying.is_set():
         await asyncio.sleep(0.001)
     deletions: list[Compactor] = []
-    monkeypatch.setattr(Compactor, "_delete_batch", lambda compactor: deletions.append(compactor))
+    monkeypatch.setattr(Compactor, "_delete", lambda compactor, _events: deletions.append(compactor))
     node.store.compaction.finished = 0  # as if a compaction had begun just now
     node.compactor.wake()
     await asyncio.sleep(0)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftkv.scheduler import Scheduler
-from raftkv.server.maintenance.compactor import PAGES_PER_EVENT, RETRY_S, Compactor
+from raftkv.server.maintenance.compactor import PAGES_PER_EVENT, RETRY_S, STEP_EVENTS, Compactor
 from raftkv.storage.backend import NoSpaceError
 from tests.support.fakes import FakeLoop
 
@@ -18,7 +18,7 @@ PAUSE_S = 0.01
 class Harness:
     """Acts as the store and the backend, with `steps_left` steps left to delete."""
 
-    def __init__(self) -> None:
+    def __init__(self, batch_events: int = EVENTS_PER_STEP) -> None:
         self.loop = FakeLoop()
         self.compaction = self
         self.compacted_revision = 9
@@ -34,14 +34,14 @@ class Harness:
         self.commits = 0
         self.poisoned: list[Exception] = []
         this: Any = self
-        self.compactor = Compactor(Scheduler(this.loop, self.fatal.append), this, this, EVENTS_PER_STEP, PAUSE_S)
+        self.compactor = Compactor(Scheduler(this.loop, self.fatal.append), this, this, batch_events, PAUSE_S)
 
     @property
     def pending(self) -> bool:
         return self.steps_left > 0
 
     def remove_batch(self, _txn: object, max_events: int) -> None:
-        assert max_events == EVENTS_PER_STEP
+        assert self.reserved[-1] == (0, PAGES_PER_EVENT * max_events)
         if self.failure is not None:
             raise self.failure
         self.steps_left -= 1
@@ -79,6 +79,16 @@ def test_steps_are_paced_and_reserve_pages(harness: Harness) -> None:
     harness.loop.advance(PAUSE_S)
     assert (harness.done, harness.loop.idle) == (3, True)
     assert harness.reserved == [(0, PAGES_PER_EVENT * EVENTS_PER_STEP)] * 3
+
+
+def test_a_batch_is_deleted_in_short_steps_with_one_pause() -> None:
+    harness = Harness(batch_events=2 * STEP_EVENTS + 1)
+    harness.steps_left = 10
+    harness.compactor.wake()
+    harness.loop.advance(PAUSE_S / 2)
+    assert [pages // PAGES_PER_EVENT for _, pages in harness.reserved] == [STEP_EVENTS, STEP_EVENTS, 1]
+    harness.loop.advance(PAUSE_S)
+    assert harness.done == 6
 
 
 def test_repeated_wake_does_not_duplicate_work(harness: Harness) -> None:
