@@ -1,8 +1,8 @@
 """Scenario: the life of a large store. Fill, save, restart and restore it, then delete, compact and defragment.
 
 Measures one subject after the other, and deletes the data in between. So the disk must hold only one store, and the
-subjects do not share the page cache. Nothing is listed: etcd counts all remaining keys for each page, which takes an hour
-with three million.
+subjects do not share the page cache. Nothing is listed: etcd counts all remaining keys for each page, which takes an
+hour with three million.
 """
 
 from __future__ import annotations

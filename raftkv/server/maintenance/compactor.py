@@ -30,7 +30,7 @@ HELD_RETRY_S: Final = 0.01
 IDLE_REQUESTS: Final = 2
 """Per batch."""
 STEP_EVENTS: Final = 125
-"""A batch is deleted in steps of this many events. A put takes several loop iterations, and waits for a step in each."""
+"""Events of a batch that one step deletes. A put takes several loop iterations, and waits for a step in each."""
 HASH_STEPS_PER_PAUSE: Final = 4
 PAGES_PER_EVENT: Final = 3
 """Tables that one superseded revision is deleted from; each may copy a page."""
