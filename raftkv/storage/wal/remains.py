@@ -5,11 +5,12 @@
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from raftkv.raft import Entry, HardState
+from raftkv.raft import Entry, EntryType, HardState
 from raftkv.storage.wal import records
 from raftkv.storage.wal.errors import WalCorruptError, WalFormatError, WalMissingError
 from raftkv.storage.wal.reader import LogReader, data_end, from_malformed
@@ -39,7 +40,8 @@ class WalRemains:
 
 
 def read_remains(directory: Path, *, is_only_voter: bool) -> WalRemains | None:
-    """None without segments. `is_only_voter`: no leader has ever replaced an entry. Raises WalError and OSError."""
+    """None without segments. `is_only_voter`: no leader has replaced an entry since the last membership change. Raises
+    WalError and OSError."""
     try:
         reader = LogReader(directory)
         for _ in reader.run():
@@ -49,15 +51,22 @@ def read_remains(directory: Path, *, is_only_voter: bool) -> WalRemains | None:
     except WalFormatError:
         raise
     except WalCorruptError:
-        return _Scan(directory, is_only_voter).run()
+        return _scan(directory, is_only_voter)
     contents = reader.contents
     return WalRemains({each.index: each for each in contents.entries}, {}, contents.hard_state, contents.base.index)
 
 
+def _scan(directory: Path, is_only_voter: bool) -> WalRemains:
+    remains = _Scan(directory, 0 if is_only_voter else math.inf).run()
+    changes = [index for index, each in remains.entries.items() if each.type is EntryType.CONF_CHANGE]
+    return _Scan(directory, max(changes)).run() if is_only_voter and changes else remains
+
+
 class _Scan:
-    def __init__(self, directory: Path, is_only_voter: bool) -> None:
+    def __init__(self, directory: Path, alone_from: float) -> None:
+        """`alone_from`: the index from which on the member was the only voter."""
         self._directory = directory
-        self._is_only_voter = is_only_voter
+        self._alone_from = alone_from
         self._remains = WalRemains(is_corrupt=True)
         self._last = 0
         """The highest index in `entries`."""
@@ -173,7 +182,7 @@ class _Scan:
             remains.doubtful = {each: entry for each, entry in remains.doubtful.items() if each <= index}
             before = remains.entries.get(self._last)
             # A new leader may have replaced entries within the gap.
-            if before is not None and before.term != term and not self._is_only_voter:
+            if before is not None and before.term != term and self._last < self._alone_from:
                 self._cut_after(self._commit_at_gap)
         remains.is_end_lost, self._commit_at_gap, self._next = False, None, index + 1
 

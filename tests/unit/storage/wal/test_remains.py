@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.raft import HardState
+from raftkv.raft import Entry, EntryType, HardState
 from raftkv.storage.wal import records
 from raftkv.storage.wal.errors import WalCorruptError, WalFormatError, WalMetadataError
 from raftkv.storage.wal.files import SegmentName
@@ -115,6 +115,16 @@ def test_entries_that_a_new_leader_may_have_replaced_are_not_salvaged(log, term,
     log.write_corrupt(unit(4, 4, term))
     log.write(unit(5, 5, term))
     assert salvaged(log, is_only_voter) == entries(1, kept) + entries(5, 5, term)
+
+
+@pytest.mark.parametrize(("removal", "kept"), [(5, [1, 5, 6]), (3, [1, 2, 3, 5, 6])])
+def test_a_leader_may_have_replaced_entries_before_the_member_became_the_only_voter(log, removal, kept):
+    change = encode_unit(None, [Entry(1 if removal == 3 else 2, removal, EntryType.CONF_CHANGE, b"removal")])
+    log.write(change if removal == 3 else unit(3, 3))
+    log.write_corrupt(unit(4, 4, 2))
+    log.write(change if removal == 5 else unit(5, 5, 2))
+    log.write(unit(6, 6, 2))
+    assert [each.index for each in salvaged(log, is_only_voter=True)] == kept
 
 
 def test_entries_before_a_snapshot_are_not_salvaged(log):
