@@ -246,7 +246,12 @@ class LeaderCalls:
     def _renew(self, body: bytes, respond: Respond, context: Any, _until_s: float) -> None:
         """Confirm leadership first: another member may already be the leader, and would not know of the renewal. Local
         clocks cannot detect that: after a virtual machine was paused, they continue as if nothing had happened."""
-        self._confirm_leadership(self._keep_alive_confirmed, (body, respond, context))
+        self._leases.begin_renewal(self._clock())
+        self._confirm_leadership(self._end_renewal, (body, respond, context))
+
+    def _end_renewal(self, pending: tuple[bytes, Respond, Any], error: Exception | None) -> None:
+        self._keep_alive_confirmed(pending, error)
+        self._leases.end_renewal(self._clock())
 
     def _keep_alive_confirmed(self, pending: tuple[bytes, Respond, Any], error: Exception | None) -> None:
         body, respond, context = pending

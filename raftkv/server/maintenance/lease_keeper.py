@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import secrets
+from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -30,6 +31,7 @@ Renewed: TypeAlias = Callable[[Context, int | Exception], None]
 
 class LeaseKeeper:
     __slots__ = (
+        "_arrivals_s",
         "_checkpoints",
         "_extend_s",
         "_has_space_for",
@@ -73,8 +75,10 @@ class LeaseKeeper:
         self._last_tick_s = 0.0
         self._last_scan_s = 0.0
         self._suspended_s = math.inf
-        """When this process was suspended: renewals that arrived since may still be in the sockets. inf: all were
-        read."""
+        """Since when renewals were held up: in the sockets of this process while it was suspended, or behind others
+        that waited for a quorum. inf: all were read."""
+        self._arrivals_s: deque[float] = deque()
+        """Of the renewals that wait for a quorum to confirm this leader, oldest first."""
         self._in_flight = 0
         self._saves = 0
         self._saving: dict[int, int] = {}
@@ -98,14 +102,14 @@ class LeaseKeeper:
         self._lessor.demote()
 
     def on_tick(self, now: float) -> None:
-        self._note_suspension(now)
+        self._note_suspension(self._last_tick_s, now)
         self._last_tick_s = now
         if not self.primary or now - self._last_scan_s < SCAN_INTERVAL_S:
             return
         self._last_scan_s = now
         self._suspended_s = math.inf
         capacity = MAX_IN_FLIGHT - self._in_flight
-        for lease_id in self._lessor.expired(now, capacity) if capacity else ():
+        for lease_id in self._lessor.expired(now, capacity, self._heard_s) if capacity else ():
             # With the term: if another member leads by the time this is applied, it is ignored (see apply).
             message = peer_pb2.LeaseExpiry(ID=lease_id, term=self._leader_term).SerializeToString()
             if self._has_space_for(Kind.LEASE_EXPIRE, message):  # otherwise the lessor returns it again later
@@ -116,12 +120,25 @@ class LeaseKeeper:
             if due:
                 self._checkpoint(due)
 
-    def _note_suspension(self, now: float) -> None:
-        """After a suspension, read what waits in the sockets before the next scan. Not twice in a row: otherwise a
+    def _note_suspension(self, since_s: float, now: float) -> None:
+        """After a suspension, handle the renewals that wait before the next scan. Not twice in a row: otherwise a
         process that is always late would never expire a lease."""
-        if now - self._last_tick_s > self._late_s and self._suspended_s == math.inf:
-            self._suspended_s = self._last_tick_s
+        if now - since_s > self._late_s and self._suspended_s == math.inf:
+            self._suspended_s = since_s
             self._last_scan_s = now
+
+    @property
+    def _heard_s(self) -> float:
+        """All renewals that arrived before this time have been handled, so only earlier deadlines have passed."""
+        return min(self._suspended_s, self._arrivals_s[0]) if self._arrivals_s else self._suspended_s
+
+    def begin_renewal(self, now: float) -> None:
+        """A renewal has arrived. No lease that is alive now expires before the matching `end_renewal`."""
+        self._arrivals_s.append(now)
+
+    def end_renewal(self, now: float) -> None:
+        """The oldest renewal was made, or has failed."""
+        self._note_suspension(self._arrivals_s.popleft(), now)
 
     def new_id(self) -> int:
         """A positive int64 that no lease has now."""
@@ -135,8 +152,8 @@ class LeaseKeeper:
 
         A remaining TTL that was checkpointed, or is being checkpointed, predates the renewal, so it is reset.
         """
-        self._note_suspension(now)
-        ttl_s = self._lessor.renew(lease_id, now, self._suspended_s)
+        self._note_suspension(self._last_tick_s, now)
+        ttl_s = self._lessor.renew(lease_id, now, self._heard_s)
         if lease_id in self._saving or self._lessor.has_checkpoint(lease_id):
             renewal = (lease_id, self._saving.get(lease_id), finish, context, ttl_s)
             self._save([(lease_id, 0)], self._on_reset, renewal)

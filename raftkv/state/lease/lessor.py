@@ -290,12 +290,12 @@ class Lessor:
         left_s = clock.deadline_s(self._lease(lease_id)) - now_s
         return math.ceil(left_s) - 1 if left_s > 0 else int(left_s)
 
-    def expired(self, now_s: float, limit: int = EXPIRED_LIMIT) -> list[int]:
+    def expired(self, now_s: float, limit: int = EXPIRED_LIMIT, heard_s: float = math.inf) -> list[int]:
         """Expired leases, whose revoke the caller must propose. Those that still exist after 7 s are returned again.
-        Empty on members that do not lead."""
+        Empty on members that do not lead. `heard_s`: as for `renew`."""
         if self._clock is None:
             return []
-        return self._started_clock(now_s).expired(now_s, limit)
+        return self._started_clock(now_s).expired(min(now_s, heard_s), limit)
 
     def next_deadline_s(self, now_s: float) -> float | None:
         """When `expired` can next return something. None: not before a lease is granted or this member leads."""

@@ -144,6 +144,10 @@ class FakeNode:
         else:
             read(context, None)
 
+    def begin_renewal(self, _now: float) -> None: ...
+
+    def end_renewal(self, _now: float) -> None: ...
+
     def renew(self, lease_id: int, now: float, finish: Callable[[Any, Any], None], context: Any) -> None:
         assert now == self.clock
         failures = {404: LeaseNotFound, 410: LeaseExpired}

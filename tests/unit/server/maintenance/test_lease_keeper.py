@@ -13,6 +13,8 @@ from raftkv.server.errors import RequestTimedOut
 from raftkv.server.maintenance.lease_keeper import MAX_IN_FLIGHT, SCAN_INTERVAL_S, LeaseKeeper
 from raftkv.state.apply import Kind, Response
 from raftkv.state.lease import LeaseExpired
+from raftkv.state.lease import Lessor as RealLessor
+from raftkv.storage.backend import Backend
 
 EXTEND_S = 1.5
 LATE_S = 5.0
@@ -36,7 +38,7 @@ class Lessor:
         self.is_primary = False
         self.calls.append(("demote",))
 
-    def expired(self, now: float, limit: int) -> list[int]:
+    def expired(self, now: float, limit: int, _heard_s: float) -> list[int]:
         self.calls.append(("expired", now, limit))
         found, self.out = self.out[:limit], self.out[limit:]
         return found
@@ -250,3 +252,38 @@ def test_new_id_is_neither_zero_nor_in_use(monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr(Lessor, "__contains__", lambda _lessor, lease_id: lease_id == 7, raising=False)
     monkeypatch.setattr("secrets.randbits", Mock(side_effect=[0, 7, 8]))
     assert Leader().keeper.new_id() == 8
+
+
+@pytest.mark.parametrize("confirmed_s", [10.5, 12.0, 30.0])
+def test_renewals_that_arrive_in_time_keep_their_leases_while_the_followers_pause(tmp_path, confirmed_s: float) -> None:
+    """Lease 1 is renewed in time, 2 by a request that is queued behind that one, 3 never, and 4 too late."""
+    backend = Backend.open(tmp_path, map_size_bytes=64 << 20)
+    lessor, revoked, ttls = RealLessor(backend.tables), [], []
+
+    def propose(_kind: int, message: bytes, *_: Any) -> None:
+        revoked.append(peer_pb2.LeaseExpiry.FromString(message).ID)
+
+    keeper = LeaseKeeper(lessor, propose, lambda: 1, EXTEND_S, 0.3, lambda *_: True)
+    ticks = iter(range(1, 1000))
+
+    def tick_until(end_s: float) -> None:
+        while (now := next(ticks) / 10) < end_s:
+            keeper.on_tick(now)
+
+    keeper.promote(0.0)
+    for lease_id, ttl_s in ((1, 10), (2, 10), (3, 10), (4, 5)):
+        lessor.grant(backend.begin_write(), lease_id, ttl_s)
+    tick_until(9.0)
+    keeper.begin_renewal(9.0)
+    tick_until(confirmed_s)
+    assert set(revoked) == {4}
+    for lease_id in (1, 2):
+        keeper.renew(lease_id, confirmed_s, lambda _context, ttl_s: ttls.append(ttl_s), None)
+        keeper.end_renewal(confirmed_s)
+        keeper.begin_renewal(confirmed_s)
+    with pytest.raises(LeaseExpired):
+        keeper.renew(4, confirmed_s, pytest.fail, None)
+    keeper.end_renewal(confirmed_s)
+    tick_until(confirmed_s + 1)
+    assert (ttls, set(revoked)) == ([10, 10], {3, 4})
+    backend.close()
