@@ -312,7 +312,7 @@ class Node:
             lambda: self.store.quotas is not None,
         )
         peer_manager.store_replaced.subscribe(self._on_store_replaced)
-        self._apply_stage.members_changed.subscribe(peer_manager.on_members_changed)
+        self._apply_stage.members_changed.subscribe(raft.on_members_changed, peer_manager.on_members_changed)
         self._ticked.subscribe(
             peer_manager.on_tick, self.leadership.on_tick, self._leader_priority.on_tick, version.on_tick
         )

@@ -39,6 +39,8 @@ class RaftNode:
         self.reads: Final = reads
         self.member_id: Final = core.status().id
         self._applier = applier
+        self._shared_index = 0
+        """The end of the log at the last membership change. A former member has no later entry."""
         self.is_awake = False
         """The Ready loop will run in this iteration of the event loop."""
         self.woken: Final[Hook[[]]] = Hook()
@@ -65,10 +67,16 @@ class RaftNode:
 
     @property
     def _has_applied_all_acknowledged(self) -> bool:
-        """In a single-node cluster a write is acknowledged after it is applied, and whatever former members
-        acknowledged precedes the first entry of this term. So reads need not wait for a defragmentation, a full disk or
-        a long entry."""
-        return self.core.has_applied_all or (self.is_only_member() and self._applier.term == self.core.term)
+        """In a single-node cluster a write is acknowledged after it is applied, so reads need not wait for a
+        defragmentation, a full disk or a long entry. But former members may have acknowledged any entry that they got:
+        one of an earlier term, or one that follows their own removal."""
+        if self.core.has_applied_all:
+            return True
+        applier = self._applier
+        return self.is_only_member() and applier.term == self.core.term and applier.index >= self._shared_index
+
+    def on_members_changed(self) -> None:
+        self._shared_index = self.core.last_index
 
     def confirm_leadership(self, read: Read[Context], context: Context) -> None:
         """Call `read(context, None)` when a quorum has confirmed this member as leader, or `read(context, error)`.
