@@ -90,11 +90,14 @@ class MemberChange(_message.Message):
     OPERATION_FIELD_NUMBER: _builtins.int
     MEMBER_FIELD_NUMBER: _builtins.int
     MAX_LEARNERS_FIELD_NUMBER: _builtins.int
+    IS_STRICT_FIELD_NUMBER: _builtins.int
     proposer: _builtins.int
     number: _builtins.int
     operation: Global___MemberChange.Operation.ValueType
     max_learners: _builtins.int
     """ADD_LEARNER: how many learners the proposer allows, so that all members decide alike; 0: no limit."""
+    is_strict: _builtins.bool
+    """The proposer has --strict-reconfig-check, and asks the leader to check again. Apply ignores it."""
     @_builtins.property
     def member(self) -> Global___MemberRecord:
         """ADD, ADD_LEARNER: id and peer URLs. Otherwise the id alone."""
@@ -107,10 +110,11 @@ class MemberChange(_message.Message):
         operation: Global___MemberChange.Operation.ValueType = ...,
         member: Global___MemberRecord | None = ...,
         max_learners: _builtins.int = ...,
+        is_strict: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["member", b"member"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["max_learners", b"max_learners", "member", b"member", "number", b"number", "operation", b"operation", "proposer", b"proposer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_strict", b"is_strict", "max_learners", b"max_learners", "member", b"member", "number", b"number", "operation", b"operation", "proposer", b"proposer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

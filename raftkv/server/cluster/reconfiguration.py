@@ -3,6 +3,10 @@
 Raft allows one change at a time (thesis §4.1), so others wait in a queue: those of this member's clients, and on the
 leader also those that followers forwarded. `membership.checks` decides whether the cluster would still have a quorum
 after a change; `apply` carries it out.
+
+An earlier change may invalidate a check. So a change is checked on arrival, when it leaves the queue, and, if it was
+forwarded, by the leader. The leader replaces one that fails by the removal of member 0: every release applies that as
+"member not found", which tells the proposer that its change was rejected.
 """
 
 from __future__ import annotations
@@ -13,30 +17,25 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
-from raftkv.raft import (
-    NOBODY,
-    BadConfChange,
-    ConfChangeType,
-    EntryType,
-    MessageType,
-    ProposalDropped,
-    decode_conf_change,
-)
+from raftkv.raft import NOBODY, EntryType, MessageType, ProposalDropped, encode_conf_change
 from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import NotLeader, ProposalLost, RequestTimedOut, TooManyRequests
 from raftkv.state.apply import MemberChange, encode_member_change
-from raftkv.state.membership import Member, MembershipError, added_member_id, checks
+from raftkv.state.apply.errors import MalformedEntry
+from raftkv.state.apply.member_change import decode_member_change
+from raftkv.state.membership import Member, MemberNotFound, MembershipError, UnhealthyCluster, added_member_id, checks
 from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
     from raftkv.config import Config
-    from raftkv.raft import Message
+    from raftkv.raft import Entry, Message
     from raftkv.server.callbacks import Context, Finish
     from raftkv.server.cluster.leadership import Leadership
     from raftkv.server.cluster.own_removal import OwnRemoval
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.consensus.timeout_errors import TimeoutErrors
     from raftkv.server.transport import Links
+    from raftkv.state.apply import Result
     from raftkv.state.membership import Members
 
 MAX_WAITING: Final = 64
@@ -110,12 +109,13 @@ class Reconfiguration:
     def _rejection(self, change: _Change) -> Exception | None:
         """The reason why this change must not be proposed now, if there is one."""
         members, member_id, strict = self._members, change.member_id, self._strict
+        links = self._connectivity(checks.STEADY_S)
         try:
             if change.operation == MemberChange.REMOVE:
-                checks.check_remove(members, member_id, self._connectivity(), strict=strict)
+                checks.check_remove(members, member_id, links, strict=strict)
             elif change.operation != MemberChange.PROMOTE:
                 member = Member(member_id, change.peer_urls, is_learner=change.operation == MemberChange.ADD_LEARNER)
-                checks.check_add(members, member, self._connectivity(), strict=strict, max_learners=self._max_learners)
+                checks.check_add(members, member, links, strict=strict, max_learners=self._max_learners)
             elif self._rawnode.is_leader:
                 matches = {each: progress.match for each, progress in self._rawnode.status().progress.items()}
                 checks.check_promote(members, member_id, matches, self._own_id, strict=strict)
@@ -125,12 +125,24 @@ class Reconfiguration:
             return detached(rejection)
         return None
 
-    def _connectivity(self) -> checks.Links:
+    def _costs_quorum(self, forwarded: MemberChange) -> bool:
+        """The leader's check of a follower's change. Any connection counts: the follower has checked their age."""
+        links, member_id = self._connectivity(0.0), forwarded.member.ID
+        try:
+            if forwarded.operation == MemberChange.ADD:
+                checks.check_add(self._members, Member(member_id, ()), links, strict=True, max_learners=0)
+            elif forwarded.operation == MemberChange.REMOVE and self._members.get(member_id) is not None:
+                checks.check_remove(self._members, member_id, links, strict=True)
+        except MembershipError:
+            return True
+        return False
+
+    def _connectivity(self, steady_s: float) -> checks.Links:
         now = self._clock()
         return checks.Links(
             own_id=self._own_id,
             connected={each.id for each in self._members if self._links.reaches(each.id)},
-            steady=self._timeout_errors.connected_for(checks.STEADY_S, now),
+            steady=self._timeout_errors.connected_for(steady_s, now),
         )
 
     # --- one at a time ------------------------------------------------------------------------------------------------
@@ -166,12 +178,16 @@ class Reconfiguration:
             self._in_flight = 0  # applied, lost, or timed out
         while self._forwarded and self._may_change:
             self._forwarded.popleft()()
-        if self._queue and not self._in_flight and self._reaches_leader and self._may_change:
+        while self._queue and not self._in_flight and self._reaches_leader and self._may_change:
             change = self._queue[0]
+            if (rejection := self._rejection(change)) is not None:
+                self._queue.popleft().finish(change.context, rejection)
+                continue
             if change.operation == MemberChange.REMOVE:
                 self._transfer_before_removing(change.member_id)
             if not self._rawnode.is_transferring:  # otherwise the next leader gets it
                 self._propose(self._queue.popleft())
+            return
 
     @property
     def _reaches_leader(self) -> bool:
@@ -193,13 +209,16 @@ class Reconfiguration:
             self._leadership.start_transfer("before this member is removed")
 
     def _propose(self, change: _Change) -> None:
-        finish = change.finish
-        if change.operation == MemberChange.REMOVE and change.member_id == self._own_id:
-            finish = partial(self._own_removal.respond, finish)
-        on_lost = partial(self._on_lost, change)
+        finish, on_lost = partial(self._on_result, change), partial(self._on_lost, change)
         number = self._in_flight = self._proposals.register(self._rawnode.term, finish, change.context, on_lost)
         encoded = encode_member_change(
-            self._own_id, number, change.operation, change.member_id, change.peer_urls, self._max_learners
+            self._own_id,
+            number,
+            change.operation,
+            change.member_id,
+            change.peer_urls,
+            self._max_learners,
+            is_strict=self._strict,
         )
         try:
             self._rawnode.propose_conf_change(encoded)
@@ -208,21 +227,43 @@ class Reconfiguration:
             self._proposals.fail_batch(number, ProposalLost())
         self._raft.wake()
 
+    def _on_result(self, change: _Change, context: Any, result: Result) -> None:
+        if isinstance(result, MemberNotFound) and (
+            change.operation == MemberChange.ADD or self._members.get(change.member_id) is not None
+        ):
+            result = self._rejection(change) or UnhealthyCluster()  # the leader has rejected it
+        if change.operation == MemberChange.REMOVE and change.member_id == self._own_id:
+            self._own_removal.respond(change.finish, context, result)
+        else:
+            change.finish(context, result)
+
     def hold(self, message: Message, retry: Callable[[Message], None]) -> bool:
         """On the leader: whether this follower's message contains a change that cannot be proposed yet. It is then
-        passed to `retry` later, or dropped if the queue is full, as if the network had lost it."""
+        passed to `retry` later, or dropped if the queue is full, as if the network had lost it. Otherwise a change that
+        would cost the quorum is replaced in the message."""
         if message.type is not MessageType.PROP:
             return False
-        changes = [each.data for each in message.entries if each.type is EntryType.CONF_CHANGE]
+        changes = [each for each in message.entries if each.type is EntryType.CONF_CHANGE]
         if not changes:
             return False
         if self._may_change:
             for each in changes:
-                self._transfer_before_removing(_removed_by(each))  # the core then rejects it: see `HeldProposals`
+                self._admit(each)
             return False
         if len(self._forwarded) < MAX_WAITING:
             self._forwarded.append(partial(retry, message))
         return True
+
+    def _admit(self, entry: Entry) -> None:
+        try:
+            _, change = decode_member_change(entry.data)
+        except MalformedEntry:
+            return  # the core rejects it
+        if self._rawnode.is_leader and change.is_strict and self._costs_quorum(change):
+            rejected = encode_member_change(change.proposer, change.number, MemberChange.REMOVE, NOBODY)
+            entry.data = encode_conf_change(rejected)
+        elif change.operation == MemberChange.REMOVE:
+            self._transfer_before_removing(change.member.ID)  # the core then rejects it: see `HeldProposals`
 
     def on_leader_changed(self) -> None:
         """Drop the changes that followers forwarded to this member as leader. Their proposers retry them."""
@@ -232,12 +273,3 @@ class Reconfiguration:
         queue, self._queue = self._queue, deque()
         for change in queue:
             change.finish(change.context, error)
-
-
-def _removed_by(change: bytes) -> int:
-    """The member that a change removes, or NOBODY."""
-    try:
-        changes = decode_conf_change(change).changes
-    except BadConfChange:
-        return NOBODY  # the core rejects it
-    return next((each.node_id for each in changes if each.type is ConfChangeType.REMOVE), NOBODY)

@@ -66,6 +66,8 @@ def encode_member_change(
     member_id: int,
     peer_urls: Iterable[str] = (),
     max_learners: int = 0,
+    *,
+    is_strict: bool = False,
 ) -> ConfChange:
     """The change to propose. Its result is in the `Applied` with this proposer and number.
 
@@ -76,7 +78,12 @@ def encode_member_change(
         ID=member_id, peerURLs=sorted(peer_urls), isLearner=operation == MemberChange.ADD_LEARNER
     )
     context = MemberChange(
-        proposer=proposer, number=number, operation=operation, member=member, max_learners=max_learners
+        proposer=proposer,
+        number=number,
+        operation=operation,
+        member=member,
+        max_learners=max_learners,
+        is_strict=is_strict,
     )
     single = ConfChangeSingle(_OPERATIONS[operation].type, member_id)
     return ConfChange((single,), context=context.SerializeToString())

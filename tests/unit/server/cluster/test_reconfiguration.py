@@ -296,6 +296,22 @@ def test_leader_transfers_leadership_for_forwarded_removal(harness: Harness) -> 
         assert harness.transfers == (removed == ME)
 
 
+@pytest.mark.parametrize(("is_strict", "removed"), [(True, 0), (False, ONE)])
+def test_leader_replaces_forwarded_removal_that_costs_quorum(harness: Harness, is_strict: bool, removed: int) -> None:
+    harness.steady.discard(TWO)
+    change = encode_member_change(ONE, 7, MemberChange.REMOVE, ONE, is_strict=is_strict)
+    entry = Entry(0, 0, EntryType.CONF_CHANGE, encode_conf_change(change))
+    assert not harness.hold(Message(MessageType.PROP, ME, sender=ONE, entries=[entry]))
+    assert entry.data == encode_conf_change(encode_member_change(ONE, 7, MemberChange.REMOVE, removed))
+
+
+def test_follower_reports_a_removal_that_the_leader_has_replaced(harness: Harness) -> None:
+    harness.follow(ONE)
+    harness.remove(TWO)
+    harness.applied(result=MemberNotFound())
+    assert harness.rejections() == [UnhealthyCluster]
+
+
 def test_disconnected_member_may_be_removed(harness: Harness) -> None:
     """CL-32."""
     del harness.since[TWO]

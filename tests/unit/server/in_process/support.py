@@ -234,9 +234,9 @@ class InProcessCluster:
 
     # --- members
 
-    async def add(self, *, is_learner: bool = False) -> InProcessMember:
+    async def add(self, *, is_learner: bool = False, via: InProcessMember | None = None) -> InProcessMember:
         """Add a member to the cluster without starting it."""
-        via, member = await self.leader(), self._new_member()
+        via, member = via or await self.leader(), self._new_member()
         await via.call(lambda done: via.node.reconfiguration.add([member.url], is_learner, done, None))
         self._use_initial_cluster([member], "existing")
         return member

@@ -18,11 +18,19 @@ from raftkv.errors import StartError
 from raftkv.pb import rpc_pb2
 from raftkv.raft import EntryType, Message, MessageType
 from raftkv.server.cluster import own_removal
+from raftkv.server.consensus.apply_queue import ApplyQueue
 from raftkv.server.errors import DataDirectoryMismatch, Forwarded, Removed
 from raftkv.server.maintenance.defragment import DefragmentRejected
 from raftkv.server.transport import links as links_module
 from raftkv.state.apply import Kind
-from raftkv.state.membership import LearnerNotReady, MemberNotFound, MemberNotLearner, PeerURLExists
+from raftkv.state.membership import (
+    LearnerNotReady,
+    MemberNotFound,
+    MemberNotLearner,
+    NotEnoughStarted,
+    PeerURLExists,
+    checks,
+)
 from raftkv.state.mvcc.watch import EventBatch, Watcher
 from raftkv.storage.backend import TooManyPinsError
 from tests.support.async_waiting import until
@@ -591,6 +599,53 @@ async def test_leader_transfers_leadership_before_held_removal(make_cluster: Mak
     leader.resume_apply()
     await asyncio.gather(adding, removal)
     assert leader.node.reconfiguration._transfer_term == term
+
+
+@pytest.mark.parametrize("is_learner", [False, True])
+async def test_last_member_reads_what_the_removed_one_acknowledged(make_cluster: MakeCluster, is_learner: bool) -> None:
+    """The other member applies a put that follows its own removal, while the leader has applied only the removal."""
+    cluster = await make_cluster("--election-timeout=1000", size=1 if is_learner else 2).start()
+    leader = await cluster.leader()
+    if is_learner:
+        await cluster.restart(await cluster.add(is_learner=True))
+    [leaving], node = await cluster.followers(), leader.node
+    await leader.put(b"k", b"old")
+    leader.stall_apply()
+    leaving.stall_apply()
+    node.apply_queue.end_batch_at = removal_index = node.rawnode.last_index + 1
+    removal = asyncio.ensure_future(cluster.remove(leaving, leader))
+    await until(lambda: node.rawnode.committed >= removal_index, "the removal is committed")
+    put = asyncio.ensure_future(leaving.put(b"k", b"new"))
+    await until(lambda: removal_index < node.rawnode.last_index == leaving.node.rawnode.committed, "the put too")
+    leaving.resume_apply()
+    await put
+    while node.has_peers:
+        ApplyQueue.apply_next(node.apply_queue)
+        await asyncio.sleep(0)
+    read = asyncio.ensure_future(leader.get(b"k"))
+    await asyncio.sleep(0)
+    leader.resume_apply()
+    assert await read == b"new"
+    await removal
+
+
+@pytest.mark.parametrize("arrivals", [(0, 0, 0), (1, 1, 1), (0, 1, 2), (1, 2, 2)])
+async def test_concurrent_additions_keep_the_quorum(
+    make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch, arrivals: tuple[int, ...]
+) -> None:
+    """CL-24. `arrivals`: the member that gets each request; 0 is the leader."""
+    monkeypatch.setattr(checks, "STEADY_S", 0.0)
+    cluster = await make_cluster("--strict-reconfig-check", "--election-timeout=1000").start()
+    members = [await cluster.leader(), *await cluster.followers()]
+    await until(lambda: all(each.started for via in members for each in via.node.members), "all have started")
+    await until(lambda: all(link.up for via in members for link in via.node.peer_manager.links), "all are connected")
+
+    additions = (cluster.add(via=members[at]) for at in arrivals)
+    results = await asyncio.gather(*additions, return_exceptions=True)
+    assert [type(each) for each in results if isinstance(each, Exception)] == [NotEnoughStarted]
+    await members[1].put(b"k")
+    await cluster.converged()
+    assert len(cluster.member_list(members[0])) == 5
 
 
 async def test_removed_leader_runs_until_peer_knows_of_removal(make_cluster: MakeCluster) -> None:
