@@ -622,10 +622,10 @@ async def test_last_member_reads_what_the_removed_one_acknowledged(make_cluster:
     while node.has_peers:
         ApplyQueue.apply_next(node.apply_queue)
         await asyncio.sleep(0)
-    read = asyncio.ensure_future(leader.get(b"k"))
-    await asyncio.sleep(0)
+    reads = []
+    node.linearizable(lambda _context, error: reads.append(error or leader.read_local(b"k")), None)
     leader.resume_apply()
-    assert await read == b"new"
+    assert await until(lambda: reads, "the read is served") == [b"new"]
     await removal
 
 
