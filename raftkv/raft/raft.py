@@ -590,11 +590,11 @@ class Raft:
         for peer in self.tracker.peers:
             self._send_append(peer)
 
-    def _send_append(self, to: NodeId, if_empty: bool = True, only_commits: bool = False) -> bool:
+    def _send_append(self, to: NodeId, if_empty: bool = True, only_commits: bool = False, empty: bool = False) -> bool:
         """Send the next entries to a member, or a snapshot if they are no longer in the log.
 
         Returns False if nothing could be sent. if_empty: also send an append without entries. It finds out where the
-        logs match, and carries the commit index. only_commits: the latter is its only purpose.
+        logs match, and carries the commit index. only_commits: the latter is its only purpose. empty: send no entries.
         """
         progress = self.tracker.progress[to]
         if progress.paused:
@@ -604,7 +604,7 @@ class Raft:
         entries: list[Entry] = []
         try:
             prev_term = log.term(prev)
-            if progress.next <= log.last_index and not progress.inflights.full:
+            if progress.next <= log.last_index and not (empty or progress.inflights.full):
                 entries = log.entries(progress.next, self.config.max_size_per_msg)
         except Compacted:
             return self._send_snapshot(to, progress)
@@ -715,11 +715,12 @@ class Raft:
         if progress is None:
             return
         progress.recent_active = True
-        progress.waiting = False
+        was_waiting, progress.waiting = progress.waiting, False
         if progress.match < self.log.last_index or progress.state is ProgressState.PROBE:
             # Its acknowledgement may still be in flight, or our last appends were lost. An append, even without
-            # entries, makes the member report its position.
-            self._send_append(message.sender)
+            # entries, makes the member report its position. Heartbeats overtake appends, so repeating the entries of a
+            # probe at each response would flood a slow link.
+            self._send_append(message.sender, empty=was_waiting and progress.state is ProgressState.PROBE)
         if message.sender == self.lead_transferee and progress.match == self.log.last_index:
             # It does not campaign: TIMEOUT_NOW was lost, or came while the member had a membership change to apply.
             self._send(Message(MessageType.TIMEOUT_NOW, message.sender))
