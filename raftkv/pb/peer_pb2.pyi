@@ -257,12 +257,17 @@ class ProbeRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    PADDING_FIELD_NUMBER: _builtins.int
+    padding: _builtins.bytes
+    """Ignored. It tests whether large packets pass."""
     def __init__(
         self,
+        *,
+        padding: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["padding", b"padding"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -284,6 +289,7 @@ class ProbeResponse(_message.Message):
     PINS_LEADER_FIELD_NUMBER: _builtins.int
     LINKS_FIELD_NUMBER: _builtins.int
     IS_HISTORY_EXPENDABLE_FIELD_NUMBER: _builtins.int
+    BULK_RECEIVED_S_FIELD_NUMBER: _builtins.int
     version: _builtins.str
     leader: _builtins.int
     term: _builtins.int
@@ -303,6 +309,10 @@ class ProbeResponse(_message.Message):
     """An operator recently moved leadership from this member to the current leader, so priorities do not apply."""
     is_history_expendable: _builtins.bool
     """Its store was created with --initial-auto-compaction-on-quota. Absent from earlier releases."""
+    bulk_received_s: _builtins.float
+    """When a byte last arrived on the caller's bulk connection, on the member's monotonic clock; 0: it has none. Absent
+    from earlier releases.
+    """
     @_builtins.property
     def links(self) -> Global___ProbedLinks:
         """Absent from earlier releases."""
@@ -322,13 +332,19 @@ class ProbeResponse(_message.Message):
         pins_leader: _builtins.bool = ...,
         links: Global___ProbedLinks | None = ...,
         is_history_expendable: _builtins.bool = ...,
+        bulk_received_s: _builtins.float | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_console_url", b"_console_url", "console_url", b"console_url", "links", b"links"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_bulk_received_s", b"_bulk_received_s", "_console_url", b"_console_url", "bulk_received_s", b"bulk_received_s", "console_url", b"console_url", "links", b"links"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_console_url", b"_console_url", "can_lead", b"can_lead", "clock_ms", b"clock_ms", "cluster_version", b"cluster_version", "console_url", b"console_url", "is_history_expendable", b"is_history_expendable", "last_index", b"last_index", "leader", b"leader", "leader_priority", b"leader_priority", "links", b"links", "pins_leader", b"pins_leader", "term", b"term", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bulk_received_s", b"_bulk_received_s", "_console_url", b"_console_url", "bulk_received_s", b"bulk_received_s", "can_lead", b"can_lead", "clock_ms", b"clock_ms", "cluster_version", b"cluster_version", "console_url", b"console_url", "is_history_expendable", b"is_history_expendable", "last_index", b"last_index", "leader", b"leader", "leader_priority", b"leader_priority", "links", b"links", "pins_leader", b"pins_leader", "term", b"term", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__bulk_received_s: _TypeAlias = _typing.Literal["bulk_received_s"]  # noqa: Y015
+    _WhichOneofArgType__bulk_received_s: _TypeAlias = _typing.Literal["_bulk_received_s", b"_bulk_received_s"]  # noqa: Y015
     _WhichOneofReturnType__console_url: _TypeAlias = _typing.Literal["console_url"]  # noqa: Y015
     _WhichOneofArgType__console_url: _TypeAlias = _typing.Literal["_console_url", b"_console_url"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__bulk_received_s) -> _WhichOneofReturnType__bulk_received_s | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__console_url) -> _WhichOneofReturnType__console_url | None: ...
 
 Global___ProbeResponse: _TypeAlias = ProbeResponse  # noqa: Y015

@@ -16,6 +16,7 @@ from raftkv.rpc.codes import Code
 from raftkv.rpc.service import TEXT_CANCELLED, TEXT_DEADLINE, Method, MethodKind, Routes
 from raftkv.scheduler import Flow, Scheduler
 from raftkv.server.transport import Link
+from raftkv.server.transport.bulk import BulkConnection
 
 if TYPE_CHECKING:
     import asyncio
@@ -134,7 +135,7 @@ class Network:
 class _Direction:
     """One direction of a connection."""
 
-    __slots__ = ("_connection", "_held", "_last_s", "_network", "_receiver", "_sender", "is_read")
+    __slots__ = ("_connection", "_held", "_last_s", "_network", "_receiver", "_sender", "is_read", "received_s")
 
     def __init__(self, connection: Connection, network: Network, sender: Process, receiver: Process) -> None:
         self._connection = connection
@@ -142,6 +143,8 @@ class _Direction:
         self._sender = sender
         self._receiver = receiver
         self.is_read = True
+        self.received_s = 0.0
+        """When something last arrived."""
         self._last_s = 0.0
         self._held: list[tuple[Callable[..., object], tuple[Any, ...]]] = []
 
@@ -171,6 +174,7 @@ class _Direction:
 
     def _deliver(self, action: Callable[..., object], arguments: tuple[Any, ...]) -> None:
         if self._connection.is_open and self.is_read:
+            self.received_s = self._network.world.now_s
             action(*arguments)
 
 
@@ -260,7 +264,7 @@ class ClientCall:
     def send(self, message: bytes) -> bool:
         network = self._channel.network
         copies = [0.0]
-        if isinstance(self._client, Link):
+        if isinstance(self._client, Link | BulkConnection):
             network.on_raft_message(self._channel.process, message)
             if network.is_lossy:
                 copies = network.copy_delays()
@@ -548,6 +552,11 @@ class ServerCall:
                 raise
             self.fail(*status)
             return None
+
+    @property
+    def last_received_at(self) -> float:
+        """It must also advance while a large message is arriving, or the bulk connection counts as stalled."""
+        return self._connection.to_server.received_s
 
     def metadata(self, key: str) -> Any:
         return next((value for name, value in self._metadata if name == key), None)

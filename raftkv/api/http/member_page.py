@@ -103,6 +103,7 @@ def _peer(node: Node, link: Link, progress: PeerStatus | None) -> dict[str, Any]
         # Only while connected: old round-trip times would look current.
         "rtt_s": round(link.rtt_s, 6) if link.up and link.rtt_s is not None else None,
         "mean_rtt_s": round(link.mean_rtt_s, 6) if link.up and link.rtt_s is not None else None,
+        "fault": link.fault,
         "disconnects": link.disconnects,
         "lost_messages": link.lost,
         "sent_bytes": link.sent_bytes,

@@ -209,7 +209,7 @@ def _network(node: Node) -> dict[str, Reader]:
             for peer in node.members
             if peer.id != node.member_id
         ),
-        "etcd_network_active_peers": per_link(lambda link: int(link.up)),
+        "etcd_network_active_peers": per_link(lambda link: int(link.is_connected)),
         "etcd_network_known_peers": lambda: (((own, f"{member.id:x}"), 1) for member in node.members),
         "etcd_network_disconnected_peers_total": per_link(lambda link: link.disconnects),
         "etcd_network_peer_sent_bytes_total": to_link(lambda link: link.sent_bytes),

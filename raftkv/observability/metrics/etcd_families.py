@@ -110,7 +110,7 @@ DISK: Final = (
 )
 
 NETWORK: Final = (
-    gauge("etcd_network_active_peers", "1 while this member is connected to the peer.", ("Local", "Remote")),
+    gauge("etcd_network_active_peers", "1 while messages of any size reach the peer.", ("Local", "Remote")),
     gauge("etcd_network_known_peers", "1 for every member of the cluster, this one included.", ("Local", "Remote")),
     counter("etcd_network_disconnected_peers_total", "Connections to the peer that were lost.", ("Local", "Remote")),
     counter(

@@ -337,6 +337,7 @@ class StreamCall(ClientCall):
     ) -> None:
         super().__init__(channel, path, metadata, timeout_s)
         self._client = client
+        self.queued_bytes = 0
         self._early: list[bytes] = []
         """Messages sent before the call has a stream. `send` returns False above the high watermark."""
         self._early_bytes = 0

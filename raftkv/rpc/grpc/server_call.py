@@ -126,6 +126,11 @@ class ServerCall(ServerStream):
     def flow(self) -> Flow | None:
         return self.connection.flow
 
+    @property
+    def last_received_at(self) -> float:
+        """When the connection last received bytes, even of an incomplete message (loop time)."""
+        return self.connection.last_received_at
+
     def metadata(self, key: str) -> str | None:
         return self.head.metadata(key)
 

@@ -30,7 +30,7 @@ MAX_BATCHES_IN_FLIGHT: Final = 16
 
 
 class Network(Protocol):
-    def reaches(self, member_id: int) -> bool:
+    def can_send(self, member_id: int) -> bool:
         """Whether a message to that member can currently be delivered."""
 
     def rtt_s(self, member_id: int) -> float:
@@ -76,7 +76,7 @@ class Batcher:
         if core.is_leader and not core.is_transferring:  # during a transfer the core would reject the requests
             if self._log.is_syncing or self._is_window_full():
                 return
-        elif core.is_leader or core.lead == NOBODY or not self._network.reaches(core.lead):
+        elif core.is_leader or core.lead == NOBODY or not self._network.can_send(core.lead):
             self._waited_for_leader = True
             return
         if self._is_delayed():

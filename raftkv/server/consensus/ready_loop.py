@@ -30,7 +30,7 @@ Install: TypeAlias = Callable[[Snapshot, Callable[[], None]], None]
 
 class Transport(Protocol):
     def send(self, messages: Sequence[Message]) -> None:
-        """Send in this order, without blocking. Messages may be lost."""
+        """Send without blocking. Messages may be lost, and may overtake appends."""
 
 
 class ReadyLoop:

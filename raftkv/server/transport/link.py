@@ -1,4 +1,4 @@
-"""The connection to one peer: a stream of Raft messages, plus unary calls.
+"""The link to one peer: a connection for small Raft messages and unary calls, and one for entries (`bulk`).
 
 A link connects, closes a connection that no longer responds, and reconnects, as long as the peer is a member. Messages
 sent while there is no connection are dropped, and the sender is notified. It also measures round-trip times.
@@ -17,10 +17,12 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from raftkv.config import Url
 from raftkv.observability.metrics import new_histogram
 from raftkv.pb import peer_pb2
+from raftkv.raft import MessageType
 from raftkv.rpc.channel import Channel, ChannelState
 from raftkv.rpc.codes import Code
 from raftkv.rpc.limits import Limits
 from raftkv.server.transport.addresses import Addresses
+from raftkv.server.transport.bulk import BulkConnection
 from raftkv.server.transport.protocol import HANDSHAKE, MESSAGES, PROBE, PeerCallError, Rejected, error_of, seal
 from raftkv.version import FIRST_CLUSTER_VERSION
 
@@ -37,7 +39,7 @@ _log = logging.getLogger(__name__)
 MIB: Final = 1 << 20
 MAX_QUEUED_BYTES: Final = 64 * MIB
 """Messages that wait for a peer that reads slowly. More are dropped; Raft sends them again. The core has less than this
-in flight to one follower (`Config.max_inflight_bytes`), so heartbeats still get through."""
+in flight to one follower (`Config.max_inflight_bytes`)."""
 CONNECT_TIMEOUT_S: Final = 2.0
 BACKOFF_FIRST_S: Final = 0.05
 BACKOFF_MAX_S: Final = 0.5
@@ -55,6 +57,14 @@ RTT_WEIGHT: Final = 0.125
 
 PEER_LIMITS: Final = Limits(recv_window_bytes=8 * MIB, stream_high_bytes=8 * MIB, keepalive_interval_s=0.0)
 """Windows that hold a batch of entries, for networks with long round trips. Probes replace keepalive pings."""
+
+_BULK: Final = frozenset({MessageType.APP, MessageType.PROP, MessageType.SNAP, MessageType.TIMEOUT_NOW})
+
+
+def is_bulk(message: Message) -> bool:
+    """Whether the message takes the bulk connection: it may carry entries, or must not overtake them. A follower would
+    reject an empty append that came early, and after an early TIMEOUT_NOW it would campaign with a short log."""
+    return message.type in _BULK
 
 
 def peer_channel(
@@ -141,8 +151,6 @@ class Link:
         """The peer reports that it is healthy enough to take over. False while it is disconnected."""
         self.pins = False
         """The peer reports that an operator chose the current leader. False while it is disconnected."""
-        self.is_mutual = False
-        """The link is up, and the peer reports that its link to this member is up too."""
         self.reaches: tuple[int, ...] | None = None
         """The members with which the peer has mutual links. None while unknown, and for an earlier release."""
         self.says_it_leads: bool | None = None
@@ -164,6 +172,15 @@ class Link:
         self._data_id = 0
         """The peer's data directory ID, as sent in its handshake."""
         self._stream: StreamCall | None = None
+        self._bulk: Final = BulkConnection(
+            loop,
+            peer_id,
+            self._metadata,
+            lambda: peer_channel(loop, self.url, tls=tls),
+            lambda: owner.on_link_down(peer_id),
+        )
+        self._is_reached = False
+        """The peer reports that its link to this member is connected."""
         self._closed = False
         self._probing = False
         self._next_probe_s = 0.0
@@ -174,6 +191,25 @@ class Link:
     @property
     def up(self) -> bool:
         return self.up_since_s is not None
+
+    @property
+    def connected_since_s(self) -> float | None:
+        """Since when messages of any size have passed (loop time). None while they do not, even if the link is up."""
+        return self._bulk.up_since_s
+
+    @property
+    def is_connected(self) -> bool:
+        return self._bulk.up_since_s is not None
+
+    @property
+    def is_mutual(self) -> bool:
+        """The link is connected, and the peer reports that its link to this member is too."""
+        return self._is_reached and self.is_connected
+
+    @property
+    def fault(self) -> str | None:
+        """Why writes may fail although the link is connected."""
+        return "unstable" if self._bulk.is_unstable else "congested" if self._bulk.is_congested else None
 
     @property
     def min_rtt_s(self) -> float:
@@ -188,8 +224,10 @@ class Link:
     # --- sending ------------------------------------------------------------------------------------------------------
 
     def send(self, message: Message) -> bool:
-        """Hand a message to the connection. False: it was dropped."""
-        stream = self._stream
+        """Hand a message to its connection. False: it was dropped."""
+        stream = self._bulk.stream
+        if stream is None or not is_bulk(message):
+            stream = self._stream
         if stream is None or self.up_since_s is None or stream.queued_bytes > MAX_QUEUED_BYTES:
             self.lost += 1
             return False
@@ -202,9 +240,10 @@ class Link:
         """Write queued messages to the socket now, so that the other member's disk starts before this one's."""
         if self._channel is not None:
             self._channel.flush()
+        self._bulk.flush()
 
     def call(self, path: bytes, request: bytes, on_done: OnDone, ctx: Any, timeout_s: float) -> None:
-        """Make a unary call on the same connection; `on_done(ctx, code, text, response)` is called once, later."""
+        """Make a unary call on the first connection; `on_done(ctx, code, text, response)` is called once, later."""
         if self._channel is None:
             self._loop.call_soon(on_done, ctx, Code.UNAVAILABLE, "there is no connection available", b"")
         else:
@@ -315,6 +354,7 @@ class Link:
                 return
             self.up_since_s = self._loop.time()
             self._addresses.found(self.url)
+            self._bulk.open()
             # etcd's wording: startup scripts wait for it.
             _log.info(
                 "established TCP streaming connection with remote peer", extra={"kv": {"peer": f"{self.peer_id:x}"}}
@@ -329,9 +369,10 @@ class Link:
 
     def on_closed(self, code: Code, text: str) -> None:
         self._stream = None
+        self._bulk.close()
         was_up, self.up_since_s = self.up, None
         self.cluster_version = self.says_it_leads = self.reaches = None
-        self.can_lead = self.pins = self.is_mutual = False
+        self.can_lead = self.pins = self._is_reached = False
         if self._closed:
             return
         if self._channel is not None and self._channel.refused:
@@ -353,6 +394,7 @@ class Link:
 
     def _probe(self) -> None:
         self._probing = True
+        self._bulk.probe()
         request = peer_pb2.ProbeRequest().SerializeToString()
         # The loop's own clock does not advance within an iteration, and may only count whole milliseconds.
         self.call(PROBE, request, self._on_probed, perf_counter(), PROBE_TIMEOUT_S)
@@ -369,7 +411,8 @@ class Link:
                 self.says_it_leads = probe.leader == self.peer_id
                 self.can_lead, self.pins = probe.can_lead, probe.pins_leader
                 self.reaches = tuple(probe.links.mutual) if probe.HasField("links") else None
-                self.is_mutual = self.reaches is None or self._own_id in probe.links.outgoing
+                self._is_reached = self.reaches is None or self._own_id in probe.links.outgoing
+                self._bulk.check(probe)
             self.leader_priority = probe.leader_priority
             self.rtt_s = perf_counter() - sent_s
             if probe.clock_ms:

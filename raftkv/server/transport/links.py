@@ -1,7 +1,7 @@
 """The links to all other members. This is the transport of the Ready loop.
 
-There is one link for each member in the member list. Messages to one member are sent in order, without waiting, and may
-be lost. The core is notified of lost appends and snapshot offers.
+There is one link for each member in the member list. Messages are sent without waiting, and may be lost or overtake
+each other (`link.is_bulk`). The core is notified of lost appends and snapshot offers.
 """
 
 from __future__ import annotations
@@ -122,17 +122,22 @@ class Links:
             link.on_tick(now)
 
     def connected_since(self, member_id: int) -> float | None:
-        """Loop time since which that member has been continuously reachable; None if it is unreachable."""
+        """Loop time since which messages of any size have reached that member; None if they do not."""
         link = self._links.get(member_id)
-        return None if link is None or member_id in self._leaving else link.up_since_s
+        return None if link is None or member_id in self._leaving else link.connected_since_s
 
     def reaches(self, member_id: int) -> bool:
-        """Whether a message to that member can currently be delivered."""
+        """Whether messages of any size can currently be delivered to that member."""
         return self.connected_since(member_id) is not None
+
+    def can_send(self, member_id: int) -> bool:
+        """Whether at least small ones can."""
+        link = self._links.get(member_id)
+        return link is not None and link.up and member_id not in self._leaving
 
     def describe(self) -> peer_pb2.ProbedLinks:
         return peer_pb2.ProbedLinks(
-            outgoing=[each.peer_id for each in self if each.up],
+            outgoing=[each.peer_id for each in self if each.is_connected],
             mutual=[each.peer_id for each in self if each.is_mutual],
         )
 

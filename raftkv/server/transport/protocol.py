@@ -9,6 +9,7 @@ call carries the caller's identity as metadata, which costs nothing because the 
     raftkv-data      id of the data directory, hex   a member that lost its data is rejected
     raftkv-urls      peer URLs of the caller         a member that does not know the caller yet can still respond to it
     raftkv-protocol  version of this protocol        other versions are rejected
+    raftkv-bulk      only on the bulk connection     earlier releases ignore it, and accept any number of streams
 
 A Raft message on a stream is preceded by its CRC-32C: TCP's own checksum is weak, and a corrupt entry in the log could
 not be repaired.
@@ -53,6 +54,7 @@ KEY_TO: Final = "raftkv-to"
 KEY_DATA: Final = "raftkv-data"
 KEY_URLS: Final = "raftkv-urls"
 KEY_PROTOCOL: Final = "raftkv-protocol"
+KEY_BULK: Final = "raftkv-bulk"
 
 TEXT_OTHER_CLUSTER: Final = "cluster ID mismatch"
 TEXT_REMOVED: Final = "the member has been permanently removed from the cluster"

@@ -10,7 +10,7 @@ import logging
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
 
 from google.protobuf.message import DecodeError
 
@@ -25,6 +25,7 @@ from raftkv.server.transport.transfers import MAX_MEMBERS
 
 if TYPE_CHECKING:
     from raftkv.raft import Message
+    from raftkv.rpc.grpc.server_call import ServerCall
     from raftkv.rpc.service import Call
     from raftkv.server.transport.snapshot_server import SnapshotServer
     from raftkv.state.membership import Members
@@ -197,10 +198,10 @@ class PeerService:
         self._streams[stream] = None
         self._repairing.pop(stream.sender, None)
         urls = [each for each in (call.metadata(protocol.KEY_URLS) or "").split(",") if each]
-        if self._host.members.get(stream.sender) is not None:
-            self._host.on_member_connected(stream.sender, urls)
-        else:
+        if self._host.members.get(stream.sender) is None:
             self._host.on_unknown_member(stream.sender, urls)
+        elif not stream.is_bulk:
+            self._host.on_member_connected(stream.sender, urls)
         call.send(protocol.HANDSHAKE.pack(self._host.identity.data_id))
         return stream
 
@@ -232,7 +233,10 @@ class PeerService:
             self._inbox.on_peer_message(message)
 
     def _probe(self, call: Call, _request: peer_pb2.ProbeRequest) -> None:
-        call.reply(self._inbox.probed().SerializeToString())
+        response, caller = self._inbox.probed(), caller_of(call)
+        bulk = [each.last_received_at for each in self._streams if each.is_bulk and each.sender == caller]
+        response.bulk_received_s = max(bulk, default=0.0)
+        call.reply(response.SerializeToString())
 
     def _members(self, call: Call, message: bytes) -> None:
         """The caller is not checked: a joining member does not know the cluster ID yet."""
@@ -260,12 +264,17 @@ class PeerService:
 class MessageReceiver:
     """One stream of Raft messages from one member."""
 
-    __slots__ = ("_call", "_service", "sender")
+    __slots__ = ("_call", "_service", "is_bulk", "sender")
 
     def __init__(self, service: PeerService, call: Call) -> None:
         self._service = service
         self._call = call
         self.sender = caller_of(call)
+        self.is_bulk = call.metadata(protocol.KEY_BULK) is not None
+
+    @property
+    def last_received_at(self) -> float:
+        return cast("ServerCall", self._call).last_received_at  # peers are never served by grpcio
 
     def on_message(self, data: bytes) -> None:
         try:

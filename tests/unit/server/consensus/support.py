@@ -139,7 +139,7 @@ class Harness:
         self.sent += messages
         self.events += [("send", message.type.name, message.to) for message in messages]
 
-    def reaches(self, member_id: int) -> bool:
+    def can_send(self, member_id: int) -> bool:
         return member_id not in self.unreachable
 
     def quorum_rtt_s(self, _voters: Collection[int]) -> float:

@@ -135,6 +135,7 @@ class Harness:
 @pytest.fixture(autouse=True)
 def _no_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "Channel", FakeChannel)
+    monkeypatch.setattr(module.BulkConnection, "_dial", lambda _: None)  # test_bulk.py has the second connection
 
 
 # --- connecting and sending -------------------------------------------------------------------------------------------

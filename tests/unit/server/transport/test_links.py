@@ -28,7 +28,7 @@ class FakeLink:
         self.full = False
         self.closed = False
         self.ticks: list[float] = []
-        self.up_since_s: float | None = 7.0
+        self.connected_since_s: float | None = 7.0
 
     def flush(self) -> None:
         self.flushed = len(self.sent)
