@@ -118,7 +118,7 @@ def _link(source: MemberView, target: MemberView) -> str:
     if source is target:
         return "-"
     link = link_between(source, target)
-    return link.state if link.round_trip_s is None else _milliseconds(link.round_trip_s)
+    return link.fault or (link.state if link.round_trip_s is None else _milliseconds(link.round_trip_s))
 
 
 def _ago(time_s: float | None, now_s: float) -> str:

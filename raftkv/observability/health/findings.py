@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 from raftkv.display.units import rough_duration, size
 from raftkv.observability.health.commands import Caller, Commands, legend, supervisor_of
 from raftkv.observability.health.drift import QUOTA, drifts
-from raftkv.observability.health.links import broken_links, leader_has_quorum, may_have_quorum_elsewhere, sides
+from raftkv.observability.health.links import broken_links, leader_has_quorum, links, may_have_quorum_elsewhere, sides
 from raftkv.observability.health.quotas import prefix_quotas
 from raftkv.observability.health.readings import (
     certificate_expiry_s,
@@ -81,6 +81,7 @@ def findings(view: ClusterView, now_s: float, caller: Caller) -> list[Finding]:
         *_no_quorum(view, commands),
         *_alarms(view, commands),
         *_broken_links(view, commands),
+        *_faulty_links(view, commands),
         *(finding for member in view.members for finding in _of_member(view, member, now_s, commands)),
         *_recent_repairs(view, now_s),
         *_full_prefixes(view, commands),
@@ -212,10 +213,23 @@ def _broken_links(view: ClusterView, commands: Commands) -> Iterator[Finding]:
         text = f"Links between running members are down: {cuts}."
     source = max((each.source for each in broken), key=lambda member: sum(each.source is member for each in broken))
     remedy = (
-        "Check firewalls, proxies, DNS and peer certificates; the members' logs give the reason. They reconnect by "
-        "themselves. Until then, stopping a member may stop all writes."
+        "Check firewalls, proxies, DNS, the MTU and peer certificates; the members' logs give the reason. They "
+        "reconnect by themselves. Until then, stopping a member may stop all writes."
     )
     yield Finding(Level.ATTENTION, text, remedy, _test_network(view, source, commands), source.name, is_there=True)
+
+
+def _faulty_links(view: ClusterView, commands: Commands) -> Iterator[Finding]:
+    if faulty := [each for each in links(view) if each.fault]:
+        listed = "; ".join(f"{each.source.name} to {each.target.name} is {each.fault}" for each in faulty)
+        remedy = (
+            "An unstable link keeps reconnecting: check proxies, firewalls, the MTU, and whether a member keeps "
+            "restarting. A congested one needs more bandwidth, unless a member is just catching up."
+        )
+        source = faulty[0].source
+        command = _test_network(view, source, commands)
+        text = f"Writes may time out on some links: {listed}."
+        yield Finding(Level.ATTENTION, text, remedy, command, source.name, is_there=True)
 
 
 def _names(members: Sequence[MemberView]) -> str:

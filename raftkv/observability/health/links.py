@@ -1,6 +1,6 @@
 """The links between members, and what they mean for the quorum.
 
-Each member sends over a connection of its own to each peer, so a link has a direction. Two members can vote for or
+Each member sends over connections of its own to each peer, so a link has a direction. Two members can vote for or
 replicate to each other only if both directions work.
 """
 
@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 UP: Final = "up"
 DOWN: Final = "down"
 UNKNOWN: Final = "unknown"
+FAULTS: Final = ("unstable", "congested")
 MAX_COMBINATIONS: Final = 500
 """The search runs on a member's event loop. Beyond 11 voters it is cut short, and may promise too little."""
 
@@ -33,6 +34,8 @@ class Link(NamedTuple):
     """As the source reports it."""
     round_trip_s: float | None = None
     """The recent mean for raftkv, the median since startup for etcd."""
+    fault: str = ""
+    """Why writes may fail although it is up: `unstable` or `congested`."""
 
 
 def links(view: ClusterView) -> list[Link]:
@@ -49,12 +52,12 @@ def link_between(source: MemberView, target: MemberView) -> Link:
     if not active:
         return Link(source, target, UNKNOWN if active is None else DOWN)
     listed = pages.member.get("peers")
-    for peer in listed if isinstance(listed, list) else ():
-        match peer:
-            case {"id": peer_id, "mean_rtt_s": float(mean_s)} if peer_id == target_id:
-                return Link(source, target, UP, mean_s)
-    median_s = pages.metrics.quantile("etcd_network_peer_round_trip_time_seconds", 0.5, 1, To=target_id)
-    return Link(source, target, UP, median_s)
+    described = [each for each in listed if isinstance(each, dict)] if isinstance(listed, list) else []
+    peer = next((each for each in described if each.get("id") == target_id), {})
+    trip_s = peer.get("mean_rtt_s")
+    if not isinstance(trip_s, float):
+        trip_s = pages.metrics.quantile("etcd_network_peer_round_trip_time_seconds", 0.5, 1, To=target_id)
+    return Link(source, target, UP, trip_s, peer["fault"] if peer.get("fault") in FAULTS else "")
 
 
 def broken_links(view: ClusterView) -> list[Link]:
