@@ -1,5 +1,6 @@
 import sys
 
-from chaos.cli import main
+from chaos import cli
+from chaos.compare import cli as compare
 
-sys.exit(main())
+sys.exit(compare.main() if "--compare" in sys.argv[1:] else cli.main())

@@ -13,7 +13,7 @@ import shutil
 import signal
 import sys
 import tempfile
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Final
@@ -49,6 +49,7 @@ examples:
   python -m chaos --members 5 --hours 2                a long run: checked every two minutes, stops at the first failure
   python -m chaos --soak --minutes 60                  all features at once; memory, descriptors and disk must level off
   python -m chaos --seed 4711 --keep /tmp/run          repeat a run, and keep its histories, logs and data
+  python -m chaos --compare --help                     the same faults on raftkv and on etcd: which stays available
   python -m chaos.campaign --help                      many disk corruptions, counted by outcome
 
 exit codes: 0 passed; 1 a rule was violated or could not be checked; 2 usage error; 3 cannot run here; 130 interrupted
@@ -62,9 +63,9 @@ def build_parser() -> argparse.ArgumentParser:
         " what clients observed: linearizability, lost or invented writes, watches, leases, and recovery.",
         epilog="\n".join(
             (
-                _listing("faults", plan.DESCRIPTIONS),
-                _listing("workloads", {name: each.description for name, each in WORKLOADS.items()}),
-                _listing("subjects", subjects()),
+                listing("faults", plan.DESCRIPTIONS),
+                listing("workloads", {name: each.description for name, each in WORKLOADS.items()}),
+                listing("subjects", subjects()),
                 _EXAMPLES,
             )
         ),
@@ -107,7 +108,7 @@ def build_parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _listing(title: str, lines: Mapping[str, str]) -> str:
+def listing(title: str, lines: Mapping[str, str]) -> str:
     return f"{title}:\n" + "".join(f"  {name:20}{about}\n" for name, about in lines.items())
 
 
@@ -136,7 +137,7 @@ def _members(text: str) -> int:
 
 
 def _groups(text: str) -> tuple[str, ...]:
-    return () if text == "none" else _parse_names(text, plan.DESCRIPTIONS)
+    return () if text == "none" else parse_names(text, plan.DESCRIPTIONS)
 
 
 def _default_groups(arguments: argparse.Namespace) -> tuple[str, ...]:
@@ -153,10 +154,10 @@ def _with_soak_operations(groups: Sequence[str]) -> tuple[str, ...]:
 
 
 def _workloads(text: str) -> tuple[str, ...]:
-    return _parse_names(text, WORKLOADS)
+    return parse_names(text, WORKLOADS)
 
 
-def _parse_names(text: str, known: Mapping[str, object]) -> tuple[str, ...]:
+def parse_names(text: str, known: Collection[str]) -> tuple[str, ...]:
     """Returns them in a fixed order, so that the same selection gives the same run."""
     names = set(text.split(","))
     unknown = sorted(names - set(known))

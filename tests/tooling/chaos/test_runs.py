@@ -22,7 +22,7 @@ from chaos.report.results import MAX_BUCKETS, MAX_EVENTS, Injected, Report
 
 
 @pytest.fixture
-def run_chaos(tmp_path: Path):
+def needs_links(tmp_path: Path) -> None:
     built = toxiproxy_server.default_directory() / "server"
     if shutil.which("toxiproxy-server") is None and not os.access(built, os.X_OK):
         pytest.skip("Toxiproxy is not installed; `make chaos` builds it")
@@ -31,6 +31,9 @@ def run_chaos(tmp_path: Path):
     except CannotRunError as error:
         pytest.skip(str(error).partition("\n")[0])
 
+
+@pytest.fixture
+def run_chaos(needs_links: None, tmp_path: Path):
     def run(arguments: str) -> tuple[int, dict]:
         outputs = ["-o", "json", f"--report={tmp_path}/report.html", f"--keep={tmp_path}/run"]
         command = [sys.executable, "-m", "chaos", "--seed=1", *outputs, *arguments.split()]
@@ -73,6 +76,19 @@ def test_a_short_soak_restores_its_backup_but_does_not_pass(run_chaos) -> None:
     assert results["the last backup verifies, and restores to the cluster's data"] == Result.PASSED
     assert results["the resource use of m1 levels off"] == Result.UNDECIDED
     assert all(report["features"][what] for what in ("TLS handshakes with peers", "logins", "audit records"))
+
+
+@pytest.mark.nightly
+@pytest.mark.usefixtures("needs_links")
+def test_a_comparison_sees_both_subjects_replace_a_killed_leader() -> None:
+    command = [sys.executable, "-m", "chaos", "--compare", "--faults=kill", "--members=3", "-o", "json"]
+    done = subprocess.run(command, cwd=programs.REPOSITORY, capture_output=True, text=True)
+    assert done.returncode in (cli.EXIT_PASSED, cli.EXIT_FAILED), done.stderr  # the verdict depends on the machine
+    (row,) = json.loads(done.stdout)["rows"]
+    assert (done.returncode == cli.EXIT_FAILED) == bool(row["worse"])
+    assert row["raftkv"]["elections"] > 0
+    assert row["etcd"]["elections"] > 0
+    assert row["etcd"]["without_writes_s"] > 0
 
 
 @pytest.mark.sources
