@@ -80,6 +80,7 @@ class Services:
             config.max_recv_bytes,
             admits,
             config.max_watchers_per_connection,
+            config.max_queue_bytes,
         )
         lease = LeaseService(
             context,

@@ -21,6 +21,7 @@ from raftkv.observability.limit_hits import HITS, Limit
 from raftkv.pb import rpc_pb2
 from raftkv.pb.responses import FRAGMENT, watch_id_field
 from raftkv.rpc.codes import GO_NAMES, Code
+from raftkv.rpc.limits import DEFAULT_LIMITS
 from raftkv.state.auth import AuthError
 from raftkv.state.mvcc.watch import EventBatch, Watcher, WatchHub, WatchRangeEmptyError, watch_interval
 
@@ -55,16 +56,17 @@ class WatchService:
         max_response_bytes: int,
         admits: Callable[[Call], bool] | None = None,
         max_watchers: int = 0,
+        max_queued_bytes: int = DEFAULT_LIMITS.max_queued_bytes,
     ) -> None:
         """`wake_hub`: let the hub deliver what its watchers have not seen yet. `max_response_bytes`: larger batches are
         sent in fragments, to clients that ask for that. `admits`: charges a new watcher to the rate limit.
-        `max_watchers`: for one connection."""
+        `max_watchers`, `max_queued_bytes`: for one connection."""
         self.context = context
         self.hub = hub
         self.wake_hub = wake_hub
         self.progress_interval_s = progress_interval_s
         self.max_response_bytes = max_response_bytes
-        self.usage = PerConnection(lambda: WatchUsage(max_watchers))
+        self.usage = PerConnection(lambda: WatchUsage(max_watchers, max_queued_bytes))
         self.admits = admits
         self._watch_leader = watch_leader
         self._streams: dict[WatchStream, None] = {}
@@ -143,7 +145,7 @@ class WatchStream:
         self.usage = service.usage.enter(call)
         self.usage.watchers += 1
         self._unread_bytes = 0
-        """This stream's part of `usage.unread_bytes`."""
+        """Size of the batch that has filled the queue, which `usage` counts."""
         self._unread_replies = 0
 
     @property
@@ -313,7 +315,8 @@ class WatchStream:
 
     def _on_read(self) -> None:
         size_bytes, self._unread_bytes = self._unread_bytes, 0
-        self.usage.on_read(size_bytes)
+        if size_bytes:
+            self.usage.on_read(size_bytes)
 
     def _resume(self) -> None:
         self._hub.sink_ready(self)
@@ -328,8 +331,10 @@ class WatchStream:
         if self._full:
             return False
         if self.usage.is_congested:
-            self.usage.paused[self._resume] = None
-            return False
+            size_bytes = sum(map(len, batch.entries))
+            if not self.usage.has_room(size_bytes):
+                self.usage.paused[self._resume] = size_bytes
+                return False
         watch_id = watcher.watch_id
         head = self._context.header(batch.header_revision)
         if watch_id:
@@ -345,8 +350,8 @@ class WatchStream:
         if self._context.traffic.tallies:
             self._context.traffic.count(self._call, watcher.interval, EVENTS, len(batch.entries), sent_bytes)
         if self._full:
-            self._unread_bytes += len(batch.body)
-            self.usage.unread_bytes += len(batch.body)
+            self._unread_bytes = len(batch.body)
+            self.usage.on_unread(self._unread_bytes)
         if watch_id in self._progress:
             self._progress[watch_id] = False
         return True

@@ -174,11 +174,12 @@ class ServerConnection(Http2Connection[ServerStream]):
             self.stream_error(stream_id, ErrorCode.PROTOCOL_ERROR)
 
     def _is_full(self) -> bool:
-        """Too much is queued for a client that does not read. A single budgeted response may exceed this limit, and
-        must not lock out other calls. Several are subject to it, because some may not have waited for the budget."""
-        queued_bytes = self.outbox.queued_bytes
-        if self.outbox.counted_streams == 1:
-            queued_bytes -= self.outbox.counted_bytes
+        """Too much is queued for a client that does not read. One response may exceed this limit, such as a large
+        revision for a watch, and must not lock out other calls. So may a single budgeted one. Several of those are
+        subject to it, because some may not have waited for the budget."""
+        queued_bytes = self.outbox.unbudgeted_bytes
+        if self.outbox.counted_streams > 1:
+            queued_bytes += self.outbox.counted_bytes
         # With tiny responses, it is the waiting streams that use up memory.
         return queued_bytes + len(self.streams) * STREAM_COST_BYTES > self.limits.max_queued_bytes
 

@@ -353,7 +353,7 @@ def test_held_requests_are_dropped_once_the_stream_is_closed(guarded: Guarded) -
 
 
 def test_held_requests_are_bounded(guarded: Guarded, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.api.grpc.watch.WatchUsage", lambda _max_watchers: WatchUsage(4))
+    monkeypatch.setattr("raftkv.api.grpc.watch.WatchUsage", lambda *_: WatchUsage(4))
     guarded.tokens.slow.add("alice")
     call, stream = guarded.open("Watch/Watch", "alice")
     for _ in range(4):

@@ -6,11 +6,13 @@ from typing import Any
 
 import pytest
 
-from raftkv.api.grpc import watch, watch_limits
+from raftkv.api.grpc import watch
 from raftkv.api.grpc.watch import WatchService
+from raftkv.api.grpc.watch_limits import WatchUsage
 from raftkv.config import load
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
+from raftkv.rpc.limits import DEFAULT_LIMITS
 from raftkv.scheduler import Flow
 from raftkv.server.maintenance import list_budget
 from raftkv.state.mvcc.watch import hub
@@ -119,21 +121,54 @@ def test_unread_replies_are_limited(service: WatchService, flow: Flow, monkeypat
     assert (len(stream.call.sent), stream.call.status[0]) == (4, Code.RESOURCE_EXHAUSTED)
 
 
-def test_events_wait_in_the_store_while_the_connection_is_congested(
-    fake_node: FakeNode, service: WatchService, flow: Flow, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(watch_limits, "MAX_UNREAD_BYTES", len(VALUE))
-    streams = [Stream(service, flow, capacity=2) for _ in range(3)]
+def congestible(node: FakeNode, max_queued_bytes: int) -> WatchService:
+    arguments = (node.context(), node.hub, node.wake_watchers, node.watch_leader, lambda: 10.0, 1 << 20)
+    return WatchService(*arguments, max_queued_bytes=max_queued_bytes)
+
+
+def test_large_events_wait_in_the_store_while_the_connection_is_congested(fake_node: FakeNode, flow: Flow) -> None:
+    service = congestible(fake_node, 4 * len(VALUE))
+    streams = [Stream(service, flow, capacity=2) for _ in range(4)]
     for stream in streams:
         stream.create(b"k")
     fake_node.put(b"k", value=VALUE)
-    assert [len(stream.events()) for stream in streams] == [1, 0, 0]
+    assert [len(stream.events()) for stream in streams] == [1, 1, 0, 0], "one unread stream delays no other"
     streams[0].receiver.on_writable()
     fake_node.catch_up()
-    assert [len(stream.events()) for stream in streams] == [1, 1, 0]
+    assert [len(stream.events()) for stream in streams] == [1, 1, 1, 0]
     streams[1].receiver.on_closed()
     fake_node.catch_up()
-    assert [len(stream.events()) for stream in streams] == [1, 1, 1]
+    assert [len(stream.events()) for stream in streams] == [1, 1, 1, 1]
+
+
+@pytest.mark.parametrize("unread", [1, 2, 50])
+@pytest.mark.parametrize("max_queued_bytes", [len(VALUE) // 2, 10 * len(VALUE)])
+def test_unread_streams_do_not_silence_the_others(
+    fake_node: FakeNode, flow: Flow, unread: int, max_queued_bytes: int
+) -> None:
+    service = congestible(fake_node, max_queued_bytes)
+    streams, read = [Stream(service, flow, capacity=2) for _ in range(unread)], Stream(service, flow)
+    for stream in streams:
+        stream.create(b"large")
+    read.create(b"lock")
+    fake_node.put(b"large", value=VALUE)
+    fake_node.put(b"lock")
+    assert read.events() == [(0, b"lock")]
+    assert (sum(len(stream.events()) for stream in streams) - 1) * len(VALUE) <= max_queued_bytes // 2
+
+
+def test_unread_streams_are_bounded_whatever_the_sizes_of_their_events() -> None:
+    """Each takes the largest response that there is room for."""
+    usage, limit_bytes = WatchUsage(0), DEFAULT_LIMITS.max_queued_bytes
+    usage.on_unread(10 * limit_bytes)
+    held_bytes, size_bytes = 0, limit_bytes
+    for _ in range(DEFAULT_LIMITS.max_concurrent_streams):
+        while not usage.has_room(size_bytes):
+            size_bytes = size_bytes * 99 // 100
+        usage.on_unread(size_bytes)
+        held_bytes += size_bytes
+    assert held_bytes < limit_bytes
+    assert size_bytes > 100
 
 
 @pytest.mark.parametrize("capacity", [None, 8])

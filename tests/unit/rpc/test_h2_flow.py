@@ -151,8 +151,10 @@ def test_paused_transport_delays_responses() -> None:
 def test_new_streams_are_rejected_while_too_much_is_queued() -> None:
     peer = Peer(Limits(max_queued_bytes=100_000))
     peer.call(1, b"1000000", "/test.Echo/Size")
+    peer.call(3, b"500000", "/test.Echo/Size")
     peer.frames()
-    peer.call(3, b"x")
+    assert peer.stats.streams_refused == 0, "one unread response of any size locks out no other call"
+    peer.call(5, b"x")
     assert peer.frames()[-1][0] == RST_STREAM
     assert peer.stats.streams_refused == 1
 
