@@ -79,6 +79,17 @@ def test_recovery_is_mentioned_only_if_the_others_are_known_to_be_down(
     assert found["members"][1]["state"] == ("down" if are_down else "unreachable")
 
 
+@pytest.mark.parametrize("fault", ["unstable", "congested"])
+def test_a_link_that_is_up_but_faulty_needs_attention(fault: str, capsys: pytest.CaptureFixture[str]) -> None:
+    peers = [{"id": "2", "fault": None}, {"id": "3", "fault": fault}]
+    cluster = view(healthy(1, page={"peers": peers}), healthy(2), healthy(3))
+    found = status(cluster)
+    assert found["verdict"] == "attention"
+    assert [each["text"] for each in found["findings"]] == [f"Writes may time out on some links: n1 to n3 is {fault}."]
+    print_table(cluster, NOW_S, is_pretty=False)
+    assert capsys.readouterr().out.splitlines()[-3].split() == ["n1", "-", "up", fault]
+
+
 def test_table_shows_each_direction(capsys: pytest.CaptureFixture[str]) -> None:
     """n2 has only a histogram, like etcd."""
     bucket = "etcd_network_peer_round_trip_time_seconds_bucket"

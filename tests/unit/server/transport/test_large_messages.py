@@ -11,9 +11,11 @@ import pytest
 
 from raftkv.api.listeners import Purpose, Serving, bind
 from raftkv.config import load
+from raftkv.pb import peer_pb2
 from raftkv.raft import Entry, Message, MessageType
 from raftkv.server.security.tls import load_tls
 from raftkv.server.transport import Link
+from raftkv.server.transport.protocol import PROBE
 from tests.support.async_waiting import until
 from tests.support.certificates import Authority
 from tests.unit.server.peers_support import ME, PEER, PEERS, FakeHost, no_inspection, peer_service
@@ -38,7 +40,8 @@ class Owner:
 @pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["http", "https"])
 async def test_append_of_any_size_is_delivered(tmp_path: Path, scheme: str) -> None:
-    """LIM-03. An entry can be as large as --max-request-bytes allows, and is sent whole."""
+    """LIM-03. An entry can be as large as --max-request-bytes allows, and is sent whole. A heartbeat
+    overtakes it."""
     pair = Authority(tmp_path / "pki").server()
     files = [
         f"--peer-cert-file={pair.cert}",
@@ -57,8 +60,12 @@ async def test_append_of_any_size_is_delivered(tmp_path: Path, scheme: str) -> N
     await until(lambda: link.up)
     entries = [Entry(4, 7, data=b"x" * ENTRY_BYTES)]
     assert link.send(Message(MessageType.APP, ME, sender=PEER, term=4, index=6, log_term=4, entries=entries))
-    await until(lambda: host.messages or not link.up)
-    assert [each.entries == entries for each in host.messages] == [True]
+    assert link.send(Message(MessageType.HEARTBEAT, ME, sender=PEER, term=4))
+    await until(lambda: len(host.messages) == 2 or not link.up)
+    assert [each.entries == entries for each in host.messages] == [False, True]
+    await until(lambda: link.is_connected)
+    probe = peer_pb2.ProbeResponse.FromString(await link.request(PROBE, b"", 60.0))
+    assert 0 < probe.bulk_received_s <= loop.time()
     assert (link.up, link.disconnects) == (True, 0)
     link.close()
     await serving.drain()

@@ -135,6 +135,12 @@ def test_link_to_removed_member_lingers_and_then_closes(harness: Harness) -> Non
     assert harness.left == [1]
 
 
+def test_link_that_passes_only_small_messages_is_used_but_does_not_count_as_connected(harness: Harness) -> None:
+    vars(harness.link(1)).update(up=True, connected_since_s=None)
+    links = harness.links
+    assert (links.can_send(1), links.reaches(1), links.connected_since(1)) == (True, False, None)
+
+
 def test_link_stays_if_member_reappears_in_list(harness: Harness) -> None:
     """As when the members are loaded from a snapshot."""
     harness.update(2)

@@ -235,6 +235,23 @@ def test_stream_starts_with_handshake_carrying_data_id(harness: Harness) -> None
     assert call.status is None
 
 
+def test_probe_reports_only_the_progress_of_the_callers_bulk_stream(harness: Harness) -> None:
+    def reported() -> float:
+        response = peer_pb2.ProbeResponse.FromString(harness.call(p.PROBE).replies[0])
+        assert response.HasField("bulk_received_s")
+        return response.bulk_received_s
+
+    def open_stream(identity: Identity, received_s: float, *more: tuple[str, str]) -> None:
+        call: Any = harness.stream(metadata=(*identity.metadata(ME), *more))[0]
+        call.last_received_at = received_s
+
+    open_stream(PEERS, 9.0)
+    open_stream(Identity(CLUSTER, UNKNOWN, 0), 8.0, (p.KEY_BULK, "1"))
+    assert reported() == 0
+    open_stream(PEERS, 7.0, (p.KEY_BULK, "1"))
+    assert (reported(), harness.host.connected) == (7.0, [PEER])
+
+
 def test_message_with_forged_sender_closes_stream(harness: Harness) -> None:
     """A vote counts for the sender that it names."""
     call, receiver = harness.stream()
