@@ -120,7 +120,7 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         "etcdserverpb.KV/DeleteRange": MethodRow(unary, rpc_pb2.DeleteRangeRequest, write, check=check_delete_range),
         "etcdserverpb.KV/Txn": MethodRow(unary, rpc_pb2.TxnRequest, write, check=check_sized_txn, handler_checks=True),
         "etcdserverpb.KV/Compact": MethodRow(unary, rpc_pb2.CompactionRequest, write, root),
-        # It charges each new watcher itself, so that a rejection does not end the stream's other watchers.
+        # It charges each new watcher itself, and delays those over the limit.
         "etcdserverpb.Watch/Watch": MethodRow(
             bidi, rpc_pb2.WatchRequest, read, on_stall=OnStall.REJECTED, is_charged=False
         ),

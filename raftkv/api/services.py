@@ -70,7 +70,7 @@ class Services:
         limiter = None
         if config.rate_limit or any(config.rate_limit_overrides.values()):
             limiter = RateLimiter(config.rate_limit, config.rate_limit_overrides, node.now, node.counters.rate_limited)
-        admits = None if limiter is None else limiter.admits
+            node.on_tick(limiter.on_tick)
         watch = WatchService(
             context,
             node.hub,
@@ -78,7 +78,7 @@ class Services:
             watch_leader,
             node.progress_interval_s,
             config.max_recv_bytes,
-            admits,
+            limiter,
             config.max_watchers_per_connection,
             config.max_queue_bytes,
         )

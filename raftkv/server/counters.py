@@ -27,4 +27,4 @@ class Counters:
         self.backups = 0
         """Snapshots that clients have downloaded completely."""
         self.rate_limited: Counter[str] = Counter()
-        """Requests rejected by a rate limit, by the kind of limit."""
+        """Requests rejected or delayed by a rate limit, by the kind of limit."""

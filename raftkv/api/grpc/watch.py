@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import COMPACTED, NO_LEADER, STOPPED, TOO_MANY_REQUESTS, Status, reject, status_of
+from raftkv.api.forwarded_call import ObservedCall
 from raftkv.api.grpc.watch_limits import WatchUsage, weight
 from raftkv.api.long_call import run_for
 from raftkv.api.per_connection import PerConnection
@@ -28,6 +29,7 @@ from raftkv.state.mvcc.watch import EventBatch, Watcher, WatchHub, WatchRangeEmp
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers
     from raftkv.api.leader_watch import LeaderWatch
+    from raftkv.api.rate_limits import RateLimiter
     from raftkv.rpc.service import Call
     from raftkv.state.auth import Identity
 
@@ -54,12 +56,12 @@ class WatchService:
         watch_leader: Callable[[Call], LeaderWatch],
         progress_interval_s: Callable[[], float],
         max_response_bytes: int,
-        admits: Callable[[Call], bool] | None = None,
+        limiter: RateLimiter | None = None,
         max_watchers: int = 0,
         max_queued_bytes: int = DEFAULT_LIMITS.max_queued_bytes,
     ) -> None:
         """`wake_hub`: let the hub deliver what its watchers have not seen yet. `max_response_bytes`: larger batches are
-        sent in fragments, to clients that ask for that. `admits`: charges a new watcher to the rate limit.
+        sent in fragments, to clients that ask for that. `limiter`: delays new watchers over the rate limit.
         `max_watchers`, `max_queued_bytes`: for one connection."""
         self.context = context
         self.hub = hub
@@ -67,7 +69,7 @@ class WatchService:
         self.progress_interval_s = progress_interval_s
         self.max_response_bytes = max_response_bytes
         self.usage = PerConnection(lambda: WatchUsage(max_watchers, max_queued_bytes))
-        self.admits = admits
+        self.limiter = limiter
         self._watch_leader = watch_leader
         self._streams: dict[WatchStream, None] = {}
 
@@ -96,17 +98,22 @@ class WatchStream:
     """The receiver of one call, and the hub's sink."""
 
     __slots__ = (
+        "_arrived_at",
         "_call",
         "_closed",
         "_context",
+        "_delay",
         "_fragmented",
         "_full",
         "_held",
         "_hub",
         "_ids",
+        "_is_creating",
+        "_is_draining",
         "_leader_watch",
         "_next_id",
         "_next_progress",
+        "_owes_progress",
         "_progress",
         "_service",
         "_unread_bytes",
@@ -138,9 +145,17 @@ class WatchStream:
         """Watch ids that want progress notifications -> whether nothing was sent to them since the last one."""
         self._next_progress = 0.0
         self._leader_watch = leader_watch
-        self._held: deque[bytes] | None = None
-        """Requests that arrived while the caller of a create was being identified. They are handled after it, in order.
-        """
+        self._is_creating = False
+        """A creation waits until its caller is identified, or for the rate limit."""
+        self._delay: tuple[Callable[[], object], int] | None = None
+        """While it waits for the rate limit: how to leave that queue, and its part of `usage.watchers`."""
+        self._held: deque[tuple[bytes, int]] | None = None
+        """The requests behind it, each with its `_arrived_at`. Clients match responses to creations by their order."""
+        self._is_draining = False
+        self._arrived_at = 0
+        """The revision at which the request that is being handled arrived."""
+        self._owes_progress = False
+        """A held progress request is not answered yet: the watchers that were held before it must catch up first."""
         self._closed = False
         self.usage = service.usage.enter(call)
         self.usage.watchers += 1
@@ -155,51 +170,109 @@ class WatchStream:
     # --- client requests ----------------------------------------------------------------------------------------------
 
     def on_message(self, message: bytes) -> None:
-        if self._held is not None:
-            self._held.append(message)
-            self.usage.watchers += weight(len(message))
-            if self.usage.is_exceeded:
-                HITS.add(Limit.WATCHERS)
-                self.end(TOO_MANY_REQUESTS)
+        if not self._is_creating and not self._held:
+            self._handle(message, self._hub.revision)
+        elif self._delay is None:
+            self._hold(message)
+        elif (request := self._parse(message)) is None:
             return
+        elif request.HasField("cancel_request") and request.cancel_request.watch_id in self._ids:
+            self._cancel(request)  # any other id may be that of a held creation
+        else:
+            self._hold(message)
+
+    def _parse(self, message: bytes) -> rpc_pb2.WatchRequest | None:
+        return self._context.parse(self._call, rpc_pb2.WatchRequest.FromString, message)
+
+    def _handle(self, message: bytes, arrived_at: int) -> None:
         if self._unread_replies > MAX_UNREAD_REPLIES:
             self.end(TOO_MANY_REQUESTS)
             return
-        request = self._context.parse(self._call, rpc_pb2.WatchRequest.FromString, message)
+        request = self._parse(message)
         if request is None:
             return
+        self._arrived_at = arrived_at
         kind = request.WhichOneof("request_union")
         if kind is not None:  # etcd ignores an empty request too
             _HANDLERS[kind](self, request)
+
+    def _hold(self, message: bytes) -> None:
+        if self._held is None:
+            self._held = deque()
+        self._held.append((message, self._hub.revision))
+        self.usage.watchers += weight(len(message))
+        if self.usage.is_exceeded:
+            HITS.add(Limit.WATCHERS)
+            self.end(TOO_MANY_REQUESTS)
+
+    def _drain(self) -> None:
+        """Handle the held requests, until one has to wait again or the stream is closed."""
+        if self._is_draining:
+            return  # a creation was identified at once: the loop below continues, without recursion
+        call = self._call
+        self._is_draining = True
+        try:
+            while self._held and not self._is_creating:
+                if call.flow is not None and call.flow.is_exhausted():
+                    run_for(call, self._drain)
+                    return
+                message, arrived_at = self._held.popleft()
+                self.usage.watchers -= weight(len(message))
+                if isinstance(call, ObservedCall):
+                    call.message = message  # the audit log names the key of a denied watcher
+                self._handle(message, arrived_at)
+        finally:
+            self._is_draining = False
 
     def _create(self, request: rpc_pb2.WatchRequest) -> None:
         if request.create_request.start_revision < 0:  # etcd checks this before permissions
             self._reject_creation(COMPACTED.text)
         elif self._context.auth.enabled:
-            self._held = deque()
+            self._is_creating = True
             self._context.identify(self._call, self._create_as, request.create_request)
         else:
-            self._watch(request.create_request)
+            self._charge(request.create_request)
 
     def _create_as(self, create: rpc_pb2.WatchCreateRequest, found: Identity | Exception) -> None:
         """Permissions are checked once, here. The watcher survives if they are revoked later."""
-        held = self._take_held()
-        if held is None:
-            return  # the stream is closed
+        if self._closed:
+            return
+        self._is_creating = False
         denied = self._auth_error(create, found)
         if denied is None:
-            self._watch(create)
+            self._charge(create)
         else:
             self._reject_creation(_as_reason(denied))
-        for message in held:
-            if self._closed:  # by one of these requests: a watcher created now would never be cancelled
-                return
-            self.on_message(message)
+        self._drain()
 
-    def _take_held(self) -> deque[bytes] | None:
-        held, self._held = self._held, None
-        self.usage.watchers -= sum(weight(len(each)) for each in held or ())
-        return held
+    def _charge(self, create: rpc_pb2.WatchCreateRequest) -> None:
+        """Create the watcher when the rate limit allows it. etcd's Go client takes a rejection as final, also when it
+        resumes all its watchers after a reconnect."""
+        limiter, call = self._service.limiter, self._call
+        leave = None
+        if limiter is not None:
+            leave = limiter.delay_watcher(call, partial(run_for, call, partial(self._on_admitted, create)))
+        if leave is None:
+            self._watch(create)
+            return
+        self._is_creating, self._delay = True, (leave, weight(create.ByteSize()))
+        self.usage.watchers += self._delay[1]
+        if self.usage.is_exceeded:
+            HITS.add(Limit.WATCHERS)
+            self._end_delay()
+            self._reject_creation(self.usage.reason)
+
+    def _on_admitted(self, create: rpc_pb2.WatchCreateRequest) -> None:
+        if not self._closed:
+            self._end_delay()
+            self._watch(create)
+            self._drain()
+
+    def _end_delay(self) -> None:
+        if self._delay is not None:
+            (leave, counted), self._delay, self._is_creating = self._delay, None, False
+            self.usage.watchers -= counted
+            leave()
 
     def _auth_error(self, create: rpc_pb2.WatchCreateRequest, found: Identity | Exception) -> Status | None:
         if isinstance(found, Exception):
@@ -212,10 +285,6 @@ class WatchStream:
         return None
 
     def _watch(self, create: rpc_pb2.WatchCreateRequest) -> None:
-        admits = self._service.admits
-        if admits is not None and not admits(self._call):
-            self._reject_creation(_as_reason(TOO_MANY_REQUESTS))
-            return
         key, watch_id = create.key or b"\x00", create.watch_id  # the smallest possible key, as in etcd
         if key.startswith(ROOT):
             self._context.registry["Watch"].note(key, create.ByteSize())
@@ -232,8 +301,12 @@ class WatchStream:
             self._reject_creation(self.usage.reason)
             return
         watch_id = watch_id or self._pick_id()
+        start, header = create.start_revision, self._context.header_now()
+        if not start and self._arrived_at < self._hub.revision:
+            # It was held: "now" is when it arrived. Clients resume from the revision in the header.
+            start, header = self._arrived_at + 1, self._context.header(self._arrived_at)
         self._ids[watch_id] = self._hub.watch(
-            self, watch_id, key, create.range_end, create.start_revision, create.filters, create.prev_kv
+            self, watch_id, key, create.range_end, start, create.filters, create.prev_kv
         )
         if create.watch_id == 0:
             self._next_id = watch_id + 1
@@ -242,7 +315,7 @@ class WatchStream:
         if create.progress_notify:
             self._progress[watch_id] = True
         # This response comes before the first event, because the hub delivers only when it is woken.
-        self._send(self._context.header_now(), rpc_pb2.WatchResponse(watch_id=watch_id, created=True))
+        self._send(header, rpc_pb2.WatchResponse(watch_id=watch_id, created=True))
         self._service.wake_hub()
 
     def _pick_id(self) -> int:
@@ -273,7 +346,9 @@ class WatchStream:
 
     def _report_progress(self, _request: rpc_pb2.WatchRequest) -> None:
         revision = self._hub.synced(self)
-        if revision is not None and not self._full:
+        is_due = revision is not None and not self._full
+        self._owes_progress = not is_due and bool(self._ids) and (self._is_draining or self._owes_progress)
+        if revision is not None and is_due:
             self._send(self._context.header(revision), rpc_pb2.WatchResponse(watch_id=NO_WATCH_ID))
 
     def on_half_close(self) -> None:
@@ -283,7 +358,9 @@ class WatchStream:
         if self._closed:
             return
         self._closed = self._full = True
-        self._take_held()
+        self._end_delay()
+        self.usage.watchers -= sum(weight(len(message)) for message, _ in self._held or ())
+        self._held = None
         self._unregister(self, None)
         self.usage.watchers -= 1
         self.usage.paused.pop(self._resume, None)
@@ -397,6 +474,8 @@ class WatchStream:
         if self._leader_watch.is_lost(now):
             self.end(NO_LEADER)
             return
+        if self._owes_progress:
+            self._report_progress(rpc_pb2.WatchRequest())
         if not self._progress:
             self._next_progress = 0.0
         elif self._next_progress == 0.0:

@@ -32,7 +32,7 @@ class WatchUsage:
         self._max_queued_bytes = max_queued_bytes
         self._max_watchers = max_watchers
         self.watchers = 0
-        """Also streams, and requests that wait until their caller is identified."""
+        """Also streams, and requests that wait until their caller is identified or for the rate limit."""
         self._unread_bytes = 0
         """Size of the responses that have filled their streams' queues, one for each of `_unread_streams`."""
         self._unread_streams = 0

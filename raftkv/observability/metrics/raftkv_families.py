@@ -79,8 +79,8 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
     counter("raftkv_audit_records_lost_total", "Audit records dropped because they could not be written in time."),
     counter(
         "raftkv_rate_limited_requests_total",
-        "Requests rejected by a rate limit. The limit is `default`, `override`, or `anonymous` for a client without a "
-        "name.",
+        "Requests rejected, and watchers delayed, by a rate limit. The limit is `default`, `override`, or `anonymous` "
+        "for a client without a name.",
         ("limit",),
     ),
     counter(

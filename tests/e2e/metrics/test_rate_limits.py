@@ -74,12 +74,10 @@ def test_gateway_responds_with_429(server: Server, calls: Calls) -> None:
     wait_until("a request is rejected", is_rejected)
 
 
-def test_rejected_watcher_leaves_the_stream_open(server: Server, calls: Calls) -> None:
+def test_watchers_over_the_limit_are_delayed(server: Server, calls: Calls) -> None:
     create = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"watched"))
-    stream = calls.Watch.Watch(iter([create] * 50), **login(calls, "watch"))
-    first, *others = (next(stream).cancel_reason for _ in range(50))
-    assert not first
-    assert f"rpc error: code = ResourceExhausted desc = {TOO_MANY[1]}" in others
+    stream = calls.Watch.Watch(iter([create] * 2), **login(calls, "watch"))
+    assert [next(stream).watch_id for _ in range(2)] == [0, 1]
     with server.client() as root:
         root.put("watched", "v")
     assert next(stream).events[0].kv.value == b"v"

@@ -10,7 +10,7 @@ import pytest
 
 from raftkv.api import rate_limits
 from raftkv.api.admission import RejectedStream
-from raftkv.api.errors import TOO_MANY_REQUESTS
+from raftkv.api.errors import TOO_MANY_REQUESTS, for_login
 from raftkv.api.methods import method_rows
 from raftkv.api.rate_limits import RateLimiter
 from raftkv.config import load
@@ -86,7 +86,8 @@ def test_every_method_is_limited_unless_exempt(name: str) -> None:
     for _ in range(3):
         send(b"")
     is_exempt = name.startswith("grpc.health.") or name.endswith(("/LeaseKeepAlive", "Watch/Watch"))
-    assert (len(reached), call.failure) == ((3, None) if is_exempt else (2, TOO_MANY_REQUESTS))
+    status = for_login(TOO_MANY_REQUESTS) if name.endswith("/Authenticate") else TOO_MANY_REQUESTS
+    assert (len(reached), call.failure) == ((3, None) if is_exempt else (2, status))
 
 
 def test_settings_come_from_flags_variables_and_yaml(tmp_path: Path) -> None:
