@@ -430,20 +430,20 @@ class Raft:
         self._request_votes(MessageType.VOTE, transfer)
 
     def _request_votes(self, kind: MessageType, transfer: bool) -> None:
-        log = self.log
-        index, log_term = log.last_index, log.last_term
         for voter in sorted(self.tracker.voters):
-            if voter == self.id:
-                continue
-            request = Message(kind, voter, index=index, log_term=log_term, transfer=transfer)
-            if kind is MessageType.PRE_VOTE:
-                self._send(request)
-                request.term = self.term + 1
-            else:
-                # The term goes to disk first. After a crash in between, we would campaign in the same term again,
-                # perhaps with a shorter log. Votes for the longer log would then count for the shorter one, and
-                # committed entries could be lost.
-                self._send_after_sync(request)
+            if voter != self.id:
+                self._request_vote(kind, voter, transfer)
+
+    def _request_vote(self, kind: MessageType, voter: NodeId, transfer: bool) -> None:
+        request = Message(kind, voter, index=self.log.last_index, log_term=self.log.last_term, transfer=transfer)
+        if kind is MessageType.PRE_VOTE:
+            self._send(request)
+            request.term = self.term + 1
+        else:
+            # The term goes to disk first. After a crash in between, we would campaign in the same term again, perhaps
+            # with a shorter log. Votes for the longer log would then count for the shorter one, and committed entries
+            # could be lost.
+            self._send_after_sync(request)
 
     def _on_vote_request(self, message: Message) -> None:
         """Handled alike in every role. Learners vote too: the candidate may know of their promotion before they do."""
@@ -459,6 +459,10 @@ class Raft:
             self._send(response)
             if grant:
                 response.term = message.term  # our own term may be older, and the candidate would drop the response
+            elif free and self.role is Role.PRE_CANDIDATE and message.sender not in self.tracker.votes:
+                # It ignored our request while it defended the leader, and now cannot win with its shorter log. Asking
+                # again saves a whole election timeout.
+                self._request_vote(MessageType.PRE_VOTE, message.sender, transfer=False)
             return
         if not grant:
             self._send(self._vote_response(message, grant))  # a rejection promises nothing, so it needs no save
