@@ -11,7 +11,7 @@ import ipaddress
 import logging
 import random
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Collection, Coroutine
 from enum import Enum
 from ssl import SSLError
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -92,6 +92,8 @@ class Channel:
         self._max_pending: Final = max_pending
         self._backoff_s = backoff_first_s
         self._state_changed = state_changed
+        self.on_stream_limit: Callable[[int], None] | None = None
+        """Called with the number of open streams that the server allows, before waiting calls start."""
         self._state = ChannelState.IDLE
         self._failure = ""
         """Why the last connection attempt failed."""
@@ -161,6 +163,15 @@ class Channel:
         call = StreamCall(self, path, metadata, timeout_s, client)
         self._start(call)
         return call
+
+    def withdraw(self, calls: Collection[StreamCall]) -> None:
+        """Give up calls that still wait and have no timeout, so that another channel can `adopt` them."""
+        self._pending = deque(call for call in self._pending if call not in calls)
+
+    def adopt(self, call: StreamCall) -> None:
+        """Start a call that was withdrawn from another channel to the same server."""
+        call.channel = self
+        self._start(call)
 
     def flush(self) -> None:
         """Write queued output now instead of at the end of this loop iteration."""
@@ -352,6 +363,8 @@ class Channel:
             self._set_state(ChannelState.READY)
             if "housekeeping" not in self._timers:
                 self._on_housekeeping()
+        if self._protocol is protocol and self.on_stream_limit is not None:
+            self.on_stream_limit(protocol.connection.max_streams)
         self._start_pending()
 
     def leave(self, protocol: _ClientProtocol, why: str = "connection lost") -> None:

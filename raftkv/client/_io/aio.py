@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from raftkv.client._errors import TEXT_NOT_SENT
@@ -23,6 +24,22 @@ T = TypeVar("T")
 sleep: Final = asyncio.sleep
 
 
+class _Lane:
+    """A channel, and the streams that were assigned to it."""
+
+    def __init__(self, channel: Channel, is_for_calls: bool, server_limit: int) -> None:
+        self.channel: Final = channel
+        self.streams: Final[dict[AsyncStream, None]] = {}
+        self._is_for_calls: Final = is_for_calls
+        self.server_limit = server_limit
+        """The server's --max-concurrent-streams, as far as it is known."""
+
+    @property
+    def max_streams(self) -> int:
+        """Streams may never end, so they leave half of the server's limit to unary calls."""
+        return min(self.server_limit // 2 if self._is_for_calls else max(self.server_limit, 1), MAX_STREAMS)
+
+
 class AsyncMember:
     """One endpoint. It connects on the first call, and reconnects after losing the connection."""
 
@@ -32,8 +49,11 @@ class AsyncMember:
         self._connect_timeout_s: Final = connect_timeout_s
         self._loop: asyncio.AbstractEventLoop | None = None
         self._channel: Channel | None = None
-        self._streams: dict[Channel, set[AsyncStream]] = {}
-        """The open streams of `_channel`, and of the channels that were added when it was full."""
+        """For unary calls."""
+        self._lanes: list[_Lane] = []
+        """That of `_channel`, and those that were added when it had no room for a stream."""
+        self._server_limit = 2 * MAX_STREAMS
+        """What the server has announced last."""
 
     async def unary(self, path: bytes, message: bytes, timeout_s: float, metadata: Metadata) -> bytes:
         """Raises RpcError. Its text starts with TEXT_NOT_SENT if the request has not left this process."""
@@ -61,12 +81,29 @@ class AsyncMember:
         loop = asyncio.get_running_loop()
         if self._channel is None or loop is not self._loop:
             self._open(loop)
-        channel = next((each for each, streams in self._streams.items() if len(streams) < MAX_STREAMS), None)
-        channel = channel or open_channel(loop, self.endpoint, self._tls)
-        stream = AsyncStream(loop, channel, path, metadata, self._streams.setdefault(channel, set()))
+        stream = AsyncStream(loop, self._lane_with_room(loop), path, metadata)
         if not stream.call.id:
             self._limit_waiting(loop, stream.call)
         return stream
+
+    def _lane_with_room(self, loop: asyncio.AbstractEventLoop) -> _Lane:
+        found = next((each for each in self._lanes if len(each.streams) < each.max_streams), None)
+        return found or self._add_lane(loop)
+
+    def _add_lane(self, loop: asyncio.AbstractEventLoop) -> _Lane:
+        lane = _Lane(open_channel(loop, self.endpoint, self._tls), not self._lanes, self._server_limit)
+        lane.channel.on_stream_limit = partial(self._on_stream_limit, loop, lane)
+        self._lanes.append(lane)
+        return lane
+
+    def _on_stream_limit(self, loop: asyncio.AbstractEventLoop, lane: _Lane, limit: int) -> None:
+        """Move the streams that were assigned before the limit was known, and would wait for ever."""
+        self._server_limit = lane.server_limit = limit
+        excess = [each for each in list(lane.streams)[lane.max_streams :] if not each.call.id]
+        if excess and lane in self._lanes:
+            lane.channel.withdraw({each.call for each in excess})
+            for stream in excess:
+                stream.move_to(self._lane_with_room(loop))
 
     def _limit_waiting(self, loop: asyncio.AbstractEventLoop, call: ClientCall) -> None:
         """If there is no connection soon, the call moves on to another member. The connection attempt continues, so
@@ -75,16 +112,15 @@ class AsyncMember:
 
     def _open(self, loop: asyncio.AbstractEventLoop) -> Channel:
         """Open a channel on this loop, and drop the channel of any earlier loop, which no longer runs."""
-        self._loop = loop
-        self._channel = open_channel(loop, self.endpoint, self._tls)
-        self._streams = {self._channel: set()}
+        self._loop, self._lanes = loop, []
+        self._channel = self._add_lane(loop).channel
         return self._channel
 
     async def close(self) -> None:
-        channels, self._streams, self._channel = self._streams, {}, None
-        if channels and self._loop is asyncio.get_running_loop():
-            for channel in channels:
-                channel.close()
+        lanes, self._lanes, self._channel = self._lanes, [], None
+        if lanes and self._loop is asyncio.get_running_loop():
+            for lane in lanes:
+                lane.channel.close()
             await asyncio.sleep(0)  # the transport closes its socket in the next loop iteration
 
 
@@ -122,22 +158,22 @@ class AsyncWakeup:
 
 
 class AsyncStream(BaseStream):
-    """A bidirectional stream. It is in `streams` until it ends."""
+    """A bidirectional stream. It is in its lane until it ends."""
 
-    def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        channel: Channel,
-        path: bytes,
-        metadata: Metadata,
-        streams: set[AsyncStream],
-    ) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, lane: _Lane, path: bytes, metadata: Metadata) -> None:
         self._wakeup: Final = AsyncWakeup()
         super().__init__(self._wakeup.set)
         self._loop: Final = loop
-        self._streams: Final = streams
-        streams.add(self)
-        self.call = channel.stream(path, self, metadata)
+        self._lane = lane
+        lane.streams[self] = None
+        self.call = lane.channel.stream(path, self, metadata)
+
+    def move_to(self, lane: _Lane) -> None:
+        """Continue on another channel, after the call was withdrawn from this one."""
+        del self._lane.streams[self]
+        self._lane = lane
+        lane.streams[self] = None
+        lane.channel.adopt(self.call)
 
     async def receive(self, timeout_s: float | None = None) -> bytes | None:
         """Like `poll`, but waits up to `timeout_s` for a message."""
@@ -156,7 +192,7 @@ class AsyncStream(BaseStream):
 
     def on_closed(self, code: Code, text: str) -> None:
         super().on_closed(code, text)
-        self._streams.discard(self)
+        self._lane.streams.pop(self, None)
 
     def _post(self, action: Callable[[], None]) -> None:
         if not self._loop.is_closed():

@@ -159,6 +159,7 @@ class Multiplexer:
 
     def _serve(self, connection: Connection) -> None:
         http2 = connection.http2
+        self._max_streams = min(self._max_streams, max(http2.max_streams, 1))
         ticked_at = used_at = time.monotonic()
         while not http2.finished:
             ready = readable((connection.socket, self._alarm), TICK_S)

@@ -64,6 +64,11 @@ class ClientConnection(Http2Connection[ClientCall]):
         return not (self.closing or self.closed or self.peer_gone or self._next_stream_id > frames.MAX_STREAM_ID)
 
     @property
+    def max_streams(self) -> int:
+        """How many open streams the server allows."""
+        return self._peer_max_streams
+
+    @property
     def has_capacity(self) -> bool:
         return len(self.streams) < self._peer_max_streams
 

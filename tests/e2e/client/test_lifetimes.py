@@ -4,12 +4,17 @@ import asyncio
 import gc
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, closing
+from pathlib import Path
 
 import pytest
 
 from raftkv.client import AsyncClient, Client, LeaseLost
+from raftkv.client._events import WatchReader
+from raftkv.client._io.aio import AsyncMember
 from raftkv.client._io.stream import MAX_QUEUED_BYTES
+from raftkv.client._methods import STATUS, WATCH
 from tests.e2e.client.support import client_threads, connections_to, watchers
+from tests.support.processes import Program, Server
 from tests.support.waiting import wait_until
 
 
@@ -176,6 +181,30 @@ async def test_further_streams_get_another_connection(endpoint: str, monkeypatch
         await client.put("a", "1")
         assert [(await anext(each)).text for each in ours] == [next(each).text for each in theirs] == ["1"] * 5
         assert len(connections_to(endpoint) - connections) == 3 + 3 + 1
+
+
+@pytest.mark.parametrize("limit", [1, 4])
+async def test_watches_beyond_the_servers_limit_block_nothing(
+    subject_program: Program, tmp_path: Path, limit: int
+) -> None:
+    server = Server(subject_program, tmp_path, [f"--max-concurrent-streams={limit}"])
+    try:
+        server.start()
+        async with AsyncClient(server.endpoint, timeout=60) as client, AsyncExitStack() as stack, asyncio.timeout(50):
+            watches = [await stack.enter_async_context(client.watch("a")) for _ in range(9)]
+            assert await client.leases.keep_alive((await client.leases.grant(600)).id) == 600
+            await client.put("a", "1")
+            assert [(await anext(each)).text for each in watches] == ["1"] * 9
+            # As after a failover: the streams are opened before the member has announced its limit.
+            member = AsyncMember(client._calls.cluster.member.endpoint, None, 60.0)
+            stack.push_async_callback(member.close)
+            streams = [member.stream(WATCH, ()) for _ in range(9)]
+            for stream in streams:
+                stream.send(WatchReader(b"a", b"", 0, False, True, True).create_request())
+            assert all([await stream.receive() for stream in streams])
+            assert await member.unary(STATUS.path, b"", 60.0, ())
+    finally:
+        server.stop()
 
 
 def test_unread_watch_is_bounded_and_stalls_no_other(client: Client) -> None:
