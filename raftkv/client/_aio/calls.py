@@ -218,7 +218,7 @@ class AsyncCalls:
             raise Unavailable("timed out waiting for another call to log in", Code.DEADLINE_EXCEEDED)
         try:
             is_longer = stale is None and self.cluster.first_login_s > self.timeout_s
-            await (AsyncCalls(self.cluster, self.cluster.first_login_s) if is_longer else self)._log_in(stale)
+            await (AsyncCalls(self.cluster, self.cluster.first_login_s) if is_longer else self).log_in_now(stale)
         finally:
             login.release()
 
@@ -260,7 +260,8 @@ class AsyncCalls:
             logins += 1
             await self.log_in(token)
 
-    async def _log_in(self, stale: Metadata | None) -> None:
+    async def log_in_now(self, stale: Metadata | None) -> None:
+        """Like `log_in`, even if another call is logging in."""
         cluster = self.cluster
         if cluster.credentials is None or (cluster.metadata != stale and not cluster.must_log_in):
             return

@@ -9,6 +9,7 @@ from raftkv.client._aio.keeper import AsyncKeeper, keep
 from raftkv.client._aio.leases import AsyncLeases
 from raftkv.client._errors import EtcdError, LeaseLost
 from raftkv.client._io.aio import AsyncSignal, run_to_completion, sleep
+from raftkv.client._keeper_jobs import RENEWALS
 from raftkv.client._lease_state import CLOSED, LeaseState, now
 from raftkv.client._methods import REVOKE
 from raftkv.pb import rpc_pb2
@@ -89,6 +90,8 @@ class AsyncLease:
         cluster = self._calls.cluster
         requested_at, closed_at = now(), cluster.closed_at
         granted = await AsyncLeases(self._calls).grant(self._wanted_ttl)
+        if now() - requested_at > granted.granted_ttl / RENEWALS and cluster.closed_at == closed_at:
+            requested_at = await self._renew_once(granted.id, requested_at)
         state = self._granted = LeaseState(granted.id, granted.granted_ttl, requested_at)
         state.on_end.append(self._ended.set)
         self._keeper = keep(cluster, state)
@@ -106,6 +109,16 @@ class AsyncLease:
         await run_to_completion(self._revoke)
 
     # --- internal
+
+    async def _renew_once(self, lease_id: int, requested_at: float) -> float:
+        """Renew a lease whose grant was slow, and return the time from which its TTL counts. Otherwise the time that
+        the grant has waited for frozen members would count, which may be more than the TTL."""
+        renewed_at = now()
+        try:
+            await AsyncLeases(self._calls).keep_alive(lease_id)
+        except EtcdError:
+            return requested_at
+        return renewed_at
 
     async def _revoke(self) -> None:
         try:

@@ -219,7 +219,7 @@ class Calls:
             raise Unavailable("timed out waiting for another call to log in", Code.DEADLINE_EXCEEDED)
         try:
             is_longer = stale is None and self.cluster.first_login_s > self.timeout_s
-            (Calls(self.cluster, self.cluster.first_login_s) if is_longer else self)._log_in(stale)
+            (Calls(self.cluster, self.cluster.first_login_s) if is_longer else self).log_in_now(stale)
         finally:
             login.release()
 
@@ -261,7 +261,8 @@ class Calls:
             logins += 1
             self.log_in(token)
 
-    def _log_in(self, stale: Metadata | None) -> None:
+    def log_in_now(self, stale: Metadata | None) -> None:
+        """Like `log_in`, even if another call is logging in."""
         cluster = self.cluster
         if cluster.credentials is None or (cluster.metadata != stale and not cluster.must_log_in):
             return

@@ -9,26 +9,17 @@ import math
 import threading
 from collections import deque
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
-from raftkv.client._errors import EtcdError, Outcome, outcome_of
+from raftkv.client._errors import EtcdError
 from raftkv.client._io.blocking import Background, Wakeup
-from raftkv.client._keeper_jobs import RENEWALS, Job, KeyWatch, Renewal
+from raftkv.client._keeper_jobs import Job, KeyWatch, Probe, Renewal
 from raftkv.client._lease_state import LeaseState, now
-from raftkv.client._sync.calls import MAX_BACKOFF_S, MIN_BACKOFF_S, Calls
-from raftkv.rpc.codes import Code, RpcError
+from raftkv.client._sync.calls import Calls
 
 if TYPE_CHECKING:
-    from raftkv.client._io.blocking import Member, Stream
     from raftkv.client._sync.calls import Cluster
     from raftkv.rpc.grpc.client_call import Metadata
-
-
-class _Route(NamedTuple):
-    """Where a job opened its stream, and with which token."""
-
-    member: Member
-    token: Metadata
 
 
 def keep(cluster: Cluster, lease: LeaseState) -> Keeper:
@@ -54,7 +45,8 @@ class Keeper:
         """Jobs that need a step, and new leases. Everything below belongs to the background worker."""
         self._wakeup: Final = Wakeup()
         self._renewals: Final[dict[int, Renewal]] = {}
-        self._routes: Final[dict[Job, _Route]] = {}
+        self._watches: Final[dict[KeyWatch, None]] = {}
+        self._probe: Probe | None = None
         self._due: Final[dict[Job, float]] = {}
         self._timers: Final[list[tuple[float, int, Job]]] = []
         """A heap. An entry is obsolete if `_due` has another time."""
@@ -74,7 +66,7 @@ class Keeper:
 
     def watch_key(self, lease: LeaseState, key: bytes, create_revision: int) -> None:
         """End the lease as soon as this key is deleted."""
-        job = KeyWatch(lease, key, create_revision, now())
+        job = KeyWatch(lease, key, create_revision, now(), self._cluster, self._post)
         lease.on_end.append(partial(self._post, job))
         self._post(job)
 
@@ -112,8 +104,10 @@ class Keeper:
                 self._wakeup.wait(self._timers[0][0] - now() if self._timers else None)
         finally:
             self._is_stopped = True
-            for job in self._routes:
-                job.retry_at(math.inf)
+            for job in (*self._renewals.values(), *self._watches):
+                job.stop()
+            if self._probe is not None:
+                self._probe.stop()
             for lease in list(self._leases):
                 lease.end("the lease is no longer renewed, because its client or event loop was closed")
 
@@ -122,49 +116,45 @@ class Keeper:
             return work
         renewal = self._renewals.get(work.ttl)
         if renewal is None or renewal.is_done:
-            renewal = self._renewals[work.ttl] = Renewal(work.ttl)
+            renewal = self._renewals[work.ttl] = Renewal(work.ttl, self._cluster, self._post)
         renewal.add(work)
         return renewal
 
     def _step(self, job: Job) -> None:
         if job.is_done:
             return
-        try:
-            time = job.step(now(), partial(self._open, job))
-        except RpcError as end:
-            time = now() + min(MIN_BACKOFF_S * 2 ** min(job.failures, 10), MAX_BACKOFF_S)
-            job.failures += 1
-            job.retry_at(time)
-            self._recover(self._routes.pop(job), end, job.ttl / RENEWALS)
-        self._schedule(job, time)
+        if isinstance(job, KeyWatch):
+            self._watches[job] = None
+            if self._probe is None or self._probe.is_done:
+                self._probe = Probe(self._watches, now(), self._cluster, self._post)
+                self._post(self._probe)
+        self._schedule(job, job.step(now()))
+        if job.responder is not None:
+            self._move_watches(job.responder)
+            job.responder = None
+        if (token := job.calls.stale_token) is not None:
+            job.calls.stale_token = None
+            self._log_in(token, job.period_s)
 
     def _schedule(self, job: Job, time: float) -> None:
         if job.is_done:
-            self._routes.pop(job, None)
             self._due.pop(job, None)
+            if isinstance(job, KeyWatch):
+                del self._watches[job]
         elif time < self._due.get(job, math.inf):  # a step that comes too early is harmless
             self._due[job] = time
             heapq.heappush(self._timers, (time, next(self._order), job))
 
-    def _open(self, job: Job, path: bytes) -> Stream:
-        cluster = self._cluster
-        route = self._routes[job] = _Route(cluster.member, cluster.metadata)
-        stream = route.member.stream(path, cluster.leader_metadata)
-        stream.on_ready = partial(self._post, job)
-        return stream
+    def _move_watches(self, responder: object) -> None:
+        """Restart the watches on other members. Nothing checks those, so they may be frozen."""
+        for watch in self._watches:
+            if watch.is_away_from(responder):
+                watch.restart_at(now())
+                self._post(watch)
 
-    def _recover(self, route: _Route, end: RpcError, timeout_s: float) -> None:
-        outcome = outcome_of(end)
-        if outcome is Outcome.LOG_IN:
-            try:
-                Calls(self._cluster, min(timeout_s, self._cluster.timeout_s)).log_in(route.token)
-            except EtcdError:
-                pass  # the retry fails in the same way
-        elif outcome is not Outcome.REJECTED or end.code is Code.OK:
-            self._cluster.leave(route.member)
-        if end.code is Code.DEADLINE_EXCEEDED and route.member is not self._cluster.member:
-            # A watch on a frozen member would stay silent until a ping times out.
-            for job, (member, _) in self._routes.items():
-                if member is route.member and isinstance(job, KeyWatch):
-                    job.retry_at(now())
-                    self._post(job)
+    def _log_in(self, stale: Metadata, timeout_s: float) -> None:
+        """Replace the token. It does not wait for the login of another call, which may be at a frozen member."""
+        try:
+            Calls(self._cluster, min(timeout_s, self._cluster.timeout_s)).log_in_now(stale)
+        except EtcdError:
+            pass  # the retry fails in the same way

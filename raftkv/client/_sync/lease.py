@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 from raftkv.client._errors import EtcdError, LeaseLost
 from raftkv.client._io.blocking import Signal, run_to_completion, sleep
+from raftkv.client._keeper_jobs import RENEWALS
 from raftkv.client._lease_state import CLOSED, LeaseState, now
 from raftkv.client._methods import REVOKE
 from raftkv.client._sync.keeper import Keeper, keep
@@ -90,6 +91,8 @@ class Lease:
         cluster = self._calls.cluster
         requested_at, closed_at = now(), cluster.closed_at
         granted = Leases(self._calls).grant(self._wanted_ttl)
+        if now() - requested_at > granted.granted_ttl / RENEWALS and cluster.closed_at == closed_at:
+            requested_at = self._renew_once(granted.id, requested_at)
         state = self._granted = LeaseState(granted.id, granted.granted_ttl, requested_at)
         state.on_end.append(self._ended.set)
         self._keeper = keep(cluster, state)
@@ -107,6 +110,16 @@ class Lease:
         run_to_completion(self._revoke)
 
     # --- internal
+
+    def _renew_once(self, lease_id: int, requested_at: float) -> float:
+        """Renew a lease whose grant was slow, and return the time from which its TTL counts. Otherwise the time that
+        the grant has waited for frozen members would count, which may be more than the TTL."""
+        renewed_at = now()
+        try:
+            Leases(self._calls).keep_alive(lease_id)
+        except EtcdError:
+            return requested_at
+        return renewed_at
 
     def _revoke(self) -> None:
         try:

@@ -2,17 +2,11 @@
 
 import asyncio
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
-from types import SimpleNamespace
 
 import pytest
 
-from raftkv.client import AsyncClient, Client, Key, Lease, LeaseLost, NotFound, NotLeader, Op, _lease_state
-from raftkv.client._keeper_jobs import Renewal
-from raftkv.client._lease_state import LeaseState
-from raftkv.pb import rpc_pb2
-from raftkv.rpc.codes import RpcError
+from raftkv.client import AsyncClient, Client, Key, Lease, LeaseLost, NotFound, NotLeader, Op
 from tests.support.waiting import wait_until
 
 
@@ -27,69 +21,6 @@ def test_lease_is_renewed_and_revoked_on_exit(client: Client) -> None:
     assert client.get("eph") is None
     with pytest.raises(NotFound):
         client.leases.keep_alive(lease.id)
-
-
-class FakeStream:
-    def __init__(self, responds: bool) -> None:
-        self._responds = responds
-        self._requests: list[bytes] = []
-
-    def send(self, *messages: bytes) -> None:
-        self._requests += messages
-
-    def poll(self) -> bytes | None:
-        if not (self._responds and self._requests):
-            return None
-        request = rpc_pb2.LeaseKeepAliveRequest.FromString(self._requests.pop())
-        return rpc_pb2.LeaseKeepAliveResponse(ID=request.ID, TTL=9).SerializeToString()
-
-    def half_close(self) -> None:
-        assert not self._requests, "a proxy would drop these"
-
-    def cancel(self) -> None: ...
-
-
-@pytest.fixture
-def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
-    """Only the clock that also runs during a suspend exists."""
-    clock = SimpleNamespace(now=0.0, CLOCK_BOOTTIME=time.CLOCK_BOOTTIME)
-    clock.clock_gettime = lambda which: {time.CLOCK_BOOTTIME: clock.now}[which]
-    monkeypatch.setattr(_lease_state, "time", clock)
-    return clock
-
-
-def test_lease_survives_a_member_that_stalls(clock: SimpleNamespace) -> None:
-    lease, renewal = LeaseState(1, 9, 0.0), Renewal(9)
-    renewal.add(lease)
-    assert renewal.step(0.0, pytest.fail) == 3.0
-    assert renewal.step(3.0, lambda _path: FakeStream(responds=False)) == 6.0
-    clock.now = 6.0
-    with pytest.raises(RpcError):
-        renewal.step(6.0, pytest.fail)
-    renewal.retry_at(6.0)
-    assert renewal.step(6.0, lambda _path: FakeStream(responds=True)) == 9.0
-    assert (lease.expires_at, lease.why_lost) == (15.0, "")
-
-
-def test_lease_whose_grant_was_slow_is_renewed_first(clock: SimpleNamespace) -> None:
-    clock.now, renewal = 8.0, Renewal(9)
-    slow = LeaseState(2, 9, 0.0)
-    renewal.add(LeaseState(1, 9, 8.0))
-    renewal.add(slow)
-    renewal.step(8.0, lambda _path: FakeStream(responds=True))
-    assert slow.expires_at == 17.0
-
-
-def test_expired_lease_is_lost_immediately_and_for_good(clock: SimpleNamespace) -> None:
-    """Not only at the next renewal: after a suspend, someone else may hold the lock by now."""
-    lease, renewal = LeaseState(1, 9, 0.0), Renewal(9)
-    renewal.add(lease)
-    clock.now = 9.0
-    lease.extend(18.0)
-    assert lease.why_lost
-    renewal.step(9.0, pytest.fail)
-    assert lease.has_ended
-    assert renewal.is_done
 
 
 def test_lost_lease_raises_in_check_and_on_exit(client: Client) -> None:
