@@ -29,10 +29,10 @@ class Elections:
         self._machines = machines
         self._enabled = enabled
 
-    def expect_to_stay(self, leader: Machine) -> None:
-        """A glitch begins. Only a member with a higher priority may take over from this leader."""
+    def expect_to_stay(self, leader: Machine, for_s: float = STAYS_S) -> None:
+        """A fault begins that lets heartbeats reach a quorum in time. Only a higher priority may take over."""
         if self._enabled and self._is_settled(leader) and self._is_preferred(leader):
-            self._world.after(STAYS_S, self._check_stayed, leader, _term(leader))
+            self._world.after(for_s, self._check_stayed, leader, _term(leader))
 
     def _check_stayed(self, leader: Machine, term: int) -> None:
         if not leader.leads or _term(leader) != term:

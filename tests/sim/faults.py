@@ -9,6 +9,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from chaos.faults.corruption import Kind
+from tests.sim.drill_clients import DrillClients
 
 if TYPE_CHECKING:
     from tests.sim.machine import Machine
@@ -47,6 +48,22 @@ DRILL_FAULTS: Final = (*GLITCHES, "kill_leader")
 DRILL_FIRST_S: Final = 3.5
 DRILL_PAUSE_S: Final = 3.0
 """A drill has one fault at a time, and the cluster recovers in between: see `elections`."""
+
+LOAD_FAULTS: Final = ("congest", "congest_catch_up", "pause_followers")
+"""The faults of longer drills, which bring their own clients: see `drill_clients`."""
+LOAD_S: Final = 6.0
+"""The duration of each. A follower may wait two election timeouts before it campaigns."""
+LARGE_BYTES: Final = (100_000, 150_000)
+TRANSFER_S: Final = (2.0, 5.0)
+"""How long a large value takes to reach all members that need it."""
+DOWN_S: Final = 1.0
+FOLLOWER_PAUSE_S: Final = (0.8, 1.6)
+"""Less than the election timeout of a drill."""
+BYTES_PER_S: Final = (3_000, 10_000, 30_000, 100_000)
+"""Bandwidths outside of drills, where the largest values have 20 kB."""
+
+CHANGE_WINDOW_S: Final = 2.5
+"""The operator starts membership changes at multiples of this time."""
 
 
 class Fault(NamedTuple):
@@ -152,6 +169,37 @@ def draw_drill(rng: Random, until_s: float, kinds: Sequence[str]) -> list[Fault]
     return [_drill_fault(rng, at_s, kinds) for at_s in times_s]
 
 
+def draw_loads(rng: Random, members: Sequence[str], until_s: float, kinds: Sequence[str]) -> list[Fault]:
+    plan = []
+    for number in range(int((until_s - DRILL_FIRST_S) / LOAD_S)):
+        name, size_bytes = rng.choice(kinds), rng.randint(*LARGE_BYTES)
+        bytes_per_s = round(size_bytes / rng.uniform(*TRANSFER_S))
+        arguments = {
+            "congest": (rng.choice(members), size_bytes, bytes_per_s * (len(members) - 1)),
+            "congest_catch_up": (size_bytes, bytes_per_s),
+            "pause_followers": (round(rng.uniform(*FOLLOWER_PAUSE_S), 3),),
+        }
+        plan.append(Fault(round(DRILL_FIRST_S + number * (LOAD_S + rng.uniform(0.2, 0.3)), 3), name, arguments[name]))
+    return plan
+
+
+def draw_limits(rng: Random, members: Sequence[str], until_s: float) -> list[Fault]:
+    """At any time, in addition to other faults."""
+    limits = [(*_member_for(1, 6)(rng, members), rng.choice(BYTES_PER_S)) for _ in range(FAULTS[0])]
+    return [Fault(round(rng.uniform(QUIET_S, until_s), 3), "limit_bandwidth", each) for each in limits]
+
+
+def draw_pauses_in_changes(rng: Random, until_s: float) -> list[Fault]:
+    windows_s = [CHANGE_WINDOW_S * number for number in range(1, 1 + int(until_s / CHANGE_WINDOW_S))]
+    return [Fault(round(each - 0.001, 3), "pause_in_change", (round(rng.uniform(0.2, 0.7), 3),)) for each in windows_s]
+
+
+def draw_outage(rng: Random, members: Sequence[str], until_s: float) -> Fault:
+    """A member is down during all membership changes, and its peers have noticed."""
+    at_s = round(CHANGE_WINDOW_S - rng.uniform(0.5, 1.0), 3)
+    return Fault(at_s, "switch_off", (rng.choice(members), round(until_s - at_s, 3)))
+
+
 def _drill_fault(rng: Random, at_s: float, kinds: Sequence[str]) -> Fault:
     name = rng.choice(kinds)
     return Fault(round(at_s, 3), name, (round(rng.uniform(*GLITCH_S), 3),) if name in GLITCHES else ())
@@ -192,6 +240,7 @@ class Nemesis:
         self._corrupter = simulation.corrupter
         self._monitors = simulation.monitors
         self._elections = simulation.elections
+        self._clients = DrillClients(simulation)
         self._rng = simulation.world.rng("nemesis")
         self._stopped = False
 
@@ -216,7 +265,7 @@ class Nemesis:
             disk.failing_syncs = 0
             disk.calls_left = -1
             disk.cuts_in_sync_of = ""
-            machine.on_new_term = machine.on_commit = None
+            machine.on_new_term = machine.on_commit = machine.on_new_members = None
             if machine.process is not None:
                 machine.process.resume()
             if machine.is_on:
@@ -234,6 +283,12 @@ class Nemesis:
 
     def stop(self, name: str) -> None:
         self._machines[name].stop()
+
+    def switch_off(self, name: str, duration_s: float) -> None:
+        machine = self._machines[name]
+        machine.is_on = False
+        machine.kill()
+        self._world.after(duration_s, lambda: machine.is_member and machine.start())
 
     def crash_in_election(self, name: str, loses_power: bool) -> None:
         """Crash right after the member has seen a new term, and perhaps voted in it."""
@@ -270,6 +325,26 @@ class Nemesis:
         process = self._machines[name].process
         if process is not None:
             process.frozen_until_s = max(process.frozen_until_s, self._world.now_s + duration_s)
+
+    def pause_followers(self, duration_s: float) -> None:
+        """All followers freeze while a renewal arrives, so the leader cannot confirm it until the lease is overdue."""
+        if (leader := self._leader()) is None:
+            return
+
+        def pause() -> None:
+            for name in self._machines:
+                if name != leader.name:
+                    self._inject(self.freeze, name, duration_s)
+
+        self._elections.expect_to_stay(leader, LOAD_S)
+        self._clients.renew_at_last_moment(leader.name, pause)
+
+    def pause_in_change(self, duration_s: float) -> None:
+        """The leader's disk hangs while a membership change arrives, so that the next writes are committed with it.
+        The leader freezes when it has applied the change, so that its followers apply those writes first."""
+        if (leader := self._leader()) is not None:
+            self.hang_disk(leader.name, duration_s)
+            leader.on_new_members = partial(self.freeze, leader.name, duration_s)
 
     def suspend(self, name: str, duration_s: float) -> None:
         """As when a virtual machine is paused or migrated: on resuming, the member believes that no time has passed."""
@@ -362,6 +437,32 @@ class Nemesis:
     def slow_down(self, sender: str, receiver: str, duration_s: float) -> None:
         self._network.slow[sender, receiver] = 0.2
         self._world.after(duration_s, self._network.slow.pop, (sender, receiver), None)
+
+    def limit_bandwidth(self, name: str, duration_s: float, bytes_per_s: float) -> None:
+        self._network.limit(name, bytes_per_s)
+        self._world.after(duration_s, self._network.lift_limit, name)
+
+    def congest(self, name: str, size_bytes: int, bytes_per_s: float) -> None:
+        """All uplinks are slow, while clients of this member put large values and renew a lease."""
+        if (leader := self._leader()) is None:
+            return
+        until_s = self._world.now_s + LOAD_S
+
+        def begin() -> None:
+            for each in self._machines:
+                self.limit_bandwidth(each, until_s - self._world.now_s, bytes_per_s)
+            self._clients.put_large_values(name, size_bytes, until_s - self._world.now_s)
+
+        self._elections.expect_to_stay(leader, LOAD_S)
+        self._clients.renew_regularly(name, LOAD_S, partial(self._inject, begin))
+
+    def congest_catch_up(self, size_bytes: int, bytes_per_s: float) -> None:
+        """A follower misses large values, and then gets them, or a snapshot, over the leader's slow uplink."""
+        if (leader := self._leader()) is not None:
+            self._elections.expect_to_stay(leader, LOAD_S)
+            self.switch_off(self._rng.choice([name for name in self._machines if name != leader.name]), DOWN_S)
+            self._clients.put_large_values(leader.name, size_bytes, DOWN_S)
+            self._world.after(DOWN_S, self._inject, self.limit_bandwidth, leader.name, LOAD_S - DOWN_S, bytes_per_s)
 
     def lose_messages(self, share: float, duration_s: float) -> None:
         network = self._network

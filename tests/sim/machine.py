@@ -89,6 +89,9 @@ class Machine:
         """Called shortly after the member sees the next term."""
         self.on_commit: Callable[[], None] | None = None
         """Called as soon as the member commits an entry as the leader."""
+        self.on_new_members: Callable[[], None] | None = None
+        """Called as soon as the member has applied the next membership change."""
+        self._voters: tuple[int, ...] = ()
         self._term = 0
         self._committed = 0
         self._stop_requested = asyncio.Event()
@@ -339,3 +342,7 @@ class Machine:
         if self.on_commit is not None and self.leads and 0 < committed < self._committed:
             crash, self.on_commit = self.on_commit, None
             self.world.after(0.0, crash)
+        voters, self._voters = self._voters, self.node.raft.voters()
+        if self.on_new_members is not None and voters != self._voters:
+            pause, self.on_new_members = self.on_new_members, None
+            self.world.after(0.0, pause)

@@ -1,12 +1,14 @@
 """The simulated network: TCP-like connections that carry gRPC calls instead of bytes.
 
 A connection delivers everything in order, or breaks. While a link is cut, messages wait, as TCP would retransmit them.
+A machine's connections to its peers may share an `Uplink`.
 In addition, Raft messages may be lost, duplicated or reordered: the protocol must tolerate that on any transport.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
@@ -17,6 +19,7 @@ from raftkv.rpc.service import TEXT_CANCELLED, TEXT_DEADLINE, Method, MethodKind
 from raftkv.scheduler import Flow, Scheduler
 from raftkv.server.transport import Link
 from raftkv.server.transport.bulk import BulkConnection
+from tests.sim.uplink import Uplink
 
 if TYPE_CHECKING:
     import asyncio
@@ -39,6 +42,8 @@ _NEVER_LOST: Final = int(MessageType.SNAP)
 """Lost only with the connection, because a leader waits half a minute before it offers a snapshot again."""
 REPEATED_S: Final = 0.3
 """The average delay of a duplicate."""
+HEADER_BYTES: Final = 64
+"""What a message takes of an uplink besides its content."""
 
 
 class Network:
@@ -47,6 +52,8 @@ class Network:
         self.delay_s = (0.0001, 0.001)
         self.slow: dict[tuple[str, str], float] = {}
         """(from, to) -> additional delay."""
+        self.uplinks: dict[str, Uplink] = {}
+        """By machine, if its bandwidth is limited. Its clients have another network."""
         self.cut: set[tuple[str, str]] = set()
         """(from, to): nothing gets through."""
         self.refusing: set[tuple[str, str]] = set()
@@ -106,7 +113,16 @@ class Network:
         """The additional latency of a client's connection. A few clients are far away."""
         return FARTHEST_S * self._rng.random() ** 6
 
+    def limit(self, name: str, bytes_per_s: float) -> None:
+        self.uplinks.setdefault(name, Uplink(self.world, bytes_per_s))
+
+    def lift_limit(self, name: str) -> None:
+        if name in self.uplinks:
+            self.uplinks.pop(name).flush()
+
     def heal(self) -> None:
+        for name in list(self.uplinks):
+            self.lift_limit(name)
         self.cut.clear()
         self.slow.clear()
         self.refusing.clear()
@@ -149,6 +165,24 @@ class _Direction:
         self._held: list[tuple[Callable[..., object], tuple[Any, ...]]] = []
 
     def send(self, action: Callable[..., object], *arguments: Any, late_s: float = 0.0) -> None:
+        uplink = self._network.uplinks.get(self._sender.name)
+        if uplink is None or self._receiver.disk is None:
+            self._propagate(action, arguments, late_s)
+        else:
+            size_bytes = HEADER_BYTES + sum(len(each) for each in arguments if type(each) is bytes)
+            uplink.send(self, size_bytes, partial(self._propagate, action, arguments, late_s))
+
+    @property
+    def is_arriving(self) -> bool:
+        """A message is partly through the sender's uplink."""
+        network, names = self._network, (self._sender.name, self._receiver.name)
+        return names[0] in network.uplinks and self in network.uplinks[names[0]] and names not in network.cut
+
+    def discard_unsent(self) -> None:
+        if (uplink := self._network.uplinks.get(self._sender.name)) is not None:
+            uplink.discard(self)
+
+    def _propagate(self, action: Callable[..., object], arguments: tuple[Any, ...], late_s: float = 0.0) -> None:
         network, names = self._network, (self._sender.name, self._receiver.name)
         if self._held or names in network.cut:
             self._held.append((action, arguments))
@@ -164,7 +198,7 @@ class _Direction:
     def release(self) -> None:
         held, self._held = self._held, []
         for action, arguments in held:
-            self.send(action, *arguments)
+            self._propagate(action, arguments)
 
     def _arrive(self, action: Callable[..., object], arguments: tuple[Any, ...]) -> None:
         if self._connection.is_open and not self._receiver.ended:
@@ -206,8 +240,10 @@ class Connection:
         if not self.is_open:
             return
         if by is self.client:
+            self.to_server.discard_unsent()
             self.to_server.send(self._lost_by_server)
         else:
+            self.to_client.discard_unsent()
             self.to_client.send(self._lost_by_client)
 
     def reset(self) -> None:
@@ -217,15 +253,19 @@ class Connection:
             if not process.ended:
                 process.loop.deliver(lost)
 
-    def _lost_by_server(self) -> None:
+    def _close(self) -> None:
         self.is_open = False
         self._network.connections.pop(self, None)
+        self.to_server.discard_unsent()
+        self.to_client.discard_unsent()
+
+    def _lost_by_server(self) -> None:
+        self._close()
         for call in list(self.calls.values()):
             call.on_reset()
 
     def _lost_by_client(self) -> None:
-        self.is_open = False
-        self._network.connections.pop(self, None)
+        self._close()
         self._channel.on_lost(self)
 
 
@@ -556,7 +596,8 @@ class ServerCall:
     @property
     def last_received_at(self) -> float:
         """It must also advance while a large message is arriving, or the bulk connection counts as stalled."""
-        return self._connection.to_server.received_s
+        direction = self._connection.to_server
+        return self._connection.server.world.now_s if direction.is_arriving else direction.received_s
 
     def metadata(self, key: str) -> Any:
         return next((value for name, value in self._metadata if name == key), None)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from chaos.harness.admin import ROOT
@@ -11,6 +12,8 @@ from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import RpcError
 from tests.sim.bulk_workload import BulkWorkload
 from tests.sim.credentials import PASSWORD
+from tests.sim.faults import CHANGE_WINDOW_S
+from tests.sim.invariants import InvariantViolation
 from tests.sim.network import Channel
 from tests.sim.quota_workload import QuotaWorkload
 
@@ -20,15 +23,19 @@ if TYPE_CHECKING:
 
 TIMEOUT_S: Final = 4.0
 RETRY_S: Final = 0.3
-CHANGE_WINDOW_S: Final = 2.5
 JOINS_WITHIN_S: Final = 0.5
 KEPT_REVISIONS: Final = 30
 MANY_KEYS: Final = 60
+DELETE_AFTER_S: Final = 0.05
+READS_AFTER_S: Final = (0.3, 0.5, 0.8)
+"""After a removal was requested: see `Nemesis.pause_in_change`."""
+ABSENT_URL: Final = "http://10.0.1.{}:2380"
+"""For members that are added but never started."""
 
 
 class Operator:
     def __init__(self, simulation: Simulation, jobs: Sequence[str]) -> None:
-        """`jobs`: names from `scenario.OPERATIONS` and `scenario.INDEPENDENT_OPERATIONS`."""
+        """`jobs`: names from `scenario.OPERATIONS`, `INDEPENDENT_OPERATIONS` and `RESIZINGS`."""
         self._simulation = simulation
         self._process = simulation.clients
         self._rng = simulation.world.rng("upkeep")  # an arbitrary label that is part of every seed
@@ -41,6 +48,8 @@ class Operator:
             "large_writes": self._large_writes,
         }
         self._repeated = {name: job for name, job in repeated.items() if name in jobs}
+        resizings = {"shrink": self._shrink, "change_concurrently": self._change_concurrently}
+        self._resizings = [job for name, job in resizings.items() if name in jobs]
         self._authenticates = "authenticate" in jobs
         self._has_bulk_workload = "bulk_changes" in jobs
         self._has_quota_workload = "quotas" in jobs
@@ -51,7 +60,7 @@ class Operator:
         """The ids of removed members. Some members may still list them."""
         self._tasks: list[asyncio.Task[None]] = []
         self.done: set[str] = set()
-        """The periodic jobs that have succeeded at least once."""
+        """The periodic jobs and resizings that have succeeded at least once."""
 
     @property
     def new_members(self) -> int:
@@ -60,7 +69,7 @@ class Operator:
 
     def start(self) -> None:
         work = [self._repeat(name, job) for name, job in self._repeated.items()]
-        work += [self._add_learners(), self._replace_members()]
+        work += [self._add_learners(), self._replace_members(), *(job() for job in self._resizings)]
         if self._authenticates:
             work.append(self._switch_authentication())
         if self._loses_disk:
@@ -146,11 +155,17 @@ class Operator:
             value = self._rng.randbytes(500) * self._rng.randint(1, 40)
             put = rpc_pb2.PutRequest(key=b"much/%d" % number, value=value)
             await self._call(machine, "KV/Put", put, rpc_pb2.PutResponse)
+        await self._put_many(machine)
+        await self._delete_many(self._any())
+
+    async def _put_many(self, machine: Machine) -> None:
         puts = [rpc_pb2.PutRequest(key=b"much/small/%d" % number, value=b"v") for number in range(MANY_KEYS)]
         txn = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=put) for put in puts])
         await self._call(machine, "KV/Txn", txn, rpc_pb2.TxnResponse)
+
+    async def _delete_many(self, machine: Machine) -> None:
         delete = rpc_pb2.DeleteRangeRequest(key=b"much/", range_end=b"much0")
-        await self._call(self._any(), "KV/DeleteRange", delete, rpc_pb2.DeleteRangeResponse)
+        await self._call(machine, "KV/DeleteRange", delete, rpc_pb2.DeleteRangeResponse)
 
     # --- authentication -----------------------------------------------------------------------------------------------
 
@@ -179,10 +194,10 @@ class Operator:
     async def _pause(self, shortest_s: float, longest_s: float) -> None:
         await asyncio.sleep(self._rng.uniform(shortest_s, longest_s))
 
-    async def _await_change_window(self) -> None:
+    async def _await_change_window(self, max_windows: int = 2) -> None:
         """Align membership changes to common points in time, so that they collide."""
         now_s = self._simulation.world.now_s
-        await asyncio.sleep(CHANGE_WINDOW_S * self._rng.randint(1, 2) - now_s % CHANGE_WINDOW_S)
+        await asyncio.sleep(CHANGE_WINDOW_S * self._rng.randint(1, max_windows) - now_s % CHANGE_WINDOW_S)
 
     async def _call_until_done(self, method: str, request: Any, response: Any, done: str) -> None:
         """Retry until the call succeeds, or fails with `done`, which means that an earlier attempt succeeded."""
@@ -201,6 +216,13 @@ class Operator:
         request = rpc_pb2.MemberListRequest(linearizable=self._rng.random() < 0.5)
         return (await self._call(machine, "Cluster/MemberList", request, rpc_pb2.MemberListResponse)).members
 
+    async def _listing(self) -> dict[str, Any]:
+        """The member list by peer URL, as soon as any member responds."""
+        while True:
+            with suppress(RpcError):
+                return {each.peerURLs[0]: each for each in await self._members(self._any())}
+            await asyncio.sleep(RETRY_S)
+
     async def _add_learners(self) -> None:
         for _ in range(self._learners):
             await self._await_change_window()
@@ -216,6 +238,73 @@ class Operator:
             new = await self._join()
             await self._promote(new)
             await self._remove_other_than(new)
+
+    async def _shrink(self) -> None:
+        """Remove voters until one is left. A long entry follows each removal, so that members apply at different
+        times what they have committed together."""
+        while len(self._simulation.voters()) > 1:
+            old, asked = self._any(), self._any()
+            members = await self._listing()
+            await self._pause(0.5, 1)
+            await _all_of(self._put_many(asked))
+            await self._await_change_window(1)
+            old.leave()
+            voters = self._simulation.voters()
+            reads = [
+                _after(delay_s, self._read, each) for delay_s in READS_AFTER_S for each in voters if each is not old
+            ]
+            delete = _after(DELETE_AFTER_S, self._delete_many, asked)
+            await _all_of(self._remove(asked, members, old.peer_url), delete, *reads)
+            await self._retire(old)
+        self.done.add("shrink")
+
+    async def _read(self, machine: Machine) -> None:
+        """`Monitors` checks the read."""
+        await self._call(machine, "KV/Range", rpc_pb2.RangeRequest(key=b"x"), rpc_pb2.RangeResponse)
+
+    async def _change_concurrently(self) -> None:
+        """Several members get changes at the same time, of which each alone would be harmless. Those that are accepted
+        must not cost the quorum."""
+        await self._await_change_window()
+        voters = self._simulation.voters()
+        # Two stay, because a single voter may add one that is not running.
+        leaving = self._rng.sample(voters, self._rng.randint(0, len(voters) - 2))
+        absent = [ABSENT_URL.format(number) for number in range(self._rng.randint(max(0, 3 - len(leaving)), 4))]
+        members = await self._listing()
+        for each in leaving:
+            each.leave()
+        changes = [self._remove(self._any(), members, each.peer_url) for each in leaving]
+        changes += [self._add(self._any(), members, url, is_learner=False) for url in absent]
+        self._rng.shuffle(changes)
+        await _all_of(*changes)
+        self._check_quorum()
+        for url in absent:
+            await self._until(lambda each, url=url: url not in each, self._remove, url)
+        for each in leaving:
+            await self._retire(each)
+        self.done.add("change_concurrently")
+
+    def _check_quorum(self) -> None:
+        """The members that are meant to run must be a majority of the latest configuration."""
+        machines = self._simulation.machines.values()
+        nodes = [each.node for each in machines if each.node is not None]
+        if nodes:
+            members = max(nodes, key=lambda node: node.applier.index).members
+            urls = [each.peer_urls[0] for each in members if not each.is_learner]
+            running = sum(each.is_on and each.peer_url in urls for each in machines)
+            if 2 * running <= len(urls):
+                raise InvariantViolation(
+                    f"membership changes have cost the quorum: {running} of {len(urls)} voters run"
+                )
+
+    async def _retire(self, old: Machine) -> None:
+        """Remove a member, and shut it down once a quorum of the others knows. Until then they may need its vote."""
+        old.leave()
+        await self._until(lambda each: old.peer_url not in each, self._remove, old.peer_url)
+        others = [each for each in self._simulation.voters() if each is not old]
+        while 2 * sum(_has_removed(each, old) for each in others) <= len(others):
+            await asyncio.sleep(RETRY_S)
+        old.is_member = old.is_on = False
 
     async def _replace_disk(self) -> None:
         """A member loses its disk and restarts, which must be harmless. It is then removed and added again at the same
@@ -302,8 +391,8 @@ class Operator:
             except (RpcError, KeyError):  # KeyError: this member has not heard of the new one yet
                 await asyncio.sleep(RETRY_S)
 
-    async def _add(self, machine: Machine, _members: dict[str, Any], url: str) -> None:
-        request = rpc_pb2.MemberAddRequest(peerURLs=[url], isLearner=True)
+    async def _add(self, machine: Machine, _members: dict[str, Any], url: str, *, is_learner: bool = True) -> None:
+        request = rpc_pb2.MemberAddRequest(peerURLs=[url], isLearner=is_learner)
         await self._call(machine, "Cluster/MemberAdd", request, rpc_pb2.MemberAddResponse)
 
     async def _request_promotion(self, machine: Machine, members: dict[str, Any], url: str) -> None:
@@ -313,3 +402,22 @@ class Operator:
     async def _remove(self, machine: Machine, members: dict[str, Any], url: str) -> None:
         request = rpc_pb2.MemberRemoveRequest(ID=members[url].ID)
         await self._call(machine, "Cluster/MemberRemove", request, rpc_pb2.MemberRemoveResponse)
+
+
+def _has_removed(machine: Machine, old: Machine) -> bool:
+    return machine.node is not None and all(old.peer_url not in each.peer_urls for each in machine.node.members)
+
+
+async def _after(delay_s: float, call: Callable[[Machine], Awaitable[None]], machine: Machine) -> None:
+    await asyncio.sleep(delay_s)
+    await call(machine)
+
+
+async def _all_of(*calls: Awaitable[None]) -> None:
+    """Make the calls concurrently. Any of them may fail."""
+
+    async def attempt(call: Awaitable[None]) -> None:
+        with suppress(RpcError):
+            await call
+
+    await asyncio.gather(*map(attempt, calls))

@@ -86,6 +86,16 @@ DRILLS: Final = 0.06
 DRILL_SETTINGS: Final = ("--heartbeat-interval=100", "--election-timeout=2000")
 """No election timer expires during a glitch."""
 DRILL_S: Final = 12.6
+LOAD_DRILLS: Final = 0.03
+"""The fraction of seeds that are drills with `faults.LOAD_FAULTS`."""
+LOAD_DRILL_S: Final = 16.0
+LIMITED: Final = 0.08
+"""The fraction of the other seeds in which uplinks are slow at times."""
+RESIZED: Final = 0.05
+"""The fraction of seeds in which the operator does nothing but one of RESIZINGS."""
+RESIZINGS: Final = ("shrink", "change_concurrently")
+_DELAYS: Final = ("slow_down", "lose_messages", "hang_disk")
+"""Faults that do not change which members are connected."""
 _LOSING_DATA: Final = ("ignore_syncs", "restore_volume")
 OTHER_SIZES: Final = (2, 2, 5)
 """Replace the default of three in some runs: two members tolerate no failure, five tolerate two."""
@@ -100,7 +110,8 @@ class Focus(NamedTuple):
     workloads: str = ""
     operations: str = ""
     faults: str = ""
-    """Kinds of faults, or "none" for a run without faults. Any of `faults.DRILL_FAULTS` makes the run a drill."""
+    """Kinds of faults, or "none" for a run without faults. Any of `faults.DRILL_FAULTS` or `faults.LOAD_FAULTS`
+    makes the run a drill."""
     corruption: str = ""
     """See `faults.draw_corruptions`."""
 
@@ -131,7 +142,8 @@ class Scenario:
     @property
     def is_drill(self) -> bool:
         """Nothing but the faults of a drill can cause an election."""
-        is_calm = not self.operations and all(each.name in faults.DRILL_FAULTS for each in self.faults)
+        kinds = faults.DRILL_FAULTS + faults.LOAD_FAULTS
+        is_calm = not self.operations and all(each.name in kinds for each in self.faults)
         return is_calm and self.members > 2 and set(DRILL_SETTINGS) <= set(self.settings)
 
     def __str__(self) -> str:
@@ -153,9 +165,15 @@ class Scenario:
 
 def draw(seed: int, focus: Focus | None = None, bug: str = "") -> Scenario:
     focus = focus or Focus()
-    kinds = [name for name in focus.faults.split() if name in faults.DRILL_FAULTS]
-    if kinds or (focus == Focus() and not bug and Random(f"{seed} elections").random() < DRILLS):
-        return _draw_drill(seed, kinds or faults.DRILL_FAULTS, bug)
+    wanted = f"{focus.faults} {focus.operations}".split()
+    for stream, share, kinds, draw_special in (
+        ("elections", DRILLS, faults.DRILL_FAULTS, _draw_drill),
+        ("load", LOAD_DRILLS, faults.LOAD_FAULTS, _draw_load_drill),
+        ("resized", RESIZED, RESIZINGS, _draw_resizing),
+    ):
+        chosen = [name for name in wanted if name in kinds]
+        if chosen or (focus == Focus() and not bug and Random(f"{seed} {stream}").random() < share):
+            return draw_special(seed, chosen or kinds, bug)
     return _draw_mixed(seed, focus, bug)
 
 
@@ -220,6 +238,9 @@ def _draw_mixed(seed: int, focus: Focus, bug: str) -> Scenario:
     glitch, priority = Random(f"{seed} glitches"), Random(f"{seed} priorities")
     is_glitched = members > 1 and not bug and glitch.random() < GLITCHED
     plan = sorted([*plan, *faults.draw_glitches(glitch, until_s)]) if is_glitched else plan
+    limit = Random(f"{seed} bandwidth")
+    if members > 1 and not bug and limit.random() < LIMITED:
+        plan = sorted([*plan, *faults.draw_limits(limit, names, until_s)])
     priorities = _draw_priorities(priority, members) if not bug and priority.random() < PRIORITIZED else ()
     if focus.faults == "none" or (
         not (focus.faults or focus.corruption) and Random(f"{seed} calm").random() < FAULT_FREE
@@ -254,6 +275,43 @@ def _draw_drill(seed: int, kinds: Sequence[str], bug: str) -> Scenario:
         bug=bug,
         priorities=_draw_priorities(rng, members) if rng.random() < 0.5 else (),
     )
+
+
+def _draw_load_drill(seed: int, kinds: Sequence[str], bug: str) -> Scenario:
+    rng = Random(f"{seed} load drill")
+    names = [name_of(number + 1) for number in range(rng.choice((3, 3, 3, 5)))]
+    plan = faults.draw_loads(rng, names, LOAD_DRILL_S, kinds)
+    settings = (
+        *DRILL_SETTINGS,
+        f"--snapshot-catchup-entries={rng.choice((1, 5000))}",
+        *rng.choice(((), ("--pre-vote=false",))),
+    )
+    return Scenario(
+        seed,
+        tuple(plan),
+        ("register",),
+        (),
+        members=len(names),
+        settings=settings,
+        clients=1,
+        until_s=LOAD_DRILL_S,
+        bug=bug,
+    )
+
+
+def _draw_resizing(seed: int, kinds: Sequence[str], bug: str) -> Scenario:
+    rng = Random(f"{seed} resizing")
+    operation = rng.choice(kinds)
+    members = rng.choice((2, 2, 3) if operation == "shrink" else (3, 3, 5))
+    names = [name_of(number + 1) for number in range(members)]
+    until_s = faults.CHANGE_WINDOW_S * (members if operation == "shrink" else 2) + 1
+    plan = faults.draw(rng, names, until_s) if rng.random() < 0.5 else []
+    if operation == "shrink":
+        plan = [each for each in plan if each.name not in _LOSING_DATA] + faults.draw_pauses_in_changes(rng, until_s)
+    elif members > 3 and rng.random() < 0.7:
+        # A member may be removed whenever it is not connected, even if it would be back before the one that is down.
+        plan = [*(each for each in plan if each.name in _DELAYS), faults.draw_outage(rng, names, until_s)]
+    return Scenario(seed, tuple(sorted(plan)), ("register",), (operation,), members=members, until_s=until_s, bug=bug)
 
 
 def _draw_priorities(rng: Random, members: int) -> tuple[int, ...]:

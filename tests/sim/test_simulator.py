@@ -22,9 +22,10 @@ from tests.sim.monitors import Monitors
 from tests.sim.operations import Operator
 from tests.sim.record import Record, code_of
 from tests.sim.runner import find_bugs, run_all
-from tests.sim.scenario import Scenario, draw
+from tests.sim.scenario import RESIZINGS, Scenario, draw
 from tests.sim.shrinker import shrink
 from tests.sim.simulation import Outcome, run
+from tests.sim.uplink import Uplink
 from tests.sim.world import World
 
 ROOT = Path(__file__).parents[2]
@@ -75,6 +76,28 @@ def test_operator_actions_succeed() -> None:
     )
     assert not outcome.failure
     assert outcome.operations_done == set(jobs)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("job", RESIZINGS)
+def test_resizings_succeed(job: str) -> None:
+    outcome = run(Scenario(1, (), ("register",), (job,), until_s=6.0))
+    assert not outcome.failure
+    assert outcome.operations_done == {job}
+
+
+def test_connections_share_an_uplink_equally() -> None:
+    world = World(1)
+    uplink, sent_s = Uplink(world, 100), {}
+
+    def send(connection: str, message: str, size_bytes: int) -> None:
+        uplink.send(connection, size_bytes, lambda: sent_s.update({message: world.now_s}))
+
+    send("bulk", "large", 1000)
+    send("bulk", "behind it", 50)
+    world.at(1.0, send, "other", "beside it", 50)
+    world.run(20.0)
+    assert sent_s == pytest.approx({"beside it": 2.0, "large": 10.5, "behind it": 11.0})
 
 
 @pytest.mark.slow

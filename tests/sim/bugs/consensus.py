@@ -13,6 +13,7 @@ from raftkv.raft.quorum import VoteResult
 from raftkv.raft.raft import Raft
 from raftkv.server.bootstrap import data_dir, initial_cluster
 from raftkv.server.cluster.inbox import Inbox
+from raftkv.server.cluster.reconfiguration import Reconfiguration
 from raftkv.server.transport import KnownDirectories
 from raftkv.storage.wal import Wal
 from tests.sim.bugs import Replacement, bug
@@ -142,6 +143,21 @@ def log_gap_not_checked() -> Iterator[Replacement]:
 def two_changes_at_once() -> Iterator[Replacement]:
     yield Raft, "_may_change_now", lambda _raft, _data: True
     yield RawNode, "can_change_conf", property(lambda _node: True)
+
+
+_LOST_QUORUM = "have cost the quorum"
+
+
+@bug("a membership change is checked only on arrival", operations="change_concurrently", symptom=_LOST_QUORUM)
+def change_checked_on_arrival() -> Iterator[Replacement]:
+    rejection = Reconfiguration._rejection
+    yield Reconfiguration, "_rejection", lambda own, change: None if change in own._queue else rejection(own, change)
+    yield from forwarded_change_trusted()
+
+
+@bug("the leader does not check a forwarded membership change", operations="change_concurrently", symptom=_LOST_QUORUM)
+def forwarded_change_trusted() -> Iterator[Replacement]:
+    yield Reconfiguration, "_costs_quorum", lambda _reconfiguration, _change: False
 
 
 @bug(

@@ -10,6 +10,7 @@ from raftkv.raft.raft import Raft
 from raftkv.server.cluster.failover import Failover
 from raftkv.server.cluster.leader_priority import LeaderPriority
 from raftkv.server.transport import Link, PeerService
+from raftkv.server.transport import link as link_module
 from tests.sim.bugs import Replacement, bug
 
 _DEPOSED: Final = "was deposed in term .* although it was healthy"
@@ -70,6 +71,11 @@ def network_failure_taken_for_death() -> Iterator[Replacement]:
 def restart_not_noticed() -> Iterator[Replacement]:
     is_gone = Failover._is_gone
     yield Failover, "_is_gone", lambda failover, link, *times: not link.up and is_gone(failover, link, *times)
+
+
+@bug("heartbeats wait behind large entries", faults="congest congest_catch_up", symptom=_DEPOSED)
+def heartbeats_behind_entries() -> Iterator[Replacement]:
+    yield link_module, "is_bulk", lambda _message: True
 
 
 @bug("a leader hands over to a member of the same priority", faults="break_link", symptom=_DEPOSED)

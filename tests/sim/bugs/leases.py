@@ -7,6 +7,7 @@ from typing import Any
 
 from raftkv.server import node
 from raftkv.server.cluster.leader_calls import LeaderCalls
+from raftkv.server.maintenance.lease_keeper import LeaseKeeper
 from raftkv.state.apply import handlers
 from raftkv.state.lease.expiry import ExpiryClock
 from tests.sim.bugs import Replacement, bug
@@ -48,3 +49,13 @@ def renewal_by_old_leader() -> Iterator[Replacement]:
         calls._keep_alive_confirmed((body, response, context), None)
 
     yield LeaderCalls, "_keep_alive", renew
+
+
+@bug(
+    "a lease expires while its renewal waits for the leader's quorum",
+    faults="pause_followers",
+    symptom="expired although it was renewed in time",
+)
+def expiry_during_renewal() -> Iterator[Replacement]:
+    yield LeaseKeeper, "begin_renewal", lambda _keeper, _now: None
+    yield LeaseKeeper, "end_renewal", lambda _keeper, _now: None

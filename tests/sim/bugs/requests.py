@@ -46,6 +46,15 @@ def read_before_first_commit() -> Iterator[Replacement]:
     yield Raft, "committed_in_term", property(lambda _raft: True)
 
 
+@bug(
+    "the last voter reads without the entries that a removed member has applied",
+    operations="shrink",
+    symptom="reads at entry",
+)
+def read_after_shrinking() -> Iterator[Replacement]:
+    yield RaftNode, "on_members_changed", lambda _node: None
+
+
 @bug("a read joins a round that was sent before it began", workloads="register", faults="slow_down")
 def read_joins_round_in_flight() -> Iterator[Replacement]:
     def add(reads: Reads, read: Any, context: Any) -> None:
