@@ -91,7 +91,8 @@ class Admission:
         if limiter is not None:
             handler = limiter.limited(row, handler)
         admit = self._unary(row, handler) if row.kind is MethodKind.UNARY else self._stream(row, handler)
-        return Method(f"/{name}", row.kind, admit, check_client_version, self.on_error, row.is_write)
+        is_budgeted = row.is_write and row.on_stall is OnStall.SERVED  # Lock and Campaign may wait for hours
+        return Method(f"/{name}", row.kind, admit, check_client_version, self.on_error, row.is_write, is_budgeted)
 
     def _unless_stalled(self, row: MethodRow, handler: Any) -> Any:
         def handle(call: Call, *request: Any) -> Any:

@@ -57,6 +57,9 @@ UNLIMITED_STREAMS: Final = 2**32 - 1
 """etcd's default for --max-concurrent-streams. Here it stands for the default of `Limits`."""
 JSON_FACTOR: Final = 2
 """A gateway request may be this much longer than the message in it: base64 takes four bytes for three."""
+REQUEST_BUDGET_DIVISOR: Final = 4
+"""Large writes are delayed at --max-waiting-bytes divided by this: long before a queue rejects them, and with room for
+their parsed copies and their log entries."""
 RESERVED_FDS: Final = 150
 """File descriptors that clients cannot use up, so that the WAL can always open its next segment."""
 PEER_DRAIN_S: Final = 0.5
@@ -380,6 +383,7 @@ def _limits(config: Config) -> Limits:
         max_message_bytes=config.max_recv_bytes,
         max_concurrent_streams=DEFAULT_LIMITS.max_concurrent_streams if streams == UNLIMITED_STREAMS else streams,
         max_partial_bytes=config.max_queue_bytes,
+        request_budget_bytes=config.max_queue_bytes // REQUEST_BUDGET_DIVISOR,
         max_queued_bytes=config.max_queue_bytes,
         max_http_body_bytes=JSON_FACTOR * config.max_recv_bytes,
         keepalive_min_time_s=config.grpc_keepalive_min_time_s,

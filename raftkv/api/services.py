@@ -126,7 +126,7 @@ class Services:
         self.peer_service: Final = node.peer_service.service(inspect.on_peer_request)
         """What the peer URLs serve."""
         services: list[Handlers] = [
-            KV(context, reads, node.quota, node.compactor, max_txn_ops=config.max_txn_ops).handlers(),
+            KV(context, reads, node.quota, node.compactor, config.max_txn_ops, partial(_may_wait, node)).handlers(),
             watch.handlers(),
             lease.handlers(),
             Cluster(context, node.members, node.reconfiguration, node.leader_calls, node.linearizable).handlers(),
@@ -193,6 +193,11 @@ class Services:
         """Close all streams, so that their clients reconnect to another member."""
         for each in self._streaming:
             each.end_streams()
+
+
+def _may_wait(node: Node, size_bytes: int) -> bool:
+    """With a leader, writes that wait for the list budget soon get their turn, so none is rejected."""
+    return bool(node.leader_id) or size_bytes <= node.config.max_queue_bytes
 
 
 def _context(node: Node, registry: RegistryCounts) -> ApiContext:

@@ -9,6 +9,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from raftkv.observability.limit_hits import HITS, Limit
+from raftkv.server.consensus.proposals import MAX_ABANDONED_BYTES
 from raftkv.server.errors import NodeError, TooManyRequests
 
 if TYPE_CHECKING:
@@ -51,7 +52,15 @@ class _Window:
 
 
 class WriteWindows:
-    __slots__ = ("_propose", "_waiting", "_waiting_bytes", "_windows", "max_waiting", "max_waiting_bytes")
+    __slots__ = (
+        "_added_bytes",
+        "_propose",
+        "_waiting",
+        "_waiting_bytes",
+        "_windows",
+        "max_waiting",
+        "max_waiting_bytes",
+    )
 
     def __init__(self, propose: Propose, max_waiting: int, max_waiting_bytes: int) -> None:
         self._propose = propose
@@ -62,6 +71,8 @@ class WriteWindows:
         """Of the flows with writes in flight."""
         self._waiting = 0
         self._waiting_bytes = 0
+        self._added_bytes = 0
+        """Of the writes that have begun to wait since `_drop_abandoned`."""
 
     def propose(self, kind: int, message: bytes, finish: Finish[Call], call: Call, operations: int) -> None:
         """Like `RaftNode.propose`: `finish(call, result)` is called exactly once."""
@@ -84,6 +95,28 @@ class WriteWindows:
             window.waiting.append(write)
             self._waiting += 1
             self._waiting_bytes += len(message)
+            self._added_bytes += len(message)
+            if self._added_bytes > MAX_ABANDONED_BYTES:
+                self._drop_abandoned()
+
+    def _drop_abandoned(self) -> None:
+        """Without a quorum no window advances, while clients time out and send their writes again."""
+        self._added_bytes = 0
+        abandoned: list[_Write] = []
+        for window in self._windows.values():
+            waiting = window.waiting
+            if waiting is None:
+                continue
+            for _ in range(len(waiting)):
+                write = waiting.popleft()
+                if write.cancelled:
+                    abandoned.append(write)
+                else:
+                    waiting.append(write)
+        for write in abandoned:
+            self._waiting -= 1
+            self._waiting_bytes -= len(write.message)
+            write.finish(write.call, TooManyRequests())
 
     def _start(self, write: _Write) -> None:
         message, write.message = write.message, b""

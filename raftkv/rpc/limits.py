@@ -39,6 +39,10 @@ class Limits(NamedTuple):
     """All incomplete messages of one connection. If exceeded, the call that received the last bytes fails with
     RESOURCE_EXHAUSTED."""
 
+    request_budget_bytes: int = 0
+    """Large writes of all connections of one listener, until their calls end. If exceeded, further ones get no
+    flow-control window: see `request_budget`. 0: no limit, and streams start with `recv_window_bytes`."""
+
     stream_high_bytes: int = MIB
     """High watermark of the messages queued for one call: from here on `send` returns False."""
 

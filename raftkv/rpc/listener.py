@@ -268,6 +268,7 @@ class Listener:
         now = self._loop.time()
         for protocol in list(self._protocols):
             protocol.on_tick(now)
+        self._context.request_budget.on_tick()
         if self._handshakes is not None:
             self._handshakes.on_tick(now)
 

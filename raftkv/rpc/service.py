@@ -158,6 +158,8 @@ class Method(NamedTuple):
     """Gets what the handler raises, and returns the status for the call. None: the exception is a bug."""
     is_write: bool = False
     """Once it has a response, it may have changed something."""
+    is_budgeted: bool = False
+    """A large request waits for `Limits.request_budget_bytes`. Only for unary calls that end soon."""
 
     def undelivered(self, code: Code, text: str) -> tuple[Code, str]:
         """The status for a response that cannot be sent. For a write, it must not say that nothing has changed."""

@@ -63,7 +63,9 @@ class KV:
         quota: Quota,
         compactor: Compactor,
         max_txn_ops: int,
+        may_wait: Callable[[int], bool] | None = None,
     ) -> None:
+        """`may_wait`: see `Writes`."""
         self._context = context
         self._auth = context.auth
         self._parts = parts
@@ -71,7 +73,7 @@ class KV:
         self._quota = quota
         self._compactor = compactor
         self._max_txn_ops = max_txn_ops
-        self._writes = Writes(context, parts, quota, max_txn_ops)
+        self._writes = Writes(context, parts, quota, max_txn_ops, may_wait)
         counts = context.registry
         self._puts, self._deletions, self._txns = counts["Put"], counts["DeleteRange"], counts["Txn"]
         self._ranges = counts["Range"]

@@ -14,6 +14,7 @@ from raftkv.api.grpc.long_read import wait_for
 from raftkv.api.long_call import start_unary
 from raftkv.api.txn_check import TxnSummary
 from raftkv.fair_queue import FairQueue
+from raftkv.observability.limit_hits import HITS, Limit
 from raftkv.pb import rpc_pb2
 from raftkv.scheduler import Signal
 from raftkv.server.maintenance.list_budget import LARGE_BYTES, MAX_REPLY_BYTES
@@ -23,7 +24,7 @@ from raftkv.state.apply.response_size import ResponseSize, newest_bytes
 from raftkv.state.apply.work import scans_too_much
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import Callable, Generator
 
     from raftkv.api.context import ApiContext
     from raftkv.api.grpc.long_read import ReadParts
@@ -38,7 +39,18 @@ MAX_WAITING_TXNS: Final = 10_000
 
 
 class Writes:
-    def __init__(self, context: ApiContext, parts: ReadParts, quota: Quota, max_txn_ops: int) -> None:
+    def __init__(
+        self,
+        context: ApiContext,
+        parts: ReadParts,
+        quota: Quota,
+        max_txn_ops: int,
+        may_wait: Callable[[int], bool] | None,
+    ) -> None:
+        """`may_wait`: whether writes of this total size may wait here. It bounds those that flow control does not hold
+        back, such as the gateway's."""
+        self._may_wait = may_wait
+        self._waiting_bytes = 0
         self._context = context
         self._parts = parts
         self._quota = quota
@@ -55,16 +67,18 @@ class Writes:
         if size_bytes <= LARGE_BYTES:
             self._context.propose(call, kind, message, operations=operations)
         else:
-            self._start(call, self._propose_large(call, kind, message, operations, size_bytes))
+            self._start(call, message, self._propose_large(call, kind, message, operations, size_bytes))
 
     def propose_delete(self, call: Call, request: rpc_pb2.DeleteRangeRequest, message: bytes) -> None:
         """For an interval."""
         txn = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_delete_range=request)])
-        self._start(call, self._check_and_propose(call, Kind.DELETE_RANGE, message, txn, TxnSummary.of(txn, 1)))
+        self._start(
+            call, message, self._check_and_propose(call, Kind.DELETE_RANGE, message, txn, TxnSummary.of(txn, 1))
+        )
 
     def propose_txn(self, call: Call, txn: rpc_pb2.TxnRequest, message: bytes, summary: TxnSummary) -> None:
         if summary.scans or summary.returned_keys > 1:
-            self._start(call, self._check_and_propose(call, Kind.TXN, message, txn, summary))
+            self._start(call, message, self._check_and_propose(call, Kind.TXN, message, txn, summary))
         elif summary.returned_keys:
             self.propose_with_key(call, Kind.TXN, message, summary.returned_key, summary.operations)
         else:
@@ -72,10 +86,21 @@ class Writes:
 
     def propose_long_txn(self, call: Call, message: bytes) -> None:
         """For one that is not validated yet. It is parsed again in its turn."""
-        self._start(call, self._long_txn(call, message))
+        self._start(call, message, self._long_txn(call, message))
 
-    def _start(self, call: Call, job: Job) -> None:
-        start_unary(self._parts.scheduler, call, job)
+    def _start(self, call: Call, message: bytes, job: Job) -> None:
+        if self._may_wait is None or self._may_wait(self._waiting_bytes + len(message)):
+            start_unary(self._parts.scheduler, call, self._counted(len(message), job))
+        else:
+            HITS.add(Limit.WRITE_BYTES)
+            reject(call, errors.TOO_MANY_REQUESTS)
+
+    def _counted(self, size_bytes: int, job: Job) -> Job:
+        self._waiting_bytes += size_bytes
+        try:
+            yield from job
+        finally:
+            self._waiting_bytes -= size_bytes
 
     def _long_txn(self, call: Call, message: bytes) -> Job:
         with (yield from self._long_txns.wait(call)) as ticket:

@@ -333,7 +333,8 @@ REQUESTS: Final = (
         "268435456",
         Group.REQUESTS,
         "Maximum size of each queue of writes, and of the pending requests and the unread responses of one "
-        "connection. Never less than 32 of the largest requests. raftkv only.",
+        "connection. Large writes are delayed at a quarter of it. Never less than 32 of the largest requests. "
+        "raftkv only.",
         minimum=0,
     ),
     Setting(

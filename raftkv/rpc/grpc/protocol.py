@@ -136,6 +136,11 @@ class MessageReader:
         self._limit = max_message_bytes
         self._gzip = gzip
 
+    @property
+    def expected_bytes(self) -> int:
+        """The full size of the incomplete message. 0 if there is none, or its prefix is incomplete."""
+        return self.buffered_bytes + self._missing if self._missing else 0
+
     def feed(self, payload: bytes | memoryview) -> Iterator[bytes]:
         """Messages completed by this payload, each decompressed only when it is asked for. Consume all of them before
         the next call. Raises RpcError when one is invalid."""

@@ -27,6 +27,7 @@ from raftkv.rpc.grpc.protocol import (
 from raftkv.rpc.grpc.server_context import CallHead, ConnectionInfo
 from raftkv.rpc.http2.connection import Http2Connection, Stream
 from raftkv.rpc.http2.frames import END_HEADERS, END_STREAM, HEADERS, ErrorCode
+from raftkv.rpc.request_budget import RequestShare
 from raftkv.rpc.service import (
     TEXT_DEADLINE,
     Method,
@@ -77,6 +78,7 @@ class ServerCall(ServerStream):
         "_receiver",
         "_request",
         "_responded",
+        "_share",
         "_tick",
         "cancelled",
         "deadline",
@@ -106,6 +108,7 @@ class ServerCall(ServerStream):
         self._responded = False
         self._partial_bytes = 0
         self._received_bytes = 0
+        self._share: RequestShare | None = None
 
     # --- called by handlers
 
@@ -302,8 +305,21 @@ class ServerCall(ServerStream):
         self._on_data_slow(bytes(payload), end_stream)
 
     def accepts_more(self) -> bool:
-        """Requests cause responses, so a client that does not read those cannot send more than one window."""
-        return not self.throttled
+        """Requests cause responses, so a client that does not read those cannot send more than one window. A
+        large write gets more only with its share of the request budget."""
+        reader, budget = self._reader, self.info.context.request_budget
+        if self._share is not None:
+            return not budget.is_waiting(self._share)
+        if self.done or reader is None or not self.method.is_budgeted:
+            return not self.throttled
+        if not reader.expected_bytes or not self.connection.limits.request_budget_bytes:
+            return True
+        self._share = budget.acquire(self.connection, reader.expected_bytes, self._on_granted)
+        return False
+
+    def _on_granted(self) -> None:
+        if not self.connection.closing and not self.connection.closed:
+            self.connection.refill(self)
 
     def on_end_sent(self) -> None:
         self.local_closed = True
@@ -386,6 +402,10 @@ class ServerCall(ServerStream):
         if self.connection.partial_bytes > self.connection.limits.max_partial_bytes:
             HITS.add(Limit.REQUEST_BYTES)
             raise RpcError(Code.RESOURCE_EXHAUSTED, _TEXT_PENDING)
+        if self._share is not None:
+            self._share.received_bytes = self._partial_bytes
+            if self.remote_closed:
+                self.info.context.request_budget.on_received(self._share)
         if self.remote_closed:
             self._on_half_close()
 
@@ -411,6 +431,9 @@ class ServerCall(ServerStream):
         """Account for request bytes that this call keeps in memory."""
         self.connection.partial_bytes += size_bytes - self._partial_bytes
         self._partial_bytes = size_bytes
+        if not size_bytes and self._share is not None:
+            share, self._share = self._share, None
+            self.info.context.request_budget.release(share)
 
     def _respond(self) -> None:
         self._responded = True

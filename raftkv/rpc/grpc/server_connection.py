@@ -112,7 +112,7 @@ class ServerConnection(Http2Connection[ServerStream]):
             frames.settings(
                 {
                     frames.SETTINGS_MAX_CONCURRENT_STREAMS: limits.max_concurrent_streams,
-                    frames.SETTINGS_INITIAL_WINDOW_SIZE: limits.recv_window_bytes,
+                    frames.SETTINGS_INITIAL_WINDOW_SIZE: self.first_window_bytes,
                     frames.SETTINGS_MAX_FRAME_SIZE: frames.LARGEST_FRAME_BYTES,
                     frames.SETTINGS_MAX_HEADER_LIST_SIZE: limits.max_header_list_bytes,
                 }

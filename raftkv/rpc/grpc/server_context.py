@@ -25,6 +25,7 @@ from raftkv.rpc.http2.headers import (
 )
 from raftkv.rpc.http_exchange import HttpHandler
 from raftkv.rpc.limits import Limits
+from raftkv.rpc.request_budget import RequestBudget
 from raftkv.rpc.service import Method, MethodKind, Routes, unimplemented_text
 from raftkv.rpc.stats import MethodStats, Stats
 
@@ -81,6 +82,7 @@ class ServerContext:
         self.limits: Final = limits
         self.stats: Final = stats
         self.deadlines: Final = Deadlines(request_sweep)
+        self.request_budget: Final = RequestBudget(limits.request_budget_bytes)
         self._heads: dict[tuple[Header, ...], CallHead] = {}
 
     def interpret(self, headers: list[Header]) -> tuple[CallHead, float | None]:

@@ -17,6 +17,7 @@ from raftkv.rpc.http2.flood import FloodLimit
 from raftkv.rpc.http2.frames import ErrorCode, Http2Error
 from raftkv.rpc.http2.outbox import OutboundStream, Outbox
 from raftkv.rpc.limits import Limits
+from raftkv.rpc.request_budget import FIRST_WINDOW_BYTES
 from raftkv.rpc.stats import Stats
 from raftkv.scheduler import Flow
 
@@ -46,7 +47,7 @@ class Stream(OutboundStream):
         super().__init__(stream_id, outbox.initial_window)
         self.connection = connection
         self.outbox = outbox
-        self.recv_window: int = connection.stream_window_bytes
+        self.recv_window: int = connection.first_window_bytes
         self.local_closed = False
         self.remote_closed = False
 
@@ -117,6 +118,7 @@ class Http2Connection(Generic[S]):
         "_tail",
         "closed",
         "closing",
+        "first_window_bytes",
         "flow",
         "interrupted",
         "last_peer_stream",
@@ -166,7 +168,8 @@ class Http2Connection(Generic[S]):
         """Incomplete messages and pending large requests of all streams. Bounded by Limits.max_partial_bytes."""
         self.last_received_at = now
         self.stream_window_bytes = limits.recv_window_bytes
-        self.stream_refill_bytes = limits.recv_window_bytes // 2
+        self.first_window_bytes: int = FIRST_WINDOW_BYTES if limits.request_budget_bytes else limits.recv_window_bytes
+        self.stream_refill_bytes = self.first_window_bytes // 2
         # The connection's window can grow beyond the default, but not shrink below it (section 6.9.2).
         self._recv_full = max(limits.recv_window_bytes, frames.DEFAULT_WINDOW)
         self._recv_window = self._recv_full
@@ -342,7 +345,7 @@ class Http2Connection(Generic[S]):
         self.streams.pop(stream.id, None)
 
     def refill(self, stream: Stream) -> None:
-        """Restore the stream's receive window to its initial size."""
+        """Open the stream's receive window to its full size."""
         self.outbox.control(frames.window_update(stream.id, self.stream_window_bytes - stream.recv_window))
         stream.recv_window = self.stream_window_bytes
 

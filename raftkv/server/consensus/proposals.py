@@ -32,6 +32,8 @@ class ErrorOf(Protocol):
 
 MAX_ENTRY_BYTES: Final = 1 << 20
 """A batch is closed when it has grown to this; one request may be larger. Also the most that one append carries."""
+MAX_ABANDONED_BYTES: Final = 16 << 20
+"""A longer queue is searched for requests whose client has gone. Those no longer count towards the request budget."""
 
 Waiter: TypeAlias = "tuple[Finish[Any], Any]"
 """A callback and its context."""
@@ -244,6 +246,8 @@ class Proposals:
 
     def expire(self, before: float, error_of: ErrorOf) -> None:
         """Fail all requests that arrived before that time. Those in the log may still be applied later."""
+        if self._bytes > MAX_ABANDONED_BYTES:
+            self.drop_abandoned()
         if self._since and self._since[0] < before:
             count = bisect_left(self._since, before)
             late = list(zip(self._waiters[:count], self._since[:count], strict=True))

@@ -229,3 +229,9 @@ def test_client_version_must_be_utf8(version: str | None, rejected: bool) -> Non
 
 def test_every_method_checks_the_client_version(router: Router) -> None:
     assert {method.admit for method in router.routes.values()} == {check_client_version}
+
+
+def test_only_writes_that_end_soon_wait_for_the_request_budget(fake_node: FakeNode) -> None:
+    names = ["etcdserverpb.KV/Put", "etcdserverpb.KV/Txn", "etcdserverpb.KV/Range", "v3electionpb.Election/Campaign"]
+    routes = Admission(fake_node.context(), fake_node, 128, dict.fromkeys(names, print)).routes()
+    assert [routes[f"/{name}".encode()].is_budgeted for name in names] == [True, True, False, False]

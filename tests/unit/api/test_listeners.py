@@ -250,6 +250,7 @@ def test_the_wildcard_is_ipv4_if_another_program_has_the_ipv6_port(bound_urls: l
 def test_lim_01_several_large_requests_may_be_in_flight(size: str) -> None:
     limits = _limits(load([f"--max-request-bytes={size}"], {}))
     assert limits.max_partial_bytes >= 32 * limits.max_message_bytes
+    assert 8 * limits.max_message_bytes <= limits.request_budget_bytes < limits.max_partial_bytes
 
 
 @pytest.mark.parametrize(

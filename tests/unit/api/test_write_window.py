@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from raftkv.api.write_window import BYTES_PER_OPERATION, WINDOW, WriteWindows
+from raftkv.server.consensus.proposals import MAX_ABANDONED_BYTES
 from raftkv.server.errors import RequestTimedOut, TooManyRequests
 from tests.support.fakes import FakeCall
 
@@ -67,6 +68,16 @@ def test_an_abandoned_write_is_not_proposed(pipeline: Pipeline) -> None:
     pipeline.calls[2].cancelled = True
     pipeline.complete_first()
     assert pipeline.names == [b"b", b"d"]
+
+
+def test_abandoned_writes_do_not_pile_up_behind_a_stalled_window(pipeline: Pipeline) -> None:
+    large = bytes(MAX_ABANDONED_BYTES // 4)
+    for _ in range(20):
+        pipeline.write("greedy", large).cancelled = True
+        assert pipeline.windows._waiting_bytes < 2 * MAX_ABANDONED_BYTES
+    for _ in range(2):
+        pipeline.complete_first()
+    assert pipeline.names == [b"c", b"d"]
 
 
 def test_waiting_writes_time_out_with_the_one_before_them(pipeline: Pipeline) -> None:

@@ -99,6 +99,13 @@ def test_full_queue_rejects_by_count_and_by_bytes(queue: Queue) -> None:
     assert queue.results == [], "`add` reports a rejection, and no callback is called"
 
 
+def test_abandoned_requests_leave_a_long_queue_before_they_time_out(queue: Queue) -> None:
+    queue.add(SimpleNamespace(cancelled=True), bytes(module.MAX_ABANDONED_BYTES))
+    queue.add(SimpleNamespace(cancelled=False), b"wanted")
+    queue.proposals.expire(0.0, lambda *_, **__: RequestTimedOut())
+    assert queue.take()[1] == [b"wanted"]
+
+
 def test_queued_bytes_are_recounted_after_partial_batch(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_ENTRY_BYTES", 20)
     queue.proposals.max_queued_bytes = 30
