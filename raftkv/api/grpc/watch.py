@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from raftkv.api.errors import COMPACTED, NO_LEADER, STOPPED, TOO_MANY_REQUESTS, Status, reject, status_of
 from raftkv.api.forwarded_call import ObservedCall
@@ -29,7 +29,6 @@ from raftkv.state.mvcc.watch import EventBatch, Watcher, WatchHub, WatchRangeEmp
 if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers
     from raftkv.api.leader_watch import LeaderWatch
-    from raftkv.api.rate_limits import RateLimiter
     from raftkv.rpc.service import Call
     from raftkv.state.auth import Identity
 
@@ -45,6 +44,11 @@ _DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 _EMPTY_RANGE: Final = "mvcc: watcher range is empty"
 
 
+class Limiter(Protocol):
+    def delay_watcher(self, call: Call, on_admitted: Callable[[], None]) -> Callable[[], object] | None:
+        """See `RateLimiter.delay_watcher`."""
+
+
 class WatchService:
     """The open streams."""
 
@@ -56,7 +60,7 @@ class WatchService:
         watch_leader: Callable[[Call], LeaderWatch],
         progress_interval_s: Callable[[], float],
         max_response_bytes: int,
-        limiter: RateLimiter | None = None,
+        limiter: Limiter | None = None,
         max_watchers: int = 0,
         max_queued_bytes: int = DEFAULT_LIMITS.max_queued_bytes,
     ) -> None:
