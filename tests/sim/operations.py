@@ -298,11 +298,10 @@ class Operator:
                 )
 
     async def _retire(self, old: Machine) -> None:
-        """Remove a member, and shut it down once a quorum of the others knows. Until then they may need its vote."""
+        """Remove a member, and shut it down once those that stay know of it. Until then they may need its vote."""
         old.leave()
         await self._until(lambda each: old.peer_url not in each, self._remove, old.peer_url)
-        others = [each for each in self._simulation.voters() if each is not old]
-        while 2 * sum(_has_removed(each, old) for each in others) <= len(others):
+        while not all(each.may_fail or _has_removed(each, old) for each in self._simulation.voters()):
             await asyncio.sleep(RETRY_S)
         old.is_member = old.is_on = False
 
