@@ -38,6 +38,7 @@ RARE_BUGS = {
     "checkpoint_unpinned_early",
     "event_lost_with_new_store",
     "expiry_of_old_leader",
+    "forwarded_change_trusted",
     "later_rounds_confirmed",
     "learner_counted",
     "live_key_compacted",
