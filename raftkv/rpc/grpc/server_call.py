@@ -312,9 +312,10 @@ class ServerCall(ServerStream):
             return not budget.is_waiting(self._share)
         if self.done or reader is None or not self.method.is_budgeted:
             return not self.throttled
-        if not reader.expected_bytes or not self.connection.limits.request_budget_bytes:
-            return True
-        self._share = budget.acquire(self.connection, reader.expected_bytes, self._on_granted)
+        connection = self.connection
+        if reader.expected_bytes <= connection.first_window_bytes or not connection.limits.request_budget_bytes:
+            return True  # it cannot be made to wait, so with a share it would starve those that can
+        self._share = budget.acquire(connection, reader.expected_bytes, self._on_granted)
         return False
 
     def _on_granted(self) -> None:

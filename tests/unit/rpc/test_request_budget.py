@@ -70,6 +70,15 @@ def test_other_calls_of_the_connection_do_not_wait() -> None:
     assert (sender.granted(), len(sender.service.held)) == ([1, 5, 7], 1)
 
 
+def test_writes_that_never_wait_do_not_starve_a_large_one() -> None:
+    sender, small = Sender(), message(bytes(60_000))
+    sender.headers(1, request(HOLD))
+    for at in range(0, len(small), 16_384):
+        sender.data(1, small[at : at + 16_384], end=at + 16_384 >= len(small))
+    sender.begin(3)
+    assert (len(sender.service.held), 3 in sender.granted()) == (1, True)
+
+
 def test_slow_request_counts_and_so_does_a_stalled_one_that_continues() -> None:
     sender = Sender()
     sender.begin(1)
