@@ -109,7 +109,7 @@ class Reconfiguration:
     def _rejection(self, change: _Change) -> Exception | None:
         """The reason why this change must not be proposed now, if there is one."""
         members, member_id, strict = self._members, change.member_id, self._strict
-        links = self._connectivity(checks.STEADY_S)
+        links = self._connectivity(checks.STEADY_S, member_id)
         try:
             if change.operation == MemberChange.REMOVE:
                 checks.check_remove(members, member_id, links, strict=strict)
@@ -127,7 +127,8 @@ class Reconfiguration:
 
     def _costs_quorum(self, forwarded: MemberChange) -> bool:
         """The leader's check of a follower's change. Any connection counts: the follower has checked their age."""
-        links, member_id = self._connectivity(0.0), forwarded.member.ID
+        member_id = forwarded.member.ID
+        links = self._connectivity(0.0, member_id)
         try:
             if forwarded.operation == MemberChange.ADD:
                 checks.check_add(self._members, Member(member_id, ()), links, strict=True, max_learners=0)
@@ -137,13 +138,13 @@ class Reconfiguration:
             return True
         return False
 
-    def _connectivity(self, steady_s: float) -> checks.Links:
-        now = self._clock()
-        return checks.Links(
-            own_id=self._own_id,
-            connected={each.id for each in self._members if self._links.reaches(each.id)},
-            steady=self._timeout_errors.connected_for(steady_s, now),
-        )
+    def _connectivity(self, steady_s: float, changed_id: int) -> checks.Links:
+        connected = {each.id for each in self._members if self._links.reaches(each.id)}
+        steady = self._timeout_errors.connected_for(steady_s, self._clock())
+        if changed_id not in connected and self._links.can_send(changed_id):
+            # It gets only small messages, but the quorum may depend on it. So the others alone decide its removal.
+            return checks.Links(self._own_id, connected | {changed_id}, steady | {changed_id})
+        return checks.Links(self._own_id, connected, steady)
 
     # --- one at a time ------------------------------------------------------------------------------------------------
 
@@ -192,7 +193,7 @@ class Reconfiguration:
     @property
     def _reaches_leader(self) -> bool:
         """Otherwise a change would be lost, and block the next ones until it has timed out."""
-        return self._rawnode.is_leader or self._links.reaches(self._rawnode.lead)
+        return self._rawnode.is_leader or self._links.can_send(self._rawnode.lead)
 
     @property
     def _may_change(self) -> bool:

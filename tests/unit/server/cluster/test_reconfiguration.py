@@ -70,7 +70,12 @@ class Harness:
         self.results: list[tuple[Any, Any]] = []
         self.raft = raft_node(self.loop, self, first_number=FIRST)
         self.proposals = self.raft.proposals
-        links: Any = SimpleNamespace(reaches=lambda member_id: self.since.get(member_id) is not None)
+        self.small_only: set[int] = set()
+        """Members whose link passes only small messages."""
+        links: Any = SimpleNamespace(
+            reaches=lambda member_id: member_id in self.since and member_id not in self.small_only,
+            can_send=lambda member_id: member_id in self.since,
+        )
         waiting: Any = SimpleNamespace(
             connected_for=lambda _seconds, _now: self.steady, proposal_error=queue_timeout_error
         )
@@ -318,6 +323,26 @@ def test_disconnected_member_may_be_removed(harness: Harness) -> None:
     harness.steady.discard(TWO)
     harness.remove(TWO)
     assert harness.changes_proposed() == [(MemberChange.REMOVE, TWO)]
+
+
+@pytest.mark.parametrize("is_other_down", [False, True])
+def test_member_that_gets_only_small_messages_is_removed_if_the_others_are_a_quorum(
+    harness: Harness, is_other_down: bool
+) -> None:
+    harness.small_only.add(TWO)
+    harness.steady.discard(TWO)
+    if is_other_down:
+        del harness.since[ONE]
+        harness.steady.discard(ONE)
+    harness.remove(TWO)
+    assert (harness.rejections(), len(harness.proposed)) == (([UnhealthyCluster], 0) if is_other_down else ([], 1))
+
+
+def test_change_is_forwarded_over_a_link_that_passes_only_small_messages(harness: Harness) -> None:
+    harness.follow(ONE)
+    harness.small_only.add(ONE)
+    harness.remove(LEARNER)
+    assert harness.changes_proposed() == [(MemberChange.REMOVE, LEARNER)]
 
 
 def test_too_many_learners_are_rejected(harness: Harness) -> None:
