@@ -269,7 +269,7 @@ class Lessor:
         """
         clock = self._started_clock(now_s)
         lease = self._lease(lease_id)
-        if lease.expires_at_s > heard_s:
+        if heard_s < lease.expires_at_s <= now_s:
             lease.expires_at_s = math.inf
         if not clock.renew(lease, now_s):
             raise LeaseExpired(f"lease {lease_id:x} has expired and is about to be revoked")
