@@ -132,7 +132,9 @@ class ClientCall(Stream):
     )
 
     def __init__(self, channel: CallOwner, path: bytes, metadata: Metadata, timeout_s: float | None) -> None:
+        # `Stream.__init__` runs only later. Compiled, a subclass crashes if it sets or reads any other field of it.
         self.id = 0
+        self.queued_bytes = 0
         self.channel = channel
         self.path = path
         self.metadata = metadata
@@ -337,7 +339,6 @@ class StreamCall(ClientCall):
     ) -> None:
         super().__init__(channel, path, metadata, timeout_s)
         self._client = client
-        self.queued_bytes = 0
         self._early: list[bytes] = []
         """Messages sent before the call has a stream. `send` returns False above the high watermark."""
         self._early_bytes = 0
