@@ -29,12 +29,17 @@ class Elections:
         self._machines = machines
         self._enabled = enabled
 
-    def expect_to_stay(self, leader: Machine, for_s: float = STAYS_S) -> None:
-        """A fault begins that lets heartbeats reach a quorum in time. Only a higher priority may take over."""
-        if self._enabled and self._is_settled(leader) and self._is_preferred(leader):
-            self._world.after(for_s, self._check_stayed, leader, _term(leader))
+    def expect_to_stay(self, leader: Machine, for_s: float = STAYS_S, *, may_transfer: bool = False) -> None:
+        """A fault begins that lets heartbeats reach a quorum in time. Only a higher priority may take over.
 
-    def _check_stayed(self, leader: Machine, term: int) -> None:
+        `may_transfer`: so may a member that reaches more members. A new link counts only once a padded probe has
+        passed, which on a slow uplink takes longer than the simulator's shortened wait for a stable rank."""
+        if self._enabled and self._is_settled(leader) and self._is_preferred(leader):
+            self._world.after(for_s, self._check_stayed, leader, _term(leader), may_transfer, _transfers(leader))
+
+    def _check_stayed(self, leader: Machine, term: int, may_transfer: bool, earlier: set[object]) -> None:
+        if may_transfer and _transfers(leader) - earlier:
+            return
         if not leader.leads or _term(leader) != term:
             self._world.violations.append(f"{leader.name} was deposed in term {term} although it was healthy")
 
@@ -67,6 +72,11 @@ class Elections:
 
     def _is_preferred(self, machine: Machine) -> bool:
         return machine.config().leader_priority == max(each.config().leader_priority for each in self._machines)
+
+
+def _transfers(machine: Machine) -> set[object]:
+    """Those that it has recently started to a member of a higher rank."""
+    return set() if machine.node is None else set(machine.node._leader_priority._backoff.items())
 
 
 def _term(machine: Machine) -> int:

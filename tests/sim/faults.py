@@ -459,7 +459,7 @@ class Nemesis:
     def congest_catch_up(self, size_bytes: int, bytes_per_s: float) -> None:
         """A follower misses large values, and then gets them, or a snapshot, over the leader's slow uplink."""
         if (leader := self._leader()) is not None:
-            self._elections.expect_to_stay(leader, LOAD_S)
+            self._elections.expect_to_stay(leader, LOAD_S, may_transfer=True)
             self.switch_off(self._rng.choice([name for name in self._machines if name != leader.name]), DOWN_S)
             self._clients.put_large_values(leader.name, size_bytes, DOWN_S)
             self._world.after(DOWN_S, self._inject, self.limit_bandwidth, leader.name, LOAD_S - DOWN_S, bytes_per_s)
