@@ -31,6 +31,7 @@ These stop the member; the text says what happened and what to do.
 
 from __future__ import annotations
 
+from enum import Enum
 from typing import TYPE_CHECKING, Final
 
 from raftkv.raft import WalCorrupt
@@ -124,6 +125,19 @@ class Diverged(StopReason):
     pass
 
 
+class Cause(Enum):
+    """Why data counts as corrupt. The values are part of the marker's file name."""
+
+    DAMAGED = "damaged"
+    """A file is missing or fails a check. The records that verify are right."""
+    DIVERGED = "diverged"
+    """The majority has other data, so even records that verify may be wrong."""
+    ABSORBED = "absorbed"
+    """The only voter has salvaged its WAL into the store, and is replacing it. The old one is no longer needed."""
+    UNKNOWN = "unknown"
+    """The marker does not say."""
+
+
 class Corrupt(StopReason):
     """The stored data of this member is wrong. The text only says what was found; `server.repair` adds what to do."""
 
@@ -131,9 +145,13 @@ class Corrupt(StopReason):
     """For file names, metrics and logs."""
     name = "store"
 
+    def __init__(self, text: str, cause: Cause = Cause.DAMAGED) -> None:
+        super().__init__(text)
+        self.cause = cause
+
 
 CHECKSUMS_INTACT: Final = "although its checksums are intact"
-"""In the text of a `Corrupt`, and so in its marker: the member has diverged, and its records must not be salvaged."""
+"""In the text of a divergence. 0.3.0 looks for it in the marker."""
 
 
 class CorruptWal(Corrupt):

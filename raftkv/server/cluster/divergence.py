@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.cluster.hash_vote import Ballot, BallotRequest, Tally, fetch_state_hashes, poll, report_diverged
-from raftkv.server.errors import CHECKSUMS_INTACT, Corrupt, Diverged, NodeError
+from raftkv.server.errors import CHECKSUMS_INTACT, Cause, Corrupt, Diverged, NodeError
 from raftkv.server.hooks import Hook
 from raftkv.state.apply import CORRUPT, Kind, first_difference
 from raftkv.storage.backend import CorruptionError
@@ -277,7 +277,7 @@ class Divergence:
         text += f", {CHECKSUMS_INTACT}"
         obstacle = self._forbids_repair()
         if not obstacle:
-            self._raft.lifecycle.end(Corrupt(text))
+            self._raft.lifecycle.end(Corrupt(text, Cause.DIVERGED))
             return
         await report_diverged(self._links, member_id, index)
         self._raft.lifecycle.end(

@@ -32,12 +32,12 @@ from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
 from raftkv.server.bootstrap.initial_cluster import fetch_members
-from raftkv.server.errors import Corrupt, CorruptWal
+from raftkv.server.errors import Cause, Corrupt, CorruptWal
 from raftkv.server.repair import kept_files
 from raftkv.server.repair.conflict import CONFLICT, clear_conflict, has_conflict
 from raftkv.server.repair.history import SALVAGED, Repair, add_to_history
 from raftkv.server.repair.identity import SavedIdentity, read_identity, salvage_identity, wal_location, write_identity
-from raftkv.server.repair.marker import clear_marker, read_marker, write_marker
+from raftkv.server.repair.marker import WAL_ABSORBED, clear_marker, read_marker, write_marker
 from raftkv.server.repair.survey import REPLACE, Unrepairable, name_of, survey, verify_peer
 from raftkv.server.repair.threads import run_detached
 from raftkv.server.transport import (
@@ -91,9 +91,6 @@ Progress = Callable[[int, int], None]
 APPLY_WAIT_S: Final = 3.0
 """How long a peer may take to apply the leader's last entry."""
 RETRY_S: Final = 0.1
-
-WAL_ABSORBED: Final = "the WAL is corrupt, and its entries were salvaged into the store"
-"""The text of the marker while the only voter replaces its WAL. After a crash, the old one is not needed."""
 
 _REPLACE: Final = "Remove this member from the cluster and add it again, with an empty data directory"
 _TRY_ANOTHER: Final = "Nothing was changed. Try again, or with another member"
@@ -253,7 +250,8 @@ class Rebuild:
             base = LogPosition(salvaged.applied, salvaged.term)
             later = [wal.entries[index] for index in range(base.index + 1, wal.last_index + 1)]
             assert self.found is not None
-            self._mark_wal_lost(self.found if peer_urls or later else CorruptWal(WAL_ABSORBED), tuple(peer_urls))
+            found = self.found if peer_urls or later else CorruptWal(WAL_ABSORBED, Cause.ABSORBED)
+            self._mark_wal_lost(found, tuple(peer_urls))
             self._replace_wal(base, max(wal.hard_state.term, base.term), wal.hard_state.vote, later)
         self._finish(SALVAGED, size_bytes, salvaged.losses.history_before)
 

@@ -21,9 +21,9 @@ from raftkv.pb import peer_pb2
 from raftkv.raft import EntryType
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.service import Service
-from raftkv.server.errors import CHECKSUMS_INTACT
-from raftkv.server.repair.marker import read_marker
-from raftkv.server.repair.rebuild import WAL_ABSORBED
+from raftkv.server.errors import Cause, Corrupt, CorruptWal
+from raftkv.server.repair.marker import read_marker_of
+from raftkv.server.repair.salvage_decision import Decision, Facts, decide, distrust
 from raftkv.server.repair.threads import run_detached
 from raftkv.server.transport import Identity, protocol
 from raftkv.server.transport.link import peer_channel
@@ -75,6 +75,8 @@ class SelfSalvage:
         """No records of peers can help."""
         self._grace_until_s: float | None = None
         self._answers: set[asyncio.Task[None]] = set()
+        self.decision: Decision | None = None
+        """That of the last attempt."""
         self.obstacle = ""
         """Why the last attempt has failed. Empty if there was none since the last new records."""
 
@@ -87,42 +89,48 @@ class SelfSalvage:
             raise StartError(f"salvaging it failed: {failure}", remedy_for(failure)) from failure
 
     async def _attempt(self, urls: Sequence[str], stranded: frozenset[int]) -> bool:
+        """Gathers the facts that `decide` asks for, and salvages the store if it says so."""
         responses = await asyncio.gather(*(self._call(url, Wanted([], [])) for url in urls))
-        donors = {each.member_id: (url, each) for url, each in zip(urls, responses, strict=True) if each is not None}
+        donors = {each.member_id: url for url, each in zip(urls, responses, strict=True) if each is not None}
         stores = await self._open()
-        if not stores:
-            self._is_hopeless = True
-            self.obstacle = "" if urls else "no record of the store can be verified"
+        facts = Facts(
+            own_id=self._rebuild.ids.member_id,
+            cause=self._cause(Corrupt),
+            has_peers=bool(urls),
+            has_records=bool(stores),
+            stored_voters=frozenset(stores[0].conf_state.voters if stores else ()),
+            donors=frozenset(donors),
+            stranded=stranded,
+            are_donors_stuck=all(each.is_stuck for each in responses if each is not None),
+        )
+        is_only_voter = facts.voters == {facts.own_id}
+        if decide(facts) is Decision.READ_WAL:
+            self._wal = self._wal or await run_detached(partial(self._read_wal, is_only_voter=is_only_voter))
+            facts = facts._replace(has_promises=self._rebuild.has_wal or _has_promises(self._wal, stores[0]))
+        if decide(facts) is Decision.FETCH:
+            facts = await self._fetch(facts, stores[0], donors)
+        decision = self.decision = decide(facts)
+        if decision.is_final:
+            self._is_hopeless, self.obstacle = True, decision.value
+        if decision is not Decision.SALVAGE:
             return False
-        gaps, own_id = stores[0], self._rebuild.ids.member_id
-        voters = set(gaps.conf_state.voters) or {own_id, *donors}
-        absent = voters - {own_id, *donors}
-        # Half of the voters elect no leader, but one of them that is down may return with an intact store.
-        may_get_snapshot = 2 * len(absent) > len(voters) or (2 * len(absent) == len(voters) and not absent <= stranded)
-        if urls and not donors and (may_get_snapshot or not gaps.conf_state.voters):
-            return False
-        is_only_voter = voters == {own_id}
-        wal = self._wal = self._wal or await run_detached(partial(self._read_wal, is_only_voter=is_only_voter))
-        if urls and not self._rebuild.has_wal and not _has_promises(wal, stores[0]):
-            self._is_hopeless, self.obstacle = True, "its last vote or its last entries are corrupt"
-            return False
+        assert self._wal is not None
+        is_repaired = await self._salvage(stores, self._wal, is_only_voter=is_only_voter)
+        self._had |= facts.donors
+        return is_repaired
+
+    async def _fetch(self, facts: Facts, gaps: Gaps, donors: dict[int, str]) -> Facts:
+        """Asks the donors for the missing records, and returns the facts after that."""
         await run_detached(gaps.wanted)
-        for member_id, (url, _) in donors.items():
+        for member_id, url in donors.items():
             if member_id not in self._had and not await self._fill(gaps, url):
-                return False
+                return facts._replace(is_donor_silent=True)
         if not gaps.is_whole:
-            self._had |= set(donors)
+            self._had |= facts.donors
             now_s = asyncio.get_running_loop().time()
             self._grace_until_s = self._grace_until_s or now_s + GRACE_S
-            if urls and (may_get_snapshot or ((absent or stranded) and now_s < self._grace_until_s)):
-                return False
-            if not all(response.is_stuck for _, response in donors.values()):
-                return False
-        if self.obstacle:
-            return False
-        is_repaired = await self._salvage(stores, wal, is_only_voter=is_only_voter)
-        self._had |= set(donors)
-        return is_repaired
+            facts = facts._replace(is_in_grace=now_s < self._grace_until_s)
+        return facts._replace(is_whole=gaps.is_whole, has_failed=bool(self.obstacle))
 
     async def _salvage(self, stores: list[Gaps], wal: WalRemains, *, is_only_voter: bool) -> bool:
         scratch = self._rebuild.store_dir / SALVAGE_DIR_NAME
@@ -151,8 +159,13 @@ class SelfSalvage:
         _log.warning("salvaged the store; check the disk", extra={"kv": fields})
         return True
 
+    def _cause(self, kind: type[Corrupt]) -> Cause:
+        """Without a marker, this start has found the damage."""
+        marked = read_marker_of(self._config.data_dir, kind)
+        return Cause.DAMAGED if marked is None else marked.cause
+
     def _read_wal(self, *, is_only_voter: bool) -> WalRemains:
-        if str(read_marker(self._config.data_dir)) == WAL_ABSORBED:
+        if self._cause(CorruptWal) is Cause.ABSORBED:
             return WalRemains()
         wal = read_remains(self._config.wal_dir, is_only_voter=is_only_voter) or WalRemains()
         # A WAL that counts as lost although it has no corrupt frame is missing, or ends too early.
@@ -160,10 +173,10 @@ class SelfSalvage:
         return wal
 
     async def _open(self) -> list[Gaps]:
-        """Empty if nothing would prove a record right: the member has diverged, or its format has no checksums."""
+        """Empty if nothing would prove a record right: see `distrust`, or the format has no checksums."""
 
         def read() -> list[Gaps]:
-            if CHECKSUMS_INTACT in str(read_marker(self._config.data_dir)):
+            if distrust(self._cause(Corrupt), has_peers=bool(self._peer_urls)) is not None:
                 return []
             return [Gaps(each) for each in remains_of_directory(self._rebuild.store_dir) if each.has_checksums]
 

@@ -30,6 +30,7 @@ from raftkv.server.repair.identity import read_identity, salvage_identity, wal_l
 from raftkv.server.repair.marker import clear_marker, read_marker, write_marker
 from raftkv.server.repair.rebuild import is_wal_lost, open_rebuild
 from raftkv.server.repair.salvage import SelfSalvage
+from raftkv.server.repair.salvage_decision import Decision
 from raftkv.server.repair.survey import NoQuorum, Unrepairable
 from raftkv.server.repair.threads import run_detached
 from raftkv.server.transport import PeerCallError
@@ -272,8 +273,7 @@ class Startup:
                     await serve_peers(salvage.service())
                 if await _is_salvaged(salvage, unable, frozenset(behind), reasons):
                     return None
-                if salvage.obstacle:
-                    reasons.append(f"{salvage.obstacle}. {_salvage_hint(self._config, has_peers=True)}")
+                reasons += self._why_not_salvaged(salvage)
             reasons = list(dict.fromkeys(reasons))
             if loop.time() >= until_s:
                 text = f"no peer could help within {timeout_s:g} s: {'; '.join(reasons)}"
@@ -283,6 +283,13 @@ class Startup:
                 _log.warning("repair failed, retrying", extra={"kv": {"reasons": reasons}})
             await asyncio.sleep(min(wait_s, until_s - loop.time()))
             wait_s = min(2 * wait_s, RETRY_S[1])
+
+    def _why_not_salvaged(self, salvage: SelfSalvage) -> list[str]:
+        if salvage.obstacle:
+            return [f"{salvage.obstacle}. {_salvage_hint(self._config, has_peers=True)}"]
+        if salvage.decision is None or salvage.decision is Decision.SALVAGE:
+            return []  # the attempt has failed with an error
+        return [f"its own store is not salvaged yet, because {salvage.decision.value}"]
 
     async def _find_sources(self, rebuild: Rebuild, urls: Sequence[str], reasons: list[str]) -> dict[str, int]:
         """The ids of running members by their peer URLs, the most up-to-date first. The members at `urls` may know of

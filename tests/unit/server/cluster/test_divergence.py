@@ -19,7 +19,7 @@ from raftkv.server.cluster import divergence as module
 from raftkv.server.cluster import lost_votes
 from raftkv.server.cluster.divergence import Divergence, Subject
 from raftkv.server.cluster.hash_vote import Ballot, BallotRequest, fetch_state_hashes
-from raftkv.server.errors import Corrupt, Diverged
+from raftkv.server.errors import Cause, Corrupt, Diverged
 from raftkv.server.transport import PeerCallError
 from raftkv.server.transport.protocol import BALLOT, DIVERGED, STATE_HASHES
 from raftkv.state.apply import RecentHashes
@@ -223,6 +223,7 @@ async def test_outvoted_member_stops_although_its_links_to_the_majority_are_gone
     await harness.divergence._stop(Subject(BallotRequest.STATE, 45), [])
     [reason] = harness.stop_reasons
     assert isinstance(reason, Corrupt)
+    assert reason.cause is Cause.DIVERGED
     assert "diverged from the cluster at entry 45" in str(reason)
 
 
@@ -241,6 +242,7 @@ async def test_member_whose_checksums_fail_is_corrupt_although_the_majority_agre
     await harness.settle()
     [reason] = harness.stop_reasons
     assert isinstance(reason, Corrupt)
+    assert reason.cause is Cause.DAMAGED
     assert "checksum mismatch" in str(reason)
     assert (harness.alarms, harness.reports) == ([], [[], []])
     assert harness.divergence.on_poll(2, BallotRequest(position=45, is_vote=True)).checksums == Ballot.FAILED

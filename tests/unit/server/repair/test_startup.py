@@ -26,7 +26,7 @@ from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import build_routes
 from raftkv.server.bootstrap.data_dir import Booted, Ids, boot
-from raftkv.server.errors import CHECKSUMS_INTACT, Corrupt, CorruptWal
+from raftkv.server.errors import CHECKSUMS_INTACT, Cause, Corrupt, CorruptWal
 from raftkv.server.repair import conflict, history, kept_files, rebuild, salvage, startup, survey
 from raftkv.server.repair.history import read_history
 from raftkv.server.repair.identity import SavedIdentity, other_urls, write_identity
@@ -566,12 +566,36 @@ def _append(three: Three, hard_state: HardState, *entries: Entry) -> None:
         booted.wal.sync()
 
 
-async def test_a_store_that_has_diverged_is_not_salvaged(unaided: Three) -> None:
-    write_marker(unaided.config.data_dir, Corrupt(f"its hash differs, {CHECKSUMS_INTACT}"))
+def _diverged_on_a_full_disk(data_dir: Path) -> None:
+    write_marker(data_dir, Corrupt("", Cause.DIVERGED))
+
+
+def _diverged_before_the_wal_was_lost(data_dir: Path) -> None:
+    write_marker(data_dir, Corrupt("its hash differs", Cause.DIVERGED))
+    write_marker(data_dir, CorruptWal("a frame does not match its checksum"))
+
+
+DIVERGED: Final[dict[str, Callable[[Path], object]]] = {
+    "full disk": _diverged_on_a_full_disk,
+    "WAL too": _diverged_before_the_wal_was_lost,
+    "0.3.0": lambda path: (path / "member/corrupt-store").write_text(f"its hash differs, {CHECKSUMS_INTACT}"),
+    "0.3.0 on a full disk": lambda path: (path / "member/corrupt-store").touch(),
+}
+
+
+@pytest.mark.parametrize("marker", DIVERGED)
+async def test_a_store_that_may_have_diverged_is_not_salvaged(unaided: Three, marker: str) -> None:
+    DIVERGED[marker](unaided.config.data_dir)
     before = unaided.contents()
-    with pytest.raises(StartError, match="no peer could help"):
+    with pytest.raises(StartError, match=r"no peer could help.*differs? from that of the cluster.*raftkv salvage"):
         await unaided.start()
     assert (unaided.repaired, unaided.contents()) == ([], before)
+
+
+async def test_damage_that_was_recorded_on_a_full_disk_is_salvaged(unaided: Three) -> None:
+    write_marker(unaided.config.data_dir, Corrupt(""))
+    await unaided.start()
+    assert unaided.repaired == ["store"]
 
 
 async def test_salvage_keeps_an_uncommitted_entry_without_applying_it(unaided: Three) -> None:
