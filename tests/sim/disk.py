@@ -274,7 +274,8 @@ class Disk:
     def _surviving_state(self) -> tuple[Names, dict[str, bytes]]:
         """The names and file contents that survive a power cut."""
         names = self._rng.choice(self._names)
-        return names, {name: self._survivor(self._files[inode]) for name, inode in names.items() if inode}
+        survivors = {inode: self._survivor(self._files[inode]) for inode in dict.fromkeys(names.values()) if inode}
+        return names, {name: survivors[inode] for name, inode in names.items() if inode}
 
     def copy(self) -> VolumeSnapshot:
         """A snapshot of the volume while the member runs."""
@@ -305,8 +306,12 @@ class Disk:
         for name, inode in names.items():
             if not inode:
                 (self.root / name).mkdir(mode=0o700)
+        first_names: dict[int, str] = {}
         for name, content in survivors.items():
-            (self.root / name).write_bytes(content)
+            if (first := first_names.setdefault(names[name], name)) == name:
+                (self.root / name).write_bytes(content)
+            else:
+                os.link(self.root / first, self.root / name)
         self.close()
         self._names = [self._scan()]
         for name, inode in self._names[0].items():
