@@ -127,6 +127,14 @@ def third_program(subject_program: "Program", tmp_path_factory: pytest.TempPathF
     return _release(THIRD_COMMIT, subject_program, tmp_path_factory)
 
 
+@pytest.fixture(scope="session")
+def fourth_program(subject_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Program":
+    """Release 0.3.0. Needs the repository's history."""
+    from tests.support.old_releases import FOURTH_COMMIT
+
+    return _release(FOURTH_COMMIT, subject_program, tmp_path_factory)
+
+
 @pytest.fixture
 def raftkv_server(subject_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Iterator[Server]":
     """A new, running member of the program under test."""

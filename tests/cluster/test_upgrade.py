@@ -6,7 +6,9 @@ from collections.abc import Callable
 import grpc
 import pytest
 
+from raftkv.config import load as load_config
 from raftkv.pb import rpc_pb2
+from raftkv.server.repair.conflict import has_conflict, record_conflict
 from raftkv.storage.backend.integrity import check_directory
 from tests.cluster.cluster_load import ClusterLoad, FreshReads, check_all_members_have
 from tests.cluster.load import History, value_of
@@ -211,6 +213,43 @@ def test_old_member_gets_a_newer_snapshot_only_after_its_upgrade(new_cluster: Ne
     _upgrade(cluster, away)
     _check_has(away, missed)
     assert "installed snapshot from leader" in away.log_text()
+    cluster.wait_same_hash()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("through_0_3_0", [False, True], ids=["this release", "0.3.0"])
+def test_member_that_went_back_catches_up_by_snapshot(
+    new_cluster: NewCluster, third_program: Program, fourth_program: Program, through_0_3_0: bool
+) -> None:
+    """0.2.0 applies the first request of a term, so it is missing from the lineage. 0.3.0 takes a later one for it, and
+    records a conflict when it gets a snapshot."""
+    newer = fourth_program if through_0_3_0 else RAFTKV
+    cluster = new_cluster(3, _SHORT_LOGS, program=newer)
+    first, older, member = cluster.members
+    older.program = third_program
+    cluster.start().let_lead(member)
+    member.client.put(b"before")
+    cluster.let_lead(older)
+    for program in (third_program, newer):
+        cluster.wait_same_hash()
+        assert member.terminate() == 0, member.tail()
+        older.client.put(b"meanwhile")
+        _upgrade(cluster, member, program)
+    cluster.wait_same_hash()
+    applied = member.client.status().raftAppliedIndex
+    cluster.let_lead(first)
+    _upgrade(cluster, older, newer)
+    cluster.wait_same_hash()
+    assert member.terminate() == 0, member.tail()
+    missed = _miss_entries(cluster, "missed")
+    if through_0_3_0:
+        record_conflict(load_config([f"--data-dir={member.data_dir}"], {}), applied)
+
+    _upgrade(cluster, member)
+    _check_has(member, missed)
+    assert "installed snapshot from leader" in member.log_text()
+    assert not has_conflict(member.data_dir)
+    member.client.put(b"no alarm rejects this")
     cluster.wait_same_hash()
 
 

@@ -22,6 +22,8 @@ SECOND_COMMIT: Final = "f3c2af7cfe3faa2bb30329e667066ca2c314558d"
 """Wrote format 2, and is the last one whose state hash covers responses."""
 THIRD_COMMIT: Final = "7a886dadcbbfb00b84b769011f4e0c5a20e1a82d"
 """Wrote format 3, and is the last one whose read requests have no term."""
+FOURTH_COMMIT: Final = "36d82fa527b29a3cff4bd6693259b14c419019bd"
+"""0.3.0, which trusts a lineage that an earlier release has not maintained."""
 _ROOT: Final = Path(__file__).parents[2]
 
 

@@ -308,7 +308,7 @@ class Divergence:
         return peer_pb2.StateHashesResponse(
             first=begin,
             hashes=hashes,
-            lineage=applier.lineage.encode(),
+            lineage=applier.lineage.encode_all(),
             applied_index=applier.index,
             applied_term=applier.term,
         )

@@ -67,7 +67,7 @@ class Histories:
         self._is_comparing = False
 
     async def conflicts(self, links: Iterable[Link]) -> dict[int, int]:
-        """Peer -> an index at which it has applied another entry."""
+        """Peer -> an index at which it has applied another entry. Only to explain a difference in logs or hashes."""
         peers = list(links)
         found = await asyncio.gather(*map(self._ask, peers))
         return {peer.peer_id: at for peer, at in zip(peers, found, strict=True) if at}
@@ -77,14 +77,16 @@ class Histories:
             theirs = peer_pb2.StateHashesResponse.FromString(await link.request(STATE_HASHES, b"", REQUEST_TIMEOUT_S))
         except (PeerCallError, DecodeError):
             return 0
-        return self._conflict(Lineage(theirs.lineage), (theirs.applied_index, theirs.applied_term))
+        position = (theirs.applied_index, theirs.applied_term)
+        return self._conflict(Lineage(inherited=theirs.lineage), position, is_suspected=True)
 
-    def _conflict(self, lineage: Lineage, position: tuple[int, int]) -> int:
-        return self._applier.lineage.conflict((self._applier.index, self._applier.term), lineage, position)
+    def _conflict(self, lineage: Lineage, position: tuple[int, int], *, is_suspected: bool) -> int:
+        applier = self._applier
+        return applier.lineage.conflict((applier.index, applier.term), lineage, position, is_suspected=is_suspected)
 
     def stop_if_contradicted(self, lineage: Lineage, position: tuple[int, int]) -> bool:
         """By the store in a leader's snapshot, which has applied the entry at that (index, term)."""
-        if index := self._conflict(lineage, position):
+        if index := self._conflict(lineage, position, is_suspected=False):
             self._raft.lifecycle.spawn(self.stop(index))
         return bool(index)
 

@@ -229,7 +229,7 @@ class Installer:
             transfers.succeeded += 1
             transfers.durations.observe(loop.time() - started_s)
             self.saves.observe(loop.time() - started_s)
-            if self._contradicts(Lineage(receiving[0].lineage), (info.applied, info.term)):
+            if self._contradicts(Lineage.load(receiving[0].lineage), (info.applied, info.term)):
                 self._stopped = True
                 self._spawn(_discard(receiving[0]))
             self._offer_to_core(message, receiving[0], info)

@@ -111,7 +111,7 @@ class Startup:
         has_data = config.has_data()
         try:
             if not should_force(config):
-                reject_conflict(config)
+                await reject_conflict(config, self._tls)
             if not has_data and is_wal_lost(config.data_dir, config.wal_dir, read_identity(config.data_dir)):
                 raise CorruptData(CorruptWal(f"the WAL in {config.wal_dir} is missing"))
             if has_data:

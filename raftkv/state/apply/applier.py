@@ -38,7 +38,13 @@ from raftkv.state.mvcc.records import BYTES_PER_KEY
 from raftkv.state.mvcc.watch import RevisionEvents
 from raftkv.steps import Steps, run_to_end
 from raftkv.storage.backend import Meta, SchemaError
-from raftkv.storage.backend.schema import pack_consistent_index, pack_u64, unpack_consistent_index, unpack_u64
+from raftkv.storage.backend.schema import (
+    pack_consistent_index,
+    pack_u64,
+    read_lineage,
+    unpack_consistent_index,
+    unpack_u64,
+)
 from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
@@ -122,7 +128,7 @@ class Applier:
         self.index, self.term = unpack_consistent_index(meta.get(txn, Meta.CONSISTENT_INDEX) or bytes(16))
         self.conf_state = _decode_conf_state(meta.get(txn, Meta.CONF_STATE))
         self.state_hash = unpack_u64(meta.get(txn, Meta.STATE_HASH) or bytes(8))
-        self.lineage = Lineage(meta.get(txn, Meta.LINEAGE) or b"")
+        self.lineage = Lineage.load(read_lineage(partial(meta.get, txn)))
         self.hashes.clear()  # those of earlier entries are unknown now, or belong to another store
         if self.index:
             self.hashes.note(self.index, self.state_hash)
@@ -256,8 +262,12 @@ class Applier:
         counters."""
         self._store.flush(txn)
         meta = self._backend.tables.meta
-        meta.put(txn, Meta.CONSISTENT_INDEX, pack_consistent_index(self.index, self.term))
-        meta.put(txn, Meta.STATE_HASH, pack_u64(self.state_hash))
+        index, state_hash = pack_consistent_index(self.index, self.term), pack_u64(self.state_hash)
+        meta.put(txn, Meta.CONSISTENT_INDEX, index)
+        meta.put(txn, Meta.STATE_HASH, state_hash)
+        seal = self.lineage.seal(index + state_hash)
+        if seal:
+            meta.put(txn, Meta.LINEAGE_SEAL, seal)
         if self.lineage.is_changed:
             self.lineage.is_changed = False
             meta.put(txn, Meta.LINEAGE, self.lineage.encode())

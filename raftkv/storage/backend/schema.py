@@ -13,6 +13,7 @@ corruption. The hot path may use the `Struct` constants directly, and must then 
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Callable
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -88,6 +89,8 @@ class Meta:
     applied."""
     LINEAGE: Final = b"lineage"
     """Where the last terms began: see state/apply/lineage.py."""
+    LINEAGE_SEAL: Final = b"lineage_seal"
+    """The commit up to which the lineage was maintained, and the records that earlier releases left."""
     CONF_STATE: Final = b"conf_state"
     """ConfState bytes, as `raft.codec` encodes them."""
     LOG_CREATED: Final = b"log_created"
@@ -171,6 +174,25 @@ def unpack_consistent_index(raw: bytes) -> tuple[int, int]:
     if (index == 0) != (term == 0):
         raise SchemaError(f"consistent index: no entry has index {index} and term {term}")
     return index, term
+
+
+class StoredLineage(NamedTuple):
+    records: bytes
+    seal: bytes
+    position: bytes
+    """The consistent index and the state hash, which every release maintains."""
+
+
+NO_LINEAGE: Final = StoredLineage(b"", b"", b"")
+
+
+def read_lineage(get: Callable[[bytes], bytes | None]) -> StoredLineage:
+    """`get` reads a key of `meta`."""
+    records = get(Meta.LINEAGE)
+    if records is None:  # a restore deletes it, and leaves the seal
+        return NO_LINEAGE
+    position = (get(Meta.CONSISTENT_INDEX) or b"") + (get(Meta.STATE_HASH) or b"")
+    return StoredLineage(records, get(Meta.LINEAGE_SEAL) or b"", position)
 
 
 # --- revisions ----------------------------------------------------------------------------------------------

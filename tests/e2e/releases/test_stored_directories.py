@@ -11,7 +11,6 @@ import pytest
 from raftkv.client import Client
 from raftkv.pb import quota_pb2
 from raftkv.rpc.resolver import Resolver
-from raftkv.server.repair.conflict import CONFLICT
 from raftkv.state.apply.lineage import Lineage
 from raftkv.storage.backend import Backend, Meta
 from raftkv.storage.backend.integrity import check_directory
@@ -23,7 +22,7 @@ from tests.support.archives import differences, unpack
 from tests.support.auth_calls import AuthCalls
 from tests.support.cluster import Member
 from tests.support.member_client import MemberClient
-from tests.support.processes import RAFTKV, Program, ServerNotServingError
+from tests.support.processes import RAFTKV, Program
 from tests.support.state_dump import dump_state
 from tests.support.waiting import wait_until
 
@@ -102,8 +101,8 @@ def test_records_that_0_3_0_added_keep_their_meaning(directory: Path) -> None:
     assert (exceeded.max_bytes, exceeded.used_bytes) == (1, len(pod(0)) + 200)
 
     shutil.copytree(directory / "conflict", directory / "data", dirs_exist_ok=True)
-    with pytest.raises(ServerNotServingError, match=CONFLICT), member_on(directory):
-        pass
+    with member_on(directory) as member:
+        assert "ignoring a recorded conflict" in member.log_text(), "it has no peers"
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ import lmdb
 from raftkv.storage.backend.environment import OpenTables, consistent_index, from_lmdb, open_file
 from raftkv.storage.backend.errors import CorruptionError, SchemaError
 from raftkv.storage.backend.lmdb_file import read_metas
-from raftkv.storage.backend.schema import Meta, pack_u64, unpack_u64
+from raftkv.storage.backend.schema import NO_LINEAGE, Meta, StoredLineage, pack_u64, read_lineage, unpack_u64
 
 _CLAIM_BYTES: Final = 1 << 20
 """Space in the map and on the disk for the three or four pages that are copied to write the member id."""
@@ -33,7 +33,7 @@ class StoreInfo(NamedTuple):
     member_id: int | None
     conf_state: bytes | None
     """As `raft.codec` encodes it."""
-    lineage: bytes = b""
+    lineage: StoredLineage = NO_LINEAGE
 
 
 def store_info(path: Path) -> StoreInfo:
@@ -58,7 +58,7 @@ def store_info(path: Path) -> StoreInfo:
         with env.begin() as txn:
             index, term = consistent_index(txn, meta)
             raw_ids = [meta.get(txn, key) for key in (Meta.CLUSTER_ID, Meta.MEMBER_ID)]
-            conf_state, lineage = meta.get(txn, Meta.CONF_STATE), meta.get(txn, Meta.LINEAGE)
+            conf_state, lineage = meta.get(txn, Meta.CONF_STATE), read_lineage(lambda key: meta.get(txn, key))
         cluster_id, member_id = (None if raw is None else unpack_u64(raw) for raw in raw_ids)
     except SchemaError as error:
         raise CorruptionError(path, f"an id in it cannot be read ({error})", "fetch it again") from error
@@ -66,7 +66,7 @@ def store_info(path: Path) -> StoreInfo:
         raise from_lmdb(error, path) from error
     finally:
         env.close()
-    return StoreInfo(metas.size_bytes, index, term, cluster_id, member_id, conf_state, lineage or b"")
+    return StoreInfo(metas.size_bytes, index, term, cluster_id, member_id, conf_state, lineage)
 
 
 def claim_store(path: Path, member_id: int) -> None:

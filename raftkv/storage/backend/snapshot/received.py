@@ -34,6 +34,7 @@ from raftkv.storage.backend.durability.datadir import (
 from raftkv.storage.backend.errors import BackendError, CorruptionError, NoSpaceError
 from raftkv.storage.backend.files import FULL_ERRNOS
 from raftkv.storage.backend.lmdb_file import DATA_NAME, read_metas
+from raftkv.storage.backend.schema import StoredLineage
 from raftkv.storage.backend.snapshot.info import StoreInfo, claim_store, store_info
 from raftkv.storage.backend.snapshot.verification import Verification
 from raftkv.system.paths import is_directory, sync_directory
@@ -84,7 +85,7 @@ class ReceivedSnapshot:
     path: Path
     consistent_index: int
     term: int
-    lineage: bytes
+    lineage: StoredLineage
 
     def __init__(self, directory: Path, size_bytes: int) -> None:
         """Reserves space for a snapshot of `size_bytes` next to the store in `directory`, which may be open, or not

@@ -17,6 +17,7 @@ from raftkv.server.cluster import snapshot_installer as module
 from raftkv.server.cluster.snapshot_installer import Installer
 from raftkv.server.transport import PeerCallError, SnapshotInfo
 from raftkv.storage.backend import BackendError, NoSpaceError
+from raftkv.storage.backend.schema import NO_LINEAGE
 from tests.unit.server.peers_support import ME, PEER, PEERS
 
 CONF = ConfState(voters=(ME, PEER))
@@ -34,7 +35,7 @@ class FakeReceived:
         self._scene = harness
         self.consistent_index = 0
         self.term = 0
-        self.lineage = b""
+        self.lineage = NO_LINEAGE
 
     def finish(self, expect: Any) -> None:
         assert self._scene.may_finish.wait(10)

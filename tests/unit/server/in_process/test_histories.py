@@ -44,6 +44,6 @@ async def test_conflicting_history_is_kept(cluster, tmp_path, keeper_leads, late
     assert "no disk fault" in str(reason)
     assert read_marker(keeper.directory) is None
     with pytest.raises(StartError, match="committed other entries"):
-        reject_conflict(keeper.node.config)
+        await reject_conflict(keeper.node.config)
     await keeper.stop(kill=True)
     await until(lambda: away.node.alarms.active(CORRUPT) == [(keeper.id, CORRUPT)])

@@ -168,7 +168,7 @@ def test_rejected_request_changes_nothing(machine: Machine, request_: Request, r
     after = machine.content()
     assert {name for name in after if after[name] != before[name]} == {"meta"}
     changed = [key for key, value in after["meta"] if (key, value) not in before["meta"]]
-    assert changed == [Meta.CONSISTENT_INDEX, Meta.STATE_HASH]
+    assert changed == [Meta.CONSISTENT_INDEX, Meta.LINEAGE_SEAL, Meta.STATE_HASH]
 
 
 # --- leases -----------------------------------------------------------------------------------------------------------

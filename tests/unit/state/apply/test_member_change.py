@@ -211,6 +211,7 @@ def test_rejected_change_changes_nothing(
     assert {name for name in after if after[name] != before[name]} == {"meta"}
     assert [key for key, value in after["meta"] if (key, value) not in before["meta"]] == [
         Meta.CONSISTENT_INDEX,
+        Meta.LINEAGE_SEAL,
         Meta.STATE_HASH,
     ]
     assert outcome(machine.change(Change.PROMOTE, 6).results[0])[0] == 0, "the next change succeeds"
