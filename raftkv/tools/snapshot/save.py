@@ -17,6 +17,7 @@ from raftkv.errors import StartError
 from raftkv.raft import EntryType
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
+from raftkv.server.repair.conflict import has_conflict
 from raftkv.server.repair.identity import read_identity
 from raftkv.server.repair.marker import read_marker
 from raftkv.state.apply.offline import apply_offline
@@ -111,7 +112,8 @@ def _save_offline(
     booted = boot(config)
     try:
         before = booted.applier.index
-        last = _last_committed(booted)
+        # After a conflict, no other member can tell which of the last entries were acknowledged.
+        last = booted.storage.last_index() if has_conflict(config.data_dir) else _last_committed(booted)
         _apply_up_to(booted, last)
         size_bytes = save_store(booted.backend, path, progress, format_=format_, recipients=recipients)
         end = booted.storage.last_index()

@@ -16,6 +16,7 @@ from raftkv.pb import peer_pb2
 from raftkv.raft import Entry, EntryType, HardState, encode_conf_change
 from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids
 from raftkv.server.errors import Corrupt, CorruptWal
+from raftkv.server.repair.conflict import record_conflict
 from raftkv.server.repair.identity import SavedIdentity, write_identity
 from raftkv.server.repair.marker import read_marker, write_marker
 from raftkv.state.apply import encode_member_change
@@ -102,6 +103,16 @@ def test_a_cluster_member_includes_only_committed_entries(data_dir: Path) -> Non
     assert snapshot_status(path).total_keys == 12
     with booted(settings) as member:
         assert (member.applier.index, member.storage.last_index()) == (13, 21)
+
+
+def test_a_member_with_a_conflict_includes_its_whole_log(data_dir: Path) -> None:
+    """Its commit index on disk may be older than acknowledged writes that no other member has."""
+    settings = config(data_dir, "m2", NAMES)
+    live(settings, [put(number) for number in range(20)], applied=5, commit=12)
+    record_conflict(settings, 7)
+    path = data_dir.parent / "conflict.db"
+    assert save_offline(data_dir, None, path).left_out == 0
+    assert snapshot_status(path).total_keys == 20
 
 
 def test_a_sole_voter_includes_entries_up_to_the_first_membership_change(data_dir: Path) -> None:

@@ -1,0 +1,70 @@
+"""The runbook for conflicting histories keeps the writes that only the outvoted member has."""
+
+import re
+import shlex
+import shutil
+from pathlib import Path
+
+import pytest
+
+from raftkv.pb import rpc_pb2
+from raftkv.server.repair.conflict import CONFLICT
+from tests.cluster.conftest import NewCluster
+from tests.support.cli import run_cli
+from tests.support.processes import START_S
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+PAGE = Path(__file__).parents[2] / "docs" / "operations" / "recovery.md"
+
+
+def _runbook(places: dict[str, str]) -> list[list[str]]:
+    section = PAGE.read_text().partition("## Never restore an old copy")[2].partition("\n## ")[0]
+    for example, actual in places.items():
+        section = section.replace(example, actual)
+    return [shlex.split(each) for each in re.findall(r"^\$ raftkv (.*)", section, re.MULTILINE)]
+
+
+def test_runbook_saves_the_writes_of_the_outvoted_member(new_cluster: NewCluster, tmp_path: Path) -> None:
+    cluster = new_cluster(3, "--snapshot-catchup-entries=10", failover=True).start()
+    keeper, rolled_back, away = cluster.members
+    cluster.wait_same_hash()
+    cluster.kill9(away, rolled_back)
+    copy = shutil.copytree(rolled_back.data_dir, tmp_path / "old copy")
+    cluster.restart(rolled_back)
+    wait_until("a write is acknowledged", lambda: keeper.client.put(b"only here"))
+    rolled_back.kill9()
+    keeper.terminate()
+    shutil.rmtree(rolled_back.data_dir)
+    shutil.move(copy, rolled_back.data_dir)
+    for member in (rolled_back, away):
+        member.spawn()
+    for member in (rolled_back, away):
+        member.wait_serving()
+    for _ in range(100):
+        wait_until("a write is acknowledged", lambda: away.client.put(b"later"))
+
+    for start in ("finds the conflict", "is rejected"):
+        keeper.spawn()
+        assert keeper.wait_exit(START_S) != 0, start
+        assert CONFLICT in keeper.tail()
+    assert "No running peer shows" in keeper.tail()
+    wait_until("the alarm is raised", lambda: (keeper.id, rpc_pb2.CORRUPT) in away.client.alarms())
+
+    places = {"/var/lib/raftkv": str(keeper.data_dir), "db2.example:2379": away.endpoint}
+    for command in _runbook(places | {"http://db2.example:2380": away.peer_url}):
+        done = run_cli(command, cwd=tmp_path)
+        assert done.returncode == 0, done.stderr
+    cluster.restart(keeper)
+    wait_until("a write is acknowledged", lambda: keeper.client.put(b"afterwards"))
+    cluster.wait_same_hash()
+    assert not keeper.client.range(b"only here").kvs
+
+    drill = new_cluster(1)
+    [member] = drill.members
+    flags = [f"--name={member.name}", f"--data-dir={member.data_dir}", f"--initial-cluster={member.initial_cluster}"]
+    flags.append(f"--initial-advertise-peer-urls={member.peer_url}")
+    assert run_cli(["snapshot", "restore", "conflict.db", *flags], cwd=tmp_path).returncode == 0
+    drill.start()
+    assert member.client.value(b"only here") == b"v"
