@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from chaos.faults.corruption import SECTOR_BYTES, Kind, Patch, corrupt, nonzero_sectors
 from chaos.workloads.base import Workload
+from raftkv.server.errors import Cause, Corrupt
 from raftkv.server.repair.identity import read_identity
 from raftkv.storage.backend import CorruptionError
 from raftkv.storage.backend.checksums import EVENT_TRAILER_BYTES
@@ -81,6 +82,21 @@ class Corrupter:
         if machine not in self._victims:
             self._victims.append(machine)
         self._deliver(machine, state, Kind.FLIPPED_BITS, target)
+
+    def corrupt_all(self, case: str, special: Machine) -> None:
+        """See `Nemesis.corrupt_all`. The stores stay intact, as after a fault of the memory."""
+        for machine in self._simulation.voters():
+            if (node := machine.node) is None:
+                continue
+            if machine not in self._victims:
+                self._victims.append(machine)
+            machine.has_bad_disk = True
+            if machine is special and case == "vote":
+                self._deliver(machine, "power cut", Kind.FLIPPED_BITS, "last vote")
+                continue
+            machine.has_diverged = machine is special and case == "diverged"
+            found = Corrupt("a simulated finding", Cause.DIVERGED if machine.has_diverged else Cause.DAMAGED)
+            node.loop.call_soon(node.lifecycle.end, found)
 
     def _deliver(self, machine: Machine, state: str, kind: Kind, target: str) -> None:
         self._count += 1
@@ -167,6 +183,9 @@ class _Hit:
         if self._target == "old entry":
             self._corrupt_first_write(files)
             return False
+        if self._target == "last vote":
+            self._corrupt_last_vote(files)
+            return False
         if self._target == "WAL":
             self._corrupt_wal(files)
             return False
@@ -202,6 +221,14 @@ class _Hit:
     def _corrupt_first_write(self, files: dict[str, bytes]) -> None:
         name = min(filter(_is_segment, files))
         at = files[name].index(records.MAGIC, 1) + records.FRAME_HEADER.size
+        self.machine.has_corrupt_wal = True
+        self._write(name, Patch(at, bytes([files[name][at] ^ 1])))
+
+    def _corrupt_last_vote(self, files: dict[str, bytes]) -> None:
+        """The last write has only a hard state. The frame still parses afterwards, so no entry seems to be lost."""
+        name = max(filter(_is_segment, files))
+        start = files[name].rindex(records.MAGIC)
+        at = start + records.FRAME_HEADER.size + records.FRAME_HEADER.unpack_from(files[name], start)[6] - 1
         self.machine.has_corrupt_wal = True
         self._write(name, Patch(at, bytes([files[name][at] ^ 1])))
 

@@ -40,6 +40,8 @@ TARGETS: Final = ("store", "store", "store", "WAL", "WAL", "WAL", "other", "othe
 """A page of the store, a WAL segment, or any other file. Or bits in a record of any table, in a key, or in a value."""
 WIDESPREAD_TARGETS: Final = ("index", "old event", "own event")
 """A table that is derived from the events; the oldest superseded event; an event that is intact on all others."""
+ISOLATED_S: Final = 2.5
+"""Long enough for the others to elect a leader."""
 
 GLITCHES: Final = ("reset_connections", "restart_proxy", "restart_shared_proxy", "break_link")
 """Faults that look like the leader's death to some member, but must not depose it."""
@@ -206,7 +208,10 @@ def _drill_fault(rng: Random, at_s: float, kinds: Sequence[str]) -> Fault:
 
 
 def draw_corruptions(rng: Random, members: Sequence[str], until_s: float, wanted: str = "") -> list[Fault]:
-    """`wanted`: "state: target", if all must have these. That target may also be a table."""
+    """`wanted`: "state: target", if all must have these. That target may also be a table. Or "all: case", for
+    `Nemesis.corrupt_all`."""
+    if wanted.startswith("all: "):
+        return [Fault(round(rng.uniform(2.5, 3.0), 3), "corrupt_all", (wanted.removeprefix("all: "),))]
     plan = []
     for _ in range(rng.choice(CORRUPTIONS)):
         state, target = wanted.split(": ") if wanted else (rng.choice(STATES), rng.choice(TARGETS))
@@ -504,6 +509,21 @@ class Nemesis:
 
     def corrupt_any(self, name: str, state: str, target: str) -> None:
         self._corrupter.corrupt_any(self._machines[name], state, target)
+
+    def corrupt_all(self, case: str) -> None:
+        """All members find corruption at once, so they have to salvage their stores. But one of them has "diverged",
+        has "uncommitted" entries, or has lost its last "vote"."""
+        corrupt_all = partial(self._inject, self._corrupter.corrupt_all, case)
+        if (leader := self._leader()) is None:
+            self._world.after(POLL_S, self._inject, self.corrupt_all, case)
+        elif case == "diverged":
+            corrupt_all(leader)
+        else:
+            self.partition(leader.name, ISOLATED_S)
+            if case == "vote":
+                self._monitors.on_vote = corrupt_all
+            else:
+                self._world.after(ISOLATED_S, corrupt_all, leader)
 
     def make_read_only(self, name: str, duration_s: float) -> None:
         """As after a file system error, or while a network volume is detached. Recovers without a reboot."""

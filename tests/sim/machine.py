@@ -18,7 +18,7 @@ from raftkv.errors import StartError
 from raftkv.rpc.service import Routes, Service, build_routes
 from raftkv.server import Node
 from raftkv.server.errors import as_corrupt
-from raftkv.server.repair.history import read_history
+from raftkv.server.repair.history import SALVAGED, read_history
 from raftkv.server.repair.startup import Startup
 from raftkv.system.reexec import Restart
 from tests.sim.disk import Disk
@@ -84,7 +84,8 @@ class Machine:
         self.has_bad_disk = False
         """Its disk has corrupted a file at some time. No other member may find corruption."""
         self.has_corrupt_wal = False
-        """Until its next successful start."""
+        self.has_diverged = False
+        """Both until its next successful start."""
         self.on_new_term: Callable[[], None] | None = None
         """Called shortly after the member sees the next term."""
         self.on_commit: Callable[[], None] | None = None
@@ -276,7 +277,9 @@ class Machine:
         booted = await startup.open()
         for each in listening:
             self._network.close(each)
-        self.has_corrupt_wal = False
+        if self.has_diverged and any(each.source == SALVAGED for each in read_history(config.data_dir).recent[-1:]):
+            self.world.violations.append(f"{self.name} has salvaged a store that had diverged")
+        self.has_corrupt_wal = self.has_diverged = False
         if repairs and self.disk.errors == errors:
             recorded = sum(read_history(config.data_dir).counts.values()) - sum(startup.history.counts.values())
             if recorded != repairs:

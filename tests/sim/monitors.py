@@ -54,6 +54,8 @@ class Monitors:
         self.writes = WriteChecks(world, invariants)
         self.on_snapshot: dict[str, Callable[[], None]] = {}
         """By machine: called when it next offers a snapshot."""
+        self.on_vote: Callable[[Machine], None] | None = None
+        """Called with the next machine that grants a vote."""
         self._votes: dict[str, Message] = {}
         """Machine -> the last vote that it granted."""
         self._acks: dict[str, bytes] = {}
@@ -74,6 +76,9 @@ class Monitors:
                 self._votes[sender.name] = message
                 with self._world.outside():
                     self._check_vote(sender.name, message)
+                if self.on_vote is not None:
+                    self._world.after(0.0, self.on_vote, self._machines(sender.name))
+                    self.on_vote = None
         elif sealed[_TYPE_AT] == MessageType.APP_RESP:
             self._acks[sender.name] = sealed
         elif sealed[_TYPE_AT] == MessageType.SNAP and sender.name in self.on_snapshot:

@@ -209,7 +209,7 @@ def _draw_mixed(seed: int, focus: Focus, bug: str) -> Scenario:
     wanted = focus.operations.split()
     operations = [name for name, share in OPERATIONS.items() if rng.random() < share or name in wanted]
     names = [name_of(number + 1) for number in range(members)]
-    until_s = rng.choice(LENGTHS_S)
+    until_s = max(rng.choice(LENGTHS_S), 6.0 * focus.corruption.startswith("all: "))  # an election comes first
     plan = faults.draw(rng, names, until_s, focus.faults.split())
     recovery = rng.choice(RECOVERIES) if members > 1 and rng.random() < 0.15 and not bug else ""
     old_data = (

@@ -137,6 +137,14 @@ def test_corruptions_of_all_members_lead_to_a_salvage(members: int, target: str,
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("bug", ["forgets_vote", "applies_uncommitted", "trusts_diverged_store"])
+def test_the_cluster_recovers_from_what_triggers_a_bug_in_salvage(bug: str) -> None:
+    lines: list[str] = []
+    assert not run(replace(bugs.draw_with(f"salvage_{bug}", 1), bug=""), lines.append).failure
+    assert "warning: salvaged the store" in "\n".join(lines)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("members", "operations"), [(1, ("add_learner",)), (2, ())], ids=["learner", "two voters"])
 def test_a_corrupt_wal_is_salvaged_if_running_peers_are_no_quorum(members: int, operations: tuple[str, ...]) -> None:
     plan = (Fault(6.0, "corrupt_any", ("10.0.0.1", "power cut", "old entry")),)

@@ -6,13 +6,15 @@ Corrupt bytes can fail a run in many ways, so each of these bugs names the check
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any, Final
 
 from raftkv.api.errors import DISK_STALLED, STOPPED
 from raftkv.api.grpc.watch import WatchService
 from raftkv.raft import NOBODY, HardState
+from raftkv.server.errors import Cause
 from raftkv.server.maintenance import scrubber
-from raftkv.server.repair import rebuild
+from raftkv.server.repair import rebuild, salvage
 from raftkv.server.repair.startup import Startup
 from raftkv.storage.backend import ReceivedSnapshot, checked_table, checksums
 from raftkv.storage.backend.checksums import Mismatch
@@ -142,3 +144,25 @@ def stalled_member_keeps_watches() -> Iterator[Replacement]:
 @bug("a repair is not recorded, so no metric shows it", corruption="stopped: record", symptom="does not report")
 def repair_not_recorded() -> Iterator[Replacement]:
     yield rebuild, "add_to_history", lambda _data_dir, _repair: None
+
+
+@bug("a member salvages its WAL although its last vote is corrupt", corruption="all: vote", symptom="forgot its vote")
+def salvage_forgets_vote() -> Iterator[Replacement]:
+    has_promises = salvage._has_promises
+    yield salvage, "_has_promises", lambda wal, gaps: has_promises(replace(wal, is_hard_state_lost=False), gaps)
+
+
+@bug(
+    "a member that salvages its store applies uncommitted entries",
+    workloads="register",
+    corruption="all: uncommitted",
+    symptom="after entry .* differs|applied entry .* of term",
+)
+def salvage_applies_uncommitted() -> Iterator[Replacement]:
+    committed_log = salvage._committed_log
+    yield salvage, "_committed_log", lambda wal, applied, **_: committed_log(wal, applied, is_only_voter=True)
+
+
+@bug("a member that has diverged salvages its own store", corruption="all: diverged", symptom="store that had diverged")
+def salvage_trusts_diverged_store() -> Iterator[Replacement]:
+    yield salvage.SelfSalvage, "_cause", lambda _salvage, _kind: Cause.DAMAGED
