@@ -37,7 +37,11 @@ DATA_VERSION: Final = 1
 NO_PAGE: Final = (1 << 64) - 1
 """The root of an empty tree."""
 
-_META: Final = Struct("<16xIIQQ" + "IHHQQQQQ" + "48x" + "QQ")
+PAGE_HEADER: Final = Struct("<QHHHH")
+"""Page number, pad (the size of DUPFIXED values), flags, lower and upper. In an overflow page the last two are the
+number of its pages."""
+
+_META: Final = Struct(f"<{PAGE_HEADER.size}xIIQQ" + "IHHQQQQQ" + "48x" + "QQ")
 _META_FLAG: Final = 0x08
 _FLAGS_AT: Final = 10
 MIN_PAGE_BYTES: Final = 512
@@ -152,9 +156,6 @@ def read_metas(fd: int, path: Path) -> MetaPages:
 
 # --- trees --------------------------------------------------------------------------------------------------
 
-_PAGE_HEADER: Final = Struct("<10xHH2x")
-"""Flags, and `lower`, the offset after the last node offset."""
-
 _BRANCH_NODE: Final = Struct("<HHH")
 """Child page number, in three parts; then the key, which is not needed here."""
 _FREE_NODE: Final = Struct("<4xHHQQ")
@@ -219,8 +220,8 @@ def _read_free_page(fd: int, size: int, number: int, last_page: int) -> tuple[li
     TypeError if it is not such a page."""
     at = number * size
     page = os.pread(fd, size, at)
-    flags, lower = _PAGE_HEADER.unpack_from(page)
-    offsets = memoryview(page)[_PAGE_HEADER.size : lower].cast("H")
+    _, _, flags, lower, _ = PAGE_HEADER.unpack_from(page)
+    offsets = memoryview(page)[PAGE_HEADER.size : lower].cast("H")
     if flags & BRANCH_PAGE:
         parts = [_BRANCH_NODE.unpack_from(page, node) for node in offsets]
         return [low | middle << 16 | high << 32 for low, middle, high in parts], []
@@ -231,7 +232,7 @@ def _read_free_page(fd: int, size: int, number: int, last_page: int) -> tuple[li
         if node_flags & BIG_DATA:
             if count > last_page:
                 raise struct.error("the list is past the end of the file")
-            begin = count * size + _PAGE_HEADER.size + _U64.size
+            begin = count * size + PAGE_HEADER.size + _U64.size
             (count,) = _U64.unpack(os.pread(fd, _U64.size, begin - _U64.size))
         lists.append((count, begin))
     return [], lists
@@ -258,8 +259,8 @@ def _find_in_tree(fd: int, page_bytes: int, root: int, wanted: bytes) -> bytes:
         if not todo or todo[-1] == NO_PAGE:
             break
         page = os.pread(fd, page_bytes, todo.pop() * page_bytes)
-        flags, lower = _PAGE_HEADER.unpack_from(page)
-        for at in range(_PAGE_HEADER.size, lower, 2):
+        _, _, flags, lower, _ = PAGE_HEADER.unpack_from(page)
+        for at in range(PAGE_HEADER.size, lower, 2):
             (node,) = struct.unpack_from("<H", page, at)
             size, node_flags, key_bytes = NODE.unpack_from(page, node)
             if flags & BRANCH_PAGE:

@@ -11,7 +11,6 @@ import errno
 import os
 from collections.abc import Iterator
 from pathlib import Path
-from struct import Struct
 from typing import Final
 
 from raftkv.storage.backend.errors import CorruptionError
@@ -21,6 +20,7 @@ from raftkv.storage.backend.lmdb_file import (
     LEAF_PAGE,
     NODE,
     OVERFLOW_PAGE,
+    PAGE_HEADER,
     TREE,
     MetaPages,
     Tree,
@@ -28,7 +28,6 @@ from raftkv.storage.backend.lmdb_file import (
 )
 from raftkv.storage.backend.table import Record
 
-_HEADER: Final = Struct("<Q2xHHH")
 _META_PAGES: Final = 2
 _MAX_VALUE_BYTES: Final = 1 << 30
 
@@ -56,7 +55,7 @@ class Leaves:
                 continue
             seen.add(number)
             page = self._read(number, 0, self.page_bytes)
-            if _HEADER.unpack_from(page)[1] != BRANCH_PAGE:
+            if PAGE_HEADER.unpack_from(page)[2] != BRANCH_PAGE:
                 yield number
                 continue
             for offset in _offsets(page):
@@ -71,7 +70,7 @@ class Leaves:
         """The values in use that have pages of their own, with the rest of the last one. No leaf needs to be intact."""
         for number, overflow_pages in self._scan(are_free=False):
             if 0 < overflow_pages <= min(self._file_pages - number, _MAX_VALUE_BYTES // self.page_bytes):
-                yield self._read(number, _HEADER.size, overflow_pages * self.page_bytes - _HEADER.size)
+                yield self._read(number, PAGE_HEADER.size, overflow_pages * self.page_bytes - PAGE_HEADER.size)
 
     def _scan(self, are_free: bool) -> Iterator[tuple[int, int]]:
         """(number, 0) for a leaf, and (first number, pages) for a large value."""
@@ -83,7 +82,7 @@ class Leaves:
         while number < end:
             step = 1
             if (number in free) == are_free:
-                own_number, flags, low, high = _HEADER.unpack(self._read(number, 0, _HEADER.size))
+                own_number, _, flags, low, high = PAGE_HEADER.unpack(self._read(number, 0, PAGE_HEADER.size))
                 if (own_number, flags) == (number, OVERFLOW_PAGE) and not are_free:
                     step = max(low | high << 16, 1)  # a value may look like a leaf
                     yield number, step
@@ -95,7 +94,7 @@ class Leaves:
         """What would be the records of this page if it were a leaf, in any order."""
         page = self._read(number, 0, self.page_bytes)
         listed, adjacent = set(_offsets(page)), set(_adjacent_nodes(page))
-        own_number, kind = _HEADER.unpack_from(page)[:2]
+        own_number, _, kind, _, _ = PAGE_HEADER.unpack_from(page)
         if not (listed and listed == adjacent) and (own_number != number or kind == LEAF_PAGE):
             adjacent |= _nodes_before_end(page)
         for offset in sorted(listed | adjacent):
@@ -107,7 +106,7 @@ class Leaves:
                 continue
             first = int.from_bytes(page[start : start + 8], "little")
             if size <= _MAX_VALUE_BYTES and first + size // self.page_bytes < self._file_pages:
-                yield key, self._read(first, _HEADER.size, size)
+                yield key, self._read(first, PAGE_HEADER.size, size)
 
     def _read(self, number: int, offset: int, size: int) -> bytes:
         """What the disk cannot read counts as zeros."""
@@ -121,15 +120,15 @@ class Leaves:
 
 
 def _offsets(page: bytes) -> Iterator[int]:
-    lower = min(_HEADER.unpack_from(page)[2] & ~1, len(page))
-    for offset in memoryview(page)[_HEADER.size : lower].cast("H"):
-        if _HEADER.size < offset <= len(page) - NODE.size:
+    lower = min(PAGE_HEADER.unpack_from(page)[3] & ~1, len(page))
+    for offset in memoryview(page)[PAGE_HEADER.size : lower].cast("H"):
+        if PAGE_HEADER.size < offset <= len(page) - NODE.size:
             yield offset
 
 
 def _adjacent_nodes(page: bytes) -> Iterator[int]:
-    offset = _HEADER.unpack_from(page)[3]
-    while _HEADER.size < offset <= len(page) - NODE.size:
+    offset = PAGE_HEADER.unpack_from(page)[4]
+    while PAGE_HEADER.size < offset <= len(page) - NODE.size:
         yield offset
         offset = _end_of_node(page, offset)
 
@@ -137,7 +136,7 @@ def _adjacent_nodes(page: bytes) -> Iterator[int]:
 def _nodes_before_end(page: bytes) -> set[int]:
     """The header and the offsets share a sector. Without it, nodes are known by filling the page up to its end."""
     starts = {len(page)}
-    for offset in range(len(page) - NODE.size, _HEADER.size, -2):
+    for offset in range(len(page) - NODE.size, PAGE_HEADER.size, -2):
         if NODE.unpack_from(page, offset)[2] and _end_of_node(page, offset) in starts:
             starts.add(offset)
     return starts - {len(page)}

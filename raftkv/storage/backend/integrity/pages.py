@@ -24,6 +24,7 @@ from raftkv.storage.backend.lmdb_file import (
     NO_PAGE,
     NODE,
     OVERFLOW_PAGE,
+    PAGE_HEADER,
     SUBTREE,
     TREE,
     MetaPage,
@@ -32,7 +33,6 @@ from raftkv.storage.backend.lmdb_file import (
 from raftkv.storage.backend.schema import REVISION_BYTES
 from raftkv.storage.backend.table import Record
 
-_HEADER: Final = struct.Struct("<QHHHH")
 _EMBEDDED_FLAGS: Final = 0x50
 """LMDB marks a leaf within a node as a sub-page, and as dirty."""
 _U64: Final = struct.Struct("<Q")
@@ -112,7 +112,7 @@ class PageWalk:
     def _page(self, number: int, kind: int) -> bytes:
         self._claim(number, 1)
         page = self._read(number, 0, self._page_size)
-        own_number, _, flags, _, _ = _HEADER.unpack_from(page)
+        own_number, _, flags, _, _ = PAGE_HEADER.unpack_from(page)
         if (own_number, flags) != (number, kind):
             raise _invalid(number, f"has the header of page {own_number} with flags {flags:#x}")
         return page
@@ -132,11 +132,11 @@ class PageWalk:
         return data
 
     def _nodes(self, number: int, page: bytes, *, is_branch: bool = False) -> list[_Node]:
-        _, _, _, lower, upper = _HEADER.unpack_from(page)
-        if lower % 2 or not _HEADER.size < lower <= upper <= len(page):
+        _, _, _, lower, upper = PAGE_HEADER.unpack_from(page)
+        if lower % 2 or not PAGE_HEADER.size < lower <= upper <= len(page):
             raise _invalid(number, "has invalid bounds")
         nodes, used, unpack = [], 0, NODE.unpack_from
-        for offset in memoryview(page)[_HEADER.size : lower].cast("H"):
+        for offset in memoryview(page)[PAGE_HEADER.size : lower].cast("H"):
             size, flags, key_size = unpack(page, offset)
             start = offset + NODE.size + key_size
             end = start if is_branch else start + (_U64.size if flags & BIG_DATA else size)
@@ -156,12 +156,16 @@ class PageWalk:
             return data
         (number,) = _U64.unpack(data)
         first = self._page(number, OVERFLOW_PAGE)
-        _, _, _, low, high = _HEADER.unpack_from(first)
+        _, _, _, low, high = PAGE_HEADER.unpack_from(first)
         count = low | high << 16
-        if _HEADER.size + size > count * self._page_size:
+        if PAGE_HEADER.size + size > count * self._page_size:
             raise _invalid(number, f"starts too few pages for a value of {size} bytes")
         self._claim(number + 1, count - 1)
-        return first[_HEADER.size : _HEADER.size + size] if count == 1 else self._read(number, _HEADER.size, size)
+        return (
+            first[PAGE_HEADER.size : PAGE_HEADER.size + size]
+            if count == 1
+            else self._read(number, PAGE_HEADER.size, size)
+        )
 
     def _duplicates(self, leaf: int, nodes: list[_Node]) -> Iterator[list[Record]]:
         """The revisions of a key are one value, a leaf within its node, or a tree."""
@@ -178,7 +182,7 @@ class PageWalk:
                     run = []
                 if count != tree.entries:
                     raise _invalid(leaf, f"has a tree of {count} values instead of {tree.entries}")
-            elif flags == DUPLICATES and _HEADER.unpack_from(data)[2] == LEAF_PAGE | FIXED_PAGE | _EMBEDDED_FLAGS:
+            elif flags == DUPLICATES and PAGE_HEADER.unpack_from(data)[2] == LEAF_PAGE | FIXED_PAGE | _EMBEDDED_FLAGS:
                 run += [(key, value) for value in _fixed_values(leaf, data, b"", None)]
             elif not flags and size == REVISION_BYTES:
                 run.append((key, data))
@@ -188,11 +192,11 @@ class PageWalk:
 
 
 def _fixed_values(number: int, page: bytes, low: bytes, high: bytes | None) -> list[bytes]:
-    _, size, _, lower, upper = _HEADER.unpack_from(page)
-    end = _HEADER.size + (lower - _HEADER.size) // 2 * size
-    if size != REVISION_BYTES or lower % 2 or not _HEADER.size < lower <= upper or upper - lower != len(page) - end:
+    _, size, _, lower, upper = PAGE_HEADER.unpack_from(page)
+    end = PAGE_HEADER.size + (lower - PAGE_HEADER.size) // 2 * size
+    if size != REVISION_BYTES or lower % 2 or not PAGE_HEADER.size < lower <= upper or upper - lower != len(page) - end:
         raise _invalid(number, "has invalid bounds")
-    values = [page[start : start + size] for start in range(_HEADER.size, end, size)]
+    values = [page[start : start + size] for start in range(PAGE_HEADER.size, end, size)]
     _check_order(number, values, low, high)
     return values
 

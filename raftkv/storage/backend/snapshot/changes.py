@@ -14,8 +14,7 @@ import struct
 from collections.abc import Callable, Iterator
 from itertools import pairwise
 from pathlib import Path
-from struct import Struct
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from raftkv.storage.backend.errors import REBUILD, CorruptionError
 from raftkv.storage.backend.lmdb_file import (
@@ -28,13 +27,11 @@ from raftkv.storage.backend.lmdb_file import (
     LEAF_PAGE,
     NO_PAGE,
     NODE,
+    PAGE_HEADER,
     SUBTREE,
     TREE,
     Tree,
 )
-
-_PAGE: Final = Struct("<8xHHH2x")
-"""Size of DUPFIXED values, flags, and `lower`."""
 
 Change: TypeAlias = tuple[bytes, bytes, bool]
 """Key, value, and whether the entry was put or deleted. A deleted entry has a value only in a DUPSORT table."""
@@ -108,7 +105,7 @@ class Pages:
             low, height, number = side.unread.pop()
             page = self._read(number * self._page_size, self._page_size)
             yield None
-            flags = _PAGE.unpack_from(page)[1]
+            flags = PAGE_HEADER.unpack_from(page)[2]
             if height < 1 or not flags & (BRANCH_PAGE if height > 1 else LEAF_PAGE):
                 raise self._corrupt()
             if height > 1:
@@ -128,7 +125,7 @@ class Pages:
         start = NODE.size + key_size
         if flags & BIG_DATA:
             (number,) = struct.unpack_from("<Q", node, start)
-            return self._read(number * self._page_size + _PAGE.size, size)
+            return self._read(number * self._page_size + PAGE_HEADER.size, size)
         if start + size > len(node):
             raise self._corrupt()
         return node[start : start + size]
@@ -157,7 +154,7 @@ def _differences(old: _Side, new: _Side, limit: bytes | None, key_of: Callable[[
 
 
 def _offsets(page: bytes) -> list[int]:
-    return memoryview(page)[_PAGE.size : _PAGE.unpack_from(page)[2]].cast("H").tolist()
+    return memoryview(page)[PAGE_HEADER.size : PAGE_HEADER.unpack_from(page)[3]].cast("H").tolist()
 
 
 def _children(page: bytes, low: bytes, height: int) -> list[tuple[bytes, int, int]]:
@@ -181,10 +178,10 @@ def _key(node: bytes) -> bytes:
 
 def _keys(leaf: bytes) -> set[bytes]:
     """The values of a key in a DUPSORT table are the keys of a nested tree."""
-    size, flags, lower = _PAGE.unpack_from(leaf)
+    _, size, flags, lower, _ = PAGE_HEADER.unpack_from(leaf)
     if not flags & FIXED_PAGE:
         return {_key(node) for node in _nodes(leaf)}
-    starts = (_PAGE.size + index * size for index in range((lower - _PAGE.size) // 2))
+    starts = (PAGE_HEADER.size + index * size for index in range((lower - PAGE_HEADER.size) // 2))
     return {leaf[start : start + size] for start in starts}
 
 
