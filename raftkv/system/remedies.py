@@ -10,6 +10,9 @@ import errno
 from collections.abc import Mapping
 from typing import Final
 
+FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+"""Errors that the kernel returns when a file cannot get more blocks."""
+
 _MEMORY: Final = "Raise `ulimit -v`, or the memory limit of the service or container. The data is not corrupt"
 _FORBIDDEN: Final = (
     "Run raftkv as the owner of the data, or give this user read and write access. The data is not corrupt"
@@ -23,9 +26,7 @@ _REMEDIES: Final[Mapping[int, str]] = {
     errno.EROFS: "The file system is mounted read-only, perhaps after disk errors: see `dmesg`",
     errno.EMFILE: "Raise `ulimit -n` for this process. The data is not corrupt",
     errno.ENFILE: "Too many files are open on this machine: raise fs.file-max with sysctl. The data is not corrupt",
-    errno.ENOSPC: _FULL,
-    errno.EDQUOT: _FULL,
-    errno.EFBIG: _FULL,
+    **dict.fromkeys(FULL_ERRNOS, _FULL),
     errno.EIO: "The disk reports I/O errors: see `dmesg`. Retry before you replace anything",
 }
 

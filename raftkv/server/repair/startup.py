@@ -39,7 +39,7 @@ from raftkv.storage.backend import CorruptionError, NoSpaceError
 from raftkv.storage.backend.integrity import check_directory, directory_bytes
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import is_directory
-from raftkv.system.remedies import remedy_for
+from raftkv.system.remedies import FULL_ERRNOS, remedy_for
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -345,7 +345,7 @@ async def _is_salvaged(salvage: SelfSalvage, urls: Sequence[str], stranded: froz
 
 def _is_disk_full(failure: BaseException | None) -> bool:
     if isinstance(failure, OSError):
-        return failure.errno in (errno.ENOSPC, errno.EDQUOT)
+        return failure.errno in FULL_ERRNOS
     return isinstance(failure, NoSpaceError)
 
 

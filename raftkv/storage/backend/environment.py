@@ -5,7 +5,6 @@ It knows nothing of checkpoints: the file is already the right snapshot when LMD
 
 from __future__ import annotations
 
-import errno
 import os
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -32,6 +31,7 @@ from raftkv.storage.backend.schema import (
     unpack_consistent_index,
 )
 from raftkv.storage.backend.table import CORRUPTION, Events, History, Table
+from raftkv.system.remedies import FULL_ERRNOS
 
 OnCorrupt: TypeAlias = Callable[[CorruptionError], None]
 
@@ -245,7 +245,7 @@ def consistent_index(txn: ReadTxn, meta: Table) -> tuple[int, int]:
 def from_lmdb(error: lmdb.Error, path: Path) -> Exception:
     """The exception to raise for an error of LMDB, or of the kernel below it. `path`: the affected file."""
     code = error.code
-    if code in (errno.ENOSPC, errno.EDQUOT):
+    if code in FULL_ERRNOS:
         return NoSpaceError(f"{path}: the disk is full")
     if code is not None and code > 0:
         return OSError(code, os.strerror(code), str(path))

@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-import errno
 import os
 import threading
 from pathlib import Path
-from typing import Final
-
-FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
-"""Errors that the kernel returns when a file cannot get more blocks."""
 
 
 def write_all(fd: int, data: bytes) -> None:

@@ -16,11 +16,9 @@ it rewrites everything that no successful sync has covered.
 
 from __future__ import annotations
 
-import errno
 from pathlib import Path
-from typing import Final
 
-_NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+from raftkv.system.remedies import FULL_ERRNOS
 
 
 class WalError(Exception):
@@ -65,7 +63,7 @@ class WalFullError(WalIoError):
 
 
 def is_no_space(error: OSError) -> bool:
-    return error.errno in _NO_SPACE
+    return error.errno in FULL_ERRNOS
 
 
 def from_os_error(error: OSError, action: str) -> WalIoError:

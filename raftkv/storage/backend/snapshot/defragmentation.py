@@ -28,7 +28,7 @@ from raftkv.storage.backend.durability.datadir import TMP_NAME
 from raftkv.storage.backend.durability.write_back import write_back
 from raftkv.storage.backend.environment import from_lmdb, open_file
 from raftkv.storage.backend.errors import BackendError, NoSpaceError
-from raftkv.storage.backend.files import FULL_ERRNOS, remove_large
+from raftkv.storage.backend.files import remove_large
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.lmdb_file import DATA_NAME, EMPTY, MetaPages, Tree, read_metas
 from raftkv.storage.backend.snapshot.changes import Pages
@@ -36,6 +36,7 @@ from raftkv.storage.backend.snapshot.child_process import run_in_child
 from raftkv.storage.backend.snapshot.copy_targets import ConvertedCopy, ExactCopy
 from raftkv.storage.backend.snapshot.verification import Verification
 from raftkv.storage.backend.table import Record, Table
+from raftkv.system.remedies import FULL_ERRNOS
 
 COMMIT_BYTES: Final = 16 << 20
 """Bytes of entries in one transaction, which holds its pages in memory."""

@@ -16,11 +16,11 @@ import lmdb
 
 from raftkv.storage.backend.environment import create_tables, from_lmdb, open_file
 from raftkv.storage.backend.errors import BackendError, NoSpaceError
-from raftkv.storage.backend.files import FULL_ERRNOS
 from raftkv.storage.backend.handles import WriteTxn
 from raftkv.storage.backend.lmdb_file import read_metas
 from raftkv.storage.backend.snapshot.defragmentation import COMMIT_BYTES
 from raftkv.storage.backend.table import Table
+from raftkv.system.remedies import FULL_ERRNOS
 
 _ENTRY_BYTES: Final = 16
 """Approximate overhead of an entry, in addition to its key and value."""

@@ -32,12 +32,12 @@ from raftkv.storage.backend.durability.datadir import (
     stage_next,
 )
 from raftkv.storage.backend.errors import BackendError, CorruptionError, NoSpaceError
-from raftkv.storage.backend.files import FULL_ERRNOS
 from raftkv.storage.backend.lmdb_file import DATA_NAME, read_metas
 from raftkv.storage.backend.schema import StoredLineage
 from raftkv.storage.backend.snapshot.info import StoreInfo, claim_store, store_info
 from raftkv.storage.backend.snapshot.verification import Verification
 from raftkv.system.paths import is_directory, sync_directory
+from raftkv.system.remedies import FULL_ERRNOS
 
 _log = logging.getLogger(__name__)
 

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.storage.backend.errors import LimitError
+from raftkv.system.remedies import FULL_ERRNOS
 
 _log = logging.getLogger(__name__)
 
@@ -74,9 +75,9 @@ def _rejection(directory: Path, size_bytes: int) -> LimitError | None:
         with tempfile.TemporaryFile(dir=directory) as file:
             os.ftruncate(file.fileno(), size_bytes)
     except OSError as error:
-        if error.errno in (errno.ENOSPC, errno.EDQUOT):
-            return None  # there is no space for another file, but the store has its own already
         if error.errno not in (errno.EFBIG, errno.EINVAL):
+            if error.errno in FULL_ERRNOS:
+                return None  # there is no space for another file, but the store has its own already
             raise
         return LimitError(
             f"{directory}: the file system does not allow a file of {gib} GiB, which the store may need",

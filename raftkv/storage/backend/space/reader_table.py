@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.storage.backend.errors import NoSpaceError
-from raftkv.storage.backend.files import FULL_ERRNOS
 from raftkv.storage.backend.lmdb_file import DATA_NAME, READER_TABLE_NAME
 from raftkv.storage.backend.space.extents import blocks_end
+from raftkv.system.remedies import FULL_ERRNOS
 
 _log = logging.getLogger(__name__)
 

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftkv.storage.backend.errors import NoSpaceError
-from raftkv.storage.backend.files import FULL_ERRNOS
+from raftkv.system.remedies import FULL_ERRNOS
 
 _log = logging.getLogger(__name__)
 

@@ -13,13 +13,13 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.system.paths import is_directory, sync_directory
+from raftkv.system.remedies import FULL_ERRNOS
 from raftkv.tools.backup.errors import BackupError, TargetError, TargetFull
 from raftkv.tools.backup.targets.names import is_generation
 
 _PART: Final = ".part"
 _LOCK: Final = ".lock"
 _CHUNK_BYTES: Final = 1 << 20
-_FULL: Final = (errno.ENOSPC, errno.EDQUOT)
 
 
 class DirectoryTarget:
@@ -119,5 +119,5 @@ class DirectoryTarget:
             yield
         except OSError as failure:
             reason = failure.strerror or str(failure)
-            error = TargetFull if failure.errno in _FULL else TargetError
+            error = TargetFull if failure.errno in FULL_ERRNOS else TargetError
             raise error(f"cannot {action} {self._root}: {reason}") from failure
