@@ -19,6 +19,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final
 
+from raftkv.rpc.causes import TEXT_RESET, Cause, is_not_sent
 from raftkv.rpc.codes import Code, RpcError
 
 
@@ -88,6 +89,8 @@ class LockTimeout(EtcdError):
 class LeaseLost(EtcdError):
     """A lease, lock or leadership is no longer held."""
 
+    _is_overdue = False
+
 
 # --- what a failed call means -----------------------------------------------------------------------------------------
 
@@ -105,12 +108,11 @@ class Outcome(Enum):
     """The request was not executed, and a retry would fail too."""
 
 
-TEXT_NOT_SENT: Final = "there is no connection available"
-"""The error prefix of every call that never left this process, as in the Go client."""
 TEXT_NO_LEADER: Final = "etcdserver: no leader"
 TEXT_COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted"
 TEXT_NO_USER: Final = "etcdserver: user name is empty"
 TEXT_FUTURE: Final = "etcdserver: mvcc: required revision is a future revision"
+_TEXT_TIMED_OUT: Final = "etcdserver: request timed out"
 
 _OUTCOMES: Final = {
     "etcdserver: invalid auth token": Outcome.LOG_IN,
@@ -119,7 +121,7 @@ _OUTCOMES: Final = {
     TEXT_NO_LEADER: Outcome.NOT_DONE,  # with the `hasleader` metadata, this is checked before the request is processed
     "etcdserver: too many requests": Outcome.NOT_DONE,
     "raft proposal dropped": Outcome.NOT_DONE,
-    "stream terminated by RST_STREAM with error code: REFUSED_STREAM": Outcome.NOT_DONE,
+    f"{TEXT_RESET}: REFUSED_STREAM": Outcome.NOT_DONE,
     "etcdserver: rpc not supported for learner": Outcome.NOT_HERE,
     "etcdserver: not capable": Outcome.NOT_HERE,
     # etcd sends these with codes that would imply an unknown outcome.
@@ -143,21 +145,33 @@ def outcome_of(error: RpcError) -> Outcome:
     known = _OUTCOMES.get(error.text)
     if known is not None:
         return known
-    if error.text.startswith(TEXT_NOT_SENT):
+    if is_not_sent(error.text):
         return Outcome.NOT_DONE
-    if error.code in _UNKNOWN_OUTCOME_CODES or error.text.startswith("stream terminated by RST_STREAM"):
+    if error.code in _UNKNOWN_OUTCOME_CODES or error.text.startswith(TEXT_RESET):
         return Outcome.UNKNOWN
     return Outcome.REJECTED
 
 
-def is_tls_failure(text: str) -> bool:
-    """Whether a server is there, but TLS with it fails. A proxy that has no server behind it just closes."""
-    return "TLS:" in text and "eof" not in text.lower()
+def cause_in(failure: EtcdError) -> Cause:
+    """Why there was no connection for the call that has failed."""
+    return failure.__cause__.cause if isinstance(failure.__cause__, RpcError) else Cause.NONE
 
 
 def is_absent(failure: EtcdError) -> bool:
     """Whether no server accepted a connection."""
-    return isinstance(failure, Unavailable) and "connecting to" in failure.text and not is_tls_failure(failure.text)
+    cause = cause_in(failure)
+    return isinstance(failure, Unavailable) and cause is not Cause.NONE and not cause.is_tls_failure
+
+
+def has_timed_out(failure: EtcdError) -> bool:
+    """Whether the connection attempt, the call, or the server's work on it took too long."""
+    is_late = failure.code is Code.DEADLINE_EXCEEDED or cause_in(failure) is Cause.TIMED_OUT
+    return is_late or failure.text.startswith(_TEXT_TIMED_OUT)
+
+
+def is_overdue(lost: LeaseLost) -> bool:
+    """Whether the client could not renew the lease in time. Otherwise someone has revoked it, or deleted its key."""
+    return lost._is_overdue
 
 
 def rejection(error: RpcError) -> Refused:

@@ -10,6 +10,7 @@ import math
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
+from raftkv.client._backoff import MAX_BACKOFF_S, MIN_BACKOFF_S
 from raftkv.client._errors import Outcome, outcome_of
 from raftkv.rpc.codes import Code, RpcError
 
@@ -21,8 +22,6 @@ if TYPE_CHECKING:
 
 MAX_SILENCE_S: Final = 1.0
 """After this long without a response, one more member is asked."""
-MIN_RETRY_S: Final = 0.02
-MAX_RETRY_S: Final = 0.5
 
 
 class Cluster(Protocol):
@@ -141,7 +140,7 @@ class HedgedCalls:
         elif outcome is not Outcome.REJECTED or end.code is Code.OK:
             self._cluster.leave(attempt.member)
         self.failures += 1
-        return min(MIN_RETRY_S * 2.0 ** min(self.failures - 1, 10), MAX_RETRY_S)
+        return min(MIN_BACKOFF_S * 2.0 ** min(self.failures - 1, 10), MAX_BACKOFF_S)
 
     def _retry(self, attempt: Attempt, end: RpcError, now: float) -> None:
         retry_at = now + self.on_failure(attempt, end)

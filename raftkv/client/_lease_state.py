@@ -62,6 +62,11 @@ class LeaseState:
                 self._why_lost = _ENDED_IN_PARENT if self.is_inherited else EXPIRED
             return self._why_lost
 
+    @property
+    def is_overdue(self) -> bool:
+        """Whether it was lost because it could not be renewed in time."""
+        return self.why_lost == EXPIRED
+
     def extend(self, expires_at: float) -> None:
         with _lock:
             if not self.has_ended and not self.why_lost:

@@ -16,6 +16,7 @@ from enum import Enum
 from ssl import SSLError
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from raftkv.rpc.causes import TEXT_CONNECT_TIMEOUT, Cause, cause_of, not_sent
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.deadlines import TICK_S, Deadlines
 from raftkv.rpc.grpc.client_call import ClientCall, Metadata, OnDone, StreamCall, StreamClient, UnaryCall
@@ -97,6 +98,8 @@ class Channel:
         self._state = ChannelState.IDLE
         self._failure = ""
         """Why the last connection attempt failed."""
+        self.cause = Cause.NONE
+        """The same for programs."""
         self.refused = False
         """The last connection attempt found the host, but nothing listening there. A TCP proxy shows that by
         accepting the connection, and closing it before the handshake is complete."""
@@ -147,7 +150,11 @@ class Channel:
     ) -> asyncio.Future[bytes]:
         """Like `unary`, but returns a future that raises RpcError. Cancelling the future cancels the call."""
         future: asyncio.Future[bytes] = self._loop.create_future()
-        call = self.unary(path, message, settle_call, future, timeout_s, metadata)
+
+        def settle(_: None, code: Code, text: str, response: bytes) -> None:
+            settle_call(future, code, text, response, call.cause)
+
+        call = self.unary(path, message, settle, None, timeout_s, metadata)
         future.add_done_callback(lambda done: call.cancel() if done.cancelled() else None)
         return future
 
@@ -220,7 +227,7 @@ class Channel:
             closed = self._state is ChannelState.CLOSED
             code = Code.CANCELLED if closed else Code.UNAVAILABLE
             text = TEXT_CLOSING if closed else self._unavailable_text()
-            self._loop.call_soon(call.fail_unsent, code, text)
+            self._loop.call_soon(call.fail_unsent, code, text, Cause.NONE if closed else self.cause)
             return
         self._pending.append(call)
         if self._protocol is not None and self._state is ChannelState.READY and not self._protocol.connection.usable:
@@ -229,8 +236,7 @@ class Channel:
             self._connect()
 
     def _unavailable_text(self) -> str:
-        # The call was definitely not sent. etcd's clients retry even a put after this text.
-        return f"there is no connection available: {self._failure or 'too many pending calls'}"
+        return not_sent(self._failure or "too many pending calls")
 
     def _start_pending(self) -> None:
         """Start waiting calls in order, as many as the server allows."""
@@ -246,10 +252,10 @@ class Channel:
             left_s = None if call.deadline is None else max(call.deadline - self._loop.time(), 0.0)
             self._open(connection, call, left_s)
 
-    def _fail_pending(self, code: Code, text: str) -> None:
+    def _fail_pending(self, code: Code, text: str, cause: Cause = Cause.NONE) -> None:
         pending, self._pending = self._pending, deque()
         for call in pending:
-            call.fail_unsent(code, text)
+            call.fail_unsent(code, text, cause)
 
     def on_call_ended(self) -> None:
         """A call has freed its stream."""
@@ -310,19 +316,19 @@ class Channel:
         error = connecting.exception()
         if error is not None:
             self.refused = isinstance(error, ConnectionRefusedError | ConnectionResetError)
-            self._on_failure(str(error) or type(error).__name__)
+            self._on_failure(str(error) or type(error).__name__, cause_of(error))
 
     def _on_connect_timeout(self) -> None:
         if self._connecting is not None:
             self._connecting.cancel()
-        self._on_failure("timed out")
+        self._on_failure(TEXT_CONNECT_TIMEOUT, Cause.TIMED_OUT)
 
-    def _on_failure(self, text: str) -> None:
+    def _on_failure(self, text: str, cause: Cause) -> None:
         """The connection attempt failed. Back off exponentially, and fail calls in the meantime."""
         if self._state is not ChannelState.CONNECTING:
             return
         self._timers.pop("connect").cancel()
-        self._failure = f"connecting to {self._target}: {text}"
+        self._failure, self.cause = f"connecting to {self._target}: {text}", cause
         self._set_state(ChannelState.BACKING_OFF)
         self._abort_handshake()
         if self._protocol is not None:
@@ -331,7 +337,7 @@ class Channel:
         wait_s = self._backoff_s * random.uniform(0.8, 1.2)
         self._backoff_s = min(self._backoff_s * 1.6, self._backoff_max_s)
         self._timers["backoff"] = self._loop.call_later(wait_s, self._set_state, ChannelState.IDLE)
-        self._fail_pending(Code.UNAVAILABLE, self._unavailable_text())
+        self._fail_pending(Code.UNAVAILABLE, self._unavailable_text(), cause)
 
     def _abort_handshake(self) -> None:
         layer, self._layer = self._layer, None
@@ -359,7 +365,7 @@ class Channel:
         if self._protocol is protocol and self._state is ChannelState.CONNECTING:
             self._timers.pop("connect").cancel()
             self._backoff_s = self._backoff_first_s
-            self._failure = ""
+            self._failure, self.cause = "", Cause.NONE
             self._set_state(ChannelState.READY)
             if "housekeeping" not in self._timers:
                 self._on_housekeeping()
@@ -367,12 +373,12 @@ class Channel:
             self.on_stream_limit(protocol.connection.max_streams)
         self._start_pending()
 
-    def leave(self, protocol: _ClientProtocol, why: str = "connection lost") -> None:
+    def leave(self, protocol: _ClientProtocol, why: str = "connection lost", cause: Cause = Cause.DROPPED) -> None:
         """Start no new calls on this connection. The next call, or one that waits, opens another connection."""
         if self._protocol is not protocol:
             return
         if self._state is ChannelState.CONNECTING:
-            self._on_failure(why)
+            self._on_failure(why, cause)
             return
         self._protocol = None
         if self._state is ChannelState.READY:
@@ -384,7 +390,7 @@ class Channel:
         self._protocols.pop(protocol, None)
         if isinstance(exc, SSLError):
             # A server rejects a client's certificate only after the client has finished its part of the handshake.
-            self.leave(protocol, f"TLS: {(exc.reason or str(exc)).lower().replace('_', ' ')}")
+            self.leave(protocol, f"TLS: {(exc.reason or str(exc)).lower().replace('_', ' ')}", cause_of(exc))
             return
         if self._protocol is protocol and self._state is ChannelState.CONNECTING:
             self.refused = self._tls is None  # otherwise the server itself has completed the TLS handshake
@@ -409,7 +415,7 @@ class Channel:
         if self._layer is layer:
             self._layer = None
             self.refused = layer.was_dropped
-            self._on_failure(f"TLS: {why}")
+            self._on_failure(f"TLS: {why}", layer.cause)
 
     # --- timers
 
@@ -437,14 +443,16 @@ def _is_name(host: str) -> bool:
     return False
 
 
-def settle_call(future: asyncio.Future[bytes], code: Code, text: str, response: bytes) -> None:
+def settle_call(
+    future: asyncio.Future[bytes], code: Code, text: str, response: bytes, cause: Cause = Cause.NONE
+) -> None:
     """Resolve the future with the result of its call, unless it was cancelled."""
     if future.done():
         return
     if code is Code.OK:
         future.set_result(response)
     else:
-        future.set_exception(RpcError(code, text))
+        future.set_exception(RpcError(code, text, cause))
 
 
 class _ClientProtocol(asyncio.Protocol):

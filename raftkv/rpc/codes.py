@@ -8,6 +8,8 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Final
 
+from raftkv.rpc.causes import Cause
+
 
 class Code(IntEnum):
     """gRPC status codes, numbered as they appear in `grpc-status`."""
@@ -54,12 +56,13 @@ GO_NAMES: Final = {
 
 
 class RpcError(Exception):
-    """A call finished with a status other than OK."""
+    """A call finished with a status other than OK. `cause` says why there was no connection for it."""
 
-    def __init__(self, code: Code, text: str) -> None:
+    def __init__(self, code: Code, text: str, cause: Cause = Cause.NONE) -> None:
         super().__init__(code, text)
         self.code = code
         self.text = text
+        self.cause = cause
 
     def __str__(self) -> str:
         return f"{self.code.name}: {self.text}"

@@ -8,11 +8,13 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
 
 from raftkv.client import Code, EtcdError, PermissionDenied
+from raftkv.client._errors import cause_in, has_timed_out
 from raftkv.client._methods import LOCAL_MEMBER_LIST, SETTINGS, STATUS
 from raftkv.observability.health.member_page import PATH, report_from_page
 from raftkv.observability.health.metrics import Metrics
-from raftkv.observability.health.view import REPAIRING, Pages, Report, Unreachable
+from raftkv.observability.health.view import REPAIRING, Outage, Pages, Report, Unreachable
 from raftkv.pb import inspect_pb2, rpc_pb2
+from raftkv.rpc.causes import Cause
 from raftkv.tools.http_client import HTTP_ERRORS, BadResponse, HttpClient
 from raftkv.tools.remedies import described
 
@@ -43,11 +45,21 @@ def fetch_report(
         # A login goes through the Raft log, so it fails without a leader and on a learner. The pages need no login.
         error = described(failure)
         # A member that is being repaired closes gRPC connections. One that hangs is not worth a second timeout.
-        found = pages() if logs_in or not (failure.code is Code.DEADLINE_EXCEEDED or "timed out" in error) else None
+        found = pages() if logs_in or not has_timed_out(failure) else None
         if found is not None and any(each.value for each in found.metrics.all("raftkv_repair_in_progress")):
-            return Unreachable(endpoint, REPAIRING)
-        return (found and logs_in and report_from_page(endpoint, found, error)) or Unreachable(endpoint, error)
+            return Unreachable(endpoint, REPAIRING, Outage.REPAIRING)
+        report = found and logs_in and report_from_page(endpoint, found, error)
+        return report or Unreachable(endpoint, error, _outage_of(failure))
     return Report(endpoint, status, members, pages(), settings)
+
+
+def _outage_of(failure: EtcdError) -> Outage:
+    cause = cause_in(failure)
+    if cause.is_tls_failure or cause is Cause.TLS_DROPPED:
+        return Outage.TLS
+    if cause is Cause.REFUSED:
+        return Outage.REFUSED
+    return Outage.TIMED_OUT if has_timed_out(failure) else Outage.OTHER
 
 
 def fetch_settings(client: Client) -> dict[str, str] | None:

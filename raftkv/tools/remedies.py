@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftkv.rpc import causes
+
 _NO_SERVER: Final = (
     "No server is listening there. Start one with `raftkv serve`, or set --endpoints. A cluster member "
     "starts listening once a majority is up"
@@ -28,12 +30,12 @@ _REMEDIES: Final = (
     ("connection refused", _NO_SERVER),
     ("no such file or directory", _NO_SERVER),
     ("name or service not known", "Correct the host name in --endpoints"),
-    ("as a grpc server", _NEEDS_TLS),
-    ("after the tls handshake", "If it is a member, its log says why, such as a revoked client certificate"),
+    (causes.TEXT_NOT_GRPC, _NEEDS_TLS),
+    (causes.TEXT_CLOSED_AFTER_TLS, "If it is a member, its log says why, such as a revoked client certificate"),
     ("connection reset", _NEEDS_TLS),
     ("wrong version number", _NO_TLS),
     ("record layer failure", _NO_TLS),
-    ("unexpected eof", _NO_TLS),
+    (causes.TEXT_TLS_EOF, _NO_TLS),
     ("unknown service etcdserverpb", _PEER_ADDRESS),
     ("certificate has expired", _SERVER_EXPIRED),
     ("certificate expired", _CLIENT_EXPIRED),
@@ -60,19 +62,19 @@ _REMEDIES: Final = (
     ("received message larger than max", _TOO_LARGE),
     ("no leader", "A majority of the members must be up and connected: `raftkv endpoint health --cluster`"),
     ("deadline exceeded", _TOO_SLOW),
-    ("timed out", _TOO_SLOW),
-    ("did not respond in time", _TOO_SLOW),
-    ("could not be reached in time", _TOO_SLOW),
+    (causes.TEXT_CONNECT_TIMEOUT, _TOO_SLOW),
+    (causes.TEXT_NO_RESPONSE, _TOO_SLOW),
+    (causes.TEXT_NOT_REACHED, _TOO_SLOW),
 )
-"""(Lowercase substring of an error, advice). The first match wins."""
+"""(Substring of an error in any case, advice). The first match wins."""
 
 
 def remedy(text: str) -> str:
     """The advice for an error with this text, or an empty string."""
     lowered = text.lower()
-    return next((advice for part, advice in _REMEDIES if part in lowered), "")
+    return next((advice for part, advice in _REMEDIES if part.lower() in lowered), "")
 
 
 def described(error: Exception) -> str:
     """The text of a client error, without the prefix that only programs need."""
-    return str(error).removeprefix("there is no connection available: ")
+    return causes.without_prefix(str(error))

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
 from raftkv.raft import MessageType
+from raftkv.rpc.causes import Cause, not_sent
 from raftkv.rpc.channel import ChannelState, settle_call
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import TEXT_CANCELLED, TEXT_DEADLINE, Method, MethodKind, Routes
@@ -277,6 +278,8 @@ class ClientCall:
 
     __slots__ = ("_channel", "_client", "_ended", "_first", "_timer", "queued_bytes")
 
+    cause = Cause.NONE
+
     def __init__(self, channel: Channel, client: Any, timeout_s: float | None) -> None:
         self._channel = channel
         self._client = client
@@ -386,6 +389,7 @@ class Channel:
         self.address = address
         self.state = ChannelState.IDLE
         self.failure = ""
+        self.cause = Cause.NONE
         self.refused = False
         self.connection: Connection | None = None
         self.calls: dict[ClientCall, None] = {}
@@ -423,7 +427,7 @@ class Channel:
         if self.state in (ChannelState.BACKING_OFF, ChannelState.CLOSED):
             closed = self.state is ChannelState.CLOSED
             code = Code.CANCELLED if closed else Code.UNAVAILABLE
-            self.loop.call_soon(call.end, code, f"there is no connection available: {self.failure}")
+            self.loop.call_soon(call.end, code, not_sent(self.failure))
             return call
         call.begin(path, metadata, message, timeout_s)
         if self.state is ChannelState.IDLE:
@@ -480,7 +484,7 @@ class Channel:
         self.state = ChannelState.BACKING_OFF
         self.loop.call_later(self._backoff_s, self._on_backed_off)
         for call in list(self.calls):
-            call.end(Code.UNAVAILABLE, f"there is no connection available: {self.failure}")
+            call.end(Code.UNAVAILABLE, not_sent(self.failure))
 
     def _on_backed_off(self) -> None:
         if self.state is ChannelState.BACKING_OFF:

@@ -21,7 +21,7 @@ from raftkv.observability.health.commands import Caller
 from raftkv.observability.health.findings import findings
 from raftkv.observability.health.metrics import Metrics
 from raftkv.observability.health.summary import as_json
-from raftkv.observability.health.view import Pages, Report
+from raftkv.observability.health.view import Outage, Pages, Report
 from raftkv.observability.metrics.exposition import Exposition
 from raftkv.observability.metrics.tables import BY_NAME
 from raftkv.pb import inspect_pb2, rpc_pb2
@@ -152,7 +152,7 @@ class BrokenLinks(simulation.Simulation):
             pages = Pages(Metrics(network_metrics(node)), describe(node), None)
             collector.add(node.member_id, Report(each.client_address, status, (), pages))
         for killed in collector.pending:
-            collector.add(killed.ID, "Connection refused")
+            collector.add(killed.ID, "Connection refused", Outage.REFUSED)
         view = collector.view()
         return as_json(view, findings(view, 0.0, Caller()))
 

@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from raftkv.observability.health.findings import Finding
 from raftkv.observability.health.metrics import Metrics
-from raftkv.observability.health.view import Alarm, ClusterView, MemberView, Pages, Report
+from raftkv.observability.health.view import Alarm, ClusterView, MemberView, Outage, Pages, Report
 from raftkv.pb import rpc_pb2
 
 NOW_S = 1_800_000_000.0
@@ -47,7 +47,9 @@ def healthy(
 
 
 def down(number: int, *, is_connected: bool = False) -> MemberView:
-    return healthy(number)._replace(report=None, error="connection refused", is_connected=is_connected)
+    return healthy(number)._replace(
+        report=None, error="connection refused", outage=Outage.REFUSED, is_connected=is_connected
+    )
 
 
 def view(*members: MemberView, leader: int = 1, alarms: tuple[Alarm, ...] = (), **more: object) -> ClusterView:

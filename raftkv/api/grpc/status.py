@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import NO_LEADER
+from raftkv.observability.health.view import DISK_FULL
 from raftkv.pb import rpc_pb2
 from raftkv.version import ETCD_VERSION
 
@@ -71,7 +72,7 @@ class Status:
         if reason := self._stall_reason():
             errors.append(reason)
         if self._space.is_left_behind:
-            errors.append("the disk of this member is full, so it is falling behind")
+            errors.append(f"{DISK_FULL}, so it is falling behind")
         return errors + [_alarm_text(*alarm) for alarm in self._alarms.active()]
 
 

@@ -12,7 +12,7 @@ from raftkv.cli.framework.outages import outlasting
 from raftkv.cli.framework.program import program_name
 from raftkv.cli.framework.signals import Stopped, recording_signals, stoppable
 from raftkv.client import LeaseLost, OutcomeUnknown, Unavailable
-from raftkv.client._lease_state import EXPIRED
+from raftkv.client._errors import is_overdue
 from raftkv.client._methods import RANGE
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.system.process_tree import ProcessTree
@@ -62,7 +62,7 @@ def _queue(wait: Callable[[], object]) -> None:
         try:
             wait()
         except LeaseLost as lost:
-            if not lost.text.endswith(EXPIRED):
+            if not is_overdue(lost):
                 raise  # someone has removed this waiter
             return False
         return True

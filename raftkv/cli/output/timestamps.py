@@ -41,11 +41,10 @@ def _before(words: str, now: datetime) -> datetime:
 
 def _at_clock(day: date, hour: int, minute: int, second: int, text: str) -> datetime:
     try:
-        return _in_local_zone(datetime.combine(day, time(hour, minute, second)), text)
-    except ValueError as why:
-        if "clocks" in str(why):
-            raise
+        clock = time(hour, minute, second)
+    except ValueError:
         raise ValueError(f"{text!r} is not a time of day") from None
+    return _in_local_zone(datetime.combine(day, clock), text)
 
 
 def _iso(text: str) -> datetime:

@@ -10,6 +10,7 @@ from raftkv.cli.framework.failures import CommandError
 from raftkv.cli.status.caller import caller_of, start_command
 from raftkv.client._endpoints import load_tls, parse_endpoints
 from raftkv.observability.health.collector import collect
+from raftkv.observability.health.view import Outage
 from raftkv.tools.member_report import fetch_pages, fetch_report
 from raftkv.tools.remedies import remedy
 
@@ -66,7 +67,7 @@ def _no_response(session: Session, unreachable: Sequence[Unreachable]) -> Comman
         )
     reasons = "; ".join(each.text for each in unreachable)
     hint = remedy(reasons)
-    if "connection refused" in reasons.lower():
+    if any(Outage.REFUSED in each.outage for each in unreachable):
         command = start_command(session)
         start = f" with `{command}`" if command else " (a new one with `raftkv serve`)"
         hint = (

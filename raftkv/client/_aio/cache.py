@@ -8,9 +8,9 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Self
 
-from raftkv.client._aio.calls import MAX_BACKOFF_S
 from raftkv.client._aio.pages import pages
 from raftkv.client._aio.watch import AsyncWatch
+from raftkv.client._backoff import MAX_BACKOFF_S
 from raftkv.client._errors import Compacted, EtcdError, Unavailable
 from raftkv.client._interval import Data, encoded, interval
 from raftkv.client._io.aio import AsyncBackground, AsyncSignal

@@ -135,7 +135,9 @@ class AsyncLease:
         self._keeper.watch_key(self._state, key, create_revision)
 
     def _lost(self, what: str) -> LeaseLost:
-        return LeaseLost(f"{what}: {self._state.why_lost}", Code.NOT_FOUND)
+        lost = LeaseLost(f"{what}: {self._state.why_lost}", Code.NOT_FOUND)
+        lost._is_overdue = self._state.is_overdue
+        return lost
 
     @property
     def _state(self) -> LeaseState:

@@ -6,7 +6,7 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, Final, Self
 
-from raftkv.client._aio.calls import MAX_BACKOFF_S, MIN_BACKOFF_S
+from raftkv.client._backoff import MAX_BACKOFF_S, MIN_BACKOFF_S
 from raftkv.client._errors import Compacted, Outcome, Unavailable, outcome_of, rejection
 from raftkv.client._events import WatchReader
 from raftkv.client._io.aio import sleep

@@ -8,9 +8,9 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from raftkv.client._errors import TEXT_NOT_SENT
 from raftkv.client._io.dial import open_channel
 from raftkv.client._io.stream import MAX_STREAMS, BaseStream
+from raftkv.rpc.causes import TEXT_NOT_REACHED, Cause, is_not_sent, not_sent
 from raftkv.rpc.channel import Channel, settle_call
 from raftkv.rpc.codes import Code, RpcError
 
@@ -71,10 +71,12 @@ class AsyncMember:
             call.cancel()
             raise
         except RpcError as error:
-            if call.id or error.text.startswith(TEXT_NOT_SENT):
+            if call.id or is_not_sent(error.text):
+                error.cause = call.cause
                 raise
-            why = channel.failure or f"{self.endpoint} could not be reached in time"
-            raise RpcError(Code.UNAVAILABLE, f"{TEXT_NOT_SENT}: {why}") from error
+            why = channel.failure or f"{self.endpoint} {TEXT_NOT_REACHED}"
+            cause = channel.cause if channel.failure else Cause.TIMED_OUT
+            raise RpcError(Code.UNAVAILABLE, not_sent(why), cause) from error
 
     def stream(self, path: bytes, metadata: Metadata) -> AsyncStream:
         """Returns immediately. If the member cannot be reached, the stream ends with that error."""

@@ -13,13 +13,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from raftkv.client._errors import TEXT_NOT_SENT
 from raftkv.client._io.connection import Connection, is_from_signal_handler, reason_of
 from raftkv.client._io.multiplexer import Multiplexer
 from raftkv.client._io.multiplexer import Stream as Stream
 from raftkv.client._io.threads import Wakeup as Wakeup
 from raftkv.client._io.threads import daemon
 from raftkv.client._registry import fork_sensitive
+from raftkv.rpc.causes import cause_of, not_sent
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.grpc.request_heads import RequestHeads
 from raftkv.rpc.service import TEXT_DEADLINE
@@ -146,7 +146,8 @@ class Member:
             raise self._not_sent(error) from error
 
     def _not_sent(self, error: OSError) -> RpcError:
-        return RpcError(Code.UNAVAILABLE, f"{TEXT_NOT_SENT}: connecting to {self.endpoint}: {reason_of(error)}")
+        text = not_sent(f"connecting to {self.endpoint}: {reason_of(error)}")
+        return RpcError(Code.UNAVAILABLE, text, cause_of(error))
 
 
 def _close(connection: Connection | None) -> None:

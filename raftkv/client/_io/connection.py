@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftkv.client._registry import fork_sensitive
+from raftkv.rpc.causes import TEXT_CLOSED_AFTER_TLS, TEXT_CONNECT_TIMEOUT, TEXT_NOT_GRPC, TEXT_TLS_EOF
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.deadlines import Deadlines
 from raftkv.rpc.grpc.client_call import ClientCall, UnaryCall
@@ -159,9 +160,7 @@ class Connection:
         while not self._is_ready:
             self._read(READ_BYTES, timeout_s)
             if not self._is_ready and (not self.http2.usable or time.monotonic() > deadline):
-                if self._uses_tls:
-                    raise ConnectionError("the server closed the connection after the TLS handshake")
-                raise ConnectionError("the server did not respond as a gRPC server")
+                raise ConnectionError(TEXT_CLOSED_AFTER_TLS if self._uses_tls else TEXT_NOT_GRPC)
         self.write(timeout_s)
 
     def _set_timeout(self, timeout_s: float) -> None:
@@ -260,7 +259,7 @@ def reason_of(error: OSError) -> str:
     if isinstance(error, ssl.SSLError) and error.reason:
         return f"TLS: {error.reason.lower().replace('_', ' ')}"
     if isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError):  # without a reason on Debian 12's Python
-        return "TLS: unexpected eof"
+        return f"TLS: {TEXT_TLS_EOF}"
     if isinstance(error, TimeoutError):
-        return "timed out"
+        return TEXT_CONNECT_TIMEOUT
     return error.strerror or str(error)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, Final
 
+from raftkv.client._backoff import MAX_BACKOFF_S
 from raftkv.rpc.channel import Channel
 
 if TYPE_CHECKING:
@@ -14,8 +15,6 @@ if TYPE_CHECKING:
     from raftkv.rpc.tls.contexts import Tls
 
 CONNECT_TIMEOUT_S: Final = 5.0
-MAX_BACKOFF_S: Final = 0.5
-"""Maximum backoff between connection attempts, so that a restarted member is found quickly."""
 
 
 def open_channel(

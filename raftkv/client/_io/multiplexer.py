@@ -15,11 +15,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from raftkv.client._errors import TEXT_NOT_SENT
 from raftkv.client._io.connection import CALL_OWNER, Connection, readable
 from raftkv.client._io.stream import MAX_STREAMS, BaseStream
 from raftkv.client._io.threads import Wakeup, daemon
 from raftkv.client._registry import fork_sensitive
+from raftkv.rpc.causes import Cause, not_sent, without_prefix
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.grpc.client_call import StreamCall
 from raftkv.rpc.grpc.client_connection import TEXT_CLOSING
@@ -93,7 +93,7 @@ class Multiplexer:
         stream = Stream(self, path, metadata)
         self.streams.add(stream)  # before the check: a thread that exits after it then finds this stream
         if self._is_closed:
-            stream.on_closed(Code.UNAVAILABLE, f"{TEXT_NOT_SENT}: the connection was closed")
+            stream.on_closed(Code.UNAVAILABLE, not_sent("the connection was closed"))
         else:
             self.post(partial(self._open, stream))
         return stream
@@ -137,21 +137,22 @@ class Multiplexer:
     # --- on the multiplexer's thread
 
     def _run(self) -> None:
-        why = "the connection was closed"
+        why, cause = "the connection was closed", Cause.NONE
         connection = None
         try:
             connection = self._connection = self._connect()
             self._serve(connection)
         except RpcError as error:
-            why = error.text.removeprefix(f"{TEXT_NOT_SENT}: ")
+            why, cause = without_prefix(error.text), error.cause
         except OSError as error:
             why = error.strerror or str(error)
         finally:
             self._is_closed = True
             self._on_exit()
             for stream in list(self.streams):
-                prefix = "error reading from server" if stream.call.id else TEXT_NOT_SENT
-                stream.on_closed(Code.UNAVAILABLE, f"{prefix}: {why}")
+                stream.call.cause = cause
+                text = f"error reading from server: {why}" if stream.call.id else not_sent(why)
+                stream.on_closed(Code.UNAVAILABLE, text)
             self._actions.clear()
             self._release()
             if connection is not None:
@@ -191,4 +192,4 @@ class Multiplexer:
             connection.open(stream.call, None)
         else:
             self._max_streams = len(connection.http2.streams)  # the retry goes to another connection
-            stream.on_closed(Code.UNAVAILABLE, f"{TEXT_NOT_SENT}: the connection accepts no more streams")
+            stream.on_closed(Code.UNAVAILABLE, not_sent("the connection accepts no more streams"))

@@ -58,7 +58,7 @@ class BaseStream:
         end = self._end  # read first: messages that arrive before the end must not be skipped
         if not self._messages:
             if end is not None:
-                raise RpcError(*end)
+                raise RpcError(*end, self.call.cause)
             return None
         self._taken_bytes += len(self._messages[0])
         if not self.call.accepts_more() and self._received_bytes - self._taken_bytes < MAX_QUEUED_BYTES // 2:

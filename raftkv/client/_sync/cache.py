@@ -9,10 +9,10 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Self
 
+from raftkv.client._backoff import MAX_BACKOFF_S
 from raftkv.client._errors import Compacted, EtcdError, Unavailable
 from raftkv.client._interval import Data, encoded, interval
 from raftkv.client._io.blocking import Background, Signal
-from raftkv.client._sync.calls import MAX_BACKOFF_S
 from raftkv.client._sync.pages import pages
 from raftkv.client._sync.watch import Watch
 

@@ -7,17 +7,16 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
+from raftkv.client._backoff import MAX_BACKOFF_S, MIN_BACKOFF_S
 from raftkv.client._endpoints import with_advertised
 from raftkv.client._errors import (
     TEXT_FUTURE,
     TEXT_NO_USER,
-    TEXT_NOT_SENT,
     EtcdError,
     Outcome,
     OutcomeUnknown,
     Refused,
     Unavailable,
-    is_tls_failure,
     outcome_of,
     rejection,
 )
@@ -27,6 +26,7 @@ from raftkv.client._methods import AUTHENTICATE, KEEP_ALIVE, LOCAL_RANGE, MEMBER
 from raftkv.client._namespace import strip_namespace, with_namespace
 from raftkv.client._registry import Registry
 from raftkv.pb import rpc_pb2
+from raftkv.rpc.causes import TEXT_NO_RESPONSE, is_not_sent, without_prefix
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.service import TEXT_DEADLINE
 
@@ -40,11 +40,8 @@ if TYPE_CHECKING:
 
     R = TypeVar("R", bound=Message)
 
-MIN_BACKOFF_S: Final = 0.02
 SINGLE_ENDPOINT_CONNECT_S: Final = 5.0
 """Minimum time to wait for a connection to the only endpoint, if the call's timeout allows it."""
-MAX_BACKOFF_S: Final = 0.5
-"""Maximum backoff between two rounds in which no member responded."""
 MIN_ATTEMPT_S: Final = 0.5
 MAX_LOGINS: Final = 3
 """Per call. Permissions may change while it runs, which invalidates its token."""
@@ -310,7 +307,7 @@ class Calls:
                 if outcome is Outcome.UNKNOWN and method.changes:
                     error_type = OutcomeUnknown
                 cluster.was_reached = cluster.was_reached or failed.is_from_server
-                awaits_server = awaits_server or (cluster.wait_for_ready and not is_tls_failure(error.text))
+                awaits_server = awaits_server or (cluster.wait_for_ready and not error.cause.is_tls_failure)
                 tried += 1
                 not_here += outcome is Outcome.NOT_HERE
                 if member is not None or tried % len(cluster.members) == 0:
@@ -330,7 +327,7 @@ class Calls:
             try:
                 return send(target, method.path, message, left_s, metadata)
             except RpcError as again:
-                if tried >= len(cluster.members) and time.monotonic() >= deadline and _was_not_sent(again):
+                if tried >= len(cluster.members) and time.monotonic() >= deadline and is_not_sent(again.text):
                     raise error_type(failed.text, error.code) from error  # it was cut short, and hides the cause
                 failed = _Attempt(again, target, metadata)
 
@@ -348,10 +345,6 @@ def _exchange(member: Member, path: bytes, message: bytes, timeout_s: float, met
         raise
     stream.half_close()
     return response
-
-
-def _was_not_sent(error: RpcError) -> bool:
-    return error.text.startswith(TEXT_NOT_SENT)
 
 
 class _Attempt(NamedTuple):
@@ -375,11 +368,11 @@ class _Attempt(NamedTuple):
     @property
     def is_from_server(self) -> bool:
         """The error came from the member itself."""
-        return not _was_not_sent(self.error) and self.error.code is not Code.DEADLINE_EXCEEDED
+        return not is_not_sent(self.error.text) and self.error.code is not Code.DEADLINE_EXCEEDED
 
     @property
     def text(self) -> str:
         """The member's error text, or a description of what happened instead."""
         if self.error.code is Code.DEADLINE_EXCEEDED:
-            return f"{self.member.endpoint} did not respond in time"
-        return self.error.text.removeprefix(f"{TEXT_NOT_SENT}: ")
+            return f"{self.member.endpoint} {TEXT_NO_RESPONSE}"
+        return without_prefix(self.error.text)

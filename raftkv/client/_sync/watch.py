@@ -7,12 +7,12 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, Final, Self
 
+from raftkv.client._backoff import MAX_BACKOFF_S, MIN_BACKOFF_S
 from raftkv.client._errors import Compacted, Outcome, Unavailable, outcome_of, rejection
 from raftkv.client._events import WatchReader
 from raftkv.client._io.blocking import sleep
 from raftkv.client._methods import LOCAL_RANGE, RANGE, WATCH
 from raftkv.client._requests import range_request
-from raftkv.client._sync.calls import MAX_BACKOFF_S, MIN_BACKOFF_S
 from raftkv.client._values import WatchAnswer, header_of
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.service import TEXT_CANCELLED

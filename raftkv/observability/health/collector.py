@@ -9,9 +9,11 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence, Set
 from concurrent.futures import ThreadPoolExecutor
+from functools import reduce
+from operator import or_
 from typing import TYPE_CHECKING, Final, Protocol
 
-from raftkv.observability.health.view import Alarm, ClusterView, MemberView, Report, Unreachable
+from raftkv.observability.health.view import Alarm, ClusterView, MemberView, Outage, Report, Unreachable
 
 if TYPE_CHECKING:
     from raftkv.pb import rpc_pb2
@@ -27,23 +29,30 @@ class Collector:
         self._members: Final = sorted(members, key=lambda each: (not each.name, each.name, each.ID))
         self._reports: Final[dict[int, Report]] = {}
         self._errors: Final[dict[int, str]] = {}
+        self._outages: Final[dict[int, Outage]] = {}
 
     @property
     def pending(self) -> list[rpc_pb2.Member]:
         """The members that have neither a report nor an error yet."""
         return [each for each in self._members if each.ID not in self._reports and each.ID not in self._errors]
 
-    def add(self, member_id: int, result: Report | str) -> None:
+    def add(self, member_id: int, result: Report | str, outage: Outage = Outage.OTHER) -> None:
         """Record the report of a member, or the reason why there is none."""
         if isinstance(result, Report):
             self._reports.setdefault(member_id, result)
         else:
-            self._errors[member_id] = result
+            self._errors[member_id], self._outages[member_id] = result, outage
 
     def view(self) -> ClusterView:
         connected = self._connected()
         members = tuple(
-            MemberView(each, self._reports.get(each.ID), self._errors.get(each.ID, ""), f"{each.ID:x}" in connected)
+            MemberView(
+                each,
+                self._reports.get(each.ID),
+                self._errors.get(each.ID, ""),
+                f"{each.ID:x}" in connected,
+                self._outages.get(each.ID, Outage.OTHER),
+            )
             for each in self._members
         )
         return ClusterView(self._cluster_id, members, self._leader(connected), self._alarms())
@@ -101,10 +110,11 @@ def collect(source: Source, endpoints: Sequence[str]) -> ClusterView:
     for report in more:
         if report.cluster_id == cluster_id:
             collector.add(report.member_id, report)
-    errors = dict(failed)
+    errors = {each.endpoint: each for each in failed}
     for member in collector.pending:
-        tried = (Unreachable(url, errors.get(url, _WRONG_MEMBER)).text for url in source.endpoints_of(member))
-        collector.add(member.ID, "; ".join(tried) or "its client URL is unknown; add it to --endpoints")
+        tried = [errors.get(url, Unreachable(url, _WRONG_MEMBER)) for url in source.endpoints_of(member)]
+        text = "; ".join(each.text for each in tried) or "its client URL is unknown; add it to --endpoints"
+        collector.add(member.ID, text, reduce(or_, (each.outage for each in tried), Outage.OTHER))
     foreign = tuple(each for each in reports if each.cluster_id != cluster_id)
     return collector.view()._replace(foreign=foreign, unreachable=unreachable)
 

@@ -34,7 +34,7 @@ from raftkv.observability.health.readings import (
     sync_p99_s,
     version_of,
 )
-from raftkv.observability.health.view import OLDER_RELEASE, REPAIRING
+from raftkv.observability.health.view import OLDER_RELEASE, Outage
 
 if TYPE_CHECKING:
     from raftkv.observability.health.view import ClusterView, MemberView, Report
@@ -425,15 +425,15 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
 
 def _fails_with_tls(member: MemberView) -> bool:
     """A TLS error shows that something listens there, probably the member."""
-    return "TLS: " in member.error
+    return Outage.TLS in member.outage
 
 
 def _timed_out(member: MemberView) -> bool:
-    return any(words in member.error for words in ("timed out", "in time", "deadline exceeded"))
+    return Outage.TIMED_OUT in member.outage
 
 
 def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> Finding:
-    if member.error == OLDER_RELEASE:
+    if Outage.OLDER_RELEASE in member.outage:
         return Finding(
             Level.ATTENTION,
             f"{member.name} cannot be checked from here: {OLDER_RELEASE}.",
@@ -442,7 +442,7 @@ def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> F
             member.name,
         )
     name, hosts = member.name, {_host(url) for url in member.info.peerURLs}
-    if REPAIRING in member.error:
+    if Outage.REPAIRING in member.outage:
         return Finding(
             Level.ATTENTION,
             f"{name} is offline to repair corrupt data from its peers.",
@@ -549,7 +549,7 @@ def _foreign_endpoints(view: ClusterView) -> Iterator[Finding]:
 def _unused_endpoints(view: ClusterView) -> Iterator[Finding]:
     """Endpoints that are unreachable although all members respond. Otherwise the member is reported as down."""
     if all(each.report is not None for each in view.members):
-        for endpoint, error in view.unreachable:
+        for endpoint, error, _ in view.unreachable:
             yield Finding(
                 Level.ATTENTION,
                 f"{endpoint} is not responding: {error}. All members respond at other addresses.",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.observability.health.view import BUILD, REPAIRING
+from raftkv.observability.health.view import BUILD, DISK_FULL, DISK_STALLED, Outage
 
 if TYPE_CHECKING:
     from raftkv.observability.health.view import ClusterView, MemberView, Report
@@ -20,8 +20,8 @@ def is_up(member: MemberView) -> bool:
 def is_stopped(view: ClusterView, member: MemberView) -> bool:
     """It is known not to serve. A timeout does not show that, nor does any failure on the path between members: a proxy
     that cuts a link refuses connections too."""
-    is_refused = "connection refused" in member.error.lower() and not view.is_from_member
-    return not is_up(member) and (is_refused or REPAIRING in member.error)
+    is_refused = Outage.REFUSED in member.outage and not view.is_from_member
+    return not is_up(member) and (is_refused or Outage.REPAIRING in member.outage)
 
 
 def is_etcd(view: ClusterView) -> bool:
@@ -59,12 +59,12 @@ def metric(member: MemberView, name: str) -> float | None:
 
 def has_full_disk(member: MemberView) -> bool:
     errors = member.report.status.errors if member.report is not None else ()
-    return any("disk of this member is full" in each for each in errors) or metric(member, "raftkv_disk_full") == 1
+    return any(DISK_FULL in each for each in errors) or metric(member, "raftkv_disk_full") == 1
 
 
 def has_stalled_disk(member: MemberView) -> bool:
     errors = member.report.status.errors if member.report is not None else ()
-    is_reported = any("disk of this member is stalled" in each for each in errors)
+    is_reported = any(DISK_STALLED in each for each in errors)
     return is_reported or metric(member, "raftkv_disk_stalled") == 1
 
 

@@ -22,7 +22,7 @@ from raftkv.observability.health.readings import (
     sync_p99_s,
     version_of,
 )
-from raftkv.observability.health.view import REPAIRING
+from raftkv.observability.health.view import Outage
 
 if TYPE_CHECKING:
     from raftkv.observability.health.view import ClusterView, MemberView
@@ -70,7 +70,7 @@ def _tolerance(view: ClusterView) -> str:
 def state_of(view: ClusterView, member: MemberView) -> str:
     if not member.info.name:
         return "not started"
-    if member.report is None and REPAIRING in member.error:
+    if member.report is None and Outage.REPAIRING in member.outage:
         return "repairing"
     if member.report is None:
         may_serve = member.is_connected or (not is_stopped(view, member) and may_have_quorum_elsewhere(view))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from enum import Flag, auto
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 if TYPE_CHECKING:
@@ -15,6 +16,9 @@ OLDER_RELEASE: Final = "it runs an older release of raftkv, which does not repor
 """The error for a peer that does not implement the Inspect RPC."""
 REPAIRING: Final = "it is offline to repair corrupt data"
 """The error for a member that serves only its probes and a few metrics."""
+DISK_FULL: Final = "the disk of this member is full"
+DISK_STALLED: Final = "the disk of this member is stalled"
+"""The starts of errors in a StatusResponse. Other releases send and recognize the same."""
 
 
 class Pages(NamedTuple):
@@ -56,9 +60,21 @@ class Report(NamedTuple):
         return self.pages is not None and bool(self.pages.metrics.all(BUILD))
 
 
+class Outage(Flag):
+    """Why a member has sent no report. With several endpoints, there may be several reasons."""
+
+    OTHER = 0
+    REFUSED = auto()
+    TIMED_OUT = auto()
+    TLS = auto()
+    REPAIRING = auto()
+    OLDER_RELEASE = auto()
+
+
 class Unreachable(NamedTuple):
     endpoint: str
     error: str
+    outage: Outage = Outage.OTHER
 
     @property
     def text(self) -> str:
@@ -72,6 +88,7 @@ class MemberView(NamedTuple):
     """Why there is no report."""
     is_connected: bool
     """A peer is connected to it."""
+    outage: Outage = Outage.OTHER
 
     @property
     def id(self) -> int:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from raftkv.rpc.causes import TEXT_RESET, Cause
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.grpc.message_sender import MESSAGE_HEAD, enqueue_message, write_message
 from raftkv.rpc.grpc.protocol import (
@@ -122,6 +123,7 @@ class ClientCall(Stream):
         "_gzip",
         "_reader",
         "_responded",
+        "cause",
         "channel",
         "deadline",
         "done",
@@ -142,6 +144,7 @@ class ClientCall(Stream):
         self.deadline: float | None = None
         self.tick = 0
         self.done = False
+        self.cause: Cause = Cause.NONE
         self._responded = False
         self._gzip = False
         self._reader: MessageReader | None = None
@@ -158,8 +161,10 @@ class ClientCall(Stream):
     def on_deadline(self) -> None:
         self._abandon(Code.DEADLINE_EXCEEDED, TEXT_DEADLINE)
 
-    def fail_unsent(self, code: Code, text: str) -> None:
+    def fail_unsent(self, code: Code, text: str, cause: Cause = Cause.NONE) -> None:
         """Fail a call that has no stream, or no longer has one."""
+        if not self.done:
+            self.cause = cause
         self._settle(code, text)
 
     # --- called by the connection
@@ -215,11 +220,10 @@ class ClientCall(Stream):
     def on_reset(self, code: int) -> None:
         known = ErrorCode(code) if code in ErrorCode._value2member_map_ else ErrorCode.INTERNAL_ERROR
         status = _RESET_TO_CODE.get(known, Code.INTERNAL)
-        self._settle(status, f"stream terminated by RST_STREAM with error code: {known.name}")
+        self._settle(status, f"{TEXT_RESET}: {known.name}")
 
     def on_disconnect(self, text: str) -> None:
-        # Not "there is no connection available": etcd's clients retry a put after that text, and the server may have
-        # executed this one.
+        # Not TEXT_NOT_SENT: the server may have executed the call.
         self._settle(Code.UNAVAILABLE, f"error reading from server: {text}")
 
     def on_writable(self) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from raftkv.rpc.causes import not_sent
 from raftkv.rpc.codes import Code
 from raftkv.rpc.grpc.client_call import ClientCall, ResponseHead
 from raftkv.rpc.http2 import frames
@@ -163,4 +164,4 @@ class ClientConnection(Http2Connection[ClientCall]):
         """The server has not processed calls beyond the last id, and will not."""
         for call in [call for stream_id, call in self.streams.items() if stream_id > last_stream_id]:
             self.forget(call)
-            call.fail_unsent(Code.UNAVAILABLE, f"there is no connection available: {debug.decode('utf-8', 'replace')}")
+            call.fail_unsent(Code.UNAVAILABLE, not_sent(debug.decode("utf-8", "replace")))

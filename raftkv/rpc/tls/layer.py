@@ -17,6 +17,7 @@ from enum import Enum
 from typing import Any, Final, Protocol, cast
 
 from raftkv.rpc.addresses import host_of
+from raftkv.rpc.causes import Cause, cause_of
 from raftkv.rpc.tls.checks import check_peer
 from raftkv.rpc.tls.contexts import Tls, reason_of
 
@@ -79,6 +80,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         "_state",
         "_tls",
         "_transport",
+        "cause",
         "is_half_done",
         "started_at",
         "was_dropped",
@@ -97,6 +99,8 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._loop = loop
         self.was_dropped = False
         """The other end closed the connection during the handshake, without an alert."""
+        self.cause = Cause.TLS
+        """Why the handshake has failed, if it has."""
         self._owner = owner
         self._inner = inner
         self._tls = tls
@@ -151,7 +155,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             inner, self._inner = self._inner, asyncio.Protocol()
             inner.connection_lost(self._failure or exc)
         elif state is not _State.CLOSED:
-            self.was_dropped = True
+            self.was_dropped, self.cause = True, Cause.TLS_DROPPED
             self._fail("connection lost" if exc is None else str(exc))
 
     def pause_writing(self) -> None:
@@ -236,10 +240,11 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             self._flush()
         except (ssl.SSLError, ValueError) as failure:
             self._flush()  # sends the TLS alert with the reason
+            self.cause = cause_of(failure) if isinstance(failure, ssl.SSLError) else Cause.TLS
             self._fail(reason_of(failure))
         else:
             self._flush()
-            self._state = _State.CHECKING
+            self._state, self.cause = _State.CHECKING, Cause.CERTIFICATE
             self._check_certificate()
 
     def reject(self, why: str) -> None:

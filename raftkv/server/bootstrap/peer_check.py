@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from raftkv.errors import StartError
+from raftkv.rpc.causes import Cause
 from raftkv.rpc.codes import RpcError
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.bootstrap.initial_cluster import fetch_members
@@ -22,10 +23,6 @@ if TYPE_CHECKING:
     from raftkv.config import Config
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.state.membership import Member
-
-_REJECTIONS: Final = ("certificate", "unknown ca")
-"""Substrings of TLS errors. A peer whose certificate is rejected, or that rejects ours, is still running. The
-certificates may have expired on all members together, or this machine's clock may be wrong after a power failure."""
 
 
 async def reject_if_peers_running(config: Config, tls: Tls | None) -> None:
@@ -66,7 +63,9 @@ async def _url_in_use(member: Member, cluster_id: int, tls: Tls | None) -> str:
         try:
             response = await fetch_members(url, tls=tls)
         except RpcError as failure:
-            if any(each in failure.text for each in _REJECTIONS):
+            # Such a peer is running. The certificates may have expired on all members together, or this machine's
+            # clock may be wrong after a power failure.
+            if failure.cause is Cause.CERTIFICATE:
                 return f"{url} ({failure.text})"
         else:
             if response.cluster_id == cluster_id:

@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.rpc.causes import is_not_sent
 from raftkv.rpc.codes import Code
 from raftkv.scheduler import Flow
 from raftkv.server.callbacks import is_abandoned
@@ -339,7 +340,7 @@ def _respond_to_renewal(pending: tuple[rpc_pb2.LeaseKeepAliveResponse, Respond, 
 
 def _is_retryable(method: int, failure: PeerCallError) -> bool:
     """Whether the leader has certainly not executed the call, or the call is idempotent."""
-    if failure.text == TEXT_NOT_LEADER or failure.text.startswith("there is no connection available"):
+    if failure.text == TEXT_NOT_LEADER or is_not_sent(failure.text):
         return True
     return method != Method.PROMOTE and failure.code in _BROKEN
 

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from raftkv.observability.health.view import DISK_STALLED
 from raftkv.server.hooks import Hook
 
 _log = logging.getLogger(__name__)
@@ -72,7 +73,7 @@ class DiskStall:
                 self.changed.emit(False)
             return
         name, waited_s = overdue[0].name, overdue[0].waited_s
-        self.reason = f"the disk of this member is stalled: {name} has not completed for {waited_s:.0f} s"
+        self.reason = f"{DISK_STALLED}: {name} has not completed for {waited_s:.0f} s"
         if not was_stalled:
             self._stalled_since_s, self._next_transfer_s = now - waited_s, now
             _log.error(

@@ -18,6 +18,7 @@ from raftkv.config import Url
 from raftkv.observability.metrics import new_histogram
 from raftkv.pb import peer_pb2
 from raftkv.raft import MessageType
+from raftkv.rpc.causes import TEXT_NOT_SENT
 from raftkv.rpc.channel import Channel, ChannelState
 from raftkv.rpc.codes import Code
 from raftkv.rpc.limits import Limits
@@ -245,7 +246,7 @@ class Link:
     def call(self, path: bytes, request: bytes, on_done: OnDone, ctx: Any, timeout_s: float) -> None:
         """Make a unary call on the first connection; `on_done(ctx, code, text, response)` is called once, later."""
         if self._channel is None:
-            self._loop.call_soon(on_done, ctx, Code.UNAVAILABLE, "there is no connection available", b"")
+            self._loop.call_soon(on_done, ctx, Code.UNAVAILABLE, TEXT_NOT_SENT, b"")
         else:
             self._channel.unary(path, request, on_done, ctx, timeout_s, self._metadata)
 

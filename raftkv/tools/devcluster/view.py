@@ -114,7 +114,7 @@ def make_view(cluster: LocalCluster, health: ClusterView) -> View:
     leader = next(leaders, None)
     ids = {each.name: f"{each.id:x}" for each in health.members}
     names = {each.id: each.name for each in health.members}
-    states = dict(health.unreachable)
+    states = {each.endpoint: each.error for each in health.unreachable}
     return View(
         rows=tuple(
             _row(each, states.get(each.name, State.RUNNING.value), ids.get(each.name), pages.get(each.name), leader)

@@ -9,9 +9,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.client import EtcdError, PermissionDenied, Refused
 from raftkv.client._endpoints import parse_endpoints
+from raftkv.client._errors import cause_in
 from raftkv.client._methods import GET_ALARMS, RANGE, STATUS, TXN
 from raftkv.display.units import size
 from raftkv.pb import rpc_pb2
+from raftkv.rpc.causes import Cause
 from raftkv.tools.http_client import HTTP_ERRORS, BadResponse, HttpClient
 from raftkv.tools.key_history import has_reliable_progress
 from raftkv.tools.migrate.errors import ImportFailed
@@ -68,11 +70,11 @@ async def _unreachable(side: Side, failure: EtcdError) -> ImportFailed:
             f"Pass the client address to {flag}, usually port 2379",
         )
     text = described(failure)
-    if "Connect call failed" in text:
+    if cause_in(failure) is Cause.REFUSED:
         return ImportFailed(
             f"the {side.name} {address} cannot be reached: nothing is listening there", f"Correct {flag}"
         )
-    if "connection lost" in text:
+    if cause_in(failure) in (Cause.DROPPED, Cause.TLS_DROPPED):
         hint = f"If it uses TLS, prefix the address in {flag} with https://"
         return ImportFailed(f"the {side.name} {address} cannot be reached: it closed the connection", hint)
     hint = remedy(text)

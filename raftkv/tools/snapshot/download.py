@@ -13,10 +13,11 @@ from contextlib import AsyncExitStack, aclosing
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.client import EtcdError, PermissionDenied, Refused, Unavailable
-from raftkv.client._errors import is_absent
+from raftkv.client._errors import cause_in, is_absent
 from raftkv.client._methods import QUOTA_LIST
 from raftkv.errors import StartError
 from raftkv.pb import quota_pb2
+from raftkv.rpc.causes import Cause
 from raftkv.rpc.codes import Code
 from raftkv.state.etcdfiles.bbolt.writer import file_start
 from raftkv.tools.remedies import described, remedy
@@ -226,7 +227,7 @@ class OnlineSave:
                 return _LEARNER if _is_learner_error(failure) else _NO_QUORUM
             if self._targets[0].credentials is not None:
                 return _NO_LOGIN
-        if "TLS:" in failure.text:
+        if cause_in(failure).is_tls_failure or cause_in(failure) is Cause.TLS_DROPPED:
             return remedy(failure.text) or _UNAVAILABLE
         return _UNAVAILABLE if isinstance(failure, Unavailable) else remedy(failure.text)
 

@@ -6,7 +6,6 @@ import pytest
 
 from raftkv.cli.framework.failures import CommandError, translating_client_errors
 from raftkv.client import Client, Unavailable
-from raftkv.client._errors import is_tls_failure
 from tests.support.cli import run_cli
 from tests.support.etcd_names import EtcdNames
 from tests.support.processes import RAFTKV, Server, free_port
@@ -51,11 +50,6 @@ def test_only_a_client_that_waits_tries_again(monkeypatch):
 def test_status_does_not_wait():
     """Otherwise this would run into the timeout of the test."""
     assert run_cli(("status", f"--endpoints=127.0.0.1:{free_port()}", "--command-timeout=1h")).returncode == 1
-
-
-def test_a_rejected_certificate_is_not_an_absent_server():
-    assert is_tls_failure("connecting to https://a:1: TLS: certificate has expired")
-    assert not is_tls_failure("connecting to https://a:1: TLS: unexpected eof while reading")
 
 
 @pytest.fixture

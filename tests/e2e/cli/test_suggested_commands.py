@@ -16,7 +16,7 @@ from raftkv.cli.status.report import as_text
 from raftkv.observability.health.commands import Caller, Commands, Supervisor
 from raftkv.observability.health.findings import findings
 from raftkv.observability.health.metrics import Metrics
-from raftkv.observability.health.view import Alarm, ClusterView
+from raftkv.observability.health.view import Alarm, ClusterView, Outage
 from tests.support.cli import command_of, parse
 from tests.support.health_views import NOW_S, down, healthy, view
 
@@ -36,7 +36,7 @@ def unhealthy_views(supervisor: str | None, scheme: str) -> list[ClusterView]:
     """A cluster for each finding that suggests a command."""
     third = (
         down(3),
-        down(3)._replace(error="timed out"),
+        down(3)._replace(error="timed out", outage=Outage.TIMED_OUT),
         healthy(3, isLearner=True),
         healthy(3, leader=0),
         healthy(3, raftAppliedIndex=1),

@@ -11,10 +11,11 @@ from itertools import chain, repeat
 import pytest
 
 from raftkv.client import Alarm, AsyncClient, Client, OutcomeUnknown, Refused, Unavailable
-from raftkv.client._errors import TEXT_NOT_SENT, Outcome, outcome_of
+from raftkv.client._errors import Outcome, outcome_of
 from raftkv.client._io.aio import AsyncMember
 from raftkv.client._io.blocking import Member
 from raftkv.client._methods import AUTHENTICATE
+from raftkv.rpc.causes import TEXT_NOT_SENT
 from raftkv.rpc.codes import Code, RpcError
 
 DOWN = RpcError(Code.UNAVAILABLE, f"{TEXT_NOT_SENT}: connection refused")

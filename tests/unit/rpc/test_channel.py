@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from raftkv.rpc.causes import Cause
 from raftkv.rpc.channel import MAX_PENDING_CALLS, Channel, ChannelState
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.http2 import frames
@@ -254,9 +255,12 @@ async def test_proxy_that_closes_unanswered_counts_as_refusing(ending: str, is_t
     async with await loop.create_server(Proxy, "127.0.0.1", 0) as proxy:
         tls, timeout_s = client_tls(TlsSettings()) if is_tls else None, 0.1 if ending == "silence" else 60.0
         channel = Channel(loop, *proxy.sockets[0].getsockname(), tls=tls, connect_timeout_s=timeout_s)
-        with pytest.raises(RpcError):
+        with pytest.raises(RpcError) as raised:
             await channel.unary_future(UNARY, b"a")
         assert channel.refused is (ending != "silence")
+        assert raised.value.cause is not Cause.NONE
+        assert not raised.value.cause.is_tls_failure
+        assert (raised.value.cause is Cause.TIMED_OUT) is (ending == "silence")
         channel.close()
         for each in accepted:
             each.close()

@@ -10,7 +10,7 @@ from raftkv.observability.health.commands import Caller
 from raftkv.observability.health.findings import Level, findings
 from raftkv.observability.health.metrics import Metrics
 from raftkv.observability.health.summary import as_json
-from raftkv.observability.health.view import OLDER_RELEASE, Alarm, ClusterView, MemberView, Pages, Unreachable
+from raftkv.observability.health.view import OLDER_RELEASE, Alarm, ClusterView, MemberView, Outage, Pages, Unreachable
 from raftkv.pb import rpc_pb2
 from tests.support.health_views import NOW_S, down, healthy, only, view
 
@@ -28,12 +28,16 @@ def test_a_healthy_cluster() -> None:
     [
         (down(3), "n3 is down: connection refused.", "systemctl start raftkv"),
         (
-            down(3, is_connected=True)._replace(error=OLDER_RELEASE),
+            down(3, is_connected=True)._replace(error=OLDER_RELEASE, outage=Outage.OLDER_RELEASE),
             f"n3 cannot be checked from here: {OLDER_RELEASE}.",
             "",
         ),
         (down(3, is_connected=True), "n3 is connected to its peers, but unreachable from here", ""),
-        (down(3)._replace(error="TLS: certificate has expired"), "n3 accepts connections, but the request failed", ""),
+        (
+            down(3)._replace(error="TLS: certificate has expired", outage=Outage.TLS),
+            "n3 accepts connections, but the request failed",
+            "",
+        ),
         (healthy(3, isLearner=True), "n3 is a learner", "raftkv member promote 3"),
         (healthy(3, leader=0), "n3 has no leader, but other members do.", "raftkv doctor network http://10.0.0.1:2380"),
         (healthy(3, raftAppliedIndex=100), "n3 is 8,900 log entries behind.", "raftkv status"),
@@ -120,7 +124,7 @@ def test_quorum_lost_by_member_add_advises_starting_the_new_member() -> None:
 
 def test_expired_certificates_are_not_treated_as_lost_members() -> None:
     """The advice for lost members would end with --force-new-cluster."""
-    expired = [down(each)._replace(error="TLS: certificate has expired") for each in (2, 3)]
+    expired = [down(each)._replace(error="TLS: certificate has expired", outage=Outage.TLS) for each in (2, 3)]
     found = findings(view(healthy(1, leader=0), *expired, leader=0), NOW_S, Caller())
     assert [each.level for each in found] == [Level.DOWN, Level.ATTENTION, Level.ATTENTION]
     assert all("'When certificates have expired'" in each.remedy and not each.command for each in found)
@@ -220,7 +224,7 @@ def test_advice_that_would_not_help_is_not_given() -> None:
     assert only(findings(replaced, NOW_S, Caller())).command == "raftkv alarm disarm"
     unchecked = view(healthy(1), healthy(2), down(3), alarms=(Alarm(3, "NOSPACE"),))
     assert findings(unchecked, NOW_S, Caller())[0].text.startswith("n3 has raised the NOSPACE alarm and is not")
-    hangs = view(healthy(1), healthy(2), down(3)._replace(error="timed out"))
+    hangs = view(healthy(1), healthy(2), down(3)._replace(error="timed out", outage=Outage.TIMED_OUT))
     assert only(findings(hangs, NOW_S, Caller())).command == "systemctl restart raftkv"
     lost = findings(view(healthy(1, leader=0), *map(down, (2, 3, 4, 5)), leader=0), NOW_S, Caller())
     assert lost[0].remedy.startswith("Start at least 2 of n2, n3, n4, n5 again")

@@ -10,7 +10,7 @@ from raftkv.cli.status.report import print_table
 from raftkv.observability.health.commands import Caller
 from raftkv.observability.health.findings import findings
 from raftkv.observability.health.summary import as_json
-from raftkv.observability.health.view import ClusterView
+from raftkv.observability.health.view import ClusterView, Outage
 from tests.support.health_views import NOW_S, down, healthy, view
 
 
@@ -60,18 +60,18 @@ def test_unchecked_links_are_not_promised() -> None:
 
 
 @pytest.mark.parametrize(
-    ("error", "is_from_member", "are_down"),
+    ("outage", "is_from_member", "are_down"),
     [
-        ("Connection refused", False, True),
-        ("timed out", False, False),
-        ("No route to host", False, False),
-        ("Connection refused", True, False),  # in a container, the others' client URLs lead nowhere
+        (Outage.REFUSED, False, True),
+        (Outage.TIMED_OUT, False, False),
+        (Outage.OTHER, False, False),
+        (Outage.REFUSED, True, False),  # in a container, the others' client URLs lead nowhere
     ],
 )
 def test_recovery_is_mentioned_only_if_the_others_are_known_to_be_down(
-    error: str, is_from_member: bool, are_down: bool
+    outage: Outage, is_from_member: bool, are_down: bool
 ) -> None:
-    others = [down(each)._replace(error=error) for each in (2, 3)]
+    others = [down(each)._replace(outage=outage) for each in (2, 3)]
     found = status(view(healthy(1, leader=0, cannot_reach=(2, 3)), *others, leader=0, is_from_member=is_from_member))
     assert (found["verdict"], found["may_have_quorum_elsewhere"]) == ("down", not are_down)
     for claim in ("recovery.md", "Quorum is lost", "n2 is down", "The cluster is not accepting writes"):

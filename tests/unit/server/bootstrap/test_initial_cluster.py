@@ -15,6 +15,7 @@ import pytest
 from raftkv.config import Config, load
 from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
+from raftkv.rpc.causes import Cause
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Service, build_routes
@@ -422,25 +423,16 @@ async def test_force_is_rejected_while_peers_are_running(tmp_path: Path, b: Fake
     close(booted)
 
 
-@pytest.mark.parametrize(
-    "reason",
-    [
-        "certificate has expired",
-        "certificate is not yet valid",
-        "unable to get local issuer certificate",
-        "tlsv1 alert unknown ca",
-    ],
-)
 async def test_force_is_rejected_if_peer_certificate_fails(
-    tmp_path: Path, b: FakePeer, monkeypatch: pytest.MonkeyPatch, reason: str
+    tmp_path: Path, b: FakePeer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This machine's clock may be wrong after a power failure."""
 
     async def fetch(url: str, **_: Any) -> Any:
-        raise RpcError(Code.UNAVAILABLE, f"connecting to {url}: TLS: {reason}")
+        raise RpcError(Code.UNAVAILABLE, f"connecting to {url}: TLS: it has expired", Cause.CERTIFICATE)
 
     monkeypatch.setattr(peer_check, "fetch_members", fetch)
-    with pytest.raises(StartError, match=reason):
+    with pytest.raises(StartError, match="it has expired"):
         await force(with_data(tmp_path, f"a={OWN},b={b.url}"))
 
 
