@@ -56,7 +56,7 @@ GATES: Final = (
         True,
         "Renew leases without waiting until all committed entries are applied (etcd 3.7).",
         stage="beta",
-        no_effect="a renewal always waits for committed entries, so that it cannot renew a lease that is being revoked",
+        no_effect="a renewal waits for committed entries only if the leader does not know the lease",
     ),
     FeatureGate(
         "PriorityRequest",
