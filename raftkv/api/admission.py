@@ -23,8 +23,10 @@ from raftkv.api.errors import (
     reject,
     status_of,
 )
+from raftkv.api.identity import NAMELESS
 from raftkv.api.leader_watch import Member
 from raftkv.api.methods import Access, MethodRow, OnLearner, OnStall, method_rows
+from raftkv.api.readers import GuardedCall
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.service import Method, MethodKind
 from raftkv.state.auth import AuthError, AuthStore, Identity
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
     from raftkv.rpc.service import Call, Routes, StreamHandler, StreamReceiver, UnaryHandler
 
 _ACCESS_CHECKS: Final[Mapping[Access, Callable[[AuthStore, Identity], None]]] = {
+    Access.NAME: AuthStore.check_identity,
     Access.USER: AuthStore.check_authenticated,
     Access.ROOT: AuthStore.check_root,
 }
@@ -167,7 +170,9 @@ class Admission:
             return traffic.counted_stream(call, identify, row.request.FromString)
 
         def identify(call: Call) -> StreamReceiver:
-            return _IdentifiedStream(self._context, call, partial(self._has_access, row, call), handler(call))
+            is_for_root = row.access is Access.ROOT
+            receiver: StreamReceiver = _RootStream(self._context, call, handler) if is_for_root else handler(call)
+            return _IdentifiedStream(self._context, call, partial(self._has_access, row, call), receiver)
 
         return admit
 
@@ -176,6 +181,8 @@ class Admission:
     def _has_access(self, row: MethodRow, call: Call, message: bytes, found: Identity | Exception) -> bool:
         """Record the caller. Returns False if the call was rejected; an invalid request is reported before a denial."""
         if not isinstance(found, Exception):
+            if found.user == NAMELESS and _is_administrative(row) and self._context.auth.user(NAMELESS) is None:
+                found = Identity("", found.auth_revision)  # for these calls etcd reports the missing name
             call.identity = found  # the audit log names the user of a rejected call too
         denied = self._auth_error(row.access, found)
         if denied is None:
@@ -239,6 +246,10 @@ def _checked(check: Check, handler: Handler) -> Handler:
     return checked
 
 
+def _is_administrative(row: MethodRow) -> bool:
+    return row.access is Access.ROOT or row.request.__name__.startswith("Auth")
+
+
 def _wants_leader(call: Call) -> bool:
     return call.metadata("hasleader") == "true"
 
@@ -272,6 +283,31 @@ class RejectedStream:
     def on_closed(self) -> None: ...
 
     def on_writable(self) -> None: ...
+
+
+class _RootStream:
+    """Ends a stream when its user is no longer root. Its request arrives here once the caller is authorised."""
+
+    __slots__ = ("_call", "_context", "_receiver")
+
+    def __init__(self, context: ApiContext, call: Call, handler: StreamHandler) -> None:
+        self._context = context
+        self._call = GuardedCall(context.readers, call)
+        self._receiver = handler(self._call)
+
+    def on_message(self, message: bytes) -> None:
+        self._call.require(self._context.auth.check_root, self._context.identity(self._call).user)
+        self._receiver.on_message(message)
+
+    def on_half_close(self) -> None:
+        self._receiver.on_half_close()
+
+    def on_closed(self) -> None:
+        self._call.on_closed()
+        self._receiver.on_closed()
+
+    def on_writable(self) -> None:
+        self._receiver.on_writable()
 
 
 class _IdentifiedStream:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from raftkv.api import errors
 from raftkv.api.errors import reject, status_of
+from raftkv.api.readers import IdentityCheck, Readers
 from raftkv.api.registry_counts import RegistryCounts
 from raftkv.api.traffic import Traffic
 from raftkv.api.write_window import WriteWindows
@@ -16,12 +17,13 @@ from raftkv.server.maintenance.list_budget import LARGE_BYTES
 from raftkv.state.apply import Kind, Response, Result, check_access, encode_as_user
 from raftkv.state.apply.access import Caller
 from raftkv.state.apply.errors import ResponseTooLarge
-from raftkv.state.auth import NO_IDENTITY, AuthError, Identity
+from raftkv.state.auth import NO_IDENTITY, ROOT, AuthError, Identity
 
 if TYPE_CHECKING:
     from raftkv.api.identity import Identifier
     from raftkv.pb.responses import HeaderEncoder
     from raftkv.rpc.service import Call, StreamHandler
+    from raftkv.scheduler import Scheduler
     from raftkv.server.callbacks import Finish, Linearizable
     from raftkv.server.maintenance.list_budget import BudgetShare, ListBudget
     from raftkv.server.maintenance.space_watch import SpaceWatch
@@ -40,9 +42,6 @@ Handler: TypeAlias = "Callable[[Call, Any, bytes], None]"
 """handler(call, request, message): the parsed request and its bytes. A write enters the Raft log as those bytes."""
 Handlers: TypeAlias = "Mapping[str, Handler | StreamHandler]"
 """By the name of the method, as in `etcdserverpb.KV/Range`."""
-
-IdentityCheck: TypeAlias = Callable[[Identity], None]
-"""Raises AuthError if this caller lacks the permission."""
 
 Spawn: TypeAlias = "Callable[[Coroutine[Any, Any, None]], object]"
 """Starts a task that is cancelled when the member stops."""
@@ -69,6 +68,7 @@ class ApiContext:
         "_store_space",
         "auth",
         "identify",
+        "readers",
         "registry",
         "traffic",
     )
@@ -89,9 +89,11 @@ class ApiContext:
         budget: ListBudget,
         registry: RegistryCounts,
         max_request_bytes: int,
+        scheduler: Scheduler,
     ) -> None:
         self.registry: Final = registry
         self.traffic: Final = Traffic()
+        self.readers: Final = Readers(auth, identifier.user_of_certificate, scheduler)
         self.auth = auth
         self.identify = identifier.identify
         self._encoder = encoder
@@ -137,6 +139,18 @@ class ApiContext:
             reject(call, errors.REQUEST_TOO_LARGE)
             return
         self._propose(kind, message, finish or self.finish, call, operations)
+
+    def propose_for_any_name(self, call: Call, kind: int, message: bytes) -> None:
+        """Propose a short request that needs no permission, but a name: as in etcd, that of any valid certificate.
+
+        Apply rejects a name that is not a user's, and members of all releases must agree on that. So root, who always
+        exists, stands in for it.
+        """
+        user, revision = self.identity(call)
+        if self.auth.enabled and user and self.auth.user(user) is None and len(message) <= self._max_message_bytes:
+            self._propose(Kind.AS_USER, encode_as_user(Identity(ROOT, revision), kind, message), self.finish, call, 1)
+        else:
+            self.propose(call, kind, message)
 
     def propose_deletion(self, call: Call, kind: int, message: bytes) -> None:
         """Propose a request that may delete many keys, and returns none of them."""

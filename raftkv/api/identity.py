@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 OnIdentified: TypeAlias = Callable[[Any, "Identity | Exception"], None]
 """on_identified(argument, identity), with an error in place of the identity on failure."""
 
+NAMELESS: Final = "(no common name)"
+"""Stands in for the name of a certificate that has none. As in etcd, that is an unknown user, not a missing login."""
+
 _BEARER: Final = "Bearer "
 
 
@@ -59,6 +62,12 @@ class Identifier:
         else:
             self._authenticator.identify(token, on_identified, argument, call)
 
+    def user_of_certificate(self, call: Call) -> str:
+        """The name in the call's certificate; empty if there is none, or if a token takes precedence."""
+        if not call.tls_common_name or token_in(call.metadata) is not None:
+            return ""
+        return self._identity_of_certificate(call).user
+
     def _identity_of_certificate(self, call: Call) -> Identity:
         """The user that a verified client certificate names.
 
@@ -67,4 +76,6 @@ class Identifier:
         if not self._by_certificate or call.metadata("grpcgateway-accept") is not None:
             return NO_IDENTITY
         name = call.tls_common_name
+        if name == "" and self._auth.user(NAMELESS) is None:  # it must never get the permissions of a user
+            name = NAMELESS
         return Identity(name, self._auth.revision) if name else NO_IDENTITY

@@ -44,6 +44,8 @@ class Access(Enum):
     """The caller is not identified: for logging in, and for probes, which have no token."""
     IDENTITY = "identity"
     """An invalid token is rejected, but a call without one proceeds. If the method needs more, it is checked later."""
+    NAME = "name"
+    """A token or a certificate. As in etcd, the name in the certificate need not be a user's: probes use such ones."""
     USER = "user"
     ROOT = "root"
 
@@ -103,7 +105,7 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
 
     unary, server_stream, bidi = MethodKind.UNARY, MethodKind.SERVER_STREAM, MethodKind.BIDI
     read, write = False, True
-    none, user, root = Access.NONE, Access.USER, Access.ROOT
+    none, name, user, root = Access.NONE, Access.NAME, Access.USER, Access.ROOT
     return {
         "etcdserverpb.KV/Range": MethodRow(
             unary,
@@ -124,12 +126,12 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         "etcdserverpb.Watch/Watch": MethodRow(
             bidi, rpc_pb2.WatchRequest, read, on_stall=OnStall.REJECTED, is_charged=False
         ),
-        "etcdserverpb.Lease/LeaseGrant": MethodRow(unary, rpc_pb2.LeaseGrantRequest, write, user),
+        "etcdserverpb.Lease/LeaseGrant": MethodRow(unary, rpc_pb2.LeaseGrantRequest, write, name),
         "etcdserverpb.Lease/LeaseRevoke": MethodRow(unary, rpc_pb2.LeaseRevokeRequest, write),
         "etcdserverpb.Lease/LeaseKeepAlive": MethodRow(
             bidi, rpc_pb2.LeaseKeepAliveRequest, read, on_stall=OnStall.IF_ONLY_MEMBER, is_charged=False
         ),
-        "etcdserverpb.Lease/LeaseTimeToLive": MethodRow(unary, rpc_pb2.LeaseTimeToLiveRequest, read, user),
+        "etcdserverpb.Lease/LeaseTimeToLive": MethodRow(unary, rpc_pb2.LeaseTimeToLiveRequest, read, name),
         "etcdserverpb.Lease/LeaseLeases": MethodRow(unary, rpc_pb2.LeaseLeasesRequest, read),
         "etcdserverpb.Cluster/MemberList": MethodRow(unary, rpc_pb2.MemberListRequest, read),
         "etcdserverpb.Cluster/MemberAdd": MethodRow(unary, rpc_pb2.MemberAddRequest, write, root, check_peer_urls),
@@ -139,7 +141,7 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         ),
         "etcdserverpb.Cluster/MemberPromote": MethodRow(unary, rpc_pb2.MemberPromoteRequest, write, root),
         "etcdserverpb.Maintenance/Status": MethodRow(
-            unary, rpc_pb2.StatusRequest, read, user, on_learner=OnLearner.SERVED
+            unary, rpc_pb2.StatusRequest, read, name, on_learner=OnLearner.SERVED
         ),
         "etcdserverpb.Maintenance/Alarm": MethodRow(unary, rpc_pb2.AlarmRequest, write),
         "etcdserverpb.Maintenance/Defragment": MethodRow(unary, rpc_pb2.DefragmentRequest, write, root),

@@ -15,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftkv.api.errors import TOO_MANY_REQUESTS, for_login, reject
+from raftkv.api.identity import NAMELESS
 from raftkv.api.token_bucket import TokenBucket
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.service import MethodKind
@@ -83,7 +84,7 @@ class RateLimiter:
     def _client_of(self, call: Call, *, for_watchers: bool) -> _Client:
         identity = call.identity
         name = (identity.user if identity is not None else "") or call.tls_common_name
-        if not name:
+        if not name or name == NAMELESS:
             return _Client("anonymous", call.peer.rpartition(":")[0], self._default, for_watchers)
         if name in self._overrides:
             return _Client("override", name, self._overrides[name], for_watchers)

@@ -217,6 +217,7 @@ def _context(node: Node, registry: RegistryCounts) -> ApiContext:
         node.list_budget,
         registry,
         node.config.max_request_bytes,
+        node.scheduler,
     )
 
 

@@ -590,4 +590,4 @@ def _is_delivered(transport: asyncio.Transport) -> bool:
 
 def _common_name(transport: asyncio.Transport) -> str | None:
     certificate: dict[str, Any] | None = transport.get_extra_info("peercert")
-    return common_name_in(certificate) if certificate else None
+    return (common_name_in(certificate) or "") if certificate else None

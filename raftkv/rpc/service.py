@@ -49,7 +49,7 @@ class Call(Protocol):
 
     @property
     def tls_common_name(self) -> str | None:
-        """Common name of the verified client certificate; None in plain text or without one."""
+        """Common name of the verified client certificate, empty if it has none. None without a certificate."""
 
     @property
     def flow(self) -> Flow | None:

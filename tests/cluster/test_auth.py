@@ -364,9 +364,7 @@ def test_snapshot_carries_auth_state_and_invalidates_tokens_of_deleted_users(sho
         _change_auth_and_write(secured, root, 1500)  # its socket buffers hold hundreds of entries
         away.resume()
         wait_until("the snapshot is installed", lambda: "installed snapshot from leader" in away.log_text())
-        # The watch was authorized when it was created, and gets all events (W-25, W-60).
-        revision = secured.client(others[0], secured.token(others[0], "carol")).range(b"k/01499").kvs[0].mod_revision
-        assert len(watch.events_until(revision)) == 1500
+        assert (watch.wait_end(), watch.events()) == (DENIED, [])  # W-25
     with rejected(INVALID_TOKEN):
         alice.range(b"k", serializable=True)
     _check_changed(secured, away)

@@ -92,12 +92,13 @@ class Lines:
 class Socket:
     """A WebSocket client, one message at a time."""
 
-    def __init__(self, server: Server, path: str, connected: socket.socket | None = None) -> None:
+    def __init__(self, server: Server, path: str, connected: socket.socket | None = None, **headers: str) -> None:
         host = server.endpoint.partition(":")[0]
         self._socket = connected or socket.create_connection((host, server.client_port), TIMEOUT_S)
         self._connection = WSConnection(ConnectionType.CLIENT)
         self._events: list[Any] = []
-        request = Request(host=server.endpoint, target=f"/v3/{path}")
+        fields = [(name.encode(), value.encode()) for name, value in headers.items()]
+        request = Request(host=server.endpoint, target=f"/v3/{path}", extra_headers=fields)
         self._socket.sendall(self._connection.send(request))
         self.opening = self.event()
 

@@ -366,14 +366,29 @@ def test_an_open_watch_needs_an_open_grant(guarded: Guarded, prefix: bytes) -> N
         assert stream.next().cancel_reason == DENIED_REASON
 
 
-def test_revoked_permission_does_not_cancel_a_watch(guarded: Guarded, prefix: bytes) -> None:
+@pytest.mark.beyond_etcd("etcd checks a watcher only when it is created")
+def test_revoked_permission_ends_a_watch(guarded: Guarded, prefix: bytes) -> None:
     """W-25."""
     name = guarded.add_user((READ, prefix, b""))
     with guarded.login(name).watch() as stream:
         stream.create(prefix)
         guarded.admin.delete_role(name)
         guarded.root.put(prefix)
-        assert stream.events(1)[0].kv.key == prefix
+        with rejected(DENIED):
+            stream.next()
+
+
+@pytest.mark.beyond_etcd("etcd checks an observer only when the leader changes")
+def test_revoked_permission_ends_an_observer(guarded: Guarded, prefix: bytes) -> None:
+    """W-25."""
+    name = guarded.add_user((READ, prefix + b"/", prefix + b"0"))
+    guarded.root.put(prefix + b"/1")
+    leaders = guarded.login(name).calls.Election.Observe(election_pb2.LeaderRequest(name=prefix), timeout=TIMEOUT_S)
+    assert next(leaders).kv.key == prefix + b"/1"
+    guarded.admin.delete_user(name)
+    guarded.root.put(prefix + b"/1")
+    with rejected(DENIED):
+        next(leaders)
 
 
 @pytest.mark.beyond_etcd("3.5.1 reports the denial with watch id 0, which cancels that watch")

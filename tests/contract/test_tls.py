@@ -16,6 +16,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from raftkv.pb import rpc_pb2
 from tests.contract.auth import BOTH, DENIED, USER_EMPTY, USER_NOT_FOUND, Admin, with_metadata
 from tests.contract.support import GRPCIO, Client, Code, rejected
 from tests.support.certificates import Authority, Pair
@@ -178,6 +179,41 @@ def test_au_60_the_common_name_is_the_user(kind: list[str], new_server: NewServe
         with rejected(USER_EMPTY):
             with_metadata(root, ("grpcgateway-accept", "application/json")).put(b"elsewhere", b"5")
         assert root.only(b"elsewhere").value == b"3"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["probe", ""])
+def test_au_63_a_certificate_without_a_user_may_do_what_needs_no_permission(
+    kind: list[str], new_server: NewServer, name: str
+) -> None:
+    """Health probes often use the member's own certificate."""
+    server = new_server(*kind, "--bcrypt-cost=4", admin="root").start()
+    with Callers(server) as callers:
+        root, probe = callers.known_as("root"), callers.known_as(name)
+        admin = Admin(root)
+        admin.add_user("root", "secret")
+        admin.grant_role("root", "root")
+        admin.enable()
+        calls = probe.calls
+        assert calls.Maintenance.Status(rpc_pb2.StatusRequest()).leader
+        assert calls.Cluster.MemberList(rpc_pb2.MemberListRequest(linearizable=True)).members
+        assert not calls.Maintenance.Alarm(rpc_pb2.AlarmRequest()).alarms
+        lease = calls.Lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=600)).ID
+        of_lease: list[Callable[[], object]] = [
+            lambda: calls.Lease.LeaseTimeToLive(rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True)),
+            lambda: calls.Lease.LeaseLeases(rpc_pb2.LeaseLeasesRequest()),
+            lambda: next(calls.Lease.LeaseKeepAlive(iter([rpc_pb2.LeaseKeepAliveRequest(ID=lease)]))),
+        ]
+        for call in of_lease:
+            call()
+        root.put(b"k", lease=lease)
+        for call in (*of_lease, lambda: calls.Lease.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=lease))):
+            with rejected(DENIED):
+                call()
+        with rejected(USER_NOT_FOUND if name else USER_EMPTY):
+            Admin(probe).add_role("theirs")
+        with pytest.raises(grpc.RpcError, match="user name"):
+            calls.Maintenance.Alarm(rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.ACTIVATE, alarm=rpc_pb2.NOSPACE))
 
 
 def test_au_60_not_without_client_cert_auth(new_server: NewServer) -> None:

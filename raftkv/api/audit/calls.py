@@ -114,7 +114,7 @@ class AuditedCall(ObservedCall):
     def _record(self, response: bytes, details: requests.Details | bytes, code: Code = Code.OK, text: str = "") -> None:
         call, subject, identity = self._call, self.subject, self.identity
         user = "" if identity is None else _shortened(identity.user)
-        certificate = call.tls_common_name
+        certificate = call.tls_common_name or None
         certificate, text = certificate and _shortened(certificate), text and _shortened(text)
         subject.add((time(), subject.name, call.peer, certificate, user, int(code), text, response, details))
 

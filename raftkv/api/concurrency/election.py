@@ -12,6 +12,7 @@ from raftkv.api import errors
 from raftkv.api.concurrency.local_client import or_reject
 from raftkv.api.concurrency.lock_queue import DEFAULT_TTL_S, if_unchanged, oldest_claim, prefix_end, prefix_of
 from raftkv.api.errors import Status, reject
+from raftkv.api.readers import GuardedCall
 from raftkv.pb import election_pb2, kv_pb2, rpc_pb2
 
 if TYPE_CHECKING:
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from raftkv.api.context import ApiContext, Handlers
     from raftkv.api.leader_watch import LeaderWatch
     from raftkv.rpc.service import Call
+    from raftkv.state.auth import Identity
     from raftkv.state.mvcc.watch import EventBatch, Watcher
 
 _NODELETE: Final = rpc_pb2.WatchCreateRequest.NODELETE
@@ -151,7 +153,7 @@ class Observer:
         self._context = context
         self._claims = claims
         self._hub = claims.hub
-        self._call = call
+        self._call = GuardedCall(context.readers, call)
         self._unregister = unregister
         self._name = b""
         self._followed = b""
@@ -168,19 +170,43 @@ class Observer:
         request = self._context.parse(self._call, election_pb2.LeaderRequest.FromString, message)
         if request is not None:
             self._name = request.name
-            self._claims.local.range(self._call, oldest_claim(self._name), self._on_read)
+            self._claims.local.range(self._call, oldest_claim(self._name), self._on_first_read)
+
+    def _on_first_read(self, response: rpc_pb2.RangeResponse | Status) -> None:
+        """Start to observe. After that only the user's permissions count, not the token."""
+        if isinstance(response, Status):
+            self.end(response)
+            return
+
+        def observe(_argument: None) -> None:
+            self._call.require(self._check, self._context.identity(self._call).user)
+            self._on_read(response)
+
+        # The read was another call, and users may have changed since this one was identified.
+        self._context.authorise(self._call, self._check, observe, None)
+
+    def _check(self, identity: Identity) -> None:
+        self._context.auth.check_read(identity, prefix_of(self._name), prefix_end(self._name))
 
     # --- the leader ---------------------------------------------------------------------------------------------------
 
     def _read(self) -> None:
         """A serializable read is enough from now on: the local store has everything that the watcher saw."""
         self._switching = False
-        if not self._closed:
-            self._hub.sink_closed(self)
-            self._claims.local.range(self._call, oldest_claim(self._name, serializable=True), self._on_read)
+        if self._closed:
+            return
+        self._hub.sink_closed(self)
+        local, request = self._claims.local, oldest_claim(self._name, serializable=True)
+        if self._context.auth.enabled:
+            local.range_as(self._context.identity(self._call).user, self._call, request, self._on_read)
+        else:
+            local.range(self._call, request, self._on_read)
 
     def _on_read(self, response: rpc_pb2.RangeResponse | Status) -> None:
         if self._closed:
+            return
+        if response in (errors.AUTH_OLD_REVISION, errors.INVALID_AUTH_TOKEN):  # users changed during a long read
+            self._switch(self._read)
             return
         if isinstance(response, Status):
             self.end(response)
@@ -272,5 +298,6 @@ class Observer:
 
     def on_closed(self) -> None:
         self._closed = True
+        self._call.on_closed()
         self._unregister(self, None)
         self._hub.sink_closed(self)

@@ -2,7 +2,7 @@
 
 Its requests take the same path as those from the network, including admission, with the metadata and certificate of the
 outer call. So quota, size limits, validation and permissions apply to Lock and Election too, and the token is checked
-at every step, not only when the outer call starts. Only `clean_up` needs no valid token.
+at every step, not only when the outer call starts. Only `clean_up` and `range_as` need no valid token.
 """
 
 from __future__ import annotations
@@ -54,6 +54,13 @@ class LocalClient:
         self, caller: Call, request: rpc_pb2.RangeRequest, on_response: OnResponse[rpc_pb2.RangeResponse]
     ) -> None:
         self._call(b"/etcdserverpb.KV/Range", caller, request, rpc_pb2.RangeResponse.FromString, on_response)
+
+    def range_as(
+        self, user: str, caller: Call, request: rpc_pb2.RangeRequest, on_response: OnResponse[rpc_pb2.RangeResponse]
+    ) -> None:
+        """Read with the current permissions of a user who was identified earlier. Authentication must be enabled."""
+        read = rpc_pb2.RangeResponse.FromString
+        self._call(b"/etcdserverpb.KV/Range", caller, request, read, on_response, KnownUser(user))
 
     def txn(self, caller: Call, request: rpc_pb2.TxnRequest, on_response: OnResponse[rpc_pb2.TxnResponse]) -> None:
         self._call(b"/etcdserverpb.KV/Txn", caller, request, rpc_pb2.TxnResponse.FromString, on_response)

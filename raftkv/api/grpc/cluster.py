@@ -59,7 +59,7 @@ class Cluster:
         if error is not None:
             reject(call, status_of(error))
         else:
-            self._context.authorise(call, self._context.auth.check_authenticated, self._reply_list, call)
+            self._context.authorise(call, self._context.auth.check_identity, self._reply_list, call)
 
     def _reply_list(self, call: Call) -> None:
         body = rpc_pb2.MemberListResponse(members=[each.to_message() for each in self._members]).SerializeToString()

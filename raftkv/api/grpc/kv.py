@@ -25,8 +25,9 @@ from raftkv.state.mvcc import MvccError, RangeQuery
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from raftkv.api.context import ApiContext, Handlers, IdentityCheck
+    from raftkv.api.context import ApiContext, Handlers
     from raftkv.api.grpc.long_read import ReadParts, Scan
+    from raftkv.api.readers import IdentityCheck
     from raftkv.api.registry_counts import PrefixCount
     from raftkv.rpc.service import Call
     from raftkv.server.maintenance.compactor import Compactor

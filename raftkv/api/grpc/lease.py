@@ -128,7 +128,7 @@ class LeaseService:
         # The id and the minimum TTL are fixed before proposing, so that all members apply the same values.
         request.TTL = granted_ttl_s(request.TTL, self._min_ttl_s)
         request.ID = request.ID or self._new_id()
-        self._context.propose(call, Kind.LEASE_GRANT, request.SerializeToString())
+        self._context.propose_for_any_name(call, Kind.LEASE_GRANT, request.SerializeToString())
 
     def revoke(self, call: Call, _request: rpc_pb2.LeaseRevokeRequest, message: bytes) -> None:
         self._context.propose_deletion(call, Kind.LEASE_REVOKE, message)
@@ -161,7 +161,7 @@ class LeaseService:
             keys = rpc_pb2.LeaseTimeToLiveResponse.FromString(result).keys
 
             def check(identity: Identity) -> None:
-                auth.check_authenticated(identity)
+                auth.check_identity(identity)
                 if not keys:
                     return
                 try:  # there may be a million
@@ -204,7 +204,7 @@ class LeaseService:
         call.reply(context.header_now() + b"".join(chunks))
 
     def _check_leases(self, ids: list[int], identity: Identity) -> None:
-        self._context.auth.check_authenticated(identity)
+        self._context.auth.check_identity(identity)
         caller = self._context.caller(identity)
         for each in ids:
             check_lease_read(caller, each)

@@ -17,7 +17,8 @@ from raftkv.scheduler import Signal
 from raftkv.server.maintenance.list_budget import LARGE_BYTES, MAX_REPLY_BYTES
 
 if TYPE_CHECKING:
-    from raftkv.api.context import ApiContext, IdentityCheck
+    from raftkv.api.context import ApiContext
+    from raftkv.api.readers import IdentityCheck
     from raftkv.api.registry_counts import PrefixCount
     from raftkv.rpc.service import Call, Release
     from raftkv.scheduler import Job, Scheduler

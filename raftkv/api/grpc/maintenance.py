@@ -45,9 +45,12 @@ class Maintenance:
             "etcdserverpb.Maintenance/MoveLeader": self.move_leader,
         }
 
-    def alarm(self, call: Call, _request: rpc_pb2.AlarmRequest, message: bytes) -> None:
+    def alarm(self, call: Call, request: rpc_pb2.AlarmRequest, message: bytes) -> None:
         """List, raise or clear alarms. All three go through Raft."""
-        self._context.propose(call, Kind.ALARM, message)
+        if request.action == request.GET:
+            self._context.propose_for_any_name(call, Kind.ALARM, message)
+        else:
+            self._context.propose(call, Kind.ALARM, message)
 
     def defragment(self, call: Call, _request: rpc_pb2.DefragmentRequest, _message: bytes) -> None:
         """Rewrite this member's store only; peers are not affected. The response has no header, as in etcd."""

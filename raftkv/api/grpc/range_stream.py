@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.api.errors import Status, reject, status_of
 from raftkv.api.grpc.long_read import LongRead, first_step, on_snapshot, wait_for
 from raftkv.api.long_call import rejecting, run_for
+from raftkv.api.readers import GuardedCall
 from raftkv.api.registry_counts import ROOT
 from raftkv.api.txn_check import check_range
 from raftkv.pb import rpc_pb2
@@ -50,7 +51,7 @@ class RangeStream:
     def __init__(self, context: ApiContext, parts: ReadParts, call: Call) -> None:
         self._context = context
         self._parts = parts
-        self._call = call
+        self._call = GuardedCall(context.readers, call)
         self._task: Task | None = None
         self._writable = Signal()
         self._closed = False
@@ -92,10 +93,12 @@ class RangeStream:
 
     def on_closed(self) -> None:
         self._closed = True
+        self._call.on_closed()
         if self._task is not None:
             self._task.cancel()
 
     def _start(self, read: LongRead, request: rpc_pb2.RangeRequest) -> None:
+        self._call.require(read.check, self._context.identity(self._call).user)
         query = RangeQuery.from_request(request)
         is_paged = query.by_key and not query.count_only
         job = self._read_pages(read, query) if is_paged else self._read_whole(read, query)
@@ -129,14 +132,13 @@ class RangeStream:
         header, pages = self._context.header_now(), store.pages(query)
         share: BudgetShare | None = None  # for the next chunk. A small first one needs none
         try:
-            while read.is_still_permitted():
+            while True:
                 kvs = pages.next(backend.read())
                 if share is None and len(kvs) > LARGE_BYTES:
                     share = budget.acquire(len(kvs), self._call.flow)
                     if not share.granted:  # nothing is sent yet, so drop these keys and restart later
                         del kvs
                         yield from wait_for(share)
-                        yield from read.authorise_again()
                         header, pages = self._context.header_now(), store.pages(query)
                         continue
                 if pages.done:
@@ -150,13 +152,10 @@ class RangeStream:
                 if share is None and pages.returned:
                     share = budget.acquire(BYTES_PER_STEP, self._call.flow)
                     yield from wait_for(share)
-            else:
-                return
             left = (yield from self._count(pages.rest())) if pages.limit_reached else 0
-            if read.is_still_permitted():
-                sending, share = share, None
-                self._send(read, header + kvs + range_tail(left > 0, pages.returned + left), sending)
-                self._call.finish()
+            sending, share = share, None
+            self._send(read, header + kvs + range_tail(left > 0, pages.returned + left), sending)
+            self._call.finish()
         finally:
             if share is not None:
                 share.close()

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
-from raftkv.api.errors import COMPACTED, NO_LEADER, STOPPED, TOO_MANY_REQUESTS, Status, reject, status_of
+from raftkv.api.errors import COMPACTED, NO_LEADER, STOPPED, TOO_MANY_REQUESTS, USER_EMPTY, Status, reject, status_of
 from raftkv.api.forwarded_call import ObservedCall
 from raftkv.api.grpc.watch_limits import WatchUsage, weight
 from raftkv.api.long_call import run_for
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from raftkv.api.leader_watch import LeaderWatch
     from raftkv.rpc.service import Call
     from raftkv.state.auth import Identity
+    from raftkv.steps import Steps
 
 MAX_UNREAD_REPLIES: Final = 250_000
 """Replies that are queued for a stream whose queue is full. More fail the stream. With the native gRPC server, flow
@@ -42,6 +43,7 @@ NO_WATCH_ID: Final = -1
 
 _DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 _EMPTY_RANGE: Final = "mvcc: watcher range is empty"
+_REOPEN: Final = Status(Code.UNAVAILABLE, "raftkv: permissions have changed; create the watchers again")
 
 
 class Limiter(Protocol):
@@ -119,6 +121,8 @@ class WatchStream:
         "_next_progress",
         "_owes_progress",
         "_progress",
+        "_reader",
+        "_revocations",
         "_service",
         "_unread_bytes",
         "_unread_replies",
@@ -166,6 +170,9 @@ class WatchStream:
         self._unread_bytes = 0
         """Size of the batch that has filled the queue, which `usage` counts."""
         self._unread_replies = 0
+        self._reader = self._context.readers.enter(call, self)
+        self._revocations = 0
+        """Those that the watchers were not checked against yet. Until they are, their events wait in the store."""
 
     @property
     def call(self) -> Call:
@@ -238,7 +245,6 @@ class WatchStream:
             self._charge(request.create_request)
 
     def _create_as(self, create: rpc_pb2.WatchCreateRequest, found: Identity | Exception) -> None:
-        """Permissions are checked once, here. The watcher survives if they are revoked later."""
         if self._closed:
             return
         self._is_creating = False
@@ -269,7 +275,11 @@ class WatchStream:
     def _on_admitted(self, create: rpc_pb2.WatchCreateRequest) -> None:
         if not self._closed:
             self._end_delay()
-            self._watch(create)
+            denied = self._denial(create.key, create.range_end)  # permissions may have changed while it waited
+            if denied is None:
+                self._watch(create)
+            else:
+                self._reject_creation(_as_reason(denied))
             self._drain()
 
     def _end_delay(self) -> None:
@@ -286,6 +296,7 @@ class WatchStream:
             self._context.auth.check_read(found, create.key or b"\x00", create.range_end)
         except AuthError as rejection:
             return status_of(rejection)
+        self._context.readers.assign(self._reader, found.user)
         return None
 
     def _watch(self, create: rpc_pb2.WatchCreateRequest) -> None:
@@ -366,6 +377,7 @@ class WatchStream:
         self.usage.watchers -= sum(weight(len(message)) for message, _ in self._held or ())
         self._held = None
         self._unregister(self, None)
+        self._context.readers.leave(self._reader)
         self.usage.watchers -= 1
         self.usage.paused.pop(self._resume, None)
         self._service.usage.leave(self._call)
@@ -400,11 +412,68 @@ class WatchStream:
             self.usage.on_read(size_bytes)
 
     def _resume(self) -> None:
-        self._hub.sink_ready(self)
-        self._service.wake_hub()
+        if not self._revocations:
+            self._hub.sink_ready(self)
+            self._service.wake_hub()
 
     def end(self, status: Status) -> None:
         reject(self._call, status)
+
+    # --- revoked permissions: see `readers` ---------------------------------------------------------------------------
+
+    def suspend(self) -> None:
+        self._revocations += 1
+        self._hub.sink_blocked(self)
+
+    def recheck(self) -> Steps[None]:
+        revocations = self._revocations
+        denied: list[tuple[Watcher, Status]] = []
+        for count, watcher in enumerate(list(self._ids.values()), 1):
+            key, range_end = _range_of(watcher)
+            if (status := self._denial(key, range_end)) is not None:
+                denied.append((watcher, status))
+            if count % WATCHERS_PER_STEP == 0:
+                yield
+        if denied and not self._closed and (status := self._end_status(denied[0][1], len(denied))) is not None:
+            self._deny(denied[0][0], partial(self.end, status))
+            return
+        for count, (watcher, status) in enumerate(denied, 1):
+            if not self._closed and self._ids.get(watcher.watch_id) is watcher:
+                self._forget(watcher.watch_id)
+                reason = _as_reason(status)
+                response = rpc_pb2.WatchResponse(watch_id=watcher.watch_id, canceled=True, cancel_reason=reason)
+                self._deny(watcher, partial(self._send, self._context.header_now(), response))
+            if count % WATCHERS_PER_STEP == 0:
+                yield
+        self._revocations -= revocations
+        if not self._closed:
+            self._resume()
+
+    def _denial(self, key: bytes, range_end: bytes) -> Status | None:
+        return self._reader.denial(partial(self._context.auth.check_read, key=key or b"\x00", range_end=range_end))
+
+    def _end_status(self, denial: Status, denied: int) -> Status | None:
+        """The status with which the stream ends, or None if only the denied watchers are cancelled.
+
+        etcd's Go client drops the reason of a cancellation. But after UNAVAILABLE it logs in, resumes all watchers on a
+        new stream, and reports why any of them is rejected. Only that client sends its API version.
+        """
+        has_others = denied < len(self._ids) or self._is_creating or bool(self._held)
+        if self._call.metadata("client-api-version") is not None and (has_others or denial == USER_EMPTY):
+            return _REOPEN
+        return None if has_others else denial
+
+    def _deny(self, watcher: Watcher, respond: Callable[[], None]) -> None:
+        """Call `respond`, so that the audit log names this watcher's keys and not those of the latest request."""
+        call = self._call
+        if not isinstance(call, ObservedCall):
+            respond()
+            return
+        key, range_end = _range_of(watcher)
+        request = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=key, range_end=range_end))
+        latest, call.message = call.message, request.SerializeToString()
+        respond()
+        call.message = latest
 
     # --- events from the hub ------------------------------------------------------------------------------------------
 
@@ -496,6 +565,12 @@ class WatchStream:
         # Skipped once after events, and while the client does not keep up.
         if quiet and revision is not None and not self._full:
             self._send(self._context.header(revision), rpc_pb2.WatchResponse(watch_id=watch_id))
+
+
+def _range_of(watcher: Watcher) -> tuple[bytes, bytes]:
+    """The watcher's key and range_end, as in a request."""
+    key, end = watcher.interval
+    return key, b"" if end == key + b"\x00" else end or b"\x00"
 
 
 def _as_reason(status: Status) -> str:

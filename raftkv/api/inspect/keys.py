@@ -8,7 +8,7 @@ from secrets import token_bytes
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import EMPTY_KEY, TOO_MANY_REQUESTS, reject
-from raftkv.api.inspect.task import start_inspection
+from raftkv.api.inspect.task import reply_if_permitted, start_inspection
 from raftkv.display.kube.objects import last_manager
 from raftkv.display.kube.secrets import Mask
 from raftkv.display.text import readable
@@ -96,7 +96,7 @@ class Keys:
                 lease=state.lease,
                 manager=last_manager(state.value) if len(state.value) <= MAX_DECODED_BYTES else "",
             )
-        call.reply(self._context.header_now() + found.SerializeToString())
+        reply_if_permitted(self._context, call, found.SerializeToString())
 
     # --- Value --------------------------------------------------------------------------------------------------------
 
@@ -125,7 +125,7 @@ class Keys:
             store.check_readable(revision)
         if kv is None or request.raw:
             response = inspect_pb2.ValueResponse(kv=kv, value_bytes=0 if kv is None else len(kv.value))
-            call.reply(self._context.header_now() + response.SerializeToString())
+            reply_if_permitted(self._context, call, response.SerializeToString())
             return
         # Large objects take many milliseconds, so a thread decodes them.
         decoding = self._loop.run_in_executor(None, _decoded, kv, request.show_secrets)
@@ -135,7 +135,7 @@ class Keys:
         decoding.add_done_callback(lambda _: decoded.notify())
         if not decoding.done():
             yield decoded
-        call.reply(self._context.header_now() + decoding.result())
+        reply_if_permitted(self._context, call, decoding.result())
 
 
 def _decoded(kv: kv_pb2.KeyValue, shows_secrets: bool) -> bytes:

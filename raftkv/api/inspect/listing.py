@@ -7,7 +7,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import TOO_MANY_REQUESTS, Status, reject
-from raftkv.api.inspect.task import encode_in_steps, start_inspection
+from raftkv.api.inspect.task import encode_in_steps, reply_if_permitted, start_inspection
 from raftkv.fair_queue import FairQueue
 from raftkv.pb import inspect_pb2
 from raftkv.rpc.codes import Code
@@ -93,7 +93,7 @@ class Listing:
         body = yield from encode_in_steps(
             found, lambda each: inspect_pb2.ChildrenResponse(children=[_message_of(each)]).SerializeToString()
         )
-        call.reply(self._context.header_now() + body + response.SerializeToString())
+        reply_if_permitted(self._context, call, body + response.SerializeToString())
 
     def find(self, call: Call, request: inspect_pb2.FindRequest, _message: bytes) -> None:
         if request.text:
@@ -107,7 +107,7 @@ class Listing:
             self._store, self._backend.read, request.text, where, limit, readable
         )
         response = inspect_pb2.FindResponse(keys=map(_message_of, found), next=rest or b"", searched=searched)
-        call.reply(self._context.header_now() + response.SerializeToString())
+        reply_if_permitted(self._context, call, response.SerializeToString())
 
 
 def _limit(requested: int) -> int:

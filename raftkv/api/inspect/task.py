@@ -12,6 +12,7 @@ from raftkv.rpc.codes import Code
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from raftkv.api.context import ApiContext
     from raftkv.rpc.service import Call
     from raftkv.scheduler import Job, Scheduler
     from raftkv.steps import Steps
@@ -28,6 +29,12 @@ _FAILED: Final = "inspect request failed (see the member's logs)"
 def start_inspection(scheduler: Scheduler, call: Call, job: Job) -> None:
     """`job` sends the response."""
     start_unary(scheduler, call, _guarded(call, job))
+
+
+def reply_if_permitted(context: ApiContext, call: Call, body: bytes) -> None:
+    """Send the response, unless users or roles have changed during the job: it may have read newer data since."""
+    if context.permits(call, context.auth.check_identity):
+        call.reply(context.header_now() + body)
 
 
 def encode_in_steps(items: Iterable[Item], encode: Callable[[Item], bytes]) -> Steps[bytes]:

@@ -96,7 +96,7 @@ def common_name_in(auth_context: Mapping[str, Sequence[bytes]]) -> str | None:
 @lru_cache(MAX_CACHED_CERTIFICATES)
 def _common_name(pem: bytes) -> str | None:
     try:
-        return _last_common_name(x509.load_pem_x509_certificate(pem)) or None
+        return _last_common_name(x509.load_pem_x509_certificate(pem))
     except UNREADABLE:  # treat it as naming no user
         return None
 

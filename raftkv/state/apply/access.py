@@ -117,18 +117,17 @@ def check_lease_read(caller: Caller, lease_id: int) -> None:
 
 
 def _check_lease_keys(caller: Caller, lease_id: int, of_kind: Callable[[Permissions], KeyRanges]) -> None:
-    """Passes if the lease does not exist: the request itself reports that.
+    """Passes if the lease does not exist: the request itself reports that. Without keys, the user need not exist.
 
     A lease may have a million keys, and each put on it is checked. So this skips from one range of the user's
     permissions to the next."""
     identity, auth, lessor, txn = caller
-    auth.check_authenticated(identity)
+    auth.check_identity(identity)
     if not auth.enabled or auth.has_root_role(identity.user) or lease_id not in lessor:
         return
-    ranges = of_kind(auth.permissions_for(identity))
     key = lessor.first_key(txn, lease_id)
     while key is not None:
-        end = ranges.end_of(key)
+        end = of_kind(auth.permissions_for(identity)).end_of(key)
         if end is None:
             raise PermissionDenied
         key = lessor.first_key(txn, lease_id, end) if end else None
@@ -153,6 +152,8 @@ def _authenticated(caller: Caller, _message: bytes) -> None:
 
 
 def _lease_revoke(caller: Caller, request: rpc_pb2.LeaseRevokeRequest) -> None:
+    """Unlike etcd, this needs a user even if the lease has no keys: members of all releases must agree."""
+    caller.auth.check_authenticated(caller.identity)
     check_lease_write(caller, request.ID)
 
 

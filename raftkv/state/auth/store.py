@@ -10,7 +10,7 @@ dictionary lookups and a bisect.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -50,6 +50,9 @@ ROOT: Final = "root"
 
 FIRST_REVISION: Final = 1
 
+_CHANGES_TO_REPLACE_USER: Final = 3
+"""Delete it, add it, and grant it a role."""
+
 _ON: Final = b"\x01"
 _key_of = attrgetter("key")
 
@@ -71,6 +74,9 @@ class AuthStore:
         """The authRevision. Every change of a user or role raises it, and identities of older revisions become
         invalid."""
         self.tokens = SimpleTokens()
+        self.revocation_listeners: list[Callable[[Collection[str] | None, Collection[str]], None]] = []
+        """listener(users, deleted): these users may have lost permissions, and those among them were deleted. None
+        stands for every caller. Called right after the change, in the middle of its entry."""
 
     def load(self, txn: ReadTxn) -> None:
         """Read everything, at start and after a snapshot was installed. Raises SchemaError.
@@ -78,7 +84,7 @@ class AuthStore:
         Tokens stay valid if the authRevision is the same. Otherwise some may have been removed meanwhile, and it is not
         known which, so all are removed.
         """
-        tables, revision = self._tables, self.revision
+        tables, revision, was_enabled, users = self._tables, self.revision, self.enabled, self._users
         self.enabled = _unpack_enabled(tables.meta.get(txn, Meta.AUTH_ENABLED))
         self.revision = _unpack_revision(tables.meta.get(txn, Meta.AUTH_REVISION))
         self._users = {_name_of(each): each for each in _records(txn, tables.auth_users, auth_pb2.User)}
@@ -86,6 +92,16 @@ class AuthStore:
         self._permissions.clear()
         if self.revision != revision or not self.enabled:
             self.tokens.clear()
+        if (self.revision, self.enabled) != (revision, was_enabled):
+            changes = self.revision - revision
+            deleted = {name for name, user in users.items() if self._may_have_been_deleted(user, changes)}
+            self._revoked(None, deleted)
+
+    def _may_have_been_deleted(self, earlier: auth_pb2.User, changes: int) -> bool:
+        """A snapshot does not show whether a user with a new password is the same one, unless it skips too few changes
+        to replace a user."""
+        user = self._users.get(_name_of(earlier))
+        return user is None or (user.password != earlier.password and changes >= _CHANGES_TO_REPLACE_USER)
 
     def rebind(self, tables: Tables) -> None:
         """The database was reopened, so its old table handles are invalid."""
@@ -104,6 +120,7 @@ class AuthStore:
             raise RootRoleNotExist
         self._tables.meta.put(txn, Meta.AUTH_ENABLED, _ON)
         self.enabled = True
+        self._revoked(None)
 
     def disable(self, txn: WriteTxn) -> None:
         """Also removes all tokens. Does nothing if it is already disabled."""
@@ -137,6 +154,7 @@ class AuthStore:
         self._tables.auth_users.delete(txn, _table_key(name))
         self.tokens.drop_user(name)
         self._changed(txn)
+        self._revoked((name,), deleted=(name,))
 
     def user_change_password(self, txn: WriteTxn, name: str, hashed_password: bytes) -> None:
         """hashed_password: as for `user_add`. A user created without a password stays without one. Raises
@@ -166,6 +184,7 @@ class AuthStore:
             raise RoleNotGranted
         self._put_user_with(txn, user, [each for each in user.roles if each != role])
         self._changed(txn)
+        self._revoked((name,))
 
     # --- roles --------------------------------------------------------------------------------------------------------
 
@@ -185,9 +204,11 @@ class AuthStore:
         self._must_get_role(name)
         del self._roles[name]
         self._tables.auth_roles.delete(txn, _table_key(name))
-        for user in [each for each in self._users.values() if name in each.roles]:
+        holders = self._holders_of(name)
+        for user in [self._users[each] for each in holders]:
             self._put_user_with(txn, user, [each for each in user.roles if each != name])
         self._changed(txn)
+        self._revoked(holders)
 
     def role_grant_permission(self, txn: WriteTxn, name: str, permission: auth_pb2.Permission) -> None:
         """Replaces a permission for exactly the same key range. Raises InvalidAuthManagement or RoleNotFound.
@@ -208,6 +229,8 @@ class AuthStore:
         permissions.insert(at, permission)
         self._put_role(txn, auth_pb2.Role(name=role.name, keyPermission=permissions))
         self._changed(txn)
+        if len(permissions) == len(role.keyPermission):  # it has replaced one
+            self._revoked(self._holders_of(name))
 
     def role_revoke_permission(self, txn: WriteTxn, name: str, key: bytes, range_end: bytes) -> None:
         """Removes the permission for exactly this key range. Raises RoleNotFound or PermissionNotGranted."""
@@ -218,6 +241,7 @@ class AuthStore:
             raise PermissionNotGranted
         self._put_role(txn, auth_pb2.Role(name=role.name, keyPermission=others))
         self._changed(txn)
+        self._revoked(self._holders_of(name))
 
     # --- logging in ---------------------------------------------------------------------------------------------------
 
@@ -348,6 +372,9 @@ class AuthStore:
             raise RoleNotFound
         return role
 
+    def _holders_of(self, role: str) -> list[str]:
+        return [name for name, user in self._users.items() if role in user.roles]
+
     def _put_user_with(self, txn: WriteTxn, user: auth_pb2.User, roles: list[str]) -> None:
         changed = _copy_user(user)
         changed.roles[:] = roles
@@ -373,6 +400,10 @@ class AuthStore:
         self.revision += 1
         self._tables.meta.put(txn, Meta.AUTH_REVISION, pack_u64(self.revision))
         self._permissions.clear()
+
+    def _revoked(self, users: Collection[str] | None, deleted: Collection[str] = ()) -> None:
+        for listener in self.revocation_listeners:
+            listener(users, deleted)
 
 
 _ROOT_ROLE: Final = auth_pb2.Role(

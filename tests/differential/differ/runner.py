@@ -81,6 +81,12 @@ class Outcome:
         return self.finding is None and not self.diverged
 
 
+_REVOKING: Final = frozenset(
+    f"Auth.{name}"
+    for name in ("UserDelete", "UserRevokeRole", "RoleDelete", "RoleGrantPermission", "RoleRevokePermission")
+)
+
+
 class Runner:
     """Runs scripts on one pair of servers. Revisions carry over from one script to the next."""
 
@@ -170,6 +176,9 @@ class Runner:
     async def run_call(self, op: Call) -> None:
         if op.method == "KV.Compact" and not await self.watches.settle():
             return  # a compaction would race with watchers that have undelivered events
+        if op.method == "Auth.AuthEnable" or (op.method in _REVOKING and self.auth_on):
+            await self.watches.settle()
+            await self.watches.abandon()  # only raftkv would end those that lose their permission (W-25)
         if op.method == "Maintenance.HashKV":
             revision = op.fields.get("revision", 0)
             requested = self.state.revision(revision) if isinstance(revision, Rev) else revision

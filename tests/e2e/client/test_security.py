@@ -151,3 +151,22 @@ def test_cache_that_may_no_longer_read_raises(auth_server: Server) -> None:
             auth_server.start()
             with pytest.raises(PermissionDenied):
                 cache.wait_for(lambda: False, 60)
+
+
+def test_watch_raises_once_its_permission_is_revoked(auth_server: Server) -> None:
+    """W-25: a new password does not end it."""
+    with Client(auth_server.endpoint, user="root:secret", timeout=60) as root:
+        root.auth.add_role("eve")
+        root.auth.grant_permission("eve", "read", prefix="eve/")
+        root.auth.add_user("eve", "secret")
+        root.auth.grant_role("eve", "eve")
+        with Client(auth_server.endpoint, user="eve:secret", timeout=60) as eve, eve.watch(prefix="eve/") as events:
+            root.put("eve/a", "1")
+            assert next(events).text == "1"
+            root.auth.change_password("eve", "other")
+            root.put("eve/a", "2")
+            assert next(events).text == "2"
+            root.auth.revoke_role("eve", "eve")
+            root.put("eve/a", "3")
+            with pytest.raises(PermissionDenied, match="permission denied"):
+                next(events)

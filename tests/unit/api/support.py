@@ -145,7 +145,7 @@ class FakeNode:
     # --- for the tests ------------------------------------------------------------------------------------------------
 
     def context(self) -> Any:
-        self.identifier = Identifier(self.auth, Lazy(self, "authenticator"), by_certificate=False)
+        self.identifier = Identifier(self.auth, Lazy(self, "authenticator"), by_certificate=True)
         return ApiContext(
             HeaderEncoder(self.cluster_id, self.member_id),
             self.applier,
@@ -161,6 +161,7 @@ class FakeNode:
             self.list_budget,
             new_registry_counts(),
             self.config.max_request_bytes,
+            self.scheduler,
         )
 
     def reads(self) -> Any:

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from raftkv.api.grpc.watch_limits import WatchUsage
+from raftkv.api.identity import NAMELESS
 from raftkv.pb import auth_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import MethodKind
@@ -44,7 +45,7 @@ def guarded(fake_node: FakeNode) -> Guarded:
         (True, {"token": "bob"}, "alice", "bob"),
         (True, {"grpcgateway-accept": "application/json"}, "alice", None),
         (True, {}, None, None),
-        (True, {}, "", None),
+        (True, {}, "", NAMELESS),
         (False, {}, "alice", None),
     ],
     ids=["named", "token wins", "gateway", "no certificate", "no common name", "cert auth off"],
@@ -58,7 +59,17 @@ def test_the_user_of_a_certificate(
     call.tls_common_name = name
     guarded.routes[b"/etcdserverpb.KV/Range"].handler(call, raw(RANGE_A))
     assert (call.identity.user or None) == user
-    assert call.failure == {None: EMPTY, "alice": None, "bob": DENIED}[user]
+    assert call.failure == {None: EMPTY, "alice": None, "bob": DENIED, NAMELESS: DENIED}[user]
+
+
+def test_certificate_without_a_name_never_becomes_a_user(guarded: Guarded) -> None:
+    """AU-63."""
+    guarded.must(Kind.USER_ADD, rpc_pb2.AuthUserAddRequest(name=NAMELESS, hashedPassword="cm9vdA=="))
+    guarded.must(Kind.USER_GRANT_ROLE, rpc_pb2.AuthUserGrantRoleRequest(user=NAMELESS, role="root"))
+    call: Any = FakeCall()
+    call.tls_common_name = ""
+    guarded.routes[b"/etcdserverpb.KV/Range"].handler(call, raw(RANGE_A))
+    assert call.failure == EMPTY
 
 
 def test_call_waits_until_its_token_is_resolved(guarded: Guarded) -> None:
@@ -495,12 +506,12 @@ def test_method_requires_root(guarded: Guarded, path: str) -> None:
 
 
 @pytest.mark.parametrize("path", FOR_USERS)
-def test_method_requires_an_existing_user(guarded: Guarded, path: str) -> None:
-    """Contract section 6.8, CL-12, MT-02."""
+def test_method_requires_a_valid_identity(guarded: Guarded, path: str) -> None:
+    """Contract section 6.8, CL-12, MT-02: the signed token of a deleted user is outdated."""
     assert guarded.call(path, FOR_USERS[path]).failure == EMPTY
     assert guarded.call(path, FOR_USERS[path], "unknown").failure == INVALID
-    guarded.tokens.fixed["gone"] = Identity("gone", guarded.node.auth.revision)
-    assert guarded.call(path, FOR_USERS[path], "gone").failure == DENIED
+    guarded.tokens.fixed["gone"] = Identity("gone", guarded.node.auth.revision - 1)
+    assert guarded.call(path, FOR_USERS[path], "gone").failure == OLD
 
 
 def test_stream_is_authorised_when_its_request_arrives(guarded: Guarded, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,11 +13,12 @@ from raftkv.rpc.codes import Code
 from raftkv.server.consensus.reads import _is_abandoned
 from raftkv.server.errors import NoLeader
 from raftkv.state.apply import Kind
+from raftkv.state.auth import Identity
 from raftkv.state.mvcc import pages, scan
 from raftkv.storage.backend import SchemaError
 from raftkv.storage.backend.backend import MAX_PINS
 from tests.support.fakes import FakeCall
-from tests.unit.api.auth_support import OLD, Guarded
+from tests.unit.api.auth_support import BOTH, DENIED, READ, WRITE, Guarded
 from tests.unit.api.support import FakeNode, raw
 
 KEYS = [b"k%d" % digit for digit in range(9)]
@@ -138,14 +139,19 @@ def test_too_many_pins_reject_the_call(fake_node: FakeNode) -> None:
     assert call.failure == STORE_BUSY
 
 
-def test_auth_change_during_the_stream_fails_it(fake_node: FakeNode) -> None:
+@pytest.mark.parametrize("order", [{}, {"sort_target": rpc_pb2.RangeRequest.MOD}], ids=["paged", "whole"])
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_only_a_revocation_fails_the_stream(fake_node: FakeNode, order: dict[str, Any], is_revoked: bool) -> None:
     """AU-49: nothing more is sent."""
     guarded = Guarded(fake_node)
-    call = _open(guarded, "root", rpc_pb2.RangeRequest(key=b"a", range_end=b"z"))
-    assert len(call.sent) == 1
-    guarded.bump_auth_revision()
+    guarded.grant(READ, b"k", b"l")
+    call = _open(guarded, "alice", rpc_pb2.RangeRequest(key=b"k", range_end=b"l", **order))
+    sent = call.keys()
+    guarded.tokens.fixed["alice"] = Identity("alice", 1)  # the token is outdated too
+    guarded.grant(WRITE if is_revoked else BOTH, b"k", b"l")
     fake_node.run_steps()
-    assert (call.failure, len(call.sent)) == (OLD, 1)
+    assert sent != KEYS
+    assert (call.failure, call.keys()) == ((DENIED, sent) if is_revoked else (None, KEYS))
 
 
 def _open(guarded: Guarded, user: str | None, request: rpc_pb2.RangeRequest) -> Any:

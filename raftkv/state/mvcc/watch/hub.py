@@ -151,6 +151,12 @@ class WatchHub:
             for watcher in list(stream.watchers):
                 self._deregister(watcher)
 
+    def sink_blocked(self, sink: Sink) -> None:
+        """The sink gets no deliveries until `sink_ready`, as if it had rejected one."""
+        stream = self._streams.get(sink)
+        if stream is not None:
+            stream.blocked = True
+
     def sink_ready(self, sink: Sink) -> None:
         """The sink can accept deliveries again. `catch_up` delivers what it rejected."""
         stream = self._streams.get(sink)

@@ -292,8 +292,23 @@ def test_identity_from_before_a_change_is_rejected(secured: Machine) -> None:
     assert isinstance(result(secured, as_user("alice", put(b"w/1"), revision + 1)), Response)
 
 
+@pytest.mark.parametrize("is_in_txn", [False, True])
+def test_delete_with_prev_kv_must_read_its_whole_range(secured: Machine, is_in_txn: bool) -> None:
+    """AU-73: the permission to read its first key is not enough."""
+    secured.apply(as_user(ROOT, allow("alices", READ, b"w/", b"w/1")))
+
+    def outcome(end: bytes) -> object:
+        in_txn = txn_of(success=[delete_op(b"w/", end, prev_kv=True)])
+        return result(secured, as_user("alice", in_txn if is_in_txn else delete(b"w/", end, prev_kv=True)))
+
+    assert outcome(b"w/1\x00") is PermissionDenied
+    assert isinstance(outcome(b"w/1"), Response)
+
+
 def test_unknown_user_is_rejected(secured: Machine) -> None:
-    """AU-37, AU-51."""
+    """AU-37, AU-51. Earlier releases apply the same entries, and the results are part of the state hash."""
+    for request in (revoke(3), revoke(99), alarm(GET, NOSPACE)):
+        assert result(secured, as_user("nobody", request)) is PermissionDenied
     assert result(secured, as_user("nobody", put(b"w/1"))) is PermissionDenied
     assert result(secured, as_user("nobody", grant(9))) is PermissionDenied
     assert result(secured, as_user("nobody", add_role("new"))) is UserNotFound
