@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import threading
+from types import SimpleNamespace
 
+import dns.resolver
 import pytest
 
 from raftkv.rpc import resolver
@@ -82,3 +85,64 @@ def test_corrupt_saved_results_are_ignored(saved: bytes) -> None:
     names = Resolver()
     names.restore(saved)
     assert not names.knows("a")
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    clock = SimpleNamespace(now=1e9, time=lambda: clock.now)
+    monkeypatch.setattr(resolver, "time", clock)
+    monkeypatch.setattr(resolver, "FRESH_RESULT_S", 60.0)
+    return clock
+
+
+def deleted() -> bool:
+    return True
+
+
+async def test_a_deleted_name_is_forgotten_even_across_a_restart(clock) -> None:
+    before, after, saved = Resolver(), Resolver(), []
+    before.restore(b'{"a": ["old"]}')
+    before.save_with(saved.append)
+    assert await before.look_up("a", down, deleted) == ["old"]
+    await until(lambda: len(saved) == 2)
+    after.restore(saved[-1])
+    after.save_with(saved.append)
+    clock.now += resolver.MAX_DENIED_S - 1
+    assert await after.look_up("a", down, deleted) == ["old"]
+    clock.now += 1
+    with pytest.raises(OSError, match="no name server"):
+        await after.look_up("a", down, deleted)
+    await until(lambda: saved[-1] == b"{}")
+
+
+async def test_neither_an_outage_nor_separate_denials_expire_a_result(clock) -> None:
+    names = Resolver()
+    for query, denies in [(lambda: ["old"], bool), (down, deleted), (down, bool), (down, bool)] * 2:
+        assert await names.look_up("a", query, denies) == ["old"]
+        clock.now += 10 * resolver.MAX_DENIED_S
+
+
+@pytest.mark.parametrize(
+    ("response", "denies"),
+    [
+        (dns.resolver.NXDOMAIN, True),
+        (dns.resolver.NoAnswer, True),
+        (dns.resolver.LifetimeTimeout, False),
+        (dns.resolver.NoResolverConfiguration, False),
+    ],
+)
+async def test_only_a_name_server_can_deny_a_name(clock, monkeypatch, response: type[Exception], denies: bool) -> None:
+    def unknown(*_: object, **__: object) -> None:
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    def respond(*_: object, **__: object) -> None:
+        raise response
+
+    monkeypatch.setattr(socket, "getaddrinfo", unknown)
+    monkeypatch.setattr(dns.resolver, "resolve_name", respond)
+    monkeypatch.setattr(dns.resolver, "resolve_address", respond)
+    assert resolver.dns_denies("10.0.0.1") is denies
+    names = Resolver()
+    names.restore(b'{"a.test:1": ["10.0.0.1 1"], "denied": {"a.test:1": 1.0}}')
+    await asyncio.gather(names.addresses("a.test", 1), return_exceptions=True)
+    assert names.knows("a.test:1") is not denies
