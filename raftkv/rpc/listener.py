@@ -271,6 +271,8 @@ class Listener:
         self._context.request_budget.on_tick()
         if self._handshakes is not None:
             self._handshakes.on_tick(now)
+            for protocol in list(self._protocols):
+                protocol.end_if_rejected(self._handshakes.is_rejected, now)
 
 
 _NONE_IN_FLIGHT: Final = BytesInFlight()
@@ -290,6 +292,7 @@ class _ServerProtocol(asyncio.Protocol):
         "_had_turn",
         "_in_flight",
         "_is_paused",
+        "_is_rejected",
         "_is_scheduled",
         "_is_spare",
         "_listener",
@@ -314,6 +317,7 @@ class _ServerProtocol(asyncio.Protocol):
         self._unread: deque[bytes] = deque()
         """Input that waits for the flow's turn. Reading pauses at the second item."""
         self._is_paused = False
+        self._is_rejected = False
         self._had_turn = False
         """Since the last tick."""
         self._is_spare = False
@@ -396,6 +400,14 @@ class _ServerProtocol(asyncio.Protocol):
             self._close_if_finished()
         else:
             self._transport.close()
+
+    def end_if_rejected(self, is_rejected: Callable[[asyncio.BaseTransport], bool], now: float) -> None:
+        """Calls in flight get until the next tick, so that a client that has renewed its certificate loses none."""
+        if self._is_rejected:
+            self._transport.abort()
+        elif is_rejected(self._transport):
+            self._is_rejected = True
+            self.drain(now)
 
     def abort(self) -> None:
         self._transport.abort()

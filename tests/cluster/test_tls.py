@@ -57,8 +57,8 @@ def _leaders_seen(members: list[Member]) -> set[int]:
 
 
 def test_tls_02_certificate_rotation_under_load_loses_nothing(secure_cluster: NewSecureCluster) -> None:
-    """Rotate to a new CA in the usual three steps, without restarts or dropped connections. The new certificates are
-    then shown to work by forcing members to reconnect."""
+    """Rotate to a new CA in the usual three steps, without restarts. Members and clients reconnect with their new
+    certificates."""
     cluster = secure_cluster("--election-timeout=1000")
     successor = Authority(cluster.directory / "next")
     for member in cluster.members:
@@ -73,9 +73,11 @@ def test_tls_02_certificate_rotation_under_load_loses_nothing(secure_cluster: Ne
         for member in map(secure, cluster.members):
             _renew(member.peer_pair, successor, f"{member.name}-peer", member.name)
             _renew(member.client_pair, successor, f"{member.name}-client", "server")
+        _renew(cluster.admin, successor, "admin", "admin")
         load.wait_more(100)
-        # The old CA is no longer trusted, but established connections stay open.
         write(cluster.authority.ca, new_ca)
+        if cluster.program.kind == "raftkv":
+            wait_until("connections end", lambda: any("no longer accepted" in m.log_text() for m in cluster.members))
         load.wait_more(100)
         write(cluster.authority.ca, new_ca + old_ca)
         for member in map(secure, cluster.members):

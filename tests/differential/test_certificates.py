@@ -1,5 +1,6 @@
 """The verdicts of the certificate matrix, from real members and their clients."""
 
+import shutil
 import subprocess
 import sys
 from contextlib import ExitStack, contextmanager
@@ -86,7 +87,8 @@ def test_etcd_and_raftkv_give_the_listed_verdicts(name, tools, member, tmp_path)
         with running(Secured(etcd, tmp_path / "client", good, files.ca)) as server:
             check_put(etcdctl, server.url, files, good.ca, case.etcd)
         server, directory = member
-        GOOD._replace(trusted=case.trusted).write(directory)
+        shutil.copy(files.ca, directory / "next")
+        (directory / "next").replace(directory / "ca")  # written in place, the old CAs would stay for some seconds
         if isinstance(case.raftkv, bool):
             check_put(etcdctl, server.url, files, good.ca, case.raftkv)
             return

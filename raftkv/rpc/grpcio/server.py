@@ -73,6 +73,7 @@ class GrpcioServer:
         self._server: Final = grpc.aio.server(options=server_options(limits, reuse_port=reuse_port))
         self._server.add_generic_rpc_handlers((_make_generic_handler(self),))
         self._tls: GrpcioTls | None = None
+        self._watching: asyncio.Task[None] | None = None
 
     def add_port(self, address: str, tls: Tls | None = None) -> int:
         """Bind `host:port` or `unix:path`, and return the port. Raises RuntimeError if that fails."""
@@ -82,25 +83,34 @@ class GrpcioServer:
         from raftkv.rpc.grpcio.tls import GrpcioTls
 
         self._tls = self._tls or GrpcioTls(tls)
-        return int(self._server.add_secure_port(address, self._tls.credentials()))
+        port = int(self._server.add_secure_port(address, self._tls.credentials()))
+        self._tls.listening.add(address.removeprefix("unix:") if address.startswith("unix:") else port)
+        return port
 
     @property
     def has_tls(self) -> bool:
         return self._tls is not None
 
-    def rejection(self, auth_context: Mapping[str, Sequence[bytes]]) -> str | None:
+    def rejection(self, peer: str, auth_context: Mapping[str, Sequence[bytes]]) -> str | None:
         """Why the client's certificate is rejected, or None."""
-        return None if self._tls is None else self._tls.rejection(auth_context)
+        return None if self._tls is None else self._tls.rejection(peer, auth_context)
 
     async def start(self) -> None:
         await self._server.start()
+        if self._tls is not None:
+            self._watching = asyncio.create_task(self._tls.watch())
 
     async def drain(self) -> None:
         """Stop accepting, let open calls finish, and cancel what is still open after drain_timeout_s."""
-        await self._server.stop(self.limits.drain_timeout_s)
+        await self._stop(self.limits.drain_timeout_s)
 
     async def close(self) -> None:
-        await self._server.stop(None)
+        await self._stop(None)
+
+    async def _stop(self, grace_s: float | None) -> None:
+        if self._watching is not None:
+            self._watching.cancel()
+        await self._server.stop(grace_s)
 
     def handler_for(self, path: str) -> Any:
         """The grpcio method handler of a path. For an unknown path it rejects the call."""
@@ -304,7 +314,7 @@ class _GrpcioCall:
 
     def admitted(self) -> bool:
         """False if the client's certificate or the call's metadata is rejected, in which case the call has failed."""
-        bad_certificate = self._server.rejection(self._auth_context)
+        bad_certificate = self._server.rejection(self._peer, self._auth_context)
         if bad_certificate is not None:
             self.fail(Code.UNAUTHENTICATED, bad_certificate)
             return False

@@ -10,7 +10,7 @@ The functions raise UNREADABLE.
 from __future__ import annotations
 
 import warnings
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from datetime import UTC, datetime
 from itertools import pairwise
 from typing import Final, TypeVar
@@ -71,7 +71,9 @@ class Authorities:
 # --- what can be accepted ---------------------------------------------------------------------------------------------
 
 
-def overlooked_issuer(leaf: Certificate, authorities: Authorities, revoked: frozenset[int]) -> Certificate | None:
+def overlooked_issuer(
+    leaf: Certificate, authorities: Authorities, revoked: Container[Certificate]
+) -> Certificate | None:
     """The trusted CA that signed `leaf`, if OpenSSL would not find it, and if to trust `leaf` itself grants nothing
     that the CA has not granted. So `leaf` must be unable to sign, and the CA must have no constraints to enforce."""
     candidates = [each for each in authorities.named(leaf.issuer) if _is_current(each)]
@@ -79,10 +81,22 @@ def overlooked_issuer(leaf: Certificate, authorities: Authorities, revoked: froz
         return None
     if _can_sign(leaf) or not _has_strong_hash(leaf):
         return None
-    usable = [
-        each for each in candidates if _is_plain_ca(each) and each.serial_number not in revoked and _signed(each, leaf)
-    ]
+    usable = [each for each in candidates if _is_plain_ca(each) and each not in revoked and _signed(each, leaf)]
     return max(usable, key=lambda each: each.not_valid_after_utc, default=None)
+
+
+def trusted_issuer(
+    chain: Sequence[Certificate], authorities: Authorities, revoked: Container[Certificate]
+) -> Certificate | None:
+    """The trusted CA to which the signatures lead from the leaf, through the rest of `chain`. If there are several, one
+    that is not revoked. Only for chains that a handshake has verified: it checks no constraints."""
+    reached, rest = [chain[0]], [each for each in chain[1:MAX_CHAIN] if _can_sign(each)]
+    for child in reached:
+        signers = [each for each in authorities.named(child.issuer) if _is_current(each) and _signed(each, child)]
+        if signers:
+            return min(signers, key=lambda each: each in revoked)
+        reached += [each for each in rest if each not in reached and _signed(each, child)]
+    return None
 
 
 def _can_sign(certificate: Certificate) -> bool:

@@ -1,7 +1,7 @@
 """Checks a peer's certificate after the handshake: revocation, allowed names, and the peer's address.
 
 The handshake has already verified the certificate against the CAs. As in etcd, these checks follow it. Only DNS queries
-take time: see `resolver`.
+take time: see `resolver`. When the files change, open connections are checked again.
 """
 
 from __future__ import annotations
@@ -9,21 +9,26 @@ from __future__ import annotations
 import asyncio
 import ssl
 import sys
+import warnings
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 from cryptography import x509
 
-from raftkv.rpc.resolver import FRESH_RESULT_S, Query, running_resolver
-from raftkv.rpc.tls.chains import UNREADABLE
+from raftkv.rpc.resolver import FRESH_RESULT_S, Query, dns_denies, running_resolver
+from raftkv.rpc.tls.chains import MAX_CHAIN, UNREADABLE, parse, trusted_issuer
 from raftkv.rpc.tls.contexts import Loaded, TlsSettings
 from raftkv.rpc.tls.host_names import addresses_of, canonical_ip, names_of
 from raftkv.rpc.tls.names import common_name_in
 
+# `cryptography` warns about the serial number 0, which kubeadm gives to its CAs.
+warnings.filterwarnings("ignore", module=__name__)
+
 Rejection = str | None | Awaitable[str | None]
 """Why the connection is rejected, or None if it is accepted. An Awaitable if the result needs a DNS lookup."""
 
+TEXT_CA_REMOVED: Final = "the certificate's CA is no longer in the CA file"
 _WILDCARD: Final = "*."
 
 
@@ -55,8 +60,11 @@ def names_in(certificate: dict[str, Any]) -> Names:
     )
 
 
-def check_peer(settings: TlsSettings, loaded: Loaded, session: ssl.SSLObject, remote: str) -> Rejection:
-    """`remote`: the client's address. Empty if the peer is a server, or on a Unix socket."""
+def check_peer(
+    settings: TlsSettings, loaded: Loaded, session: ssl.SSLObject, remote: str, unconfirmed: list[str]
+) -> Rejection:
+    """`remote`: the client's address. Empty if the peer is a server, or on a Unix socket. If the address matches only
+    by an earlier result of the resolver, that result's key is added to `unconfirmed`."""
     try:
         certificate = session.getpeercert()
     except ValueError as failure:  # OpenSSL accepts names that are not UTF-8, and Python cannot read them
@@ -64,21 +72,57 @@ def check_peer(settings: TlsSettings, loaded: Loaded, session: ssl.SSLObject, re
     if not certificate:
         return None  # no client certificate is required
     names = names_in(certificate)
-    try:
-        serials = _serials(session) if loaded.revoked else ()
-    except UNREADABLE as failure:
-        return f"the certificate cannot be read: {failure}"
-    why = rejection(settings, loaded, names, serials)
+    why = _revocation(loaded, _chain(session, "get_verified_chain")) if loaded.revoked else None
+    if why is None and session.session_reused:  # OpenSSL keeps no verified chain for it
+        why = chain_rejection(loaded, _chain(session, "get_unverified_chain"), False)
+    why = why or name_rejection(settings, names)
     if why is None and settings.checks_address and remote:
-        return _check_address(names, remote)
+        return _check_address(names, remote, unconfirmed)
     return why
 
 
-def rejection(settings: TlsSettings, loaded: Loaded, names: Names, serials: Iterable[int]) -> str | None:
-    """The checks that need no DNS. `serials`: serial numbers of the certificate and of the CAs that issued it."""
-    revoked = loaded.revoked.intersection(serials)
-    if revoked:
-        return f"the certificate with serial number {min(revoked):x} is revoked"
+def recheck_peer(before: Loaded, loaded: Loaded, session: ssl.SSLObject) -> str | None:
+    """Why a connection that was accepted with the files `before` must end, or None."""
+    has_lost_ca = not before.kept_cas <= loaded.kept_cas
+    if not (has_lost_ca or loaded.revoked) or not session.getpeercert():
+        return None
+    why = _revocation(loaded, _chain(session, "get_verified_chain")) if loaded.revoked else None
+    return why or chain_rejection(loaded, _chain(session, "get_unverified_chain"), has_lost_ca)
+
+
+def chain_rejection(loaded: Loaded, chain: Sequence[bytes], has_lost_ca: bool) -> str | None:
+    """Checks the chain that a peer sent in a successful handshake, the leaf first.
+
+    `has_lost_ca`: a CA was removed since then, so the chain must be shown to lead to a remaining one. If that fails for
+    an unusual chain, the peer only has to connect again.
+    """
+    if not chain or not (has_lost_ca or loaded.revoked):
+        return None
+    if loaded.revoked and (why := _revocation(loaded, chain[:MAX_CHAIN])):
+        return why
+    try:
+        issuer = trusted_issuer([parse(each) for each in chain[:MAX_CHAIN]], loaded.kept_authorities, loaded.revoked)
+    except UNREADABLE:
+        issuer = None
+    if issuer is not None:
+        return _revoked_text(issuer) if issuer in loaded.revoked else None
+    return TEXT_CA_REMOVED if has_lost_ca and loaded.kept_cas.isdisjoint(chain[:1]) else None
+
+
+def _revocation(loaded: Loaded, chain: Iterable[bytes]) -> str | None:
+    """The whole chain counts, because an intermediate CA may be revoked too."""
+    try:
+        return next((_revoked_text(each) for each in map(parse, chain) if each in loaded.revoked), None)
+    except UNREADABLE as failure:
+        return f"the certificate cannot be read: {failure}"
+
+
+def _revoked_text(certificate: x509.Certificate) -> str:
+    return f"the certificate with serial number {certificate.serial_number:x} is revoked"
+
+
+def name_rejection(settings: TlsSettings, names: Names) -> str | None:
+    """Checks the allowed names."""
     if settings.allowed_cns and names.common_name not in settings.allowed_cns:
         return f"the certificate's common name {names.common_name!r} is not allowed"
     if settings.allowed_hostnames and not any(names.matches(each) for each in settings.allowed_hostnames):
@@ -86,7 +130,7 @@ def rejection(settings: TlsSettings, loaded: Loaded, names: Names, serials: Iter
     return None
 
 
-def _check_address(names: Names, remote: str) -> Rejection:
+def _check_address(names: Names, remote: str, unconfirmed: list[str]) -> Rejection:
     """Whether the client connects from an address that its certificate is valid for. As in etcd, a certificate without
     host names and addresses passes."""
     if not names.dns and not names.addresses:
@@ -95,33 +139,42 @@ def _check_address(names: Names, remote: str) -> Rejection:
     if address in names.addresses:
         return None
     if names.dns:
-        return _check_names(names.dns, address)
+        return _check_names(names.dns, address, unconfirmed)
     return f"the client connects from {address}, which is not in its certificate"
 
 
-async def _check_names(names: Sequence[str], address: str) -> str | None:
-    found = await _is_one_of(names, address)
+async def _check_names(names: Sequence[str], address: str, unconfirmed: list[str]) -> str | None:
+    found = await _is_one_of(names, address, unconfirmed.append)
     return None if found else f"the client connects from {address}, which matches no name in its certificate"
 
 
-async def _is_one_of(names: Sequence[str], address: str) -> bool:
+async def _is_one_of(
+    names: Sequence[str], address: str, on_unconfirmed: Callable[[str], None] = lambda _key: None
+) -> bool:
     """Whether one of the names resolves to the address, or the address to one of the names. The query that matched last
     time comes first, and a slow one does not hold up the next."""
     resolver = running_resolver()
-    queries: dict[str, Query] = {
-        f"{name} at {address}": partial(_first_match, addresses_of, name, lambda found: found == address)
+    queries: dict[str, tuple[str, Query]] = {
+        f"{name} at {address}": (name, partial(_first_match, addresses_of, name, lambda found: found == address))
         for name in names
         if not name.startswith(_WILDCARD)
     }
-    queries[f"{address} as {','.join(names)}"] = partial(
-        _first_match, names_of, address, lambda found: any(_matches_suffix(pattern, found) for pattern in names)
+    queries[f"{address} as {','.join(names)}"] = (
+        address,
+        partial(
+            _first_match, names_of, address, lambda found: any(_matches_suffix(pattern, found) for pattern in names)
+        ),
     )
 
     async def matches(key: str) -> bool:
+        subject, query = queries[key]
         try:
-            return bool(await resolver.look_up(key, queries[key]))
+            found = await resolver.look_up(key, query, partial(dns_denies, subject))
         except OSError:
             return False
+        if found and resolver.is_failing(key):
+            on_unconfirmed(key)
+        return bool(found)
 
     keys = sorted(queries, key=resolver.knows, reverse=True)
     pending: set[asyncio.Task[bool]] = set()
@@ -164,11 +217,9 @@ def _matches_pattern(pattern: str, host: str) -> bool:
     return host == pattern
 
 
-def _serials(session: ssl.SSLObject) -> Sequence[int]:
-    """Serial numbers of the whole chain, because an intermediate CA may be revoked too. Raises UNREADABLE."""
+def _chain(session: ssl.SSLObject, getter: str) -> list[bytes]:
+    """The peer's chain in DER, the leaf first. The getters are public from Python 3.13 on."""
     if sys.version_info >= (3, 13):
-        chain = session.get_verified_chain()
-    else:
-        inner: Any = session._sslobj  # type: ignore[attr-defined]  # noqa: SLF001  # public from Python 3.13 on
-        chain = [ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in inner.get_verified_chain()]
-    return [x509.load_der_x509_certificate(each).serial_number for each in chain]
+        return list(getattr(session, getter)())
+    inner: Any = session._sslobj  # type: ignore[attr-defined]  # noqa: SLF001
+    return [ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in getattr(inner, getter)() or ()]

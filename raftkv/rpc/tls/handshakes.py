@@ -23,6 +23,8 @@ _log = logging.getLogger(__name__)
 
 STEP_S: Final = 0.005
 """Time budget for handshakes in one loop iteration. The last handshake may exceed it."""
+RECHECK_BUDGET_S: Final = 0.02
+"""Time in each tick for checking open connections against changed files. The rest wait for the next tick."""
 REPORT_EVERY_S: Final = 1.0
 """Failed handshakes are logged at most this often, because any client can cause them."""
 TEXT_TOO_SLOW: Final = "handshake timed out"
@@ -55,6 +57,7 @@ class Handshakes:
         self._scheduled = False
         self._next_report_s = 0.0
         self._unreported = 0
+        self._recheck_left_s = RECHECK_BUDGET_S
 
     def __len__(self) -> int:
         return len(self._in_flight)
@@ -71,6 +74,19 @@ class Handshakes:
             layer.reject(TEXT_TOO_SLOW)
         for tls in self._tls:
             tls.current()  # so that changed files with an error are logged before the next client connects
+        self._recheck_left_s = RECHECK_BUDGET_S
+
+    def is_rejected(self, transport: asyncio.BaseTransport) -> bool:
+        """Whether the client of an open connection is no longer accepted. Call it after each tick, until it is true."""
+        if not isinstance(transport, TlsLayer) or not transport.needs_recheck or self._recheck_left_s <= 0:
+            return False
+        started_s = perf_counter()
+        why = transport.recheck()
+        if why is not None:
+            fields = {"remote": host_of(transport.get_extra_info("peername")), "reason": why}
+            _log.warning("closing connection whose certificate is no longer accepted", extra={"kv": fields})
+        self._recheck_left_s -= perf_counter() - started_s
+        return why is not None
 
     def end(self, why: str) -> None:
         for layer in list(self._in_flight):

@@ -11,6 +11,7 @@ itself and connects transport and protocol directly.
 from __future__ import annotations
 
 import asyncio
+import logging
 import ssl
 from collections.abc import Awaitable
 from enum import Enum
@@ -18,9 +19,14 @@ from typing import Any, Final, Protocol, cast
 
 from raftkv.rpc.addresses import host_of
 from raftkv.rpc.causes import Cause, cause_of
-from raftkv.rpc.tls.checks import check_peer
+from raftkv.rpc.resolver import running_resolver
+from raftkv.rpc.tls.checks import check_peer, recheck_peer
 from raftkv.rpc.tls.contexts import Tls, reason_of
 
+_log = logging.getLogger(__name__)
+
+RECHECK_S: Final = 1.0
+"""Interval at which a client with `rechecks_servers` looks for changed files."""
 RECORD_BYTES: Final = 16 * 1024
 """Largest payload of a TLS record."""
 HANDSHAKE_RECORD: Final = 0x16
@@ -80,6 +86,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         "_state",
         "_tls",
         "_transport",
+        "_unconfirmed",
         "cause",
         "is_half_done",
         "started_at",
@@ -118,6 +125,8 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         """A check of the certificate that waits for DNS."""
         self._failure: ssl.SSLError | None = None
         """Why an open connection failed."""
+        self._unconfirmed: list[str] = []
+        """Keys of the resolver's earlier results by which the peer was accepted."""
         self.started_at = loop.time()
         self.is_half_done = False
         """We have sent our first part of the handshake and wait for the peer's response."""
@@ -252,7 +261,33 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         if self._state not in (_State.OPEN, _State.CLOSED):
             self._fail(why)
 
+    @property
+    def needs_recheck(self) -> bool:
+        return self._state is _State.OPEN and (self._loaded is not self._tls.loaded or bool(self._unconfirmed))
+
+    def recheck(self) -> str | None:
+        """Why the peer of this open connection is no longer accepted, or None."""
+        before, self._loaded = self._loaded, self._tls.loaded
+        if self._unconfirmed:
+            resolver = running_resolver()
+            if not any(map(resolver.knows, self._unconfirmed)):
+                return "the name in the certificate no longer resolves to this address"
+            if any(resolver.knows(key) and not resolver.is_failing(key) for key in self._unconfirmed):
+                self._unconfirmed.clear()
+        return None if before is self._loaded else recheck_peer(before, self._loaded, self._session)
+
     # --- internal
+
+    def _recheck_server(self) -> None:
+        if self._state is not _State.OPEN:
+            return
+        self._tls.current()
+        if why := self.recheck():
+            fields = {"remote": self._server_hostname, "reason": why}
+            _log.warning("closing connection whose certificate is no longer accepted", extra={"kv": fields})
+            self.abort()
+        else:
+            self._loop.call_later(RECHECK_S, self._recheck_server)
 
     def _receive_early(self, data: bytes) -> None:
         if self._state is _State.WAITING:
@@ -284,7 +319,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._inner.data_received(data)
 
     def _check_certificate(self) -> None:
-        rejection = check_peer(self._tls.settings, self._loaded, self._session, self._remote())
+        rejection = check_peer(self._tls.settings, self._loaded, self._session, self._remote(), self._unconfirmed)
         if isinstance(rejection, Awaitable):
             self._check = asyncio.ensure_future(rejection, loop=self._loop)
             self._check.add_done_callback(self._on_checked)
@@ -305,6 +340,8 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             self._fail(f"client certificate authentication failed: {rejection}" if is_server else rejection)
             return
         self._state = _State.OPEN
+        if self._tls.settings.rechecks_servers:
+            self._loop.call_later(RECHECK_S, self._recheck_server)
         self._owner.on_secured(self)
         self._inner.connection_made(self)
         if self._incoming.pending and not self._transport.is_closing():

@@ -19,6 +19,7 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 from raftkv.rpc.tls.chains import MAX_CHAIN, UNREADABLE, Authorities, difference, overlooked_issuer, parse
+from raftkv.rpc.tls.revocation import Revoked
 
 _HANDSHAKE: Final = 22
 _CERTIFICATE: Final = 11
@@ -43,9 +44,9 @@ _Connection = ssl.SSLObject | ssl.SSLSocket
 
 
 class Trust:
-    """Takes part in the handshakes of a context whose CAs are loaded. `revoked`: serial numbers."""
+    """Takes part in the handshakes of a context whose CAs are loaded."""
 
-    def __init__(self, context: ssl.SSLContext, revoked: frozenset[int]) -> None:
+    def __init__(self, context: ssl.SSLContext, revoked: Revoked) -> None:
         self._context: Final = context
         self._revoked: Final = revoked
         self.authorities: Final = Authorities(context.get_ca_certs(binary_form=True))

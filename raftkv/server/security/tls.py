@@ -89,6 +89,7 @@ def _to_peers(config: Config) -> Tls | None:
     settings = _settings(config, files, pair, names)._replace(
         # As in etcd: a member with a self-signed certificate does not know those of the others.
         skips_verification=files.auto_tls and not files.cert_file,
+        rechecks_servers=True,
         usages=("clientAuth",),
     )
     try:

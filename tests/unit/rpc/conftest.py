@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import uvloop
@@ -65,3 +66,11 @@ def authority(tmp_path: Path) -> Authority:
 @pytest.fixture
 def server_pair(authority: Authority) -> Pair:
     return authority.server()
+
+
+@pytest.fixture
+def tls_clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    """The time by which TLS files settle. It only moves when a test changes `now`."""
+    clock = SimpleNamespace(now=0.0)
+    monkeypatch.setattr("raftkv.rpc.tls.contexts.monotonic", lambda: clock.now)
+    return clock

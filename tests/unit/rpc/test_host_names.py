@@ -52,6 +52,7 @@ def _names(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket, "gethostbyaddr", by_address)
     monkeypatch.setattr(socket, "getaddrinfo", by_name)
     monkeypatch.setattr(dns.resolver, "resolve_address", pointers)
+    monkeypatch.setattr(tls_checks, "dns_denies", lambda _host: False)
 
 
 def test_an_address_has_the_names_from_all_sources() -> None:

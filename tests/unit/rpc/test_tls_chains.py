@@ -8,6 +8,7 @@ import pytest
 from cryptography import x509
 
 from raftkv.rpc.tls import contexts
+from raftkv.rpc.tls.checks import chain_rejection
 from raftkv.rpc.tls.contexts import TlsFilesError, TlsSettings, client_tls, reason_of, server_tls
 from raftkv.rpc.tls.trust import _certificates_in
 from tests.support.certificate_matrix import CLIENT, SERVER, Case, ca, cases, leaf
@@ -81,6 +82,15 @@ def test_loading_warns_only_about_chains_that_will_be_rejected(name, tmp_path, c
     assert all(case.raftkv in each for each in problems)
 
 
+@pytest.mark.parametrize("name", [name for name, case in cases().items() if case.raftkv is True])
+def test_an_open_connection_ends_only_with_its_own_ca(name, tmp_path):
+    case = cases()[name]
+    is_strict_der = name not in ("explicit default value", "asterisk in a PrintableString")  # those connect again
+    for trusted, is_kept in (case.trusted, is_strict_der), ([ca("root")], False):
+        loaded = client_tls(TlsSettings(ca_file=case._replace(trusted=trusted).write(tmp_path).ca)).loaded
+        assert (chain_rejection(loaded, [each.der for each in case.chain], True) is None) is is_kept
+
+
 @pytest.mark.parametrize("role", [SERVER, CLIENT])
 def test_pinned_certificates_change_no_other_verdict(role, tmp_path):
     root = ca("root")
@@ -103,7 +113,7 @@ def test_a_pinned_certificate_expires_with_its_ca(tmp_path, monkeypatch):
     assert rejection(tls, files, CLIENT) == "certificate has expired"
 
 
-def test_a_revoked_or_removed_ca_vouches_for_nothing(tmp_path):
+def test_a_revoked_or_removed_ca_vouches_for_nothing(tmp_path, tls_clock):
     case = cases()["CA's subject"]
     files, authority = case.write(tmp_path), Authority(tmp_path / "list")
     tls = verifying(files.ca, CLIENT, tmp_path, crl_file=str(authority.revoke()))
@@ -113,6 +123,8 @@ def test_a_revoked_or_removed_ca_vouches_for_nothing(tmp_path):
     authority.revoke()
     assert rejection(tls, files, CLIENT) is None
     case._replace(trusted=[ca("root"), ca("other")]).write(tmp_path)
+    tls.current()
+    tls_clock.now += contexts.SETTLE_S  # it was written in place
     assert rejection(tls, files, CLIENT)
 
 

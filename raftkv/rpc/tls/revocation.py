@@ -1,0 +1,84 @@
+"""Which certificates the lists of a revocation file revoke. As in etcd, their signatures and dates are not checked."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from cryptography import x509
+
+from raftkv.rpc.tls.bundles import lists_in
+from raftkv.rpc.tls.chains import UNREADABLE
+
+# `cryptography` warns about the serial number 0, which kubeadm gives to its CAs.
+warnings.filterwarnings("ignore", module=__name__)
+
+MIN_RANDOM_SERIAL: Final = 1 << 48
+"""Smaller serial numbers may come from a counter, so several CAs may have used them."""
+
+
+class Issuer(NamedTuple):
+    name: str
+    """Empty if it cannot be read."""
+    key_id: bytes | None
+
+
+class RevocationList(NamedTuple):
+    issuer: Issuer
+    serials: frozenset[int]
+    next_update_s: float | None
+
+
+def parse_lists(raw: bytes) -> list[RevocationList]:
+    """Raises UNREADABLE."""
+    found = []
+    for crl in map(x509.load_der_x509_crl, lists_in(raw)):
+        due = crl.next_update_utc
+        serials = frozenset(each.serial_number for each in crl)
+        found.append(RevocationList(_issuer_of(crl), serials, None if due is None else due.timestamp()))
+    return found
+
+
+class Revoked:
+    """`certificate in revoked`. False as a whole if nothing is revoked.
+
+    etcd goes by the serial number alone. So does this, unless the number is small, and either there are lists of
+    several CAs or the certificate is a CA's: then only the lists of the certificate's issuer count.
+    """
+
+    def __init__(self, lists: Iterable[RevocationList]) -> None:
+        self._serials: Final[dict[Issuer, set[int]]] = {}
+        for each in lists:
+            self._serials.setdefault(each.issuer, set()).update(each.serials)
+
+    def __bool__(self) -> bool:
+        return any(self._serials.values())
+
+    def __contains__(self, certificate: object) -> bool:
+        assert isinstance(certificate, x509.Certificate)
+        serial = certificate.serial_number
+        revokers = [issuer for issuer, serials in self._serials.items() if serial in serials]
+        if not revokers or serial >= MIN_RANDOM_SERIAL or (len(self._serials) == 1 and not _is_ca(certificate)):
+            return bool(revokers)
+        own = _issuer_of(certificate)
+        if own.key_id is not None and own in self._serials:  # an old and a new CA may have the same name
+            return own in revokers or Issuer(own.name, None) in revokers
+        return any(each.name == own.name or not (each.name and own.name) for each in revokers)
+
+
+def _is_ca(certificate: x509.Certificate) -> bool:
+    try:
+        return certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
+    except (x509.ExtensionNotFound, *UNREADABLE):
+        return False
+
+
+def _issuer_of(signed: x509.Certificate | x509.CertificateRevocationList) -> Issuer:
+    name, key_id = "", None
+    try:
+        name = " ".join(signed.issuer.rfc4514_string().casefold().split())
+        key_id = signed.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier
+    except (x509.ExtensionNotFound, *UNREADABLE):
+        pass
+    return Issuer(name, key_id)
