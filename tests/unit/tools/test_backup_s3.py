@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import ssl
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -54,6 +55,8 @@ class Bucket:
     def __init__(self) -> None:
         self.url = ""
         self.objects = {f"c1/{FILE}": b"{}"}
+        self.abort = Response(204)
+        self.locked: set[str] = set()
         self.requests: list[Request] = []
         self.hook: Callable[[Request], Response | None] = lambda _request: None
 
@@ -69,6 +72,14 @@ class Bucket:
             return response
         if "list-type" in request.query:
             return self._list(request.query)
+        if "delete" in request.query:
+            return self._delete(re.findall("<Key>(.*?)</Key>", body.decode()))
+        if request.method == "DELETE" and "uploadId" in request.query:
+            return self.abort
+        if request.method == "DELETE":
+            if key in self.locked:
+                return error(403, "AccessDenied", "Object is locked")
+            return error(404, "NoSuchKey") if self.objects.pop(key, None) is None else Response(204)
         if request.method == "POST":
             return Response(200, b"<Result><UploadId>1</UploadId><ETag>1</ETag></Result>")
         if request.method == "PUT":
@@ -81,6 +92,18 @@ class Bucket:
             return Response(200, content)
         first, last = map(int, request.headers["range"].removeprefix("bytes=").split("-"))
         return Response(206, content[first : last + 1], {"Content-Range": f"bytes {first}-{last}/{len(content)}"})
+
+    def _delete(self, keys: list[str]) -> Response:
+        rows = []
+        for key in keys:
+            if key in self.locked:
+                rows.append(
+                    f"<Error><Key>{key}</Key><Code>AccessDenied</Code><Message>Object is locked</Message></Error>"
+                )
+            else:
+                self.objects.pop(key, None)
+                rows.append(f"<Deleted><Key>{key}</Key></Deleted>")
+        return Response(200, f"<DeleteResult>{''.join(rows)}</DeleteResult>".encode())
 
     def _list(self, query: dict[str, str]) -> Response:
         prefix, entries = query.get("prefix", ""), set()
@@ -102,7 +125,7 @@ def running(tls: ssl.SSLContext | None = None) -> Iterator[Bucket]:
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             url, headers = urlsplit(self.path), {name.lower(): value for name, value in self.headers.items()}
-            request = Request(self.command, unquote(url.path), dict(parse_qsl(url.query)), headers)
+            request = Request(self.command, unquote(url.path), dict(parse_qsl(url.query, True)), headers)
             response = bucket.respond(request, self.rfile.read(int(headers.get("content-length", 0))))
             with suppress(OSError):
                 self.send_response(response.status)
@@ -111,7 +134,7 @@ def running(tls: ssl.SSLContext | None = None) -> Iterator[Bucket]:
                 self.end_headers()
                 self.wfile.write(response.body)
 
-        do_PUT = do_POST = do_GET  # noqa: N815
+        do_DELETE = do_PUT = do_POST = do_GET  # noqa: N815
 
     with serving(Handler, tls) as bucket.url:
         yield bucket
@@ -250,6 +273,75 @@ def test_a_wrong_address_is_not_retried(bucket: Bucket, caplog: pytest.LogCaptur
     with pytest.raises(TargetError, match="does not speak TLS"):
         bucket.target(AWS_ENDPOINT_URL=bucket.url.replace("http", "https")).names()
     assert "Retrying" not in caplog.text
+
+
+# --- Object Lock, and servers that lack a feature ---------------------------------------------------------------------
+
+NEEDS_CHECKSUM = error(400, "InvalidRequest", "Content-MD5 OR x-amz-checksum- HTTP header is required")
+REJECTS_CHECKSUM = error(400, "InvalidArgument", "Unsupported header")
+
+
+def by_checksum(present: Response | None, absent: Response | None) -> Callable[[Request], Response | None]:
+    def hook(request: Request) -> Response | None:
+        if request.method != "PUT":
+            return None
+        return present if any("checksum" in name for name in request.headers) else absent
+
+    return hook
+
+
+@pytest.mark.parametrize(
+    ("size_bytes", "abort"),
+    [(10, Response(204)), (3000, Response(204)), (3000, error(403, "AccessDenied"))],
+    ids=["one request", "parts", "parts that cannot be aborted"],
+)
+def test_uploads_have_a_checksum_header_only_if_the_bucket_needs_it(
+    bucket: Bucket, monkeypatch: pytest.MonkeyPatch, size_bytes: int, abort: Response
+) -> None:
+    bucket.abort = abort
+    monkeypatch.setattr(s3, "PART_BYTES", 1000)
+    target, content = bucket.target(), os.urandom(size_bytes)
+    for present, absent in ((REJECTS_CHECKSUM, None), (None, NEEDS_CHECKSUM), (REJECTS_CHECKSUM, None)):
+        bucket.hook, bucket.objects = by_checksum(present, absent), {}
+        target.put("file", content)
+        assert b"".join(part for _, part in sorted(bucket.objects.items())) == content
+        before = len(bucket.requests)
+        target.put(FILE, b"x")
+        assert [each.path for each in bucket.requests[before:]].count(f"/backups/c1/{FILE}") == 1, "it is remembered"
+
+
+def test_a_bucket_that_rejects_both_forms_has_both_reasons_reported(bucket: Bucket) -> None:
+    bucket.hook = by_checksum(REJECTS_CHECKSUM, NEEDS_CHECKSUM)
+    with pytest.raises(TargetError, match=r"header is required.*Unsupported header"):
+        bucket.target().put(FILE, b"x")
+
+
+@pytest.mark.parametrize(
+    "bulk",
+    [None, error(501, "NotImplemented"), error(400, "MissingArgument"), error(403, "AccessDenied"), Response(405)],
+    ids=lambda each: str(each and each.status),
+)
+def test_all_but_the_locked_objects_are_deleted(
+    bucket: Bucket, monkeypatch: pytest.MonkeyPatch, bulk: Response | None
+) -> None:
+    monkeypatch.setattr(s3, "MAX_BULK_DELETE", 2)
+    names, target = [f"file{number}" for number in range(5)], bucket.target()
+    bucket.objects, bucket.locked = {f"c1/{name}": b"" for name in names}, {"c1/file1"}
+    bucket.hook = lambda request: bulk if "delete" in request.query else None
+    with pytest.raises(TargetError, match=r"AccessDenied \(Object is locked\)"):
+        target.delete(names)
+    assert set(bucket.objects) == bucket.locked
+    bucket.locked = set()
+    target.delete(names)
+    assert not bucket.objects
+    assert any(each.method == "DELETE" for each in bucket.requests) == (bulk is not None)
+
+
+def test_without_permission_to_delete_few_requests_are_made(bucket: Bucket) -> None:
+    bucket.hook = lambda _request: error(403, "AccessDenied")
+    with pytest.raises(TargetError, match="AccessDenied"):
+        bucket.target().delete(f"file{number}" for number in range(5000))
+    assert len(bucket.requests) == 1 + s3.MAX_REJECTED_DELETES
 
 
 # --- certificates -----------------------------------------------------------------------------------------------------

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from raftkv.tools.backup.errors import BackupError, TargetError, TargetFull
 from raftkv.tools.backup.targets.names import is_generation
@@ -43,6 +43,16 @@ RETRY_S: Final = 120.0
 """How long a read, or a part of an upload, is retried. Other writes fail immediately, and the service retries them."""
 FIRST_BACKOFF_S: Final = 0.25
 MAX_BACKOFF_S: Final = 8.0
+MAX_BULK_DELETE: Final = 1000
+"""The limit of S3 for one request."""
+MAX_REJECTED_DELETES: Final = 10
+"""After this many in a row, the remaining objects are probably locked too."""
+
+
+class _Uploader(NamedTuple):
+    store: Any
+    multipart_store: Any
+    """Only the library can retry a single part."""
 
 
 class S3Target:
@@ -67,14 +77,22 @@ class S3Target:
         if settings.ca_bundle is not None:
             options["root_certificate"] = settings.ca_bundle
         store = partial(S3Store, match[1], prefix=(match[2] or "").strip("/") or None, client_options=options)
+        # These retries only bridge a connection that the server has closed while it was idle.
+        few = {"max_retries": 2, "retry_timeout": timedelta(seconds=10)}
+        many = {"max_retries": 100, "retry_timeout": timedelta(seconds=RETRY_S)}
+
+        def opened(retries: Any, **defaults: str) -> Any:
+            with _aws_variables(defaults | settings.variables):
+                return store(retry_config=retries)
+
         try:
-            with _aws_variables(settings.variables):
-                # These retries only bridge a connection that the server has closed while it was idle.
-                self._store: Final[Any] = store(retry_config={"max_retries": 2, "retry_timeout": timedelta(seconds=10)})
-                # Only the library can retry a single part.
-                self._multipart_store: Final[Any] = store(
-                    retry_config={"max_retries": 100, "retry_timeout": timedelta(seconds=RETRY_S)}
-                )
+            self._store: Final = opened(few)
+            self._single_delete_store: Final = opened(few, AWS_DISABLE_BULK_DELETE="true")
+            self._uploaders = (
+                _Uploader(self._store, opened(many)),
+                _Uploader(*(opened(each, AWS_CHECKSUM_ALGORITHM="SHA256") for each in (few, many))),
+            )
+            """Object Lock requires a checksum header, and some servers reject it. The last to succeed comes first."""
         except ValueError as why:
             text = failure_of(why, self._secrets).text
             raise BackupError(f"{location!r} cannot be a target: {text}", "Change its prefix") from None
@@ -102,11 +120,22 @@ class S3Target:
         return sorted(path for path in paths if path.count("/") == 1 and is_generation(path.partition("/")[0]))
 
     def put(self, name: str, data: bytes | Path) -> None:
-        with self._explained("write to"):
-            size_bytes = len(data) if isinstance(data, bytes) else data.stat().st_size
-            part_bytes = max(PART_BYTES, size_bytes // MAX_PARTS + 1)
-            store = self._multipart_store if size_bytes > part_bytes else self._store
-            self._library.put(store, name, data, chunk_size=part_bytes, max_concurrency=MAX_CONCURRENT_PARTS)
+        first, second = self._uploaders
+        failure = self._attempt(partial(self._upload, first, name, data))
+        if failure is not None and failure.is_unsupported and not failure.is_full:
+            again = self._attempt(partial(self._upload, second, name, data))
+            if again is None:
+                self._uploaders, failure = (second, first), None
+            elif again.text != failure.text:
+                failure = again._replace(text=f"{failure.text}; on a second attempt, {again.text}")
+        if failure is not None:
+            raise self._error("write to", failure)
+
+    def _upload(self, uploader: _Uploader, name: str, data: bytes | Path) -> None:
+        size_bytes = len(data) if isinstance(data, bytes) else data.stat().st_size
+        part_bytes = max(PART_BYTES, size_bytes // MAX_PARTS + 1)
+        store = uploader.multipart_store if size_bytes > part_bytes else uploader.store
+        self._library.put(store, name, data, chunk_size=part_bytes, max_concurrency=MAX_CONCURRENT_PARTS)
 
     def get(self, name: str) -> bytes:
         return b"".join(self.chunks(name))
@@ -128,44 +157,65 @@ class S3Target:
         return size_bytes, bytes(response.bytes()) if size_bytes <= RANGE_BYTES else None
 
     def delete(self, names: Iterable[str]) -> None:
-        paths = list(names)
-        if paths:
-            with self._explained("delete from"):
-                self._library.delete(self._store, paths)
+        """Continues after an object that is locked, and raises the first failure at the end."""
+        paths, failures = list(names), []
+        for at in range(0, len(paths), MAX_BULK_DELETE):
+            failure = self._attempt(partial(self._library.delete, self._store, paths[at : at + MAX_BULK_DELETE]))
+            if failure is None:
+                continue
+            if not failure.is_partial:  # servers without bulk delete reject it with all kinds of errors
+                failures += self._delete_each(paths[at:])
+                break
+            failures.append(failure)
+        if failures:
+            raise self._error("delete from", failures[0])
+
+    def _delete_each(self, paths: Iterable[str]) -> list[Failure]:
+        failures, in_a_row = [], 0
+        for path in paths:
+            failure = self._attempt(partial(self._library.delete, self._single_delete_store, path))
+            if failure is None or failure.is_missing:
+                in_a_row = 0
+                continue
+            failures.append(failure)
+            in_a_row += 1
+            if in_a_row == MAX_REJECTED_DELETES or failure.is_network or failure.is_transient:
+                break
+        return failures
 
     def _retried(self, doing: str, request: Callable[[], T]) -> T:
         """Exponential backoff with jitter. Not the library's, which is silent, cannot be interrupted, and would also
         retry a wrong address or an untrusted certificate."""
         deadline_s, backoff_s = time.monotonic() + RETRY_S, FIRST_BACKOFF_S
-        with self._explained(doing):
-            while True:
-                try:
-                    return request()
-                except self._library.exceptions.BaseError as error:
-                    failure = failure_of(error, self._secrets)
-                    if not self._is_retryable(failure) or time.monotonic() >= deadline_s:
-                        raise
-                if backoff_s == FIRST_BACKOFF_S:
-                    _log.warning("cannot %s %s: %s. Retrying for up to %.0f s", doing, self, failure.text, RETRY_S)
-                time.sleep(random.uniform(backoff_s / 2, backoff_s))
-                backoff_s = min(2 * backoff_s, MAX_BACKOFF_S)
+        results: list[T] = []
+        while (failure := self._attempt(lambda: results.append(request()))) is not None:
+            if not self._is_retryable(failure) or time.monotonic() >= deadline_s:
+                raise self._error(doing, failure)
+            if backoff_s == FIRST_BACKOFF_S:
+                _log.warning("cannot %s %s: %s. Retrying for up to %.0f s", doing, self, failure.text, RETRY_S)
+            time.sleep(random.uniform(backoff_s / 2, backoff_s))
+            backoff_s = min(2 * backoff_s, MAX_BACKOFF_S)
+        return results[0]
 
     def _is_retryable(self, failure: Failure) -> bool:
         return failure.is_transient or (failure.is_network and self._has_responded)
 
-    @contextmanager
-    def _explained(self, doing: str) -> Iterator[None]:
+    def _attempt(self, request: Callable[[], object]) -> Failure | None:
+        """Make a request. Returns why it failed, or None."""
         try:
-            yield
+            request()
         except BaseException as error:
             # A Rust panic is not an Exception, and its class cannot be imported.
             is_panic = type(error).__name__ == "PanicException"
             if not (is_panic or isinstance(error, self._library.exceptions.BaseError | OSError)):
                 raise
-            failure = failure_of(error, self._secrets)
-            kind = TargetFull if failure.is_full else TargetError
-            raise kind(f"cannot {doing} {self}: {failure.text}", failure.hint) from None
+            return failure_of(error, self._secrets)
         self._has_responded = True
+        return None
+
+    def _error(self, doing: str, failure: Failure) -> TargetError:
+        kind = TargetFull if failure.is_full else TargetError
+        return kind(f"cannot {doing} {self}: {failure.text}", failure.hint)
 
 
 @contextmanager

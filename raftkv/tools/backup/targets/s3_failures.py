@@ -31,6 +31,12 @@ class Failure(NamedTuple):
     is_network: bool = False
     """No complete response arrived."""
     is_full: bool = False
+    is_unsupported: bool = False
+    """The server rejected the form of the request, so another form may succeed."""
+    is_missing: bool = False
+    """There is no such object."""
+    is_partial: bool = False
+    """A bulk delete was carried out, except for some objects."""
 
 
 def failure_of(error: BaseException, secrets: Iterable[str]) -> Failure:
@@ -50,12 +56,19 @@ def _classified(summary: str, debug: str) -> Failure:
         code = _search(r"<Code>([\w.]+)</Code>", summary)
         message = unescape(_search(r"<Message>([^<]*)</Message>", summary)).rstrip(". ")
         response = f"{status[2]} {code}" if code else status[1]
+        is_unsupported = int(status[2]) in (400, 501) and code not in (*_HINTS, "RequestTimeout")
+        # If a part is rejected and the upload cannot be aborted either, obstore reports only the latter.
+        is_unsupported |= "performing DELETE" in summary
         return Failure(
             f"{server} responded with {response}" + (f" ({message})" if message else ""),
             _HINTS.get(code, ""),
             is_transient=int(status[2]) in _TRANSIENT_STATUSES or code == "RequestTimeout",
             is_full=code.endswith(("QuotaExceeded", "StorageFull")),  # Ceph and MinIO; Amazon's S3 is never full
+            is_unsupported=is_unsupported,
+            is_missing=int(status[2]) == 404 and code != "NoSuchBucket",
         )
+    if kept := re.search(r"DeleteObjects request failed for key (.*?): (.*) \(code: ([\w.]+)\)", summary, re.DOTALL):
+        return Failure(f"the server kept {kept[1]}: {kept[3]} ({kept[2].rstrip('. ')})", is_partial=True)
     if "redirect without LOCATION" in summary:
         return Failure(f"{server} responded with a redirect (PermanentRedirect): the region is wrong", _REGION)
     if "invalid path" in summary:
