@@ -88,9 +88,12 @@ class Identities:
             except _library().IdentityError:
                 raise EncryptionError(f"{where} is not an age X25519 private key", hint) from None
 
+    def can_decrypt(self, recipients: Recipients) -> bool:
+        return not recipients or any(str(key.to_public()) in recipients for key in self._keys)
+
     def require(self, recipients: Recipients, name: str) -> None:
         """Raises EncryptionError unless one of the keys can decrypt `name`, which is encrypted to `recipients`."""
-        if not any(str(key.to_public()) in recipients for key in self._keys):
+        if not self.can_decrypt(recipients):
             raise self._no_key(f"{name} is encrypted to {' and '.join(recipients)}")
 
     def decrypt(self, chunks: Iterable[bytes], write: Write, name: str) -> None:

@@ -8,6 +8,7 @@ import os
 import shlex
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -41,6 +42,8 @@ if TYPE_CHECKING:
     from raftkv.tools.backup.replay import RestorePoint
 
 _STDOUT: Final = "-"
+_MAX_THREADS: Final = 16
+"""More than the service has tasks, so that a log file never waits for a thread. The default can be as low as 5."""
 _PASSWORD_HINT: Final = "Put it in ETCDCTL_PASSWORD or --password-file"
 
 
@@ -83,6 +86,7 @@ def run(session: Session) -> None:
     unmap_large_blocks()
 
     async def work() -> None:
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(_MAX_THREADS))
         async with _client(args) as client:
             service = Service(client, target, schedule, health, args["work-dir"], recipients)
             await service.run(once=args["once"], drills=drills)
@@ -203,8 +207,6 @@ def verify(session: Session) -> None:
     from raftkv.tools.backup.verify import verify as verify_backup
 
     args = session.args
-    if args["identity"] and not args["full"]:
-        raise UsageError("--identity is only for --full", "Add --full, or omit it: checksums need no private key")
     identities = identities_of(args)
     target, generations = _catalog(args)
     if not generations:
@@ -221,6 +223,8 @@ def verify(session: Session) -> None:
     if args["full"] and not verified.restored:
         raise StartError("every snapshot expired before it was restored", "Try again, or raise the service's --keep")
     _say(f"{verified.files} files with {verified.size_bytes:,} bytes are intact and form an unbroken chain.")
+    if not identities.files and any(base.recipients for each in generations for base in each.bases):
+        _say("They are encrypted, and no key was checked. To check that yours can restore them, pass --identity.")
     if verified.restored:
         _say(f"Restored {verified.restored} of the snapshots and replayed the log after them: the state hashes match.")
     if args["max-age"] is not None and age_s > args["max-age"]:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import secrets
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 from hashlib import file_digest, sha256
 from typing import TYPE_CHECKING
@@ -28,12 +30,14 @@ async def take_store(client: AsyncClient, path: Path) -> None:
     """Write a member's snapshot, in raftkv's own format, to a file that may be unnamed and so cannot be renamed.
 
     Raises EtcdError, CorruptionError, OSError."""
-    with path.open("wb") as file:
+    # A slow disk must not block the event loop, which backs up the log. The thread ends before the file is closed.
+    loop = asyncio.get_running_loop()
+    with path.open("wb") as file, ThreadPoolExecutor(1) as thread:
         writer = SnapshotWriter(file.fileno())
         async with aclosing(client.maintenance.snapshot_chunks(own_format=True)) as chunks:
             async for chunk in chunks:
-                writer.write(chunk.blob)
-        writer.verify()
+                await loop.run_in_executor(thread, writer.write, chunk.blob)
+        await loop.run_in_executor(thread, writer.verify)
 
 
 def describe(path: Path, generation: str, taken_s: int) -> Base:

@@ -10,6 +10,10 @@ A new generation starts unless the cluster proves that its log continues the old
 may hold different data at the same revisions; the command line calls each one a history. A point in time is restored
 from an earlier base and the entries after it. Files may overlap: two services may write to one target, and small files
 are merged into larger ones.
+
+All files of a generation have the same encryption keys, unless release 0.3.0 changed them. A service with other keys
+starts a *successor*, whose log begins where the earlier one ended. Up to the successor's first base, that log is a
+*bridge*: it is applied to a base of the earlier generation.
 """
 
 from __future__ import annotations
@@ -19,12 +23,13 @@ import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import groupby
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup.errors import BackupError, CorruptBackup, TargetError
 from raftkv.tools.backup.position import Position
-from raftkv.tools.backup.targets.names import GENERATION
+from raftkv.tools.backup.targets.names import GENERATION, successor_suffix
 
 if TYPE_CHECKING:
     from raftkv.tools.backup.targets import Target
@@ -122,20 +127,19 @@ class Generation:
     corrupt: list[CorruptBase] = field(default_factory=list)
     lost_later: CorruptBackup | None = None
     """Why a later generation cannot be restored. If set, the end of this generation is not the newest state."""
+    bridge: list[LogName] = field(default_factory=list)
+    """The log files of its successors, up to their first bases."""
+    root: str = ""
+    """The first generation of those that are linked as successors. They all record the same writes."""
+
+    def __post_init__(self) -> None:
+        self.root = self.root or self.name
 
     def chain(self, index: int) -> list[LogName]:
-        """The files that have the entries after `index`, in order, up to the first gap."""
-        found: list[LogName] = []
-        furthest: LogName | None = None
-        for each in sorted(self.logs):
-            if furthest is not None and each.first > index + 1:
-                found.append(furthest)
-                index, furthest = furthest.last, None
-            if each.first > index + 1:
-                return found
-            if each.last > (index if furthest is None else furthest.last):
-                furthest = each
-        return found if furthest is None else [*found, furthest]
+        """The files that have the entries after `index`, in order, up to the first gap. The bridge needs another key,
+        so it is used only where the generation's own files end."""
+        own = _chain(self.logs, index)
+        return own + _chain(self.bridge, own[-1].last if own else index)
 
     def reach(self, index: int) -> int:
         """The last entry that follows this one without a gap."""
@@ -189,6 +193,11 @@ class Generation:
         return max([self.status.last_index, *read])
 
     @property
+    def end(self) -> int:
+        """Like `last_index`, but a base counts too. There must be one."""
+        return max(self.last_index, self.bases[-1].last_index)
+
+    @property
     def has_gap(self) -> bool:
         """Whether log files are missing, so that some points in time cannot be restored. There must be a base."""
         return self.last_index > self.reach(self.bases[0].last_index)
@@ -199,8 +208,22 @@ class Generation:
     def outlasts(self, later: Generation) -> bool:
         """Whether it continued in parallel with a generation that started later, and has more of the log. If it had
         stopped before, the cluster was rolled back, and the later generation is the valid one."""
-        end, later_end = (max(each.last_index, each.bases[-1].last_index) for each in (self, later))
-        return end > later_end and self.complete_s > later.bases[0].taken and self.complete_s >= later.complete_s
+        is_parallel = self.complete_s > later.bases[0].taken and self.complete_s >= later.complete_s
+        return self.end > later.end and (is_parallel or self.root == later.root)
+
+
+def _chain(logs: Iterable[LogName], index: int) -> list[LogName]:
+    found: list[LogName] = []
+    furthest: LogName | None = None
+    for each in sorted(logs):
+        if furthest is not None and each.first > index + 1:
+            found.append(furthest)
+            index, furthest = furthest.last, None
+        if each.first > index + 1:
+            return found
+        if each.last > (index if furthest is None else furthest.last):
+            furthest = each
+    return found if furthest is None else [*found, furthest]
 
 
 def read_catalog(target: Target) -> list[Generation]:
@@ -238,7 +261,18 @@ def read_catalog(target: Target) -> list[Generation]:
             continue
     for generation in generations.values():
         generation.bases.sort(key=lambda base: (base.last_index, base.taken))
-    return [generations[name] for name in sorted(generations)]
+    found = [generations[name] for name in sorted(generations)]
+    _link_successors(found)
+    return found
+
+
+def _link_successors(generations: Iterable[Generation]) -> None:
+    earlier: dict[str, Generation] = {}
+    for each in generations:
+        if (previous := earlier.get(each.name.partition("-")[2])) is not None:
+            each.root = previous.root
+            previous.bridge += [log for log in each.logs if not each.bases or log.first <= each.bases[0].last_index]
+        earlier[successor_suffix(each.name)] = each
 
 
 def read_restorable(target: Target) -> list[Generation]:
@@ -356,8 +390,8 @@ def plan(generations: Sequence[Generation], *, revision: int | None = None, time
 
 
 def expired(generations: Sequence[Generation], before_s: int) -> list[str]:
-    """The files that no restore since `before_s` needs. Manifests come before their snapshots, so no base looks
-    complete if the deletion is interrupted."""
+    """The files that no restore since `before_s` needs, the oldest first. A manifest comes before the files that it
+    needs, so every base that is left can be restored if the deletion stops early."""
     stores = {name for generation in generations for _, name in generation.stores}
     old = {
         generation.name: [base for base in generation.bases if base.made_s <= before_s and base.name in stores]
@@ -374,11 +408,29 @@ def expired(generations: Sequence[Generation], before_s: int) -> list[str]:
         # The base at which the retention period starts. In an idle cluster several have the same index.
         oldest, oldest_s = max(((base.last_index, base.made_s) for base in old[generation.name]), default=(-1, 0))
         gone = [base for base in generation.bases if is_over or (base.last_index, base.made_s) < (oldest, oldest_s)]
-        names += [f"{base.name.removesuffix('.db')}.json" for base in gone]
-        names += [each.name for each in generation.corrupt if is_over or each.last_index < oldest]
         unused = {base.name for base in gone}
-        names += [name for index, name in generation.stores if is_over or index < oldest or name in unused]
-        names += [each.name for each in generation.logs if is_over or each.last <= oldest]
+        # (index, order at that index, name)
+        files = [(each.last, 0, each.name) for each in generation.logs if is_over or each.last <= oldest]
+        files += [(base.last_index, 1, f"{base.name.removesuffix('.db')}.json") for base in gone]
+        files += [(each.last_index, 1, each.name) for each in generation.corrupt if is_over or each.last_index < oldest]
+        files += [(index, 2, name) for index, name in generation.stores if is_over or index < oldest or name in unused]
+        names += [name for _, _, name in sorted(files)]
         if is_over and generation.status.confirmed:
             names.append(f"{generation.name}/status.json")
     return names
+
+
+def delete_expired(target: Target, generations: Sequence[Generation], before_s: int) -> None:
+    """Delete as many of the expired files as the target allows: it may lock them for longer. A manifest that stays
+    keeps the files after it, or its generation would have a gap. Raises the first TargetError at the end."""
+    failures: list[TargetError] = []
+    for _, names in groupby(expired(generations, before_s), lambda name: name.partition("/")[0]):
+        for is_manifest, group in groupby(names, lambda name: name.endswith(".json")):
+            try:
+                target.delete(list(group))
+            except TargetError as failure:
+                failures.append(failure)
+                if is_manifest:
+                    break
+    if failures:
+        raise failures[0]

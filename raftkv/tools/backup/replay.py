@@ -97,7 +97,7 @@ def make_snapshot(
     """Write a snapshot of that point to `path`. `progress`: (files done, total).
 
     Raises BackupError, EncryptionError."""
-    candidates = [each for each in generations if each.includes(point.revision, point.time_s)]
+    candidates = _candidates(generations, point, identities)
     if len(candidates) > 1:
         return _from_overlapping(target, candidates, point, path, progress, identities)
     found = plan(candidates or generations, revision=point.revision, time_s=point.time_s)
@@ -111,6 +111,30 @@ def make_snapshot(
         if diverged.good.revision != point.revision:
             raise
         return _replayed(target, found, RestorePoint(last_index=diverged.good.last_index), path, progress, identities)
+    except EncryptionError as error:
+        others = [each for each in generations if each is not found.generation]
+        other = next((each for each in reversed(others) if _has_key(each, identities)), None)
+        if other is None or point != RestorePoint():
+            raise
+        raise EncryptionError(
+            error.text, f"{error.hint}, or restore an earlier state: --history={other.name}"
+        ) from None
+
+
+def _candidates(generations: Sequence[Generation], point: RestorePoint, identities: Identities) -> list[Generation]:
+    """The generations that include the point. Of those that differ only in their keys, one: the newest for which there
+    is a key."""
+    if point == RestorePoint() and generations and generations[-1].lost_later is None:
+        newest = generations[-1]
+        found = [each for each in generations if each.root == newest.root and each.end >= newest.end]
+    else:
+        found = [each for each in generations if each.includes(point.revision, point.time_s)]
+    chosen = {each.root: each for each in found} | {each.root: each for each in found if _has_key(each, identities)}
+    return list(chosen.values())
+
+
+def _has_key(generation: Generation, identities: Identities) -> bool:
+    return identities.can_decrypt(generation.bases[-1].recipients)
 
 
 def _from_overlapping(
@@ -132,6 +156,8 @@ def _from_overlapping(
                 made = make_snapshot(target, [each], point, snapshot, progress, identities)
             except CorruptBackup as error:
                 raise CorruptBackup(f"several histories include that point in time, and {error.text}", hint) from error
+            except EncryptionError as error:
+                raise EncryptionError(f"several histories include that point in time, and {error.text}", hint) from None
             states.add((made.revision, snapshot_hash(snapshot).hash))
             if len(states) > 1:
                 raise BackupError("several histories include that point in time, with different contents", hint)

@@ -1,12 +1,16 @@
 """Streams the Raft log from a member and writes it to a target every second, with periodic base snapshots.
 
-Three tasks share the state of one Service:
+These tasks share the state of one Service. The first two never wait for the others, however slow the target is:
 
-    _read_log     appends received entries to `_waiting`; starts a new generation if they do not continue the backup
-    _write_log    writes the waiting entries as one file, and merges small files into larger ones
-    _take_bases   takes a snapshot for each new generation and every `base_every_s`, then deletes expired files
+    _read_log          appends received entries to `_waiting`; starts a new generation unless they continue the backup
+    _write_log         writes the waiting entries as one file
+    _report_written    writes status.json, and updates the metrics
+    _merge_files       merges small files into larger ones
+    _take_bases        takes a snapshot for each new generation and every `base_every_s`, then deletes expired files
+    _expire_when_full  deletes expired files if a write finds no space
+    run                checks that no file is missing, and deletes expired files
 
-A fourth task may run restore drills (drill.py).
+Another task may run restore drills (drill.py).
 
 Every failure is retried indefinitely. While the target is unavailable, entries wait in memory up to MAX_WAITING_BYTES.
 Then reading stops. When the target is back, the log may have a gap, and a new generation starts.
@@ -17,12 +21,10 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-import secrets
 import time
-from calendar import timegm
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from functools import reduce
+from functools import partial, reduce
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
@@ -32,9 +34,10 @@ from raftkv.storage.backend import BackendError
 from raftkv.system.unnamed_file import unnamed_file
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup.bases import describe, encrypted, take_store
-from raftkv.tools.backup.catalog import Generation, Status, expired, read_catalog, restorable
+from raftkv.tools.backup.catalog import Generation, Status, delete_expired, read_catalog, restorable
 from raftkv.tools.backup.errors import BackupError, CorruptBackup, TargetError, TargetFull
 from raftkv.tools.backup.position import Position, has_entry, has_state, open_log, position_after
+from raftkv.tools.backup.targets.names import generation_name, started_s
 
 if TYPE_CHECKING:
     from raftkv.client import AsyncClient
@@ -54,6 +57,8 @@ MAX_FILE_BYTES: Final = 64 << 20
 MERGE_BYTES: Final = 8 << 20
 MERGE_FILES: Final = 300
 """When the small files have reached either limit, they are merged into one."""
+MAX_PENDING_MERGES: Final = 2
+"""Their entries wait in memory. Further files stay small."""
 STATUS_EVERY_S: Final = 30.0
 CHECK_EVERY_S: Final = 300.0
 """How often the service checks that its files are still there, and deletes those that are too old."""
@@ -61,7 +66,6 @@ FIRST_PAUSE_S: Final = 1.0
 MAX_PAUSE_S: Final = 30.0
 REPORT_EVERY_S: Final = 60.0
 MAX_FAILURES_ONCE: Final = 5
-_TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 _GAP: Final = (Code.OUT_OF_RANGE, Code.FAILED_PRECONDITION)
 
 
@@ -81,6 +85,12 @@ class _Chunk(NamedTuple):
 class _Written(NamedTuple):
     name: str
     chunks: list[_Chunk]
+
+
+class _Heartbeat(NamedTuple):
+    generation: str
+    status: Status
+    arrived_s: float
 
 
 class Service:
@@ -140,32 +150,52 @@ class Service:
         """Held while a base snapshot is taken."""
         self._small: list[_Written] = []
         """Files of `_generation` that will be merged."""
+        self._merges: asyncio.Queue[list[_Written]] = asyncio.Queue(MAX_PENDING_MERGES)
+        self._written = _Heartbeat("", Status(), 0.0)
+        """The last heartbeat whose entries are all in the target."""
+        self._has_written = asyncio.Event()
+        """Set when `_written` is replaced."""
         self._is_complete = asyncio.Event()
-        """Set once the backup has caught up."""
-        self._max_failures = 0
-        """The service gives up after this many failures; 0: never."""
+        """Set once `_generation` has a base, and has caught up."""
+        self._is_full = asyncio.Event()
+        self._expiring = asyncio.Lock()
+        """Held while the target is listed for a check or for expiry, and while expired files are deleted."""
+        self._failures_left: int | None = None
+        """The service gives up after this many more failures; None: never."""
         self._failing_since: dict[str, float] = {}
         """Each operation that is currently failing -> when that was last logged."""
 
-    async def run(self, *, once: bool = False, drills: Callable[[], Awaitable[None]] | None = None) -> None:
+    async def run(self, *, once: bool = False, drills: Callable[[], Coroutine[Any, Any, None]] | None = None) -> None:
         """Runs indefinitely, or with `once` until the backup has caught up. `drills` is started when it has caught
         up. Raises BackupError if the target cannot be used for this cluster."""
         if once:
-            self._max_failures = MAX_FAILURES_ONCE
+            self._failures_left = MAX_FAILURES_ONCE
             self._schedule = self._schedule._replace(write_every_s=min(self._schedule.write_every_s, FIRST_PAUSE_S))
         await asyncio.to_thread(self._target.claim)
         await self._find_end()
+        jobs = (
+            self._read_log,
+            self._write_log,
+            self._report_written,
+            self._merge_files,
+            self._take_bases,
+            self._expire_when_full,
+        )
         try:
             async with asyncio.TaskGroup() as tasks:
-                running = [tasks.create_task(each()) for each in (self._read_log, self._write_log, self._take_bases)]
+                running = [tasks.create_task(each()) for each in jobs]
+                await self._check_files()
                 if once:
-                    await self._is_complete.wait()
+                    await self._merges.join()
                     await self._snapshotting.acquire()  # a snapshot that is due has started by now
                     for task in running:
                         task.cancel()
-                elif drills is not None:
-                    await self._is_complete.wait()
-                    await drills()
+                    return
+                if drills is not None:
+                    tasks.create_task(drills())
+                while True:
+                    await asyncio.sleep(CHECK_EVERY_S)
+                    await self._check_files()
         except* BackupError as failures:
             raise failures.exceptions[0] from None
 
@@ -184,7 +214,7 @@ class Service:
     async def _resume(self, generations: list[Generation]) -> None:
         """Resume where the newest generation ends. Raises TargetError."""
         if generations:
-            self._started_s = timegm(time.strptime(generations[-1].name.partition("-")[0], _TIME_FORMAT))
+            self._started_s = started_s(generations[-1].name)
             self._health.verified_s = max(each.status.verified for each in generations)
         found = restorable(generations)
         if not found:
@@ -207,11 +237,16 @@ class Service:
         self._generation, self._position, self._base_index = newest.name, position, base.last_index
         self._origin, self._health.base_s = base.origin, base.taken
         if base.recipients != self._recipients:
-            # Take a new base immediately, so that later restores need only the new key.
-            keys = {"before": base.encrypted_to or "unencrypted", "now": " ".join(self._recipients) or "unencrypted"}
-            _log.warning("backup encryption keys changed", extra={"kv": keys})
-            self._min_base_index, self._base_index = max(position.last_index, base.last_index), -1
-            await asyncio.sleep(1)  # of two bases with one index a restore takes the later, by whole seconds
+            self._change_keys(base)
+
+    def _change_keys(self, base: Base) -> None:
+        """Continue the log in a new generation, because the newest base has other keys. The service that took it may
+        still be running. In one directory, the two would replace each other's files, and a restore would need both
+        keys."""
+        keys = {"before": base.encrypted_to or "unencrypted", "now": " ".join(self._recipients) or "unencrypted"}
+        _log.warning("backup encryption keys changed", extra={"kv": keys})
+        self._name_generation(follows=self._generation)
+        self._min_base_index = max(self._position.last_index, base.last_index)
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -273,11 +308,15 @@ class Service:
         return bool(self._position.state_hash and theirs.state_hash) if is_same is None else is_same
 
     def _begin_generation(self) -> None:
-        """Names sort by time, even if the clock was set back."""
-        self._started_s = max(int(time.time()), self._started_s + 1)
-        self._generation = f"{time.strftime(_TIME_FORMAT, time.gmtime(self._started_s))}-{secrets.token_hex(4)}"
-        self._position, self._base_index, self._rejections = Position(), -1, 0
+        self._name_generation()
+        self._position, self._rejections = Position(), 0
         self._confirmed, self._heartbeat_s = Status(), 0.0
+
+    def _name_generation(self, follows: str = "") -> None:
+        """Add further entries to a new generation. Names sort by time, even if the clock was set back."""
+        self._started_s = max(int(time.time()), self._started_s + 1)
+        self._generation, self._base_index = generation_name(self._started_s, follows), -1
+        self._is_complete.clear()
 
     def _check_cluster(self, chunk: backup_pb2.LogPiece) -> None:
         cluster_id = f"{chunk.cluster_id:x}"
@@ -320,46 +359,37 @@ class Service:
     # --- writing ------------------------------------------------------------------------------------------------------
 
     async def _write_log(self) -> None:
-        status_s, checked_s = -STATUS_EVERY_S, -CHECK_EVERY_S
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._schedule.write_every_s):
                     await self._has_full_file.wait()
             # Entries that arrive meanwhile wait for the next round, because each file costs a request.
-            generation, confirmed, heartbeat_s, left = (
-                self._generation,
-                self._confirmed,
-                self._heartbeat_s,
-                len(self._waiting),
-            )
+            heartbeat, left = _Heartbeat(self._generation, self._confirmed, self._heartbeat_s), len(self._waiting)
             while left > 0:
                 left -= await self._write_next(left)
-            if heartbeat_s > self._health.heartbeat_s and self._base_index >= 0 and generation == self._generation:
-                if time.monotonic() - status_s >= STATUS_EVERY_S:
-                    status_s = time.monotonic()
-                    body = json.dumps(confirmed._replace(verified=self._health.verified_s)._asdict()).encode()
-                    await self._put(f"{generation}/status.json", body)
-                if time.monotonic() - checked_s >= CHECK_EVERY_S:
-                    checked_s = time.monotonic()
-                    if await self._misses_files(generation, confirmed.last_index):
-                        continue
-                    await self._delete_expired()
-                self._health.confirmed_s, self._health.revision = confirmed.confirmed, confirmed.revision
-                self._health.heartbeat_s = heartbeat_s
+            self._written = heartbeat
+            self._has_written.set()
+
+    async def _report_written(self) -> None:
+        status_s, reported = 0.0, ""
+        while True:
+            await self._has_written.wait()
+            self._has_written.clear()
+            generation, status, arrived_s = self._written
+            if arrived_s <= self._health.heartbeat_s or not self._has_base(generation):
+                continue
+            if generation != reported or time.monotonic() - status_s >= STATUS_EVERY_S:
+                status_s, reported = time.monotonic(), generation
+                body = json.dumps(status._replace(verified=self._health.verified_s)._asdict()).encode()
+                await self._put(f"{generation}/status.json", body, "write the status")
+            if self._has_base(generation):
+                self._health.confirmed_s, self._health.revision = status.confirmed, status.revision
+                self._health.heartbeat_s = arrived_s
                 self._is_complete.set()
 
-    async def _misses_files(self, generation: str, index: int) -> bool:
-        """Whether files that lead to this entry are missing. If so, schedule a new base snapshot."""
-        found: list[Generation] = []
-        if not await self._once("read the target", lambda: found.extend(read_catalog(self._target))):
-            return False  # not known
-        if any(each.name == generation and each.can_restore(index) for each in found):
-            return False
-        reason = f"files of the backup are missing in {self._target}"
-        _log.warning("backup needs a new base snapshot", extra={"kv": {"reason": reason}})
-        self._min_base_index, self._base_index = self._position.last_index, -1
-        self._base_due.set()
-        return True
+    def _has_base(self, generation: str) -> bool:
+        """Whether this is the current generation, and it needs no new base."""
+        return generation == self._generation and self._base_index >= 0
 
     async def _write_next(self, limit: int) -> int:
         """Write up to `limit` waiting chunks of one generation as one file. Returns how many."""
@@ -378,7 +408,9 @@ class Service:
         self._small.append(written)
         small_bytes = sum(len(each.chunk.entries) for file in self._small for each in file.chunks)
         if len(self._small) >= MERGE_FILES or small_bytes >= MERGE_BYTES:
-            await self._merge()
+            if len(self._small) > 1 and not self._merges.full():
+                self._merges.put_nowait(self._small)
+            self._small = []
         return len(chunks)
 
     async def _write_file(self, chunks: list[_Chunk]) -> _Written:
@@ -389,16 +421,18 @@ class Service:
         )
         return _Written(name, chunks)
 
-    async def _merge(self) -> None:
-        """Write the merged file before deleting the small ones. A failed deletion does not stop the backup."""
-        small, self._small = self._small, []
-        if len(small) > 1:
+    async def _merge_files(self) -> None:
+        """Write each merged file before deleting the small ones."""
+        while True:
+            small = await self._merges.get()
             merged = await self._write_file([chunk for each in small for chunk in each.chunks])
             names = [each.name for each in small if each.name != merged.name]
-            await self._once("delete merged files", lambda: self._target.delete(names))
+            del small, merged  # the next merge may be minutes away
+            await self._once("delete merged files", partial(self._target.delete, names))
+            self._merges.task_done()
 
-    async def _put(self, name: str, data: bytes | Path) -> None:
-        await self._until_done("write to the target", lambda: self._target.put(name, data))
+    async def _put(self, name: str, data: bytes | Path, what: str = "write to the target") -> None:
+        await self._until_done(what, lambda: self._target.put(name, data))
         self._health.written_bytes += len(data) if isinstance(data, bytes) else data.stat().st_size
 
     # --- base snapshots -----------------------------------------------------------------------------------------------
@@ -483,22 +517,69 @@ class Service:
             await self._progress.wait()
         return "the log stream closed in the meantime"
 
+    # --- missing and expired files ------------------------------------------------------------------------------------
+
+    async def _check_files(self) -> None:
+        """Wait until the backup has caught up and no file is missing, then delete expired files."""
+        while True:
+            await self._is_complete.wait()
+            async with self._expiring:
+                generation, index = self._generation, self._written.status.last_index
+                if not self._is_complete.is_set():
+                    continue
+                found = await self._read_catalog()
+                if found is None:
+                    return
+                if self._has_base(generation) and self._is_intact(found, index):
+                    await self._delete_from(found)
+                    return
+
+    def _is_intact(self, found: list[Generation], index: int) -> bool:
+        """Whether this entry can be restored with the current keys. If not, schedule a new base snapshot."""
+        own = next((each for each in found if each.name == self._generation), None)
+        if own is None or not own.can_restore(index):
+            reason = f"files of the backup are missing in {self._target}"
+            _log.warning("backup needs a new base snapshot", extra={"kv": {"reason": reason}})
+            self._min_base_index, self._base_index = self._position.last_index, -1
+            self._is_complete.clear()
+        elif own.bases[-1].recipients != self._recipients:  # a service of release 0.3.0 has joined this generation
+            self._change_keys(own.bases[-1])
+        else:
+            return True
+        self._base_due.set()
+        return False
+
+    async def _expire_when_full(self) -> None:
+        while True:
+            await self._is_full.wait()
+            await self._delete_expired()
+            self._is_full.clear()
+
     async def _delete_expired(self) -> None:
+        async with self._expiring:
+            if found := await self._read_catalog():
+                await self._delete_from(found)
+
+    async def _read_catalog(self) -> list[Generation] | None:
+        return await self._once("check the target", lambda: read_catalog(self._target))
+
+    async def _delete_from(self, found: list[Generation]) -> None:
         # If one of the two clocks is ahead, the other one keeps the files. Times are whole seconds, rounded down.
         before_s = int(min(time.time(), self._confirmed.confirmed) - self._schedule.keep_s) - 1
-        await self._once("delete old files", lambda: self._target.delete(expired(read_catalog(self._target), before_s)))
+        await self._once("delete old files", lambda: delete_expired(self._target, found, before_s))
 
     # --- failures -----------------------------------------------------------------------------------------------------
 
-    async def _once(self, what: str, action: Callable[[], None]) -> bool:
-        """One attempt, for work that the backup does not depend on. Returns whether it succeeded."""
+    async def _once(self, what: str, action: Callable[[], T]) -> T | None:
+        """One attempt, for work that the backup does not depend on. None if it failed. That is no reason to give up:
+        in a bucket that locks its objects, deletions fail all the time."""
         try:
-            await asyncio.to_thread(action)
+            result = await asyncio.to_thread(action)
         except BackupError as failure:
-            self._failed(what, failure.text)
-            return False
+            self._log_failure(logging.WARNING, "backup cleanup failed, keeping the files", what, failure.text)
+            return None
         self._recovered(what)
-        return True
+        return result
 
     async def _until_done(self, what: str, action: Callable[[], T]) -> T:
         pause_s = FIRST_PAUSE_S
@@ -507,7 +588,9 @@ class Service:
                 result = await asyncio.to_thread(action)
             except TargetError as failure:
                 self._failed(what, failure.text)
-                if isinstance(failure, TargetFull):
+                if isinstance(failure, TargetFull) and self._failures_left is None:
+                    self._is_full.set()
+                elif isinstance(failure, TargetFull):  # further attempts would only use up the allowed failures
                     await self._delete_expired()
             else:
                 self._recovered(what)
@@ -516,14 +599,19 @@ class Service:
             pause_s = min(2 * pause_s, MAX_PAUSE_S)
 
     def _failed(self, what: str, reason: str) -> None:
+        if self._failures_left is not None:
+            self._failures_left -= 1
+            if not self._failures_left:
+                raise BackupError(f"cannot {what}: {reason}")
+        self._log_failure(logging.ERROR, "backup failed, retrying", what, reason)
+
+    def _log_failure(self, level: int, message: str, what: str, reason: str) -> None:
         self._health.failures += 1
-        if self._health.failures == self._max_failures:
-            raise BackupError(f"cannot {what}: {reason}")
         now_s = time.monotonic()
         if now_s - self._failing_since.get(what, -REPORT_EVERY_S) >= REPORT_EVERY_S:
             self._failing_since[what] = now_s
             fields: dict[str, Any] = {"reason": reason, "behind_s": round(self._health.behind_s)}
-            _log.error("backup failed, retrying", extra={"kv": {"cannot": what} | fields})
+            _log.log(level, message, extra={"kv": {"cannot": what} | fields})
 
     def _recovered(self, what: str) -> None:
         if self._failing_since.pop(what, None) is not None:

@@ -48,27 +48,30 @@ def verify(
     identities: Identities = NO_IDENTITIES,
 ) -> Verified:
     """`progress`: (files done, total). `full`: also restore everything, below `work_dir`. Generations of format
-    1 always are, since nothing else shows that their files are consistent.
+    1 always are, since nothing else shows that their files are consistent. With `full` or `identities`, the keys
+    must decrypt every file that a restore would read.
 
     Raises CorruptBackup, TargetError, EncryptionError; BackendError and OSError from the scratch space."""
     for each in read_catalog(target):
         if each.corrupt:
             raise CorruptBackup(each.corrupt[0].error.text, _OTHERS_MAY_BE_GOOD)
+    checks_keys = full or bool(identities.files)
     for file in _files(generations):
-        if full and isinstance(file, Base) and file.recipients:
+        if checks_keys and isinstance(file, Base):
             identities.require(file.recipients, file.name)  # before everything is downloaded
+    needed = _needed_logs(generations) if checks_keys else set()
     good: dict[str, _File] = {}
     left = _files(generations)
     while left:
         file = left.pop(0)
         try:
-            good[file.name] = _read(target, file)
+            good[file.name] = _read(target, file, identities if file.name in needed else None)
         except TargetError:
             if file.name in target.names():
                 raise
             # A running service has merged it into a larger file, or it has expired. Then it is no longer listed.
             generations = read_restorable(target)
-            files = _files(generations)
+            files, needed = _files(generations), _needed_logs(generations) if checks_keys else set()
             if file in files:
                 raise CorruptBackup(f"{file.name} is missing", _OTHERS_MAY_BE_GOOD) from None
             left = [each for each in files if each.name not in good]
@@ -91,10 +94,17 @@ def _files(generations: Sequence[Generation]) -> list[Base | LogName]:
     for each in generations:
         files += each.bases
         files += each.logs
-    return files
+        files += each.bridge
+    return list(dict.fromkeys(files))
 
 
-def _read(target: Target, file: Base | LogName) -> _File:
+def _needed_logs(generations: Sequence[Generation]) -> set[str]:
+    """The log files that some restore reads. Others only repeat their entries, or precede the first base."""
+    return {log.name for each in generations for base in each.bases for log in each.chain(base.last_index)}
+
+
+def _read(target: Target, file: Base | LogName, identities: Identities | None) -> _File:
+    """`identities`: also decrypt a log file, since nothing else shows which key it needs."""
     if isinstance(file, Base):
         return _File(sum(map(len, bases.chunks(target, file))), file.origin, (file.position,))
     data = target.get(file.name)
@@ -102,6 +112,8 @@ def _read(target: Target, file: Base | LogName) -> _File:
     first, last = summary.before.last_index + 1, summary.after.last_index
     if (first, last) != (file.first, file.last):
         raise CorruptBackup(f"{file.name} has the entries {first} to {last}, not those in its name")
+    if identities is not None:
+        logfile.decode(data, file.name, identities)
     return _File(len(data), summary.origin, (summary.before, summary.after))
 
 

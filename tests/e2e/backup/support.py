@@ -97,11 +97,12 @@ class _KillableTarget(DirectoryTarget):
 class LocalBackup:
     """`raftkv backup` for one directory."""
 
-    def __init__(self, directory: Path, endpoint: str) -> None:
+    def __init__(self, directory: Path, endpoint: str, recipients: tuple[str, ...] = ()) -> None:
         self.path = directory / "target"
         self.path.mkdir(exist_ok=True)
         self.snapshot = directory / "restored.db"
         self._endpoint = endpoint
+        self._recipients = recipients
         self._thread: threading.Thread | None = None
         self._failure: BaseException | None = None
 
@@ -118,7 +119,8 @@ class LocalBackup:
     async def _work(self, schedule: Schedule, once: bool) -> None:
         try:
             async with AsyncClient(self._endpoint) as client:
-                running = asyncio.create_task(Service(client, self._target, schedule, self.health).run(once=once))
+                service = Service(client, self._target, schedule, self.health, recipients=self._recipients)
+                running = asyncio.create_task(service.run(once=once))
                 while not running.done() and not self._stop.is_set():
                     await asyncio.wait([running], timeout=0.02)
                 running.cancel()

@@ -7,14 +7,14 @@ import json
 import os
 import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
 from raftkv.client import Client
-from raftkv.errors import UsageError
+from raftkv.errors import StartError, UsageError
 from raftkv.storage.encryption import (
     CorruptCiphertext,
     EncryptionError,
@@ -24,6 +24,8 @@ from raftkv.storage.encryption import (
     read_recipients,
 )
 from raftkv.tools.backup import logfile
+from raftkv.tools.backup.service import Service
+from tests.e2e.backup.support import LocalBackup
 from tests.support.backup_service import Backup
 from tests.support.cli import run_cli, run_raising
 from tests.support.processes import Server
@@ -148,7 +150,6 @@ def test_unusable_keys_are_rejected_without_showing_a_private_one(key: Key, tmp_
             ("backup", "run", ".", f"--identity=/dev/fd/{piped}", "--verify-every=1h"),
             "each verification reads --identity",
         ),
-        (("backup", "verify", ".", key.identity), "only for --full"),
         (("backup", "restore", ".", key.encrypt_to), "only for --snapshot"),
     ]:
         with pytest.raises(UsageError, match=expected) as rejected:
@@ -301,6 +302,101 @@ def test_each_revision_needs_only_the_key_in_use_at_its_time(
     raftkv("backup", "verify", target)
     assert key.public in raftkv.fails("backup", "verify", target, "--full", other.identity)
     raftkv("backup", "verify", target, "--full", key.identity, other.identity)
+
+
+class Rotation:
+    """Two services for one target, as in a bucket, with the old and the new key."""
+
+    def __init__(self, client: Client, make: Callable[[Key], LocalBackup], old: Key, new: Key) -> None:
+        self.old, self.new, self._client = make(old), make(new), client
+
+    def write(self, *services: LocalBackup) -> tuple[int, int]:
+        """(revision, HashKV) of a new write, once these services have backed it up."""
+        revision = self._client.put("k", os.urandom(8)).revision
+        wait_until("it is backed up", lambda: all(each.health.revision >= revision for each in services), 60)
+        return revision, self._client.maintenance.hash_kv(revision).hash
+
+
+@pytest.fixture
+def rotation(
+    local_backup: LocalBackup, raftkv_server: Server, client: Client, key: Key, other: Key, tmp_path: Path
+) -> Iterator[Rotation]:
+    made = Rotation(client, lambda each: LocalBackup(tmp_path, raftkv_server.endpoint, (each.public,)), key, other)
+    yield made
+    made.old.kill()
+    made.new.kill()
+
+
+@pytest.mark.slow
+def test_a_rolling_update_changes_the_key(rotation: Rotation, key: Key, other: Key) -> None:
+    old, new = rotation.old, rotation.new
+    old.start()
+    before = rotation.write(old)
+    new.start()
+    rotation.write(old, new)
+    overlap = [rotation.write(old, new) for _ in range(2)]
+    new.kill()
+    alone = rotation.write(old)  # as if the update had been rolled back
+    assert old.restored(key.identity) == alone
+    with pytest.raises(StartError, match=f"earlier state: --history={old.listed()[0]['history']}"):
+        old.restored(other.identity)
+    assert old.restored(other.identity, f"--history={old.listed()[0]['history']}") == overlap[-1]
+    new.start()  # it follows the old service's history again, which is the newest now
+    rotation.write(old, new)
+    old.kill()
+    for each in (key, other):
+        assert new.restored(each.identity, f"--to={overlap[0][0]}") == overlap[0]
+    newest = rotation.write(new)
+    new.kill()
+    assert new.restored(other.identity) == newest
+    assert new.restored(key.identity, f"--to={before[0]}") == before
+    assert "no key was checked" in new.command("verify")
+    assert "no key was checked" not in new.command("verify", "--full", key.identity, other.identity)
+    with pytest.raises(StartError, match=key.public):
+        new.command("verify", other.identity)
+
+
+@pytest.mark.slow
+def test_no_revision_is_lost_between_two_keys(rotation: Rotation, key: Key, other: Key) -> None:
+    old, new = rotation.old, rotation.new
+    old.start()
+    rotation.write(old)
+    old.kill()
+    between = [rotation.write() for _ in range(2)]
+    new.run_once()
+    assert new.restored(key.identity, other.identity, f"--to={between[0][0]}") == between[0]
+    assert new.restored(other.identity) == between[1]
+    new.command("verify", "--full", key.identity, other.identity)
+    for file in (new.path / new.listed()[-1]["history"]).glob("base-*"):
+        file.unlink()  # as if the first snapshot with the new key were still being taken
+    assert new.restored(key.identity, other.identity) == between[1]
+    for command in (("restore", f"--snapshot={new.snapshot}"), ("verify",)):
+        with pytest.raises(StartError, match=r"log-\S+ is encrypted"):
+            new.command(*command, key.identity)
+
+
+@pytest.mark.slow
+def test_the_service_leaves_a_history_that_an_earlier_release_writes_to_with_another_key(
+    rotation: Rotation, other: Key, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def stays(service: Service, _base: object) -> None:
+        service._base_index = -1
+
+    monkeypatch.setattr("raftkv.tools.backup.service.CHECK_EVERY_S", 0.1)
+    old, new, change_keys = rotation.old, rotation.new, Service._change_keys
+    monkeypatch.setattr(
+        Service, "_change_keys", lambda *both: (change_keys if both[0]._recipients == (other.public,) else stays)(*both)
+    )
+    new.start()
+    rotation.write(new)
+    rotation.write(new)  # the next base has a higher index
+    old.start()
+    wait_until("there is a second history", lambda: len({each["history"] for each in new.listed()}) == 2, 60)
+    rotation.write(old, new)
+    old.kill()
+    newest = rotation.write(new)
+    new.kill()
+    assert new.restored(other.identity) == newest
 
 
 @pytest.mark.slow

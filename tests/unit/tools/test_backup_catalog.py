@@ -22,10 +22,19 @@ from raftkv.raft.codec import encode_entries
 from raftkv.state.apply import Kind, encode_batch
 from raftkv.storage.encryption import NO_IDENTITIES
 from raftkv.tools.backup import logfile
-from raftkv.tools.backup.catalog import Generation, LogName, Status, expired, plan, read_catalog, read_restorable
-from raftkv.tools.backup.errors import BackupError, CorruptBackup
+from raftkv.tools.backup.catalog import (
+    Generation,
+    LogName,
+    Status,
+    delete_expired,
+    expired,
+    plan,
+    read_catalog,
+    read_restorable,
+)
+from raftkv.tools.backup.errors import BackupError, CorruptBackup, TargetError
 from raftkv.tools.backup.position import Position
-from raftkv.tools.backup.replay import RestorePoint, _check_reached, _correction_of, make_snapshot
+from raftkv.tools.backup.replay import RestorePoint, _candidates, _check_reached, _correction_of, make_snapshot
 from raftkv.tools.backup.targets import open_target
 from raftkv.tools.backup.verify import verify
 from tests.support.cli import run_raising
@@ -95,6 +104,20 @@ async def test_the_newest_state_is_in_the_generation_that_continued_longest(
     assert service._generation == names[newest]
 
 
+@pytest.mark.parametrize(
+    ("root", "last", "expected"),
+    [(True, 60, 0), (True, 61, 1), (False, 60, 1)],
+    ids=["same state", "it has less", "not proved to be the same"],
+)
+def test_of_two_generations_with_the_newest_state_the_one_with_a_key_is_used(
+    root: bool, last: int, expected: int
+) -> None:
+    made = [make_generation(1, (10, 1), logs=((11, 60),)), make_generation(2, (20, 2), logs=((21, last),))]
+    made[1].bases[0] = made[1].bases[0]._replace(encrypted_to="age1other")
+    made[1].root = made[0 if root else 1].name
+    assert _candidates(made, RestorePoint(), NO_IDENTITIES) == [made[expected]]
+
+
 def test_a_time_before_a_rollback_is_restored_from_the_earlier_generation() -> None:
     """On the third day, the cluster was restored to its state of the first day."""
     old, new = make_generation(1, (10, 1), logs=((11, 60),)), make_generation(3, (20, 3))
@@ -132,6 +155,33 @@ def test_expiry_keeps_what_the_retention_period_needs() -> None:
     assert sum(name.startswith(old.name) for name in names) == 5
     assert names.index(f"{new.name}/base-90.json") < names.index(f"{new.name}/base-90.db")
     assert not [name for name in expired([old, new], 3 * DAY_S) if name.startswith(new.name)]
+
+
+@given(st.sets(st.integers(0, 13), max_size=3))
+def test_locked_files_leave_no_gap_and_do_not_keep_older_ones(locked_at: set[int]) -> None:
+    """Like a bulk delete, the target deletes what it can of each request."""
+    files: dict[str, bytes] = {}
+
+    def delete(names: list[str]) -> None:
+        for name in set(names) - locked:
+            del files[name]
+        if locked & set(names):
+            raise TargetError("locked")
+
+    target: Any = SimpleNamespace(put=files.__setitem__, get=files.get, names=lambda: sorted(files), delete=delete)
+    for index in (10, 20, 30, 40):
+        put_base(target, index, index)
+        files[log_name(index + 1, index + 5)] = files[log_name(index + 6, index + 10)] = b""
+    by_age = list(files)
+    locked = {by_age[at] for at in locked_at}
+    with pytest.raises(TargetError) if locked & set(by_age[:12]) else nullcontext():
+        delete_expired(target, read_catalog(target), 40)
+    [found] = read_catalog(target)
+    assert not found.has_gap
+    assert {base.name for base in found.bases} <= set(files)
+    kept_from = by_age.index(found.bases[0].name)
+    assert kept_from == 12 or by_age[kept_from + 1] in locked
+    assert set(by_age[:kept_from]) & set(files) <= locked
 
 
 def test_an_active_generation_is_kept_although_a_later_one_exists() -> None:

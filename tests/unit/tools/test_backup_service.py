@@ -6,6 +6,7 @@ import asyncio
 import errno
 import os
 import socket
+import threading
 import time
 import urllib.error
 import urllib.request
@@ -25,7 +26,7 @@ from raftkv.system.launcher.ports import free_port
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup import service as service_module
 from raftkv.tools.backup.catalog import Base, Status, expired, read_catalog
-from raftkv.tools.backup.errors import BackupError, TargetError
+from raftkv.tools.backup.errors import BackupError, TargetError, TargetFull
 from raftkv.tools.backup.health import HEALTHY_S, Health, serve_health
 from raftkv.tools.backup.position import Position
 from raftkv.tools.backup.service import Schedule, Service
@@ -187,7 +188,7 @@ async def test_a_stalled_backup_is_unhealthy_even_if_a_member_clock_was_ahead(
     service = make_service(target, 0.01)
     service._generation, service._base_index = GENERATION, 8
 
-    task = asyncio.create_task(service._write_log())
+    task = asyncio.gather(service._write_log(), service._report_written())
     for revision, clock_s in ((7, time.time() + DAY_S), (8, time.time())):
         chunk = backup_pb2.LogPiece(index=revision, term=1, revision=revision, time=int(clock_s))
         await service._receive(chunk)
@@ -295,13 +296,16 @@ async def test_merging_files_never_loses_an_entry(tmp_path: Path, monkeypatch: p
             chunk = backup_pb2.LogPiece(index=index - 1, entries=encode_entries([Entry(1, index)]))
             service._waiting.append(waiting_chunk(chunk))
             assert await service._write_next(1) == 1
+            await service._merges.join()
             [made] = read_catalog(target)
             chain = made.chain(0)
             chunks = [chunk for each in chain for chunk in logfile.decode(target.get(each.name), each.name)]
             found = [entry.index for chunk in chunks for entry in decode_entries(chunk.entries)]
             assert found == list(range(1, index + 1)), "nothing is missing after any step"
 
+    merging = asyncio.create_task(service._merge_files())
     await write(range(1, 11))
+    merging.cancel()
     [made] = read_catalog(target)
     assert [(each.first, each.last) for each in made.chain(0)] == [(1, 4), (5, 8), (9, 9), (10, 10)]
     assert len(made.logs) == 4
@@ -317,11 +321,15 @@ async def test_failed_deletions_do_not_stop_the_backup(tmp_path: Path, monkeypat
     target = open_target(str(tmp_path))
     monkeypatch.setattr(target, "delete", rejects)
     service = make_service(target)
+    service._failures_left = 1  # nor do they end a run with --once
+    merging = asyncio.create_task(service._merge_files())
     async with asyncio.timeout(WAIT_TIMEOUT_S):
         for index in range(1, 10):
             chunk = backup_pb2.LogPiece(index=index - 1, entries=encode_entries([Entry(1, index)]))
             service._waiting.append(waiting_chunk(chunk))
             await service._write_next(1)
+            await service._merges.join()
+    merging.cancel()
     assert read_catalog(target)[0].chain(0)[-1].last == 9
     assert service._health.failures == 2
 
@@ -446,7 +454,63 @@ async def test_missing_files_trigger_a_new_snapshot(tmp_path: Path, monkeypatch:
     running.cancel()
 
 
-async def test_a_full_target_deletes_expired_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("slow", ["listing", "deleting", "merged file", "status.json", ".db", "no space"])
+async def test_no_slow_operation_delays_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, slow: str) -> None:
+    target, is_stuck, is_released = open_target(str(tmp_path)), threading.Event(), threading.Event()
+    logs: list[str] = []
+
+    def wait_if(condition: bool) -> None:
+        if condition and logs:
+            is_stuck.set()
+            is_released.wait()
+
+    class Slow:
+        claim, get = target.claim, target.get
+
+        def names(self) -> list[str]:
+            wait_if(slow in ("listing", "no space"))
+            return target.names()
+
+        def delete(self, names: list[str]) -> None:
+            wait_if(slow == "deleting")
+            target.delete(names)
+
+        def put(self, name: str, data: bytes | Path) -> None:
+            is_log = "/log-" in name
+            is_merged = is_log and bool(logs) and name[:-21] <= logs[-1][:-21]
+            wait_if(name.endswith(slow) or (is_merged and slow == "merged file"))
+            if slow == "no space" and logs and not is_stuck.is_set():
+                raise TargetFull("full")
+            target.put(name, data)
+            if is_log and not is_merged:
+                logs.append(name)
+
+    async def log(index: int, _term: int) -> AsyncIterator[backup_pb2.LogPiece]:
+        index = index or 7
+        while True:
+            yield backup_pb2.LogPiece(cluster_id=12, index=index, term=3, revision=index, time=1)
+            yield backup_pb2.LogPiece(cluster_id=12, index=index, term=3, entries=encode_entries([Entry(3, index + 1)]))
+            index += 1
+            await asyncio.sleep(0.005)
+
+    _serve_snapshots(monkeypatch, make_generation(1, (8, 1)).bases[0])
+    for name, value in (("CHECK_EVERY_S", 0), ("STATUS_EVERY_S", 0), ("MERGE_FILES", 2)):
+        monkeypatch.setattr(service_module, name, value)
+    service = make_service(Slow(), 0.005)
+    service._client = SimpleNamespace(maintenance=SimpleNamespace(log=log))  # type: ignore[assignment]
+    service._schedule = Schedule(0.005, DAY_S, DAY_S)
+    running = asyncio.create_task(service.run())
+    try:
+        await until(is_stuck.is_set)
+        before = len(logs)
+        await until(lambda: len(logs) >= before + 10)
+    finally:
+        running.cancel()
+        is_released.set()
+
+
+@pytest.mark.parametrize("once", [False, True])
+async def test_a_full_target_deletes_expired_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, once: bool) -> None:
     """Otherwise it stays full, because files normally expire only after a new snapshot was written."""
     target, now_s = open_target(str(tmp_path)), int(time.time())
     for index, days in ((1, 9), (2, 8), (3, 1)):
@@ -463,8 +527,12 @@ async def test_a_full_target_deletes_expired_files(tmp_path: Path, monkeypatch: 
     monkeypatch.setattr(target, "put", put_if_space)
     service = make_service(target)
     service._schedule, service._confirmed = Schedule(1, DAY_S, 7 * DAY_S), Status(now_s, 3, 7)
+    service._failures_left = 2 if once else None
+    expiring = asyncio.create_task(service._expire_when_full())
     async with asyncio.timeout(WAIT_TIMEOUT_S):
         await service._put(log_name(4, 4), b"log")
+    await until(lambda: not service._is_full.is_set())
+    expiring.cancel()
     [found] = read_catalog(target)
     assert [base.last_index for base in found.bases] == [2, 3], "the last week can still be restored"
 

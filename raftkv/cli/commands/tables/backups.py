@@ -227,11 +227,12 @@ several histories, each with a name for `restore --history`.""",
             "Check that the backup is complete, or that it restores",
             """It reads all files, verifies their checksums, and checks that each history is an unbroken chain. With
 --full it also restores every snapshot in scratch space, replays the log after it, and compares the state hashes with
-the members'. The exit code is 1 if anything is corrupt or missing, or if the backup is older than --max-age.""",
+the members'. The exit code is 1 if anything is corrupt or missing, if a file needs another key than those of
+--identity, or if the backup is older than --max-age.""",
             Flag("full", "also restore everything, and compare the state hashes"),
             _WORK_DIR,
             Flag("max-age", "fail if the backup is older than this, such as 5m", _INTERVAL),
-            _identity("only for --full"),
+            _identity("to check that it can restore"),
         ),
         _backup_command(
             "restore",
