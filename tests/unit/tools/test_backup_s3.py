@@ -310,6 +310,15 @@ def test_uploads_have_a_checksum_header_only_if_the_bucket_needs_it(
         assert [each.path for each in bucket.requests[before:]].count(f"/backups/c1/{FILE}") == 1, "it is remembered"
 
 
+def test_the_checksum_algorithm_is_named_if_the_bucket_demands_it(bucket: Bucket) -> None:
+    header = "x-amz-sdk-checksum-algorithm"
+    bucket.hook = lambda request: None if header in request.headers else NEEDS_CHECKSUM
+    bucket.target().put(FILE, b"x")
+    headers = bucket.requests[-1].headers
+    assert "x-amz-checksum-sha256" in headers
+    assert header in headers["authorization"], "S3 rejects an x-amz header that is not signed"
+
+
 def test_a_bucket_that_rejects_both_forms_has_both_reasons_reported(bucket: Bucket) -> None:
     bucket.hook = by_checksum(REJECTS_CHECKSUM, NEEDS_CHECKSUM)
     with pytest.raises(TargetError, match=r"header is required.*Unsupported header"):

@@ -76,23 +76,28 @@ class S3Target:
         options: Any = {"timeout": TIMEOUT, "allow_http": settings.is_plain_http}
         if settings.ca_bundle is not None:
             options["root_certificate"] = settings.ca_bundle
-        store = partial(S3Store, match[1], prefix=(match[2] or "").strip("/") or None, client_options=options)
+        store = partial(S3Store, match[1], prefix=(match[2] or "").strip("/") or None)
         # These retries only bridge a connection that the server has closed while it was idle.
         few = {"max_retries": 2, "retry_timeout": timedelta(seconds=10)}
         many = {"max_retries": 100, "retry_timeout": timedelta(seconds=RETRY_S)}
 
-        def opened(retries: Any, **defaults: str) -> Any:
+        def opened(retries: Any, more_options: Any = None, **defaults: str) -> Any:
             with _aws_variables(defaults | settings.variables):
-                return store(retry_config=retries)
+                return store(retry_config=retries, client_options=options | (more_options or {}))
 
         try:
             self._store: Final = opened(few)
             self._single_delete_store: Final = opened(few, AWS_DISABLE_BULK_DELETE="true")
-            self._uploaders = (
+            summed = _Uploader(*(opened(each, AWS_CHECKSUM_ALGORITHM="SHA256") for each in (few, many)))
+            # Not for multipart uploads: it would also be on their requests that have no checksum.
+            named = {"default_headers": {"x-amz-sdk-checksum-algorithm": "SHA256"}}
+            self._uploaders = [
                 _Uploader(self._store, opened(many)),
-                _Uploader(*(opened(each, AWS_CHECKSUM_ALGORITHM="SHA256") for each in (few, many))),
-            )
-            """Object Lock requires a checksum header, and some servers reject it. The last to succeed comes first."""
+                summed,
+                summed._replace(store=opened(few, named, AWS_CHECKSUM_ALGORITHM="SHA256")),
+            ]
+            """Object Lock requires one or two checksum headers, which some servers reject. The last uploader that
+            succeeded comes first."""
         except ValueError as why:
             text = failure_of(why, self._secrets).text
             raise BackupError(f"{location!r} cannot be a target: {text}", "Change its prefix") from None
@@ -120,16 +125,17 @@ class S3Target:
         return sorted(path for path in paths if path.count("/") == 1 and is_generation(path.partition("/")[0]))
 
     def put(self, name: str, data: bytes | Path) -> None:
-        first, second = self._uploaders
-        failure = self._attempt(partial(self._upload, first, name, data))
-        if failure is not None and failure.is_unsupported and not failure.is_full:
-            again = self._attempt(partial(self._upload, second, name, data))
-            if again is None:
-                self._uploaders, failure = (second, first), None
-            elif again.text != failure.text:
-                failure = again._replace(text=f"{failure.text}; on a second attempt, {again.text}")
-        if failure is not None:
-            raise self._error("write to", failure)
+        uploaders, reasons = self._uploaders, []
+        for uploader in uploaders:
+            failure = self._attempt(partial(self._upload, uploader, name, data))
+            if failure is None:
+                self._uploaders = sorted(uploaders, key=lambda each: each is not uploader)
+                return
+            reasons.append(failure.text)
+            if failure.is_full or not failure.is_unsupported:
+                break
+        assert failure is not None
+        raise self._error("write to", failure._replace(text="; with other headers, ".join(dict.fromkeys(reasons))))
 
     def _upload(self, uploader: _Uploader, name: str, data: bytes | Path) -> None:
         size_bytes = len(data) if isinstance(data, bytes) else data.stat().st_size
