@@ -3,6 +3,7 @@
 With RAFTKV_TEST_SUBJECT=etcd the tests run against etcd 3.5.1, to check the tests themselves.
 """
 
+import functools
 import gc
 import os
 import signal
@@ -15,6 +16,7 @@ from raftkv.system.compiled import IS_COMPILED
 from tests.support.examples import register_profiles
 
 if TYPE_CHECKING:  # grpcio is loaded only by tests that start a server
+    from tests.support.old_releases import Releases
     from tests.support.processes import Program, Server
 
 pytest_plugins = [
@@ -95,44 +97,18 @@ def subject_program(tmp_path_factory: pytest.TempPathFactory) -> "Program":
     return RAFTKV
 
 
-def _release(commit: str, subject_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Program":
-    from tests.support.old_releases import first_release
-
-    if subject_program.kind != "raftkv":
-        pytest.skip("about releases of raftkv")
-    return first_release(tmp_path_factory.mktemp(f"release-{commit[:8]}"), commit)
-
-
 @pytest.fixture(scope="session")
-def old_program(subject_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Program":
-    """The first release of raftkv. Needs the repository's history."""
-    from tests.support.old_releases import COMMIT
+def releases(subject_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Releases":
+    """`releases("0.2.0")` is the program of that release. Needs the repository's history."""
+    from tests.support.old_releases import extract_release
 
-    return _release(COMMIT, subject_program, tmp_path_factory)
+    @functools.cache
+    def program(version: str) -> "Program":
+        if subject_program.kind != "raftkv":
+            pytest.skip("about releases of raftkv")
+        return extract_release(version, tmp_path_factory.mktemp(f"release-{version}-"))
 
-
-@pytest.fixture(scope="session")
-def second_program(subject_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Program":
-    """The release that wrote format 2. Needs the repository's history."""
-    from tests.support.old_releases import SECOND_COMMIT
-
-    return _release(SECOND_COMMIT, subject_program, tmp_path_factory)
-
-
-@pytest.fixture(scope="session")
-def third_program(subject_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Program":
-    """The first release that wrote format 3. Needs the repository's history."""
-    from tests.support.old_releases import THIRD_COMMIT
-
-    return _release(THIRD_COMMIT, subject_program, tmp_path_factory)
-
-
-@pytest.fixture(scope="session")
-def fourth_program(subject_program: "Program", tmp_path_factory: pytest.TempPathFactory) -> "Program":
-    """Release 0.3.0. Needs the repository's history."""
-    from tests.support.old_releases import FOURTH_COMMIT
-
-    return _release(FOURTH_COMMIT, subject_program, tmp_path_factory)
+    return program
 
 
 @pytest.fixture

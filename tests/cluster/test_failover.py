@@ -7,6 +7,7 @@ import pytest
 
 from tests.cluster.cluster_load import ClusterLoad, FreshReads, check_all_members_have
 from tests.support.cluster import Cluster, Member
+from tests.support.old_releases import FORMAT_1, FORMAT_2
 from tests.support.processes import Program
 from tests.support.waiting import wait_until
 
@@ -50,12 +51,13 @@ def test_leader_and_follower_killed_under_load(failover_cluster: Cluster) -> Non
 
 
 @pytest.mark.beyond_etcd("etcd lets a write that was lost with its leader time out")
-@pytest.mark.parametrize("release", ["subject_program", "second_program", "old_program"])
+@pytest.mark.parametrize("version", [None, FORMAT_2, FORMAT_1])
 def test_writes_lost_with_the_leader_are_applied_once(
-    new_cluster: NewCluster, subject_program: Program, request: pytest.FixtureRequest, release: str
+    new_cluster: NewCluster, subject_program: Program, request: pytest.FixtureRequest, version: str | None
 ) -> None:
     """RF-71. Only the member that serves the client must be of this release."""
-    cluster = new_cluster(3, program=request.getfixturevalue(release), failover=True).start()
+    program = request.getfixturevalue("releases")(version) if version else subject_program
+    cluster = new_cluster(3, program=program, failover=True).start()
     leader = cluster.leader()
     follower = cluster.others(leader)[0]
     if follower.program is not subject_program:

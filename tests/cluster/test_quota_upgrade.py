@@ -5,17 +5,16 @@ import pytest
 from raftkv.client import Refused
 from tests.cluster.conftest import NewCluster
 from tests.support.endpoints import client_of
-from tests.support.processes import RAFTKV, Program
+from tests.support.old_releases import FORMAT_2, Releases
+from tests.support.processes import RAFTKV
 from tests.support.quotas import quotas_of, set_quota
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
 
-def test_quotas_wait_for_the_last_upgrade_and_stop_an_older_member(
-    new_cluster: NewCluster, second_program: Program
-) -> None:
-    cluster = new_cluster(3, program=second_program).start()
+def test_quotas_wait_for_the_last_upgrade_and_stop_an_older_member(new_cluster: NewCluster, releases: Releases) -> None:
+    cluster = new_cluster(3, program=releases(FORMAT_2)).start()
     *first, last = (*cluster.followers(), cluster.leader())
     for member in first:
         member.terminate()
@@ -45,7 +44,7 @@ def test_quotas_wait_for_the_last_upgrade_and_stop_an_older_member(
         client.put("t/2", "v")
         with pytest.raises(Refused, match="quota exceeded"):
             client.put("t/3", "v")
-        last.program = second_program
+        last.program = releases(FORMAT_2)
         last.spawn()
         assert last.wait_exit(60) != 0
         assert "start the raftkv version that wrote it" in last.log_text()

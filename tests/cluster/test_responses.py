@@ -6,6 +6,7 @@ import grpc
 import pytest
 
 from raftkv.pb.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
+from tests.support.old_releases import FORMAT_2
 from tests.support.processes import RAFTKV
 from tests.support.waiting import wait_until
 
@@ -40,8 +41,8 @@ def test_huge_response_is_rejected_before_anything_changes(new_cluster):
     cluster.wait_same_hash()
 
 
-def test_members_agree_throughout_the_upgrade_that_makes_responses_local(new_cluster, second_program):
-    cluster = new_cluster(3, program=second_program).start()
+def test_members_agree_throughout_the_upgrade_that_makes_responses_local(new_cluster, releases):
+    cluster = new_cluster(3, program=releases(FORMAT_2)).start()
     cluster.leader().client.put(b"app/1", b"value")
 
     def query_every_member():

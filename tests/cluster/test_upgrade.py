@@ -14,6 +14,7 @@ from tests.cluster.cluster_load import ClusterLoad, FreshReads, check_all_member
 from tests.cluster.load import History, value_of
 from tests.support.cluster import Cluster, Member
 from tests.support.endpoints import client_of
+from tests.support.old_releases import FORMAT_1, FORMAT_2, Releases
 from tests.support.processes import RAFTKV, START_S, Program, clean_environment
 from tests.support.waiting import wait_until
 
@@ -52,9 +53,9 @@ def _check_has(member: Member, revisions: dict[bytes, int]) -> None:
     assert all(kv.value == value_of(kv.key) for kv in stored)
 
 
-def test_rolling_upgrade_under_load_loses_nothing(new_cluster: NewCluster, old_program: Program) -> None:
+def test_rolling_upgrade_under_load_loses_nothing(new_cluster: NewCluster, releases: Releases) -> None:
     """Followers first, as in docs/operations/upgrading.md. Midway, one member of each release is killed."""
-    cluster, history = new_cluster(3, program=old_program, failover=True).start(), History()
+    cluster, history = new_cluster(3, program=releases(FORMAT_1), failover=True).start(), History()
     last = cluster.leader()
     first, second = cluster.others(last)
     with ClusterLoad(cluster.members, "upgrade", history=history) as load:
@@ -77,14 +78,14 @@ def test_rolling_upgrade_under_load_loses_nothing(new_cluster: NewCluster, old_p
 
 @pytest.mark.slow
 def test_stores_keep_format_2_until_the_last_upgrade_and_are_converted_under_load(
-    new_cluster: NewCluster, second_program: Program
+    new_cluster: NewCluster, releases: Releases
 ) -> None:
     """Until then a member can simply go back, and an old member can install a snapshot of a new one."""
-    cluster, history = new_cluster(3, _SHORT_LOGS, program=second_program, failover=True).start(), History()
+    cluster, history = new_cluster(3, _SHORT_LOGS, program=releases(FORMAT_2), failover=True).start(), History()
     last = cluster.leader()
     first, second = cluster.others(last)
     with ClusterLoad(cluster.members, "upgrade", history=history) as load:
-        for member, program in ((first, RAFTKV), (second, RAFTKV), (first, second_program), (first, RAFTKV)):
+        for member, program in ((first, RAFTKV), (second, RAFTKV), (first, releases(FORMAT_2)), (first, RAFTKV)):
             load.wait_more(50)
             _upgrade(cluster, member, program)
         cluster.let_lead(first)
@@ -109,9 +110,9 @@ def test_stores_keep_format_2_until_the_last_upgrade_and_are_converted_under_loa
     assert all(check_directory(member.data_dir / "member" / "snap").has_checksums for member in cluster.members)
 
 
-def test_members_of_both_releases_agree_under_every_leader(new_cluster: NewCluster, old_program: Program) -> None:
+def test_members_of_both_releases_agree_under_every_leader(new_cluster: NewCluster, releases: Releases) -> None:
     """An upgrade may pause halfway for days. A member whose state diverged would exit."""
-    cluster, history = new_cluster(3, program=old_program).start(), History()
+    cluster, history = new_cluster(3, program=releases(FORMAT_1)).start(), History()
     new = cluster.followers()[0]
     _upgrade(cluster, new)
     for leader in (new, *cluster.others(new)):
@@ -137,9 +138,9 @@ def test_members_of_both_releases_agree_under_every_leader(new_cluster: NewClust
 
 
 @pytest.mark.parametrize("upgraded", [1, 2])
-def test_reads_stay_linearizable_between_releases(new_cluster: NewCluster, third_program: Program, upgraded) -> None:
+def test_reads_stay_linearizable_between_releases(new_cluster: NewCluster, releases: Releases, upgraded) -> None:
     """Each member leads in turn, and is paused until it is replaced, so that it resumes with reads in its sockets."""
-    cluster = new_cluster(3, program=third_program, failover=True).start()
+    cluster = new_cluster(3, program=releases("0.2.0"), failover=True).start()
     for member in cluster.members[:upgraded]:
         _upgrade(cluster, member)
     with ClusterLoad(cluster.members, "mixed") as load, FreshReads(cluster.members) as reads:
@@ -182,8 +183,8 @@ def _cluster_version(member: Member) -> str:
     ).version
 
 
-def test_upgraded_member_installs_a_snapshot_from_an_old_leader(new_cluster: NewCluster, old_program: Program) -> None:
-    cluster = new_cluster(3, _SHORT_LOGS, program=old_program).start()
+def test_upgraded_member_installs_a_snapshot_from_an_old_leader(new_cluster: NewCluster, releases: Releases) -> None:
+    cluster = new_cluster(3, _SHORT_LOGS, program=releases(FORMAT_1)).start()
     away = cluster.followers()[0]
     away.kill9()
     missed = _miss_entries(cluster, "missed")
@@ -193,9 +194,9 @@ def test_upgraded_member_installs_a_snapshot_from_an_old_leader(new_cluster: New
     cluster.wait_same_hash()
 
 
-def test_old_member_gets_a_newer_snapshot_only_after_its_upgrade(new_cluster: NewCluster, old_program: Program) -> None:
+def test_old_member_gets_a_newer_snapshot_only_after_its_upgrade(new_cluster: NewCluster, releases: Releases) -> None:
     """It could not read the snapshot, so it keeps serving its current data."""
-    cluster = new_cluster(3, _SHORT_LOGS, program=old_program).start()
+    cluster = new_cluster(3, _SHORT_LOGS, program=releases(FORMAT_1)).start()
     away = cluster.followers()[0]
     away.client.put(b"before")
     away.pause()
@@ -219,18 +220,18 @@ def test_old_member_gets_a_newer_snapshot_only_after_its_upgrade(new_cluster: Ne
 @pytest.mark.slow
 @pytest.mark.parametrize("through_0_3_0", [False, True], ids=["this release", "0.3.0"])
 def test_member_that_went_back_catches_up_by_snapshot(
-    new_cluster: NewCluster, third_program: Program, fourth_program: Program, through_0_3_0: bool
+    new_cluster: NewCluster, releases: Releases, through_0_3_0: bool
 ) -> None:
     """0.2.0 applies the first request of a term, so it is missing from the lineage. 0.3.0 takes a later one for it, and
     records a conflict when it gets a snapshot."""
-    newer = fourth_program if through_0_3_0 else RAFTKV
+    newer = releases("0.3.0") if through_0_3_0 else RAFTKV
     cluster = new_cluster(3, _SHORT_LOGS, program=newer)
     first, older, member = cluster.members
-    older.program = third_program
+    older.program = releases("0.2.0")
     cluster.start().let_lead(member)
     member.client.put(b"before")
     cluster.let_lead(older)
-    for program in (third_program, newer):
+    for program in (releases("0.2.0"), newer):
         cluster.wait_same_hash()
         assert member.terminate() == 0, member.tail()
         older.client.put(b"meanwhile")
@@ -253,20 +254,20 @@ def test_member_that_went_back_catches_up_by_snapshot(
     cluster.wait_same_hash()
 
 
-def test_upgraded_member_is_rolled_back_without_loss(new_cluster: NewCluster, old_program: Program) -> None:
+def test_upgraded_member_is_rolled_back_without_loss(new_cluster: NewCluster, releases: Releases) -> None:
     """The procedure in docs/operations/upgrading.md, while a member of the first release is still running."""
-    cluster = new_cluster(3, program=old_program).start()
+    cluster = new_cluster(3, program=releases(FORMAT_1)).start()
     member = cluster.followers()[0]
     _upgrade(cluster, member)
     written = {b"meanwhile": cluster.leader().client.put(b"meanwhile", value_of(b"meanwhile")).header.revision}
     _check_has(member, written)
     assert member.terminate() == 0, member.tail()
 
-    member.program = old_program
+    member.program = releases(FORMAT_1)
     member.spawn()
     assert member.wait_exit(START_S) != 0, "it cannot read the newer store"
     assert "start the raftkv version that wrote it" in member.log_text()
-    *python, serve = old_program.command
+    *python, serve = releases(FORMAT_1).command
     assert serve == "serve"
     command = [*python, "rebuild", f"--data-dir={member.data_dir}", f"--from={cluster.leader().peer_url}"]
     done = subprocess.run(

@@ -1,13 +1,15 @@
-"""Earlier releases, extracted from the repository's history."""
+"""Earlier releases, extracted from the repository's history. The table in upgrading.md names their commits."""
 
 from __future__ import annotations
 
 import io
 import os
+import re
 import shutil
 import subprocess
 import sys
 import tarfile
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -16,15 +18,20 @@ import pytest
 from tests.support.archives import extract
 from tests.support.processes import Program
 
-COMMIT: Final = "fa5b51d4768e2b9f62e3fb7d1698d40589ae7cec"
-"""Wrote format 1 of the store."""
-SECOND_COMMIT: Final = "f3c2af7cfe3faa2bb30329e667066ca2c314558d"
-"""Wrote format 2, and is the last one whose state hash covers responses."""
-THIRD_COMMIT: Final = "7a886dadcbbfb00b84b769011f4e0c5a20e1a82d"
-"""Wrote format 3, and is the last one whose read requests have no term."""
-FOURTH_COMMIT: Final = "36d82fa527b29a3cff4bd6693259b14c419019bd"
-"""0.3.0, which trusts a lineage that an earlier release has not maintained."""
+Releases = Callable[[str], Program]
+"""The fixture `releases`: returns the program of an earlier version."""
+
+FORMAT_1: Final = "0.1.0"
+FORMAT_2: Final = "0.1.0.dev"
+"""Came after 0.1.0, despite its version. It is the last release whose state hash covers responses."""
 _ROOT: Final = Path(__file__).parents[2]
+_TABLE: Final = _ROOT / "docs/operations/upgrading.md"
+_ROW: Final = re.compile(r"^\| (\d[\w.]*)[^|]*\|[^|]+\| (?:([0-9a-f]{12})|this release) \|", re.MULTILINE)
+
+
+def commits() -> dict[str, str]:
+    """Returns the commit of each version, oldest first. It is empty for the version that this checkout becomes."""
+    return dict(_ROW.findall(_TABLE.read_text()))
 
 
 def _sources(commit: str) -> bytes:
@@ -42,9 +49,9 @@ def _sources(commit: str) -> bytes:
     pytest.fail(f"this test runs the earlier release {commit}, which is not here: {why}. {way_out}.", pytrace=False)
 
 
-def first_release(directory: Path, commit: str = COMMIT) -> Program:
+def extract_release(version: str, directory: Path) -> Program:
     """Extract a release into `directory`, to be run by this interpreter."""
-    archive = _sources(commit)
+    archive = _sources(commits()[version])
     with tarfile.open(fileobj=io.BytesIO(archive)) as sources:
         extract(sources, directory)
     # PYTHONSAFEPATH: in the directory of the repository, `python -m raftkv` would run the sources there.

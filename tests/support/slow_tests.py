@@ -38,7 +38,7 @@ SLOW_FIXTURES: Final = frozenset(
 NIGHTLY_FIXTURES: Final = frozenset({"grpcurl", "porcupine"})
 QUICK_SEEDS: Final = 2
 RELEASE_FOLDER: Final = "tests/e2e/releases/"
-RELEASE_FIXTURES: Final = frozenset({"old_program", "second_program", "third_program", "fourth_program"})
+RELEASE_FIXTURES: Final = frozenset({"releases"})
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

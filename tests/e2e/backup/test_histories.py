@@ -27,7 +27,7 @@ from raftkv.tools.backup.service import Schedule, Service
 from raftkv.tools.snapshot.save import snapshot_hash
 from tests.e2e.backup.support import Histories, LocalBackup
 from tests.support.cli import parse, run_raising
-from tests.support.old_releases import SECOND_COMMIT, first_release
+from tests.support.old_releases import FORMAT_2, extract_release
 from tests.support.processes import Server, clean_environment
 from tests.support.waiting import wait_until
 
@@ -198,7 +198,7 @@ def test_verify_finds_intact_files_that_are_inconsistent(raftkv_server, local_ba
 @pytest.mark.slow
 def test_a_mixed_backup_of_the_second_release_is_reported_and_restores_up_to_the_break(tmp_path, capsys, monkeypatch):
     """That release's service and members write it. Then this service takes over from the same members."""
-    program = first_release(tmp_path / "release", SECOND_COMMIT)
+    program = extract_release(FORMAT_2, tmp_path / "release")
     monkeypatch.setattr("raftkv.tools.backup.scratch.remove_on_signal", lambda: None)
     server = Server(program, tmp_path / "member").start()
     backup = LocalBackup(tmp_path, server.endpoint)

@@ -15,7 +15,7 @@ from raftkv.client import Client, PermissionDenied
 from raftkv.tools.member_report import fetch_settings
 from tests.support.cli import run_cli
 from tests.support.cluster import Cluster
-from tests.support.old_releases import SECOND_COMMIT, first_release
+from tests.support.old_releases import FORMAT_2, extract_release
 from tests.support.processes import RAFTKV, Server, clean_environment, free_port
 from tests.support.secure import SecureCluster, SecureServer, ctl_flags
 from tests.support.terminal import on_terminal
@@ -113,7 +113,7 @@ def test_a_lost_quorum_is_reported_although_logins_fail(setup: str, tmp_path: Pa
     elif setup == "etcd":
         cluster = Cluster(request.getfixturevalue("etcd_program"), tmp_path)
     else:
-        cluster = Cluster(first_release(tmp_path / "release", SECOND_COMMIT), tmp_path)
+        cluster = Cluster(extract_release(FORMAT_2, tmp_path / "release"), tmp_path)
     first, *others = cluster.members
     flags += [f"--endpoints={first.client_url}", "--user=root:hunter2"]
     try:

@@ -16,6 +16,7 @@ from tests.e2e.etcdfiles.workload import ROOT, first_part, log_in, second_part
 from tests.support.cluster import Member
 from tests.support.etcd_tools import program_of
 from tests.support.member_client import MemberClient
+from tests.support.old_releases import FORMAT_2, Releases
 from tests.support.processes import RAFTKV, START_S, Program, clean_environment
 from tests.support.state_dump import dump_state
 
@@ -27,9 +28,9 @@ def test_back_to_etcd(tmp_path: Path) -> None:
     _upgrade_and_go_back(Program("etcd", (etcd,)), (etcdutl,), tmp_path)
 
 
-@pytest.mark.parametrize("release", ["second_program", "third_program"])
-def test_back_to_an_earlier_release(release: str, request: pytest.FixtureRequest, tmp_path: Path) -> None:
-    earlier = request.getfixturevalue(release)
+@pytest.mark.parametrize("version", [FORMAT_2, "0.2.0"])
+def test_back_to_an_earlier_release(version: str, releases: Releases, tmp_path: Path) -> None:
+    earlier = releases(version)
     _upgrade_and_go_back(earlier, earlier.command[:-1], tmp_path)
 
 

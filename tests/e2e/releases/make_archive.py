@@ -81,4 +81,4 @@ def _check_compaction_in_progress(store: Path) -> None:
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as scratch:
         made = make(Path(scratch))
-        print(f"{made}: {made.stat().st_size:,} bytes. List it in {HERE / 'README.md'}.")
+        print(f"{made}: {made.stat().st_size:,} bytes.")

@@ -43,4 +43,4 @@ def make(directory: Path) -> Path:
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as scratch:
-        sys.stdout.write(f"{make(Path(scratch))}: name it in {HERE / 'README.md'}.\n")
+        sys.stdout.write(f"{make(Path(scratch))}\n")

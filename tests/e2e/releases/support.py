@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -12,6 +11,7 @@ from raftkv.client import Client
 from raftkv.pb import quota_pb2
 from raftkv.version import RAFTKV_VERSION
 from tests.support.cluster import Member
+from tests.support.old_releases import commits
 from tests.support.processes import RAFTKV, Program
 
 HERE: Final = Path(__file__).parent
@@ -21,8 +21,8 @@ NAME: Final = "n1"
 
 
 def unreleased_version() -> str:
-    """The version that names new archives and listings. They may be written again until it is tagged."""
-    if subprocess.check_output(["git", "tag", "--list", f"v{RAFTKV_VERSION}"], cwd=HERE):
+    """The version that names new archives and listings. They may be written again until it has a commit."""
+    if commits().get(RAFTKV_VERSION):
         raise SystemExit(f"{RAFTKV_VERSION} is released, so its data must not change. Set raftkv/version.py first.")
     return RAFTKV_VERSION
 

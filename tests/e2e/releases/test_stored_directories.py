@@ -22,6 +22,7 @@ from tests.support.archives import differences, unpack
 from tests.support.auth_calls import AuthCalls
 from tests.support.cluster import Member
 from tests.support.member_client import MemberClient
+from tests.support.old_releases import FORMAT_1, FORMAT_2, Releases
 from tests.support.processes import RAFTKV, Program
 from tests.support.state_dump import dump_state
 from tests.support.waiting import wait_until
@@ -106,14 +107,14 @@ def test_records_that_0_3_0_added_keep_their_meaning(directory: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("release", "archive"), [("old_program", "full-1-fa5b51d.tar.xz"), ("second_program", "full-2-b8ac794.tar.xz")]
+    ("version", "archive"), [(FORMAT_1, "full-1-fa5b51d.tar.xz"), (FORMAT_2, "full-2-b8ac794.tar.xz")]
 )
 def test_snapshot_of_an_earlier_release_is_restored_and_converted(
-    release: str, archive: str, directory: Path, request: pytest.FixtureRequest
+    version: str, archive: str, directory: Path, releases: Releases
 ) -> None:
     """A backup from before an upgrade must remain usable for disaster recovery."""
     expected, backup, name = unpack(HERE / archive, directory / "old"), directory / "backup.db", f"--name={NAME}"
-    _run(request.getfixturevalue(release), "save", str(backup), f"--data-dir={directory / 'old' / 'data'}")
+    _run(releases(version), "save", str(backup), f"--data-dir={directory / 'old' / 'data'}")
     cluster = f"--initial-cluster={NAME}=http://localhost:2380"
     (directory / "new").mkdir()
     _run(RAFTKV, "restore", str(backup), f"--data-dir={directory / 'new' / 'data'}", name, cluster)

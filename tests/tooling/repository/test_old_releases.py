@@ -1,4 +1,4 @@
-"""A test of an earlier release fails, and does not skip, where the history lacks that release."""
+"""The table of releases is right, and a test fails, and does not skip, where the history lacks its release."""
 
 import shutil
 import subprocess
@@ -6,13 +6,29 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.version import RAFTKV_VERSION
 from tests.support import old_releases
+
+
+def test_table_has_a_commit_for_each_earlier_release_and_ends_with_this_one() -> None:
+    commits = old_releases.commits()
+    *earlier, last = commits
+    assert earlier[:4] == [old_releases.FORMAT_1, old_releases.FORMAT_2, "0.2.0", "0.3.0"]
+    assert all(commits[version] for version in earlier)
+    assert last == RAFTKV_VERSION
+
+
+@pytest.mark.parametrize("version", [version for version, commit in old_releases.commits().items() if commit][2:])
+def test_commit_reports_its_version(version: str, releases: old_releases.Releases) -> None:
+    """The first two releases took their version from the installed package."""
+    printed = subprocess.check_output([*releases(version).command[:-1], "version"], text=True)
+    assert f"raftkv Version: {version}" in printed
 
 
 def test_source_archive_is_told_to_clone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(old_releases, "_ROOT", tmp_path)
     with pytest.raises(pytest.fail.Exception, match="Run it in a full clone"):
-        old_releases.first_release(tmp_path)
+        old_releases.extract_release("0.3.0", tmp_path)
 
 
 @pytest.mark.skipif(not shutil.which("git"), reason="git is not installed")
@@ -20,4 +36,4 @@ def test_clone_without_the_commit_is_told_to_fetch(tmp_path: Path, monkeypatch: 
     subprocess.run(["git", "init", "--quiet", tmp_path], check=True)
     monkeypatch.setattr(old_releases, "_ROOT", tmp_path)
     with pytest.raises(pytest.fail.Exception, match="git fetch --unshallow"):
-        old_releases.first_release(tmp_path)
+        old_releases.extract_release("0.3.0", tmp_path)
