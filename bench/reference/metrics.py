@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from bench.harness.subjects import CONTROL, ETCD
 from bench.harness.table import Series
-from bench.reference.results import Results, Values
+from bench.reference.results import Measurement, Results, Values
 from bench.reference.rows import Kind, Row
 
 BREAK_EVEN: Final = "break-even cores"
@@ -105,6 +105,11 @@ def control_ratios(results: Results) -> dict[str, float]:
     return {row.name: ratio for row in rows if (ratio := series_of(results, row)[0].ratio(CONTROL, ETCD))}
 
 
+def disturbed(results: Results) -> list[Measurement]:
+    """The measurements during which other processes or the hypervisor took CPU."""
+    return [each for each in results.measurements if each.values.get("other_cores", 0) > DISTURBING_CORES]
+
+
 def caveats(results: Results) -> list[str]:
     """Everything that casts doubt on the results."""
     found = results.machine.warnings
@@ -117,11 +122,10 @@ def caveats(results: Results) -> list[str]:
         found.append(f"etcd against itself is outside {MIN_CONTROL_RATIO} to {MAX_CONTROL_RATIO} in {', '.join(off)}.")
     if not results.complete:
         found.append("The run did not finish.")
-    disturbed = [each for each in results.measurements if each.values.get("other_cores", 0) > DISTURBING_CORES]
-    if disturbed:
-        rows = ", ".join(dict.fromkeys(each.row for each in disturbed))
+    if noisy := disturbed(results):
+        rows = ", ".join(dict.fromkeys(each.row for each in noisy))
         found.append(
-            f"Other processes or the hypervisor took more than {DISTURBING_CORES:g} cores in {len(disturbed)}"
+            f"Other processes or the hypervisor took more than {DISTURBING_CORES:g} cores in {len(noisy)}"
             f" of {len(results.measurements)} measurements ({rows})."
         )
     for each in results.measurements:

@@ -9,9 +9,9 @@ from typing import Final
 
 from bench.harness.errors import BenchError
 from bench.harness.subjects import BUILT_IN
-from bench.harness.table import comparison, markdown
+from bench.harness.table import Series, comparison, markdown, number
 from bench.reference.chart import chart
-from bench.reference.metrics import BREAK_EVEN, advantage, caveats, control_ratios, series_of
+from bench.reference.metrics import BREAK_EVEN, advantage, caveats, control_ratios, disturbed, series_of
 from bench.reference.results import Results
 from bench.reference.rows import Plan
 
@@ -22,11 +22,12 @@ README: Final = Path("README.md")
 CHART: Final = Path("docs/images/benchmark.svg")
 BEGIN: Final = "<!-- bench:begin -->"
 END: Final = "<!-- bench:end -->"
-SUMMARY_ROWS: Final = ("put", "get", "pages", "update", "put-1ms", "get-10ms", "memory", "failover")
+SUMMARY_ROWS: Final = ("put", "get", "put-one", "update", "put-1ms", "failover")
 """Fixed, so that a run's results do not choose them. Each subject's worst of all metrics is added."""
 
 
-def full_report(results: Results) -> str:
+def full_report(results: Results, *, is_brief: bool = False) -> str:
+    """`is_brief`: give only the range of the estimated break-even cores."""
     plan, machine = results.plan, results.machine
     all_series = [series for row in plan.chosen_rows for series in series_of(results, row)]
     subjects = (
@@ -46,11 +47,17 @@ def full_report(results: Results) -> str:
         ),
         *caveats(results),
     ]
+    if is_brief:
+        estimates = [series for series in all_series if series.metric == BREAK_EVEN]
+        all_series = [series for series in all_series if series not in estimates]
+        cores = {name: [each for series in estimates if (each := series.median(name))] for name in results.ours}
+        ranges = ", ".join(f"{name} {min(each):.1f} to {max(each):.1f}" for name, each in cores.items() if each)
+        notes.insert(0, f"Break-even cores: {ranges}. `make bench BENCH=report` prints them for each row.")
     return comparison(all_series, results.names) + "\n\n" + "\n".join(f"- {note}" for note in notes)
 
 
 def summary(results: Results) -> str:
-    """The conditions, the headlines of SUMMARY_ROWS, and the worst results."""
+    """How many times better than etcd the headlines of SUMMARY_ROWS and the worst results are, then the method."""
     plan, etcd, ours = results.plan, results.names[0], results.ours
     by_row = {row.name: series_of(results, row) for row in plan.chosen_rows}
     all_series = [series for of_row in by_row.values() for series in of_row]
@@ -59,30 +66,32 @@ def summary(results: Results) -> str:
     for series in worst.values():
         if series not in shown:
             shown.append(series)
-    cores = {series.workload: series for series in all_series if series.metric == BREAK_EVEN}
-    lines = [["", etcd, *(f"raftkv, {subject}" for subject in ours), BREAK_EVEN]]
+    lines = [[f"times better than etcd {results.subjects[0].version}; below 1 is worse", *ours]]
     for series in shown:
         worst_of = " and ".join(subject for subject in ours if worst[subject] is series)
         label = f"{series.workload}: {series.metric}{f' (**worst result** of {worst_of})' if worst_of else ''}"
-        own = cores.get(series.workload)
-        break_even = " / ".join(f"{own.median(subject):.1f}" for subject in ours) if own else ""
-        lines.append([label, *(series.cell(subject, etcd) for subject in (etcd, *ours)), break_even])
-    sentences = [
-        (
-            f"{_cluster(plan)}, versus etcd {results.subjects[0].version}, with all members and the load sharing"
-            f" {results.machine.cores} cores (commit {results.commit}; [method and all results]({PAGE}))."
-        ),
-        "In parentheses are the median and the range of the ratios to etcd.",
-    ]
+        lines.append([label, *(_score(series, subject, etcd) for subject in ours)])
+    method = f"{_cluster(plan)} share {results.machine.cores} cores with the load, and take turns with etcd's"
     if controls := control_ratios(results).values():
-        sentences.append(f"For a second etcd, the medians were {min(controls):.2f} to {max(controls):.2f}.")
-    return "\n".join([*sentences, *filter(None, [results.remark]), "", markdown(lines, labels=1)])
+        method += f"; the noise, etcd against itself, was {min(controls):.2f} to {max(controls):.2f}"
+    if count := len(disturbed(results)):
+        method += f", and other processes disturbed {count} of {len(results.measurements)} measurements"
+    method += f" ([method and all results]({PAGE}), commit {results.commit})."
+    return "\n".join([markdown(lines, labels=1), "", method, *filter(None, [results.remark])])
+
+
+def _score(series: Series, subject: str, baseline: str) -> str:
+    """A rate is shown beside the score, but no time or size: every number is better when it is larger."""
+    times, median = advantage(series, subject, baseline), series.median(subject)
+    if times is None or median is None:
+        return series.cell(subject, baseline)
+    return f"{f'{number(median)}{series.unit}, ' if series.higher_is_better else ''}**{times:.2f}x**"
 
 
 def generated_files(results: Results, repository: Path) -> dict[Path, str]:
     """The text that each published file must have. Raises BenchError, OSError."""
     image = os.path.relpath(CHART, PAGE.parent)
-    page = f"![How many times better than etcd each row is]({image})\n\n{full_report(results)}"
+    page = f"![How many times better than etcd each row is]({image})\n\n{full_report(results, is_brief=True)}"
     return {
         repository / PAGE: _between_markers(repository / PAGE, page),
         repository / README: _between_markers(repository / README, summary(results)),

@@ -119,7 +119,7 @@ def test_a_control_that_differs_from_etcd_is_reported() -> None:
     assert "against itself" not in report.full_report(run_with())
     results = run_with(*(Measurement("get", "control", number, {"operations": 800}) for number in (1, 2)))
     assert "etcd against itself is outside 0.9 to 1.1 in get (0.80x)." in report.full_report(results)
-    assert "the medians were 0.80 to 1.00" in report.summary(results)
+    assert "the noise, etcd against itself, was 0.80 to 1.00" in report.summary(results)
 
 
 def test_one_failed_round_fails_the_row() -> None:
@@ -154,6 +154,15 @@ def test_the_summary_shows_the_worst_result_of_each_subject(row: str, readings: 
         f"{label} (**worst result** of pure)",
         "benchmark lease-keepalive, one member: p99 (**worst result** of compiled)",
     ]
+
+
+def test_larger_is_better_everywhere_in_the_summary() -> None:
+    changes = (("failover", {"outage_s": 0.25}), ("put", {"operations": 500, "other_cores": 1}))
+    text = report.summary(run_with(*(Measurement(row, "pure", n, each) for row, each in changes for n in (1, 2))))
+    pure = {cells[1].strip(): cells[2].strip() for line in text.splitlines() if (cells := line.split("|"))[1:]}
+    assert pure["kill -9 of the leader: time without writes"] == "**4.00x**"
+    assert [cell for label, cell in pure.items() if label.startswith("put 256 B, 1,000")] == ["50.0/s, **0.50x**"]
+    assert "other processes disturbed 2 of" in text
 
 
 def test_publishing_replaces_only_what_is_between_the_markers(tmp_path: Path) -> None:
