@@ -20,7 +20,8 @@ GATES: Final = (
     FeatureGate(
         "LeaseCheckpoint",
         False,
-        "Replicate the remaining TTL of leases, so that a leader change does not reset it.",
+        "Save the remaining TTL of leases, but only every 300 s. A new leader resumes from the last saved value, "
+        "so a lease of up to 300 s still gets its full TTL.",
         alias="experimental-enable-lease-checkpoint",
     ),
     FeatureGate(
