@@ -38,7 +38,8 @@ _UPSTREAM_HEAD: Final = """\
 `make upstream` runs the end-to-end tests of etcd {version} (its packages `e2e` and `common`), with raftkv as `etcd`,
 `etcdctl` and `etcdutl`. **{passed} of the {ran} test functions that run pass**; {skipped} more are skipped.
 Deadlines are six times as long, because raftkv's commands start more slowly, and `common` runs without automatic TLS.
-[reasons.toml](../../tests/e2e/upstream/reasons.toml) names the functions that do not pass:
+[reasons.toml](../../tests/e2e/upstream/reasons.toml) names each function that does not pass, and why. Many open
+etcd's files or use its proxy. Three allow a watch 150 ms under heavy reads, which raftkv exceeds on two shared cores.
 """
 _EVIDENCE_HEAD: Final = """\
 # Evidence of compatibility
@@ -179,9 +180,7 @@ def upstream_tests() -> str:
     """The recorded result of `make upstream`."""
     recorded = reasons.load()
     passed, failed, skipped = (recorded.count(outcome) for outcome in ("passed", "failed", "skipped"))
-    head = _UPSTREAM_HEAD.format(version=ETCD_VERSION, passed=passed, ran=passed + failed, skipped=skipped)
-    rows = [f"| {len(each.functions)} {each.outcome} | {_cell(each.why)} |" for each in recorded.groups]
-    return "\n".join([head, "| Functions | Why |", "|---|---|", *rows, ""])
+    return _UPSTREAM_HEAD.format(version=ETCD_VERSION, passed=passed, ran=passed + failed, skipped=skipped)
 
 
 def _area(rule: str, rules: RuleList) -> str:
