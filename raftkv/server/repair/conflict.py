@@ -94,6 +94,8 @@ async def _is_disproved(data_dir: Path, tls: Tls | None) -> bool:
     is_disproved = not peers  # after --force-new-cluster
     for response in await asyncio.gather(*(_ask(identity, each, applied[0], tls) for each in peers)):
         theirs, position = Lineage(inherited=response.lineage), (response.applied_index, response.applied_term)
+        if own.has_other_request(theirs):  # even with an equal state hash, which does not cover users and leases
+            return False
         if list(response.hashes) == [state_hash]:
             is_disproved = True
         elif response.hashes or own.conflict(applied, theirs, position):

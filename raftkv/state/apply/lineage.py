@@ -107,6 +107,11 @@ class Lineage:
         is_passed = any(at >= applied[0] and term == applied[1] for at, term in _positions(theirs, ours, other_applied))
         return is_passed and not self.conflict(applied, other, other_applied, is_suspected=True)
 
+    def has_other_request(self, other: Lineage) -> bool:
+        """Whether a sealed record of this store has another first request than the other's record of that term."""
+        ours, theirs, _ = self._since_shared(other)
+        return bool(_other_request([each for each in ours if each in self._starts], theirs))
+
     def covers(self, index: int, applied: tuple[int, int]) -> bool:
         """Whether this store has all that `conflict` used when it returned that index. Its last checkpoint may not."""
         starts = self._all()
