@@ -69,7 +69,7 @@ class GrpcioTls:
         client = peer, leaf + next(iter(auth_context.get("x509_pem_cert_chain", ())), b"")
         if not leaf or client in self._accepted:
             return None
-        why = chain_rejection(self._tls.current(), certificates_in(client[1]), False) or self._check_names(leaf)
+        why = chain_rejection(self._tls.current(), certificates_in(client[1])) or self._check_names(leaf)
         if why is None:
             self._accepted.add(client)
         elif (address := parse_peer(peer)) != UNIX_PEER:
@@ -88,7 +88,7 @@ class GrpcioTls:
                     _log.error("failed to list connections, retrying", extra={"kv": {"error": str(failure)}})
 
     async def _recheck(self, loaded: Loaded) -> None:
-        has_lost_ca = not self._checked.kept_cas <= loaded.kept_cas
+        lost_cas = self._checked.kept_cas - loaded.kept_cas
         earlier = set(self._accepted)
         live = await asyncio.to_thread(connections, self.listening)
         peers = set(live.values())
@@ -97,14 +97,14 @@ class GrpcioTls:
         # Connections may make their first call while this yields, so go on until all are covered.
         while loaded is not self._checked and (chains := {pem for _, pem in self._accepted} - verdicts.keys()):
             for pem in chains:
-                verdicts[pem] = chain_rejection(loaded, certificates_in(pem), has_lost_ca)
+                verdicts[pem] = chain_rejection(loaded, certificates_in(pem), lost_cas)
                 await asyncio.sleep(0)
         for client in [each for each in self._accepted if verdicts.get(each[1])]:
             self._accepted.remove(client)
             self._rejected.add(parse_peer(client[0]))
             fields = {"remote": parse_peer(client[0])[0], "reason": verdicts[client[1]]}
             _log.warning("closing connection whose certificate is no longer accepted", extra={"kv": fields})
-        if has_lost_ca:  # the certificate of a connection without a call is unknown: a new handshake decides
+        if lost_cas:  # the certificate of a connection without a call is unknown: a new handshake decides
             self._rejected |= peers - ({parse_peer(peer) for peer, _ in self._accepted} - {UNIX_PEER})
         for number, address in live.items():
             if address in self._rejected:

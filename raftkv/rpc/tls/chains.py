@@ -86,13 +86,16 @@ def overlooked_issuer(
 
 
 def trusted_issuer(
-    chain: Sequence[Certificate], authorities: Authorities, revoked: Container[Certificate]
+    chain: Sequence[Certificate], authorities: Authorities, revoked: Container[Certificate], *, any_date: bool = False
 ) -> Certificate | None:
     """The trusted CA to which the signatures lead from the leaf, through the rest of `chain`. If there are several, one
-    that is not revoked. Only for chains that a handshake has verified: it checks no constraints."""
+    that is not revoked. Only for chains that a handshake has verified: it checks no constraints.
+
+    `any_date`: also a CA that has expired since."""
     reached, rest = [chain[0]], [each for each in chain[1:MAX_CHAIN] if _can_sign(each)]
     for child in reached:
-        signers = [each for each in authorities.named(child.issuer) if _is_current(each) and _signed(each, child)]
+        candidates = [each for each in authorities.named(child.issuer) if any_date or _is_current(each)]
+        signers = [each for each in candidates if _signed(each, child)]
         if signers:
             return min(signers, key=lambda each: each in revoked)
         reached += [each for each in rest if each not in reached and _signed(each, child)]

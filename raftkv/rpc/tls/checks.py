@@ -10,14 +10,14 @@ import asyncio
 import ssl
 import sys
 import warnings
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 from cryptography import x509
 
 from raftkv.rpc.resolver import FRESH_RESULT_S, Query, dns_denies, running_resolver
-from raftkv.rpc.tls.chains import MAX_CHAIN, UNREADABLE, parse, trusted_issuer
+from raftkv.rpc.tls.chains import MAX_CHAIN, UNREADABLE, Authorities, parse, trusted_issuer
 from raftkv.rpc.tls.contexts import Loaded, TlsSettings
 from raftkv.rpc.tls.host_names import addresses_of, canonical_ip, names_of
 from raftkv.rpc.tls.names import common_name_in
@@ -74,7 +74,7 @@ def check_peer(
     names = names_in(certificate)
     why = _revocation(loaded, _chain(session, "get_verified_chain")) if loaded.revoked else None
     if why is None and session.session_reused:  # OpenSSL keeps no verified chain for it
-        why = chain_rejection(loaded, _chain(session, "get_unverified_chain"), False)
+        why = chain_rejection(loaded, _chain(session, "get_unverified_chain"))
     why = why or name_rejection(settings, names)
     if why is None and settings.checks_address and remote:
         return _check_address(names, remote, unconfirmed)
@@ -83,30 +83,34 @@ def check_peer(
 
 def recheck_peer(before: Loaded, loaded: Loaded, session: ssl.SSLObject) -> str | None:
     """Why a connection that was accepted with the files `before` must end, or None."""
-    has_lost_ca = not before.kept_cas <= loaded.kept_cas
-    if not (has_lost_ca or loaded.revoked) or not session.getpeercert():
+    lost_cas = before.kept_cas - loaded.kept_cas
+    if not (lost_cas or loaded.revoked) or not session.getpeercert():
         return None
     why = _revocation(loaded, _chain(session, "get_verified_chain")) if loaded.revoked else None
-    return why or chain_rejection(loaded, _chain(session, "get_unverified_chain"), has_lost_ca)
+    return why or chain_rejection(loaded, _chain(session, "get_unverified_chain"), lost_cas)
 
 
-def chain_rejection(loaded: Loaded, chain: Sequence[bytes], has_lost_ca: bool) -> str | None:
+def chain_rejection(loaded: Loaded, chain: Sequence[bytes], lost_cas: Collection[bytes] = ()) -> str | None:
     """Checks the chain that a peer sent in a successful handshake, the leaf first.
 
-    `has_lost_ca`: a CA was removed since then, so the chain must be shown to lead to a remaining one. If that fails for
-    an unusual chain, the peer only has to connect again.
+    `lost_cas` were removed since then. If there are any, the chain must be shown to lead to a remaining CA. If that
+    fails for an unusual chain, the peer only has to connect again. It could not if its CA has expired, so such a CA
+    counts too, unless the chain also leads to a removed one.
     """
-    if not chain or not (has_lost_ca or loaded.revoked):
+    if not chain or not (lost_cas or loaded.revoked):
         return None
     if loaded.revoked and (why := _revocation(loaded, chain[:MAX_CHAIN])):
         return why
     try:
-        issuer = trusted_issuer([parse(each) for each in chain[:MAX_CHAIN]], loaded.kept_authorities, loaded.revoked)
+        parsed = [parse(each) for each in chain[:MAX_CHAIN]]
+        issuer = trusted_issuer(parsed, loaded.kept_authorities, loaded.revoked)
+        if issuer is None and trusted_issuer(parsed, Authorities(list(lost_cas)), (), any_date=True) is None:
+            issuer = trusted_issuer(parsed, loaded.kept_authorities, loaded.revoked, any_date=True)
     except UNREADABLE:
         issuer = None
     if issuer is not None:
         return _revoked_text(issuer) if issuer in loaded.revoked else None
-    return TEXT_CA_REMOVED if has_lost_ca and loaded.kept_cas.isdisjoint(chain[:1]) else None
+    return TEXT_CA_REMOVED if lost_cas and loaded.kept_cas.isdisjoint(chain[:1]) else None
 
 
 def _revocation(loaded: Loaded, chain: Iterable[bytes]) -> str | None:

@@ -88,7 +88,7 @@ def test_an_open_connection_ends_only_with_its_own_ca(name, tmp_path):
     is_strict_der = name not in ("explicit default value", "asterisk in a PrintableString")  # those connect again
     for trusted, is_kept in (case.trusted, is_strict_der), ([ca("root")], False):
         loaded = client_tls(TlsSettings(ca_file=case._replace(trusted=trusted).write(tmp_path).ca)).loaded
-        assert (chain_rejection(loaded, [each.der for each in case.chain], True) is None) is is_kept
+        assert (chain_rejection(loaded, [each.der for each in case.chain], [ca("removed").der]) is None) is is_kept
 
 
 @pytest.mark.parametrize("role", [SERVER, CLIENT])

@@ -110,6 +110,33 @@ async def test_after_a_ca_rotation_clients_reconnect_with_their_new_certificate(
 
 
 @ALL_SERVERS
+async def test_connections_of_an_expired_ca_end_only_when_that_ca_is_removed(
+    authority: Authority, server_pair: Pair, tmp_path: Path, tls_clock: Any, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    """They could not connect again, and they may be all that keeps the cluster running during the renewal."""
+    other, new, cas = Authority(tmp_path / "other", "other"), Authority(tmp_path / "new", "new"), tmp_path / "cas"
+    write(cas, authority.ca.read_bytes() + other.ca.read_bytes())
+    async with (
+        serving(settings(authority, server_pair, ca_file=str(cas)), kind) as server,
+        holding(server, caller(authority, other.client("lost"))) as (_, ended),
+        holding(server, caller(authority, authority.client("expired"))) as (channel, kept),
+    ):
+        monkeypatch.setattr("raftkv.rpc.tls.chains._is_current", lambda each: each.serial_number != authority.serial)
+
+        async def trust(*trusted: Authority) -> None:
+            write(cas, b"".join(each.ca.read_bytes() for each in trusted))
+            await server.who(caller(authority, new.client("new")))  # the file has been read
+            tls_clock.now += SETTLE_S
+
+        await trust(authority, new)
+        assert await is_cut_off(ended)
+        assert await channel.unary_future(WHO, b"", 30.0) == b"expired"
+        assert not kept.done()
+        await trust(new)
+        assert await is_cut_off(kept)
+
+
+@ALL_SERVERS
 async def test_broken_files_reject_nobody(authority: Authority, server_pair: Pair, tls_clock: Any, kind: str) -> None:
     alice, cas = caller(authority, authority.client("alice")), authority.directory / "cas"
     write(cas, authority.ca.read_bytes())
