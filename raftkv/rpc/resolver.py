@@ -4,8 +4,8 @@ Every lookup asks the system again, so a changed address is noticed. The last re
 time. A query cannot be cancelled, so it gets a daemon thread of its own: in a shared pool it would hold up other
 queries, disk work, and the exit of the process.
 
-A failed lookup is repeated in the background. A result is forgotten once DNS has said for MAX_DENIED_S that the name
-does not exist.
+A failed lookup is repeated in the background. A result is forgotten once DNS has said for MAX_DENIED_S, without an
+outage, that the name does not exist.
 """
 
 from __future__ import annotations
@@ -165,7 +165,8 @@ class Resolver:
             is_changed = False
             try:
                 is_outage = isinstance(failure, socket.gaierror) and failure.errno == socket.EAI_AGAIN
-                is_changed = self.knows(key) and not is_outage and denies() and self._on_denied(key)
+                is_denied = self.knows(key) and not is_outage and denies()
+                is_changed = self._on_denied(key) if is_denied else self._on_outage(key)
             finally:
                 with self._lock:
                     del self._queries[key]
@@ -197,6 +198,12 @@ class Resolver:
         if self._save is not None:
             _log.warning("name no longer exists, forgetting its last result", extra={"kv": {"name": key}})
         return True
+
+    def _on_outage(self, key: str) -> bool:
+        """Restart the count: a name server may deny names while it stops, and again while it starts. Returns whether
+        there is something new to save."""
+        with self._lock:
+            return self._denied.pop(key, None) is not None
 
     def _forget(self, key: str) -> None:
         self._results.pop(key, None)

@@ -122,6 +122,17 @@ async def test_neither_an_outage_nor_separate_denials_expire_a_result(clock) -> 
         clock.now += 10 * resolver.MAX_DENIED_S
 
 
+async def test_an_outage_between_two_denials_does_not_count(clock) -> None:
+    """A name server may deny names while it stops, and again while it starts."""
+    names = Resolver()
+    names.restore(b'{"a": ["old"]}')
+    for denies, then_s in (deleted, 1), (bool, 3600), (deleted, resolver.MAX_DENIED_S - 1), (deleted, 1):
+        assert await names.look_up("a", down, denies) == ["old"]
+        clock.now += then_s
+    with pytest.raises(OSError, match="no name server"):
+        await names.look_up("a", down, deleted)
+
+
 @pytest.mark.parametrize(
     ("response", "denies"),
     [
