@@ -152,9 +152,10 @@ class Channel:
         future: asyncio.Future[bytes] = self._loop.create_future()
 
         def settle(_: None, code: Code, text: str, response: bytes) -> None:
-            settle_call(future, code, text, response, call.cause)
+            settle_call(future, code, text, response, unsettled.pop().cause)
 
         call = self.unary(path, message, settle, None, timeout_s, metadata)
+        unsettled = [call]  # emptied by `settle`, or a cycle would keep the response until the next collection
         future.add_done_callback(lambda done: call.cancel() if done.cancelled() else None)
         return future
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import socket
 import struct
+import weakref
 from collections.abc import AsyncIterator
 
 import pytest
@@ -386,3 +388,17 @@ async def test_waiting_calls_start_when_the_server_allows_more_streams() -> None
     call.cancel()
     channel.close()
     await end(server, writers)
+
+
+async def test_a_finished_future_is_freed_without_the_collector(channel: Channel) -> None:
+    """It holds the response, which may be a chunk of a snapshot."""
+    gc.disable()
+    try:
+        future = channel.unary_future(UNARY, b"x", 30.0)
+        await future
+        reference = weakref.ref(future)
+        del future
+        await channel.unary_future(UNARY, b"x", 30.0)
+        assert reference() is None
+    finally:
+        gc.enable()
