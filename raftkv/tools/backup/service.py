@@ -529,8 +529,11 @@ class Service:
                     continue
                 found = await self._read_catalog()
                 if found is None:
-                    return
-                if self._has_base(generation) and self._is_intact(found, index):
+                    if self._failures_left is None:
+                        return  # until the next check
+                    self._failed("check for missing files", f"{self._target} cannot be listed")
+                    await asyncio.sleep(FIRST_PAUSE_S)
+                elif self._has_base(generation) and self._is_intact(found, index):
                     await self._delete_from(found)
                     return
 

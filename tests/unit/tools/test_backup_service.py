@@ -11,6 +11,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from http.server import ThreadingHTTPServer
 from pathlib import Path
 from types import SimpleNamespace
@@ -167,6 +168,22 @@ async def _run_once(target: Any, monkeypatch: pytest.MonkeyPatch) -> Service:
 async def test_once_does_not_wait_for_the_write_interval(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     service = await _run_once(open_target(str(tmp_path)), monkeypatch)
     assert service._health.revision == 7
+
+
+@pytest.mark.parametrize("failures", [1, service_module.MAX_FAILURES_ONCE])
+async def test_once_succeeds_only_after_a_check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failures: int) -> None:
+    """Without the listing, nothing shows that the earlier files are still there."""
+    target, fails = open_target(str(tmp_path)), [False] + [True] * failures
+
+    def read(_target: Any) -> Any:
+        if fails and fails.pop(0):
+            raise TargetError("cannot read the target")
+        return read_catalog(target)
+
+    monkeypatch.setattr(service_module, "FIRST_PAUSE_S", 0.01)
+    monkeypatch.setattr(service_module, "read_catalog", read)
+    with pytest.raises(BackupError, match="cannot be listed") if failures > 1 else nullcontext():
+        await _run_once(target, monkeypatch)
 
 
 async def test_once_writes_the_status_on_a_machine_that_has_just_booted(
