@@ -254,6 +254,7 @@ class MemberState(_message.Message):
     LAST_SCRUB_TIME_FIELD_NUMBER: _builtins.int
     LAST_REPAIR_TIME_FIELD_NUMBER: _builtins.int
     IS_DISK_STALLED_FIELD_NUMBER: _builtins.int
+    IS_REPLICATING_FIELD_NUMBER: _builtins.int
     ID: _builtins.int
     name: _builtins.str
     state: _builtins.str
@@ -281,6 +282,8 @@ class MemberState(_message.Message):
     """
     last_repair_time: _builtins.int
     is_disk_stalled: _builtins.bool
+    is_replicating: _builtins.bool
+    """It is, or is connected to, a leader that a majority confirms. Otherwise entries_behind is only a lower bound."""
     @_builtins.property
     def client_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -311,10 +314,11 @@ class MemberState(_message.Message):
         last_scrub_time: _builtins.int = ...,
         last_repair_time: _builtins.int = ...,
         is_disk_stalled: _builtins.bool = ...,
+        is_replicating: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ID", b"ID", "certificate_end_s", b"certificate_end_s", "client_urls", b"client_urls", "clock_ahead_s", b"clock_ahead_s", "entries_behind", b"entries_behind", "error", b"error", "figures", b"figures", "is_disk_stalled", b"is_disk_stalled", "last_repair_time", b"last_repair_time", "last_scrub_time", b"last_scrub_time", "name", b"name", "peer_urls", b"peer_urls", "quota_bytes", b"quota_bytes", "revision", b"revision", "round_trip_s", b"round_trip_s", "state", b"state", "store_bytes", b"store_bytes", "sync_p99_s", b"sync_p99_s", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ID", b"ID", "certificate_end_s", b"certificate_end_s", "client_urls", b"client_urls", "clock_ahead_s", b"clock_ahead_s", "entries_behind", b"entries_behind", "error", b"error", "figures", b"figures", "is_disk_stalled", b"is_disk_stalled", "is_replicating", b"is_replicating", "last_repair_time", b"last_repair_time", "last_scrub_time", b"last_scrub_time", "name", b"name", "peer_urls", b"peer_urls", "quota_bytes", b"quota_bytes", "revision", b"revision", "round_trip_s", b"round_trip_s", "state", b"state", "store_bytes", b"store_bytes", "sync_p99_s", b"sync_p99_s", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -13,7 +13,7 @@ from raftkv.display import units
 from raftkv.observability.health.collector import Collector
 from raftkv.observability.health.commands import COMPOSE, Caller, supervisor_of
 from raftkv.observability.health.findings import Finding, findings
-from raftkv.observability.health.links import Link, links, may_have_quorum_elsewhere
+from raftkv.observability.health.links import Link, is_replicating, links, may_have_quorum_elsewhere
 from raftkv.observability.health.metrics import Metrics
 from raftkv.observability.health.quotas import QUOTA_FAMILIES, prefix_quotas
 from raftkv.observability.health.readings import (
@@ -268,6 +268,7 @@ def _state(view: ClusterView, member: MemberView, clock_ahead_s: int) -> inspect
     state.version = version_of(member)
     state.revision = member.report.status.header.revision
     state.entries_behind = entries_behind(view, member) or 0
+    state.is_replicating = is_replicating(view, member)
     state.store_bytes = used_bytes(member.report)
     state.quota_bytes = quota_bytes(member.report) or 0
     state.sync_p99_s = sync_p99_s(member) or 0.0

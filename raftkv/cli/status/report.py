@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.cli.output.quotas import print_quotas
 from raftkv.display.escape import visible_line
 from raftkv.display.units import size
-from raftkv.observability.health.links import UNKNOWN, link_between, links
+from raftkv.observability.health.links import UNKNOWN, is_replicating, link_between, links
 from raftkv.observability.health.quotas import prefix_quotas
 from raftkv.observability.health.readings import (
     certificate_expiry_s,
@@ -21,6 +21,7 @@ from raftkv.observability.health.readings import (
     quota_fraction,
     repairs,
     round_trip_s,
+    sync_mean_s,
     sync_p99_s,
     used_bytes,
     version_of,
@@ -104,14 +105,26 @@ def _row(view: ClusterView, member: MemberView, now_s: float) -> list[str]:
         member.name,
         state,
         _store(member.report),
-        f"{entries_behind(view, member):,}",
-        _milliseconds(sync_p99_s(member)),
+        _behind(view, member),
+        _fsync(member),
         _milliseconds(round_trip_s(member)),
         "-" if expiry_s is None else _days((expiry_s - now_s) / 86400),
         version_of(member),
         _ago(last_scrub_s(member), now_s),
         _ago(max((each["time_s"] for each in repairs(member)), default=None), now_s),
     ]
+
+
+def _behind(view: ClusterView, member: MemberView) -> str:
+    behind = entries_behind(view, member)
+    return f"{behind:,}" if behind or is_replicating(view, member) else "unknown"
+
+
+def _fsync(member: MemberView) -> str:
+    for name, seconds in (("p99", sync_p99_s(member)), ("mean", sync_mean_s(member))):
+        if seconds is not None:
+            return f"{name} {_milliseconds(seconds)}"
+    return "-"
 
 
 def _link(source: MemberView, target: MemberView) -> str:

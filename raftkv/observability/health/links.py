@@ -89,6 +89,23 @@ def leader_has_quorum(view: ClusterView) -> bool:
     return len(view.voters) - len(cut_off) >= view.quorum
 
 
+def is_replicating(view: ClusterView, member: MemberView) -> bool:
+    """Whether it is, or is connected to, a leader that has responded and that a majority confirms.
+
+    Otherwise it may lack writes that no report in this view knows of. The links alone do not show that, because one
+    that drops packets counts as up for a few seconds.
+    """
+
+    def follows(each: MemberView) -> bool:
+        return each.report is not None and each.report.status.leader == view.leader_id
+
+    leader = view.member(view.leader_id)
+    if leader is None or not (follows(leader) and follows(member) and leader_has_quorum(view)):
+        return False
+    is_cut = DOWN in (link_between(leader, member).state, link_between(member, leader).state)
+    return sum(map(follows, view.voters)) >= view.quorum and (member is leader or not is_cut)
+
+
 def may_have_quorum_elsewhere(view: ClusterView) -> bool:
     """No working leader is in sight, but one of the members that did not respond could lead a majority."""
     if leader_has_quorum(view) and sum(map(is_up, view.voters)) >= view.quorum:

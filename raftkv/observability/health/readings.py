@@ -9,6 +9,7 @@ from raftkv.observability.health.view import BUILD, DISK_FULL, DISK_STALLED, Out
 if TYPE_CHECKING:
     from raftkv.observability.health.view import ClusterView, MemberView, Report
 
+FSYNC: Final = "etcd_disk_wal_fsync_duration_seconds"
 MIN_FSYNCS: Final = 1000
 """Fewer samples give no meaningful p99."""
 
@@ -105,7 +106,13 @@ def sync_p99_s(member: MemberView) -> float | None:
     """The p99 of WAL fsync latency since the member started."""
     if member.pages is None:
         return None
-    return member.pages.metrics.quantile("etcd_disk_wal_fsync_duration_seconds", 0.99, MIN_FSYNCS)
+    return member.pages.metrics.quantile(FSYNC, 0.99, MIN_FSYNCS)
+
+
+def sync_mean_s(member: MemberView) -> float | None:
+    """The mean of WAL fsync latency since the member started. Unlike the p99, it is known from the first fsync on."""
+    total_s, count = metric(member, f"{FSYNC}_sum"), metric(member, f"{FSYNC}_count")
+    return total_s / count if total_s and count else None
 
 
 def round_trip_s(member: MemberView) -> float | None:

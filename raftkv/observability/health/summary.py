@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.config.shared import PRIORITY
 from raftkv.observability.health.findings import Finding, Level
-from raftkv.observability.health.links import failures_tolerated, links, may_have_quorum_elsewhere
+from raftkv.observability.health.links import failures_tolerated, is_replicating, links, may_have_quorum_elsewhere
 from raftkv.observability.health.quotas import prefix_quotas
 from raftkv.observability.health.readings import (
     certificate_expiry_s,
@@ -19,6 +19,7 @@ from raftkv.observability.health.readings import (
     quota_bytes,
     repairs,
     round_trip_s,
+    sync_mean_s,
     sync_p99_s,
     version_of,
 )
@@ -127,9 +128,11 @@ def _json_member(view: ClusterView, member: MemberView) -> dict[str, Any]:
         "revision": status.header.revision if status is not None else None,
         "term": status.raftTerm if status is not None else None,
         "entries_behind": entries_behind(view, member),
+        "is_replicating": is_replicating(view, member),
         "store_bytes": status.dbSize if status is not None else None,
         "store_in_use_bytes": status.dbSizeInUse if status is not None else None,
         "quota_bytes": quota_bytes(report) if report is not None else None,
+        "sync_mean_s": sync_mean_s(member),
         "sync_p99_s": sync_p99_s(member),
         "round_trip_s": round_trip_s(member),
         "last_scrub_time_s": last_scrub_s(member),

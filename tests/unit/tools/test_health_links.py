@@ -101,3 +101,39 @@ def test_table_shows_each_direction(capsys: pytest.CaptureFixture[str]) -> None:
     header, _, *rows = (" ".join(line.split()) for line in capsys.readouterr().out.splitlines()[-5:])
     assert header == "LINK FROM to n1 to n2 to [/n3]"
     assert rows == ["n1 - 2.1 ms down", "n2 4.0 ms - up", "[/n3] unknown unknown -"]
+
+
+@pytest.mark.parametrize(
+    ("cluster", "expected"),
+    [
+        pytest.param(with_cuts(3, "23 32"), [True, True, True], id="between followers"),
+        pytest.param(with_cuts(3, "13"), [True, True, False], id="from the leader"),
+        pytest.param(with_cuts(3, "31"), [True, True, False], id="to the leader"),
+        pytest.param(with_cuts(3, "12 13"), [False] * 3, id="isolated leader"),
+        pytest.param(view(healthy(1), healthy(2), healthy(3, leader=0)), [True, True, False], id="leaderless"),
+        pytest.param(view(healthy(1), down(2), down(3)), [False] * 3, id="links not down yet"),
+        pytest.param(view(down(1, is_connected=True), healthy(2), healthy(3)), [False] * 3, id="silent leader"),
+        pytest.param(view(down(1), down(2), healthy(3, leader=0), leader=0), [False] * 3, id="minority"),
+    ],
+)
+def test_a_cut_off_member_is_not_shown_as_up_to_date(
+    cluster: ClusterView, expected: list[bool], capsys: pytest.CaptureFixture[str]
+) -> None:
+    members = status(cluster)["members"]
+    assert [each["is_replicating"] for each in members] == expected
+    assert {each["entries_behind"] for each in members} <= {0, None}
+    print_table(cluster, NOW_S, is_pretty=False)
+    assert [" 0 " in row for row in capsys.readouterr().out.splitlines()[2:5]] == expected
+
+
+@pytest.mark.parametrize(("count", "cell", "p99_s"), [(1, "mean 3.0 ms", None), (1000, "p99 4.0 ms", 0.004)])
+def test_fsync_latency_is_shown_from_the_first_one(
+    count: int, cell: str, p99_s: float | None, capsys: pytest.CaptureFixture[str]
+) -> None:
+    name = "etcd_disk_wal_fsync_duration_seconds"
+    metrics = f'{name}_bucket{{le="0.004"}} {count}\n{name}_sum {0.003 * count}\n{name}_count {count}\n'
+    cluster = view(healthy(1, metrics=metrics))
+    (member,) = status(cluster)["members"]
+    assert (member["sync_mean_s"], member["sync_p99_s"]) == (pytest.approx(0.003), p99_s)
+    print_table(cluster, NOW_S, is_pretty=False)
+    assert cell in capsys.readouterr().out
