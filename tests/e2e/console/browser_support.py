@@ -67,6 +67,10 @@ class Browser:
     def text(self) -> str:
         return str(self.driver.execute_script("return document.body.innerText"))
 
+    def texts(self, selector: str) -> list[str]:
+        script = "return [...document.querySelectorAll(arguments[0])].map((each) => each.innerText)"
+        return list(self.driver.execute_script(script, selector))
+
     def wait_for(self, *texts: str, without: str | None = None, timeout_s: float = WAIT_S) -> str:
         """Waits until the page shows all `texts` at once, and not `without`. Returns its whole text at that moment."""
         seen = ""
@@ -105,6 +109,11 @@ class Browser:
         field.send_keys(text)
         self._wait_for_view()
         return field
+
+    def set_viewport(self, width: int, height: int) -> None:
+        """Sizes the page itself, which is smaller than the window, until the next `reset`."""
+        size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
+        self.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
 
     def errors(self) -> list[str]:
         """The messages in the browser's JavaScript console."""

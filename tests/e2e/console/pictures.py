@@ -1,4 +1,7 @@
-"""Takes the screenshots for the docs: python -m tests.e2e.console.pictures docs/images"""
+"""Takes the screenshots for the docs: python -m tests.e2e.console.pictures docs/images [partition]
+
+With `partition`, only those of a partition, one of which is in the README.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +22,7 @@ from tests.e2e.console.browser_support import Browser, url_of
 DEPLOYMENT = "/registry/deployments/shop/web"
 SETTINGS = "/shop/config/web"
 WARM_UP_S = 65
+SETTLE_S = 10
 
 
 def deployment(image: str, replicas: int, manager: str) -> bytes:
@@ -85,8 +89,8 @@ def main(directory: Path) -> None:
                 time.sleep(1)
                 browser.driver.save_screenshot(str(directory / f"console-{name}.png"))
 
-            browser.driver.set_window_size(1200, 1300)
-            take("overview", "#/", "Members")
+            browser.driver.set_window_size(1200, 1000)
+            take("overview", "#/", "is healthy")
             browser.driver.set_window_size(1200, 900)
             browser.go(url_of("/registry/"))
             browser.click("Largest first")
@@ -102,7 +106,7 @@ def main(directory: Path) -> None:
             leader = cluster.wait_for_leader()
             browser.open(next(each for each in cluster if each is not leader).endpoint)
             leader.kill()
-            take("attention", "#/", "needs attention.")
+            browser.wait_for("needs attention.")
             leader.start()
             time.sleep(WARM_UP_S / 2)
             browser.driver.set_window_size(1200, 1050)
@@ -116,16 +120,26 @@ def main(directory: Path) -> None:
 
 def partitioned(directory: Path) -> None:
     with Cluster(5) as cluster:
-        cluster.partition(["m3", "m4"])
-        browser = Browser(1200, 2000)
+        browser = Browser()
         try:
-            browser.open(cluster.members[0].endpoint)
-            browser.wait_for("3 of 5 members are up.", "is the leader")
-            browser.driver.find_element("css selector", ".links").screenshot(str(directory / "console-links.png"))
+            browser.driver.execute_cdp_cmd("Emulation.setScrollbarsHidden", {"hidden": True})
+            browser.set_viewport(1280, 800)
+            cluster.partition(["m3", "m4"])
+            for name, member, texts in (
+                ("partition", "m1", ("3 of 5 members are up.", "is the leader", "up to date")),
+                ("minority", "m3", ("no quorum here", "No leader")),
+            ):
+                browser.open(cluster[member].endpoint)
+                browser.wait_for(*texts)
+                time.sleep(SETTLE_S)
+                height = browser.driver.execute_script("return document.querySelector('.findings').offsetTop")
+                browser.set_viewport(1280, height)
+                browser.driver.save_screenshot(str(directory / f"console-{name}.png"))
         finally:
             browser.close()
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+    if sys.argv[2:] != ["partition"]:
+        main(Path(sys.argv[1]))
     partitioned(Path(sys.argv[1]))

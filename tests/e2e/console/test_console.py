@@ -17,7 +17,7 @@ from tests.support.waiting import wait_until
 
 HOSTILE = "<img src=x onerror=\"document.title='stolen'\">"
 VIEWS = {
-    "#/": "Leader: orders all writes",
+    "#/": "orders all writes",
     "#/keys/": "Largest first",
     "#/traffic": "Client",
     "#/watchers": "There are no watchers.",
@@ -37,7 +37,7 @@ def test_overview_follows_member_failures(browser: Browser) -> None:
     with Cluster(3) as cluster:
         browser.open(cluster.members[0].endpoint)
         seen = browser.wait_for("The cluster is healthy. 3 of 3 members are up.")
-        assert seen.count("Follower: replicates the data and votes") == 2
+        assert seen.count("replicates and votes") == 2
         cluster.members[2].kill()
         seen = browser.wait_for(
             "The cluster is available, but needs attention.", "m3 is down", "raftkv member replace m3 "
@@ -67,7 +67,7 @@ def test_a_member_that_hangs_is_noticed(browser: Browser) -> None:
     """Its connections stay open."""
     with Cluster(1) as cluster:
         browser.open(cluster.members[0].endpoint)
-        browser.wait_for("Leader: orders all writes")
+        browser.wait_for("orders all writes")
         cluster.members[0].pause()
         browser.wait_for("This member is not responding.")
 
@@ -75,9 +75,9 @@ def test_a_member_that_hangs_is_noticed(browser: Browser) -> None:
 def test_overview_recovers_when_its_member_restarts(browser: Browser) -> None:
     with Cluster(1) as cluster:
         browser.open(cluster.members[0].endpoint)
-        browser.wait_for("Leader: orders all writes")
+        browser.wait_for("orders all writes")
         cluster.members[0].kill()
-        assert "Leader: orders all writes" in browser.wait_for("This member is not responding.")
+        assert "orders all writes" in browser.wait_for("This member is not responding.")
         cluster.members[0].start()
         with cluster.client(timeout=30) as client:
             term = client.maintenance.status().raft_term
@@ -90,7 +90,7 @@ def test_one_login_is_enough_for_the_overview(browser: Browser) -> None:
         browser.wait_for("This cluster requires you to log in.")
         browser.fill("User", cluster.client_options["user"])
         browser.fill("Password", f"{cluster.client_options['password']}\n")
-        browser.wait_for("Leader: orders all writes")
+        browser.wait_for("orders all writes")
 
 
 def test_keys_and_values_are_never_parsed_as_markup(browser: Browser, cluster: Cluster, client: Client) -> None:
@@ -119,7 +119,7 @@ def test_control_characters_in_user_names_are_escaped(browser: Browser) -> None:
         browser.open(cluster.members[0].endpoint)
         browser.fill("User", cluster.client_options["user"])
         browser.fill("Password", f"{cluster.client_options['password']}\n")
-        browser.wait_for("Leader: orders all writes")
+        browser.wait_for("orders all writes")
         with cluster.client(user=name, password="password") as client, client.watch("k"):
             browser.go("#/watchers")
             assert "\u202e" not in browser.wait_for(r"eve\x9b\u202e")
@@ -236,7 +236,7 @@ def test_the_skip_link_stays_in_the_view(browser: Browser, cluster: Cluster) -> 
 
 def test_a_link_keeps_the_focus_when_it_is_drawn_again(browser: Browser, cluster: Cluster) -> None:
     browser.open(cluster.members[0].endpoint)
-    browser.wait_for("Leader: orders all writes")
+    browser.wait_for("orders all writes")
     browser.driver.execute_script("window.link = document.querySelector('a.fact'); link.focus()")
     wait_until("it is drawn again", lambda: browser.driver.execute_script("return !link.isConnected"))
     assert browser.driver.execute_script("return document.activeElement.className") == "fact"

@@ -31,15 +31,10 @@ def post(member: Member, path: str, **request: object) -> Any:
         return json.load(response)
 
 
-def texts(browser: Browser, selector: str) -> list[str]:
-    script = "return [...document.querySelectorAll(arguments[0])].map((each) => each.innerText)"
-    return list(browser.driver.execute_script(script, selector))
-
-
 def wait_for_links(browser: Browser, *members: Member) -> None:
     """Waits until the outage notice links to exactly these members."""
     links = sorted(f"{each.name} {each.endpoint}" for each in members)
-    wait_until(f"the notice links to {links}", lambda: sorted(texts(browser, "#outage a")) == links)
+    wait_until(f"the notice links to {links}", lambda: sorted(browser.texts("#outage a")) == links)
 
 
 def wait_until_others_are_known(browser: Browser) -> None:
@@ -78,14 +73,14 @@ def test_charts_show_what_happened_before_the_page_was_opened(browser: Browser, 
     line = "return document.querySelectorAll('.plot')[1].querySelector('.line-2')?.getAttribute('d')"
     wait_until("the write latency of m3 is drawn", lambda: browser.driver.execute_script(line))
     assert all(f"http://{member.endpoint}" in browser.text for member in cluster)
-    assert all(re.fullmatch(r"0\n[\d.]+ m?s\n[\d.]+ m?s", texts(browser, ".values")[at]) for at in (1, 2, 4, 5))
-    assert all(re.match(r"\d\d:\d\d", each) for each in texts(browser, ".times"))
+    assert all(re.fullmatch(r"0\n[\d.]+ m?s\n[\d.]+ m?s", browser.texts(".values")[at]) for at in (1, 2, 4, 5))
+    assert all(re.match(r"\d\d:\d\d", each) for each in browser.texts(".times"))
 
     # In one script, so that no poll redraws the page in between.
-    card, legend = browser.driver.execute_script(
+    row, legend = browser.driver.execute_script(
         "return [document.querySelectorAll('.member')[2].innerText, document.querySelectorAll('.legend')[2].innerText]"
     )
-    assert f"WAL fsync, p99\n{legend.rpartition('m3 ')[2]}\n" in card
+    assert f"\n{legend.rpartition('m3 ')[2]}\nrecent p99" in row
 
     from selenium.webdriver import ActionChains, Keys
 
@@ -93,18 +88,18 @@ def test_charts_show_what_happened_before_the_page_was_opened(browser: Browser, 
     heading = browser.driver.find_element("css selector", ".heading")
     with without_polls(browser):  # a new finding above the charts would move them away from the pointer
         ActionChains(browser.driver).move_to_element(plot).perform()
-        wait_until("every chart shows the time under the pointer", lambda: all(texts(browser, ".moment")))
+        wait_until("every chart shows the time under the pointer", lambda: all(browser.texts(".moment")))
         ActionChains(browser.driver).move_to_element(heading).perform()
-        wait_until("the time is hidden again", lambda: not any(texts(browser, ".moment")))
+        wait_until("the time is hidden again", lambda: not any(browser.texts(".moment")))
 
     minutes, seconds = divmod(int(sample["time"]) % 3600, 60)
 
     def step_back() -> bool:
         plot.send_keys(Keys.ARROW_LEFT)
-        return texts(browser, ".moment")[1].endswith(f":{minutes:02}:{seconds:02}")
+        return browser.texts(".moment")[1].endswith(f":{minutes:02}:{seconds:02}")
 
     wait_until("the sample is selected", step_back)
-    value, unit = texts(browser, ".legend")[1].rpartition("m3 ")[2].split()
+    value, unit = browser.texts(".legend")[1].rpartition("m3 ")[2].split()
     # From 10 ms on, the page shows fewer digits.
     rounding_s = 6e-5 if sample["write_p99_s"] < 0.01 else 6e-4 if unit == "ms" else 0.06
     assert float(value) / (1000 if unit == "ms" else 1) == pytest.approx(sample["write_p99_s"], abs=rounding_s)
@@ -129,7 +124,7 @@ def test_events_survive_the_leader_and_the_page_survives_its_member(browser: Bro
             post(each, "maintenance/status")["header"]["member_id"]: each for each in cluster if each is not leader
         }
         browser.open(leader.endpoint)
-        last_view = ("Leader: orders all writes", "WAL fsync, p99", "was removed.")
+        last_view = ("orders all writes", "WAL fsync, p99", "was removed.")
         browser.wait_for(*last_view)
         leader.kill()
         browser.wait_for(NOT_RESPONDING, *last_view)
@@ -144,7 +139,7 @@ def test_events_survive_the_leader_and_the_page_survives_its_member(browser: Bro
         browser.continue_on(survivor.name, survivor.endpoint)
         assert NOT_RESPONDING not in browser.wait_for(f"{leader.name} is down", elected)
         browser.driver.execute_script("document.querySelector('.events + button').click()")
-        events = texts(browser, ".events td:last-child")[::-1]
+        events = browser.texts(".events td:last-child")[::-1]
         elections = [each for each in events if "was elected" in each]
         assert len(elections) == len(set(elections))
         assert elected in elections
@@ -163,10 +158,10 @@ def test_events_survive_the_leader_and_the_page_survives_its_member(browser: Bro
         leader.start()
         browser.go("#/traffic")
         browser.wait_for("Client")  # the first count has arrived
-        before = texts(browser, "main h1")
+        before = browser.texts("main h1")
         survivor.kill()
         browser.wait_for(NOT_RESPONDING)
-        assert texts(browser, "main h1") == before == ["Traffic"]
+        assert browser.texts("main h1") == before == ["Traffic"]
         script = "return document.querySelector('#outage a')?.hash"
         assert wait_until("the notice has a link", lambda: browser.driver.execute_script(script)) == "#/traffic"
         browser.go(url_of("kept"))
@@ -181,7 +176,7 @@ def test_a_repair_is_shown_while_it_runs_and_afterwards(browser: Browser) -> Non
             for value in ("1000 coins", "later", "last"):
                 client.put("balance", value)
         browser.open(victim.endpoint)
-        browser.wait_for("Last scrub\njust now\nLast repair\nnever")
+        browser.wait_for("just now\tnever")
 
         # A WAL cannot be repaired until all peers respond.
         cluster.kill(victim, absent)
@@ -190,14 +185,14 @@ def test_a_repair_is_shown_while_it_runs_and_afterwards(browser: Browser) -> Non
         victim.spawn()
         assert "Last repair" in browser.wait_for("This member is repairing a corrupt WAL.")
         browser.continue_on("m1", healthy.endpoint)
-        browser.wait_for("m2\n\nOffline: repairing corrupt data from its peers")
-        browser.wait_for("m3\n\nDown")
+        expected = ["Offline\nrepairing corrupt data", "Down\nor partitioned"]
+        wait_until("m2 is offline and m3 is down", lambda: browser.texts(".state")[1:] == expected)
 
         absent.start()
         browser.wait_for("m2 repaired its corrupt WAL in ")
         wait_until(
-            "only the card of m2 shows a repair",
-            lambda: ["Last repair\njust now" in each for each in texts(browser, ".member")] == [False, True, False],
+            "only the row of m2 shows a repair",
+            lambda: browser.texts(".details td:nth-child(5)") == ["never", "just now", "never"],
         )
 
         victim.restart()
@@ -208,7 +203,7 @@ def test_a_repair_is_shown_while_it_runs_and_afterwards(browser: Browser) -> Non
         assert event["text"].endswith(f" from {repair['source']}.")
 
 
-def test_a_stalled_disk_is_shown_on_its_card(browser: Browser, cluster: Cluster) -> None:
+def test_a_stalled_disk_is_shown_in_its_row(browser: Browser, cluster: Cluster) -> None:
     """test_inspect_cluster.py checks that members report it."""
     browser.open(cluster.members[0].endpoint)
     assert "Disk stalled" not in browser.wait_for("Last scrub")
@@ -221,7 +216,7 @@ def test_a_stalled_disk_is_shown_on_its_card(browser: Browser, cluster: Cluster)
         "};"
     )
     browser.wait_for("Disk stalled")
-    assert texts(browser, ".member.stalled h3") == ["m2"]
+    assert browser.texts(".member.stalled th") == ["m2"]
 
 
 def test_links_lead_to_the_http_port_of_another_member(browser: Browser, tmp_path: Path) -> None:
@@ -237,7 +232,7 @@ def test_links_lead_to_the_http_port_of_another_member(browser: Browser, tmp_pat
         serving.kill9()
         browser.continue_on(other.name, f"127.0.0.1:{port}")
         browser.click("Overview")
-        browser.wait_for(f"{serving.name}\n\nDown")
+        wait_until("it is down", lambda: browser.texts(".is-down th") == [serving.name])
     finally:
         cluster.end()
 
@@ -255,7 +250,7 @@ def test_a_user_who_is_not_root_gets_links_to_the_other_members(browser: Browser
         wait_until_others_are_known(browser)
         serving.kill()
         wait_for_links(browser, other)
-        assert texts(browser, "#outage h1") == [NOT_RESPONDING]
+        assert browser.texts("#outage h1") == [NOT_RESPONDING]
 
 
 def test_a_login_to_a_dead_member_shows_links_to_the_others_at_once(browser: Browser) -> None:
@@ -269,7 +264,7 @@ def test_a_login_to_a_dead_member_shows_links_to_the_others_at_once(browser: Bro
             browser.fill("User", "root")
             browser.fill("Password", "secret\n")
             wait_for_links(browser, other)
-            assert texts(browser, "#outage h1") == [NOT_RESPONDING]
+            assert browser.texts("#outage h1") == [NOT_RESPONDING]
 
 
 @pytest.mark.parametrize("flag", ["--console=read-only", "--console=off", "--enable-grpc-gateway=false"])

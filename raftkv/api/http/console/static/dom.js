@@ -18,11 +18,14 @@ function fill(element, attributes, children) {
   return element;
 }
 
-// Replaces the element's children. A focused link keeps the focus, because some views are redrawn every two seconds.
+// Replaces the element's children. A focused link keeps the focus, and a wide table its scroll position, because some
+// views are redrawn every two seconds.
 export function show(element, ...children) {
   const link = element.contains(document.activeElement) && document.activeElement.getAttribute("href");
+  const offsets = [...element.querySelectorAll(".scroll")].map((each) => each.scrollLeft);
   element.replaceChildren();
   fill(element, null, children);
+  element.querySelectorAll(".scroll").forEach((each, at) => { if (offsets[at]) each.scrollLeft = offsets[at]; });
   if (link) [...element.querySelectorAll("a")].find((each) => each.getAttribute("href") === link)?.focus({ preventScroll: true });
 }
 

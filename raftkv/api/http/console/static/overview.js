@@ -1,34 +1,25 @@
 // Cluster health, suggested actions, the members, and their recent past.
 
 import { Unreachable } from "./api.js";
-import { latest } from "./chart.js";
-import { metric, follow, nameOf, state, total } from "./cluster.js";
+import { metric, follow, state, total } from "./cluster.js";
 import { bar, h, show, table, withCode } from "./dom.js";
 import { linkSection } from "./links.js";
-import { fetchSamples, points } from "./samples.js";
-import { ago, counted, duration, inert, milliseconds, size, integer, timestamp } from "./text.js";
-import { charts, events, MEASURES } from "./timeline.js";
-
-const STATES = {
-  leader: "Leader: orders all writes",
-  follower: "Follower: replicates the data and votes",
-  learner: "Learner: replicates the data, but does not vote yet",
-  "no leader": "Cannot reach a leader",
-  down: "Down, or partitioned from its peers",
-  repairing: "Offline: repairing corrupt data from its peers",
-  unreachable: "Unreachable from this member",
-  "not started": "Added, but never started",
-};
+import { detailSection, memberSection } from "./members.js";
+import { fetchSamples } from "./samples.js";
+import { counted, inert, size, integer } from "./text.js";
+import { charts, events } from "./timeline.js";
 
 // Only logging in again helps. Any other error may be transient.
 const wantsUser = (failure) => failure?.needsLogin || failure?.isDenied;
 
 export function overview(root, fail) {
-  const [verdict, figures, members, links, quotas] = [
+  const [verdict, members, advice, figures, quotas, details, links] = [
     h("section", { role: "status" }),
+    h("section", { class: "card members", "aria-label": "Members", hidden: true }),
+    h("section", { "aria-label": "What to do", "aria-live": "polite" }),
     h("section", { class: "figures", "aria-label": "The cluster in numbers" }),
-    h("div", { class: "grid" }),
     h("div"),
+    h("div", { class: "details" }),
     h("div"),
   ];
   const timeline = [charts(), events()];
@@ -41,11 +32,14 @@ export function overview(root, fail) {
     if (text !== message && (error || response)) {
       message = text;
       verdict.className = `verdict ${error ? "attention" : response.verdict}`;
-      show(verdict, h("h1", null, error?.message ?? response.text), !error && findings(response.findings ?? []));
+      show(verdict, headline(error?.message ?? response.text));
+      show(advice, !error && findings(response.findings ?? []));
     }
     if (!response) return;
     show(figures, facts(response.members ?? []));
-    show(members, (response.members ?? []).map((member) => memberCard(member, Number(response.time))));
+    members.hidden = false;
+    show(members, memberSection(response));
+    show(details, detailSection(response));
     show(links, linkSection(response));
     show(quotas, quotaTable(response.quotas ?? []));
     for (const each of timeline) each.draw(response);
@@ -58,12 +52,19 @@ export function overview(root, fail) {
     const news = await Promise.all(all.map((member) => fetchSamples(member, Number(time))));
     if (news.includes(true) && !wantsUser(state.error)) draw();
   };
-  show(root, verdict, figures, h("h2", null, "Members"), members, links, quotas, timeline.map((each) => each.element),
+  // The findings come after the members, which they would otherwise push off the screen just when something is wrong.
+  show(root, verdict, members, advice, figures, quotas, timeline.map((each) => each.element), details, links,
     h("details", null, h("summary", null, "What am I looking at?"),
       h("p", null, "raftkv is a replicated key-value store. Every member has all the data. The leader orders writes, and a write is committed once a majority of members has it on disk. The cluster therefore works while a majority is up and connected, and no acknowledged write is lost.")));
   // The error may predate the login, so wait for the next response.
   if (!wantsUser(state.error)) update();
   return follow(update);
+}
+
+// The first sentence is the verdict, and the others explain it.
+function headline(text) {
+  const end = text.indexOf(". ") + 1 || text.length;
+  return h("h1", null, text.slice(0, end), h("span", { class: "rest" }, text.slice(end)));
 }
 
 function facts(members) {
@@ -81,7 +82,7 @@ function fact(number, name, link) {
 }
 
 function findings(found) {
-  return found.length > 0 && h("ul", { class: "findings" }, found.map((each) =>
+  return found.length > 0 && h("ul", { class: "card findings" }, found.map((each) =>
     h("li", { class: each.level }, h("strong", null, withCode(each.text)), " ", withCode(each.remedy),
       each.command && h("div", { class: "command" },
         each.is_there ? `Run on the host of ${each.member}: ` : "Run: ", h("code", null, each.command), copyButton(each.command)))));
@@ -95,34 +96,6 @@ const copyButton = (text) => navigator.clipboard && h("button", {
   },
 }, "Copy");
 
-function memberCard(member, now) {
-  const quota = Number(member.quota_bytes ?? 0);
-  const store = Number(member.store_bytes ?? 0);
-  const row = (name, value, title) => [h("dt", { title }, name), h("dd", null, value)];
-  const urls = (name, list) => list?.length > 0 && row(name, list.map((url) => h("div", null, url)));
-  const sampled = (name, otherwise) =>
-    row(MEASURES[name].title, milliseconds(latest(points(member, name), now) ?? otherwise), MEASURES[name].explanation);
-  const past = (time, otherwise) => (time ? h("span", { title: timestamp(time) }, ago(now - Number(time))) : otherwise);
-  return h("section", { class: `card member ${member.state.replaceAll(" ", "-")}${member.is_disk_stalled ? " stalled" : ""}` },
-    h("h3", null, nameOf(member)),
-    h("p", null, STATES[member.state] ?? member.state),
-    member.is_disk_stalled && h("p", null, h("strong", null, "Disk stalled: cannot apply changes")),
-    h("dl", { class: "addresses" }, urls("Client URL", member.client_urls), urls("Peer URL", member.peer_urls)),
-    member.error
-      ? member.state !== "repairing" && h("p", { class: "quiet" }, member.error)
-      : h("dl", null,
-        row("Store", quota ? bar(store / quota, `${size(store)} of ${size(quota)}`, store / quota > 0.8 ? "full" : "") : size(store),
-          "At the quota, the cluster rejects puts"),
-        row("Apply lag", Number(member.entries_behind ?? 0) ? `${integer(member.entries_behind)} entries` : "up to date",
-          "Committed entries that this member has not applied yet"),
-        sampled("sync_p99_s"),
-        sampled("round_trip_s", member.round_trip_s),
-        row("Last scrub", past(member.last_scrub_time, "none yet"), "The last check of all stored data against its checksums, since the member started"),
-        row("Last repair", past(member.last_repair_time, "never"), "When it last replaced corrupt data with a copy from a peer"),
-        Number(member.certificate_end_s ?? 0) > 0 && row("Certificate", expiry(member.certificate_end_s), "Renew it before it expires"),
-        row("Version", member.version.split("+")[0], member.version)));
-}
-
 function quotaTable(quotas) {
   const usage = (used, limit, format) => {
     const share = Number(used ?? 0) / Number(limit ?? 0);
@@ -135,8 +108,3 @@ function quotaTable(quotas) {
       quotas.map((each) => [each.prefix, usage(each.used_bytes, each.max_bytes, size), usage(each.used_keys, each.max_keys, integer)])),
   ];
 }
-
-const expiry = (seconds) => {
-  const left = Number(seconds) - Date.now() / 1000;
-  return left > 0 ? `expires in ${duration(left)}` : "expired";
-};

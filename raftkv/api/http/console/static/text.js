@@ -37,7 +37,7 @@ export function size(bytes) {
 export const counted = (number, name) => `${integer(number)} ${name}${Number(number) === 1 ? "" : "s"}`;
 export const rate = (value) => (value === null || value === undefined ? "–" : value >= 10 || value === 0 ? integer(value) : value.toFixed(1));
 export const milliseconds = (seconds) =>
-  (!seconds ? "–" : seconds >= 1 ? `${seconds.toFixed(1)} s` : `${(seconds * 1000).toFixed(seconds < 0.01 ? 1 : 0)} ms`);
+  (!seconds ? "–" : seconds >= 1 ? `${seconds.toFixed(1)} s` : `${(seconds * 1000).toFixed(seconds < 0.00995 ? 1 : 0)} ms`);
 export const hex = (id) => BigInt(id ?? 0).toString(16);
 
 export function timestamp(seconds) {

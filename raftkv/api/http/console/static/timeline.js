@@ -8,7 +8,7 @@ import { ago, milliseconds, rate, timestamp } from "./text.js";
 
 const RATE = { format: rate, least: 2 };
 const LATENCY = { format: milliseconds, least: 0.002 };
-export const MEASURES = {
+const MEASURES = {
   writes_per_s: { ...RATE, title: "Writes per second", explanation: "Keys put or deleted in the cluster." },
   write_p99_s: { ...LATENCY, title: "Write latency, p99", explanation: "From arrival until applied or timed out." },
   sync_p99_s: { ...LATENCY, title: "WAL fsync, p99", explanation: "Every write waits for it. Below 10 ms is good." },
