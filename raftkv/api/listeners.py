@@ -294,6 +294,7 @@ class Serving:
         """Launchers and test harnesses wait for these messages, so they are etcd's, to the letter."""
         names = ("client_urls", Purpose.CLIENT), ("http_urls", Purpose.HTTP), ("metrics_urls", Purpose.PROBES)
         fields = {name: urls for name, purpose in names if (urls := self.urls(purpose))}
+        _log.info("grpc service status changed", extra={"kv": {"service": "", "status": "SERVING"}})
         _log.info("ready to serve client requests", extra={"kv": fields})
         for url in map(Url.parse, self.urls(Purpose.CLIENT) + self.urls(Purpose.HTTP)):
             how = "securely" if url.is_tls else "insecurely; this is strongly discouraged!"

@@ -134,6 +134,7 @@ def test_lines_that_launchers_wait_for(host, scheme, line):
         line,
     ]
     assert [text for text in re.findall(r'"msg":"(.*?)"', log) if text in expected] == expected
+    assert '"status":"SERVING"' in log  # Testcontainers waits for this
 
 
 def test_signals_that_etcd_ignores_reach_neither_a_member_nor_its_children(host):
