@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import os
+import re
+import shlex
 from typing import Final
 
+from raftkv.observability.health.commands import COMPOSE, SUPERVISOR_VARIABLE, Caller, Commands, Supervisor
 from raftkv.rpc import causes
 
 _NO_SERVER: Final = (
@@ -72,7 +76,21 @@ _REMEDIES: Final = (
 def remedy(text: str) -> str:
     """The advice for an error with this text, or an empty string."""
     lowered = text.lower()
-    return next((advice for part, advice in _REMEDIES if part.lower() in lowered), "")
+    return _for_compose(next((advice for part, advice in _REMEDIES if part.lower() in lowered), ""))
+
+
+def _for_compose(advice: str) -> str:
+    """Rewrites the commands for the host, if this process runs in a container of a Compose cluster."""
+    supervisor = Supervisor.parse(os.environ.get(SUPERVISOR_VARIABLE))
+    if supervisor.kind != COMPOSE:
+        return advice
+    commands = Commands(supervisor, Caller(service=os.environ.get("ETCD_NAME", "")))
+
+    def on_host(found: re.Match[str]) -> str:
+        words = shlex.split(found[1].replace("endpoint health --cluster", "status"))  # it also shows the links
+        return f"`{commands.control('start') if words == ['serve'] else commands.client(*words)}`"
+
+    return re.sub("`raftkv (.*?)`", on_host, advice)
 
 
 def described(error: Exception) -> str:

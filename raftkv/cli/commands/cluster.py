@@ -20,7 +20,7 @@ from raftkv.config.durations import parse_duration
 from raftkv.errors import StartError, UsageError
 from raftkv.system.launcher.process import tail
 from raftkv.system.remedies import remedy_for
-from raftkv.tools.devcluster import faults, launcher, proxies
+from raftkv.tools.devcluster import launcher, proxies
 from raftkv.tools.devcluster.directory import (
     DEFAULT_BASE_PORT,
     DEFAULT_SIZE,
@@ -29,6 +29,7 @@ from raftkv.tools.devcluster.directory import (
     locked,
     reject_taken_ports,
 )
+from raftkv.tools.devcluster.faults import Network, between, links_of
 from raftkv.tools.devcluster.hints import DEFAULT_DIR, on_other_ports, typed, what_next
 from raftkv.tools.devcluster.processes import State
 from raftkv.tools.devcluster.toxiproxy import ComposeNetwork
@@ -309,19 +310,19 @@ def _stop_members(cluster: LocalCluster, members: Sequence[LocalMember]) -> None
 @_subcommand
 def isolate(args: ParsedArgs) -> None:
     with _changing_links(args) as network:
-        network.cut(faults.between(network, [[member] for member in args.positional]))
+        network.cut(between(network, [[member] for member in args.positional]))
 
 
 @_subcommand
 def split(args: ParsedArgs) -> None:
     with _changing_links(args) as network:
-        network.cut(faults.between(network, [side.split(",") for side in args.positional]))
+        network.cut(between(network, [side.split(",") for side in args.positional]))
 
 
 @_subcommand
 def cut(args: ParsedArgs) -> None:
     with _changing_links(args) as network:
-        network.cut(faults.links_of(network, args.positional))
+        network.cut(links_of(network, args.positional))
 
 
 @_subcommand
@@ -335,7 +336,7 @@ def delay(args: ParsedArgs) -> None:
     if delay_ms and not 1 <= delay_ms <= MAX_DELAY_MS:
         raise invalid
     with _changing_links(args) as network:
-        network.delay(faults.links_of(network, members), round(delay_ms))
+        network.delay(links_of(network, members), round(delay_ms))
 
 
 @_subcommand
@@ -345,20 +346,29 @@ def heal(args: ParsedArgs) -> None:
 
 
 @_subcommand
+def faults(args: ParsedArgs) -> None:
+    _say_faults(_network(args))
+
+
+@_subcommand
 def leader(args: ParsedArgs) -> None:
     _say(_network(args).leader())
 
 
 @contextmanager
-def _changing_links(args: ParsedArgs) -> Iterator[faults.Network]:
+def _changing_links(args: ParsedArgs) -> Iterator[Network]:
     """Prints all faults afterwards, including earlier ones."""
     network = _network(args)
     with nullcontext() if args["toxiproxy"] else locked(args["dir"]):
         yield network
+    _say_faults(network)
+
+
+def _say_faults(network: Network) -> None:
     _say("\n".join(network.faults().lines()) or "no link is cut or delayed")
 
 
-def _network(args: ParsedArgs) -> faults.Network:
+def _network(args: ParsedArgs) -> Network:
     return ComposeNetwork(args["toxiproxy"]) if args["toxiproxy"] else proxies.LocalNetwork(_open(args))
 
 

@@ -20,6 +20,8 @@ LOCAL: Final = "cluster"
 """`raftkv cluster`."""
 _SUPERVISOR: Final = re.compile(rf"({SYSTEMD}|{COMPOSE}):(\w[\w.-]*)|{LOCAL}", re.ASCII)
 
+_COMPOSE_PROJECTS: Final = ("raftkv", "raftkv5", "raftkv-tls")
+"""deploy/cluster.sh finds these by itself."""
 # As in deploy/Dockerfile and deploy/compose.tls.yaml.
 _COMPOSE_DATA_DIR: Final = "/var/lib/raftkv"
 _COMPOSE_TLS: Final = ("--cacert=/etc/raftkv/ca.pem", "--cert=/etc/raftkv/cert.pem", "--key=/etc/raftkv/key.pem")
@@ -86,6 +88,18 @@ class Commands:
         if self.kind == LOCAL:
             return self._cluster(action, *members)
         return f"systemctl {action} {self._name}" if self.kind == SYSTEMD else ""
+
+    def heal(self) -> str:
+        """Restores the links that were cut or delayed on purpose."""
+        if self.kind == COMPOSE:
+            project = "" if self._name in _COMPOSE_PROJECTS else f"COMPOSE_PROJECT_NAME={self._name} "
+            return f"{project}deploy/cluster.sh heal"
+        return self._cluster("heal") if self.kind == LOCAL else ""
+
+    def resume(self, member: str) -> str:
+        if self.kind == COMPOSE:
+            return self._compose("unpause", member)
+        return self._cluster("resume", member) if self.kind == LOCAL else ""
 
     def disk_usage(self, member: str) -> str:
         return self._compose("exec", member, "df", "-h") if self.kind == COMPOSE else "df -h"

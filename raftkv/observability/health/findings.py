@@ -172,8 +172,8 @@ def _no_quorum(view: ClusterView, commands: Commands) -> Iterator[Finding]:
             "The leader cannot reach a majority."
             if view.leader_id
             else "There is no leader, although enough members are up.",
-            "If this lasts longer than a few seconds, the members cannot reach each other: test the network from each "
-            "of them.",
+            f"{_heal(commands)}If this lasts longer than a few seconds, the members cannot reach each other: test the "
+            "network from each of them.",
             _test_network(view, first, commands),
             first.name,
             is_there=True,
@@ -198,7 +198,8 @@ def _minority(view: ClusterView, commands: Commands) -> Finding:
     if not commands.is_remote and not view.is_from_member:  # on one machine, no network hides them from a client
         return Finding(Level.DOWN, text, remedy, _start(silent, commands), _names(silent))
     here = next((each for each in view.members if each.report is not None), silent[0])
-    return Finding(Level.DOWN, text, remedy, _test_network(view, here, commands), here.name, is_there=True)
+    command = _test_network(view, here, commands)
+    return Finding(Level.DOWN, text, _heal(commands) + remedy, command, here.name, is_there=True)
 
 
 def _broken_links(view: ClusterView, commands: Commands) -> Iterator[Finding]:
@@ -212,7 +213,7 @@ def _broken_links(view: ClusterView, commands: Commands) -> Iterator[Finding]:
         cuts = "; ".join(f"{source.name} cannot reach {_names(targets)}" for source, targets in unreached if targets)
         text = f"Links between running members are down: {cuts}."
     source = max((each.source for each in broken), key=lambda member: sum(each.source is member for each in broken))
-    remedy = (
+    remedy = _heal(commands) + (
         "Check firewalls, proxies, DNS, the MTU and peer certificates; the members' logs give the reason. They "
         "reconnect by themselves. Until then, stopping a member may stop all writes."
     )
@@ -222,7 +223,7 @@ def _broken_links(view: ClusterView, commands: Commands) -> Iterator[Finding]:
 def _faulty_links(view: ClusterView, commands: Commands) -> Iterator[Finding]:
     if faulty := [each for each in links(view) if each.fault]:
         listed = "; ".join(f"{each.source.name} to {each.target.name} is {each.fault}" for each in faulty)
-        remedy = (
+        remedy = _heal(commands) + (
             "An unstable link keeps reconnecting: check proxies, firewalls, the MTU, and whether a member keeps "
             "restarting. A congested one needs more bandwidth, unless a member is just catching up."
         )
@@ -240,6 +241,17 @@ def _start(members: Sequence[MemberView], commands: Commands) -> str:
     """A process that is paused or hangs counts as running, so `start` would do nothing."""
     may_hang = any(_timed_out(each) for each in members)
     return commands.control("restart" if may_hang else "start", *(each.name for each in members))
+
+
+def _heal(commands: Commands) -> str:
+    """The first sentence of a remedy for the network. In a development cluster, the fault is usually injected."""
+    heal = commands.heal()
+    return f"If links were cut or delayed on purpose, `{heal}` restores them. " if heal else ""
+
+
+def _to_resume(name: str, commands: Commands) -> str:
+    resume = commands.resume(name)
+    return f" (`{resume}` resumes it)" if resume else ""
 
 
 def _test_network(view: ClusterView, source: MemberView, commands: Commands) -> str:
@@ -385,7 +397,7 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
         yield Finding(
             attention,
             f"{name} has no leader, but other members do. It is partitioned from the leader.",
-            f"Test the network from {name}. Its logs show why it cannot reach a peer.",
+            f"{_heal(commands)}Test the network from {name}. Its logs show why it cannot reach a peer.",
             _test_network(view, member, commands),
             name,
             is_there=True,
@@ -463,8 +475,8 @@ def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> F
         return Finding(
             Level.ATTENTION,
             f"{name} is connected to its peers, but unreachable from here: {member.error}.",
-            "It may be paused or still starting. If not, check the firewall, and that it advertises an address that "
-            "clients can reach.",
+            f"It may be paused{_to_resume(name, commands)} or still starting. If not, check the firewall, and that it "
+            "advertises an address that clients can reach.",
             "",
             name,
         )
@@ -474,6 +486,8 @@ def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> F
     where = f" on {', '.join(sorted(hosts))}" if commands.is_remote else ""
     start = "Start" if is_down else "If it is running, repair the network to it. Otherwise start"
     remedy = f"{start} it{where}, and it will catch up."
+    if not is_down and view.is_from_member:  # injected faults never affect clients
+        remedy = _heal(commands) + remedy
     if view.leader_id:  # without one, members cannot be changed
         remedy += f" If its data is lost: `{_replace(member, commands)}`"
     text = f"{name} is {'down' if is_down else 'down or partitioned'}: {error}."
@@ -517,7 +531,7 @@ def _slow(view: ClusterView, member: MemberView, commands: Commands) -> Iterator
         yield Finding(
             Level.ATTENTION,
             f"A round trip from {member.name} to a peer takes {trip_s * 1000:.0f} ms.",
-            "Move the members closer together, or use longer timeouts. Measure from its machine.",
+            f"{_heal(commands)}Move the members closer together, or use longer timeouts. Measure from its machine.",
             _test_network(view, member, commands),
             member.name,
             is_there=True,

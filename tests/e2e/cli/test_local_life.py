@@ -169,7 +169,7 @@ def test_network_faults_in_a_cluster_that_was_created_without_proxies(shell: She
 
     proxy = json.loads((shell.directory / f"raftkv.cluster/proxies/{first}.pid").read_text())
     os.kill(proxy["pid"], signal.SIGKILL)  # `heal` restarts it
-    assert shell.cluster("heal") == "no link is cut or delayed\n"
+    assert shell.cluster("heal") == shell.cluster("faults") == "no link is cut or delayed\n"
     wait_until("it has caught up", lambda: (row := shell.member(first))["role"] and row["lag"] == 0)
 
     shell.cluster("delay", "50ms")

@@ -17,6 +17,7 @@ from raftkv.observability.health.commands import Caller, Commands, Supervisor
 from raftkv.observability.health.findings import findings
 from raftkv.observability.health.metrics import Metrics
 from raftkv.observability.health.view import Alarm, ClusterView, Outage
+from raftkv.tools.remedies import remedy
 from tests.support.cli import command_of, parse
 from tests.support.health_views import NOW_S, down, healthy, view
 
@@ -74,6 +75,8 @@ def check_raftkv(*argv: str) -> None:
 
 
 def check(line: str, supervisor: str | None) -> None:
+    if line == "COMPOSE_PROJECT_NAME=blue deploy/cluster.sh heal" and supervisor == "compose:blue":
+        return
     program, *words = shlex.split(line.removeprefix("RAFTKV_CLUSTER_STATE=existing "))
     if program == "raftkv":
         assert words[0] != "cluster" or supervisor == "cluster"
@@ -109,6 +112,31 @@ def test_every_suggested_command_is_valid(supervisor: str | None, scheme: str) -
     for part in ("replace", "promote", "compact", " du ", "defrag", "disarm", "rebuild", "disk", "network", "df -h"):
         assert any(part in line for line in lines), part
     assert any(" start " in line for line in lines) == (supervisor is not None)
+
+
+@pytest.mark.parametrize(
+    ("supervisor", "heal"),
+    [("compose:raftkv5", "`deploy/cluster.sh heal`"), ("cluster", "`raftkv cluster heal --dir=DIR`"), (None, "")],
+)
+def test_advice_about_links_names_heal_where_faults_can_be_injected(supervisor: str | None, heal: str) -> None:
+    page = {"supervisor": supervisor}
+    majority = [healthy(number, page=page, cannot_reach=[3]) for number in (1, 2)]
+    isolated = healthy(3, page=page, cannot_reach=[1, 2], leader=0)
+    for state in (
+        view(*majority, isolated),
+        view(*majority, down(3), is_from_member=True),
+        view(down(1), down(2), isolated, leader=0, is_from_member=True),
+        view(healthy(1, page=page | {"peers": [{"mean_rtt_s": 0.2}]})),
+    ):
+        advice = findings(state, NOW_S, Caller())[0].remedy
+        assert heal in advice if heal else " heal" not in advice
+
+
+def test_advice_from_a_compose_container_runs_on_the_host(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RAFTKV_SUPERVISOR", "compose:blue")
+    monkeypatch.setenv("ETCD_NAME", "node1")
+    assert "`docker compose -p blue exec node1 raftkv status`" in remedy("context deadline exceeded")
+    assert "`docker compose -p blue start`" in remedy("connection refused")
 
 
 @pytest.mark.parametrize("text", ["systemd:a; reboot", "systemd:--all", "compose:", "runit:x", "cluster\n", 7, None])

@@ -85,6 +85,7 @@ CLUSTER: Final = Group(
             _TOXIPROXY,
         ),
         _cluster_command("heal", "", "Restore all links that are cut or delayed", _TOXIPROXY),
+        _cluster_command("faults", "", "List the links that are cut or delayed", _TOXIPROXY),
         _cluster_command("leader", "", "Print the name of the leader", _TOXIPROXY),
         _cluster_command("restart", "MEMBER...", "Stop members and start them again"),
         _cluster_command("stop", "[MEMBER...]", "Shut down the named members, or all of them, and keep their data"),
