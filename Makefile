@@ -21,7 +21,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 
-.PHONY: help setup run cluster cluster-stop test test-all coverage compiled compatibility lint format proto client lock bench kubernetes kubeadm chaos sim differential upstream release-check release-data dist images smoke docs clean
+.PHONY: help setup run cluster cluster-stop test test-all coverage compiled compatibility lint format proto client lock bench kubernetes kubeadm chaos sim differential upstream release-check release-data dist images test-images smoke docs clean
 
 help:           ## Show this list
 	@grep -hE '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*##/\t/' | expand -t 14
@@ -128,11 +128,19 @@ dist: setup     ## Build the source package, the pure wheel and a compiled manyl
 	@PATH="$(CURDIR)/$(BIN):$$PATH" auditwheel repair --wheel-dir dist build/wheel/*.whl
 	@ls dist
 
-images:         ## Build the images raftkv:local and raftkv-etcd:local, and save them in build/images (needs Docker or root)
-	@mkdir -p build/images
-	@deploy/with-docker.sh sh -ec 'for image in raftkv raftkv-etcd; do \
-	  docker build -f deploy/Dockerfile --target $${image#raftkv-} -t $$image:local .; \
-	  docker save -o build/images/$$image.tar $$image:local; done'
+# $(1): the directory for the archives, $(2): flags of the build
+SAVE_IMAGES = sh -ec 'rm -rf $(1); mkdir -p $(1); for image in raftkv raftkv-etcd; do \
+	  docker build $(2) -f deploy/Dockerfile --target $${image\#raftkv-} -t $$image:local .; \
+	  docker save -o $(1)/$$image.tar $$image:local; done'
+
+# --pull: a local image may have the name of the published base, and other content.
+images:         ## Build raftkv:local and raftkv-etcd:local on the published base, and save them in build/images (needs Docker)
+	@[ -z "$$RAFTKV_BASE" ] && docker info >/dev/null 2>&1 || \
+	  { echo "make images needs a running Docker with a registry, and no RAFTKV_BASE. For tests: make test-images" >&2; exit 1; }
+	@$(call SAVE_IMAGES,build/images,--pull)
+
+test-images:    ## The same for tests only, in build/test-images: without Docker, as root, on a stand-in base
+	@deploy/with-docker.sh $(call SAVE_IMAGES,build/test-images,$${RAFTKV_BASE:+--build-arg BASE=$$RAFTKV_BASE})
 
 smoke: setup    ## Test the images, and a Compose cluster under faults (needs Docker or root; SMOKE=5, SMOKE="3 --tls")
 	@deploy/with-docker.sh sh -ec '$(BIN)/python -m pytest -m docker tests/e2e/deploy/test_images.py tests/e2e/deploy/test_compose_files.py; \

@@ -7,7 +7,7 @@
 # in its own network namespace, and runs the command there. That daemon has no registry and no route out. It gets
 # stand-ins for the base image (Debian with its Python), for Toxiproxy's (built with Go) and for Prometheus' (Debian's),
 # but none for Grafana's. Builds install their packages from a server inside the namespace. Images and downloads stay in
-# ~/.cache/raftkv-docker.
+# ~/.cache/raftkv-docker. The stand-in base trusts that server, so it is only for tests: its name is in RAFTKV_BASE.
 set -euo pipefail
 
 [ $# != 0 ] || { sed -n '2,/^set /s/^# \{0,1\}//p' "$0"; exit 2; }
@@ -18,6 +18,7 @@ CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/raftkv-docker
 BASE=$(sed -n 's/^ARG BASE=//p' "$DEPLOY/Dockerfile")
 TOXIPROXY=$(sed -n 's/^ *image: \(.*toxiproxy:.*\)/\1/p' "$DEPLOY/compose.yaml")
 PROMETHEUS=$(sed -n 's/^ *image: \(.*prometheus:.*\)/\1/p' "$DEPLOY/compose.yaml")
+STAND_IN=raftkv-stand-in-for-tests:${BASE#*:}
 BRIDGE=172.17.0.1 # the daemon's own address on its default network
 
 log() { echo "with-docker: $*" >&2; }
@@ -79,9 +80,13 @@ start() {
 }
 
 import_stand_ins() {
-  if ! docker image inspect "$BASE" >/dev/null 2>&1; then
+  if docker image inspect "$BASE" >/dev/null 2>&1; then # an older cache has the stand-in under the real name
+    docker tag "$BASE" "$STAND_IN"
+    docker rmi "$BASE" >/dev/null
+  fi
+  if ! docker image inspect "$STAND_IN" >/dev/null 2>&1; then
     docker import base.tar raftkv-debian >/dev/null
-    docker build -q -t "$BASE" - >/dev/null <<EOF
+    docker build -q -t "$STAND_IN" - >/dev/null <<EOF
 FROM raftkv-debian
 ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
     PIP_NO_INDEX=1 PIP_FIND_LINKS=http://$BRIDGE:8000/wheels/ PIP_TRUSTED_HOST=$BRIDGE
@@ -94,7 +99,7 @@ EOF
   if ! docker image inspect "$PROMETHEUS" >/dev/null 2>&1; then
     install -D -t "$RUN/prometheus" "$(command -v prometheus)" "$(command -v promtool)"
     docker build -q -t "$PROMETHEUS" -f - "$RUN/prometheus" >/dev/null <<EOF
-FROM $BASE
+FROM $STAND_IN
 COPY prometheus promtool /usr/bin/
 RUN install -d -o nobody /prometheus
 USER nobody
@@ -125,7 +130,7 @@ trap 'exit 130' INT TERM
 # Debian's client can use the daemon's own BuildKit; newer clients need a plugin for that.
 mkdir "$RUN/bin" && ln -s /usr/bin/docker "$RUN/bin"
 export DOCKER_HOST=unix://$RUN/docker.sock DOCKER_CONFIG=$CACHE/config DOCKER_BUILDKIT=1 PATH=$RUN/bin:$PATH
-export NO_REGISTRY=1 # for cluster.sh
+export NO_REGISTRY=1 RAFTKV_BASE=$STAND_IN # for cluster.sh, and for builds
 start
 import_stand_ins
 docker system prune --force --filter until=24h >/dev/null

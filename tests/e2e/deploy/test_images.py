@@ -1,6 +1,7 @@
 """The images of deploy/Dockerfile, built and run. `make smoke` runs these tests, also where no Docker is installed."""
 
 import json
+import os
 import subprocess
 
 import pytest
@@ -21,7 +22,8 @@ def docker(*words, check=True):
 
 def build(*flags):
     skip_without_docker()
-    return docker("build", "--quiet", "-f", DEPLOY / "Dockerfile", *flags, DEPLOY.parent)
+    base = [f"--build-arg=BASE={name}"] if (name := os.environ.get("RAFTKV_BASE")) else []
+    return docker("build", "--quiet", "-f", DEPLOY / "Dockerfile", *base, *flags, DEPLOY.parent)
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""Runs kubeadm and real kubelets on the images of `make images`, in namespaces of this machine. Needs root."""
+"""Runs kubeadm and real kubelets on the images of `make test-images`, in namespaces of this machine. Needs root."""
 
 import argparse
 import signal
@@ -35,15 +35,15 @@ def main():
     parser.add_argument(
         "--programs", type=Path, metavar="DIR", help="has the programs of Kubernetes and coredns (default: conda-forge)"
     )
-    parser.add_argument("--no-build", action="store_true", help="use the images that are in build/images")
+    parser.add_argument("--no-build", action="store_true", help="use the images that are in build/test-images")
     arguments = parser.parse_args()
     if unknown := [name for name in arguments.scenarios if name not in SCENARIOS]:
         parser.error(f"there is no scenario {unknown[0]!r}; choose from {', '.join(SCENARIOS)}")
     if reason := missing_requirement(arguments.programs):
         sys.exit(f"make kubeadm cannot run: {reason}")
     # Not a prerequisite in the Makefile: the build takes minutes, and the checks above should come first.
-    if not arguments.no_build and subprocess.run(["make", "-C", ROOT, "images"]).returncode:
-        sys.exit("make kubeadm cannot run: `make images` failed")
+    if not arguments.no_build and subprocess.run(["make", "-C", ROOT, "test-images"]).returncode:
+        sys.exit("make kubeadm cannot run: `make test-images` failed")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # clean up as after Ctrl-C
     try:
         supplies = gather(arguments.programs)

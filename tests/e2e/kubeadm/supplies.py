@@ -50,7 +50,7 @@ def gather(programs):
     version = subprocess.check_output([programs / "kubeadm", "version", "-o", "short"], text=True).strip()
     rootfs = _once(f"rootfs-{version}", lambda target: _bootstrap_debian(target, programs))
     others = _once(f"images-{version}-etcd-{etcd.VERSION}", lambda target: _write_images(target, programs))
-    archives = [*others.iterdir(), *(ROOT / "build" / "images").glob("*.tar")]
+    archives = [*others.iterdir(), *(ROOT / "build" / "test-images").glob("*.tar")]
     return Supplies(version, rootfs, {archive.stem: archive for archive in archives})
 
 
