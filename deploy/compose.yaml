@@ -25,6 +25,8 @@ x-node: &node
   # starting.
   init: true
   stop_grace_period: 30s
+  # Your own settings, as lines such as ETCD_ELECTION_TIMEOUT=2000. Those under `environment` take precedence.
+  env_file: [{path: "${RAFTKV_SETTINGS:-members.env}", required: false}]
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
@@ -66,6 +68,7 @@ services:
     build:
       context: ..
       dockerfile: deploy/Dockerfile
+      args: {BASE: "${RAFTKV_BASE:-python:3.11-slim-bookworm}"}
     environment:
       <<: *cluster
       ETCD_NAME: node1

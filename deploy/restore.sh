@@ -1,28 +1,57 @@
 #!/usr/bin/env bash
 # Restores a backup to all members of a Compose project.
 #
-#   deploy/restore.sh backup.db [FLAGS OF docker compose]
-#   deploy/restore.sh backup.db -f deploy/compose.5.yaml      without flags: -f deploy/compose.yaml
+#   deploy/restore.sh backup.db                            to the cluster that deploy/cluster.sh controls
+#   deploy/restore.sh backup.db FLAGS OF docker compose    for example -p blue -f deploy/compose.5.yaml
 #
 # First it creates the new data of every member, while the cluster keeps serving. Then it stops all members and starts
 # them with the new data. The old data stays in each volume, in a directory `before-...`.
 #
-#   COMPOSE   the command; default `docker compose`
+#   COMPOSE_PROJECT_NAME, COMPOSE, DOCKER   as for deploy/cluster.sh
 set -euo pipefail
 
 if [ $# = 0 ] || [[ $1 == -* ]]; then
   sed -n '2,/^set /s/^# \{0,1\}//p' "$0"
   exit 2
 fi
+# shellcheck source=deploy/project.sh
+. "$(dirname "$0")/project.sh"
 BACKUP=$1
 shift
-[ $# != 0 ] || set -- -f "$(dirname "$0")/compose.yaml"
-FLAGS=("$@")
 STAMP=$(date -u +%Y%m%dT%H%M%SZ)
 
-compose() { ${COMPOSE:-docker compose} "${FLAGS[@]}" "$@"; }
+choose_started_files() { # those that the members were started with, if they still exist
+  local id file files
+  choose_files "$(data_size)"
+  id=$(container node1)
+  [ "$id" ] || return 0
+  IFS=, read -ra files <<<"$(docker inspect -f "{{index .Config.Labels \"$LABEL.project.config_files\"}}" "$id")"
+  [ "${files[0]:-}" ] || return 0
+  for file in "${files[@]}"; do [ -r "$file" ] || return 0; done
+  FILES=()
+  for file in "${files[@]}"; do FILES+=(-f "$file"); done
+}
+
+choose_project() { # FLAG...: sets PROJECT and FILES
+  local running
+  if [ $# = 0 ]; then
+    find_project "$BACKUP"
+    : "${PROJECT:=raftkv}"
+    check_project
+    choose_started_files
+    return
+  fi
+  FILES=("$@")
+  PROJECT=$(${COMPOSE:-docker compose} "$@" config | sed -n 's/^name: //p' | tr -d "\"'") || fail "Compose rejects the flags"
+  check_project
+  running=$(projects | head -1)
+  # A project that is named only by its file is probably not the one meant while another one runs.
+  [ -z "$running" ] || [ "$(members)${COMPOSE_PROJECT_NAME:-}" ] || [[ " $*" == *" -p"* || " $*" == *" --project-name"* ]] ||
+    fail "these flags select $PROJECT, but $running is running. Omit them to restore $running, or add -p $PROJECT"
+}
+
 in_volume() { # MEMBER SCRIPT: with the member's settings, in its data directory; $0 is STAMP
-  compose run --rm --no-deps -T --entrypoint sh "$1" -c "$2" "$STAMP"
+  compose "${FILES[@]}" run --rm --no-deps -T --entrypoint sh "$1" -c "$2" "$STAMP"
 }
 
 # The backup comes through a pipe, because the user in the container may not be able to read the file.
@@ -45,8 +74,13 @@ if [ -e member ]; then mkdir "before-$0"; mv member "before-$0"; fi
 mv restored/member member
 rm -r restored'
 
-[ -r "$BACKUP" ] || { echo "restore: $BACKUP cannot be read" >&2; exit 1; }
-MEMBERS=$(compose config --services | grep -E '^node[0-9]+$' | sort)
+[ -r "$BACKUP" ] || fail "$BACKUP cannot be read"
+need_docker
+choose_project "$@"
+MEMBERS=$(compose "${FILES[@]}" config --services | grep -E '^node[0-9]+$' | sort) || fail "the files define no members"
+case $(grep -c . <<<"$MEMBERS"):$(data_size) in
+  3:5 | 5:3) fail "$PROJECT has the data of $(data_size) members, but the files define another number. Omit the -f flags" ;;
+esac
 for member in $MEMBERS; do
   in_volume "$member" "$PREPARE" <"$BACKUP" || {
     for prepared in $MEMBERS; do in_volume "$prepared" "$CLEAN" </dev/null || true; done
@@ -56,7 +90,7 @@ for member in $MEMBERS; do
   echo "$member: new data is ready"
 done
 # shellcheck disable=SC2086
-compose stop $MEMBERS
+compose "${FILES[@]}" stop $MEMBERS
 for member in $MEMBERS; do
   in_volume "$member" "$SWAP" </dev/null || {
     echo "restore: $member cannot switch to its new data, and the cluster is stopped. Run this command again." >&2
@@ -64,5 +98,6 @@ for member in $MEMBERS; do
   }
 done
 # shellcheck disable=SC2086
-compose up -d --wait $MEMBERS
-echo "All members serve the restored data. The old data is in before-$STAMP in each volume."
+compose "${FILES[@]}" up -d --wait $MEMBERS ||
+  fail "the members have the restored data, but are not ready. See '$(typed faults)' and '$(typed logs)'"
+echo "All members of $PROJECT serve the restored data. The old data is in before-$STAMP in each volume."

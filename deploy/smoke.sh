@@ -44,8 +44,10 @@ for ((i = 1; i <= SIZE; i++)); do
   export "RAFTKV_PORT_$i=$((BASE_PORT + i))"
 done
 export RAFTKV_TOXIPROXY_PORT=$((BASE_PORT + 6)) RAFTKV_PROMETHEUS_PORT=$((BASE_PORT + 7)) RAFTKV_GRAFANA_PORT=$((BASE_PORT + 8))
+export RAFTKV_SETTINGS=none # not the developer's members.env
 
 log() { printf '[%4d s] %s\n' $((SECONDS - STARTED)) "$*"; }
+lines() { wc -l | tr -d ' '; } # BSD's pads the number
 cannot() { echo "smoke: cannot run here: $*" >&2; exit 2; }
 fail() { echo "$*" >"$WORK/reason"; exit 1; } # `finish` prints it, as the last line
 
@@ -56,7 +58,7 @@ if [ "$TLS" ]; then
 fi
 for file in ${SMOKE_FILES:-}; do FILES+=(-f "$file"); done
 compose() { ${COMPOSE:-docker compose} -p $PROJECT "${FILES[@]}" "$@"; }
-docker() { command ${DOCKER:-docker} "$@"; }
+docker() { env ${DOCKER:-docker} "$@"; }
 
 docker info >/dev/null 2>&1 || cannot "no Docker daemon responds (docker info)"
 command -v curl >/dev/null || cannot "curl is missing"
@@ -73,12 +75,12 @@ SECRETS=()
 
 ctl() { # INDEX WORDS...
   env -i ETCDCTL_API=3 "$ETCDCTL" --endpoints="$SCHEME://${ENDPOINTS[$1]}" --dial-timeout=${CLIENT_TIMEOUT_S}s \
-    --command-timeout=${CLIENT_TIMEOUT_S}s "${SECRETS[@]}" "${@:2}"
+    --command-timeout=${CLIENT_TIMEOUT_S}s ${SECRETS[@]+"${SECRETS[@]}"} "${@:2}"
 }
 gateway() { # INDEX PATH JSON
-  "${CURL[@]}" --fail "${SECRETS[@]}" "$SCHEME://${ENDPOINTS[$1]}$2" -d "$3"
+  "${CURL[@]}" --fail ${SECRETS[@]+"${SECRETS[@]}"} "$SCHEME://${ENDPOINTS[$1]}$2" -d "$3"
 }
-in_base64() { printf %s "$1" | base64 -w0; }
+in_base64() { printf %s "$1" | base64 | tr -d '\n'; }
 
 put() { # INDEX KEY VALUE
   if [ "$ETCDCTL" ]; then ctl "$1" put "$2" "$3"; else
@@ -88,7 +90,7 @@ put() { # INDEX KEY VALUE
 dump() { # INDEX: all keys in this member's local store, in sorted lines of key, tab, value
   if [ "$ETCDCTL" ]; then ctl "$1" get smoke/ --prefix --consistency=s | paste - -; else
     gateway "$1" /v3/kv/range "{\"key\":\"$(in_base64 smoke/)\",\"range_end\":\"$(in_base64 smoke0)\",\"serializable\":true}" |
-      grep -oE '"(key|value)":"[^"]*"' | cut -d'"' -f4 | while read -r word; do base64 -d <<<"$word"; echo; done | paste - -
+      grep -oE '"(key|value)":"[^"]*"' | cut -d'"' -f4 | while read -r word; do base64 --decode <<<"$word"; echo; done | paste - -
   fi 2>>"$WORK/client.log" | sort
 }
 status() { # INDEX: lines "leader 123"
@@ -105,9 +107,9 @@ hash_of() { # INDEX
 count_reachable_members() { # number of members that respond at their advertised client URLs
   if [ "$ETCDCTL" ]; then ctl 0 endpoint status --cluster; else
     gateway 0 /v3/cluster/member/list '{}' | grep -oE "$SCHEME://127\.0\.0\.1:[0-9]+" | sort -u | while read -r url; do
-      "${CURL[@]}" --fail "${SECRETS[@]}" "$url/version" && echo
+      "${CURL[@]}" --fail ${SECRETS[@]+"${SECRETS[@]}"} "$url/version" && echo
     done
-  fi 2>>"$WORK/client.log" | wc -l
+  fi 2>>"$WORK/client.log" | lines
 }
 leader() { # the INDEX of the leader
   local index response
@@ -127,7 +129,7 @@ await() { # WHAT COMMAND...
     sleep 0.5
   done
 }
-acknowledged() { wc -l <"$WORK/acknowledged"; }
+acknowledged() { lines <"$WORK/acknowledged"; }
 more_than() { (($(acknowledged) > $1)); }
 await_writes() { await "the others acknowledge $ENOUGH_WRITES writes" more_than $(($(acknowledged) + ENOUGH_WRITES)); }
 has_all_writes() { # INDEX: whether the member has all acknowledged writes
@@ -137,7 +139,7 @@ has_all_writes() { # INDEX: whether the member has all acknowledged writes
 same_hash() {
   local index
   for index in "${!NODES[@]}"; do hash_of "$index" || return 1; done >"$WORK/hashes"
-  [ "$(sort -u "$WORK/hashes" | wc -l)" = 1 ]
+  [ "$(sort -u "$WORK/hashes" | lines)" = 1 ]
 }
 
 writer() { # writes to the members in `indexes` in turn, until the file `writing` is deleted

@@ -38,6 +38,7 @@ class Checkout:
         self.directory, self.size = directory, size
         self.ports = [free_port() for _ in range(size)]
         self.environment = clean_environment() | {
+            "RAFTKV_SETTINGS": "none",
             "COMPOSE_PROJECT_NAME": f"raftkv-faults-{os.getpid()}",
             **{f"RAFTKV_PORT_{number}": str(port) for number, port in enumerate(self.ports, 1)},
             **{f"RAFTKV_{name}_PORT": str(free_port()) for name in ("TOXIPROXY", "PROMETHEUS", "GRAFANA")},
@@ -95,12 +96,15 @@ def checkout(request, tmp_path_factory):
         checkout.cluster("down -v -t 1")
 
 
-def test_the_readme_works_as_typed(checkout):
-    if shutil.which("etcdctl") is None:
+@pytest.mark.parametrize("etcdctl", ["etcdctl", "deploy/cluster.sh etcdctl"])
+def test_the_readme_works_as_typed(checkout, etcdctl):
+    if etcdctl == "etcdctl" and shutil.which("etcdctl") is None:
         pytest.skip("needs etcdctl on PATH")
     for command, shown in readme_commands()[1:]:
         line = command.replace(":22379", f":{checkout.ports[1]}")
-        line = re.sub("^etcdctl (?!--endpoints)", f"etcdctl --endpoints=127.0.0.1:{checkout.ports[0]} ", line)
+        if etcdctl == "etcdctl":
+            line = re.sub("^etcdctl (?!--endpoints)", f"etcdctl --endpoints=127.0.0.1:{checkout.ports[0]} ", line)
+        line = re.sub("^etcdctl", etcdctl, line)
 
         def works(line=line, shown=shown):
             done = checkout.run(line)
@@ -131,8 +135,10 @@ def test_faults_add_up_until_they_are_healed(checkout):
     checkout.cluster("delay 10ms 2 3")
     checkout.cluster("cut 2 1")
     assert checkout.cluster("delay 20ms 2 3") == "cut: node1-node2\ndelayed by 20 ms each way: node2-node3"
+    assert checkout.cluster("faults").endswith("deploy/cluster.sh heal")
     checkout.cluster("heal")
     assert checkout.toxics() == []
+    assert checkout.cluster("faults") == "no faults"
 
 
 def test_chaos_checks_the_cluster_and_leaves_its_keys_alone(checkout, tmp_path):

@@ -19,10 +19,10 @@ from tests.support.processes import RAFTKV, Server, clean_environment
 MEMBERS = ("node1", "node2", "node3")
 COMPOSE = """\
 #!/bin/sh
-while [ "$1" = -f ]; do shift 2; done
+while [ "$1" = -f ] || [ "$1" = -p ]; do shift 2; done
 echo "$1" >>calls
 case $1 in
-  config) printf 'toxiproxy\\nnode2\\nnode1\\nnode3\\n' ;;
+  config) printf 'name: raftkv\\ntoxiproxy\\nnode2\\nnode1\\nnode3\\n' ;;
   run)
     while [ "$1" != --entrypoint ]; do shift; done
     program=$2 ETCD_NAME=$3
@@ -60,7 +60,11 @@ def project(tmp_path: Path) -> Path:
 
 
 def restore(project: Path, *words: str | Path) -> subprocess.CompletedProcess[str]:
-    own = {"COMPOSE": str(project / "compose"), "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    own = {
+        "DOCKER": "true",
+        "COMPOSE": str(project / "compose"),
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+    }
     return subprocess.run(
         (DEPLOY / "restore.sh", *words),
         cwd=project,
@@ -79,7 +83,7 @@ def test_every_member_gets_the_backup_and_keeps_its_old_data(backup: Path, proje
     assert backup.stat().st_mode & 0o077 == 0
     done = restore(project, backup, "-f", "compose.yaml")
     assert done.returncode == 0, done.stderr
-    assert calls(project) == ["config", *["run"] * 3, "stop", *["run"] * 3, "up"]
+    assert calls(project) == ["config", "config", *["run"] * 3, "stop", *["run"] * 3, "up"]
     for member in MEMBERS:
         volume = project / member
         (before,) = volume.glob("before-*")
