@@ -133,6 +133,6 @@ export DOCKER_HOST=unix://$RUN/docker.sock DOCKER_CONFIG=$CACHE/config DOCKER_BU
 export NO_REGISTRY=1 RAFTKV_BASE=$STAND_IN # for cluster.sh, and for builds
 start
 import_stand_ins
-docker system prune --force --filter until=24h >/dev/null
+docker system prune --force --filter until=24h >/dev/null || true # fails after an interrupted build
 popd >/dev/null
 "${INSIDE[@]}" "$@" 9>&-
