@@ -31,6 +31,9 @@ set -euo pipefail
 # shellcheck source=deploy/project.sh
 . "$(dirname "$0")/project.sh"
 
+# shellcheck disable=SC2016
+NETWORKS='{{range $name, $_ := .NetworkSettings.Networks}}{{println $name}}{{end}}'
+
 usage() { sed -n '2,/^set /s/^# \{0,1\}//p' "$0"; }
 misuse() { fail "$1. See $0 --help" 2; }
 address() { docker port "$(container "$1")" "$2"; }
@@ -91,12 +94,10 @@ monitor() { # SERVICE PORT. The cluster is useful without it, so an image that c
   printf '%-11s http://%s\n' "$1" "$(address "$1" "$2")"
 }
 
-networks() { docker inspect -f '{{range $name, $_ := .NetworkSettings.Networks}}{{println $name}}{{end}}' "$@" | grep . || true; }
-
 has_foreign_monitoring() { # ours is always on the network of the clients
   local id
   for id in $(container prometheus) $(container grafana); do
-    networks "$id" | grep -x "${PROJECT}_clients" >/dev/null || return 0
+    docker inspect -f "$NETWORKS" "$id" | grep -x "${PROJECT}_clients" >/dev/null || return 0
   done
   return 1
 }
@@ -112,7 +113,7 @@ down() {
   echo "cluster: kept what is not part of the cluster: ${foreign:-the monitoring of the project}" >&2
 }
 
-has_toxiproxy() { [[ $(for member in $(members -a); do networks "$(container "$member")"; done) == *"${PROJECT}_links"* ]]; }
+has_toxiproxy() { [[ $(inspect_members "$NETWORKS") == *"${PROJECT}_links"* ]]; }
 
 links() { # `raftkv cluster`, in a container of its own, because any member may be down
   has_toxiproxy || fail "the members run without Toxiproxy. To add it: $(typed_up)"
@@ -181,12 +182,12 @@ query() { # A rate needs two scrapes, so just after the start or the first write
 }
 
 in_network() { # ENDPOINTS: replaces the members' addresses on the host with those that work in a container
-  local member port list=$1,
-  for member in $(members -a); do
-    # Unlike `docker port`, this also knows the port of a stopped member.
-    port=$(docker inspect -f '{{range index .HostConfig.PortBindings "2379/tcp"}}{{.HostPort}}{{end}}' "$(container "$member")")
+  local member port ports list=$1,
+  # Unlike `docker port`, this also knows the port of a stopped member.
+  ports=$(inspect_members "{{index .Config.Labels \"$LABEL.service\"}} "'{{range index .HostConfig.PortBindings "2379/tcp"}}{{.HostPort}}{{end}}')
+  while read -r member port; do
     list=$(sed -E "s#(^|[=,/])(127\.0\.0\.1|localhost):$port(/?,)#\1$member:2379\3#g" <<<"$list")
-  done
+  done <<<"$ports"
   echo "${list%,}"
 }
 

@@ -25,6 +25,12 @@ containers() { docker ps --filter "label=$LABEL.project=$PROJECT" --filter "labe
 container() { containers -aq --filter "label=$LABEL.service=$1"; }
 services() { containers "$@" --format "{{.Label \"$LABEL.service\"}}" | sort; }
 members() { services "$@" | grep -xE 'node[0-9]+' || true; }
+inspect_members() { # TEMPLATE: its output for each member
+  local ids
+  ids=$(containers -a --format "{{.Label \"$LABEL.service\"}} {{.ID}}" | sed -nE 's/^node[0-9]+ //p')
+  # shellcheck disable=SC2086
+  [ -z "$ids" ] || docker inspect -f "$1" $ids
+}
 volumes() { docker volume ls -q --filter "label=$LABEL.project=$PROJECT" | sed "s/^${PROJECT}_//" | sort; }
 has_volume() { volumes | grep -x "$1" >/dev/null; }
 data_size() { volumes | grep -cxE 'data[1-5]' || true; }
@@ -50,13 +56,11 @@ build_image() { compose -f "$DEPLOY/compose.yaml" build node1 >&2 || fail "the i
 
 # Whether the project has members or their data. Names do not prove that: many applications have a node1 or a data1.
 is_cluster() {
-  local member found=''
-  for member in $(members -a); do
-    # shellcheck disable=SC2046
-    [[ $(docker inspect -f '{{.Config.Env}}' $(container "$member")) == *//node1.peer.internal:* ]] || return 1
-    found=1
-  done
-  [ -z "$found" ] || return 0
+  local settings
+  settings=$(inspect_members '{{.Config.Env}}') || return 1
+  if [ "$settings" ]; then grep -F //node1.peer.internal: <<<"$settings" >/dev/null; return; fi
+  # Under one of our own names, whatever a failed `up` or a removal by hand has left.
+  if [[ $PROJECT =~ ^$DEFAULT_NAMES$ ]] && [ -z "$(foreign_parts)" ]; then return 0; fi
   has_volume data1 || return 1
   docker image inspect raftkv:local >/dev/null 2>&1 || build_image
   # shellcheck disable=SC2016
@@ -72,10 +76,9 @@ foreign_parts() {
 
 check_project() { # fails unless the project is a cluster, or does not exist yet
   local parts remedy="Give the cluster another name with COMPOSE_PROJECT_NAME"
+  if is_cluster; then return 0; fi
   parts=$({ services -a; volumes; } | sort -u | xargs) || fail "Docker cannot list the project $PROJECT"
-  if [ -z "$parts" ] || is_cluster; then return; fi
-  # Left over if the members' containers and volumes were removed by hand.
-  if [ -z "$(members -a)$(foreign_parts)" ] && ! has_volume data1 && [[ $PROJECT =~ ^$DEFAULT_NAMES$ ]]; then return; fi
+  [ "$parts" ] || return 0
   [ "$PROJECT" != "${COMPOSE_PROJECT_NAME:-}" ] || remedy="COMPOSE_PROJECT_NAME selects it. Run: unset COMPOSE_PROJECT_NAME"
   fail "the Compose project $PROJECT is not a raftkv cluster (it has $parts), so nothing was changed. $remedy"
 }

@@ -27,11 +27,12 @@ rows() { awk -v p="$project" -v s="$service" -v t="$state" '$1 ~ p && $2 ~ s && 
 case $* in
   ps*-aq*) rows '$1 "/" $2' ;;
   ps*'project"}}') rows '$1' ;;
+  ps*.ID*) rows '$2, $1 "/" $2' ;;
   ps*) rows '$2' ;;
   volume*) awk -v p="$project" '$1 ~ p { print $1 "_" $2 }' volumes ;;
   inspect*Env*' shop/'*) echo '[A=b]' ;;
   inspect*Env*) echo '[ETCD_INITIAL_CLUSTER=node1=http://node1.peer.internal:2381]' ;;
-  inspect*PortBindings*) echo "${word##*node}2379" | sed s/^1// ;;
+  inspect*PortBindings*) printf '%s\n' 'node1 2379' 'node2 22379' 'node3 32379' ;;
   inspect*Networks*/grafana) echo default ;;
   inspect*Networks*) printf '%s\n' "${word%/*}_clients" "${word%/*}_links1" ;;
   run*shop_data1*) exit 1 ;;
