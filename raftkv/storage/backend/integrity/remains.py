@@ -37,8 +37,8 @@ from raftkv.storage.backend.table import Record
 from raftkv.system.paths import exists
 
 _MASK: Final = (1 << 64) - 1
-_PAGE_SIZES: Final = (0, 4096, 16384, MAX_PAGE_BYTES)
-"""Where the meta pages may be, if the first one cannot tell."""
+_PAGE_SIZES: Final = (0, 4096, 8192, 16384, 32768, MAX_PAGE_BYTES)
+"""Where the meta pages may be, if the first one cannot tell. With 64 KiB pages in the kernel, LMDB uses 32 KiB."""
 _WITH_CHECKSUMS: Final = tuple(name for name in Tables._fields if name not in DUP_TABLES)
 
 
