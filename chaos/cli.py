@@ -41,16 +41,16 @@ PAGE: Final = REPOSITORY / "build" / "chaos.html"
 
 _EXAMPLES: Final = """\
 examples:
-  python -m chaos                                      raftkv, 60 s, all faults, a random seed
-  python -m chaos --compose                            the running cluster of `deploy/cluster.sh up`
-  python -m chaos --subject etcd                       the real etcd: must pass, or the checks are wrong
-  python -m chaos --subject deposed_reads --seed 1     a raftkv with a bug: must fail
-  python -m chaos --faults kill,pause --seconds 20     only these faults
-  python -m chaos --members 5 --hours 2                a long run: checked every two minutes, stops at the first failure
-  python -m chaos --soak --minutes 60                  all features at once; memory, descriptors and disk must level off
-  python -m chaos --seed 4711 --keep /tmp/run          repeat a run, and keep its histories, logs and data
-  python -m chaos --compare --help                     the same faults on raftkv and on etcd: which stays available
-  python -m chaos.campaign --help                      many disk corruptions, counted by outcome
+  make chaos                                            raftkv, 60 s, all faults, a random seed
+  make chaos CHAOS="--compose"                          the running cluster of `deploy/cluster.sh up`
+  make chaos CHAOS="--subject etcd"                     the real etcd: must pass, or the checks are wrong
+  make chaos CHAOS="--subject deposed_reads --seed 1"   a raftkv with a bug: must fail
+  make chaos CHAOS="--faults kill,pause --seconds 20"   only these faults
+  make chaos CHAOS="--members 5 --hours 2"              a long run: checked every two minutes, stops at a failure
+  make chaos CHAOS="--soak --minutes 60"                all features at once; resource use must level off
+  make chaos CHAOS="--seed 4711 --keep /tmp/run"        repeat a run, and keep its histories, logs and data
+  make chaos CHAOS="--compare --help"                   the same faults on raftkv and on etcd: which stays available
+  .venv/bin/python -m chaos.campaign --help             many disk corruptions, counted by outcome
 
 exit codes: 0 passed; 1 a rule was violated or could not be checked; 2 usage error; 3 cannot run here; 130 interrupted
 """
@@ -157,6 +157,11 @@ def _workloads(text: str) -> tuple[str, ...]:
     return parse_names(text, WORKLOADS)
 
 
+def _possible_workloads(arguments: argparse.Namespace) -> tuple[str, ...]:
+    has_users = not (arguments.plain or arguments.compose)
+    return tuple(name for name in arguments.workloads if has_users or name != "permission")
+
+
 def parse_names(text: str, known: Collection[str]) -> tuple[str, ...]:
     """Returns them in a fixed order, so that the same selection gives the same run."""
     names = set(text.split(","))
@@ -181,6 +186,8 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
             parser.error("--compose uses the members that are running; omit --subject, --etcd and --members")
         if not set(arguments.faults) <= set(defaults):
             parser.error(f"--compose leaves data and membership alone; choose --faults from {', '.join(defaults)}")
+    if not _possible_workloads(arguments):
+        parser.error("the permission workload needs authentication; omit --compose and --plain")
     arguments.members = arguments.members or 3
     return arguments
 
@@ -207,7 +214,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             seconds=arguments.seconds,
             members=members,
             faults=arguments.faults,
-            workloads=arguments.workloads,
+            workloads=_possible_workloads(arguments),
             directory=directory,
             plain=arguments.plain or arguments.compose,
             keep=arguments.keep is not None,
@@ -215,6 +222,8 @@ def main(argv: Sequence[str] | None = None) -> int:
             soak=arguments.soak,
         )
         _log(f"chaos: {options.program.subject} {options.program.version}, seed {seed}")
+        if options.workloads != arguments.workloads:
+            _log("chaos: skipping the permission workload, because this cluster has no authentication")
         result = new_report(options)
         # Outside the event loop, whose end waits for the threads that are still injecting a fault.
         with compose.borrowed() if compose else nullcontext():
@@ -301,7 +310,7 @@ def _show(result: Report, arguments: argparse.Namespace, seed: int, directory: s
 
 def repeat_command(arguments: argparse.Namespace, seed: int) -> str:
     """The command that repeats this run."""
-    words = ["python", "-m", "chaos", "--subject", arguments.subject, "--seed", str(seed)]
+    words = ["--subject", arguments.subject, "--seed", str(seed)]
     if arguments.etcd is not None:
         words += ["--etcd", str(arguments.etcd)]
     words += ["--seconds", f"{arguments.seconds:g}"]
@@ -314,4 +323,7 @@ def repeat_command(arguments: argparse.Namespace, seed: int) -> str:
         words.append("--plain")
     if arguments.workloads != DEFAULT:
         words += ["--workloads", ",".join(arguments.workloads)]
-    return shlex.join(words)
+    flags = shlex.join(words).replace("$", "$$")  # make expands the value before its shell does
+    return (
+        f'make chaos CHAOS="{flags}"' if set(flags).isdisjoint('"$`\\!') else f"make chaos CHAOS={shlex.quote(flags)}"
+    )

@@ -23,6 +23,7 @@ from chaos.campaign.results import Result
 from chaos.campaign.run import Options, run
 from chaos.cli import EXIT_CANNOT_RUN, EXIT_FAILED, EXIT_INTERRUPTED, EXIT_PASSED
 from chaos.errors import CannotRunError
+from chaos.harness.hosts import check_linux
 from chaos.harness.programs import program_of, subjects
 from chaos.report import record
 
@@ -74,6 +75,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     ):
         parser.error("--write records only campaigns of raftkv or etcd, without --control or --case")
     try:
+        check_linux()
         return _campaign(arguments)
     except CannotRunError as error:
         print(f"chaos: {error}", file=sys.stderr)

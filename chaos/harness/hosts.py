@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -62,9 +63,19 @@ def with_hosts_file(namespace: Sequence[str], hosts: Path, command: Sequence[str
     return [*namespace, "sh", "-c", _ENTER, str(hosts), *command]
 
 
+def check_linux() -> None:
+    """Raises CannotRunError on any other system."""
+    if sys.platform != "linux":
+        raise CannotRunError(
+            "this run starts its own members, which need Linux."
+            " Use Docker Compose instead: deploy/cluster.sh up && make chaos CHAOS=--compose"
+        )
+
+
 def namespace_prefix(directory: Path) -> tuple[str, ...]:
     """The command prefix that creates a mount namespace here, tested with a file in `directory`. Raises
     CannotRunError."""
+    check_linux()
     hosts = directory / "hosts.probe"
     wanted = hosts_text(1, 2)
     hosts.write_text(wanted)

@@ -169,3 +169,20 @@ def test_a_soak_needs_all_features(flag: str, capsys: pytest.CaptureFixture[str]
     with pytest.raises(SystemExit, match=r"^2$"):
         cli.main(["--soak", flag])
     assert "error: --soak" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("etcd", ["/bin/etcd", '/a b/it\'s $HOME/"etcd"'])
+def test_the_printed_command_repeats_the_run(tmp_path: Path, etcd: str) -> None:
+    (tmp_path / "Makefile").write_text("chaos:\n\t@printf '%s\\n' $(CHAOS)\n")
+    arguments = cli._parse(["--subject=etcd", f"--etcd={etcd}", "--seed=7", "--faults=kill"])
+    environ = {"PATH": os.environ["PATH"]}  # without the flags of a make that runs this test
+    words = subprocess.check_output(cli.repeat_command(arguments, 7), shell=True, cwd=tmp_path, env=environ, text=True)
+    assert cli._parse(words.splitlines()) == arguments
+
+
+@pytest.mark.parametrize("flag", ["--compose", "--plain"])
+def test_the_permission_workload_needs_authentication(flag: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert "permission" not in cli._possible_workloads(cli._parse([flag]))
+    with pytest.raises(SystemExit):
+        cli._parse([flag, "--workloads=permission"])
+    assert "needs authentication" in capsys.readouterr().err
