@@ -14,9 +14,9 @@ _IGNORED_BY_MEMBERS = ("SIGUSR1", "SIGUSR2", "SIGALRM", "SIGVTALRM", "SIGPROF", 
 def main() -> int:
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, _exit_on_signal)
-    if sys.platform != "linux":
-        sys.exit("raftkv runs on Linux only")
-    if os.path.basename(sys.argv[0]) == "etcd" or sys.argv[1:2] == ["serve"]:
+    if sys.platform == "win32":
+        sys.exit("raftkv does not run on Windows itself. Use it in WSL, or in containers: deploy/cluster.sh up")
+    if sys.platform == "linux" and (os.path.basename(sys.argv[0]) == "etcd" or sys.argv[1:2] == ["serve"]):
         _ignore_unused_signals()
     if sys.getfilesystemencoding() == "ascii":
         _restart_in_utf8_mode()

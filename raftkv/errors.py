@@ -3,6 +3,8 @@
 The command line prints `text` and `hint` without a traceback, and exits with `exit_code`.
 """
 
+import sys
+
 
 class StartError(Exception):
     """A command failed for a reason that the user can correct.
@@ -29,3 +31,13 @@ class UsageError(ConfigError):
     """The command line is invalid: an unknown flag, or a missing or malformed value."""
 
     exit_code = 2
+
+
+def require_linux(what: str) -> None:
+    """Raises StartError on any other system. Members, and the tools for their files, use Linux's own system calls."""
+    if sys.platform != "linux":
+        raise StartError(
+            f"{what} needs Linux",
+            "`deploy/cluster.sh up` starts a cluster with Docker Compose, and its image has every command. "
+            "See docs/operations/setup.md#platforms",
+        )

@@ -9,8 +9,9 @@ snapshot may keep a transaction or a cursor across a yield. Other work keeps the
 
 from __future__ import annotations
 
+import resource
 from collections.abc import Generator
-from resource import RUSAGE_THREAD, getrusage
+from resource import getrusage
 from typing import Final, TypeAlias, TypeVar
 
 T = TypeVar("T")
@@ -21,13 +22,16 @@ COLD_STEP_S: Final = 0.003
 """A step that has taken this long ends early if `has_waited_for_disk`. The store is mapped, so each page that is not in
 memory blocks the event loop for a disk read."""
 
+_THREAD: Final[int] = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
+"""Commands import this module on macOS too, which counts only for the whole process."""
+
 _major_faults = 0
 
 
 def has_waited_for_disk() -> bool:
     """Whether the event loop has read a mapped page from disk since the last call."""
     global _major_faults
-    before, _major_faults = _major_faults, getrusage(RUSAGE_THREAD).ru_majflt
+    before, _major_faults = _major_faults, getrusage(_THREAD).ru_majflt
     return _major_faults != before
 
 

@@ -44,8 +44,41 @@ jobs:
       - if: always()
         uses: actions/upload-artifact@v4
         with:
-          name: ${{ matrix.stage }}
+          name: ${{ matrix.stage }}-${{ runner.arch }}
           path: build/ci
+
+  arm64:
+    name: ${{ matrix.stage }}-arm64
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [test, compiled, smoke]
+        flags: [""]
+    steps: *steps
+
+  # Members need Linux, and these runners have no Docker, so the client and the commands talk to etcd.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.12"
+      - run: python -m pip install . && make setup && make chaos CHAOS=--help
+      - run: brew install etcd
+      - run: |
+          etcd --data-dir "$RUNNER_TEMP/etcd" 2>"$RUNNER_TEMP/etcd.log" &
+          raftkv --dial-timeout=60s --command-timeout=60s put greeting hello
+          raftkv member list
+          raftkv lock name true
+          raftkv snapshot save "$RUNNER_TEMP/saved.db"
+          python -m tests.e2e.platforms.use_client 127.0.0.1:2379
+          raftkv serve 2>&1 | grep "needs Linux"
 
   nightly:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

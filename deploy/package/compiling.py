@@ -91,7 +91,7 @@ class BuildExtensions(build_ext):
         self.distribution.ext_modules = extensions()  # not earlier: pip asks for names and versions first
         self.initialize_options()
         self.finalize_options()
-        self.parallel = len(os.sched_getaffinity(0))
+        self.parallel = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
         super().run()
 
     def build_extension(self, ext: Extension) -> None:

@@ -76,6 +76,8 @@ class SdistWithBackend(sdist):
 
 
 if __name__ == "__main__":
+    if sys.platform == "win32":  # otherwise pip fails later, while it compiles uvloop
+        sys.exit("raftkv does not run on Windows itself. Use it in WSL, or in containers: deploy/cluster.sh up")
     sys.path.insert(0, str(HERE))
     from compiling import settings
 

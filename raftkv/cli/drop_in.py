@@ -11,7 +11,7 @@ from raftkv.cli.commands.tables.etcd_tools import ETCD_TOOLS
 from raftkv.cli.commands.tables.local import SERVE, SERVE_SYNTAX
 from raftkv.cli.framework.program import program_name
 from raftkv.cli.framework.runner import dispatch
-from raftkv.errors import StartError, UsageError
+from raftkv.errors import StartError, UsageError, require_linux
 
 _ETCD_DEFAULTS: Final = ("--convert-etcd-data", "--log-format=json")
 _ETCD: Final = SERVE._replace(
@@ -36,6 +36,7 @@ def run(argv: Sequence[str]) -> int:
 
 
 def _etcd(argv: Sequence[str]) -> int:
+    require_linux("`etcd`")
     from raftkv.cli.commands import serve
 
     if argv and argv[0] in ("gateway", "grpc-proxy"):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import mmap
 import os
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -21,10 +22,13 @@ KEY_DELETED: Final = "its key was deleted, or its lease expired or was revoked"
 CLOSED: Final = "the client was closed"
 _ENDED_IN_PARENT: Final = "the parent process no longer holds it"
 
+_CLOCK: Final[int] = time.CLOCK_MONOTONIC_RAW if sys.platform == "darwin" else time.CLOCK_BOOTTIME
+"""On macOS that is mach_continuous_time, which counts sleep. Linux's clock of the same name does not."""
+
 
 def now() -> float:
     """Keeps running while the machine is suspended, as the server's clock does. Python's monotonic clock stops."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.clock_gettime(_CLOCK)
 
 
 class LeaseState:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import weakref
 from collections.abc import Iterator
 from functools import partial
@@ -38,4 +39,6 @@ def _after_fork() -> None:
         each.reset_after_fork()
 
 
+if sys.platform == "win32":  # the first thing that the client would miss there is this hook
+    raise ImportError("raftkv.client needs Linux or macOS. On Windows, use it in WSL or in a container")
 os.register_at_fork(after_in_child=_after_fork)

@@ -5,9 +5,11 @@ A process group would be simpler, but only the foreground group may read from th
 
 from __future__ import annotations
 
+import calendar
 import os
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -25,7 +27,7 @@ _PR_SET_CHILD_SUBREAPER: Final = 36
 
 class _Process(NamedTuple):
     pid: int
-    started_at: bytes
+    started_at: int
     """Distinguishes it from a later process with the same pid."""
 
 
@@ -33,6 +35,7 @@ class ProcessTree:
     """A running command and its descendants. The command gets SIGTERM when this process dies, even by SIGKILL.
 
     This process adopts the command's orphans, so that it can still find them. It must start no other child afterwards.
+    macOS has neither mechanism: there, a process is missed if its parent has exited by itself.
     """
 
     def __init__(self, command: Sequence[str], environ: Mapping[str, str]) -> None:
@@ -42,6 +45,8 @@ class ProcessTree:
         prctl(_PR_SET_CHILD_SUBREAPER, 1)
         self._unrelated: Final = _children(_running(), {os.getpid()})
         """The children of a shell that was replaced by this process."""
+        self._seen: set[_Process] = set()
+        """Still part of the tree if they become orphans that this process cannot adopt."""
         self._command: Final = subprocess.Popen(
             command, env=environ, preexec_fn=lambda: prctl(_PR_SET_PDEATHSIG, int(signal.SIGTERM))
         )
@@ -49,7 +54,7 @@ class ProcessTree:
     def poll(self) -> int | None:
         """Reap the processes that have exited. Returns the command's exit code or negated signal, once it has one."""
         with suppress(ChildProcessError):  # no child is left
-            while exited := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+            while sys.platform == "linux" and (exited := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)):
                 if exited.si_pid == self._command.pid:
                     break
                 os.waitpid(exited.si_pid, 0)
@@ -57,6 +62,7 @@ class ProcessTree:
 
     def terminate_command(self) -> None:
         """Send SIGTERM to the command only."""
+        self._processes()  # while its children can still be found
         self._command.terminate()
 
     def terminate(self, grace_s: float) -> None:
@@ -75,15 +81,33 @@ class ProcessTree:
     def _processes(self) -> set[_Process]:
         parents = _running()
         tree: set[_Process] = set()
-        found = _children(parents, {os.getpid()}) - self._unrelated
+        found = (_children(parents, {os.getpid()}) - self._unrelated) | (self._seen & parents.keys())
         while found:
             tree |= found
             found = _children(parents, {each.pid for each in found}) - tree
+        self._seen = tree
         return tree
 
 
 def _running() -> dict[_Process, int]:
     """All processes but zombies, each with the pid of its parent."""
+    return _running_in_proc() if sys.platform == "linux" else _running_in_ps()
+
+
+def _running_in_ps() -> dict[_Process, int]:
+    command = ("/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "stat=", "-o", "lstart=")
+    environ = {"LC_ALL": "C", "TZ": "UTC"}
+    # In its own session, so that Ctrl-C does not cut the list short.
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environ, start_new_session=True) as ps:
+        rows = [line.split(maxsplit=3) for line in ps.communicate()[0].splitlines()]
+    return {
+        _Process(int(pid), calendar.timegm(time.strptime(started.strip()))): int(parent)
+        for pid, parent, state, started in rows
+        if not state.startswith("Z") and int(pid) != ps.pid
+    }
+
+
+def _running_in_proc() -> dict[_Process, int]:
     parents = {}
     for name in filter(str.isdigit, os.listdir("/proc")):
         try:
@@ -91,7 +115,7 @@ def _running() -> dict[_Process, int]:
         except (OSError, ValueError):
             continue  # it has just exited
         if state != b"Z":
-            parents[_Process(int(name), rest[17])] = int(parent)
+            parents[_Process(int(name), int(rest[17]))] = int(parent)
     return parents
 
 
@@ -100,6 +124,6 @@ def _children(parents: dict[_Process, int], pids: set[int]) -> set[_Process]:
 
 
 def _send(processes: set[_Process], number: int) -> None:
-    for each in sorted(processes, key=lambda each: (int(each.started_at), each.pid)):  # a shell before its command
+    for each in sorted(processes, key=lambda each: (each.started_at, each.pid)):  # a shell before its command
         with suppress(ProcessLookupError, PermissionError):  # it has exited, or belongs to another user
             os.kill(each.pid, number)

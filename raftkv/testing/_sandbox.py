@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from raftkv.client import NotFound
+from raftkv.errors import require_linux
 from raftkv.system.launcher.ports import HOST
 from raftkv.testing._reaper import reaper
 
@@ -29,6 +30,7 @@ _VALIDITY: Final = timedelta(days=7)
 class Sandbox:
     def __init__(self, tls: TlsChoice, auth: bool) -> None:
         """With `tls="mutual"`, members also require client certificates."""
+        require_linux("raftkv.testing")
         if tls not in (True, False, "mutual"):
             raise ValueError(f'tls is {tls!r}; it must be True, False or "mutual"')
         self.directory: Final = Path(tempfile.gettempdir()).absolute() / f"raftkv-{secrets.token_hex(8)}"

@@ -27,6 +27,7 @@ from raftkv.client._methods import (
     Method,
 )
 from raftkv.display.units import size
+from raftkv.errors import require_linux
 from raftkv.pb import rpc_pb2
 from raftkv.tools.remedies import described, remedy
 
@@ -342,6 +343,7 @@ def _defragment_stopped(session: Session) -> None:
 
 def defragment(session: Session) -> int:
     if session.args.has("data-dir") or session.args.has("wal-dir"):
+        require_linux("--data-dir")
         _defragment_stopped(session)
         return 0
 

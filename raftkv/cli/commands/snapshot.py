@@ -30,7 +30,7 @@ from raftkv.cli.framework.progress import progress_bar
 from raftkv.cli.output.stdio import write_stderr, write_stdout
 from raftkv.config.urls import Url, with_scheme
 from raftkv.display import units
-from raftkv.errors import StartError, UsageError
+from raftkv.errors import StartError, UsageError, require_linux
 from raftkv.storage.encryption import HEAD_BYTES, Recipients, is_encrypted
 from raftkv.system.paths import exists, is_directory, is_file
 from raftkv.system.unnamed_file import unnamed_file
@@ -217,6 +217,7 @@ def _save_online(flags: ParsedArgs, recipients: Recipients, destination: Path | 
 
 def _save_offline(args: ParsedArgs, recipients: Recipients, destination: Path | int, name: str) -> str:
     """Returns the report for the user."""
+    require_linux("--data-dir")
     from raftkv.tools.snapshot.save import save_offline
 
     online = (*(flag.name for flag in CONNECTION_FLAGS), "allow-stale")

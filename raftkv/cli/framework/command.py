@@ -48,6 +48,8 @@ class Command(NamedTuple):
 
     True: it has only the flags that it declares, its arguments are counted against `usage`, and any invalid command
     line exits with 2."""
+    needs_linux: bool = False
+    """It runs members or opens their files. Other commands also work on macOS."""
     is_raw: bool = False
     """`run` takes the unparsed arguments instead of a Session."""
     load_flags: Callable[[], Mapping[str, tuple[Flag, ...]]] | None = None

@@ -17,7 +17,7 @@ from raftkv.cli.framework.program import EXIT_OK, program_name
 from raftkv.cli.framework.session import Session
 from raftkv.cli.framework.suggestions import did_you_mean
 from raftkv.cli.output.stdio import write_stderr, write_stdout
-from raftkv.errors import StartError, UsageError
+from raftkv.errors import StartError, UsageError, require_linux
 
 _SHORTHANDS: Final = {"-h": "help", "-help": "help", "--help": "help", "--version": "version"}
 
@@ -103,7 +103,7 @@ def _run(command: Command | Group, argv: Sequence[str], path: str) -> int:
         (write_stderr if is_error else write_stdout)(command_help(command, path))
         return UsageError.exit_code if is_error else EXIT_OK
     if command.is_raw:
-        return _load(command)(argv) or EXIT_OK
+        return _load(command, path)(argv) or EXIT_OK
     if command.is_admin and _asks_for_help(argv):
         argv = ["--help"]  # even if the rest is invalid
     args = read(argv, table, path, is_strict=command.is_admin)
@@ -119,7 +119,7 @@ def _run(command: Command | Group, argv: Sequence[str], path: str) -> int:
             print_global_flags(args)
         session = Session(args, command.formats)
     with translating_client_errors(command.failure_code):
-        return _load(command)(session) or EXIT_OK
+        return _load(command, path)(session) or EXIT_OK
 
 
 def _asks_for_help(argv: Sequence[str]) -> bool:
@@ -139,7 +139,9 @@ def _check_argument_count(command: Command, args: ParsedArgs, path: str) -> None
         raise ArgumentError(f"unexpected argument {args.positional[len(names)]!r}", see_help(path))
 
 
-def _load(command: Command) -> Any:
+def _load(command: Command, path: str) -> Any:
+    if command.needs_linux:
+        require_linux(f"`{program_name()} {path}`")
     module, function = command.run.split(":")
     return getattr(importlib.import_module(f"raftkv.cli.commands.{module}"), function)
 

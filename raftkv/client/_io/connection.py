@@ -34,7 +34,11 @@ LONG_READ_BYTES: Final = 256 * 1024
 """Size of further reads of a large response."""
 
 _LIMITS: Final = Limits(keepalive_interval_s=10.0, keepalive_timeout_s=5.0)
-_KEEPALIVE: Final = {socket.TCP_KEEPIDLE: 30, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 3}
+_KEEPALIVE: Final = {
+    getattr(socket, name): value
+    for name, value in (("TCP_KEEPIDLE", 30), ("TCP_KEEPALIVE", 30), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 3))
+    if hasattr(socket, name)  # macOS has TCP_KEEPALIVE instead of TCP_KEEPIDLE
+}
 _SOCKET_MODULES: Final = (__name__, "socket", "ssl", "gevent", "eventlet")
 
 

@@ -138,7 +138,7 @@ class World:
 def world(monkeypatch: pytest.MonkeyPatch) -> World:
     """Only the clock that also runs during a suspend exists."""
     world = World()
-    clock = SimpleNamespace(CLOCK_BOOTTIME=time.CLOCK_BOOTTIME)
+    clock = SimpleNamespace()
     clock.clock_gettime = lambda which: {time.CLOCK_BOOTTIME: world.now}[which]
     monkeypatch.setattr(_lease_state, "time", clock)
     monkeypatch.setattr("raftkv.client._sync.calls.Member.unary", FakeMember.unary)

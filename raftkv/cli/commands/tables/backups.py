@@ -80,7 +80,17 @@ RESTORE_FLAGS: Final = (
 
 def _snapshot_command(name: str, summary: str, details: str, *flags: Flag) -> Command:
     details += "\n\netcdctl's other global flags are accepted and ignored."
-    return Command(name, "FILE", summary, f"snapshot:{name}", flags, details, takes=("file",), is_admin=True)
+    return Command(
+        name,
+        "FILE",
+        summary,
+        f"snapshot:{name}",
+        flags,
+        details,
+        takes=("file",),
+        is_admin=True,
+        needs_linux=name != "save",
+    )
 
 
 _SAVE: Final = _snapshot_command(
@@ -180,7 +190,9 @@ SNAPSHOT: Final = Group(
 
 def _backup_command(name: str, function: str, summary: str, details: str, *flags: Flag) -> Command:
     details += "\n\nTARGET is a directory or s3://BUCKET/PREFIX."
-    return Command(name, "TARGET", summary, f"backup:{function}", flags, details, takes=("file",), is_admin=True)
+    return Command(
+        name, "TARGET", summary, f"backup:{function}", flags, details, takes=("file",), is_admin=True, needs_linux=True
+    )
 
 
 _WORK_DIR: Final = Flag("work-dir", "scratch space for snapshots ($TMPDIR)", DIRECTORY)
@@ -274,6 +286,7 @@ CHECK: Final = Command(
 it has no checksums. The exit code is 1 if a part is corrupt or cannot be read.""",
     ("raftkv check /var/lib/raftkv", "raftkv check backup.db -o json"),
     is_admin=True,
+    needs_linux=True,
 )
 REBUILD: Final = Command(
     "rebuild",
@@ -289,6 +302,7 @@ a leader. If the command is interrupted, run it again.
 Afterwards start the member as usual, and clear the alarm with `raftkv alarm disarm`.""",
     ("raftkv rebuild --data-dir=/var/lib/raftkv --from=http://10.0.0.2:2380",),
     is_admin=True,
+    needs_linux=True,
 )
 SALVAGE: Final = Command(
     "salvage",
@@ -315,6 +329,7 @@ written, whatever it lacks.""",
     ),
     takes=("file",),
     is_admin=True,
+    needs_linux=True,
 )
 OFFLINE_DEFRAG: Final = Command(
     "defrag",
@@ -323,5 +338,6 @@ OFFLINE_DEFRAG: Final = Command(
     "defrag:run",
     (*_OFFLINE_IGNORED, _DATA_DIR, _WAL_DIR),
     is_admin=True,
+    needs_linux=True,
 )
 """etcdutl's `defrag`. Under the other names it is a client command, which also has --data-dir."""

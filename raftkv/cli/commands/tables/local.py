@@ -27,6 +27,7 @@ SERVE: Final = Command(
         "raftkv serve --config-file=raftkv.yml --print-config",
     ),
     is_admin=True,
+    needs_linux=True,
     is_raw=True,
     load_flags=lambda: importlib.import_module("raftkv.cli.commands.serve_flags").flag_sections(),
 )
@@ -37,7 +38,9 @@ SERVE: Final = Command(
 def _cluster_command(name: str, usage: str, summary: str, *flags: Flag, details: str = "") -> Command:
     directory = Flag("dir", "directory of the cluster (./raftkv.cluster)", DIRECTORY)
     details = details or ("MEMBER is a number, a name, or the word leader: 2, m2, leader." if usage else "")
-    return Command(name, usage, summary, f"cluster:{name}", (directory, *flags), details, is_admin=True)
+    return Command(
+        name, usage, summary, f"cluster:{name}", (directory, *flags), details, is_admin=True, needs_linux=True
+    )
 
 
 _TOXIPROXY: Final = Flag(
@@ -155,6 +158,7 @@ Use the directory that will hold the data, or the WAL if it has its own disk, an
 A member that is running on the same disk skews the result and is slowed down. The check uses 32 MiB in a temporary
 directory raftkv-doctor-*, which is removed afterwards, also on Ctrl-C.""",
             is_admin=True,
+            needs_linux=True,
         ),
         Command(
             "network",
