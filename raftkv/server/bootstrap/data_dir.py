@@ -25,9 +25,11 @@ from raftkv.raft.codec import WireError, encode_conf_state
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
 from raftkv.server.bootstrap.force_new_cluster import force_new_cluster, should_force, write_marker
 from raftkv.server.bootstrap.initial_cluster import InitialCluster, static_initial_cluster
+from raftkv.server.bootstrap.own_wal import check_own_wal, other_wal
 from raftkv.server.consensus.replica_log import ReplicaLog
 from raftkv.server.errors import Corrupt, CorruptWal, as_corrupt
 from raftkv.state.apply import Applier, StateMachines
+from raftkv.state.apply.lineage import Lineage
 from raftkv.state.membership import Members
 from raftkv.state.mvcc import Store
 from raftkv.storage.backend import (
@@ -87,6 +89,10 @@ class Ids(NamedTuple):
     data_id: int
     """Random, generated with the WAL. Distinguishes this data directory from others of the same member. 0 in format
     1."""
+
+    @classmethod
+    def new(cls, initial: InitialCluster) -> Ids:
+        return cls(initial.member_id, initial.cluster_id, secrets.randbits(64) or 1)
 
     def encode(self) -> bytes:
         return _IDS.pack(_METADATA_FORMAT, *self)
@@ -235,6 +241,7 @@ def _open(
         raise StartError(
             f"the WAL in {config.wal_dir} was not written by this version of raftkv", "Use the version that wrote it"
         )
+    check_own_wal(config.data_dir, config.wal_dir, ids.member_id, ids.data_id)
     # The WAL decides whether a received snapshot replaces this store.
     resolve_received(store_dir, (contents.base.index, contents.base.term))
     if not config.unsafe_no_fsync:  # with that flag, the store may be ahead of the WAL after a crash
@@ -370,7 +377,7 @@ def _create(config: Config, store_dir: Path, initial: InitialCluster) -> None:
         backend.tables.meta.put(backend.begin_write(), Meta.EXPENDABLE_HISTORY, b"\x01")
     backend.commit()
     backend.close()  # durable before the WAL
-    ids = Ids(initial.member_id, initial.cluster_id, secrets.randbits(64) or 1)
+    ids = Ids.new(initial)
     make_directory(config.wal_dir)
     Wal.create(config.wal_dir, ids.encode(), base=base, unsafe_no_fsync=config.unsafe_no_fsync).close()
     fields = {
@@ -414,13 +421,18 @@ def _report_log(contents: WalContents) -> None:
 
 
 def _check_store_matches_wal(contents: WalContents, applier: Applier, config: Config) -> None:
-    """Raise Corrupt unless the applied index of the store lies within the log."""
+    """Raise Corrupt unless the applied index of the store lies within the log, and StartError if the store has applied
+    other entries: one of the two then belongs to a copy of this member."""
     if applier.index < contents.base.index:
         raise Corrupt(
             f"the store has applied entry {applier.index}, but the WAL in {config.wal_dir} starts after entry "
             f"{contents.base.index}"
         )
     _check_wal_not_behind(contents, applier.index, config)
+    applied = contents.entries[: applier.index - contents.base.index]
+    logged = (applier.index, applied[-1].term if applied else contents.base.term)
+    if index := applier.lineage.conflict((applier.index, applier.term), Lineage.of_entries(applied), logged):
+        raise other_wal(config.data_dir, config.wal_dir, f"they have different entries at index {index}")
 
 
 def _check_wal_not_behind(contents: WalContents, applied: int, config: Config) -> None:

@@ -32,6 +32,7 @@ from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
 from raftkv.server.bootstrap.initial_cluster import fetch_members
+from raftkv.server.bootstrap.own_wal import check_own_wal
 from raftkv.server.errors import Cause, Corrupt, CorruptWal
 from raftkv.server.repair import kept_files
 from raftkv.server.repair.conflict import CONFLICT, clear_conflict, has_conflict
@@ -181,6 +182,8 @@ def _identify(data_dir: Path, wal_dir: Path, metadata: bytes | None, saved: Save
             f"the WAL in {wal_dir} and the data directory {data_dir} belong to different members",
             "Correct --data-dir or --wal-dir",
         )
+    if ids is not None:
+        check_own_wal(data_dir, wal_dir, ids.member_id, ids.data_id, 0 if saved is None else saved.ids.data_id)
     return known[0]
 
 

@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import google_crc32c
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from raftkv.raft import Entry
     from raftkv.storage.backend.schema import StoredLineage
 
@@ -52,6 +54,25 @@ class Lineage:
         lineage = cls(inherited=inherited + stored.records)
         lineage.is_changed = bool(stored.records)  # a member of 0.3.0 would trust them in a snapshot of this store
         return lineage
+
+    @classmethod
+    def of_entries(cls, entries: Iterable[Entry]) -> Lineage:
+        """That of a log, in ascending order. It lacks the terms whose first entries are missing."""
+        lineage, index, term = cls(), -1, 0
+        for entry in entries:
+            if entry.index != index + 1:
+                lineage.awaits_request = False
+            elif entry.term != term or lineage.awaits_request:
+                lineage.note(entry, term)
+            index, term = entry.index, entry.term
+        return lineage
+
+    def positions(self, applied: tuple[int, int]) -> list[tuple[int, int]]:
+        """The (index, term) pairs that the store has certainly applied."""
+        return _positions(self._starts, [], applied)
+
+    def first_requests(self) -> list[TermStart]:
+        return [each for each in self._all() if each.first_request]
 
     def note(self, entry: Entry, previous_term: int) -> None:
         """Call it for an entry of a new term, and for every entry while `awaits_request`."""

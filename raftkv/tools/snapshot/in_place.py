@@ -16,7 +16,6 @@ from __future__ import annotations
 import fcntl
 import logging
 import os
-import secrets
 import shutil
 import time
 from contextlib import ExitStack, suppress
@@ -159,8 +158,8 @@ def _convert(config: Config, directory: EtcdDirectory, snap_dir: Path) -> None:
         os.link(config.data_dir / DATABASE, new_store / KEPT / DATABASE.name)
         sync_directory(new_store / KEPT)
         EtcdSource(directory.database, directory).fill(new_store, initial.member_id, _ProgressLog())
-        own_store(new_store, initial, bump=0)
-        ids = Ids(initial.member_id, initial.cluster_id, secrets.randbits(64) or 1)
+        ids = Ids.new(initial)
+        own_store(new_store, initial, ids.data_id, bump=0)
         Wal.create(new_wal, ids.encode(), base=GENESIS).close()
         _commit(new_store, config.data_dir / DATABASE)
     except BaseException:

@@ -17,9 +17,9 @@ After a failure everything that was created is removed. After a crash the direct
 from __future__ import annotations
 
 import logging
-import secrets
 import shutil
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.config.bootstrap import verify_bootstrap
@@ -147,8 +147,8 @@ def create_member(config: Config, fill: Callable[[Path, InitialCluster], Filled]
         directory.claim()
         initial = static_initial_cluster(config)
         filled = fill(directory.store_dir, initial)
-        revision, compacted = own_store(directory.store_dir, initial, bump)
-        ids = Ids(initial.member_id, initial.cluster_id, secrets.randbits(64) or 1)
+        ids = Ids.new(initial)
+        revision, compacted = own_store(directory.store_dir, initial, ids.data_id, bump)
         directory.make_wal_dir()
         # From now on the member exists.
         Wal.create(config.wal_dir, ids.encode(), base=GENESIS, unsafe_no_fsync=config.unsafe_no_fsync).close()
@@ -276,8 +276,14 @@ def copy_store(
     return info
 
 
-def own_store(store_dir: Path, initial: InitialCluster, bump: int) -> tuple[int, int]:
-    """Give the store its new identity, durably; (current revision, compact revision)."""
+def own_store(store_dir: Path, initial: InitialCluster, data_id: int, bump: int) -> tuple[int, int]:
+    """Give the store its new identity, durably; (current revision, compact revision).
+
+    The member's record names its data directory before the member has published that. Otherwise its first start could
+    not tell the new WAL from the one that it had before the restore.
+    """
+    own_id = initial.member_id
+    members = tuple(replace(each, data_id=data_id) if each.id == own_id else each for each in initial.members)
     backend = Backend.open(store_dir)
     try:
         store = Store(backend.tables)
@@ -289,7 +295,7 @@ def own_store(store_dir: Path, initial: InitialCluster, bump: int) -> tuple[int,
             store.current_revision += bump
             store.schedule_compaction(txn, store.current_revision)
             store.flush(txn)
-        _replace_members(txn, backend, initial, store.current_revision)
+        _replace_members(txn, backend, initial._replace(members=members), store.current_revision)
         backend.commit()
     finally:
         backend.close()

@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -59,7 +60,7 @@ def snapshot(directory: Path) -> Path:
     with booted(settings) as member:
         txn = member.backend.begin_write()
         member.backend.tables.members_removed.put(txn, bytes(7) + b"\x05", b"")
-        member.members.publish(txn, member.member_id, "m2", ["http://127.0.0.1:1"], 77)
+        member.members.publish(txn, member.member_id, "m2", ["http://127.0.0.1:1"], member.data_id)
         member.machines.auth.user_add(txn, "root", b"a hash", False)
         member.machines.auth.role_add(txn, "root")
         member.machines.auth.user_grant_role(txn, "root", "root")
@@ -84,7 +85,10 @@ def test_three_members_that_agree(directory: Path, snapshot: Path) -> None:
         with booted(settings) as member:
             assert (member.member_id, member.cluster_id) == (initial.member_id, initial.cluster_id)
             assert member.data_id != 0
-            assert list(member.members) == list(initial.members)
+            assert [replace(each, data_id=0) for each in member.members] == list(initial.members)
+            assert {each.id: each.data_id for each in member.members if each.data_id} == {
+                member.member_id: member.data_id
+            }
             assert member.members.removed == []
             assert member.conf_state == ConfState(voters=tuple(each.id for each in initial.members))
             assert (member.storage.first_index(), member.storage.last_index()) == (2, 1)

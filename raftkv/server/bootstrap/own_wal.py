@@ -1,0 +1,49 @@
+"""Rejects a WAL that has the right member id and cluster id, but was not written for this store.
+
+A restore or a salvage with the usual settings keeps both ids. With --wal-dir the old WAL outlives it, and its entries
+would be applied a second time.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from shlex import quote
+from typing import TYPE_CHECKING
+
+from raftkv.errors import StartError
+from raftkv.state.membership import Member
+from raftkv.storage.backend import SchemaError
+from raftkv.storage.backend.integrity import salvage_table
+from raftkv.storage.backend.schema import pack_u64
+from raftkv.storage.wal import salvage_metadata
+from raftkv.system.member_paths import MemberPaths
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+def check_own_wal(data_dir: Path, wal_dir: Path, member_id: int, data_id: int, saved_data_id: int = 0) -> None:
+    """Raises StartError if the store names another data id than the WAL has. The store is not opened.
+
+    `saved_data_id` counts if the store's list of members is corrupt.
+    """
+    members = salvage_table(MemberPaths(data_dir).store, "members")
+    expected = 0 if members else saved_data_id
+    with suppress(SchemaError):  # in a format without checksums
+        if (record := members.get(pack_u64(member_id))) is not None:
+            expected = Member.from_bytes(record).data_id
+    if data_id and expected and data_id != expected:
+        raise other_wal(data_dir, wal_dir, "the member was restored, salvaged or created again between them")
+
+
+def other_wal(data_dir: Path, wal_dir: Path, reason: str) -> StartError:
+    paths = MemberPaths(data_dir)
+    if wal_dir.resolve() != paths.default_wal.resolve() and salvage_metadata(paths.default_wal):
+        hint = f"This data directory has a WAL of its own. Start it with --wal-dir={quote(str(paths.default_wal))}"
+    else:
+        hint = (
+            "Use the --wal-dir that was created with this data directory. If that is lost, replace the member: raftkv "
+            f"member replace. If it is the only one, salvage its store: raftkv salvage {quote(str(paths.store))}"
+            f"/data.mdb --snapshot {quote(f'{data_dir.absolute()}-salvaged.db')}"
+        )
+    return StartError(f"the WAL in {wal_dir} does not belong to the store in {paths.store}: {reason}", hint)
