@@ -51,15 +51,15 @@ def contents_of(member: Booted) -> Contents:
 class Writer:
     """The only member of a cluster, without a node."""
 
-    def __init__(self, data_dir: Path) -> None:
-        self.data_dir = data_dir
+    def __init__(self, data_dir: Path, term: int = 1, proposer: int = 1) -> None:
+        self.data_dir, self._term, self._proposer = data_dir, term, proposer
         self.member = member = boot(settings(data_dir))
         write_identity(data_dir, SavedIdentity(Ids(member.member_id, member.cluster_id, member.data_id), "", ()))
 
     def write(self, *requests: Request) -> None:
         member, index = self.member, self.member.applier.index + 1
-        entry = Entry(1, index, data=encode_batch(1, index, requests, COMPRESSED_VALUES))
-        member.wal.stage(HardState(1, member.member_id, index - 1), [entry])
+        entry = Entry(self._term, index, data=encode_batch(self._proposer, index, requests, COMPRESSED_VALUES))
+        member.wal.stage(HardState(self._term, member.member_id, index - 1), [entry])
         member.wal.sync()
         member.backend.reserve_batch(*batch_growth([entry]))
         member.applier.apply([entry])
@@ -93,11 +93,11 @@ class Writer:
     def crash(self, copy: Path) -> Contents:
         """Leaves in `copy` what `kill -9` would."""
         with closing(self.member):
-            shutil.copytree(self.data_dir, copy, copy_function=_copy_used)
+            shutil.copytree(self.data_dir, copy, copy_function=copy_used)
             return contents_of(self.member)
 
 
-def _copy_used(source: str, target: str) -> None:
+def copy_used(source: str, target: str) -> None:
     """The files are preallocated, and mostly zeros."""
     with open(source, "rb") as file:
         Path(target).write_bytes(file.read(4 << 20))
@@ -108,6 +108,13 @@ def flip(path: Path, marker: bytes) -> None:
     data = path.read_bytes()
     assert marker in data
     path.write_bytes(data.replace(marker, bytes([marker[0] ^ 1]) + marker[1:]))
+
+
+def zero_pages(path: Path, marker: bytes) -> None:
+    """Overwrites every page that has these bytes."""
+    content = path.read_bytes()
+    pages = (content[at : at + 4096] for at in range(0, len(content), 4096))
+    path.write_bytes(b"".join(bytes(len(page)) if marker in page else page for page in pages))
 
 
 def store_file(data_dir: Path) -> Path:

@@ -21,7 +21,8 @@ from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists, is_directory
 from raftkv.tools.backup.scratch import remove_on_signal, scratch_directory
 from raftkv.tools.snapshot.restore import restore
-from raftkv.tools.snapshot.salvage import Report, Source, salvage_snapshot
+from raftkv.tools.snapshot.salvage import Report, salvage_snapshot
+from raftkv.tools.snapshot.salvage_sources import Source
 
 if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
@@ -88,6 +89,7 @@ def _as_json(report: Report) -> str:
         "is_whole": not any(losses.rank),
         "lost_history_before": losses.history_before,
         "lost_keys": [base64.b64encode(key).decode() for key in losses.keys],
+        "unconfirmed_keys": [base64.b64encode(key).decode() for key in losses.unconfirmed_keys],
         "lost_entries": losses.entries,
         "problems": losses.problems,
     }
@@ -97,17 +99,20 @@ def _as_json(report: Report) -> str:
 def _as_text(report: Report, output: Path, member: Config | None) -> str:
     losses = report.losses
     lines = [f"Salvaged {report.live_keys:,} keys at revision {report.revision}."]
-    lines += [f"Lost key: {visible_line(key.decode(errors='backslashreplace'))}" for key in losses.keys]
+    for label, keys in (("Lost key", losses.keys), ("Possibly outdated or deleted key", losses.unconfirmed_keys)):
+        lines += [f"{label}: {visible_line(key.decode(errors='backslashreplace'))}" for key in keys]
     if losses.entries:
-        lines.append(f"Lost log entries: {losses.entries:,}. Keys that they changed may be missing or outdated.")
-    lines += [f"Warning: {each}." for each in losses.problems]
+        lines.append(f"Lost log entries: {losses.entries:,}. Their puts and deletes are missing from the result.")
+    lines += [f"Warning: {visible_line(each)}." for each in losses.problems]
     if losses.history_before:
         lines.append(f"History is compacted up to revision {losses.history_before}, so its watchers will list again.")
     if not any(losses.rank):
         lines.append("Nothing that these sources had is lost.")
     if member is None:
-        lines.append(f"Restore every member from it: raftkv snapshot restore {shlex.quote(str(output))} ...")
+        lines.append("Restore every member from it, with its usual settings but a new --data-dir (and --wal-dir):")
+        lines.append(f"raftkv snapshot restore {shlex.quote(str(output))}")
     else:
-        flags = shlex.join([f"--name={member.name}", f"--data-dir={member.data_dir}"])
-        lines.append(f"Start the new member: raftkv serve {flags} ...")
+        lines.append("Start the new member with its usual settings, but with these directories:")
+        flags = [f"--name={member.name}", f"--data-dir={member.data_dir}", f"--wal-dir={member.wal_dir}"]
+        lines.append(shlex.join(["raftkv", "serve", *flags]))
     return "\n".join(lines) + "\n"

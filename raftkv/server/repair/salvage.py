@@ -18,7 +18,6 @@ from google.protobuf.message import DecodeError
 
 from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
-from raftkv.raft import EntryType
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.service import Service
 from raftkv.server.errors import Cause, Corrupt, CorruptWal
@@ -27,7 +26,9 @@ from raftkv.server.repair.salvage_decision import Decision, Facts, decide, distr
 from raftkv.server.repair.threads import run_detached
 from raftkv.server.transport import Identity, protocol
 from raftkv.server.transport.link import peer_channel
-from raftkv.state.salvage import Copy, Gaps, Log, Wanted, copies_of, join_logs, salvage
+from raftkv.state.salvage import Copy, Gaps, Log, Wanted, committed_index, copies_of, salvage
+from raftkv.state.salvage.evidence import other_directory
+from raftkv.state.salvage.records import data_ids_in
 from raftkv.storage.backend import BackendError
 from raftkv.storage.backend.durability.datadir import SALVAGE_DIR_NAME
 from raftkv.storage.backend.integrity import check_directory
@@ -139,6 +140,8 @@ class SelfSalvage:
             shutil.rmtree(scratch, ignore_errors=True)
             scratch.mkdir(mode=0o700)
             log = _committed_log(wal, stores[0].index or 0, is_only_voter=is_only_voter)
+            if stores[0].store.may_be_outdated and not wal.entries:
+                log = log._replace(is_end_lost=True)
             salvaged = salvage(stores, log, scratch, compress=self._config.value_compression == "zstd")
             check_directory(salvaged.store_dir)
             return salvaged
@@ -188,6 +191,13 @@ class SelfSalvage:
     async def _fill(self, gaps: Gaps, url: str) -> bool:
         """False if the peer has stopped responding. It may be about to serve a snapshot."""
         revisions, tables = gaps.wanted()
+        if revisions or tables:
+            if (members := await self._call(url, Wanted([], ["members"]))) is None:
+                return False
+            ours = gaps.data_ids | ({ids.member_id: ids.data_id} if (ids := self._rebuild.ids).data_id else {})
+            if other_directory(ours, data_ids_in(each.value for each in members.records)):
+                _log.warning("ignoring the records of a peer: one of us was restored", extra={"kv": {"url": url}})
+                return True
         while revisions or tables:
             asked = Wanted(revisions[:MAX_REVISIONS], tables)
             response = await self._call(url, asked)
@@ -256,13 +266,10 @@ class SelfSalvage:
 
 def _committed_log(wal: WalRemains, applied: int, *, is_only_voter: bool) -> Log:
     """The member keeps its place in its cluster, so it may apply only what is known to be committed."""
-    committed = max(wal.hard_state.commit, wal.base)
-    if is_only_voter:  # up to a membership change, all of its entries are
-        changes = [at for at, each in wal.entries.items() if at > applied and each.type is EntryType.CONF_CHANGE]
-        committed = max(committed, min(changes, default=wal.last_index))
+    committed = committed_index(wal, applied, is_only_voter=is_only_voter)
     is_end_lost = wal.is_end_lost or any(at not in wal.entries for at in range(committed + 1, wal.last_index + 1))
     ends_early = wal.is_corrupt and wal.last_index < applied
-    return join_logs([wal], 1)._replace(last_index=committed, is_end_lost=is_end_lost or ends_early)
+    return Log(wal.entries, wal.doubtful, committed, is_end_lost or ends_early)
 
 
 def _has_promises(wal: WalRemains, gaps: Gaps) -> bool:

@@ -369,7 +369,7 @@ def _salvage_hint(config: Config, *, has_peers: bool) -> str:
     words += ["--data-dir", f"{source}-salvaged", "--name", config.name]
     words += ["--initial-cluster", ",".join(f"{config.name}={url}" for url in urls)]
     words += ["--initial-advertise-peer-urls", ",".join(urls)]
-    return f"Save all that is intact into a new data directory, and start the member with that one: `{join(words)}`"
+    return f"Save all that is intact into a new data directory, and start the member as it then prints: `{join(words)}`"
 
 
 def _hint(config: Config, *, has_peers: bool) -> str:

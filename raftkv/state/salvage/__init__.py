@@ -1,17 +1,19 @@
 """Builds a new store from whatever still verifies in corrupt ones, and says what is lost.
 
+    evidence.py  whether stores and WALs belong to one history
     records.py   what one corrupt store lacks, and which records of other stores fill the gaps
     build.py     writes the new store
     replay.py    applies the WAL to it, and tracks the keys whose values are no longer certain
     logs.py      joins the WALs of several members
     choice.py    tries each store in turn, and keeps the result that loses least
+    merge.py     adds the keys and users that only the other results have
 
 The sources are only read. docs/internals/design.md has the reasoning.
 """
 
 from raftkv.state.salvage.choice import Salvaged, salvage
-from raftkv.state.salvage.logs import Log, join_logs
+from raftkv.state.salvage.logs import Log, committed_index
 from raftkv.state.salvage.records import Copy, Gaps, Wanted, copies_of
 from raftkv.state.salvage.replay import Losses
 
-__all__ = ["Copy", "Gaps", "Log", "Losses", "Salvaged", "Wanted", "copies_of", "join_logs", "salvage"]
+__all__ = ["Copy", "Gaps", "Log", "Losses", "Salvaged", "Wanted", "committed_index", "copies_of", "salvage"]

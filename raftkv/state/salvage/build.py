@@ -17,6 +17,7 @@ from raftkv.state.mvcc.userkeys import FIRST_KEY, walk
 from raftkv.storage.backend.schema import (
     CURRENT_HEADER,
     Meta,
+    pack_consistent_index,
     pack_lease,
     pack_lease_id,
     pack_lease_key,
@@ -109,6 +110,7 @@ def _meta(gaps: Gaps, built: Built) -> dict[bytes, bytes]:
     if Meta.QUOTA_LIMITS in meta and (built.uncertain or is_incomplete):
         meta[Meta.QUOTA_USAGE] = UNCOUNTED_USAGE
     if is_incomplete:
+        meta[Meta.CONSISTENT_INDEX] = pack_consistent_index(*gaps.position or (0, 0))
         meta.setdefault(Meta.CLUSTER_ID, pack_u64(1))
         meta.setdefault(Meta.CONF_STATE, encode_conf_state(ConfState(voters=(1,))))
     return meta

@@ -31,21 +31,22 @@ class Salvaged(NamedTuple):
     term: int
     is_verified: bool
     """False if the source has a format without checksums."""
+    source: Gaps
+    revisions_at_gaps: dict[int, int]
+    """See `Replay.revisions_at_gaps`."""
+    exact_revision: int
+    """Later writes may have had a higher revision in the cluster."""
 
 
 def salvage(stores: Sequence[Gaps], log: Log, scratch: Path, *, compress: bool = True) -> Salvaged:
-    """`stores`: of one cluster, the preferred one first. The result is in the directory `scratch`. Raises NoSpaceError
+    """`stores`: of one history, the preferred one first. The result is in the directory `scratch`. Raises NoSpaceError
     and OSError."""
-    log = log._replace(last_index=max(log.last_index, *(each.index or 0 for each in stores)))
     results: list[Salvaged] = []
-    for number, gaps in enumerate(stores):
+    for number, gaps in enumerate(sorted(stores, key=lambda each: each.index is None)):  # see `_place`
         # Another commit of the same file hardly has more history.
-        if results and not results[0].losses.has_live_data and gaps.store.path == stores[number - 1].store.path:
+        if results and not results[0].losses.has_live_data and gaps.store.path == results[0].source.store.path:
             continue
-        for other in stores:
-            if other is not gaps and any(wanted := gaps.wanted()):
-                gaps.fill(copies_of(other.store, wanted))
-        results.append(_attempt(gaps, log, scratch / str(number), compress))
+        results.append(salvage_one(gaps, stores, log, scratch / str(number), compress=compress))
         results.sort(key=lambda each: each.losses.rank)
         if len(results) > 1:
             shutil.rmtree(results.pop().store_dir)
@@ -54,21 +55,30 @@ def salvage(stores: Sequence[Gaps], log: Log, scratch: Path, *, compress: bool =
     return results[0]
 
 
-def _attempt(gaps: Gaps, log: Log, store_dir: Path, compress: bool) -> Salvaged:
+def salvage_one(gaps: Gaps, stores: Sequence[Gaps], log: Log, store_dir: Path, *, compress: bool = True) -> Salvaged:
+    """Builds the result of `gaps`, which is one of `stores`, in `store_dir`."""
+    for other in stores:
+        if other is not gaps and any(wanted := gaps.wanted()):
+            gaps.fill(copies_of(other.store, wanted))
+    log = log._replace(last_index=max(log.last_index, *map(_last_applied, stores)))
     file = store_dir.with_suffix(".mdb")
     built = build(gaps, file, compress=compress)
     install(store_dir, file)
-    index = gaps.index
-    if index is None:
-        index = min(log.entries, default=log.last_index + 1) - 1
-        built.problems.append("it is unknown which entries of the WAL the store has, so all were applied again")
-    if gaps.store.may_be_outdated and index >= log.last_index and not log.entries:
-        built.problems.append("one of the two meta pages is corrupt, so the last commit may be lost")
+    index = _last_applied(gaps)
+    if gaps.index is None:
+        index = max(index, min(log.entries, default=log.last_index + 1) - 1)
+        built.problems.append("it is unknown which entries of the WAL the store has, so some were applied again")
     with closing(Backend.open(store_dir)) as backend:
         try:
             store = Store(backend.tables, compress=compress)
             applier = load_applier(backend, store)
-            losses = Replay(backend, applier, built, gaps).run(log, index)
+            replay = Replay(backend, applier, built, gaps)
+            losses = replay.run(log, index)
+            for each in (each for each in stores if each.index is None and each is not gaps):
+                _place(each, replay.revisions)
+                is_log_applied = not losses.entries and log.last_index + 1 not in log.entries
+                if is_log_applied and each.revision > store.current_revision:
+                    losses = losses._replace(entries=1)
             backend.reserve(_RESERVE_BYTES)
             meta = backend.tables.meta
             is_auth_unknown = "meta" in gaps.incomplete_tables and Meta.AUTH_ENABLED not in gaps.tables["meta"]
@@ -83,4 +93,18 @@ def _attempt(gaps: Gaps, log: Log, store_dir: Path, compress: bool) -> Salvaged:
         except BaseException:
             backend.abort()
             raise
-    return Salvaged(store_dir, losses, applier.index, applier.term, gaps.store.has_checksums)
+    exact_revision = max([gaps.revision, *replay.revisions.values()])
+    position, is_verified = (applier.index, applier.term), gaps.store.has_checksums
+    return Salvaged(store_dir, losses, *position, is_verified, gaps, replay.revisions_at_gaps, exact_revision)
+
+
+def _last_applied(gaps: Gaps) -> int:
+    return gaps.lowest_index if gaps.index is None else gaps.index
+
+
+def _place(gaps: Gaps, revisions: dict[int, int]) -> None:
+    """A store that has lost its position still shows by its revision which entries it has applied."""
+    revision = gaps.revision
+    passed = (index + (reached < revision) for index, reached in revisions.items() if reached <= revision)
+    gaps.lowest_index = max([gaps.lowest_index, *passed])
+    gaps.is_placed |= any(reached >= revision for reached in revisions.values())

@@ -8,12 +8,14 @@ so a copy of one of their records counts only if it makes the table's digest mat
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.raft import ConfState
 from raftkv.raft.codec import decode_conf_state
+from raftkv.state.membership import Member
 from raftkv.state.mvcc.codec import delete_event, encode_kv, event_key, key_of, live_change, stored_put_bytes
 from raftkv.state.mvcc.compression import head
 from raftkv.state.mvcc.records import is_live
@@ -25,6 +27,7 @@ from raftkv.storage.backend.schema import (
     NODE_ID_BYTES,
     REVISION_BYTES,
     Meta,
+    pack_consistent_index,
     short_key,
     unpack_consistent_index,
     unpack_revision,
@@ -36,6 +39,7 @@ if TYPE_CHECKING:
 
 SMALL_TABLES: Final = ("meta", "leases", "auth_users", "auth_roles", "members", "members_removed", "alarms")
 """The tables that cannot be derived from `events`, except for `times`, which is history."""
+LAST_EVENTS: Final = 64
 _MASK: Final = (1 << 64) - 1
 
 
@@ -58,6 +62,16 @@ def copies_of(store: Remains, wanted: Wanted) -> Iterator[Copy]:
             yield Copy(table, *record)
     for record in store.find("events", wanted.revisions) if wanted.revisions else ():
         yield Copy("events", *record)
+
+
+def data_ids_in(members: Iterable[bytes]) -> dict[int, int]:
+    """Member id -> the id of its data directory, for those records of `members` that have one."""
+    ids = {}
+    for raw in members:
+        with suppress(SchemaError):  # in a format without checksums
+            if (member := Member.from_bytes(raw)).data_id:
+                ids[member.id] = member.data_id
+    return ids
 
 
 class _Hole(NamedTuple):
@@ -97,7 +111,14 @@ class Gaps:
         self._holes: dict[bytes, _Hole] | None = None
         self._filled: dict[bytes, bytes] = {}
         self._newest = 0
+        self.lowest_index = 0
+        """An entry that the store has applied, for when its position is unknown."""
+        self.is_placed = False
+        """For the same case: a replay has reached its revision, so `lowest_index` is as good as its position."""
+        self._last_events: deque[tuple[bytes, bytes]] = deque(maxlen=LAST_EVENTS)
         self._are_all_named = True
+        if store.position[0] and "meta" in self.incomplete_tables:
+            self._complete("meta", [(Meta.CONSISTENT_INDEX, pack_consistent_index(*store.position))])
         for name in self.incomplete_tables:
             self._complete(name, store.earlier_records(name))
 
@@ -108,10 +129,20 @@ class Gaps:
         return [name for name, deficit in self._deficits.items() if deficit != 0]
 
     @property
-    def index(self) -> int | None:
-        """The last applied entry. None if that is unknown."""
+    def position(self) -> tuple[int, int] | None:
+        """(index, term) of the last applied entry. None if that is unknown."""
+        if self._deficits["meta"] != 0:  # its page may be that of another commit
+            return self.store.position if self.store.position[0] else None
         raw = self.tables["meta"].get(Meta.CONSISTENT_INDEX)
-        return None if raw is None else unpack_consistent_index(raw)[0]
+        return None if raw is None else unpack_consistent_index(raw)
+
+    @property
+    def index(self) -> int | None:
+        return None if self.position is None else self.position[0]
+
+    @property
+    def data_ids(self) -> dict[int, int]:
+        return data_ids_in(self.tables["members"].values())
 
     @property
     def conf_state(self) -> ConfState:
@@ -121,6 +152,12 @@ class Gaps:
     def number(self, key: bytes) -> int:
         """A number in the table `meta`; 0 if there is none."""
         return unpack_u64(self.tables["meta"].get(key, bytes(8)))
+
+    def complete_tables(self, copies: Iterable[Copy]) -> None:
+        """`copies`: all from one store."""
+        listed = list(copies)
+        for name in self.incomplete_tables:
+            self._complete(name, (each[1:] for each in listed if each.table == name))
 
     def _complete(self, name: str, copies: Iterable[tuple[bytes, bytes]]) -> None:
         """Tries each record that the table lacks by itself, and then all of them together."""
@@ -146,14 +183,19 @@ class Gaps:
                 if holes[revision].key in (key, short_key(key)):
                     del holes[revision]
                     self._filled[revision] = event
-        for name in self.incomplete_tables:
-            self._complete(name, (each[1:] for each in listed if each.table == name))
+        self.complete_tables(listed)
 
     @property
     def revision(self) -> int:
         """The newest revision that anything in the store mentions."""
         self._missing()
         return max(self._newest, self.number(Meta.CURRENT_REVISION), self.number(Meta.COMPACT_SCHEDULED), 1)
+
+    @property
+    def last_events(self) -> dict[bytes, bytes]:
+        """The newest intact events, as stored, by revision."""
+        self._missing()
+        return dict(self._last_events)
 
     @property
     def lost_before(self) -> int:
@@ -224,6 +266,7 @@ class Gaps:
         compacted = self.number(Meta.COMPACT_SCHEDULED)
         for revision, event, previous in self.store.events():
             self._newest = unpack_revision(revision)[0]
+            self._last_events.append((revision, event))
             if deficit == 0:
                 continue
             present.packed += revision

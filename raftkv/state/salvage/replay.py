@@ -44,14 +44,16 @@ class Losses(NamedTuple):
     problems: list[str]
     history_before: int
     """0 if no history is lost."""
+    unconfirmed_keys: tuple[bytes, ...] = ()
+    """They come from an older store, and may have been changed or deleted since."""
 
     @property
     def has_live_data(self) -> bool:
-        return bool(self.entries or self.keys or self.problems)
+        return bool(self.entries or self.keys or self.problems or self.unconfirmed_keys)
 
     @property
     def rank(self) -> tuple[int, ...]:
-        return self.entries, len(self.problems), len(self.keys), self.history_before
+        return self.entries, len(self.problems), len(self.keys) + len(self.unconfirmed_keys), self.history_before
 
 
 class _Access(NamedTuple):
@@ -71,6 +73,10 @@ class Replay:
         """Key -> a revision. It is uncertain unless it has been written since."""
         self._problems = list(built.problems)
         self._lost_before = gaps.lost_before
+        self.revisions_at_gaps: Final[dict[int, int]] = {}
+        """The first index of each run of missing entries -> the revision before it."""
+        self.revisions: Final[dict[int, int]] = {}
+        """Index -> the cluster's revision after that entry, as far as the replay was exact."""
         quotas = self._store.quotas
         self._is_exact = gaps.knows_all_keys and gaps.index is not None
         if quotas is not None and any(map(quotas.covering, built.uncertain)):
@@ -79,8 +85,12 @@ class Replay:
     def run(self, log: Log, index: int) -> Losses:
         """`index`: the last entry that the store has applied."""
         lost_entries = 0
+        if self._is_exact:
+            self.revisions[index] = self._store.current_revision
         for at in sorted(each for each in {*log.entries, *log.doubtful} if index < each <= log.last_index):
             entry = log.entries.get(at)
+            if entry is None or at > index + 1:
+                self.revisions_at_gaps[index + 1] = self._store.current_revision
             lost_entries += at - index - (entry is not None)
             self._is_exact = self._is_exact and not lost_entries and entry is not None and self._is_independent(entry)
             if entry is None:
@@ -91,7 +101,11 @@ class Replay:
                 for kind, message in decode_batch(entry.data).requests:
                     self._apply_if_unconditional(entry, kind, message)
             index = at
-        lost_entries += max(log.last_index - index, 0)
+            if self._is_exact:
+                self.revisions[at] = self._store.current_revision
+        if log.last_index > index:
+            lost_entries += log.last_index - index
+            self.revisions_at_gaps[index + 1] = self._store.current_revision
         if log.is_end_lost:
             self._problems.append("the end of the WAL is lost, and with it perhaps the last writes")
         keys = sorted(filter(self._is_uncertain, self._uncertain))

@@ -33,15 +33,18 @@ class WalRemains:
     """A corrupt frame follows the last intact hard state, so there may have been a later vote."""
     is_end_lost: bool = False
     """There may have been entries after `last_index`."""
+    end: tuple[int, int] = (0, 0)
+    """(segment, offset) up to which it is known to have been written. It tells an older copy from a newer one."""
 
     @property
     def last_index(self) -> int:
         return max(self.base, self.hard_state.commit, max(self.entries, default=0), max(self.doubtful, default=0))
 
 
-def read_remains(directory: Path, *, is_only_voter: bool) -> WalRemains | None:
-    """None without segments. `is_only_voter`: no leader has replaced an entry since the last membership change. Raises
-    WalError and OSError."""
+def read_remains(directory: Path, *, is_only_voter: bool, applied: int = 0) -> WalRemains | None:
+    """None without segments. `is_only_voter`: no leader has replaced an entry since the last membership change. That
+    may be as late as `applied`, the store's last entry, because --force-new-cluster logs none. Raises WalError and
+    OSError."""
     try:
         reader = LogReader(directory)
         for _ in reader.run():
@@ -51,15 +54,16 @@ def read_remains(directory: Path, *, is_only_voter: bool) -> WalRemains | None:
     except WalFormatError:
         raise
     except WalCorruptError:
-        return _scan(directory, is_only_voter)
+        return _scan(directory, applied if is_only_voter else math.inf)
     contents = reader.contents
-    return WalRemains({each.index: each for each in contents.entries}, {}, contents.hard_state, contents.base.index)
+    entries, end = {each.index: each for each in contents.entries}, (reader.tail.name.sequence, reader.tail.offset)
+    return WalRemains(entries, {}, contents.hard_state, contents.base.index, end=end)
 
 
-def _scan(directory: Path, is_only_voter: bool) -> WalRemains:
-    remains = _Scan(directory, 0 if is_only_voter else math.inf).run()
+def _scan(directory: Path, alone_from: float) -> WalRemains:
+    remains = _Scan(directory, alone_from).run()
     changes = [index for index, each in remains.entries.items() if each.type is EntryType.CONF_CHANGE]
-    return _Scan(directory, max(changes)).run() if is_only_voter and changes else remains
+    return _Scan(directory, max(changes)).run() if max(changes, default=0) > alone_from else remains
 
 
 class _Scan:
@@ -87,6 +91,7 @@ class _Scan:
             self._read_segment(sequence, path, secret, mark if path == segments[-1][1] else (sequence + 1, 0))
         if not segments or (mark is not None and mark > self._end):
             self._on_gap(is_legible=False)
+        self._remains.end = max(self._end, mark or self._end)
         return self._remains
 
     def _find_secret(self, segments: list[tuple[int, Path]]) -> int:

@@ -15,7 +15,7 @@ from raftkv.pb import peer_pb2
 from raftkv.raft import Entry, EntryType
 from raftkv.raft.codec import WireError, decode_entries
 from raftkv.state.apply import Kind, count_requests, decode_batch, encode_batch
-from raftkv.state.apply.offline import apply_offline, load_applier
+from raftkv.state.apply.offline import apply_offline, leave_history, load_applier
 from raftkv.state.mvcc import Store, times
 from raftkv.storage.backend import Backend
 from raftkv.storage.backend.snapshot.snapshot_file import open_snapshot
@@ -349,6 +349,7 @@ class _Replay:
         self.complete_s = 0
         """The applied chunks are complete up to this time."""
         self._entries = 0
+        self._is_partial = False
         self._backend = backend = Backend.open(directory, quota_bytes=None)
         self._store = Store(backend.tables)
         self._applier = load_applier(backend, self._store)
@@ -420,7 +421,10 @@ class _Replay:
                 self._correct_from = self._correction_of(entry.index, later_s)
                 later = None if self._correct_from else later
         self.is_done = later is not None
-        self._apply_whole(entry if later is None else _first_requests(entry, later))
+        if later is None:
+            self._apply_whole(entry)
+        else:
+            self._apply_first(entry, later)
 
     def _apply_up_to_revision(self, entry: Entry, revision: int) -> None:
         """The revision may be between two requests of the entry. Only applying it shows that. If so, undo it and
@@ -431,8 +435,13 @@ class _Replay:
             self._backend.abort()
             self._applier.load()
             later = next(at for at, each in enumerate(results) if isinstance(each, tuple) and each[0] > revision)
-            self._apply_whole(_first_requests(entry, later))
+            self._apply_first(entry, later)
             self.is_done = True
+
+    def _apply_first(self, entry: Entry, count: int) -> None:
+        """The store then counts the entry as applied, which no member's store would with these contents."""
+        self._apply_whole(_first_requests(entry, count))
+        self._is_partial = True
 
     def _apply_whole(self, entry: Entry) -> Sequence[Result]:
         [applied] = apply_offline(self._applier, self._backend, (entry,))
@@ -440,6 +449,8 @@ class _Replay:
         return applied.results
 
     def save(self, path: Path) -> Replayed:
+        if self._is_partial:
+            leave_history(self._applier, self._backend)
         self._backend.commit()
         save_store(self._backend, path)
         written_s = times.time_of(self._backend.read(), self._backend.tables, self.revision)

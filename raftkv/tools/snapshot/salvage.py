@@ -10,23 +10,17 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.errors import StartError
 from raftkv.state.apply.growth import PAGES_PER_REQUEST
-from raftkv.state.apply.offline import load_applier
+from raftkv.state.apply.offline import leave_history, load_applier
 from raftkv.state.mvcc import Store, Writer
-from raftkv.state.salvage import Gaps, Losses, join_logs, salvage
+from raftkv.state.salvage import Gaps, Losses, salvage
+from raftkv.state.salvage.merge import merge
 from raftkv.storage.backend import Backend, Meta
-from raftkv.storage.backend.integrity.remains import remains_of_directory, remains_of_file
-from raftkv.storage.wal.remains import read_remains
-from raftkv.system.member_paths import MemberPaths
-from raftkv.system.paths import is_directory
-from raftkv.tools.snapshot.check import kept_stopped
-from raftkv.tools.snapshot.from_etcd import is_of_etcd
+from raftkv.tools.snapshot.salvage_sources import Source, check_order, combine, open_source
 from raftkv.tools.snapshot.save import save_store
 
 if TYPE_CHECKING:
     from raftkv.state.apply import StateMachines
-    from raftkv.state.salvage import Log
     from raftkv.storage.backend.snapshot.snapshot_file import Progress
 
 UNKNOWN_WRITES: Final = 1_000_000_000
@@ -34,12 +28,6 @@ UNKNOWN_WRITES: Final = 1_000_000_000
 _PASSES: Final = 3
 """How often the leaves of a store are read."""
 _RESERVE_BYTES: Final = 1 << 20
-
-
-class Source(NamedTuple):
-    path: Path
-    """A data directory, a snapshot, or a copy of a data file."""
-    wal_dir: Path | None = None
 
 
 class Report(NamedTuple):
@@ -60,53 +48,30 @@ def salvage_snapshot(
     """Creates the snapshot `path`. Raises StartError, BackendError, WalError and OSError."""
     with ExitStack() as stack:
         # Directories first: a snapshot is usually older.
-        ordered = sorted(sources, key=lambda each: not is_directory(each.path))
-        stores = [each for source in ordered for each in _open(source, stack)]
-        if not stores:
-            raise StartError("no part of a store can be read in these sources", "Add a snapshot or a backup, if any")
-        _check_one_cluster(stores)
-        if progress is not None:
+        opened = [open_source(each, stack) for each in sources]
+        opened.sort(key=lambda each: (each.has_diverged, each.wal_dir is None))
+        stores = [store for each in opened for store in each.stores]
+        if progress is not None and stores:
             _show_progress(stores, progress)
-        salvaged = salvage(stores, _log_of(sources, stores), scratch)
+        log = combine(opened)
+        salvaged = salvage(stores, log, scratch)
+        check_order(opened, log)
+        losses = merge(salvaged, stores, log, scratch)
+        for each in opened:
+            if each.is_age_unknown:
+                losses.problems.append(f"{each.path} is too corrupt to show its age, so its last writes may be lost")
+            if each.has_diverged and salvaged.source in each.stores:
+                losses.problems.append(f"{each.path} had diverged from its cluster, so values may be wrong")
     with closing(Backend.open(salvaged.store_dir)) as backend:
-        state = load_applier(backend, Store(backend.tables)).machines
-        losses = _remove_lost(backend, state, salvaged.losses, disable_auth=disable_auth)
+        applier = load_applier(backend, Store(backend.tables))
+        state = applier.machines
+        if salvaged.losses.has_live_data or losses.has_live_data:
+            leave_history(applier, backend)
+        losses = _remove_lost(backend, state, losses, disable_auth=disable_auth)
         if not salvaged.is_verified:
             losses.problems.append("the source has a format without checksums, so only its structure was verified")
         save_store(backend, path)
         return Report(state.store.current_revision, state.store.live_keys, losses)
-
-
-def _open(source: Source, stack: ExitStack) -> list[Gaps]:
-    path = source.path
-    if is_of_etcd(path):
-        raise StartError(f"{path} was written by etcd, and has no checksums", "Use `raftkv snapshot restore` for it")
-    if not is_directory(path):
-        if (remains := remains_of_file(path)) is None:
-            hint = "If it is encrypted or compressed, unpack it first"
-            raise StartError(f"{path} is not a raftkv snapshot, or its first pages are destroyed", hint)
-        return [Gaps(remains)]
-    paths = MemberPaths(path)
-    if not is_directory(paths.member):
-        raise StartError(f"{path} is not the data directory of a raftkv member", "Pass the member's --data-dir")
-    stack.enter_context(kept_stopped(paths.member))
-    return [Gaps(each) for each in remains_of_directory(paths.store)]
-
-
-def _check_one_cluster(stores: Sequence[Gaps]) -> None:
-    paths = {each.number(Meta.CLUSTER_ID): each.store.path for each in stores if each.number(Meta.CLUSTER_ID)}
-    if len(paths) > 1:
-        found = " and ".join(f"{path} to {cluster_id:x}" for cluster_id, path in paths.items())
-        raise StartError(f"the sources belong to different clusters: {found}", "Leave out those of the wrong one")
-
-
-def _log_of(sources: Sequence[Source], stores: Sequence[Gaps]) -> Log:
-    voters = len(max(stores, key=lambda each: each.index or 0).conf_state.voters)
-    directories = [each.wal_dir or MemberPaths(each.path).default_wal for each in sources if is_directory(each.path)]
-    wals = [read_remains(each, is_only_voter=voters == 1) for each in directories]
-    log = join_logs([each for each in wals if each is not None], voters)
-    ends_early = any(wals) and any((each.index or 0) > log.last_index for each in stores)
-    return log._replace(is_end_lost=True) if ends_early or (wals and not any(wals)) else log
 
 
 def _show_progress(stores: Sequence[Gaps], progress: Progress) -> None:

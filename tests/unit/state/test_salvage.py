@@ -18,7 +18,7 @@ from raftkv.state.salvage.choice import Salvaged, salvage
 from raftkv.state.salvage.logs import Log
 from raftkv.state.salvage.records import Copy, Gaps, copies_of
 from raftkv.storage.backend import Backend, Meta
-from raftkv.storage.backend.integrity.remains import Remains, remains_of_file
+from raftkv.storage.backend.integrity.remains import remains_of_file
 from raftkv.version import QUOTAS_VERSION
 from tests.support.salvage import flip
 from tests.unit.state.apply.auth_requests import add_user, enable_auth
@@ -111,13 +111,7 @@ def test_authentication_stays_enabled_if_its_record_is_lost(machine: Machine, tm
 
 def test_a_lost_applied_index_is_reported(machine: Machine, tmp_path: Path) -> None:
     losses = salvaged(machine, tmp_path, log_of(2, put(b"c")), Meta.CONSISTENT_INDEX).losses
-    assert "all were applied again" in losses.problems[-1]
-
-
-def test_a_corrupt_meta_page_without_a_log_is_reported(machine: Machine, tmp_path: Path) -> None:
-    store = gaps_of(machine, tmp_path / "copy").store
-    gaps = Gaps(Remains(store.path, store.metas, may_be_outdated=True))
-    assert "the last commit may be lost" in salvage([gaps], NO_LOG, tmp_path).losses.problems[-1]
+    assert "some were applied again" in losses.problems[-1]
 
 
 def test_an_old_value_does_not_pass_for_current_if_its_index_is_lost_too(machine: Machine, tmp_path: Path) -> None:

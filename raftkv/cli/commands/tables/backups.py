@@ -317,12 +317,12 @@ SALVAGE: Final = Command(
         OUTPUT,
     ),
     """Use it when no member can repair itself. Each SOURCE is the data directory of a stopped member or a snapshot, all
-of the same cluster; they are only read. A record that is corrupt in one is taken from another. The result is a new
-member (--data-dir, with the flags of `snapshot restore`) or a snapshot.
+of one cluster and since its last restore; they are only read. A record that is corrupt in one is taken from another.
+The result is a new member (--data-dir, with the flags of `snapshot restore`) or a snapshot.
 
-A key whose current value has no intact copy is left out and named. It never gets an older value. If anything live is
-lost, all history is compacted, which makes clients such as Kubernetes list again. The exit code is 0 if a result was
-written, whatever it lacks.""",
+A key whose current value has no intact copy is left out and named. A key that only an older source shows at all is
+kept and named. If anything live is lost, all history is compacted, which makes clients such as Kubernetes list again.
+The exit code is 0 if a result was written, whatever it lacks.""",
     (
         "raftkv salvage /var/lib/raftkv --data-dir=/var/lib/raftkv-salvaged",
         "raftkv salvage copy-of-m1 copy-of-m2 last-night.db --snapshot=salvaged.db",

@@ -66,8 +66,12 @@ def event_in(large_value: bytes, size_bytes: int, revision: bytes) -> bytes | No
 class Remains:
     """One commit of a data file. Its methods raise OSError, and NewerFormatError."""
 
-    def __init__(self, path: Path, metas: MetaPages, *, may_be_outdated: bool = False) -> None:
+    def __init__(
+        self, path: Path, metas: MetaPages, position: tuple[int, int] = (0, 0), *, may_be_outdated: bool = False
+    ) -> None:
         self.path: Final = path
+        self.position: Final = position
+        """(index, term) of its last entry, according to the checkpoint file. (0, 0) if that does not say."""
         self.size_bytes: Final = min(metas.size_bytes, path.stat().st_size)
         self.may_be_outdated: Final = may_be_outdated
         """The other meta page is corrupt, and may have been the newer one."""
@@ -197,10 +201,14 @@ class Remains:
 
     def _deficit(self, table: str, found: _Found) -> int | None:
         expected = self._digests.get(table)
-        if self._is_header_intact or found.digest & _MASK == expected:
+        tree = self._trees.get(disk_name(table, self.version))
+        is_counted = tree is not None and tree.entries == found.records + (self.has_checksums and table != "events")
+        if found.digest & _MASK == expected:
+            # The digests may be those of an earlier commit. Not if they fit `meta`, which every commit changes.
+            return 0 if is_counted or table == "meta" or self.deficit("meta") == 0 else None
+        if self._is_header_intact:
             return None if expected is None else (expected - found.digest) & _MASK
-        end_records = self.has_checksums and table != "events"
-        return 0 if found.records + end_records == self._tree(table).entries and self._trees else None
+        return 0 if is_counted else None
 
     # --- reading them -------------------------------------------------------------------------------------------------
 
@@ -254,7 +262,7 @@ def remains_of_directory(directory: Path) -> list[Remains]:
     if exists(data):
         newest = remains_of_file(data)
         if record is not None and not exists(directory / NEXT_NAME):  # else it may already describe that file
-            found.append(Remains(data, record.metas))
+            found.append(Remains(data, record.metas, (record.consistent_index, record.term)))
         if record is None or (newest is not None and newest.metas.newest.txn_id > record.metas.newest.txn_id):
             found.append(newest)
     return [each for each in found if each is not None]

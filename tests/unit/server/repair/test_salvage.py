@@ -18,17 +18,31 @@ from chaos.faults.corruption import corrupt, nonzero_sectors
 from raftkv.errors import StartError
 from raftkv.pb import rpc_pb2
 from raftkv.server.bootstrap.data_dir import boot
+from raftkv.server.errors import Cause, Corrupt
 from raftkv.server.repair import kept_files, rebuild, salvage
 from raftkv.server.repair.history import read_history
+from raftkv.server.repair.marker import write_marker
 from raftkv.server.repair.startup import Startup
 from raftkv.state.apply import Kind
 from raftkv.state.mvcc.compression import decompress_event
-from raftkv.storage.backend.schema import pack_revision
+from raftkv.storage.backend.schema import Meta, pack_revision
 from raftkv.storage.wal.remains import read_remains
 from raftkv.tools.snapshot.restore import restore
-from raftkv.tools.snapshot.salvage import Report, Source, salvage_snapshot
+from raftkv.tools.snapshot.salvage import Report, salvage_snapshot
+from raftkv.tools.snapshot.salvage_sources import Source
 from raftkv.tools.snapshot.save import save_offline
-from tests.support.salvage import Contents, Writer, contents_of, flip, put, put_if, settings, store_file, wal_file
+from tests.support.salvage import (
+    Contents,
+    Writer,
+    contents_of,
+    flip,
+    put,
+    put_if,
+    settings,
+    store_file,
+    wal_file,
+    zero_pages,
+)
 
 
 async def started(data_dir: Path) -> tuple[Contents, int]:
@@ -243,6 +257,94 @@ def test_an_older_snapshot_supplies_a_lost_value(writer: Writer, tmp_path: Path)
     flip(tmp_path / "old.db", b"NEW-C")
     found, report = salvaged(tmp_path, tmp_path / "old.db", data_dir)
     assert (found.keys, any(report.losses.rank)) == (right.keys, False)
+
+
+def restored(writer: Writer, work: Path) -> Writer:
+    """With the same settings, from `old.db`."""
+    writer.member.close()
+    save_offline(writer.data_dir, None, work / "old.db")
+    restore(settings(work / "restored"), work / "old.db")
+    return Writer(work / "restored")
+
+
+def test_a_snapshot_from_before_a_restore_is_rejected(writer: Writer, tmp_path: Path) -> None:
+    writer = restored(writer, tmp_path)
+    writer.write(put(b"a", b"NEWEST-A"))
+    writer.crash(data_dir := tmp_path / "data")
+    with pytest.raises(StartError, match=r"data and .*old\.db are from (different|one) histor"):
+        salvaged(tmp_path, data_dir, tmp_path / "old.db")
+    assert not (tmp_path / "salvaged.db").exists()
+
+
+@pytest.mark.parametrize("is_store_corrupt", [False, True])
+async def test_a_wal_from_before_a_restore_is_rejected(writer: Writer, tmp_path: Path, is_store_corrupt: bool) -> None:
+    old_wal = wal_file(writer.data_dir).parent
+    restored(writer, tmp_path).member.close()
+    if is_store_corrupt:
+        flip(store_file(tmp_path / "restored"), b"OLD-A")
+    before = files_of(store_file(tmp_path / "restored"))
+    with pytest.raises(StartError, match=r"does not belong to the store.*restored, salvaged"):
+        await Startup(settings(tmp_path / "restored", f"--wal-dir={old_wal}")).open()
+    assert files_of(store_file(tmp_path / "restored")) == before
+    (tmp_path / "scratch").mkdir()
+    with pytest.raises(StartError, match=r"do not belong together.*--source-wal-dir"):
+        salvage_snapshot([Source(tmp_path / "restored", old_wal)], tmp_path / "new.db", tmp_path / "scratch")
+
+
+async def test_the_wal_of_a_copy_that_has_run_is_rejected(writer: Writer, tmp_path: Path) -> None:
+    writer.crash(copy := tmp_path / "copy")
+    for number, data_dir in enumerate((writer.data_dir, copy)):
+        writer = Writer(data_dir, term=2, proposer=number)
+        writer.write(put(b"a", b"%d" % number))
+        writer.member.close()
+    with pytest.raises(StartError, match="different entries at index 6"):
+        await Startup(settings(tmp_path / "live", f"--wal-dir={wal_file(copy).parent}")).open()
+
+
+def test_a_lossy_result_is_not_taken_for_a_snapshot_of_its_cluster(writer: Writer, tmp_path: Path) -> None:
+    writer.crash(data_dir := tmp_path / "data")
+    flip(store_file(data_dir), b"NEW-A")
+    salvaged(tmp_path, data_dir)
+    (again := tmp_path / "again").mkdir()
+    with pytest.raises(StartError, match="histor"):
+        salvaged(again, tmp_path / "salvaged.db", data_dir)
+
+
+def test_the_checkpoint_file_replaces_a_lost_position(writer: Writer, tmp_path: Path) -> None:
+    writer.write(put_if(rpc_pb2.Compare(key=b"d", target="MOD", mod_revision=0), b"d", b"NEW-D"))
+    writer.checkpoint()
+    right = writer.crash(data_dir := tmp_path / "data")
+    zero_pages(store_file(data_dir), Meta.CONSISTENT_INDEX)
+    found, report = salvaged(tmp_path, data_dir)
+    assert (found.keys, report.losses.keys) == (right.keys, [])
+
+
+def test_a_wrecked_store_costs_no_key_of_an_older_snapshot(writer: Writer, tmp_path: Path) -> None:
+    writer.write((Kind.USER_ADD, rpc_pb2.AuthUserAddRequest(name="somebody").SerializeToString()))
+    writer.member.close()
+    save_offline(writer.data_dir, None, tmp_path / "old.db")
+    writer = Writer(writer.data_dir)
+    writer.write(put(b"wrecked", b"value"))
+    writer.member.close()
+    save_offline(writer.data_dir, None, tmp_path / "new.db")
+    for marker in (b"wrecked", b"somebody"):
+        zero_pages(tmp_path / "new.db", marker)
+    found, report = salvaged(tmp_path, tmp_path / "old.db", tmp_path / "new.db")
+    assert values(found) == {b"a": b"NEW-A", b"b": b"NEW-B", b"c": b"NEW-C"}
+    assert report.losses.unconfirmed_keys == (b"a", b"b", b"c")
+
+
+def test_a_store_that_has_diverged_is_not_called_whole(writer: Writer, tmp_path: Path) -> None:
+    writer.crash(data_dir := tmp_path / "data")
+    write_marker(data_dir, Corrupt("its hash differs", Cause.DIVERGED))
+    assert "had diverged" in salvaged(tmp_path, data_dir)[1].losses.problems[0]
+
+
+def test_a_snapshot_with_a_corrupt_meta_page_is_not_called_whole(writer: Writer, tmp_path: Path) -> None:
+    writer.member.close()
+    save_offline(writer.data_dir, None, path := tmp_path / "old.db")
+    path.write_bytes(bytes(512) + path.read_bytes()[512:])
+    assert "its last writes may be lost" in salvaged(tmp_path, path)[1].losses.problems[-1]
 
 
 def test_a_write_that_depends_on_a_lost_value_is_not_guessed(writer: Writer, tmp_path: Path) -> None:

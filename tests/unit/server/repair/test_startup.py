@@ -598,6 +598,33 @@ async def test_damage_that_was_recorded_on_a_full_disk_is_salvaged(unaided: Thre
     assert unaided.repaired == ["store"]
 
 
+@pytest.mark.parametrize("is_restored", [False, True])
+async def test_a_peer_gives_records_only_within_one_history(
+    three: Three, monkeypatch: pytest.MonkeyPatch, is_restored: bool
+) -> None:
+    """After a restore with the same settings, it has other values at the same revisions."""
+    with closing(boot(three.config)) as booted:
+        events = list(booted.backend.tables.events.items(booted.backend.read()))
+        own = peer_pb2.MemberRecord(ID=booted.member_id, data_id=booted.data_id + is_restored).SerializeToString()
+
+    async def respond(_salvage: SelfSalvage, _url: str, wanted: Any) -> peer_pb2.SalvageResponse:
+        record = peer_pb2.SalvageResponse.Record
+        records = [record(table="events", key=key, value=value) for key, value in events if key in wanted.revisions]
+        records += [record(table="members", value=own)] * ("members" in wanted.tables)
+        member_id = (three.follower if _url == three.urls["follower"] else three.leader).identity.member_id
+        return peer_pb2.SalvageResponse(member_id=member_id, records=records, is_stuck=True)
+
+    for peer in three.peers:
+        _stop(peer)
+    monkeypatch.setattr(SelfSalvage, "_call", respond)
+    _rot_value(three)
+    if is_restored:
+        await _expect_stop(three, "live data has no intact copy")
+    else:
+        await three.start()
+        assert three.repaired == ["store"]
+
+
 async def test_salvage_keeps_an_uncommitted_entry_without_applying_it(unaided: Three) -> None:
     entry = Entry(TERM, LAST + 1, data=encode_batch(1, LAST + 1, [put(b"k", b"never committed")]))
     _append(unaided, HardState(TERM, VOTE, LAST), entry)
@@ -636,7 +663,7 @@ async def test_nothing_is_given_up_when_a_donor_stops_responding(
 
     async def respond(own: SelfSalvage, url: str, wanted: Any) -> peer_pb2.SalvageResponse | None:
         asked.extend(wanted.revisions)
-        return None if any(wanted) else await status(own, url, wanted)
+        return None if wanted.revisions else await status(own, url, wanted)
 
     monkeypatch.setattr(SelfSalvage, "_call", respond)
     monkeypatch.setattr(salvage, "GRACE_S", 0)
