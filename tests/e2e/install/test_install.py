@@ -103,7 +103,7 @@ print(json.dumps({"version": raftkv.__version__, "loaded": loaded, "about": abou
     assert found["loaded"] == found["missing"] == []
     assert f"Source, {SOURCE}" in found["about"]["project_url"]
     assert f"({SOURCE}/blob/HEAD/docs/operations/setup.md)" in found["about"]["description"]
-    assert f"({SOURCE}/raw/HEAD/docs/images/console-overview.png)" in found["about"]["description"]
+    assert f"({SOURCE}/raw/HEAD/docs/images/console-partition.png)" in found["about"]["description"]
     assert "](docs/" not in found["about"]["description"]
     assert "secret" not in json.dumps(found["about"]["project_url"])
 
