@@ -74,10 +74,12 @@ class _Merger:
         # Their writes up to this revision may have been overwritten by entries that only our store has applied.
         gaps = [revision for at, revision in other.revisions_at_gaps.items() if index is None or at <= index]
         is_proved = not gaps and other.source.index is not None and not other.losses.entries
+        is_proved &= other.source.knows_all_keys  # else an outdated page may have confirmed a value
         lost_values = self._best.source.lost_values
         for each in theirs.store.states(donor.read(), b"\0", b"\0"):
             is_exact = each.mod <= other.exact_revision
-            may_be_newest = not is_exact or each.mod > max(gaps, default=0)
+            is_overwritten = each.mod < lost_values.get(each.key, 0)
+            may_be_newest = not is_exact or (each.mod > max(gaps, default=0) and not is_overwritten)
             if each.version and each.key not in lost_there and self._wants(each, may_be_newest=may_be_newest):
                 self._put(each, theirs, is_proved=is_proved or (is_exact and lost_values.get(each.key) == each.mod))
         self._take_accounts(donor)

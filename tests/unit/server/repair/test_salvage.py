@@ -25,7 +25,7 @@ from raftkv.server.repair.marker import write_marker
 from raftkv.server.repair.startup import Startup
 from raftkv.state.apply import Kind
 from raftkv.state.mvcc.compression import decompress_event
-from raftkv.storage.backend.schema import Meta, pack_revision
+from raftkv.storage.backend.schema import CURRENT_HEADER, Meta, pack_revision
 from raftkv.storage.wal.remains import read_remains
 from raftkv.tools.snapshot.restore import restore
 from raftkv.tools.snapshot.salvage import Report, salvage_snapshot
@@ -308,6 +308,26 @@ def test_a_lossy_result_is_not_taken_for_a_snapshot_of_its_cluster(writer: Write
     (again := tmp_path / "again").mkdir()
     with pytest.raises(StartError, match="histor"):
         salvaged(again, tmp_path / "salvaged.db", data_dir)
+
+
+def test_an_outdated_page_of_another_source_does_not_supply_a_lost_value(writer: Writer, tmp_path: Path) -> None:
+    def index_page(data: bytes, revision: int) -> slice:
+        start = data.index(b"the-key" + CURRENT_HEADER.pack(revision, 0, 7, revision - 6, 0)) // 4096 * 4096
+        return slice(start, start + 4096)
+
+    writer.write(put(b"the-key", b"OUTDATED"))
+    writer.checkpoint()
+    earlier = store_file(writer.data_dir).read_bytes()
+    writer.write(put(b"the-key", b"CURRENT"))
+    writer.checkpoint()
+    writer.crash(first := tmp_path / "first")
+    flip(store_file(first), b"CURRENT")
+    shutil.copytree(first, second := tmp_path / "second")
+    data = bytearray(store_file(second).read_bytes())
+    data[index_page(bytes(data), 8)] = earlier[index_page(earlier, 7)]
+    store_file(second).write_bytes(data)
+    found, report = salvaged(tmp_path, first, second)
+    assert (values(found).get(b"the-key"), report.losses.keys) == (None, [b"the-key"])
 
 
 def test_the_checkpoint_file_replaces_a_lost_position(writer: Writer, tmp_path: Path) -> None:
