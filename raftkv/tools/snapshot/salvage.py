@@ -65,7 +65,9 @@ def salvage_snapshot(
     with closing(Backend.open(salvaged.store_dir)) as backend:
         applier = load_applier(backend, Store(backend.tables))
         state = applier.machines
-        if salvaged.losses.has_live_data or losses.has_live_data:
+        is_auth_removed = disable_auth and backend.tables.meta.get(backend.read(), Meta.AUTH_ENABLED)
+        has_placeholders = bool(salvaged.source.lost_values)  # in its history, until a member has compacted that
+        if salvaged.losses.has_live_data or losses.has_live_data or is_auth_removed or has_placeholders:
             leave_history(applier, backend)
         losses = _remove_lost(backend, state, losses, disable_auth=disable_auth)
         if not salvaged.is_verified:

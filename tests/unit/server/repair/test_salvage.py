@@ -16,7 +16,7 @@ import pytest
 from chaos.faults.corruption import Kind as Damage
 from chaos.faults.corruption import corrupt, nonzero_sectors
 from raftkv.errors import StartError
-from raftkv.pb import rpc_pb2
+from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.errors import Cause, Corrupt
 from raftkv.server.repair import kept_files, rebuild, salvage
@@ -308,6 +308,34 @@ def test_a_lossy_result_is_not_taken_for_a_snapshot_of_its_cluster(writer: Write
     (again := tmp_path / "again").mkdir()
     with pytest.raises(StartError, match="histor"):
         salvaged(again, tmp_path / "salvaged.db", data_dir)
+
+
+def test_a_result_without_authentication_is_not_taken_for_a_snapshot(writer: Writer, tmp_path: Path) -> None:
+    """It would be preferred to the corrupt store, and open the cluster to everyone without a warning."""
+    backend, own = (
+        writer.member.backend,
+        peer_pb2.MemberRecord(ID=writer.member.member_id, data_id=writer.member.data_id),
+    )
+    writer.write((Kind.PUBLISH, own.SerializeToString()))
+    backend.tables.meta.put(backend.begin_write(), Meta.AUTH_ENABLED, b"\x01")
+    writer.checkpoint()
+    writer.crash(data_dir := tmp_path / "data")
+    salvage_snapshot([Source(data_dir)], tmp_path / "open.db", tmp_path, disable_auth=True)
+    zero_pages(store_file(data_dir), Meta.CONSISTENT_INDEX)
+    with pytest.raises(StartError, match="histor"):
+        salvaged(tmp_path, data_dir, tmp_path / "open.db")
+
+
+def test_a_result_does_not_supply_its_placeholders(writer: Writer, tmp_path: Path) -> None:
+    """The empty value would pass for that of the lost revision."""
+    own = peer_pb2.MemberRecord(ID=writer.member.member_id, data_id=writer.member.data_id)
+    writer.write(put(b"a", b"NEWEST-A"), (Kind.PUBLISH, own.SerializeToString()))
+    writer.crash(data_dir := tmp_path / "data")
+    flip(store_file(data_dir), b"NEW-A")
+    assert not salvaged(tmp_path, data_dir)[1].losses.has_live_data
+    (again := tmp_path / "again").mkdir()
+    with pytest.raises(StartError, match="histor"):
+        salvaged(again, data_dir, tmp_path / "salvaged.db")
 
 
 def test_an_outdated_page_of_another_source_does_not_supply_a_lost_value(writer: Writer, tmp_path: Path) -> None:
