@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from raftkv.state.apply.growth import PAGES_PER_REQUEST
 from raftkv.state.apply.offline import leave_history, load_applier
 from raftkv.state.mvcc import Store, Writer
+from raftkv.state.mvcc.prefix_quotas import UNCOUNTED_USAGE, load_quotas
 from raftkv.state.salvage import Gaps, Losses, salvage
 from raftkv.state.salvage.merge import merge
 from raftkv.storage.backend import Backend, Meta
@@ -106,6 +107,9 @@ def _remove_lost(backend: Backend, state: StateMachines, losses: Losses, *, disa
     if losses.has_live_data:
         store.current_revision += UNKNOWN_WRITES if losses.entries or losses.problems else 1
         compacted = store.current_revision
+    if store.quotas is not None:  # a Writer does not count the keys that were deleted here, or merged before
+        backend.tables.meta.put(txn, Meta.QUOTA_USAGE, UNCOUNTED_USAGE)
+        store.quotas = load_quotas(txn, backend.tables, store.current_revision)
     if compacted > max(store.compacted_revision, 0):
         store.schedule_compaction(txn, compacted)
         losses = losses._replace(history_before=compacted)

@@ -25,12 +25,14 @@ from raftkv.server.repair.marker import write_marker
 from raftkv.server.repair.startup import Startup
 from raftkv.state.apply import Kind
 from raftkv.state.mvcc.compression import decompress_event
+from raftkv.state.mvcc.prefix_quotas import PrefixQuota, write_quotas
 from raftkv.storage.backend.schema import CURRENT_HEADER, Meta, pack_revision
 from raftkv.storage.wal.remains import read_remains
 from raftkv.tools.snapshot.restore import restore
 from raftkv.tools.snapshot.salvage import Report, salvage_snapshot
 from raftkv.tools.snapshot.salvage_sources import Source
 from raftkv.tools.snapshot.save import save_offline
+from raftkv.version import PROTOCOL_VERSION
 from tests.support.salvage import (
     Contents,
     Writer,
@@ -356,6 +358,19 @@ def test_an_outdated_page_of_another_source_does_not_supply_a_lost_value(writer:
     store_file(second).write_bytes(data)
     found, report = salvaged(tmp_path, first, second)
     assert (values(found).get(b"the-key"), report.losses.keys) == (None, [b"the-key"])
+
+
+def test_quotas_count_the_keys_of_the_result(writer: Writer, tmp_path: Path) -> None:
+    backend, store = writer.member.backend, writer.member.store
+    writer.write((Kind.CLUSTER_VERSION, PROTOCOL_VERSION.encode()))
+    quota = PrefixQuota(b"a", 0, 1, len(b"a" + b"NEW-A"), 1)
+    store.quotas = write_quotas(backend.begin_write(), backend.tables, [quota], backend.reserve)
+    writer.checkpoint()
+    writer.crash(data_dir := tmp_path / "data")
+    flip(store_file(data_dir), b"NEW-A")
+    assert salvaged(tmp_path, data_dir)[1].losses.keys == [b"a"]
+    with closing(boot(settings(tmp_path / "new"))) as member:
+        assert [(each.used_keys, each.used_bytes) for each in member.store.all_quotas] == [(0, 0)]
 
 
 def test_the_checkpoint_file_replaces_a_lost_position(writer: Writer, tmp_path: Path) -> None:
