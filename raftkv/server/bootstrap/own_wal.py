@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 
 from raftkv.errors import StartError
 from raftkv.state.membership import Member
-from raftkv.storage.backend import SchemaError
+from raftkv.storage.backend import Meta, SchemaError
 from raftkv.storage.backend.integrity import salvage_table
-from raftkv.storage.backend.schema import pack_u64
+from raftkv.storage.backend.schema import pack_consistent_index, pack_u64
 from raftkv.storage.wal import salvage_metadata
 from raftkv.system.member_paths import MemberPaths
 
@@ -32,8 +32,18 @@ def check_own_wal(data_dir: Path, wal_dir: Path, member_id: int, data_id: int, s
     with suppress(SchemaError):  # in a format without checksums
         if (record := members.get(pack_u64(member_id))) is not None:
             expected = Member.from_bytes(record).data_id
-    if data_id and expected and data_id != expected:
+    if (data_id and expected and data_id != expected) or (not expected and _was_restored_with_other(data_dir, wal_dir)):
         raise other_wal(data_dir, wal_dir, "the member was restored, salvaged or created again between them")
+
+
+def _was_restored_with_other(data_dir: Path, wal_dir: Path) -> bool:
+    """A restore of an earlier release names no data id. But it starts in an empty directory, so a WAL in there is the
+    store's own. Only a restored store has a state hash before it has applied anything."""
+    paths = MemberPaths(data_dir)
+    if not (own := salvage_metadata(paths.default_wal)) or own == salvage_metadata(wal_dir):
+        return False
+    meta = salvage_table(paths.store, "meta")
+    return meta.get(Meta.CONSISTENT_INDEX) == pack_consistent_index(1, 1) and any(meta.get(Meta.STATE_HASH, b""))
 
 
 def other_wal(data_dir: Path, wal_dir: Path, reason: str) -> StartError:

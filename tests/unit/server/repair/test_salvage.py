@@ -293,6 +293,18 @@ async def test_a_wal_from_before_a_restore_is_rejected(writer: Writer, tmp_path:
         salvage_snapshot([Source(tmp_path / "restored", old_wal)], tmp_path / "new.db", tmp_path / "scratch")
 
 
+async def test_an_old_wal_is_rejected_after_the_restore_of_an_earlier_release(
+    writer: Writer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old_wal = wal_file(writer.data_dir).parent
+    monkeypatch.setattr("raftkv.tools.snapshot.restore.replace", lambda member, **_: member)  # it named no data id
+    restored(writer, tmp_path).member.close()
+    with pytest.raises(StartError, match="has a WAL of its own"):
+        await Startup(settings(tmp_path / "restored", f"--wal-dir={old_wal}")).open()
+    shutil.copytree(wal_file(tmp_path / "restored").parent, moved := tmp_path / "moved")
+    (await Startup(settings(tmp_path / "restored", f"--wal-dir={moved}")).open()).close()
+
+
 async def test_the_wal_of_a_copy_that_has_run_is_rejected(writer: Writer, tmp_path: Path) -> None:
     writer.crash(copy := tmp_path / "copy")
     for number, data_dir in enumerate((writer.data_dir, copy)):
