@@ -44,4 +44,4 @@ def leave_history(applier: Applier, backend: Backend) -> None:
         record = replace(member, data_id=0).to_record()
         backend.tables.members.put(txn, pack_u64(member.id), record.SerializeToString())
     backend.tables.meta.delete(txn, Meta.LINEAGE)
-    applier.lineage, applier.state_hash = Lineage(), applier.state_hash ^ 1
+    applier.lineage = Lineage()

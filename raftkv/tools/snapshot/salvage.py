@@ -70,6 +70,7 @@ def salvage_snapshot(
         has_placeholders = bool(salvaged.source.lost_values)  # in its history, until a member has compacted that
         if salvaged.losses.has_live_data or losses.has_live_data or is_auth_removed or has_placeholders:
             leave_history(applier, backend)
+            applier.state_hash ^= 1  # it does not cover what was lost
         losses = _remove_lost(backend, state, losses, disable_auth=disable_auth)
         if not salvaged.is_verified:
             losses.problems.append("the source has a format without checksums, so only its structure was verified")
