@@ -85,7 +85,7 @@ monitor() { # SERVICE PORT. The cluster is useful without it, so an image that c
     printf '%-11s not started: another application in the project %s has its own\n' "$1" "$PROJECT"
     return
   fi
-  if ! docker image inspect "$image" >/dev/null 2>&1 && { [ "${NO_REGISTRY:-}" ] || ! docker pull "docker.io/$image" >&2; }; then
+  if ! docker image inspect "$image" >/dev/null 2>&1 && { [ "${NO_REGISTRY:-}" ] || ! docker pull "$image" >&2; }; then
     printf '%-11s not started: its image cannot be pulled\n' "$1"
     return
   fi
