@@ -67,7 +67,8 @@ def salvage_one(gaps: Gaps, stores: Sequence[Gaps], log: Log, store_dir: Path, *
     index = _last_applied(gaps)
     if gaps.index is None:
         index = max(index, min(log.entries, default=log.last_index + 1) - 1)
-        built.problems.append("it is unknown which entries of the WAL the store has, so some were applied again")
+        if log.entries:
+            built.problems.append("it is unknown which entries of the WAL the store has, so some may be applied twice")
     with closing(Backend.open(store_dir)) as backend:
         try:
             store = Store(backend.tables, compress=compress)
