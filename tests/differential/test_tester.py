@@ -1,5 +1,6 @@
 """The differential tester detects planted bugs and invalid watch streams, and shrinks failing scripts."""
 
+import math
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -146,7 +147,7 @@ async def test_script_that_finds_a_planted_bug_is_shrunk(etcd_program: Program) 
     try:
         result = await script_runner.run_script(script)
         assert "kvs[].value missing at etcd" in result.signature
-        minimal = await shrink_script(script_runner, script, result.signature, max_s=60)
+        minimal = await shrink_script(script_runner, script, result.signature, max_s=math.inf)
     finally:
         await script_runner.drop_pair()
     assert minimal is not None

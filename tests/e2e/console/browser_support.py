@@ -41,6 +41,7 @@ class Browser:
             options.add_argument(each)
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
         self.driver: Any = webdriver.Chrome(options=options, service=Service(shutil.which("chromedriver")))
+        self.driver.set_script_timeout(240)  # on a busy machine, a large page may block scripts for more than 30 s
         self._size = width, height
 
     def open(self, endpoint: str, fragment: str = "#/") -> None:

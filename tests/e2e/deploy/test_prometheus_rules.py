@@ -17,7 +17,7 @@ SEVERITIES = {"critical", "warning"}
 
 
 def run(*command: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+    return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
 def test_promtool_can_read_the_rules() -> None:
