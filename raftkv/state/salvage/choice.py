@@ -65,10 +65,10 @@ def salvage_one(gaps: Gaps, stores: Sequence[Gaps], log: Log, store_dir: Path, *
     built = build(gaps, file, compress=compress)
     install(store_dir, file)
     index = _last_applied(gaps)
-    if gaps.index is None:
-        index = max(index, min(log.entries, default=log.last_index + 1) - 1)
-        if log.entries:
-            built.problems.append("it is unknown which entries of the WAL the store has, so some may be applied twice")
+    if gaps.index is None and index < log.last_index:
+        built.problems.append("it is unknown which entries the store has, so some may be missing or applied twice")
+        if not any(each.index is not None and each.revision > gaps.revision for each in stores):
+            index = max(index, min(log.entries, default=log.last_index + 1) - 1)  # it may well reach the log
     with closing(Backend.open(store_dir)) as backend:
         try:
             store = Store(backend.tables, compress=compress)

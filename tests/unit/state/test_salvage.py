@@ -111,7 +111,7 @@ def test_authentication_stays_enabled_if_its_record_is_lost(machine: Machine, tm
 
 def test_a_lost_applied_index_is_reported(machine: Machine, tmp_path: Path) -> None:
     losses = salvaged(machine, tmp_path, log_of(2, put(b"c")), Meta.CONSISTENT_INDEX).losses
-    assert "some may be applied twice" in losses.problems[-1]
+    assert "missing or applied twice" in losses.problems[-1]
 
 
 def test_an_old_value_does_not_pass_for_current_if_its_index_is_lost_too(machine: Machine, tmp_path: Path) -> None:

@@ -409,6 +409,21 @@ def test_a_wrecked_store_costs_no_key_of_an_older_snapshot(writer: Writer, tmp_p
     assert report.losses.unconfirmed_keys == (b"a", b"b", b"c")
 
 
+def test_an_older_snapshot_without_a_position_does_not_replace_a_newer_one(writer: Writer, tmp_path: Path) -> None:
+    writer.member.close()
+    save_offline(writer.data_dir, None, old := tmp_path / "old.db")
+    writer = Writer(writer.data_dir)
+    for key in (b"d", b"e", b"f"):
+        writer.write(put(key, b"NEW-" + key))
+    record = writer.member.backend.tables.current.get(writer.member.backend.read(), b"d")
+    writer.member.close()
+    save_offline(writer.data_dir, None, new := tmp_path / "new.db")
+    zero_pages(old, Meta.CONSISTENT_INDEX)
+    for marker in (record, b"NEW-d"):
+        flip(new, marker)
+    assert values(salvaged(tmp_path, old, new)[0])[b"f"] == b"NEW-f"
+
+
 def test_a_store_that_has_diverged_is_not_called_whole(writer: Writer, tmp_path: Path) -> None:
     writer.crash(data_dir := tmp_path / "data")
     write_marker(data_dir, Corrupt("its hash differs", Cause.DIVERGED))
