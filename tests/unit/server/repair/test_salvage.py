@@ -410,6 +410,8 @@ def test_a_wrecked_store_costs_no_key_of_an_older_snapshot(writer: Writer, tmp_p
 
 
 def test_an_older_snapshot_without_a_position_does_not_replace_a_newer_one(writer: Writer, tmp_path: Path) -> None:
+    own = peer_pb2.MemberRecord(ID=writer.member.member_id, data_id=writer.member.data_id)
+    writer.write((Kind.PUBLISH, own.SerializeToString()))
     writer.member.close()
     save_offline(writer.data_dir, None, old := tmp_path / "old.db")
     writer = Writer(writer.data_dir)
