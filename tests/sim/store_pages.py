@@ -10,7 +10,7 @@ from typing import NamedTuple
 from raftkv.storage.backend.checksums import END, Mismatch, crc, is_intact_event, salt_of, value_of
 from raftkv.storage.backend.header import HEADER_TABLE, disk_name
 from raftkv.storage.backend.integrity import pages
-from raftkv.storage.backend.integrity.check import _tree, _trees
+from raftkv.storage.backend.integrity.check import table_tree
 from raftkv.storage.backend.lmdb_file import MetaPages
 from raftkv.storage.backend.schema import SCHEMA_VERSION, Tables
 from raftkv.storage.backend.table import Record
@@ -45,11 +45,11 @@ def read_layout(path: Path, metas: MetaPages) -> Layout | None:
     tables = {}
     try:
         with replaced([(pages, "_check_order", lambda *_: None)]):
-            trees = _trees(walk, metas.main_tree)
+            trees = walk.tables(metas.main_tree)
             names = {"header": HEADER_TABLE} | {name: disk_name(name, SCHEMA_VERSION) for name in Tables._fields}
             for name, stored_as in names.items():
                 first = len(read)
-                records = [each for run in walk.records(_tree(trees, stored_as)) for each in run]
+                records = [each for run in walk.records(table_tree(trees, stored_as)) for each in run]
                 tables[name] = StoredTable(records, read[first:])
             walk.check_free_list(metas.free_tree)
     except Mismatch:

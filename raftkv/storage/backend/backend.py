@@ -307,6 +307,11 @@ class Backend:
         """For a thread that reads the data file, which may be replaced meanwhile. Raises OSError."""
         return os.dup(self._fd)
 
+    def checkpoint_pages(self) -> tuple[int, MetaPages]:
+        """The descriptor of the data file, and the last checkpoint. Its pages are pinned while this returns the same
+        `MetaPages` object, and only for so long may either be used."""
+        return self._fd, self._durability.record.metas
+
     def rewrite(self, offset: int, page: bytes) -> None:
         """Makes the kernel write this page to the device again, if it still has this content. That changes nothing,
         because only the calling thread writes to the file. Raises OSError."""

@@ -20,7 +20,6 @@ from raftkv.storage.backend.lmdb_file import (
     DATA_NAME,
     DUPFIXED,
     DUPSORT,
-    TREE,
     MetaPages,
     Tree,
     count_free_pages,
@@ -53,9 +52,9 @@ def check_store(fd: int, metas: MetaPages, path: Path, progress: Progress | None
         raise CorruptionError(path, f"truncated to {found_bytes} bytes; {size_bytes} are in use", REBUILD)
     walk, part = PageWalk(fd, metas.newest), "the list of tables"
     try:
-        trees = _trees(walk, metas.main_tree)
+        trees = walk.tables(metas.main_tree)
         part = "table meta"
-        header = {key: value for run in walk.records(_tree(trees, HEADER_TABLE)) for key, value in run}
+        header = {key: value for run in walk.records(table_tree(trees, HEADER_TABLE)) for key, value in run}
         version, digests = parse_header(header.get(VERSION_KEY), header.get(DIGESTS_KEY), path)
         is_checked, records = version not in UNCHECKED_VERSIONS, 0
         for name, expected in zip(Tables._fields, digests, strict=True):
@@ -63,7 +62,7 @@ def check_store(fd: int, metas: MetaPages, path: Path, progress: Progress | None
             if stored_as == HEADER_TABLE or (name in LATER_TABLES and stored_as not in trees and not is_checked):
                 continue
             digest, before = 0, b""
-            for run in filter(None, walk.records(_tree(trees, stored_as))):
+            for run in filter(None, walk.records(table_tree(trees, stored_as))):
                 digest += sum_records(name, run, before) if is_checked else 0
                 records, before = records + len(run), run[-1][0]
                 if progress is not None:
@@ -120,13 +119,13 @@ def salvage_table(directory: Path, name: str) -> dict[bytes, bytes]:
         if (record := load_checkpoint(directory)) is None:
             return {}
         walk = PageWalk(file.fileno(), record.metas.newest)
-        trees = _trees(walk, record.metas.main_tree)
-        header = {key: value for run in walk.records(_tree(trees, HEADER_TABLE)) for key, value in run}
+        trees = walk.tables(record.metas.main_tree)
+        header = {key: value for run in walk.records(table_tree(trees, HEADER_TABLE)) for key, value in run}
         version, _ = parse_header(header.get(VERSION_KEY), header.get(DIGESTS_KEY), path)
         stored_as = disk_name(name, version)
         if stored_as == HEADER_TABLE:
             return header
-        records = [each for run in walk.records(_tree(trees, stored_as)) for each in run]
+        records = [each for run in walk.records(table_tree(trees, stored_as)) for each in run]
         if version in UNCHECKED_VERSIONS:
             return dict(records)
         sum_records(name, records, b"")
@@ -134,14 +133,7 @@ def salvage_table(directory: Path, name: str) -> dict[bytes, bytes]:
     return {}
 
 
-def _trees(walk: PageWalk, main: Tree) -> dict[bytes, Tree]:
-    named = [record for run in walk.records(main, is_main=True) for record in run]
-    if any(len(tree) != TREE.size for _, tree in named):
-        raise Mismatch("an entry is not a table")
-    return {name: Tree(*TREE.unpack(tree)) for name, tree in named}
-
-
-def _tree(trees: dict[bytes, Tree], name: bytes) -> Tree:
+def table_tree(trees: dict[bytes, Tree], name: bytes) -> Tree:
     tree = trees.get(name)
     if tree is None:
         raise Mismatch("it is missing")

@@ -38,6 +38,9 @@ _EMBEDDED_FLAGS: Final = 0x50
 _U64: Final = struct.Struct("<Q")
 _MAX_DEPTH: Final = 32
 _META_PAGES: Final = 2
+_FREE_RUN: Final = 1024
+"""Page numbers of the free list that are verified at a time."""
+START: Final[Record] = (b"", b"")
 
 _Node: TypeAlias = tuple[bytes, int, int, bytes]
 """Key, flags, size of the value, and the bytes after the key."""
@@ -52,58 +55,84 @@ class PageWalk:
         self._page_size = meta.page_size
         self._seen = bytearray(meta.last_page + 1)
         self.seen_bytes = 0
+        self.read_bytes = 0
 
-    def records(self, tree: Tree, *, is_main: bool = False) -> Iterator[list[Record]]:
-        """The records of a table in key order, a page at a time."""
+    def tables(self, main: Tree) -> dict[bytes, Tree]:
+        named = [record for run in self.records(main, is_main=True) for record in run]
+        if any(len(tree) != TREE.size for _, tree in named):
+            raise Mismatch("an entry is not a table")
+        return {name: Tree(*TREE.unpack(tree)) for name, tree in named}
+
+    def records(
+        self, tree: Tree, start: Record = START, *, is_main: bool = False, reads_large: bool = True
+    ) -> Iterator[list[Record]]:
+        """The records of a table in key order, a page at a time, from the page that has `start`. Without `reads_large`,
+        values that have pages of their own are returned empty."""
         allowed = (SUBTREE,) if is_main else (0, BIG_DATA)
         count = 0
         try:
-            for number, page, low, high in self._leaves(tree, LEAF_PAGE, is_sorted=True):
+            for number, page, low, high in self._leaves(tree, LEAF_PAGE, start[0]):
                 nodes = self._nodes(number, page)
                 _check_order(number, [node[0] for node in nodes], low, high)
                 if tree.flags & DUPSORT:
-                    runs = self._duplicates(number, nodes)
+                    runs = self._duplicates(number, nodes, start)
                 else:
-                    runs = iter([[(node[0], self._value(number, node, allowed)) for node in nodes]])
+                    runs = iter([[(node[0], self._value(number, node, allowed, reads_large)) for node in nodes]])
                 for run in runs:
                     count += len(run)
                     yield run
         except struct.error as error:
             raise Mismatch(f"a page cannot be parsed: {error}") from None
-        if count != tree.entries:
+        if start == START and count != tree.entries:
             raise Mismatch(f"it has {count} records instead of {tree.entries}")
 
     def check_free_list(self, tree: Tree) -> None:
         """Call last: no free page may be in use, or be listed twice."""
+        for _ in self.free_runs(tree):
+            pass
+
+    def free_runs(self, tree: Tree, start: Record = START) -> Iterator[tuple[Record, int]]:
+        """`check_free_list` in parts. Yields the position of each, which can be a `start`, and its number of pages."""
         before = 0
         try:
-            for number, page, _, _ in self._leaves(tree, LEAF_PAGE, is_sorted=False):
+            for number, page, _, _ in self._leaves(tree, LEAF_PAGE, start[0], has_integer_keys=True):
                 for node in self._nodes(number, page):
                     (txn_id,) = _U64.unpack(node[0])
                     if not before < txn_id <= self._meta.txn_id:
                         raise _invalid(number, "has transactions out of order")
-                    before, listed = txn_id, self._value(number, node, (0, BIG_DATA))
+                    before, key = txn_id, node[0][::-1]
+                    if key < start[0]:
+                        continue
+                    listed = self._value(number, node, (0, BIG_DATA))
                     (count,) = _U64.unpack_from(listed)
-                    for free in struct.unpack_from(f"<{count}Q", listed, _U64.size):
-                        self._claim(free, 1)
+                    for first in range(int.from_bytes(start[1]) if key == start[0] else 0, count, _FREE_RUN):
+                        run = struct.unpack_from(f"<{min(count - first, _FREE_RUN)}Q", listed, _U64.size * (1 + first))
+                        for free in run:
+                            self._claim(free, 1)
+                        yield (key, first.to_bytes(_U64.size)), len(run)
         except struct.error as error:
             raise Mismatch(f"a page cannot be parsed: {error}") from None
 
-    def _leaves(self, tree: Tree, kind: int, *, is_sorted: bool) -> Iterator[tuple[int, bytes, bytes, bytes | None]]:
-        """Each leaf with its number, and the bounds that the branches set for its keys."""
+    def _leaves(
+        self, tree: Tree, kind: int, start: bytes, *, has_integer_keys: bool = False
+    ) -> Iterator[tuple[int, bytes, bytes, bytes | None]]:
+        """Each leaf from that of `start` on, with its number, and the bounds that the branches set for its keys.
+        Integer keys are compared as big endian."""
         if (tree.root == NO_PAGE) != (tree.depth == 0) or tree.depth > _MAX_DEPTH:
             raise Mismatch(f"a tree has root {tree.root} and depth {tree.depth}")
         unread: list[tuple[int, int, bytes, bytes | None]] = [(tree.root, tree.depth, b"", None)] if tree.depth else []
         while unread:
             number, height, low, high = unread.pop()
+            if high is not None and high <= start:
+                continue
             page = self._page(number, BRANCH_PAGE if height > 1 else kind)
             if height == 1:
                 yield number, page, low, high
                 continue
             nodes = self._nodes(number, page, is_branch=True)
-            bounds = [node[0] for node in nodes[1:]]  # the first key of a branch is not used
-            if is_sorted:
-                _check_order(number, bounds, low, high)
+            # The first key of a branch is not used.
+            bounds = [node[0][::-1] if has_integer_keys else node[0] for node in nodes[1:]]
+            _check_order(number, bounds, low, high)
             children = zip(
                 (size | flags << 32 for _, flags, size, _ in nodes), [low, *bounds], [*bounds, high], strict=True
             )
@@ -129,6 +158,7 @@ class PageWalk:
         data = os.pread(self._fd, size, number * self._page_size + offset)
         if len(data) < size:
             raise _invalid(number, "is beyond the end of the file")
+        self.read_bytes += size
         return data
 
     def _nodes(self, number: int, page: bytes, *, is_branch: bool = False) -> list[_Node]:
@@ -148,7 +178,7 @@ class PageWalk:
             raise _invalid(number, "has missing or overlapping nodes")
         return nodes
 
-    def _value(self, leaf: int, node: _Node, allowed: tuple[int, ...]) -> bytes:
+    def _value(self, leaf: int, node: _Node, allowed: tuple[int, ...], reads_large: bool = True) -> bytes:
         _, flags, size, data = node
         if flags not in allowed:
             raise _invalid(leaf, f"has a node with flags {flags:#x}")
@@ -161,26 +191,30 @@ class PageWalk:
         if PAGE_HEADER.size + size > count * self._page_size:
             raise _invalid(number, f"starts too few pages for a value of {size} bytes")
         self._claim(number + 1, count - 1)
+        if not reads_large:
+            return b""
         return (
             first[PAGE_HEADER.size : PAGE_HEADER.size + size]
             if count == 1
             else self._read(number, PAGE_HEADER.size, size)
         )
 
-    def _duplicates(self, leaf: int, nodes: list[_Node]) -> Iterator[list[Record]]:
+    def _duplicates(self, leaf: int, nodes: list[_Node], start: Record) -> Iterator[list[Record]]:
         """The revisions of a key are one value, a leaf within its node, or a tree."""
         run: list[Record] = []
         for key, flags, size, data in nodes:
+            if key < start[0]:
+                continue
             if flags == DUPLICATES | SUBTREE:
-                tree, count = Tree(*TREE.unpack(data)), 0
+                tree, count, first = Tree(*TREE.unpack(data)), 0, start[1] if key == start[0] else b""
                 if tree.value_bytes != REVISION_BYTES:
                     raise _invalid(leaf, f"has a tree of values with {tree.value_bytes} bytes")
-                for number, page, low, high in self._leaves(tree, LEAF_PAGE | FIXED_PAGE, is_sorted=True):
+                for number, page, low, high in self._leaves(tree, LEAF_PAGE | FIXED_PAGE, first):
                     values = _fixed_values(number, page, low, high)
                     count += len(values)
                     yield run + [(key, value) for value in values]
                     run = []
-                if count != tree.entries:
+                if not first and count != tree.entries:
                     raise _invalid(leaf, f"has a tree of {count} values instead of {tree.entries}")
             elif flags == DUPLICATES and PAGE_HEADER.unpack_from(data)[2] == LEAF_PAGE | FIXED_PAGE | _EMBEDDED_FLAGS:
                 run += [(key, value) for value in _fixed_values(leaf, data, b"", None)]

@@ -16,7 +16,7 @@ from raftkv.scheduler import Scheduler
 from raftkv.server.errors import Stopped
 from raftkv.server.maintenance.scrubber import BUSY_SLOWDOWN, REST_FACTOR, STEP_BYTES, Scrubber
 from raftkv.storage.backend import Backend, CorruptionError, device, install
-from raftkv.storage.backend.scrub import RECORD_BYTES
+from raftkv.storage.backend.scrub import NODE_BYTES, RECORD_BYTES
 from tests.support.fakes import FakeLoop
 from tests.support.tables import make_old_data_file
 from tests.unit.storage.backend.support import Stores, fill
@@ -92,6 +92,7 @@ def backend(stores: Stores, tmp_path: Path) -> Backend:
 
 @pytest.mark.parametrize("bytes_per_s", [1 << 16, 1 << 23])
 def test_pass_keeps_to_the_rate_in_short_steps(backend: Backend, bytes_per_s: int) -> None:
+    backend.make_durable()
     harness = Harness(backend, bytes_per_s=bytes_per_s)
     assert harness.tick(), "the first pass starts immediately"
     assert harness.loop.delays == [pytest.approx(STEP_BYTES / bytes_per_s, rel=0.01)]
@@ -101,7 +102,8 @@ def test_pass_keeps_to_the_rate_in_short_steps(backend: Backend, bytes_per_s: in
     assert harness.scrubber.passes == 1
     assert harness.scrubber.records >= len(ITEMS)
     assert harness.scrubber.last_finished_s > 0
-    assert harness.scrubber.last_duration_s == pytest.approx(COST_BYTES / bytes_per_s, rel=0.05)
+    pages_bytes = backend.in_use_bytes + len(ITEMS) * NODE_BYTES
+    assert harness.scrubber.last_duration_s == pytest.approx((COST_BYTES + pages_bytes) / bytes_per_s, rel=0.05)
 
 
 def test_pass_slows_down_while_clients_are_busy(backend: Backend) -> None:

@@ -1,12 +1,15 @@
 """Corrupt bytes anywhere in a data file: no read returns a wrong result, and both kinds of check notice them."""
 
+import errno
 import os
 import random
 import resource
 import shutil
 import signal
-from collections import Counter
+from collections import Counter, defaultdict
 from functools import partial
+from pathlib import Path
+from unittest.mock import Mock
 
 import lmdb.verify
 import pytest
@@ -15,13 +18,24 @@ from raftkv.state.mvcc import RangeQuery, Store
 from raftkv.storage.backend import Backend, CorruptionError
 from raftkv.storage.backend.corruption import corruption_in
 from raftkv.storage.backend.integrity import check_directory
+from raftkv.storage.backend.lmdb_file import (
+    BRANCH_PAGE,
+    FIXED_PAGE,
+    LEAF_PAGE,
+    OVERFLOW_PAGE,
+    PAGE_HEADER,
+    _free_lists,
+    free_pages,
+    read_metas,
+)
 from raftkv.storage.backend.schema import SCHEMA_VERSION, pack_revision, pack_u64
-from raftkv.storage.backend.scrub import Scrub
+from raftkv.storage.backend.scrub import PageScrub, Scrub
 from raftkv.storage.backend.snapshot.received import received_name
 from tests.support.store_writes import delete_range, new_writer
 from tests.unit.storage.backend.support import in_child
 
 PAGE = 4096
+DIRTY_PAGE = 0x10
 KEYS = [b"/k/%03d" % n for n in range(240)] + [b"/long/" + b"x" * 1000 + bytes([n]) for n in range(4)]
 SMALL_TABLES = ("leases", "lease_keys", "auth_users", "times")
 NOTICED, WRONG, UNSCRUBBED = 10, 11, 12
@@ -163,10 +177,95 @@ def test_corruption_is_noticed_and_never_returned(original, tmp_path, corrupt):
             is_rejected = False
         status = in_child(partial(read_everything, directory, expected))
         assert status in {0, NOTICED} or status < 0, f"seed {seed}"
-        assert is_rejected or status == 0, f"seed {seed}: the offline check passed"
+        assert is_rejected == (status != 0), f"seed {seed}: the offline check and the scrub disagree"
         outcomes[status, is_rejected] += 1
     assert outcomes[NOTICED, True], outcomes
     print(outcomes)
+
+
+def pages_in_use(directory):
+    """The numbers of the pages with a header, by its flags."""
+    with (directory / "data.mdb").open("rb") as file:
+        metas, found = read_metas(file.fileno(), directory), defaultdict(set)
+        free = set(free_pages(file.fileno(), metas.newest, directory))
+        for number in set(range(2, metas.newest.last_page + 1)) - free:
+            own_number, _, flags, _, _ = PAGE_HEADER.unpack(os.pread(file.fileno(), PAGE_HEADER.size, number * PAGE))
+            if own_number == number:
+                found[flags].add(number)
+    return found
+
+
+def scrub_pages(backend, *, with_checkpoints):
+    """Returns the number of steps. Each is as short as possible."""
+    running, steps = PageScrub(backend), 0
+    while not running.is_done:
+        running.step(1)
+        steps += 1
+        if with_checkpoints:
+            record = backend._durability.record
+            backend._durability.record = record._replace(metas=record.metas._replace())  # no page moves
+    return steps
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("with_checkpoints", [False, True])
+@pytest.mark.parametrize("kind", [BRANCH_PAGE, LEAF_PAGE, LEAF_PAGE | FIXED_PAGE, OVERFLOW_PAGE])
+def test_a_scrub_finds_a_page_that_is_still_marked_as_dirty(original, tmp_path, kind, with_checkpoints):
+    """The kernel wrote the page during its transaction, and the disk lost the write after the commit. All records are
+    right, but LMDB would change that page in place, under its readers and the checkpoint."""
+    directory = shutil.copytree(original[0], tmp_path / "snap")
+    numbers = pages_in_use(directory)[kind]
+    assert numbers
+    backend, _ = open_store(directory)
+    for number in sorted(numbers)[:: 4 if with_checkpoints and kind == LEAF_PAGE else 1]:
+        os.pwrite(backend._fd, bytes([kind | DIRTY_PAGE]), number * PAGE + 10)
+        with pytest.raises(CorruptionError, match=f"page {number} has the header of page {number} with flags"):
+            scrub_pages(backend, with_checkpoints=with_checkpoints)
+        os.pwrite(backend._fd, bytes([kind]), number * PAGE + 10)
+    assert backend.corrupted.done()
+    scrub_pages(backend, with_checkpoints=with_checkpoints)
+    backend.close()
+
+
+@pytest.fixture
+def fragmented(tmp_path):
+    """Its free list is a tree of several levels, and one entry has more pages than a step verifies."""
+    backend, _ = open_store(tmp_path)
+    backend.reserve(40 << 20)
+    table, pin = backend.tables.leases, backend.pin()
+    table.put(backend.begin_write(), b"large", bytes(10 << 20))
+    for number in range(600):  # transaction ids of more than one byte
+        backend.commit()
+        table.put(backend.begin_write(), b"key", b"%d" % number)
+    table.delete(backend.begin_write(), b"large")
+    backend.make_durable()
+    assert backend.checkpoint_pages()[1].free_tree.depth > 1
+    yield backend
+    pin.close()
+    backend.close()
+
+
+@pytest.mark.sources
+def test_a_checkpoint_makes_a_scrub_neither_skip_nor_repeat_pages(fragmented):
+    assert scrub_pages(fragmented, with_checkpoints=True) == scrub_pages(fragmented, with_checkpoints=False) > 600
+
+
+def test_a_scrub_finds_a_page_in_use_on_the_free_list(fragmented):
+    """LMDB would overwrite it."""
+    fd, metas = fragmented.checkpoint_pages()
+    count, offset = max(_free_lists(fd, metas.newest, Path()))
+    os.pwrite(fd, metas.main_tree.root.to_bytes(8, "little"), offset + 8 * (count - 1))
+    with pytest.raises(CorruptionError, match=f"the free list: page {metas.main_tree.root} is referred to twice"):
+        scrub(fragmented)
+
+
+@pytest.mark.parametrize(("code", "raised"), [(errno.EIO, CorruptionError), (errno.ENOMEM, OSError)])
+def test_only_an_unreadable_page_counts_as_corrupt(fragmented, monkeypatch, code, raised):
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "pread", Mock(side_effect=OSError(code, os.strerror(code))))
+        with pytest.raises(raised, match=os.strerror(code)):
+            scrub(fragmented)
+    assert fragmented.corrupted.done() == (code == errno.EIO)
 
 
 def test_an_intact_store_passes_every_check(original, tmp_path):
@@ -188,6 +287,8 @@ def test_a_scrub_follows_the_writes_between_its_steps(tmp_path):
             store.schedule_compaction(backend.begin_write(), max(store.compacted_revision, 0) + 60)
             store.compaction.remove_batch(backend.begin_write())
             backend.commit()
+        if steps % 3 == 0:
+            backend.make_durable()
     backend.close()
     assert steps > 50
     assert check_directory(tmp_path).records
