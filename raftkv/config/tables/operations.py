@@ -72,8 +72,8 @@ COMPACTION: Final = (
         BYTES,
         "8388608",
         Group.COMPACTION,
-        "Bytes per second that background verification may read; a sixteenth of it while clients are busy. Each record "
-        "counts as 512 bytes more. raftkv only.",
+        "Bytes per second that background verification may read; a sixteenth of it while clients are busy, for up to "
+        "6 hours of a pass. Each record counts as 512 bytes more. raftkv only.",
         minimum=65536,
     ),
     Setting(

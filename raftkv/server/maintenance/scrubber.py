@@ -40,6 +40,8 @@ MAX_REST_S: Final = 6 * 3600.0
 BUSY_OPERATIONS_PER_S: Final = 100
 BUSY_SLOWDOWN: Final = 16
 """At the full rate a pass takes several percent of a core, which a busy member needs for its clients."""
+MAX_SLOW_S: Final = 6 * 3600.0
+"""After this long a pass returns to the full rate. It would never end if clients wrote faster than it reads."""
 LOGGED_PASS_S: Final = 10.0
 """Shorter passes repeat too often to be worth a log line."""
 
@@ -60,6 +62,7 @@ class Scrubber:
         self._run_in_thread = run_in_thread
         self._counted = (0, 0.0)
         """(operations, time) at the last step."""
+        self._slow_until_s = 0.0
         self._count_operations = count_operations
         self._scheduler = scheduler
         self._backend = backend
@@ -100,7 +103,7 @@ class Scrubber:
         started_s = self._clock()
         outcome: Exception | None = Stopped()  # if the scheduler closes the job
         try:
-            self._counted = self._count_operations(), started_s
+            self._counted, self._slow_until_s = (self._count_operations(), started_s), started_s + MAX_SLOW_S
             device_agrees = bool(self._waiting) or (yield from self._check_device())
             with closing(Scrub(self._backend)) as scrub:
                 yield from self._steps(scrub)
@@ -129,7 +132,7 @@ class Scrubber:
     def _pause_s(self, cost_bytes: int) -> float:
         (before, before_s), self._counted = self._counted, (self._count_operations(), self._clock())
         is_busy = self._counted[0] - before > BUSY_OPERATIONS_PER_S * (self._counted[1] - before_s) + 1
-        return cost_bytes / self._bytes_per_s * (BUSY_SLOWDOWN if is_busy else 1)
+        return cost_bytes / self._bytes_per_s * (BUSY_SLOWDOWN if is_busy and before_s < self._slow_until_s else 1)
 
     def _check_device(self) -> Generator[float, None, bool]:
         """False if the device differed from the cache, or could not be compared. Raises CorruptionError."""

@@ -14,7 +14,7 @@ import pytest
 
 from raftkv.scheduler import Scheduler
 from raftkv.server.errors import Stopped
-from raftkv.server.maintenance.scrubber import BUSY_SLOWDOWN, REST_FACTOR, STEP_BYTES, Scrubber
+from raftkv.server.maintenance.scrubber import BUSY_SLOWDOWN, MAX_SLOW_S, REST_FACTOR, STEP_BYTES, Scrubber
 from raftkv.storage.backend import Backend, CorruptionError, device, install
 from raftkv.storage.backend.scrub import NODE_BYTES, RECORD_BYTES
 from tests.support.fakes import FakeLoop
@@ -113,6 +113,22 @@ def test_pass_slows_down_while_clients_are_busy(backend: Backend) -> None:
         harness.operations += operations
         harness.step()
         assert harness.loop.delays == [pytest.approx(slowdown * STEP_BYTES / (1 << 20), rel=0.01)]
+
+
+def test_pass_ends_although_clients_write_faster_than_it_reads_while_they_are_busy(backend: Backend) -> None:
+    bytes_per_s = 1 << 10
+    harness, written = Harness(backend, bytes_per_s=bytes_per_s), 0
+    started_s = harness.loop.now
+    harness.tick()
+    while not harness.loop.idle:
+        harness.step()
+        elapsed_s = harness.loop.now - started_s
+        assert elapsed_s < 2 * MAX_SLOW_S
+        due = int(elapsed_s * bytes_per_s / 4 / RECORD_BYTES)
+        fill(backend, {b"queue/%06d" % number: b"" for number in range(written, due)})
+        written, harness.operations = due, harness.operations + 10**9
+    assert harness.scrubber.passes == 1
+    assert harness.scrubber.last_duration_s > MAX_SLOW_S
 
 
 @pytest.mark.parametrize(("bytes_per_s", "is_long"), [(1 << 23, False), (1 << 16, True)])
