@@ -24,7 +24,7 @@ from raftkv.raft import ConfState, HardState, Snapshot
 from raftkv.raft.codec import WireError, encode_conf_state
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
 from raftkv.server.bootstrap.force_new_cluster import force_new_cluster, should_force, write_marker
-from raftkv.server.bootstrap.initial_cluster import InitialCluster, static_initial_cluster
+from raftkv.server.bootstrap.initial_cluster import GENESIS, InitialCluster, static_initial_cluster
 from raftkv.server.bootstrap.own_wal import check_own_wal, other_wal
 from raftkv.server.consensus.replica_log import ReplicaLog
 from raftkv.server.errors import Corrupt, CorruptWal, as_corrupt
@@ -66,11 +66,6 @@ if TYPE_CHECKING:
     from raftkv.storage.backend import Tables, WriteTxn
 
 _log = logging.getLogger(__name__)
-
-GENESIS: Final = LogPosition(1, 1)
-"""Where the Raft log of a new multi-member cluster starts. All members start as if from the same snapshot at entry 1,
-which contains the initial membership. A member that joins later lacks it, so it is sent a snapshot and never entry
-2."""
 
 _REPLACE: Final = (
     "replace this member: raftkv member replace. Never restore an old copy of its data directory: acknowledged "

@@ -23,6 +23,7 @@ from raftkv.server.bootstrap.discovery import discovered
 from raftkv.server.transport.link import peer_channel
 from raftkv.server.transport.protocol import MEMBERS
 from raftkv.state.membership import Member, cluster_id, member_id
+from raftkv.storage.wal import LogPosition
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
@@ -31,6 +32,11 @@ if TYPE_CHECKING:
     from raftkv.rpc.tls.contexts import Tls
 
 _log = logging.getLogger(__name__)
+
+GENESIS: Final = LogPosition(1, 1)
+"""Where the Raft log of a new multi-member cluster starts. All members start as if from the same snapshot at entry 1,
+which contains the initial membership. A member that joins later lacks it, so it is sent a snapshot and never entry
+2."""
 
 REQUEST_TIMEOUT_S: Final = 2.0
 MAX_ATTEMPTS: Final = 5

@@ -6,15 +6,15 @@ would be applied a second time.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from shlex import quote
 from typing import TYPE_CHECKING
 
 from raftkv.errors import StartError
-from raftkv.state.membership import Member
-from raftkv.storage.backend import Meta, SchemaError
+from raftkv.server.bootstrap.initial_cluster import GENESIS
+from raftkv.state.salvage.records import data_ids_in
+from raftkv.storage.backend import Meta
 from raftkv.storage.backend.integrity import salvage_table
-from raftkv.storage.backend.schema import pack_consistent_index, pack_u64
+from raftkv.storage.backend.schema import pack_consistent_index
 from raftkv.storage.wal import salvage_metadata
 from raftkv.system.member_paths import MemberPaths
 
@@ -28,10 +28,7 @@ def check_own_wal(data_dir: Path, wal_dir: Path, member_id: int, data_id: int, s
     `saved_data_id` counts if the store's list of members is corrupt.
     """
     members = salvage_table(MemberPaths(data_dir).store, "members")
-    expected = 0 if members else saved_data_id
-    with suppress(SchemaError):  # in a format without checksums
-        if (record := members.get(pack_u64(member_id))) is not None:
-            expected = Member.from_bytes(record).data_id
+    expected = data_ids_in(members.values()).get(member_id, 0) if members else saved_data_id
     if (data_id and expected and data_id != expected) or (not expected and _was_restored_with_other(data_dir, wal_dir)):
         raise other_wal(data_dir, wal_dir, "the member was restored, salvaged or created again between them")
 
@@ -43,7 +40,8 @@ def _was_restored_with_other(data_dir: Path, wal_dir: Path) -> bool:
     if not (own := salvage_metadata(paths.default_wal)) or own == salvage_metadata(wal_dir):
         return False
     meta = salvage_table(paths.store, "meta")
-    return meta.get(Meta.CONSISTENT_INDEX) == pack_consistent_index(1, 1) and any(meta.get(Meta.STATE_HASH, b""))
+    is_at_genesis = meta.get(Meta.CONSISTENT_INDEX) == pack_consistent_index(GENESIS.index, GENESIS.term)
+    return is_at_genesis and any(meta.get(Meta.STATE_HASH, b""))
 
 
 def other_wal(data_dir: Path, wal_dir: Path, reason: str) -> StartError:

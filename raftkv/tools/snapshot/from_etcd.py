@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Self
 from google.protobuf.message import DecodeError
 
 from raftkv.errors import StartError
+from raftkv.server.bootstrap.initial_cluster import GENESIS
 from raftkv.state.apply.errors import MalformedEntry
 from raftkv.state.auth import AuthStore
 from raftkv.state.etcdfiles.bbolt.reader import is_bbolt
@@ -39,8 +40,6 @@ if TYPE_CHECKING:
 _CONVERTED_NAME: Final = "etcd.tmp"
 _RESERVE_BYTES: Final = 1 << 20
 """For the few pages that the last changes copy."""
-_POSITION: Final = (1, 1)
-"""Where the log of the new cluster begins."""
 
 
 class Replayed(NamedTuple):
@@ -184,5 +183,5 @@ def _forget_position(backend: Backend, hashed: int | None) -> None:
     backend.reserve(_RESERVE_BYTES)
     txn, meta = backend.begin_write(), backend.tables.meta
     meta.put(txn, Meta.STATE_HASH, pack_u64(hashed))
-    meta.put(txn, Meta.CONSISTENT_INDEX, pack_consistent_index(*_POSITION))
+    meta.put(txn, Meta.CONSISTENT_INDEX, pack_consistent_index(GENESIS.index, GENESIS.term))
     backend.commit()

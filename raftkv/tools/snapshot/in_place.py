@@ -23,9 +23,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from raftkv.errors import StartError
-from raftkv.server.bootstrap.data_dir import GENESIS, Ids
+from raftkv.server.bootstrap.data_dir import Ids
 from raftkv.server.bootstrap.etcd_data import STAGING, is_conversion_committed
-from raftkv.server.bootstrap.initial_cluster import InitialCluster
+from raftkv.server.bootstrap.initial_cluster import GENESIS, InitialCluster
 from raftkv.state.etcdfiles.directory import EtcdDirectory
 from raftkv.state.etcdfiles.membership import read_membership
 from raftkv.state.etcdfiles.recognition import CONVERTED_NOTE, DATABASE, STORE, has_log, is_etcd_directory, is_etcd_log

@@ -25,8 +25,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from raftkv.config.bootstrap import verify_bootstrap
 from raftkv.errors import StartError
 from raftkv.raft.codec import encode_conf_state
-from raftkv.server.bootstrap.data_dir import GENESIS, DirectoryLock, Ids, write_initial_cluster
-from raftkv.server.bootstrap.initial_cluster import static_initial_cluster
+from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids, write_initial_cluster
+from raftkv.server.bootstrap.initial_cluster import GENESIS, static_initial_cluster
 from raftkv.state.apply import Response
 from raftkv.state.apply.state_hash import NO_EVENTS, mix
 from raftkv.state.mvcc import Store

@@ -13,8 +13,8 @@ from raftkv.config import Config, load
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState, Entry, HardState
 from raftkv.raft.codec import encode_conf_state
-from raftkv.server.bootstrap.data_dir import GENESIS, Booted, Ids, boot
-from raftkv.server.bootstrap.initial_cluster import InitialCluster, static_initial_cluster
+from raftkv.server.bootstrap.data_dir import Booted, Ids, boot
+from raftkv.server.bootstrap.initial_cluster import GENESIS, InitialCluster, static_initial_cluster
 from raftkv.state.apply import Kind, encode_batch
 from raftkv.state.membership import Member
 from raftkv.storage.backend import Expected, ReceivedSnapshot

@@ -12,8 +12,9 @@ from raftkv.config import Config, load
 from raftkv.errors import StartError
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState, Entry, EntryType, HardState, encode_conf_change
-from raftkv.server.bootstrap.data_dir import GENESIS, Booted, boot
+from raftkv.server.bootstrap.data_dir import Booted, boot
 from raftkv.server.bootstrap.force_new_cluster import clear_marker_if_unset
+from raftkv.server.bootstrap.initial_cluster import GENESIS
 from raftkv.state.apply import Kind, MemberChange, encode_batch, encode_member_change
 from raftkv.state.membership import Members
 from raftkv.storage.backend import Backend, install
