@@ -310,6 +310,7 @@ class Backend:
     def checkpoint_pages(self) -> tuple[int, MetaPages]:
         """The descriptor of the data file, and the last checkpoint. Its pages are pinned while this returns the same
         `MetaPages` object, and only for so long may either be used."""
+        assert self._fd >= 0, "the store is closed"
         return self._fd, self._durability.record.metas
 
     def rewrite(self, offset: int, page: bytes) -> None:

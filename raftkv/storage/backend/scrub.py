@@ -136,6 +136,7 @@ class PageScrub:
             part = "the free list"
             yield from self._advance(walk, walk.free_runs(metas.free_tree, self._position))
         except (Mismatch, OSError) as found:
+            self._metas = None  # this walk has ended, but the pass has not
             if isinstance(found, OSError) and found.errno != errno.EIO:
                 raise
             error = CorruptionError(self._backend.directory / DATA_NAME, f"{part}: {found}", REBUILD)
@@ -153,7 +154,7 @@ class PageScrub:
 
 
 def _table_runs(walk: PageWalk, tree: Tree, start: Record) -> Iterator[tuple[Record, int]]:
-    """The last position and the number of records of each page."""
+    """The last position and the number of records of each run."""
     for run in filter(None, walk.records(tree, start, reads_large=False)):
         key, value = run[-1]
         yield (key, value if tree.flags & DUPSORT else b""), len(run)

@@ -38,8 +38,9 @@ _EMBEDDED_FLAGS: Final = 0x50
 _U64: Final = struct.Struct("<Q")
 _MAX_DEPTH: Final = 32
 _META_PAGES: Final = 2
-_FREE_RUN: Final = 1024
-"""Page numbers of the free list that are verified at a time."""
+_RUN_NODES: Final = 32
+"""Nodes of a leaf that are read at a time. Each may have a large value, which takes a read of the disk."""
+_RUN_FREE_PAGES: Final = 1024
 START: Final[Record] = (b"", b"")
 
 _Node: TypeAlias = tuple[bytes, int, int, bytes]
@@ -66,18 +67,20 @@ class PageWalk:
     def records(
         self, tree: Tree, start: Record = START, *, is_main: bool = False, reads_large: bool = True
     ) -> Iterator[list[Record]]:
-        """The records of a table in key order, a page at a time, from the page that has `start`. Without `reads_large`,
-        values that have pages of their own are returned empty."""
+        """The records of a table in key order, a few at a time, from about `start` on. Without `reads_large`, values
+        that have pages of their own are returned empty."""
         allowed = (SUBTREE,) if is_main else (0, BIG_DATA)
         count = 0
         try:
             for number, page, low, high in self._leaves(tree, LEAF_PAGE, start[0]):
                 nodes = self._nodes(number, page)
                 _check_order(number, [node[0] for node in nodes], low, high)
+                if low < start[0]:
+                    nodes = [node for node in nodes if node[0] >= start[0]]
                 if tree.flags & DUPSORT:
                     runs = self._duplicates(number, nodes, start)
                 else:
-                    runs = iter([[(node[0], self._value(number, node, allowed, reads_large)) for node in nodes]])
+                    runs = self._values(number, nodes, allowed, reads_large)
                 for run in runs:
                     count += len(run)
                     yield run
@@ -95,8 +98,10 @@ class PageWalk:
         """`check_free_list` in parts. Yields the position of each, which can be a `start`, and its number of pages."""
         before = 0
         try:
-            for number, page, _, _ in self._leaves(tree, LEAF_PAGE, start[0], has_integer_keys=True):
-                for node in self._nodes(number, page):
+            for number, page, low, high in self._leaves(tree, LEAF_PAGE, start[0], has_integer_keys=True):
+                nodes = self._nodes(number, page)
+                _check_order(number, [node[0][::-1] for node in nodes], low, high)
+                for node in nodes:
                     (txn_id,) = _U64.unpack(node[0])
                     if not before < txn_id <= self._meta.txn_id:
                         raise _invalid(number, "has transactions out of order")
@@ -105,11 +110,11 @@ class PageWalk:
                         continue
                     listed = self._value(number, node, (0, BIG_DATA))
                     (count,) = _U64.unpack_from(listed)
-                    for first in range(int.from_bytes(start[1]) if key == start[0] else 0, count, _FREE_RUN):
-                        run = struct.unpack_from(f"<{min(count - first, _FREE_RUN)}Q", listed, _U64.size * (1 + first))
-                        for free in run:
+                    for first in range(int.from_bytes(start[1]) if key == start[0] else 0, count, _RUN_FREE_PAGES):
+                        length = min(count - first, _RUN_FREE_PAGES)
+                        for free in struct.unpack_from(f"<{length}Q", listed, _U64.size * (1 + first)):
                             self._claim(free, 1)
-                        yield (key, first.to_bytes(_U64.size)), len(run)
+                        yield (key, first.to_bytes(_U64.size)), length
         except struct.error as error:
             raise Mismatch(f"a page cannot be parsed: {error}") from None
 
@@ -178,6 +183,12 @@ class PageWalk:
             raise _invalid(number, "has missing or overlapping nodes")
         return nodes
 
+    def _values(
+        self, leaf: int, nodes: list[_Node], allowed: tuple[int, ...], reads_large: bool
+    ) -> Iterator[list[Record]]:
+        for at in range(0, len(nodes), _RUN_NODES):
+            yield [(node[0], self._value(leaf, node, allowed, reads_large)) for node in nodes[at : at + _RUN_NODES]]
+
     def _value(self, leaf: int, node: _Node, allowed: tuple[int, ...], reads_large: bool = True) -> bytes:
         _, flags, size, data = node
         if flags not in allowed:
@@ -203,8 +214,6 @@ class PageWalk:
         """The revisions of a key are one value, a leaf within its node, or a tree."""
         run: list[Record] = []
         for key, flags, size, data in nodes:
-            if key < start[0]:
-                continue
             if flags == DUPLICATES | SUBTREE:
                 tree, count, first = Tree(*TREE.unpack(data)), 0, start[1] if key == start[0] else b""
                 if tree.value_bytes != REVISION_BYTES:

@@ -22,6 +22,7 @@ from raftkv.storage.backend.lmdb_file import (
     BRANCH_PAGE,
     FIXED_PAGE,
     LEAF_PAGE,
+    NODE,
     OVERFLOW_PAGE,
     PAGE_HEADER,
     _free_lists,
@@ -259,12 +260,35 @@ def test_a_scrub_finds_a_page_in_use_on_the_free_list(fragmented):
         scrub(fragmented)
 
 
+def test_a_scrub_finds_a_wrong_key_in_a_branch_of_the_free_list(fragmented):
+    fd, metas = fragmented.checkpoint_pages()
+    page = metas.free_tree.root * PAGE
+    key_at = page + int.from_bytes(os.pread(fd, 2, page + PAGE_HEADER.size + 2), "little") + NODE.size
+    os.pwrite(fd, bytes([os.pread(fd, 1, key_at)[0] + 1]), key_at)
+    with pytest.raises(CorruptionError, match=r"the free list: page .* out of order"):
+        scrub(fragmented)
+
+
+def test_a_step_reads_only_some_of_the_large_values_of_a_leaf(tmp_path):
+    backend, _ = open_store(tmp_path)
+    for number in range(200):
+        backend.tables.leases.put(backend.begin_write(), b"%03d" % number, bytes(PAGE))
+    backend.make_durable()
+    running, costs = PageScrub(backend), []
+    while not running.is_done:
+        costs.append(running.step(1))
+    assert max(costs) < 40 * PAGE < 200 * PAGE < sum(costs)
+    backend.close()
+
+
 @pytest.mark.parametrize(("code", "raised"), [(errno.EIO, CorruptionError), (errno.ENOMEM, OSError)])
 def test_only_an_unreadable_page_counts_as_corrupt(fragmented, monkeypatch, code, raised):
     with monkeypatch.context() as patch:
         patch.setattr(os, "pread", Mock(side_effect=OSError(code, os.strerror(code))))
-        with pytest.raises(raised, match=os.strerror(code)):
-            scrub(fragmented)
+        running = PageScrub(fragmented)
+        for _ in range(2):  # a failed walk is not a finished one
+            with pytest.raises(raised, match=os.strerror(code)):
+                running.step(1)
     assert fragmented.corrupted.done() == (code == errno.EIO)
 
 
