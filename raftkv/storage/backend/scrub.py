@@ -144,7 +144,8 @@ class PageScrub:
             raise error from found
 
     def _advance(self, walk: PageWalk, runs: Iterator[tuple[Record, int]]) -> Iterator[int]:
-        """What is read again after a checkpoint is free, so that every step makes progress."""
+        """Moves the position past each run, and yields its cost. After a checkpoint the walk repeats the run at the
+        position. That run is not charged again, or a step could end without progress."""
         before_bytes = walk.read_bytes
         for position, count in runs:
             read_bytes, before_bytes = walk.read_bytes - before_bytes, walk.read_bytes

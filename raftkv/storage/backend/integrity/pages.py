@@ -95,7 +95,8 @@ class PageWalk:
             pass
 
     def free_runs(self, tree: Tree, start: Record = START) -> Iterator[tuple[Record, int]]:
-        """`check_free_list` in parts. Yields the position of each, which can be a `start`, and its number of pages."""
+        """Verifies the free list in runs. Yields the position and the number of pages of each run; a later walk can
+        `start` at that position."""
         before = 0
         try:
             for number, page, low, high in self._leaves(tree, LEAF_PAGE, start[0], has_integer_keys=True):
