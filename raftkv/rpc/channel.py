@@ -54,7 +54,8 @@ class Channel:
     the connection was lost.
 
     With `tls` the connection is TLS, and the server's certificate must be for `server_hostname`, or else for `host`.
-    `max_message_bytes` bounds a response. `state_changed` is called with each new state.
+    `max_message_bytes` bounds a response. `state_changed` is called with each new state. `allow_stale`: if `host`
+    does not resolve, its last address is used. Then the caller must verify whom it has reached.
     """
 
     def __init__(
@@ -65,6 +66,7 @@ class Channel:
         *,
         path: str = "",
         tls: Tls | None = None,
+        allow_stale: bool = False,
         server_hostname: str | None = None,
         authority: str | None = None,
         user_agent: str = "raftkv",
@@ -82,6 +84,7 @@ class Channel:
         self._port: Final = port
         self._path: Final = path
         self._tls: Final = tls
+        self._allow_stale: Final = allow_stale
         self._server_hostname: Final = server_hostname or host or "localhost"
         self.limits: Final = limits
         self.max_message_bytes: Final = max_message_bytes
@@ -286,7 +289,7 @@ class Channel:
 
     async def _connect_by_name(self, make: Callable[[], asyncio.Protocol]) -> None:
         """Try each address in order. An unreachable one never responds, so each gets an equal share of the timeout."""
-        found = await running_resolver().addresses(self._host, self._port)
+        found = await running_resolver().addresses(self._host, self._port, allow_stale=self._allow_stale)
         failure = OSError("host name has no addresses")
         for host, port in found:
             try:

@@ -1,8 +1,9 @@
 """Name lookups that outlast a name server that is down or slow.
 
 Every lookup asks the system again, so a changed address is noticed. The last result is used only if no new one comes in
-time. A query cannot be cancelled, so it gets a daemon thread of its own: in a shared pool it would hold up other
-queries, disk work, and the exit of the process.
+time, and only by a caller that verifies whom it reaches: the address may be someone else's by now. A query cannot be
+cancelled, so it gets a daemon thread of its own: in a shared pool it would hold up other queries, disk work, and the
+exit of the process.
 
 A failed lookup is repeated in the background. A result is forgotten once DNS has said for MAX_DENIED_S, without an
 outage, that the name does not exist.
@@ -73,6 +74,7 @@ class Resolver:
         self._lock = threading.Lock()
         self._results: dict[str, list[str]] = {}
         self._queries: dict[str, Future[list[str]]] = {}
+        self._abandoned: dict[str, Future[list[str]]] = {}
         self._failing: set[str] = set()
         self._retrying: set[str] = set()
         self._denied: dict[str, float] = {}
@@ -104,8 +106,8 @@ class Resolver:
         """Whether an earlier result is in use."""
         return key in self._failing
 
-    async def addresses(self, host: str, port: int) -> list[tuple[str, int]]:
-        """Raises OSError."""
+    async def addresses(self, host: str, port: int, *, allow_stale: bool) -> list[tuple[str, int]]:
+        """Looks up a host. `allow_stale`: the last result may stand in for a new one. Raises OSError."""
 
         def query() -> list[str]:
             found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
@@ -113,9 +115,20 @@ class Resolver:
             numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV
             return [" ".join(socket.getnameinfo(each[4], numeric)) for each in found]
 
-        found = await self.look_up(f"{host}:{port}", query, partial(dns_denies, host))
+        key = f"{host}:{port}"
+        found = await (self.look_up(key, query, partial(dns_denies, host)) if allow_stale else self._fresh(key, query))
         pairs = [each.partition(" ") for each in found]
         return [(address, int(number)) for address, _, number in pairs]
+
+    async def _fresh(self, key: str, query: Query) -> list[str]:
+        """The result of `query`. It may take longer than a connection attempt, so the next attempt takes it over."""
+        started = self._abandoned.pop(key, None) or self._start(key, query, bool)
+        try:
+            return await asyncio.wrap_future(started)
+        except asyncio.CancelledError:
+            self._abandoned[key] = started
+            asyncio.get_running_loop().call_later(RETRY_S, self._abandoned.pop, key, None)
+            raise
 
     async def look_up(self, key: str, query: Query, denies: Denies = bool) -> list[str]:
         """The result of `query`, or the last one for this key. Raises OSError if there is neither."""

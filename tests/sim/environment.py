@@ -42,7 +42,7 @@ LogSink = Callable[[str], None]
 def network_of(network: Network) -> dict[object, object]:
     """Replacements for real connections and for a memory map of many GiB."""
 
-    def peer_channel(loop: Any, url: str, connect_timeout_s: float = 2.0, *, tls: Any = None) -> Channel:
+    def peer_channel(loop: Any, url: str, connect_timeout_s: float = 2.0, **_: Any) -> Channel:
         return Channel(network, running(network.world), url.removeprefix("http://"), connect_timeout_s)
 
     def client_channel(_loop: Any, endpoint: Any, _tls: Any) -> Channel:

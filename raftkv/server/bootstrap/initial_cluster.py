@@ -216,19 +216,24 @@ async def _query_peer(urls: Iterable[str], tls: Tls | None, reasons: list[str]) 
     """Try a member's URLs in order, and return the first response or None. Failures are appended to `reasons`."""
     for url in urls:
         try:
-            return await fetch_members(url, tls=tls)
+            return await fetch_members(url, tls=tls, allow_stale=False)
         except RpcError as failure:
             reasons.append(f"{url}: {failure.text}")
     return None
 
 
 async def fetch_members(
-    url: str, timeout_s: float = REQUEST_TIMEOUT_S, *, tls: Tls | None = None, repairing: int = 0
+    url: str,
+    timeout_s: float = REQUEST_TIMEOUT_S,
+    *,
+    tls: Tls | None = None,
+    repairing: int = 0,
+    allow_stale: bool = True,
 ) -> peer_pb2.MembersResponse:
     """The members of the cluster, as the member at that peer URL knows them. `repairing`: the id of this member, to
-    report that it is under repair. Raises RpcError."""
+    report that it is under repair. `allow_stale`: the caller checks the cluster id. Raises RpcError."""
     try:
-        channel = peer_channel(asyncio.get_running_loop(), url, timeout_s, tls=tls)
+        channel = peer_channel(asyncio.get_running_loop(), url, timeout_s, tls=tls, allow_stale=allow_stale)
     except ValueError as failure:  # as in etcd, `member add` accepts URLs that cannot be dialed
         raise RpcError(Code.INVALID_ARGUMENT, str(failure)) from None
     request = peer_pb2.MembersRequest(repairing=repairing).SerializeToString()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from itertools import product
 from typing import TYPE_CHECKING
 
 from raftkv.errors import StartError
@@ -59,13 +60,13 @@ def _others(config: Config) -> tuple[int, list[Member]]:
 
 async def _url_in_use(member: Member, cluster_id: int, tls: Tls | None) -> str:
     """The URL at which that member is running; empty if it is down."""
-    for url in member.peer_urls:
+    for url, allow_stale in product(member.peer_urls, (False, True)):
         try:
-            response = await fetch_members(url, tls=tls)
+            response = await fetch_members(url, tls=tls, allow_stale=allow_stale)
         except RpcError as failure:
             # Such a peer is running. The certificates may have expired on all members together, or this machine's
-            # clock may be wrong after a power failure.
-            if failure.cause is Cause.CERTIFICATE:
+            # clock may be wrong after a power failure. At a stale address it may be any other server.
+            if failure.cause is Cause.CERTIFICATE and not allow_stale:
                 return f"{url} ({failure.text})"
         else:
             if response.cluster_id == cluster_id:

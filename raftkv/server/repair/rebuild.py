@@ -39,7 +39,7 @@ from raftkv.server.repair.conflict import CONFLICT, clear_conflict, has_conflict
 from raftkv.server.repair.history import SALVAGED, Repair, add_to_history
 from raftkv.server.repair.identity import SavedIdentity, read_identity, salvage_identity, wal_location, write_identity
 from raftkv.server.repair.marker import WAL_ABSORBED, clear_marker, read_marker, write_marker
-from raftkv.server.repair.survey import REPLACE, Unrepairable, name_of, survey, verify_peer
+from raftkv.server.repair.survey import REPLACE, Unrepairable, members_known_to, name_of, survey, verify_peer
 from raftkv.server.repair.threads import run_detached
 from raftkv.server.transport import (
     Identity,
@@ -291,7 +291,8 @@ class Rebuild:
         received, snapshot = await self._fetch_when_applied(source, promises.last_index)
         try:
             # A member that was added by an entry up to that index may have been a candidate too.
-            others = [each for each in (await self._fetch_members(source.url)).members if self.ids.member_id != each.ID]
+            members = await members_known_to(self._identity, source.peer, self._tls)
+            others = [each for each in members if self.ids.member_id != each.ID]
             if any(each.ID not in promises.asked for each in others):
                 raise StartError("a member was added during the repair", "Nothing was changed. Try again")
             self._mark_wal_lost(self.found, tuple(url for each in others for url in each.peerURLs))

@@ -226,6 +226,8 @@ class SelfSalvage:
             return None
         finally:
             channel.close()
+        if response.member_id == ids.member_id:
+            return None  # this member has taken over the peer's last address
         return response if all(each.checksum == _checksum(each.key, each.value) for each in response.records) else None
 
     # --- responding to them -------------------------------------------------------------------------------------------

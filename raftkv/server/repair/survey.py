@@ -91,6 +91,16 @@ def _has_quorum_without(member_id: int, cluster: peer_pb2.MembersResponse) -> bo
     return 2 * len(voters - {member_id}) > len(voters)
 
 
+async def members_known_to(
+    identity: Identity, member: peer_pb2.MemberRecord, tls: Tls | None
+) -> Iterable[peer_pb2.MemberRecord]:
+    """Asks that member, and no other at its address, for its member list. Raises StartError."""
+    reply = await _ask(identity, member, tls)
+    if isinstance(reply, str):
+        raise StartError(f"the sender of the snapshot must respond, but {reply}", "Nothing was changed. Try again")
+    return reply.cluster.members
+
+
 async def _ask(identity: Identity, member: peer_pb2.MemberRecord, tls: Tls | None) -> _Reply | str:
     """Its responses, or why there are none."""
     reason = "it has no peer URL"

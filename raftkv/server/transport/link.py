@@ -69,9 +69,15 @@ def is_bulk(message: Message) -> bool:
 
 
 def peer_channel(
-    loop: asyncio.AbstractEventLoop, url: str, connect_timeout_s: float = CONNECT_TIMEOUT_S, *, tls: Tls | None = None
+    loop: asyncio.AbstractEventLoop,
+    url: str,
+    connect_timeout_s: float = CONNECT_TIMEOUT_S,
+    *,
+    tls: Tls | None = None,
+    allow_stale: bool = True,
 ) -> Channel:
     """A connection to the member that listens at this peer URL. `tls`: for https; None: the CAs of this system.
+    `allow_stale`: see `Channel`. A call with `Identity.metadata` fails unless it reaches the member that it names.
 
     Raises ValueError for an invalid URL: a member of another version may have written it into the member list.
     """
@@ -82,6 +88,7 @@ def peer_channel(
         target.port,
         path=target.path,
         tls=None if not target.is_tls else tls or _system_tls(),
+        allow_stale=allow_stale,
         user_agent="raftkv-peer",
         limits=PEER_LIMITS,
         connect_timeout_s=connect_timeout_s,
@@ -315,15 +322,15 @@ class Link:
             self._url_in_use = url
         if channel.state is ChannelState.BACKING_OFF:
             self._report_unreachable(now)
-            self._try_another()
+            if len(self._addresses.all) > 1:
+                self._try_another()
             return
         self._stream = channel.stream(MESSAGES, self, self._metadata)
 
     def _try_another(self) -> None:
-        """If the member has several URLs, try the next one."""
-        if len(self._addresses.all) > 1:
-            self._addresses.try_next(self.url)
-            self._drop_connection()
+        """Drop the connection. The next attempt takes the member's next URL, and looks up its name again."""
+        self._addresses.try_next(self.url)
+        self._drop_connection()
 
     def _report_unreachable(self, now: float) -> None:
         if now < self._next_report_s:
@@ -363,8 +370,9 @@ class Link:
             self._owner.on_link_up(self.peer_id)
 
     def _reject(self) -> None:
+        """Leave a party that is not the peer, or does not accept this member."""
         self._next_try_s = self._loop.time() + REJECTED_RETRY_S
-        self._drop_connection()
+        self._try_another()
 
     def on_writable(self) -> None: ...
 
@@ -387,9 +395,10 @@ class Link:
             self._owner.on_link_down(self.peer_id)
         rejection = error_of(code, text)
         if isinstance(rejection, Rejected):
-            self._next_try_s = self._loop.time() + REJECTED_RETRY_S
-            self._try_another()  # another member may listen at this URL now
+            self._reject()
             self._owner.on_rejected(self.peer_id, rejection)
+        elif not was_up and self._channel is not None and self._channel.state is ChannelState.READY:
+            self._reject()  # some other server, or a member that is repairing its data
 
     # --- round trips --------------------------------------------------------------------------------------------------
 

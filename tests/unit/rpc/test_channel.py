@@ -225,7 +225,7 @@ async def test_name_is_reachable_although_one_address_is_blackholed(
     channel.close()
 
 
-async def test_new_channel_connects_while_the_name_server_is_down(
+async def test_only_a_channel_that_allows_it_uses_a_stale_address(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object, **__: object) -> None:
@@ -233,10 +233,14 @@ async def test_new_channel_connects_while_the_name_server_is_down(
 
     resolve_to(monkeypatch, [("127.0.0.1", server.port)])
     for _ in range(2):
-        channel = Channel(asyncio.get_running_loop(), NAME, server.port)
+        channel = Channel(asyncio.get_running_loop(), NAME, server.port, allow_stale=True)
         assert await channel.unary_future(UNARY, b"a", 10.0) == b"a"
         channel.close()
         monkeypatch.setattr(socket, "getaddrinfo", fail)
+    channel = Channel(asyncio.get_running_loop(), NAME, server.port)
+    with pytest.raises(RpcError, match="name resolution"):
+        await channel.unary_future(UNARY, b"a", 10.0)
+    channel.close()
 
 
 @pytest.mark.parametrize("is_tls", [False, True])

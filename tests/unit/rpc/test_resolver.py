@@ -57,6 +57,19 @@ async def test_attempts_share_a_slow_query_and_keep_its_late_result(hanging) -> 
     assert (await names.look_up("a", down), len(hanging.calls)) == (["late"], 1)
 
 
+async def test_without_stale_results_a_late_one_serves_only_the_next_attempt(hanging, monkeypatch) -> None:
+    names = Resolver()
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: hanging() and [(0, 0, 0, "", ("127.0.0.2", 1))])
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(names.addresses("a.test", 1, allow_stale=False), 0.01)
+    hanging.is_back.set()
+    await until(lambda: names.knows("a.test:1"))
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: down())
+    assert await names.addresses("a.test", 1, allow_stale=False) == [("127.0.0.2", 1)]
+    with pytest.raises(OSError, match="no name server"):
+        await names.addresses("a.test", 1, allow_stale=False)
+
+
 async def test_slow_queries_hold_up_neither_other_names_nor_the_executor(hanging, monkeypatch) -> None:
     names = Resolver()
     waiting = [asyncio.ensure_future(names.look_up(str(number), hanging)) for number in range(40)]
@@ -155,5 +168,5 @@ async def test_only_a_name_server_can_deny_a_name(clock, monkeypatch, response: 
     assert resolver.dns_denies("10.0.0.1") is denies
     names = Resolver()
     names.restore(b'{"a.test:1": ["10.0.0.1 1"], "denied": {"a.test:1": 1.0}}')
-    await asyncio.gather(names.addresses("a.test", 1), return_exceptions=True)
+    await asyncio.gather(names.addresses("a.test", 1, allow_stale=True), return_exceptions=True)
     assert names.knows("a.test:1") is not denies

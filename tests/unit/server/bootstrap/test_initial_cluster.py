@@ -436,6 +436,14 @@ async def test_force_is_rejected_if_peer_certificate_fails(
         await force(with_data(tmp_path, f"a={OWN},b={b.url}"))
 
 
+async def test_force_ignores_a_foreign_certificate_at_a_stale_address(tmp_path, b, monkeypatch) -> None:
+    async def fetch(_url: str, *, allow_stale: bool, **_: Any) -> Any:
+        raise RpcError(Code.UNAVAILABLE, "", Cause.CERTIFICATE if allow_stale else Cause.OTHER)
+
+    monkeypatch.setattr(peer_check, "fetch_members", fetch)
+    await force(with_data(tmp_path, f"a={OWN},b={b.url}"))
+
+
 async def test_force_is_allowed_if_peers_are_down(tmp_path: Path, b: FakePeer) -> None:
     settings = with_data(tmp_path, f"a={OWN},b={b.url}")
     b.close()

@@ -396,6 +396,18 @@ async def test_a_member_that_the_snapshot_adds_must_respond_too(three: Three, mo
     await _expect_stop(three, "a member was added during the repair")
 
 
+async def test_no_other_member_vouches_for_the_sender_of_a_snapshot(three: Three, monkeypatch) -> None:
+    finish = ReceivedSnapshot.finish
+
+    def swap_addresses(received: ReceivedSnapshot, expected: Any) -> None:
+        finish(received, expected)
+        three.leader.identity, three.follower.identity = three.follower.identity, three.leader.identity
+
+    monkeypatch.setattr(ReceivedSnapshot, "finish", swap_addresses)
+    _rot_wal(three)
+    await _expect_stop(three, "the sender of the snapshot must respond.*another member listens")
+
+
 class Killed(BaseException):
     pass
 
@@ -715,3 +727,14 @@ async def test_a_malformed_request_gets_no_records(three: Three) -> None:
     with pytest.raises(RpcError) as raised:
         await _donated(three, three.follower.identity, b"\xff")
     assert raised.value.code is Code.UNAVAILABLE
+
+
+async def test_a_member_that_reaches_itself_at_the_address_of_a_peer_is_no_donor(three: Three) -> None:
+    with (
+        rebuild.open_rebuild(three.config.data_dir, three.wal_dir, None) as opened,
+        closing(SelfSalvage(three.config, opened, (three.urls["ours"],), None)) as own,
+        closing(Listener(asyncio.get_running_loop(), build_routes((own.service(),)))) as listener,
+    ):
+        await listener.start(three._sockets["ours"].dup())
+        assert not await own.attempt([three.urls["ours"]])
+        assert own.decision is salvage.Decision.AWAIT_SNAPSHOT
