@@ -24,14 +24,12 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-STALL_PROBES: Final = 2
-"""The connection has stalled when the peer responds to this many probes in a row without having received a byte on it.
-Counting responses instead of seconds excuses a pause of either member."""
-CONNECT_PROBES: Final = 4
-"""The same for a new connection."""
-CONGESTED_PROBES: Final = 5
-"""With this many probes in flight on the connection, writes are about to time out. An earlier release does not report
-what it has received, so then this counts as a stall."""
+PROBE_INTERVAL_S: Final = 1.0
+SILENT_PROBES: Final = 5
+"""Either connection of a link is replaced when nothing has passed on it for this many probe intervals, as in etcd.
+
+Not sooner, because forwarded proposals are lost with it, and TCP doubles its retransmission timeout: an outage of 2 s
+can silence a connection for over 4 s. Not later, because that timeout grows to two minutes."""
 UNSTABLE_DROPS: Final = 3
 STABLE_S: Final = 10.0
 """A link is unstable after a stall, or after that many drops at shorter intervals, until it has held for this long."""
@@ -68,8 +66,8 @@ class BulkConnection:
         self._stream: StreamCall | None = None
         self._probes = 0
         self._probes_in_flight = 0
-        self._probes_left = 0
-        """Until the connection counts as stalled."""
+        self._silent_probes = 0
+        """Counting the peer's responses instead of seconds excuses a pause of either member."""
         self._received_s = 0.0
         """When the peer last received a byte, on its own clock."""
         self._drops = 0
@@ -79,7 +77,8 @@ class BulkConnection:
 
     @property
     def is_congested(self) -> bool:
-        return self._probes_in_flight >= CONGESTED_PROBES
+        """Whether messages wait so long that writes are about to time out."""
+        return self._probes_in_flight >= SILENT_PROBES
 
     @property
     def is_unstable(self) -> bool:
@@ -97,7 +96,7 @@ class BulkConnection:
             self._dropped_s = now
         channel, self._channel = self._channel, None
         self.stream = self._stream = self.up_since_s = None
-        self._probes = self._probes_in_flight = 0
+        self._probes = self._probes_in_flight = self._silent_probes = 0
         if channel is not None:
             channel.close()
 
@@ -118,25 +117,18 @@ class BulkConnection:
         if self._channel is None:
             self._report_failure()
             self._dial()
-        elif self._has_stalled(response):
+            return
+        self._silent_probes = 0 if response.bulk_received_s > self._received_s else self._silent_probes + 1
+        self._received_s = response.bulk_received_s
+        if self._silent_probes >= SILENT_PROBES:
             was_up = self.up_since_s is not None
-            self._fail("no data arrives, although small messages do: check the MTU")
+            self._fail("no data arrives, although small messages do: check the MTU and proxies")
             if was_up:
                 self._drops = UNSTABLE_DROPS
-
-    def _has_stalled(self, response: peer_pb2.ProbeResponse) -> bool:
-        if not response.HasField("bulk_received_s"):
-            return self.is_congested
-        self._probes_left -= 1
-        if response.bulk_received_s > self._received_s:
-            self._probes_left = max(self._probes_left, STALL_PROBES)
-        self._received_s = response.bulk_received_s
-        return self._probes_left <= 0
 
     def _dial(self) -> None:
         self._channel = self._connect()
         self._stream = self._channel.stream(MESSAGES, self, self._metadata)
-        self._probes_left = CONNECT_PROBES
         self.probe()
 
     def _fail(self, reason: str) -> None:
@@ -157,9 +149,9 @@ class BulkConnection:
         if channel is not self._channel:
             return
         self._probes_in_flight -= 1
+        self._silent_probes = 0  # releases before 0.4.0 report nothing else
         if code is Code.OK and self.up_since_s is None:
             self.stream, self.up_since_s = self._stream, self._loop.time()
-            self._probes_left = STALL_PROBES
 
     # --- events of the stream -----------------------------------------------------------------------------------------
 

@@ -23,7 +23,7 @@ from raftkv.rpc.channel import Channel, ChannelState
 from raftkv.rpc.codes import Code
 from raftkv.rpc.limits import Limits
 from raftkv.server.transport.addresses import Addresses
-from raftkv.server.transport.bulk import BulkConnection
+from raftkv.server.transport.bulk import PROBE_INTERVAL_S, SILENT_PROBES, BulkConnection
 from raftkv.server.transport.protocol import HANDSHAKE, MESSAGES, PROBE, PeerCallError, Rejected, error_of, seal
 from raftkv.version import FIRST_CLUSTER_VERSION
 
@@ -44,10 +44,7 @@ in flight to one follower (`Config.max_inflight_bytes`)."""
 CONNECT_TIMEOUT_S: Final = 2.0
 BACKOFF_FIRST_S: Final = 0.05
 BACKOFF_MAX_S: Final = 0.5
-PROBE_INTERVAL_S: Final = 1.0
-PROBE_TIMEOUT_S: Final = 3.0
-"""After this long without a response the connection is replaced. TCP would wait for its next retransmission, up to two
-minutes after a network outage."""
+PROBE_TIMEOUT_S: Final = SILENT_PROBES * PROBE_INTERVAL_S
 RTT_SAMPLES: Final = 16
 REPORT_EVERY_S: Final = 30.0
 """How often a peer that cannot be reached is logged."""

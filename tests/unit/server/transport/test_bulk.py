@@ -62,7 +62,7 @@ def test_only_entries_and_what_must_follow_them_take_the_second_connection() -> 
 def test_a_link_carries_entries_at_once_but_counts_as_connected_after_a_large_probe() -> None:
     harness = Connected(passes=False)
     assert (harness.link.up, harness.link.is_connected, harness.route()) == (True, False, harness.channel)
-    harness.round(bulk.CONNECT_PROBES - 1)
+    harness.round(bulk.SILENT_PROBES - 1)
     assert not harness.link.is_mutual
     harness.channel.respond()
     assert (harness.link.connected_since_s, harness.link.is_mutual) == (harness.loop.time(), True)
@@ -71,7 +71,7 @@ def test_a_link_carries_entries_at_once_but_counts_as_connected_after_a_large_pr
 def test_a_slow_connection_is_kept_and_reported_as_congested() -> None:
     harness = Connected()
     for _ in range(30):
-        harness.round(bulk.STALL_PROBES - 1)
+        harness.round(bulk.SILENT_PROBES - 1)
         harness.round(arrives=True)
     assert (len(FakeChannel.created), harness.route(), harness.link.fault) == (2, harness.channel, "congested")
     harness.round(arrives=True, passes=True)
@@ -80,9 +80,9 @@ def test_a_slow_connection_is_kept_and_reported_as_congested() -> None:
 
 def test_a_stalled_connection_is_bypassed_until_another_passes_a_large_probe(caplog: pytest.LogCaptureFixture) -> None:
     harness = Connected()
-    harness.round(bulk.STALL_PROBES)
+    harness.round(bulk.SILENT_PROBES)
     assert (harness.channel.closed, harness.events[-1]) == (True, DOWN)
-    for _ in range(3 * bulk.CONNECT_PROBES):
+    for _ in range(3 * bulk.SILENT_PROBES):
         harness.round()
         assert (harness.link.up, harness.link.is_connected, harness.route()) == (True, False, harness.first)
     assert len(FakeChannel.created) > 3
@@ -95,7 +95,7 @@ def test_a_stalled_connection_is_bypassed_until_another_passes_a_large_probe(cap
 def test_a_stall_makes_the_link_unstable() -> None:
     """A path may pass the probes, and stall at each larger message."""
     harness = Connected()
-    harness.round(bulk.STALL_PROBES)
+    harness.round(bulk.SILENT_PROBES)
     harness.round(2, arrives=True, passes=True)
     assert (harness.link.is_connected, harness.link.fault) == (True, "unstable")
 
@@ -114,8 +114,8 @@ def test_a_link_that_keeps_reconnecting_is_unstable_until_it_holds() -> None:
 
 def test_an_earlier_release_shows_progress_only_by_responding() -> None:
     harness = Connected()
-    harness.round(2 * bulk.CONGESTED_PROBES, arrives=None, passes=True)
-    harness.round(bulk.CONGESTED_PROBES - 1, arrives=None)
+    harness.round(2 * bulk.SILENT_PROBES, arrives=None, passes=True)
+    harness.round(bulk.SILENT_PROBES - 2, arrives=None)
     assert harness.link.is_connected
     harness.round(arrives=None)
     assert harness.route() is harness.first
@@ -126,3 +126,13 @@ def test_the_second_connection_closes_with_the_first() -> None:
     harness.first.streams[0].end(Code.UNAVAILABLE, "connection lost")
     assert (harness.channel.closed, harness.link.is_connected, harness.events.count(DOWN)) == (True, False, 1)
     assert not harness.link.send(APPEND)
+
+
+def test_probes_of_a_closed_connection_do_not_count_for_the_next() -> None:
+    harness = Connected()
+    harness.round(bulk.SILENT_PROBES)
+    harness.round(int(bulk.STABLE_S) + 1, arrives=True, passes=True)
+    harness.round(bulk.SILENT_PROBES - 1, arrives=True)
+    assert harness.link.fault is None
+    harness.round(arrives=True)
+    assert harness.link.fault == "congested"
