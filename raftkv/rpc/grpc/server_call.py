@@ -307,20 +307,23 @@ class ServerCall(ServerStream):
     def accepts_more(self) -> bool:
         """Requests cause responses, so a client that does not read those cannot send more than one window. A
         large write gets more only with its share of the request budget."""
-        reader, budget = self._reader, self.info.context.request_budget
-        if self._share is not None:
-            return not budget.is_waiting(self._share)
+        reader, connection = self._reader, self.connection
         if self.done or reader is None or not self.method.is_budgeted:
             return not self.throttled
-        connection = self.connection
-        if reader.expected_bytes <= connection.first_window_bytes or not connection.limits.request_budget_bytes:
-            return True  # it cannot be made to wait, so with a share it would starve those that can
-        self._share = budget.acquire(connection, reader.expected_bytes, self._on_granted)
+        if self._share is None:
+            if reader.expected_bytes <= connection.first_window_bytes or not connection.limits.request_budget_bytes:
+                return True  # it cannot be made to wait, so with a share it would starve those that can
+            self._share = RequestShare(connection, reader.expected_bytes, self._on_granted)
+            self._share.received_bytes = self._partial_bytes
+        if self._share.is_reserved:
+            return True
+        self.info.context.request_budget.request_window(self._share)
         return False
 
-    def _on_granted(self) -> None:
-        if not self.connection.closing and not self.connection.closed:
-            self.connection.refill(self)
+    def _on_granted(self, is_reserved: bool) -> None:
+        connection = self.connection
+        if not connection.closing and not connection.closed:
+            connection.refill(self, 0 if is_reserved else connection.first_window_bytes)
 
     def on_end_sent(self) -> None:
         self.local_closed = True

@@ -344,10 +344,11 @@ class Http2Connection(Generic[S]):
             self.outbox.drop(stream)
         self.streams.pop(stream.id, None)
 
-    def refill(self, stream: Stream) -> None:
-        """Open the stream's receive window to its full size."""
-        self.outbox.control(frames.window_update(stream.id, self.stream_window_bytes - stream.recv_window))
-        stream.recv_window = self.stream_window_bytes
+    def refill(self, stream: Stream, size_bytes: int = 0) -> None:
+        """Open the stream's receive window to this size, by default its full one."""
+        size_bytes = size_bytes or self.stream_window_bytes
+        self.outbox.control(frames.window_update(stream.id, size_bytes - stream.recv_window))
+        stream.recv_window = size_bytes
 
     def reset(self, stream_id: int, code: int) -> None:
         """Send RST_STREAM and ignore late frames for the stream."""
