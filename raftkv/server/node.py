@@ -55,7 +55,7 @@ from raftkv.server.durations import Durations
 from raftkv.server.errors import RequestTimedOut, Stopped
 from raftkv.server.hooks import Hook
 from raftkv.server.lifecycle import Lifecycle
-from raftkv.server.maintenance.autocompact import AutoCompactor, RevisionAges, make_plan
+from raftkv.server.maintenance.autocompact import AutoCompactor, make_plan, revision_by_age
 from raftkv.server.maintenance.checkpoints import Checkpoints
 from raftkv.server.maintenance.compactor import Compactor
 from raftkv.server.maintenance.converter import Converter
@@ -416,7 +416,7 @@ class Node:
             return bool(self.alarms.active(NOSPACE))
 
         if config.auto_compaction is not None:
-            plan = make_plan(config.auto_compaction, RevisionAges(backend, store, clock).revision_aged)
+            plan = make_plan(config.auto_compaction, partial(revision_by_age, backend, store))
             self._ticked.subscribe(AutoCompactor(plan, store, lambda: self.is_leader, is_full, self.propose).on_tick)
         self.history = HistoryMeter(self.scheduler, backend, store, config.quota_backend_bytes or sys.maxsize)
         self.quota_compactor = QuotaCompactor(

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import logging
 import math
-import time
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol
@@ -29,6 +28,8 @@ _log = logging.getLogger(__name__)
 HOUR_S: Final = 3600.0
 SAMPLES_PER_COMPACTION: Final = 10
 """Periodic mode samples this often between two compactions."""
+SPARE_STEPS: Final = 3
+"""One because a revision may be newer than its timestamp, and two for a clock that went wrong and was corrected."""
 REVISION_INTERVAL_S: Final = 300.0
 """Revision mode samples this often."""
 FULL_INTERVAL_S: Final = 5.0
@@ -118,27 +119,20 @@ class LastRevisions:
     def on_compacted(self) -> None: ...
 
 
-class RevisionAges:
-    """Reads the timestamps of revisions. A clock that jumps ahead after the start makes none of them older."""
+def revision_by_age(backend: Backend, store: Store, age_s: float) -> int:
+    """Returns a revision that is at least this old by the stored timestamps. 0 if there is none, or it is compacted.
 
-    def __init__(self, backend: Backend, store: Store, cluster_clock: Callable[[], float]) -> None:
-        self._backend = backend
-        self._store = store
-        self._cluster_clock = cluster_clock
-        self._offset_s = time.time() - time.monotonic()
-
-    def revision_aged(self, age_s: float) -> int:
-        """The revision that was current that long ago. 0 if it is unknown or compacted."""
-        txn, store = self._backend.read(), self._store
-        now_s = min(self._cluster_clock(), time.monotonic() + self._offset_s)
-        second = int(now_s - age_s) - 1  # the last one that has ended by then
-        if age_s >= times.WEEK_S:
-            second -= times.MINUTE_S  # such timestamps are exact to the minute
-        span = times.span_s(txn, store.tables)
+    A gap between two timestamps may be a clock that was set. So this reads no clock, but goes back from the newest
+    revision in steps of a tenth of the age, and any gap is only one step.
+    """
+    txn, tables, revision = backend.read(), store.tables, store.current_revision
+    span = times.span_s(txn, tables)
+    for _ in range(SAMPLES_PER_COMPACTION + SPARE_STEPS):
+        second = times.time_of(txn, tables, revision) - math.ceil(age_s / SAMPLES_PER_COMPACTION)
         if span is None or second < span[0]:
             return 0
-        revision = times.revision_at(txn, store.tables, second, store.current_revision)
-        return revision if revision > store.compacted_revision else 0
+        revision = times.revision_at(txn, tables, second, store.current_revision)
+    return revision if revision > store.compacted_revision else 0
 
 
 def make_plan(settings: AutoCompaction, revision_aged: Callable[[float], int]) -> Plan:

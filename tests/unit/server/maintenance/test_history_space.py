@@ -1,15 +1,15 @@
 """History near the quota, on a real store and a fake clock: what is compacted, what is spared, and when it warns."""
 
 import os
-import time
 from contextlib import closing
+from random import Random
 
 import pytest
 
 from raftkv.config import AutoCompaction
 from raftkv.pb import rpc_pb2
 from raftkv.server.errors import RequestTimedOut
-from raftkv.server.maintenance.autocompact import RevisionAges
+from raftkv.server.maintenance.autocompact import revision_by_age
 from raftkv.server.maintenance.history_space import NEVER, RECENT_S, HistoryForecast, HistoryMeter, QuotaCompactor
 from raftkv.server.maintenance.quota import Quota
 from raftkv.state.apply import Kind, Response
@@ -186,16 +186,26 @@ def test_live_data_causes_no_warning_about_history(member):
     assert member.full_in_s() == NEVER
 
 
-def test_a_revision_is_as_old_as_its_timestamp_by_the_slower_clock(member):
-    member.now = int(time.time()) - 10 * HOUR
-    for _ in range(10):
+def test_timestamps_show_what_has_expired(member):
+    for _ in range(40):
         member.put(b"k", HOUR)
-    ages = RevisionAges(member.backend, member.store, lambda: member.now)
-    assert [ages.revision_aged(hours * HOUR) for hours in (0.5, 2.5, 9.5)] == [10, 8, 0]
-    member.now += DAY
-    assert ages.revision_aged(2.5 * HOUR) == 8
-    member.now -= DAY + HOUR
-    assert ages.revision_aged(2.5 * HOUR) == 7
+    assert [revision_by_age(member.backend, member.store, hours * HOUR) for hours in (10, 20, 40)] == [28, 15, 0]
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_a_clock_that_was_once_wrong_expires_no_fresh_history(member, seed):
+    rng, written_s, now_s = Random(seed), {0: 0}, 2_000_000_000
+    is_wrong = range(rng.choice((0, rng.randrange(40))), rng.randrange(40, 70))
+    error_s, is_replaced = rng.choice((-1, 1)) * rng.choice((600, HOUR, DAY, 10_000 * DAY)), rng.random() < 0.5
+    for number in range(60):
+        now_s += rng.choice((1, 10, 300, 900))
+        revision, clock_s = member.store.current_revision + 1, now_s + error_s * (number in is_wrong)
+        times.mark(
+            member.backend.begin_write(), member.backend.tables, revision, clock_s, 0, replaces_later=is_replaced
+        )
+        member.write(put(b"k", b"v"))
+        written_s[revision] = now_s
+        assert written_s[revision_by_age(member.backend, member.store, HOUR)] <= now_s - HOUR
 
 
 def test_a_nearly_full_store_warns_despite_a_recent_compaction(member):
