@@ -70,6 +70,7 @@ def describe(node: Node) -> dict[str, Any]:
             }
             for each in node.members
         ],
+        "defragmentation_error": node.quota_defragmenter.obstacle or None,
         "supervisor": supervisor(),
         "last_scrub_time_s": round(node.scrubber.last_finished_s, 3) or None,
         "repairs": [each._asdict() for each in node.repairs.recent],

@@ -350,11 +350,15 @@ def _free_space(view: ClusterView, commands: Commands) -> str:
         f"`{commands.client('du')}` shows what is using the space. Delete what is not needed, then compact. "
         "Deleted keys cannot be recovered after that."
     )
-    if not is_etcd(view):
-        is_history = any(history_fills_quota_s(each) is not None for each in view.members)
-        return f"{remedy} {_PREVENT_FULL}" if is_history else remedy
     defragment, disarm = commands.client("defrag", "--cluster"), commands.client("alarm", "disarm")
-    return f"{remedy} Then etcd needs `{defragment}` and `{disarm}`."
+    if is_etcd(view):
+        return f"{remedy} Then etcd needs `{defragment}` and `{disarm}`."
+    for each in view.members:
+        if each.pages is not None and (error := each.pages.member.get("defragmentation_error")):
+            return f"{each.name} cannot defragment its store, and keeps trying: {error}. Otherwise, {remedy}"
+    remedy += f" If that frees too little, run `{defragment}`, or raise --{QUOTA}."
+    is_history = any(history_fills_quota_s(each) is not None for each in view.members)
+    return f"{remedy} {_PREVENT_FULL}" if is_history else remedy
 
 
 def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Commands) -> Iterator[Finding]:

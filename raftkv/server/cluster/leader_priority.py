@@ -10,7 +10,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from raftkv.server.cluster.leader_rank import Ranking
-from raftkv.server.transport.link import PROBE_INTERVAL_S
+from raftkv.server.transport.bulk import PROBE_INTERVAL_S
 
 if TYPE_CHECKING:
     from raftkv.config import Config

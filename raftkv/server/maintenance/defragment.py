@@ -121,6 +121,10 @@ class Defragmenter:
     def halt(self) -> None:
         """The member is stopping, or has failed: whatever is paused stays paused, and the store stays as it is."""
         self._halted = True
+        self.cancel()
+
+    def cancel(self) -> None:
+        """Makes `run` fail, unless only its short rounds are left."""
         if self._job is not None:
             self._job.cancel()
 

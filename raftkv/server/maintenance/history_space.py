@@ -8,19 +8,17 @@ from __future__ import annotations
 import logging
 from collections import deque
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.display import units
 from raftkv.pb import rpc_pb2
-from raftkv.server.errors import NodeError
 from raftkv.server.maintenance.quota import DISARM_QUOTA_DIVISOR
 from raftkv.state.apply import Kind, Response
 from raftkv.state.mvcc import CompactedError, times
 from raftkv.state.mvcc.history_sizes import HistorySizes
-from raftkv.storage.backend import BackendError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Callable
 
     from raftkv.config import AutoCompaction
     from raftkv.scheduler import Job, Scheduler
@@ -37,8 +35,12 @@ COUNT_FROM: Final = 0.5
 COUNT_PAUSE_S: Final = 0.005
 MAX_HISTORY: Final = 0.8
 KEPT_HISTORY: Final = 0.7
-"""Both are shares of the space that live data leaves. With shares of the quota, a store that has much live data would
-lose all its history at each compaction."""
+"""Both are shares of the usable space. With shares of the quota, a store that has much live data would lose all its
+history at each compaction."""
+MIN_STEP: Final = 0.01
+"""The smallest share of the quota that is worth freeing."""
+MAX_UNDERESTIMATE: Final = 2
+"""The size of history is estimated without its index, which is as large again for long keys with small values."""
 RECENT_S: Final = 60.0
 RECENT_IF_FULL_S: Final = 5.0
 """Watchers and paginated lists, on any member, may still be reading the revisions of this time."""
@@ -49,6 +51,32 @@ REGULAR_S: Final = 2 * 3600.0
 """If the compact revision is younger, a client such as Kubernetes looks after the history."""
 DAILY_S: Final = 2 * 86400.0
 """If it is younger than this, a daily job may, provided that the space lasts until then."""
+
+
+class Space(NamedTuple):
+    """How the quota is used, in shares of it.
+
+    With live data of 0.5, history of 0.42 and 0.08 free, 0.5 is usable. History may take 0.4 of that and is cut back to
+    0.35, so 0.07 are compacted. With live data of 0.85 under the alarm, it is the 0.1 that are missing, and 0.01 more.
+    """
+
+    quota_bytes: int
+    history: float
+    free: float
+    missing: float = 0.0
+    """What must still be freed to disarm the NOSPACE alarm."""
+
+    @property
+    def usable(self) -> float:
+        return self.history + self.free
+
+    @property
+    def to_compact(self) -> float:
+        """How much history to discard. None of it if live data fills the store, because that would not help."""
+        excess = self.history - KEPT_HISTORY * self.usable
+        if self.missing:
+            return max(excess, self.missing + MIN_STEP) if MAX_UNDERESTIMATE * self.history > self.missing else 0.0
+        return excess if self.history > MAX_HISTORY * self.usable and self.usable > MIN_STEP else 0.0
 
 
 class HistoryMeter:
@@ -99,11 +127,10 @@ class QuotaCompactor:
         quota: Quota,
         has_alarm: Callable[[], bool],
         propose: Propose,
-        defragment: Callable[[], object],
+        on_measured: Callable[[Space, int], None],
     ) -> None:
-        self._defragment = defragment
-        self._has_defragmented = False
-        """Since the alarm was raised."""
+        """`on_measured` gets the space and the compact revision, between compactions."""
+        self._on_measured = on_measured
         self._meter = meter
         self._store = store
         self._quota = quota
@@ -115,57 +142,49 @@ class QuotaCompactor:
         self.compactions = 0
 
     def on_tick(self, now: float) -> None:
-        meter = self._meter
+        meter, store = self._meter, self._store
         if not self._recent or now >= self._recent[-1][0] + 1:
-            self._recent.append((now, self._store.current_revision))
-        self._has_defragmented = self._has_defragmented and self._has_alarm()
+            self._recent.append((now, store.current_revision))
+        # The tombstones of the newest revision can be compacted only after another write, so they must not prevent it.
+        is_all_compacted = store.compacted_revision == store.current_revision
+        self._quota.exempt_bytes = meter.sizes.newest_tombstone_bytes if is_all_compacted else 0
         if not meter.is_large:
             return
         # After a start the count may take a minute, and a full store need not wait for its end.
         is_known = meter.update() or meter.sizes.total_bytes > meter.quota_bytes // 4
-        if not is_known or now < self._next_s or self._store.compaction.pending:
+        if not is_known or now < self._next_s or store.compaction.pending:
             return
-        if not self._revision(now):
-            self._defragment_if_stuck()
-            return
-        self._quota.measure()  # the open transaction may have freed enough
+        if self._revision(now) or self._space().missing:
+            self._quota.measure()  # the open transaction may have freed enough
+        self._on_measured(self._space(), store.compacted_revision)
         if revision := self._revision(now):
             self._next_s = inf
             fields = {"revision": revision, "history_bytes": meter.sizes.total_bytes, "free_bytes": meter.free_bytes}
             request = rpc_pb2.CompactionRequest(revision=revision).SerializeToString()
             self._propose(Kind.COMPACT, request, self._on_result, fields)
 
-    def _defragment_if_stuck(self) -> None:
-        """Small revisions share their pages with live ones, so compacting them may have freed no page."""
-        may_help = self._store.compacted_revision > 0 and not self._has_defragmented
-        if may_help and self._has_alarm() and not self._quota.is_tight:
-            self._quota.measure()
-            if not self._quota.has_enough_headroom and not (self._meter.sizes.total_bytes and self._wanted_bytes()):
-                self._has_defragmented = True
-                self._defragment()
+    def _space(self) -> Space:
+        quota_bytes, free_bytes = self._meter.quota_bytes, self._meter.free_bytes + self._quota.exempt_bytes
+        missing_bytes = max(self._quota.disarm_bytes + 1 - free_bytes, 0) if self._has_alarm() else 0
+        sizes = self._meter.sizes
+        history_bytes = sizes.total_bytes and sizes.total_bytes + sizes.newest_tombstone_bytes
+        return Space(quota_bytes, history_bytes / quota_bytes, free_bytes / quota_bytes, missing_bytes / quota_bytes)
 
     def _revision(self, now: float) -> int:
-        """The revision to compact; 0 for none."""
-        sizes, wanted_bytes = self._meter.sizes, self._wanted_bytes()
-        if wanted_bytes <= 0:
+        """Returns the revision that frees `Space.to_compact`, or an older one that spares readers. 0 for none.
+
+        If 500 frees enough, but 300 was current a minute ago and the newer half of the history starts at 400: 400.
+        """
+        sizes = self._meter.sizes
+        if not (wanted_bytes := int(self._space().to_compact * self._meter.quota_bytes)):
             return 0
         recent_s = RECENT_IF_FULL_S if self._has_alarm() or self._meter.is_nearly_full else RECENT_S
         settled = max((revision for time_s, revision in self._recent if time_s <= now - recent_s), default=0)
         # If the quota fills within that time, a reader keeps up only by staying in the newer half of the history.
-        limit = max(settled, sizes.revision_freeing_at_most(sizes.total_bytes // 2))
-        revision = min(sizes.revision_freeing_at_least(wanted_bytes), limit)
-        return revision if revision >= sizes.revision_freeing_at_least(1) > self._store.compacted_revision else 0
-
-    def _wanted_bytes(self) -> int:
-        """0 also if live data fills the store, so that discarding history would not help."""
-        history_bytes, free_bytes = self._meter.sizes.total_bytes, self._meter.free_bytes
-        space_bytes, min_bytes = history_bytes + free_bytes, self._meter.quota_bytes // 100
-        is_due = history_bytes > MAX_HISTORY * space_bytes and space_bytes > min_bytes
-        wanted_bytes = history_bytes - int(KEPT_HISTORY * space_bytes) if is_due else 0
-        if self._has_alarm() and (missing_bytes := self._quota.disarm_bytes - free_bytes) >= 0:
-            may_suffice = history_bytes + self._meter.sizes.later_bytes > missing_bytes
-            return max(wanted_bytes, missing_bytes + min_bytes) if may_suffice else 0
-        return wanted_bytes
+        older_half = sizes.revision_freeing_at_most(sizes.total_bytes // 2)
+        revision = min(sizes.revision_freeing_at_least(wanted_bytes), max(settled, older_half))
+        frees_anything = revision >= sizes.revision_freeing_at_least(1) > self._store.compacted_revision
+        return revision if frees_anything else 0
 
     def _on_result(self, fields: dict[str, int], result: Result) -> None:
         self._next_s = 0.0
@@ -176,14 +195,6 @@ class QuotaCompactor:
             self._next_s = self._recent[-1][0] + RETRY_S
             failure = {"mode": "quota", "error": str(result) or type(result).__name__, "retry_s": RETRY_S}
             _log.warning("automatic compaction failed", extra={"kv": {**fields, **failure}})
-
-
-async def defragment_full_store(defragment: Callable[[], Awaitable[None]]) -> None:
-    _log.info("defragmenting because compaction cannot free enough space")
-    try:
-        await defragment()
-    except (NodeError, BackendError, OSError) as failure:
-        _log.warning("automatic defragmentation failed", extra={"kv": {"error": str(failure)}})
 
 
 class HistoryForecast:

@@ -34,6 +34,7 @@ class Quota:
         "_rejects_on_full_disk",
         "_wal_is_full",
         "disk_is_full",
+        "exempt_bytes",
         "headroom_bytes",
         "is_tight",
     )
@@ -50,6 +51,8 @@ class Quota:
         """The last attempt to reserve blocks failed. `retry` makes another."""
         self.is_tight = True
         """The disk may be too full for a large deletion: count its keys before it is applied."""
+        self.exempt_bytes = 0
+        """In use, but not counted: see `QuotaCompactor`."""
         self.headroom_bytes = 0
         """A request that costs less is certainly within the quota."""
         self.update()
@@ -101,7 +104,7 @@ class Quota:
         """Free pages are reused before the file grows, so they do not count."""
         assert self._limit_bytes is not None
         is_near = self._backend.size_bytes + self._backend.open_bytes + NEAR_BYTES > self._limit_bytes
-        return self._backend.in_use_bytes if is_near else self._backend.size_bytes
+        return self._backend.in_use_bytes - self.exempt_bytes if is_near else self._backend.size_bytes
 
     def retry(self, *, wal_is_full: bool) -> None:
         """Called once a second: check whether the disk has space again. That lets this member accept writes; the alarm

@@ -32,7 +32,7 @@ class HistorySizes:
         self._start_after(0)
 
     def _start_after(self, revision: int) -> None:
-        self._position = pack_revision(revision + 1, 0)
+        self._position = pack_revision(revision, 0)  # its tombstones are still there
         self._revisions = [revision]
         self._sums = [0]
         """What compactions up to each of `_revisions` free. The first is compacted already."""
@@ -76,7 +76,7 @@ class HistorySizes:
 
     def _forget_compacted(self) -> None:
         compacted = max(self._state.compacted_revision, 0)
-        if unpack_revision(self._position)[0] <= compacted:
+        if unpack_revision(self._position)[0] < compacted:
             self._start_after(compacted)
         gone = bisect_right(self._revisions, compacted) - 1
         del self._revisions[:gone], self._sums[:gone]
@@ -88,7 +88,7 @@ class HistorySizes:
         return self._sums[-1] - self._sums[0]
 
     @property
-    def later_bytes(self) -> int:
+    def newest_tombstone_bytes(self) -> int:
         """What is not in `total_bytes` until a later revision: mostly the tombstones of the newest one."""
         return self._sum - self._sums[-1]
 

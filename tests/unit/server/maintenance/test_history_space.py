@@ -10,7 +10,14 @@ from raftkv.config import AutoCompaction
 from raftkv.pb import rpc_pb2
 from raftkv.server.errors import RequestTimedOut
 from raftkv.server.maintenance.autocompact import revision_by_age
-from raftkv.server.maintenance.history_space import NEVER, RECENT_S, HistoryForecast, HistoryMeter, QuotaCompactor
+from raftkv.server.maintenance.history_space import (
+    NEVER,
+    RECENT_S,
+    HistoryForecast,
+    HistoryMeter,
+    QuotaCompactor,
+    Space,
+)
 from raftkv.server.maintenance.quota import Quota
 from raftkv.state.apply import Kind, Response
 from raftkv.state.mvcc import times
@@ -33,7 +40,7 @@ class Member(Writer):
         self.meter = HistoryMeter(self, self.backend, self.store, QUOTA)
         self.quota = Quota(self.backend, QUOTA)
         self.compactor = QuotaCompactor(
-            self.meter, self.store, self.quota, lambda: self.has_alarm, self._propose, lambda: None
+            self.meter, self.store, self.quota, lambda: self.has_alarm, self._propose, lambda *_: None
         )
 
     def _propose(self, _kind, message, finish, context):
@@ -101,6 +108,22 @@ def test_a_steady_writer_never_fills_the_store_and_most_history_stays(member, li
         used += [member.used] * bool(member.proposed)
     assert live + 0.65 * (100 - live) < min(used) < max(used) < live + 0.9 * (100 - live)
     assert member.compactor.compactions == len(member.proposed) < 100
+
+
+@pytest.mark.parametrize(
+    ("history", "free", "missing", "to_compact"),
+    [
+        (0.39, 0.11, 0, 0),
+        (0.42, 0.08, 0, 0.07),
+        (0.009, 0, 0, 0),
+        (0.15, 0, 0.1, 0.11),
+        (0.9, 0, 0.1, 0.27),
+        (0.08, 0, 0.1, 0.11),
+        (0.04, 0, 0.1, 0),
+    ],
+)
+def test_how_much_history_is_discarded(history, free, missing, to_compact):
+    assert Space(QUOTA, history, free, missing).to_compact == pytest.approx(to_compact)
 
 
 def test_a_client_that_compacts_in_time_is_left_alone(member):

@@ -1,0 +1,101 @@
+"""With --auto-compaction-on-quota, defragments a nearly full store in which compaction has little left to free.
+
+Small revisions share their pages with live ones, so compacting them leaves holes instead of free pages. Only a
+defragmentation tells holes from live data. So it is repeated only when the usable space has halved, or under the alarm.
+"""
+
+from __future__ import annotations
+
+import logging
+from math import inf
+from time import monotonic
+from typing import TYPE_CHECKING, Final
+
+from raftkv.display import units
+from raftkv.server.errors import NodeError
+from raftkv.server.maintenance.history_space import MIN_STEP, RETRY_S
+from raftkv.server.maintenance.quota import AHEAD_BYTES
+from raftkv.storage.backend import BackendError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from raftkv.server.lifecycle import Lifecycle
+    from raftkv.server.maintenance.history_space import Space
+    from raftkv.storage.backend import Backend
+
+_log = logging.getLogger(__name__)
+
+MAX_FREE: Final = 0.05
+MAX_USABLE: Final = 0.25
+"""Shares of the quota. Compaction alone keeps a fifth of the usable space free."""
+SPARE_BYTES: Final = 4 * AHEAD_BYTES
+"""Disk space beside the copy, for what the WAL and the old file reserve while writes continue."""
+
+
+class QuotaDefragmenter:
+    def __init__(
+        self,
+        backend: Backend,
+        lifecycle: Lifecycle,
+        defragment: Callable[[], Awaitable[None]],
+        cancel: Callable[[], None],
+    ) -> None:
+        self._backend = backend
+        self._lifecycle = lifecycle
+        self._defragment = defragment
+        self._cancel = cancel
+        self._peak_usable = 1.0
+        """Since the last defragmentation."""
+        self._stuck_at: int | None = None
+        """The compact revision at which it has defragmented under this alarm."""
+        self._next_s = 0.0
+        self._max_file_bytes = inf
+        self.obstacle = ""
+        """Why a defragmentation that is due has not succeeded."""
+
+    def on_measured(self, space: Space, compacted: int) -> None:
+        """Starts a defragmentation if one is due."""
+        self._peak_usable = max(self._peak_usable, space.usable)
+        if not space.missing:
+            self._stuck_at = None
+        is_shrinking = space.free < MAX_FREE and MIN_STEP < space.usable < min(MAX_USABLE, self._peak_usable / 2)
+        is_stuck = space.missing > 0 and not space.to_compact and compacted != self._stuck_at
+        if not is_shrinking and not is_stuck:
+            self.obstacle = ""
+        elif monotonic() >= self._next_s:
+            self._next_s = inf
+            self._lifecycle.spawn(self._run(space, compacted))
+
+    def on_tick(self, _now: float) -> None:
+        """Cancels the copy before writes, which grow the old file meanwhile, leave no disk space for another try."""
+        if self._backend.size_bytes > self._max_file_bytes:
+            self._cancel()
+
+    async def _run(self, space: Space, compacted: int) -> None:
+        started_s = monotonic()
+        obstacle = await self._try(space)
+        if not obstacle:
+            self._peak_usable, self._stuck_at = 0.0, compacted if space.missing else None
+        elif obstacle != self.obstacle:
+            _log.warning("automatic defragmentation failed", extra={"kv": {"error": obstacle}})
+        self.obstacle = obstacle
+        self._next_s = monotonic() + max(RETRY_S, monotonic() - started_s) if obstacle else 0.0
+
+    async def _try(self, space: Space) -> str:
+        """Defragments. Returns why that has failed, or an empty string."""
+        backend = self._backend
+        needed_bytes = max(backend.in_use_bytes, space.quota_bytes) + (AHEAD_BYTES if space.missing else SPARE_BYTES)
+        if (spare_bytes := backend.disk_free_bytes - needed_bytes) < 0:
+            return f"it needs {units.size(needed_bytes)} of free disk space"
+        _log.info("defragmenting because compaction cannot free enough space")
+        self._max_file_bytes = inf if space.missing else backend.size_bytes + spare_bytes
+        try:
+            await self._defragment()
+        except (NodeError, BackendError, OSError) as failure:
+            if backend.size_bytes > self._max_file_bytes:
+                return "the disk has no space for both the copy and new writes"
+            return str(failure) or type(failure).__name__
+        finally:
+            self._max_file_bytes = inf
+        return ""
