@@ -124,6 +124,17 @@ def log_matching(one: Member, other: Member) -> None:
         same = same or equal
 
 
+def one_change_at_a_time(member: Member) -> None:
+    """RF-60: a log has at most one membership change after the member's own commit index (thesis §4.1).
+
+    That holds for a lagging follower too: the append that brings a change also says that the previous one is committed.
+    It does not hold on disk, where a crash may lose the commit index, but a member restores it when it starts.
+    """
+    raft = member.node._raft
+    changes = list(raft._changes(raft.log.committed, raft.log.last_index))
+    assert len(changes) <= 1, f"n{member.id} has uncommitted membership changes at {changes}"
+
+
 class Simulator:
     def __init__(self, seed: int, **fixed: object) -> None:
         """`fixed`: options that the seed does not choose."""
@@ -217,6 +228,7 @@ class Simulator:
                 member.node.report_snapshot(message.to, rng.random() < 0.7)
 
     def _observe(self, member: Member) -> None:
+        one_change_at_a_time(member)
         if len(member.state) != self.seen_applied[member.id]:
             self.invariants.on_applied(member, min(self.seen_applied[member.id], len(member.state)))
             self.seen_applied[member.id] = len(member.state)

@@ -13,8 +13,8 @@ from raftkv.raft.types import Role
 from tests.unit.raft.simulator import Simulator
 
 
-def _run(seed: int, steps: int = 900) -> Simulator:
-    simulator = Simulator(seed)
+def _run(seed: int, steps: int = 900, **fixed: object) -> Simulator:
+    simulator = Simulator(seed, **fixed)
     try:
         simulator.run(steps)
         simulator.heal_and_demand_progress()
@@ -27,6 +27,12 @@ def _run(seed: int, steps: int = 900) -> Simulator:
 @pytest.mark.parametrize("seed", range(400))
 def test_safety_and_liveness_hold_for_every_seed(seed: int) -> None:
     _run(seed)
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_safety_and_liveness_hold_with_frequent_membership_changes(seed: int) -> None:
+    """With the options that seeds choose, a new leader rarely gets a change while it has an uncommitted one."""
+    _run(seed, steps=3000, members=5, voters=5, conf_change=0.3, crash=0.02, slow_disk=0.8)
 
 
 def test_seed_from_the_environment() -> None:
