@@ -34,6 +34,8 @@ SETTINGS: Final = (
     "--unsafe-no-fsync",
     "--strict-reconfig-check=false",
 )
+NO_TIMEOUT: Final = ("--election-timeout=50000", "--initial-election-tick-advance=false")
+"""No election timer expires while a test waits."""
 
 
 class InProcessMember:
@@ -188,6 +190,14 @@ class InProcessCluster:
         joining = [await each.start() for each in self.members]
         await asyncio.wait_for(asyncio.gather(*joining), TIMEOUT_S)
         return self
+
+    async def start_with_priorities(self, *priorities: int) -> None:
+        """Start all members and elect the first one, without waiting for an election timeout."""
+        members = self.members
+        joining = [await each.start(f"--leader-priority={n}") for each, n in zip(members, priorities, strict=True)]
+        await until(lambda: all(peer.up for each in members for peer in each.node.peer_manager.links), "links are up")
+        members[0].node.rawnode.campaign()
+        await asyncio.wait_for(asyncio.gather(*joining), TIMEOUT_S)
 
     async def restart(self, member: InProcessMember, *flags: str) -> InProcessMember:
         await asyncio.wait_for(await member.start(*flags), TIMEOUT_S)

@@ -2,32 +2,18 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
 from raftkv.server.cluster import leader_priority
 from raftkv.server.transport import link
 from tests.support.async_waiting import until
-from tests.unit.server.in_process.support import TIMEOUT_S, InProcessCluster, MakeCluster
-
-NO_TIMEOUT = ("--election-timeout=50000", "--initial-election-tick-advance=false")
-"""No election timer expires while a test waits."""
-
-
-async def start(cluster: InProcessCluster, *priorities: int) -> None:
-    """The first member becomes leader."""
-    members = cluster.members
-    joining = [await each.start(f"--leader-priority={n}") for each, n in zip(members, priorities, strict=True)]
-    await until(lambda: all(peer.up for each in members for peer in each.node.peer_manager.links), "all links are up")
-    members[0].node.rawnode.campaign()
-    await asyncio.wait_for(asyncio.gather(*joining), TIMEOUT_S)
+from tests.unit.server.in_process.support import NO_TIMEOUT, MakeCluster
 
 
 @pytest.mark.parametrize("pre_vote", ["true", "false"])
 async def test_dead_leader_is_replaced_without_an_election_timeout(make_cluster: MakeCluster, pre_vote: str) -> None:
     cluster = make_cluster(*NO_TIMEOUT, f"--pre-vote={pre_vote}")
-    await start(cluster, 0, 0, 0)
+    await cluster.start_with_priorities(0, 0, 0)
     await cluster.members[0].stop(kill=True)
     await cluster.leader()
     await cluster.members[1].put(b"k")
@@ -35,7 +21,7 @@ async def test_dead_leader_is_replaced_without_an_election_timeout(make_cluster:
 
 async def test_writes_during_a_transfer_wait_for_the_next_leader(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(*NO_TIMEOUT)
-    await start(cluster, 0, 0, 0)
+    await cluster.start_with_priorities(0, 0, 0)
     old, new, _ = cluster.members
     old.node.rawnode.transfer_leader(new.id)
     await old.put(b"k")
@@ -49,7 +35,7 @@ async def test_priority_yields_to_move_leader_until_the_old_leader_restarts(
     monkeypatch.setattr(leader_priority.LeaderPriority, "_is_stable", lambda *_: is_stable)
     is_stable = False
     cluster = make_cluster(*NO_TIMEOUT)
-    await start(cluster, 0, 5, -1)
+    await cluster.start_with_priorities(0, 5, -1)
     _, preferred, distant = cluster.members
     is_stable = True
     await until(lambda: cluster.leader_now() is preferred, "the preferred member leads")
