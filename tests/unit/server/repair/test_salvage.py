@@ -409,6 +409,24 @@ def test_a_wrecked_store_costs_no_key_of_an_older_snapshot(writer: Writer, tmp_p
     assert report.losses.unconfirmed_keys == (b"a", b"b", b"c")
 
 
+def test_an_older_snapshot_does_not_bring_back_a_revoked_lease_or_its_keys(writer: Writer, tmp_path: Path) -> None:
+    for lease, key in ((7, b"held"), (8, b"released")):
+        grant = rpc_pb2.LeaseGrantRequest(ID=lease, TTL=600)
+        writer.write((Kind.LEASE_GRANT, grant.SerializeToString()), put(key, b"value", lease=lease))
+    writer.member.close()
+    save_offline(writer.data_dir, None, old := tmp_path / "old.db")
+    writer = Writer(writer.data_dir)
+    writer.write((Kind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=8).SerializeToString()))
+    writer.member.close()
+    save_offline(writer.data_dir, None, new := tmp_path / "new.db")
+    zero_pages(new, b"released")  # with its tombstone, so only the table of leases shows that it is gone
+    found, report = salvaged(tmp_path, old, new)
+    assert {key: each.lease for key, each in found.keys.items()} == {b"a": 0, b"b": 0, b"c": 0, b"held": 7}
+    assert b"held" in report.losses.unconfirmed_keys
+    with closing(boot(settings(tmp_path / "new"))) as member:
+        assert 8 not in member.applier.machines.lessor
+
+
 def test_an_older_snapshot_without_a_position_does_not_replace_a_newer_one(writer: Writer, tmp_path: Path) -> None:
     own = peer_pb2.MemberRecord(ID=writer.member.member_id, data_id=writer.member.data_id)
     writer.write((Kind.PUBLISH, own.SerializeToString()))
