@@ -84,10 +84,10 @@ jobs:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     name: ${{ matrix.stage }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: ${{ matrix.stage == 'coverage' && 360 || 120 }}
     strategy:
       fail-fast: false
       matrix:
-        stage: [seeds, long, bugs, grpcio]
+        stage: [seeds, long, bugs, grpcio, coverage]
         flags: [--strict] # or a failing seed would go unnoticed
     steps: *steps
