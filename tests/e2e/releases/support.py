@@ -21,7 +21,7 @@ NAME: Final = "n1"
 
 
 def unreleased_version() -> str:
-    """The version that names new archives and listings. They may be written again until it has a commit."""
+    """The version that names new archives. They may be written again until it has a commit."""
     if commits().get(RAFTKV_VERSION):
         raise SystemExit(f"{RAFTKV_VERSION} is released, so its data must not change. Set raftkv/version.py first.")
     return RAFTKV_VERSION

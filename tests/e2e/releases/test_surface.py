@@ -2,15 +2,15 @@
 
 import pytest
 
-from tests.e2e.releases.surface import LISTINGS, offered
+from tests.e2e.releases.surface import offered, released
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 
-def test_every_line_of_every_listing_holds() -> None:
+def test_every_released_line_holds() -> None:
+    assert len(released()) >= 7324, "the listing only grows, and had that many lines in 0.4.0"
     lines = offered()
-    assert {each.stem for each in LISTINGS} >= {"0.3.0", "7a886dad", "f3c2af7"}
-    missing = {line for listing in LISTINGS for line in listing.read_text().splitlines()} - lines
+    missing = released() - lines
     # A flag may lose its effect, if it is still accepted and its help says so.
     described = {" ".join(line.split()[1:3]) for line in lines if line.startswith("kind ")}
     assert not {line for line in missing if line.removeprefix("effective ") not in described}

@@ -1,4 +1,4 @@
-"""What a release offers to programs, as sorted lines. The text files here are the listings of earlier releases.
+"""What a release offers to programs, as sorted lines. released.txt has the lines of all releases so far.
 
 A later release keeps its promises if all earlier lines still hold. One line is one fact, so that an addition only adds
 lines. Almost everything is learned by running the program, so a table that is removed cannot take its test along.
@@ -12,12 +12,16 @@ from tests.e2e.releases.surface.command_line import check_the_tries, commands, h
 from tests.e2e.releases.surface.member import metrics, running_member
 from tests.e2e.releases.surface.python_api import python_api
 
-LISTINGS = sorted(Path(__file__).parent.glob("*.txt"))
+LISTING = Path(__file__).with_name("released.txt")
+
+
+def released() -> set[str]:
+    return set(LISTING.read_text().splitlines())
 
 
 def offered() -> set[str]:
-    """What the help hides, such as old spellings and ignored flags, is taken from the earlier listings and tried."""
-    earlier = {line for listing in LISTINGS for line in listing.read_text().splitlines()}
+    """What the help hides, such as old spellings and ignored flags, is taken from the listing and tried."""
+    earlier = released()
     check_the_tries()
     lines = {*settings(earlier), *commands(), *metrics(), *running_member(earlier), *python_api()}
     for line in sorted(earlier - lines):
