@@ -106,7 +106,8 @@ def _conflicts(first: Part, second: Part) -> Iterator[str]:
             yield f"they have different entries at index {index}"
     if first.store is None or second.store is None or first.source == second.source:
         return
-    if first.position == second.position and 0 != first.state_hash != second.state_hash != 0:
+    are_hashes_known = first.state_hash != 0 and second.state_hash != 0
+    if are_hashes_known and first.position == second.position and first.state_hash != second.state_hash:
         yield f"they have different states after entry {first.position[0]}"
     for store, other in ((first.store, second.store), (second.store, first.store)):
         if revision := _other_event(store, other):

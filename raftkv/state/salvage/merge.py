@@ -8,7 +8,8 @@ from __future__ import annotations
 import shutil
 from collections.abc import Sequence
 from contextlib import closing
-from typing import TYPE_CHECKING, Final
+from enum import Enum, auto
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.state.apply.growth import PAGES_PER_REQUEST
 from raftkv.state.apply.offline import load_applier
@@ -44,6 +45,55 @@ def merge(best: Salvaged, stores: Sequence[Gaps], log: Log, scratch: Path) -> Lo
         return merger.losses()
 
 
+class Decision(Enum):
+    SKIP = auto()
+    TAKE = auto()
+    TAKE_UNCONFIRMED = auto()
+    """The user is told that the key may have been changed or deleted since."""
+
+
+class Facts(NamedTuple):
+    """What is known about one key in the best result (ours), and in the result of another store, the donor (theirs)."""
+
+    ours: KeyState | None
+    theirs: KeyState
+    is_lost: bool
+    """Our value is a placeholder, or may be outdated."""
+    is_lease_revoked: bool
+    lost_revision: int
+    """Of the value that our store has lost; 0 if there is none."""
+    exact_revision: int
+    """Their later writes may have had a higher revision in the cluster."""
+    gap_revision: int
+    """Their writes up to this revision may have been overwritten by entries that only our store has applied."""
+    is_donor_complete: bool
+    """It has applied every entry and knows every key, so none of its values is outdated."""
+
+
+def decide(facts: Facts) -> Decision:
+    """Decides whether to take their value. It is never taken if there is a trace of a later write.
+
+    For example, our store knows that a key was written at revision 9, but has lost the value. A value of revision 9 is
+    that very write, so it is taken. One of revision 5 was overwritten, so the key stays lost. But if the donor's replay
+    was exact only up to revision 4, its 5 may be the cluster's 9, so that value is taken as unconfirmed.
+    """
+    ours, theirs = facts.ours, facts.theirs
+    is_exact = theirs.mod <= facts.exact_revision
+    if facts.is_lease_revoked:
+        return Decision.SKIP
+    if ours is not None and ours.version and not facts.is_lost:
+        # Ours looks intact, but may come from an outdated page. Only a later write of another value replaces it.
+        if theirs.mod <= ours.mod or theirs.value == ours.value:
+            return Decision.SKIP
+    elif ours is not None:
+        # Ours is lost or deleted. Its higher revision counts only if the donor may have missed a write.
+        may_be_overwritten = theirs.mod <= facts.gap_revision or theirs.mod < facts.lost_revision
+        if is_exact and may_be_overwritten and theirs.mod < ours.mod:
+            return Decision.SKIP
+    is_the_lost_write = is_exact and theirs.mod == facts.lost_revision
+    return Decision.TAKE if is_the_lost_write or facts.is_donor_complete else Decision.TAKE_UNCONFIRMED
+
+
 class _Merger:
     def __init__(self, best: Salvaged, backend: Backend) -> None:
         self._best, self._backend = best, backend
@@ -70,35 +120,30 @@ class _Merger:
 
     def take_from(self, other: Salvaged, donor: Backend) -> None:
         theirs = load_applier(donor, Store(donor.tables)).machines
-        index, lost_there = self._best.source.index, set(other.losses.keys)
-        # Their writes up to this revision may have been overwritten by entries that only our store has applied.
-        gaps = [revision for at, revision in other.revisions_at_gaps.items() if index is None or at <= index]
-        is_proved = not gaps and other.source.index is not None and not other.losses.entries
-        is_proved &= other.source.knows_all_keys  # else an outdated page may have confirmed a value
-        lost_values = self._best.source.lost_values
+        source, lost_there = self._best.source, set(other.losses.keys)
+        index, lost_values = source.index, source.lost_values
+        gap_revisions = [revision for at, revision in other.revisions_at_gaps.items() if index is None or at <= index]
+        has_all_entries = not gap_revisions and other.source.index is not None and not other.losses.entries
         for each in theirs.store.states(donor.read(), b"\0", b"\0"):
-            is_exact = each.mod <= other.exact_revision
-            is_overwritten = each.mod < lost_values.get(each.key, 0)
-            may_be_newest = not is_exact or (each.mod > max(gaps, default=0) and not is_overwritten)
-            if each.version and each.key not in lost_there and self._wants(each, may_be_newest=may_be_newest):
-                self._put(each, theirs, is_proved=is_proved or (is_exact and lost_values.get(each.key) == each.mod))
+            is_ours_certain = each.key not in self._lost and source.knows_all_keys
+            if is_ours_certain or not each.version or each.key in lost_there:
+                continue
+            is_lease_missing = each.lease != 0 and each.lease not in self._state.lessor
+            facts = Facts(
+                ours=next(self._state.store.states(self._backend.read(), each.key, b""), None),
+                theirs=each,
+                is_lost=each.key in self._lost,
+                is_lease_revoked=is_lease_missing and "leases" not in self._incomplete,
+                lost_revision=lost_values.get(each.key, 0),
+                exact_revision=other.exact_revision,
+                gap_revision=max(gap_revisions, default=0),
+                is_donor_complete=has_all_entries and other.source.knows_all_keys,
+            )
+            if (decision := decide(facts)) is not Decision.SKIP:
+                self._put(each, theirs, is_confirmed=decision is Decision.TAKE)
         self._take_accounts(donor)
 
-    def _wants(self, theirs: KeyState, *, may_be_newest: bool) -> bool:
-        """A value is never taken if there is a trace of a later write. `may_be_newest`: whatever its revision is."""
-        is_lost = theirs.key in self._lost
-        if not is_lost and self._best.source.knows_all_keys:
-            return False
-        if theirs.lease and theirs.lease not in self._state.lessor and "leases" not in self._incomplete:
-            return False
-        ours = next(self._state.store.states(self._backend.read(), theirs.key, b""), None)
-        if ours is None:
-            return True
-        if ours.version and not is_lost:
-            return ours.mod < theirs.mod and ours.value != theirs.value  # an outdated page has confirmed ours
-        return may_be_newest or ours.mod <= theirs.mod
-
-    def _put(self, taken: KeyState, theirs: StateMachines, *, is_proved: bool) -> None:
+    def _put(self, taken: KeyState, theirs: StateMachines, *, is_confirmed: bool) -> None:
         backend, state = self._backend, self._state
         backend.reserve_batch(3 * len(taken.key) + len(taken.value), 2 * PAGES_PER_REQUEST)
         txn = backend.begin_write()
@@ -113,7 +158,7 @@ class _Merger:
         if backend.commit_due:
             backend.commit()
         self._lost.discard(taken.key)
-        if not is_proved:
+        if not is_confirmed:
             self._unconfirmed.add(taken.key)
 
     def _take_accounts(self, donor: Backend) -> None:
