@@ -1,27 +1,36 @@
 """Background workloads that use all members while a test injects faults, and checks of their results.
 
-ClusterLoad writes unique keys and records which writes were acknowledged. FreshReads writes and reads one register and
-detects stale reads.
+ClusterLoad writes unique keys and records which writes were acknowledged. `checked_registers` checks that reads and
+writes of shared keys are linearizable.
 """
 
 from __future__ import annotations
 
+import asyncio
 import itertools
+import math
 import threading
-from collections.abc import Sequence
+import time
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from typing import Final
 
-from raftkv.client import Client, EtcdError, Key, KeyValue, Op, OutcomeUnknown
+from chaos.checkers import revisions
+from chaos.checkers.verdict import Result
+from chaos.history import Kind, Outcome
+from chaos.workloads.base import World
+from chaos.workloads.register import Register
+from raftkv.client import AsyncClient, Client, EtcdError, Key, KeyValue, Op, OutcomeUnknown
 from tests.cluster.load import History, check_nothing_lost, check_watch_replays_history, value_of
 from tests.support.cluster import Cluster, Member
-from tests.support.endpoints import client_of
+from tests.support.endpoints import client_of, tls_files
 from tests.support.waiting import WAIT_TIMEOUT_S, WaitTimeoutError
 
 _CALL_TIMEOUT_S: Final = 3.0
 """Shorter than the server's request timeout, so that a client of a paused member fails over."""
 _PAUSE_S: Final = 0.01
 """The delay between two calls of one thread. It bounds the history that the final checks must read."""
-_REGISTER: Final = b"register"
 
 
 class ClusterLoad:
@@ -111,92 +120,36 @@ def check_all_members_have(cluster: Cluster, history: History, watches: bool = T
     cluster.wait_same_hash()
 
 
-class FreshReads:
-    """For each member, one thread overwrites a register and another one reads it linearizably.
+class _BusyRegister(Register):
+    """A test lasts seconds, not minutes, so it needs more calls at a time to meet a stale read."""
 
-    A read must not return a revision older than any that was acknowledged or read before it started (RF-36, RF-57), nor
-    a value other than the one written at that revision. A write that timed out may still be applied later, but it then
-    has a later revision and violates neither rule.
-    """
+    clients_per_member = 8
 
-    def __init__(self, members: Sequence[Member]) -> None:
-        self._stopping = threading.Event()
-        self._lock = threading.Lock()
-        self._known: dict[int, bytes] = {0: b""}
-        """Revision of the register -> its value, from all responses so far. Revision 0: the register does not exist."""
-        self._floor = 0
-        """The highest known revision, which is the minimum for a read that starts now."""
-        self.reads = 0
-        self.wrong: list[str] = []
-        self._threads = [
-            threading.Thread(target=work, args=(member.endpoint,))
-            for member in members
-            for work in (self._write, self._read)
-        ]
 
-    def __enter__(self) -> FreshReads:
-        for thread in self._threads:
-            thread.start()
-        return self
-
-    def __exit__(self, *_exception: object) -> None:
-        self.stop()
-
-    def stop(self) -> None:
-        self._stopping.set()
-        for thread in self._threads:
-            if thread.is_alive():
-                thread.join()
-
-    def check(self) -> None:
-        """Stop the threads. Raises AssertionError if a read was wrong or none succeeded."""
-        self.stop()
-        assert self.reads > 0, "no read succeeded, so nothing was checked"
-        assert not self.wrong, f"{len(self.wrong)} wrong responses in {self.reads} reads: {self.wrong[:5]}"
-
-    def floor(self) -> int:
-        with self._lock:
-            return self._floor
-
-    def on_write(self, endpoint: str, revision: int, value: bytes) -> None:
-        """A put was acknowledged with this revision."""
-        with self._lock:
-            self._learn(endpoint, revision, value)
-
-    def on_read(self, endpoint: str, floor: int, revision: int, value: bytes) -> None:
-        """Record a read that started when `floor` was the highest known revision."""
-        with self._lock:
-            self.reads += 1
-            if revision < floor:
-                self.wrong.append(f"{endpoint} returned revision {revision} when {floor} was known")
-            self._learn(endpoint, revision, value)
-
-    def _learn(self, endpoint: str, revision: int, value: bytes) -> None:
-        known = self._known.setdefault(revision, value)
-        if known != value:
-            self.wrong.append(f"{endpoint} returned {value!r} for revision {revision} instead of {known!r}")
-        self._floor = max(self._floor, revision)
-
-    def _write(self, endpoint: str) -> None:
-        with client_of([endpoint], _CALL_TIMEOUT_S) as client:
-            for number in itertools.count(1):
-                value = f"{number} through {endpoint}".encode()
-                try:
-                    revision = client.put(_REGISTER, value).revision
-                except EtcdError:
-                    pass
-                else:
-                    self.on_write(endpoint, revision, value)
-                if self._stopping.wait(_PAUSE_S):
-                    return
-
-    def _read(self, endpoint: str) -> None:
-        with client_of([endpoint], _CALL_TIMEOUT_S) as client:
-            while not self._stopping.wait(_PAUSE_S):
-                floor = self.floor()
-                try:
-                    kv = client.get(_REGISTER)
-                except EtcdError:
-                    pass
-                else:
-                    self.on_read(endpoint, floor, *((kv.mod_revision, kv.value) if kv else (0, b"")))
+@contextmanager
+def checked_registers(members: Sequence[Member]) -> Iterator[Register]:
+    """Run the register workload of `chaos` through each member, and check its history at the end (RF-36, RF-57)."""
+    endpoints = [member.endpoint for member in members]
+    world = World(
+        slots=endpoints,
+        members=lambda: endpoints,
+        # A long timeout, so that a call to a paused member gets its response after the pause.
+        connect=lambda endpoint, _timeout_s: AsyncClient(endpoint, timeout=_CALL_TIMEOUT_S, **tls_files(endpoint)),
+        seed=0,
+        clock=time.monotonic,
+        fair_clock=time.monotonic,
+        stopping=asyncio.Event(),
+        slowdown=0.1,
+    )
+    workload = _BusyRegister(world)
+    with ThreadPoolExecutor(1) as thread:
+        running = thread.submit(asyncio.run, workload.run())
+        try:
+            yield workload
+        finally:
+            world.stopping.set()  # safe from this thread, because the clients only poll it
+    running.result()
+    ops = workload.ops()
+    assert any(op.kind is Kind.READ and op.outcome is Outcome.OK for op in ops), "no read succeeded"
+    for verdict in (*workload.verdicts(give_up_at=math.inf), revisions.check(workload.name, ops)):
+        assert verdict.result is Result.PASSED, "\n".join((f"violated: {verdict.law}", *verdict.evidence))

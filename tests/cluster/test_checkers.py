@@ -5,67 +5,27 @@ from typing import cast
 
 import pytest
 
+from chaos.history import Kind, Op, Outcome
 from raftkv.pb import rpc_pb2
-from tests.cluster.cluster_load import FreshReads
+from tests.cluster.cluster_load import checked_registers
 from tests.support.cluster import Cluster, Member
 from tests.support.member_client import MemberClient
 from tests.support.processes import RAFTKV
 from tests.support.waiting import WaitTimeoutError
 
-# --- FreshReads ---------------------------------------------------------------------------------------------
+
+def test_registers_fail_without_any_read() -> None:
+    with pytest.raises(AssertionError, match="no read succeeded"), checked_registers([]):
+        pass
 
 
-def _reads() -> FreshReads:
-    reads = FreshReads([])
-    reads.on_write("a", 5, b"five")
-    reads.on_write("a", 7, b"seven")
-    return reads
-
-
-def test_linearizable_reads_pass() -> None:
-    reads = _reads()
-    reads.on_read("b", 5, 7, b"seven")  # started before the write at 7 was acknowledged, and saw it
-    reads.on_read("b", 7, 7, b"seven")
-    reads.on_read("b", 7, 9, b"nine")  # a write that got no response
-    assert reads.floor() == 9
-    reads.check()
-
-
-@pytest.mark.parametrize(
-    ("floor", "revision", "value"),
-    [
-        pytest.param(7, 5, b"five", id="older than what was acknowledged"),
-        pytest.param(7, 0, b"", id="missing although acknowledged"),
-        pytest.param(7, 7, b"other", id="another value at the same revision"),
-        pytest.param(5, 5, b"seven", id="an old revision with a new value"),
-    ],
-)
-def test_wrong_read_is_detected(floor: int, revision: int, value: bytes) -> None:
-    reads = _reads()
-    reads.on_read("b", floor, revision, value)
-    with pytest.raises(AssertionError, match="1 wrong responses in 1 reads"):
-        reads.check()
-
-
-def test_read_older_than_an_earlier_read_is_detected() -> None:
-    reads = _reads()
-    reads.on_read("b", 7, 9, b"nine")
-    reads.on_read("c", reads.floor(), 7, b"seven")
-    with pytest.raises(AssertionError, match="c returned revision 7 when 9 was known"):
-        reads.check()
-
-
-def test_two_writes_at_one_revision_are_detected() -> None:
-    reads = _reads()
-    reads.on_write("b", 7, b"another seven")
-    reads.on_read("b", 7, 7, b"seven")
-    with pytest.raises(AssertionError, match="1 wrong responses"):
-        reads.check()
-
-
-def test_check_fails_without_any_read() -> None:
-    with pytest.raises(AssertionError, match="nothing was checked"):
-        _reads().check()
+def test_registers_fail_after_a_stale_read() -> None:
+    """tests/tooling/chaos has the other violations."""
+    write = Op(0, "register", "a", "m0", Kind.WRITE, "key", 1.0, "new", returned_s=2.0, took=True, revision=5)
+    read = Op(1, "register", "b", "m1", Kind.READ, "key", 3.0, returned_s=4.0, revision=5)
+    write.outcome = read.outcome = Outcome.OK
+    with pytest.raises(AssertionError, match="not linearizable"), checked_registers([]) as workload:
+        workload.history.ops += [write, read]
 
 
 # --- diverged members -------------------------------------------------------------------------------------------------

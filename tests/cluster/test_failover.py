@@ -5,7 +5,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
-from tests.cluster.cluster_load import ClusterLoad, FreshReads, check_all_members_have
+from tests.cluster.cluster_load import ClusterLoad, check_all_members_have, checked_registers
 from tests.support.cluster import Cluster, Member
 from tests.support.old_releases import FORMAT_1, FORMAT_2
 from tests.support.processes import Program
@@ -40,13 +40,11 @@ def _kill_and_restart(cluster: Cluster, victims: list[Member], load: ClusterLoad
 def test_leader_and_follower_killed_under_load(failover_cluster: Cluster) -> None:
     """RF-71, RF-40, RF-36: kill -9 of the leader, of a follower, and of the new leader."""
     cluster = failover_cluster
-    with ClusterLoad(cluster.members, "kills") as load, FreshReads(cluster.members) as reads:
+    with ClusterLoad(cluster.members, "kills") as load, checked_registers(cluster.members):
         load.wait_more(_WRITES)
         _kill_and_restart(cluster, [cluster.leader()], load)
         _kill_and_restart(cluster, [cluster.followers()[0]], load)
         _kill_and_restart(cluster, [cluster.leader()], load)
-        reads.check()
-        load.stop()
     check_all_members_have(cluster, load.history)
 
 
@@ -84,12 +82,10 @@ def test_writes_lost_with_the_leader_are_applied_once(
 def test_two_of_five_killed_together_under_load(new_cluster: NewCluster) -> None:
     """RF-71: five members keep serving without their leader and one follower."""
     cluster = new_cluster(5, failover=True).start()
-    with ClusterLoad(cluster.members, "pairs") as load, FreshReads(cluster.members) as reads:
+    with ClusterLoad(cluster.members, "pairs") as load, checked_registers(cluster.members):
         load.wait_more(_WRITES)
         leader = cluster.leader()
         _kill_and_restart(cluster, [leader, cluster.others(leader)[0]], load)
-        reads.check()
-        load.stop()
     check_all_members_have(cluster, load.history)
 
 
@@ -97,12 +93,10 @@ def test_all_members_killed_together_under_load(failover_cluster: Cluster) -> No
     """RF-40, KV-10: acknowledged writes are on a quorum's disks, so they survive a crash of all members."""
     cluster = failover_cluster
     load = ClusterLoad(cluster.members, "all")
-    with load, FreshReads(cluster.members) as reads:
+    with load, checked_registers(cluster.members):
         for _round in range(2):
             load.wait_more(_WRITES)
             cluster.kill9(*cluster.members)
             cluster.start()
         load.wait_more(_WRITES)
-        reads.check()
-        load.stop()
     check_all_members_have(cluster, load.history)

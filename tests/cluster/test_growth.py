@@ -3,7 +3,7 @@
 from functools import partial
 
 from raftkv.pb import rpc_pb2
-from tests.cluster.cluster_load import ClusterLoad, FreshReads, check_all_members_have
+from tests.cluster.cluster_load import ClusterLoad, check_all_members_have, checked_registers
 from tests.support.cluster import Cluster, Member, when_in_sync
 from tests.support.waiting import wait_until
 
@@ -37,7 +37,7 @@ def test_add_promote_and_remove_under_load(cluster: Cluster) -> None:
     """CL-06, CL-24, CL-35, CL-42, CL-53, F-70, RF-63: add a voter, add and promote a learner, remove a follower, remove
     the leader, and restart all members."""
     first = list(cluster.members)
-    with ClusterLoad(first, "changes") as load, FreshReads(first) as reads:
+    with ClusterLoad(first, "changes") as load, checked_registers(first):
         load.wait_more(_WRITES)
         voter, _response = cluster.add("m3", cluster.followers()[0])
         load.wait_more(_WRITES)  # four voters, three started
@@ -56,8 +56,6 @@ def test_add_promote_and_remove_under_load(cluster: Cluster) -> None:
         leader.wait_exit()
         cluster.leader()
         load.wait_more(_WRITES)
-        reads.check()
-        load.stop()
     members = cluster.wait_same_members()
     assert len(members) == 3
     cluster.kill9(*cluster.members)

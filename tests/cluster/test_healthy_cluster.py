@@ -5,7 +5,7 @@ from collections.abc import Callable
 from functools import partial
 
 from raftkv.pb import rpc_pb2
-from tests.cluster.cluster_load import ClusterLoad, FreshReads, check_all_members_have
+from tests.cluster.cluster_load import ClusterLoad, check_all_members_have, checked_registers
 from tests.support.cluster import Cluster, Member
 from tests.support.member_client import COMPACTED, FUTURE, WatchStream, rejected
 from tests.support.waiting import wait_until
@@ -180,7 +180,7 @@ def _inspect(member: Member) -> tuple[object, ...]:
 
 def test_rolling_restart_under_load_loses_nothing(cluster: Cluster) -> None:
     """RF-23, RF-30, RF-31, RF-33, KV-10: the cluster keeps serving, also while the leader restarts."""
-    with ClusterLoad(cluster.members, "rolling") as load, FreshReads(cluster.members) as reads:
+    with ClusterLoad(cluster.members, "rolling") as load, checked_registers(cluster.members):
         load.wait_more(50)
         for member in cluster.members:
             code = member.terminate()
@@ -188,6 +188,4 @@ def test_rolling_restart_under_load_loses_nothing(cluster: Cluster) -> None:
             load.wait_more(50)
             cluster.restart(member)
             load.wait_more(50)
-        reads.check()
-        load.stop()
     check_all_members_have(cluster, load.history)

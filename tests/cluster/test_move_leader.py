@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from raftkv.pb import rpc_pb2
-from tests.cluster.cluster_load import ClusterLoad, FreshReads, check_all_members_have
+from tests.cluster.cluster_load import ClusterLoad, check_all_members_have, checked_registers
 from tests.support.cluster import Cluster
 from tests.support.member_client import BAD_TRANSFEREE, NOT_LEADER, Code, rejected
 from tests.support.waiting import wait_until
@@ -49,14 +49,12 @@ def test_leadership_moves_to_the_given_member(shared_cluster: Cluster) -> None:
 
 def test_transfers_under_load_lose_nothing(cluster: Cluster) -> None:
     """MT-44, G-54: a concurrent proposal is rejected or applied once, and reads stay linearizable."""
-    with ClusterLoad(cluster.members, "moves") as load, FreshReads(cluster.members) as reads:
+    with ClusterLoad(cluster.members, "moves") as load, checked_registers(cluster.members):
         load.wait_more(50)
         for round_number in range(4):
             leader = cluster.leader()
             leader.client.move_leader(cluster.others(leader)[round_number % 2].id)
             load.wait_more(30)
-        reads.check()
-        load.stop()
     check_all_members_have(cluster, load.history)
 
 

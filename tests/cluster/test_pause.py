@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from raftkv.pb import rpc_pb2
-from tests.cluster.cluster_load import ClusterLoad, FreshReads, check_all_members_have
+from tests.cluster.cluster_load import ClusterLoad, check_all_members_have, checked_registers
 from tests.support.cluster import Cluster, Member
 from tests.support.member_client import outcome
 
@@ -56,7 +56,7 @@ def test_deposed_leader_serves_no_stale_read_and_loses_no_write(shared_cluster: 
 def test_leader_and_follower_paused_under_load(failover_cluster: Cluster) -> None:
     """RF-36, RF-71: the leader is paused until it is replaced, then a follower, then the new leader."""
     cluster = failover_cluster
-    with ClusterLoad(cluster.members, "pauses") as load, FreshReads(cluster.members) as reads:
+    with ClusterLoad(cluster.members, "pauses") as load, checked_registers(cluster.members):
         load.wait_more(50)
         for is_leader in (True, False, True):
             victim = cluster.leader() if is_leader else cluster.followers()[0]
@@ -65,6 +65,4 @@ def test_leader_and_follower_paused_under_load(failover_cluster: Cluster) -> Non
             load.wait_more(50)
             victim.resume()
             load.wait_more(50)
-        reads.check()
-        load.stop()
     check_all_members_have(cluster, load.history)

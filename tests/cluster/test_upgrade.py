@@ -10,7 +10,7 @@ from raftkv.config import load as load_config
 from raftkv.pb import rpc_pb2
 from raftkv.server.repair.conflict import has_conflict, record_conflict
 from raftkv.storage.backend.integrity import check_directory
-from tests.cluster.cluster_load import ClusterLoad, FreshReads, check_all_members_have
+from tests.cluster.cluster_load import ClusterLoad, check_all_members_have, checked_registers
 from tests.cluster.load import History, value_of
 from tests.support.cluster import Cluster, Member
 from tests.support.endpoints import client_of
@@ -143,7 +143,7 @@ def test_reads_stay_linearizable_between_releases(new_cluster: NewCluster, relea
     cluster = new_cluster(3, program=releases("0.2.0"), failover=True).start()
     for member in cluster.members[:upgraded]:
         _upgrade(cluster, member)
-    with ClusterLoad(cluster.members, "mixed") as load, FreshReads(cluster.members) as reads:
+    with ClusterLoad(cluster.members, "mixed") as load, checked_registers(cluster.members):
         for leader in cluster.members:
             cluster.let_lead(leader)
             load.wait_more(50)
@@ -152,8 +152,6 @@ def test_reads_stay_linearizable_between_releases(new_cluster: NewCluster, relea
             load.wait_more(50)
             leader.resume()
             load.wait_more(50)
-        reads.check()
-        load.stop()
     check_all_members_have(cluster, load.history)
 
 

@@ -31,8 +31,13 @@ def open_channel(endpoint: str, options: Sequence[tuple[str, Any]]) -> grpc.Chan
     return grpc.secure_channel(endpoint, credentials, options=options)
 
 
+def tls_files(endpoint: str) -> dict[str, Any]:
+    """The TLS arguments of raftkv's clients."""
+    return _files.get(endpoint, {})
+
+
 def client_of(endpoints: Sequence[str], timeout_s: float) -> Client:
     """raftkv's client, for members of one cluster."""
     from raftkv.client import Client  # lazy: `processes` must not load the generated messages
 
-    return Client(endpoints, timeout=timeout_s, **_files.get(endpoints[0], {}))  # type: ignore[arg-type]
+    return Client(endpoints, timeout=timeout_s, **tls_files(endpoints[0]))
