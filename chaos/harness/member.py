@@ -13,8 +13,10 @@ from typing import Final
 from chaos.errors import CannotRunError
 from chaos.harness.hosts import own_address
 from chaos.harness.programs import REPOSITORY, environment
+from raftkv.observability.health.metrics import Metrics
 from raftkv.system.launcher import ports
 from raftkv.system.launcher.process import Process
+from raftkv.tools.http_client import HTTP_ERRORS, HttpClient
 
 LOG_TAIL_LINES: Final = 12
 LOG_LINE_CHARACTERS: Final = 240
@@ -26,6 +28,16 @@ class State(StrEnum):
     DOWN = "down"
     RUNNING = "running"
     PAUSED = "paused"
+
+
+def scrape(address: str, timeout_s: float = 30.0) -> Metrics:
+    """Reads the metrics of a member or of the backup service. They are empty if it does not respond."""
+    host, _, port = address.rpartition(":")
+    try:
+        with HttpClient(host, int(port), timeout_s) as http:
+            return Metrics(http.get("/metrics").decode())
+    except HTTP_ERRORS:
+        return Metrics("")
 
 
 def free_port() -> int:

@@ -12,9 +12,8 @@ from chaos.faults.operations import REQUEST_TIMEOUT_S, Context
 from chaos.harness.access import password_of
 from chaos.harness.admin import ROOT, GaveUpError
 from chaos.harness.hosts import KILL_WITH_PARENT, LOOPBACK
-from chaos.harness.member import free_port
+from chaos.harness.member import free_port, scrape
 from chaos.harness.programs import REPOSITORY, environment
-from chaos.soak.metrics import scrape
 from raftkv.system.launcher.process import Process
 
 CATCH_UP_TIMEOUT_S: Final = 120.0
@@ -74,10 +73,10 @@ class Backups:
         assert put is not None
         give_up_s = now_s() + CATCH_UP_TIMEOUT_S
         while self._process.is_running and now_s() < give_up_s:
-            metrics = await scrape(self._address)
-            if metrics.total("raftkv_backup_verify_failed"):
+            metrics = await asyncio.to_thread(scrape, self._address)
+            if metrics.one("raftkv_backup_verify_failed"):
                 raise GaveUpError(f"the service's own verification failed\n{self._process.log_tail()}")
-            if (metrics.total("raftkv_backup_revision") or 0) >= put.revision:
+            if (metrics.one("raftkv_backup_revision") or 0) >= put.revision:
                 return put.revision
             await asyncio.sleep(_POLL_S)
         what = f"did not reach revision {put.revision}" if self._process.is_running else "has exited"

@@ -14,14 +14,15 @@ from chaos.checkers import leaks
 from chaos.checkers.verdict import Result, Verdict, verdict
 from chaos.faults.operations import REQUEST_TIMEOUT_S, Context
 from chaos.harness.access import CLIENT, access_of
+from chaos.harness.member import scrape
 from chaos.report.results import Report, Used
 from chaos.soak import settings
 from chaos.soak.backups import Backups
 from chaos.soak.churn import LIMITED, MAX_LIMITED_KEYS, Churn
-from chaos.soak.metrics import Metrics, scrape
 from chaos.soak.usage import AUDIT, BACKUPS, DATABASE, MEMORY, WAL, Turnover, Usage
 from chaos.workloads import Workload, World
 from raftkv.client import EtcdError
+from raftkv.observability.health.metrics import Metrics
 from raftkv.pb import quota_pb2
 
 MAX_SAMPLES: Final = 1000
@@ -147,14 +148,14 @@ class Soak:
         )
 
     async def _scrape_members(self) -> dict[str, Metrics]:
-        return {member.name: await scrape(member.endpoint) for member in self._context.cluster.members}
+        return {each.name: await asyncio.to_thread(scrape, each.endpoint) for each in self._context.cluster.members}
 
     async def _count_features(self, report: Report) -> dict[str, int]:
         members = (await self._scrape_members()).values()
         fills = (each for each in report.timeline if each.fault == "fill" and each.detail.startswith("rejected"))
         return {
             **{
-                what: sum(each.total(name, **labels) or 0 for each in members)
+                what: sum(_sum(each, name, **labels) or 0 for each in members)
                 for what, (name, labels) in COUNTERS.items()
             },
             "fills of the backend quota": sum(1 for _ in fills),
@@ -181,10 +182,10 @@ class Soak:
             return [f"cannot list the leases: {error}"]
         left = [f"{len(leases)} leases exist"] if leases else []
         for member, metrics in (await self._scrape_members()).items():
-            left += (f"{member}: {name} is {value}" for name in MUST_END_AT_ZERO if (value := metrics.total(name)) != 0)
+            left += (f"{member}: {name} is {value}" for name in MUST_END_AT_ZERO if (value := _sum(metrics, name)) != 0)
             for method in ("Watch", "LeaseKeepAlive", "Lock", "Campaign", "Authenticate", "Put", "Txn", "Range"):
-                started = metrics.total("grpc_server_started_total", grpc_method=method) or 0
-                if in_flight := started - (metrics.total(_HANDLED, grpc_method=method) or 0):
+                started = _sum(metrics, "grpc_server_started_total", grpc_method=method) or 0
+                if in_flight := started - (_sum(metrics, _HANDLED, grpc_method=method) or 0):
                     left.append(f"{member}: {in_flight} calls of {method} have not ended")
         return left
 
@@ -195,6 +196,12 @@ class Soak:
             for usage in self._usages:
                 for resource, samples in usage.series.items():
                     rows.writerows((usage.name, resource.name, *sample) for sample in samples)
+
+
+def _sum(metrics: Metrics, name: str, **labels: str) -> int | None:
+    """Adds up the series that have these labels. None if there is none, which must not pass for zero."""
+    found = [each.value for each in metrics.all(name) if labels.items() <= each.labels.items()]
+    return round(sum(found)) if found else None
 
 
 def all_ran(features: Mapping[str, int], took_s: float) -> Verdict:
