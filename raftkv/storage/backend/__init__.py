@@ -7,7 +7,7 @@ Read in this order:
     backend.py        the open store: transactions, checkpoints, snapshots
     pins.py           read transactions that outlive the next commit
     durability/       checkpoints and crash recovery
-    integrity/        verifies a store at rest; scrub.py verifies the open one
+    integrity/        verifies and reads a store at rest; scrub.py verifies the open one
     space/            disk space, reserved before it is needed
     snapshot/         snapshots (sending, receiving, files) and defragmentation
     environment.py    LMDB's settings; lmdb_file.py is its file format, handles.py the names of its types
@@ -18,7 +18,6 @@ from __future__ import annotations
 from raftkv.storage.backend.backend import Backend
 from raftkv.storage.backend.durability.checkpoints import Checkpoint
 from raftkv.storage.backend.durability.datadir import install
-from raftkv.storage.backend.durability.last_commit import forget_commits, last_applied
 from raftkv.storage.backend.durability.recovery import Recovered
 from raftkv.storage.backend.errors import (
     BackendError,
@@ -31,6 +30,7 @@ from raftkv.storage.backend.errors import (
     TooManyPinsError,
 )
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
+from raftkv.storage.backend.integrity.last_commit import forget_commits, last_applied
 from raftkv.storage.backend.pins import MAX_PINS, ReadPin
 from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta, Tables
 from raftkv.storage.backend.snapshot.defragmentation import Defragmentation

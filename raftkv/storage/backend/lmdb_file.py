@@ -236,37 +236,3 @@ def _read_free_page(fd: int, size: int, number: int, last_page: int) -> tuple[li
             (count,) = _U64.unpack(os.pread(fd, _U64.size, begin - _U64.size))
         lists.append((count, begin))
     return [], lists
-
-
-_MAX_PAGES: Final = 100
-"""Small trees have a handful of pages. Corrupt ones may contain cycles."""
-
-
-def find_value(fd: int, page_bytes: int, meta_page: bytes, table: bytes, key: bytes) -> bytes:
-    """A value from a small table of the snapshot of `meta_page`.
-
-    Reads plain bytes of the file, never through a map, so the pages may be corrupt. Raises LookupError, struct.error,
-    OSError or OverflowError then.
-    """
-    main = Tree(*TREE.unpack_from(meta_page, _MAIN_TREE_AT))
-    tree = Tree(*TREE.unpack(_find_in_tree(fd, page_bytes, main.root, table)))
-    return _find_in_tree(fd, page_bytes, tree.root, key)
-
-
-def _find_in_tree(fd: int, page_bytes: int, root: int, wanted: bytes) -> bytes:
-    todo = [root]
-    for _ in range(_MAX_PAGES):
-        if not todo or todo[-1] == NO_PAGE:
-            break
-        page = os.pread(fd, page_bytes, todo.pop() * page_bytes)
-        _, _, flags, lower, _ = PAGE_HEADER.unpack_from(page)
-        for at in range(PAGE_HEADER.size, lower, 2):
-            (node,) = struct.unpack_from("<H", page, at)
-            size, node_flags, key_bytes = NODE.unpack_from(page, node)
-            if flags & BRANCH_PAGE:
-                todo.append(size | node_flags << 32)
-                continue
-            value = node + NODE.size + key_bytes
-            if page[node + NODE.size : value] == wanted and not node_flags & BIG_DATA:
-                return page[value : value + size]
-    raise LookupError(wanted)

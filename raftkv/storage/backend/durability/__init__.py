@@ -4,5 +4,4 @@ checkpoint_file   names the last durable snapshot, and has its two meta pages
 checkpoints       make a newer snapshot durable while the store is in use; write_back helps in small steps
 datadir           every file of the data directory, its lock, and the order of renames
 recovery          prepares the directory for the next open after any crash
-last_commit       the last index applied by commits that a crash rolled back
 """

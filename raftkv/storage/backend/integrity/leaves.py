@@ -10,6 +10,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -30,6 +31,10 @@ from raftkv.storage.backend.table import Record
 
 _META_PAGES: Final = 2
 _MAX_VALUE_BYTES: Final = 1 << 30
+_MAX_SEARCHED_LEAVES: Final = 100
+"""A small tree has a handful, but a corrupt pointer may lead into a large one."""
+_DIRTY_PAGE: Final = 0x10
+"""The flag of a page that reached the disk before its commit."""
 
 
 class Leaves:
@@ -46,6 +51,17 @@ class Leaves:
         named = (each for number in self.of_tree(self._metas.main_tree) for each in self.candidates(number))
         return {name: Tree(*TREE.unpack(tree)) for name, tree in named if len(tree) == TREE.size}
 
+    def find(self, tree: Tree, key: bytes) -> bytes:
+        """Returns a small value of a small tree, or raises KeyError. Unlike `candidates`, it guesses no nodes."""
+        for number in islice(self.of_tree(tree), _MAX_SEARCHED_LEAVES):
+            page = self._read(number, 0, self.page_bytes)
+            for offset in _offsets(page):
+                size, flags, key_size = NODE.unpack_from(page, offset)
+                start = offset + NODE.size + key_size
+                if page[offset + NODE.size : start] == key and not flags & BIG_DATA:
+                    return page[start : start + size]
+        raise KeyError(key)
+
     def of_tree(self, tree: Tree) -> Iterator[int]:
         """The numbers of the pages that the tree leads to, other than its branches."""
         unread, seen = [tree.root], set()
@@ -55,7 +71,7 @@ class Leaves:
                 continue
             seen.add(number)
             page = self._read(number, 0, self.page_bytes)
-            if PAGE_HEADER.unpack_from(page)[2] != BRANCH_PAGE:
+            if PAGE_HEADER.unpack_from(page)[2] & ~_DIRTY_PAGE != BRANCH_PAGE:
                 yield number
                 continue
             for offset in _offsets(page):

@@ -33,7 +33,6 @@ from raftkv.storage.backend.lmdb_file import (
     MetaPage,
     MetaPages,
     Tree,
-    find_value,
     free_pages,
     parse_metas,
 )
@@ -478,4 +477,35 @@ def test_a_search_in_a_cycle_of_pages_ends(closed):
     with closed.open("r+b") as file:
         os.pwrite(file.fileno(), cycle, root * page_size)
         with pytest.raises(LookupError, match="meta"):
-            find_value(file.fileno(), page_size, metas.newest_raw, b"meta", b"schema_version")
+            Leaves(file.fileno(), metas).find(metas.main_tree, b"meta")
+
+
+def search(fd, pages):
+    os.pwrite(fd, pages, 2 * PAGE)
+    return Leaves(fd, MetaPages(b"", META)).find(Tree(0, 0, 0, 0, root=2), b"kk")
+
+
+def root_of(children, flags=BRANCH_PAGE):
+    end = HEADER.size + 2 * len(children)
+    offsets = b"".join(struct.pack("<H", end + at * NODE.size) for at in range(len(children)))
+    nodes = b"".join(NODE.pack(each, 0, 0) for each in children)
+    return (HEADER.pack(2, 0, flags, end, end) + offsets + nodes).ljust(PAGE, b"\0")
+
+
+@pytest.mark.parametrize("flags", [BRANCH_PAGE, BRANCH_PAGE | 0x10], ids=["committed", "dirty"])
+def test_a_search_follows_a_branch(fd, flags):
+    assert search(fd, root_of([3], flags) + leaf()) == b"vv"
+
+
+def test_a_search_guesses_no_node(fd):
+    """Earlier formats have no checksum that would reject a wrong guess."""
+    with pytest.raises(KeyError):
+        search(fd, leaf()[:16] + b"\xff\xff" + leaf()[18:])
+
+
+def test_a_search_gives_up_in_a_large_tree(fd, monkeypatch):
+    pages = root_of(range(3, 8)) + bytes(2 * PAGE) + leaf() + bytes(2 * PAGE)
+    assert search(fd, pages) == b"vv"
+    monkeypatch.setattr("raftkv.storage.backend.integrity.leaves._MAX_SEARCHED_LEAVES", 2)
+    with pytest.raises(KeyError):
+        search(fd, pages)

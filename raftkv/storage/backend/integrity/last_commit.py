@@ -22,7 +22,8 @@ from raftkv.storage.backend.durability.checkpoint_file import CHECKPOINT_NAME, r
 from raftkv.storage.backend.durability.datadir import NEXT_NAME
 from raftkv.storage.backend.errors import BackendError
 from raftkv.storage.backend.header import HEADER_TABLE, disk_name
-from raftkv.storage.backend.lmdb_file import DATA_NAME, MetaPages, find_value, free_pages, parse_meta, read_metas
+from raftkv.storage.backend.integrity.leaves import Leaves
+from raftkv.storage.backend.lmdb_file import DATA_NAME, TREE, MetaPages, Tree, free_pages, parse_meta, read_metas
 from raftkv.storage.backend.schema import SCHEMA_VERSION, Meta, unpack_consistent_index
 from raftkv.system.paths import exists
 
@@ -45,14 +46,12 @@ def last_applied(directory: Path) -> int:
         return 0
     try:
         metas = read_metas(fd, directory / DATA_NAME)
-        size = metas.newest.page_size
         record = read_checkpoint(directory / CHECKPOINT_NAME)
         saved, owner = 0, _NO_IDS
         if record is not None:
-            saved = record.metas.newest.txn_id
-            owner = next(_owner(fd, size, page) for page in _halves(record.metas) if _txn_id(page) == saved)
-        later = [page for page in _halves(metas) if _txn_id(page) > saved and _owner(fd, size, page) == owner]
-        return max((_index_of(fd, size, page) for page in later), default=0)
+            saved, owner = record.metas.newest.txn_id, _owner(fd, record.metas)
+        later = [each for each in _commits(metas) if each.newest.txn_id > saved and _owner(fd, each) == owner]
+        return max((_index_of(fd, each) for each in later), default=0)
     except (OSError, BackendError):
         return 0
     finally:
@@ -75,34 +74,36 @@ def forget_commits(directory: Path) -> None:
         os.close(fd)
 
 
-def _halves(metas: MetaPages) -> tuple[bytes, bytes]:
+def _commits(metas: MetaPages) -> list[MetaPages]:
+    """Returns the commit of each meta page, as if it were the only one."""
     size = metas.newest.page_size
-    return metas.raw[:size], metas.raw[size:]
+    pages = metas.raw[:size], metas.raw[size:]
+    return [MetaPages(page + page, meta) for page in pages if (meta := parse_meta(page)) is not None]
 
 
-def _txn_id(meta_page: bytes) -> int:
-    meta = parse_meta(meta_page)
-    return 0 if meta is None else meta.txn_id
+def _owner(fd: int, commit: MetaPages) -> tuple[bytes, ...]:
+    return tuple(_find(fd, commit, key) for key in (Meta.CLUSTER_ID, Meta.MEMBER_ID))
 
 
-def _owner(fd: int, page_bytes: int, meta_page: bytes) -> tuple[bytes, ...]:
-    return tuple(_find(fd, page_bytes, meta_page, key) for key in (Meta.CLUSTER_ID, Meta.MEMBER_ID))
-
-
-def _index_of(fd: int, page_bytes: int, meta_page: bytes) -> int:
+def _index_of(fd: int, commit: MetaPages) -> int:
     try:
-        return unpack_consistent_index(_find(fd, page_bytes, meta_page, Meta.CONSISTENT_INDEX))[0]
+        return unpack_consistent_index(_find(fd, commit, Meta.CONSISTENT_INDEX))[0]
     except BackendError:
         return 0
 
 
-def _find(fd: int, page_bytes: int, meta_page: bytes, key: bytes) -> bytes:
-    """b"" if the commit of this meta page has no such value, or it cannot be read."""
+def _find(fd: int, commit: MetaPages, key: bytes) -> bytes:
+    """Returns a value of the table `meta`; b"" if the commit has none, or it cannot be read."""
+    leaves = Leaves(fd, commit)
+
+    def tree_of(table: bytes) -> Tree:
+        return Tree(*TREE.unpack(leaves.find(commit.main_tree, table)))
+
     try:
         try:
-            raw = find_value(fd, page_bytes, meta_page, disk_name("meta", SCHEMA_VERSION), key)
-        except LookupError:  # an earlier format
-            return find_value(fd, page_bytes, meta_page, HEADER_TABLE, key)
+            raw = leaves.find(tree_of(disk_name("meta", SCHEMA_VERSION)), key)
+        except KeyError:  # an earlier format
+            return leaves.find(tree_of(HEADER_TABLE), key)
         return value_of(salt_of("meta"), key, raw)
-    except (struct.error, OSError, OverflowError, LookupError, Mismatch):
+    except (struct.error, OSError, KeyError, Mismatch):
         return b""
