@@ -69,6 +69,7 @@ def node(**status: Any) -> Any:
         applier=SimpleNamespace(index=120),
         store=SimpleNamespace(current_revision=77),
         linearizable=None,
+        quota_defragmenter=SimpleNamespace(obstacle=""),
         backend=SimpleNamespace(size_bytes=8192, in_use_bytes=4096),
         alarms=SimpleNamespace(active=lambda: [(AWAY, CORRUPT)]),
         members=Members([Member(OTHER, ("http://m2:2380",), "m2", ("http://m2:2379",))]),
@@ -119,6 +120,7 @@ def test_page_of_a_leader() -> None:
         "last_index": 121,
         "revision": 77,
         "db": {"size_bytes": 8192, "in_use_bytes": 4096, "quota_bytes": None},
+        "defragmentation_error": None,
         "alarms": [{"member": "b2", "alarm": "CORRUPT"}],
         "members": [
             {

@@ -146,6 +146,12 @@ def test_dead_leader_is_not_reported_as_leader(active_peers: int, leader: int) -
     assert collector.view().leader_id == leader
 
 
+def test_a_full_member_that_cannot_defragment_says_why() -> None:
+    member = healthy(1, dbSizeInUse=999, page={"defragmentation_error": "free 80 MB on its disk"})
+    full = only(findings(view(member, alarms=(Alarm(1, "NOSPACE"),)), NOW_S, Caller()))
+    assert "cannot defragment its store, and keeps trying: free 80 MB on its disk" in full.remedy
+
+
 def test_alarms() -> None:
     full = only(findings(view(healthy(1, dbSizeInUse=999), alarms=(Alarm(1, "NOSPACE"),)), NOW_S, Caller()))
     assert (full.level, full.command) == (Level.DOWN, "raftkv compact 70")
