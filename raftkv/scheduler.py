@@ -11,6 +11,10 @@ by starting many. What a job yields says when it continues:
 - a `Signal`: the same, once the signal is notified.
 - a number: after that many seconds. Such a job paces itself and does not queue, so load cannot make it fall behind.
 
+Writes could outrun the jobs that they cause, such as watch catch-up and compaction. So while jobs are waiting, applying
+writes may take only APPLY_SHARE of the time. Beyond that the member is *saturated*: its next batch is held, and jobs
+take several steps in each iteration.
+
 A job that is cancelled is closed immediately, so its `finally` and `with` blocks release what it holds.
 """
 
@@ -32,6 +36,12 @@ MAX_DEFERRED: Final = 1000
 more, the input waits, which is backpressure."""
 MAX_SKIPPED: Final = 4
 """Iterations in a row without a step because of urgent work. It slows long work down, but never starves it."""
+APPLY_SHARE: Final = 0.3
+"""Receiving, logging and answering the same writes take about as long again."""
+BURST_S: Final = 0.05
+"""Writes may be this far ahead of their share, so that a single large one is not saturation."""
+MAX_OWED_S: Final = 0.2
+"""The most time that jobs can claim back, and the longest that a batch is held."""
 
 Argument = TypeVar("Argument")
 
@@ -58,7 +68,7 @@ Job: TypeAlias = Generator[Signal | float | None, None, None]
 class Task:
     """A job that the scheduler has accepted."""
 
-    __slots__ = ("flow", "is_done", "is_running", "job", "scheduler")
+    __slots__ = ("flow", "is_done", "is_running", "job", "late_s", "scheduler")
 
     def __init__(self, flow: Flow, job: Job) -> None:
         self.flow = flow
@@ -66,6 +76,8 @@ class Task:
         self.job = job
         self.is_running = False
         self.is_done = False
+        self.late_s = 0.0
+        """How much longer its pauses were than it asked for. The next ones make up for that."""
 
     def cancel(self) -> None:
         """Close the job. If it is the job itself that causes this, it is closed when its step ends."""
@@ -162,14 +174,20 @@ def _call(function: Callable[[], None]) -> None:
 class Scheduler:
     __slots__ = (
         "_backlogged",
+        "_due",
         "_has_urgent_work",
+        "_held_since",
         "_is_stopped",
         "_loop",
         "_on_failed",
+        "_owed_until",
+        "_release",
         "_scheduled",
         "_skipped",
         "_tasks",
         "_with_ready_jobs",
+        "has_jobs",
+        "held_s",
         "iteration",
         "spent_s",
     )
@@ -191,6 +209,17 @@ class Scheduler:
         self._with_ready_jobs: OrderedDict[Flow, None] = OrderedDict()
         self._backlogged: OrderedDict[Flow, None] = OrderedDict()
         """Flows with deferred work or input."""
+        self._due: list[Task] = []
+        """Jobs that pace themselves, and whose pause is over."""
+        self.has_jobs = False
+        """Stays set for an iteration after the last step: a job that has filled a socket continues after the flush."""
+        self._owed_until = 0.0
+        """When writes are within their share again."""
+        self._release: Callable[[], None] | None = None
+        """Set while a batch is held."""
+        self._held_since = 0.0
+        self.held_s = 0.0
+        """How long batches were held in all."""
         self._scheduled = False
         self._is_stopped = False
         self.iteration = 0
@@ -213,6 +242,19 @@ class Scheduler:
         self._advance(task)
         return task
 
+    def charge_apply(self, started: float) -> None:
+        """Count the time since `started`, a value of `perf_counter`, against the share of writes."""
+        # Not during a hold, or the writes through other members would prolong it for ever.
+        if self.has_jobs and self._release is None:
+            now = perf_counter()
+            self._owed_until = min(max(self._owed_until, started) + (now - started) / APPLY_SHARE, now + MAX_OWED_S)
+
+    def holds_writes(self, release: Callable[[], None]) -> bool:
+        """Whether the next batch of writes must wait for jobs. If so, `release` is called when it may be proposed."""
+        if self._release is None and self._is_saturated():
+            self._release, self._held_since = release, perf_counter()
+        return self._release is not None
+
     def stop(self) -> None:
         """Close all jobs and drop deferred work, because the member is stopping. Their calls fail when the connections
         are closed."""
@@ -227,6 +269,7 @@ class Scheduler:
         if not task.is_done:
             task.flow.ready[task] = None
             self._with_ready_jobs[task.flow] = None
+            self.has_jobs = True
             self._schedule()
 
     def forget(self, task: Task) -> None:
@@ -264,11 +307,12 @@ class Scheduler:
         try:
             if self._backlogged:
                 self._take_turns()
-            if self._with_ready_jobs:
-                self._run_step()
+            if self.has_jobs:
+                self._run_jobs()
+                self._end_hold()
         except Exception as failure:
             self._on_failed(failure)
-        if self._backlogged or self._with_ready_jobs:
+        if self._backlogged or self.has_jobs:
             self._schedule()
 
     def _take_turns(self) -> None:
@@ -281,18 +325,53 @@ class Scheduler:
             if not backlogged or perf_counter() > until:
                 return
 
-    def _run_step(self) -> None:
-        if self._skipped < MAX_SKIPPED and self._has_urgent_work():
-            self._skipped += 1
-            return
+    def _is_saturated(self) -> bool:
+        return self._release is not None or (self.has_jobs and self._owed_until - perf_counter() > BURST_S)
+
+    def _run_jobs(self) -> None:
+        if not self._with_ready_jobs and not self._due:
+            self.has_jobs, self._owed_until = False, 0.0
+        elif self._is_saturated():
+            for run, share_s in ((self._run_due, FLOW_SHARE_S), (self._run_step, ITERATION_SHARE_S)):
+                until = perf_counter() + share_s
+                while run() and perf_counter() < until:
+                    pass
+        else:
+            self._run_due()
+            if self._skipped < MAX_SKIPPED and self._has_urgent_work():
+                self._skipped += 1
+            else:
+                self._run_step()
+
+    def _end_hold(self) -> None:
+        release = self._release
+        if release is not None and (now := perf_counter()) > self._owed_until:
+            self._release = None
+            self.held_s += now - self._held_since
+            release()
+
+    def _run_due(self) -> bool:
+        """Run a step of each job whose pause is over. Returns whether there was one."""
+        due, self._due = self._due, []
+        for task in due:
+            if not task.is_done:
+                self._advance(task)
+        return bool(due)
+
+    def _run_step(self) -> bool:
+        """Run a step of the next queued job. Returns whether there was one."""
         self._skipped = 0
+        if not self._with_ready_jobs:
+            return False
         flow = self._with_ready_jobs.popitem(last=False)[0]
         task = flow.ready.popitem(last=False)[0]
         if flow.ready:
             self._with_ready_jobs[flow] = None
         self._advance(task)
+        return True
 
-    def _wake(self, task: Task) -> None:
+    def _wake(self, task: Task, due_at: float) -> None:
+        task.late_s = min(max(self._loop.time() - due_at, 0.0), MAX_OWED_S)
         try:
             if not task.is_done:
                 self._advance(task)
@@ -317,5 +396,10 @@ class Scheduler:
             self.enqueue(task)
         elif isinstance(until, Signal):
             until.waiter = task
+        elif (pause_s := until - task.late_s) > 0:
+            self._loop.call_later(pause_s, self._wake, task, self._loop.time() + pause_s)
         else:
-            self._loop.call_later(until, self._wake, task)
+            task.late_s = -pause_s
+            self._due.append(task)
+            self.has_jobs = True
+            self._schedule()

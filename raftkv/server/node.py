@@ -74,7 +74,6 @@ from raftkv.server.maintenance.scrubber import Scrubber
 from raftkv.server.maintenance.space_watch import SpaceWatch
 from raftkv.server.maintenance.store_space import StoreSpace
 from raftkv.server.maintenance.watch_catchup import WatchCatchUp
-from raftkv.server.maintenance.write_brake import WriteBrake
 from raftkv.server.repair.conflict import record_conflict
 from raftkv.server.repair.history import read_history
 from raftkv.server.repair.identity import IdentityKeeper
@@ -225,14 +224,13 @@ class Node:
         self.quota = Quota(backend, config.quota_backend_bytes)
         growth = Growth(backend, self.store, self.lessor)
         self.store_space = StoreSpace(backend, self.quota, growth, self.rawnode, self.loop.time)
-        self.write_brake = WriteBrake(self.loop, self.durations.apply, self.raft.wake)
-        watchers = WatchCatchUp(self.hub, backend, self.scheduler, self.write_brake.note_backlog)
+        watchers = WatchCatchUp(self.hub, backend, self.scheduler)
         self.wake_watchers = watchers.wake
         policy = Policy(apply_queue.MAX_WORK, self._max_response_bytes)
         metrics = ApplyMetrics(self.counters, self.durations.apply, config.warning_apply_duration_s)
         self._apply_stage = ApplyStage(self.raft, self.applier, policy, backend, self.quota, watchers, metrics)
         self.apply_queue = ApplyQueue(self.raft, self._apply_stage, self.store_space, self.scheduler)
-        self._ticked.subscribe(self.list_budget.on_tick, self.write_brake.on_tick)
+        self._ticked.subscribe(self.list_budget.on_tick)
 
     def _make_maintenance(self) -> None:
         config, backend, fail = self.config, self.backend, self.lifecycle.fail
@@ -456,9 +454,7 @@ class Node:
 
     def _make_ready_loop(self) -> None:
         raft, log, links = self.raft, self.log_writer, self.peer_manager.links
-        batcher = Batcher(
-            raft, log, self.apply_queue, links, self._time_marks.before_own, self.write_brake.delays_batch
-        )
+        batcher = Batcher(raft, log, self.apply_queue, links, self._time_marks.before_own, self.scheduler)
         self._ready_loop = ReadyLoop(raft, batcher, log, links, self.apply_queue, self.installer.install)
         self._ready_loop.leader_changed.subscribe(self._leader_changes.on_soft_state, self.leader_calls.on_soft_state)
         self._ticked.subscribe(batcher.on_tick)

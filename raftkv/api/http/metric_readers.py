@@ -399,7 +399,7 @@ def _own(node: Node, server: Serving) -> dict[str, Reader]:
         "raftkv_disk_full": lambda: int(node.quota.has_full_disk),
         "raftkv_disk_stalled": lambda: int(bool(node.disk_stall.reason)),
         "raftkv_watch_lag_revisions": lambda: node.hub.statistics().backlog_revisions,
-        "raftkv_watch_write_delay_seconds_total": lambda: node.write_brake.delayed_s,
+        "raftkv_watch_write_delay_seconds_total": lambda: node.scheduler.held_s,
         "raftkv_mvcc_deleted_keys_total": lambda: node.store.deletes,
         "raftkv_slow_requests_total": lambda: node.slow_requests.total,
         "raftkv_log_lines_lost_total": setup.lost_lines,

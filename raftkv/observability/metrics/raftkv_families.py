@@ -58,7 +58,7 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
     ),
     counter(
         "raftkv_watch_write_delay_seconds_total",
-        "Time for which writes were delayed because watchers that keep reading were falling behind.",
+        "Time for which writes were delayed so that watchers, lists and compaction could keep up.",
     ),
     gauge("raftkv_auto_compaction_on_quota", "1 if --auto-compaction-on-quota is in effect."),
     counter("raftkv_quota_compactions_total", "Compactions that this member started because it was near its quota."),

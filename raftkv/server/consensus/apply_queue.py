@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
 from raftkv.raft import Entry
@@ -75,7 +76,9 @@ class ApplyQueue:
             if not lacked_space:
                 self._raft.wake()  # the next batch was waiting for this apply
             return False  # retried on the next tick
+        started = perf_counter()
         long_entry = self._apply_stage.apply(entries)
+        self._scheduler.charge_apply(started)
         if self._apply_stage.index >= entries[0].index:
             self._advance()
         if long_entry is not None:

@@ -17,6 +17,7 @@ from raftkv.state.apply import uncompressed_bytes
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
+    from raftkv.scheduler import Scheduler
     from raftkv.server.consensus.apply_queue import ApplyQueue
     from raftkv.server.consensus.log_writer import LogWriter
     from raftkv.server.consensus.raft_node import RaftNode
@@ -48,7 +49,7 @@ class Batcher:
         apply_queue: ApplyQueue,
         network: Network,
         before_batch: Callable[[], None],
-        is_delayed: Callable[[], bool],
+        scheduler: Scheduler,
     ) -> None:
         """`before_batch` is called before this leader turns the queue into log entries. It may add to the queue."""
         self._raft = raft
@@ -58,7 +59,7 @@ class Batcher:
         self._apply_queue = apply_queue
         self._network = network
         self._before_batch = before_batch
-        self._is_delayed = is_delayed
+        self._scheduler = scheduler
         self._in_flight: deque[int] = deque()
         """As leader: the last index of each batch in flight."""
         self._max_in_flight = 1
@@ -79,7 +80,7 @@ class Batcher:
         elif core.is_leader or core.lead == NOBODY or not self._network.can_send(core.lead):
             self._waited_for_leader = True
             return
-        if self._is_delayed():
+        if self._scheduler.holds_writes(self._raft.wake):
             return
         if self._waited_for_leader:
             self._waited_for_leader = False
@@ -110,6 +111,8 @@ class Batcher:
                 self._core.propose([data])
             except ProposalDropped:
                 self._proposals.fail_batch(number, ProposalLost())
+            if self._scheduler.has_jobs:
+                break  # short turns: the events of a larger batch would overflow the watchers' queues
 
     def _defers_to_next_leader(self, size_bytes: int) -> bool:
         """This leader's disk is nearly full. Another member will be leader soon, and get the queued requests."""

@@ -5,12 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
 
-    from raftkv.scheduler import Scheduler
+    from raftkv.scheduler import Job, Scheduler
     from raftkv.state.mvcc import Span
     from raftkv.state.mvcc.watch import RevisionEvents, WatchHub
-    from raftkv.steps import Steps
     from raftkv.storage.backend import Backend
 
 EVENTS_PER_STEP: Final = 500
@@ -18,12 +17,9 @@ EVENTS_PER_STEP: Final = 500
 
 
 class WatchCatchUp:
-    __slots__ = ("_backend", "_hub", "_note_backlog", "_running", "_scheduler")
+    __slots__ = ("_backend", "_hub", "_running", "_scheduler")
 
-    def __init__(
-        self, hub: WatchHub, backend: Backend, scheduler: Scheduler, note_backlog: Callable[[int], None]
-    ) -> None:
-        self._note_backlog = note_backlog
+    def __init__(self, hub: WatchHub, backend: Backend, scheduler: Scheduler) -> None:
         self._hub = hub
         self._backend = backend
         self._scheduler = scheduler
@@ -40,12 +36,13 @@ class WatchCatchUp:
 
     def wake(self) -> None:
         """A watcher has history to read."""
-        self._note_backlog(self._hub.statistics().backlog_revisions)
         if not self._running:
             self._running = True
-            self._scheduler.add(self._catch_up())
+            self._scheduler.start(self._catch_up())
 
-    def _catch_up(self) -> Steps[None]:
+    def _catch_up(self) -> Job:
+        """Takes a step in each iteration, however many lists are waiting for theirs."""
+        yield 0.0
         while self._hub.catch_up(self._backend.read(), EVENTS_PER_STEP):
-            yield
+            yield 0.0
         self._running = False

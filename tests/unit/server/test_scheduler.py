@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.scheduler import MAX_SKIPPED, Job, Scheduler, Signal
+from raftkv.scheduler import APPLY_SHARE, MAX_OWED_S, MAX_SKIPPED, Job, Scheduler, Signal
 from tests.support.fakes import FakeLoop
 
 
@@ -140,3 +140,91 @@ def test_job_that_cancels_itself_is_closed_after_its_step(
     task = scheduler.start(job())
     loop.run()
     assert (log, failures) == (["released"], [])
+
+
+# --- saturation
+
+
+class Load:
+    """Batches and steps that take a known time on the clock of the loop."""
+
+    def __init__(self, loop: FakeLoop, scheduler: Scheduler) -> None:
+        self.loop, self.scheduler = loop, scheduler
+        self.applied_s = self.worked_s = 0.0
+        self.releases = 0
+
+    def job(self, pause_s: float | None = None) -> Job:
+        while True:
+            self.loop.now += 0.002
+            self.worked_s += 0.002
+            yield pause_s
+
+    def apply(self, took_s: float) -> None:
+        self.loop.now += took_s
+        self.applied_s += took_s
+        self.scheduler.charge_apply(self.loop.now - took_s)
+
+    def is_held(self) -> bool:
+        return self.scheduler.holds_writes(self._release)
+
+    def _release(self) -> None:
+        self.releases += 1
+
+    def write(self, duration_s: float, batch_s: float, other_s: float = 0.0) -> None:
+        """`other_s`: what else takes time in each iteration."""
+        until = self.loop.now + duration_s
+        while self.loop.now < until:
+            if not self.is_held():
+                self.apply(batch_s)
+            self.loop.now += other_s
+            self.loop.run_once()
+
+
+@pytest.fixture
+def load(loop: FakeLoop, scheduler: Scheduler, monkeypatch: pytest.MonkeyPatch) -> Load:
+    monkeypatch.setattr("raftkv.scheduler.perf_counter", loop.time)
+    return Load(loop, scheduler)
+
+
+@pytest.mark.parametrize("batch_s", [0.002, 0.05])
+@pytest.mark.parametrize("pause_s", [None, 0.0], ids=["queued", "paced"])
+def test_writes_keep_to_their_share_while_a_job_waits(load: Load, batch_s: float, pause_s: float | None) -> None:
+    load.scheduler.add(load.job(pause_s))
+    load.write(10.0, batch_s)
+    assert load.applied_s / 10.0 == pytest.approx(APPLY_SHARE, abs=0.03)
+
+
+def test_writes_alone_are_never_held(load: Load) -> None:
+    load.write(10.0, 0.05)
+    assert load.scheduler.held_s == 0
+
+
+def test_cheap_writes_do_not_pay_for_a_flood_of_reads(load: Load) -> None:
+    load.scheduler.add(load.job())
+    load.write(10.0, 0.001, other_s=0.03)
+    assert load.scheduler.held_s == 0
+
+
+def test_writes_through_other_members_do_not_prolong_a_hold(load: Load) -> None:
+    load.scheduler.add(load.job())
+    load.apply(5.0)
+    assert load.is_held()
+    for _ in range(100):
+        load.apply(0.01)
+        load.loop.run_once()
+    assert (load.releases, load.scheduler.held_s) == (1, pytest.approx(MAX_OWED_S, abs=0.03))
+
+
+def test_hold_ends_with_the_last_job(load: Load) -> None:
+    task = load.scheduler.start(load.job())
+    load.apply(1.0)
+    assert load.is_held()
+    task.cancel()
+    load.loop.run_once()
+    assert (load.releases, load.is_held()) == (1, False)
+
+
+def test_paced_job_keeps_its_pace_beside_long_batches(load: Load) -> None:
+    load.scheduler.add(load.job(0.008))
+    load.write(10.0, 0.05)
+    assert load.worked_s > 1.0  # of 2.0 on an idle member; one step for each batch would be 0.4

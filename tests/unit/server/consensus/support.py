@@ -84,7 +84,7 @@ class Harness:
         self.log = LogWriter(this.loop, this, storage, raft.lifecycle.fail)
         self.scheduler = Scheduler(this.loop, raft.lifecycle.fail)
         self.apply_queue = ApplyQueue(raft, this, this, self.scheduler)
-        self.batcher = Batcher(raft, self.log, self.apply_queue, self, lambda: None, lambda: False)
+        self.batcher = Batcher(raft, self.log, self.apply_queue, self, lambda: None, self.scheduler)
         self.ready_loop = ReadyLoop(raft, self.batcher, self.log, self, self.apply_queue, self.install)
         self.syncer: Any = self.log._syncer
 
