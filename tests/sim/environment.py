@@ -42,8 +42,11 @@ LogSink = Callable[[str], None]
 def network_of(network: Network) -> dict[object, object]:
     """Replacements for real connections and for a memory map of many GiB."""
 
-    def peer_channel(loop: Any, url: str, connect_timeout_s: float = 2.0, **_: Any) -> Channel:
-        return Channel(network, running(network.world), url.removeprefix("http://"), connect_timeout_s)
+    def peer_channel(
+        loop: Any, url: str, connect_timeout_s: float = 2.0, allow_stale: bool = True, **_: Any
+    ) -> Channel:
+        address = url.removeprefix("http://")
+        return Channel(network, running(network.world), address, connect_timeout_s, allow_stale=allow_stale)
 
     def client_channel(_loop: Any, endpoint: Any, _tls: Any) -> Channel:
         return Channel(network, running(network.world), f"{endpoint.host}:{endpoint.port}")
@@ -61,7 +64,7 @@ def _without_device(_scrubber: object) -> Generator[float, None, bool]:
     return True
 
 
-def small_limits() -> AbstractContextManager[None]:
+def small_limits(is_ordinary: bool) -> AbstractContextManager[None]:
     """Small files and few calls, so that runs are fast. Correctness does not depend on these values.
 
     Compiled modules declare them as `int` rather than `Final`, which mypyc would inline.
@@ -92,6 +95,8 @@ def small_limits() -> AbstractContextManager[None]:
             (apply_queue, "MAX_WORK", 20),
             (scheduler, "FLOW_SHARE_S", 1e-6),
             (scheduler, "ITERATION_SHARE_S", 5e-6),
+            (scheduler, "APPLY_SHARE", scheduler.APPLY_SHARE / 100),  # a simulated batch takes only microseconds
+            (scheduler, "BURST_S", scheduler.BURST_S if is_ordinary else 0.0),
             (write_window, "WINDOW", 1),
             (prefix_quotas, "STEP_WORK", 5),
             (checks, "STEADY_S", 0.5),  # otherwise few members could be added during faults

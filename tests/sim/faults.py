@@ -9,6 +9,8 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from chaos.faults.corruption import Kind
+from raftkv.server.transport import Link
+from raftkv.server.transport.bulk import BulkConnection
 from tests.sim.drill_clients import DrillClients
 
 if TYPE_CHECKING:
@@ -63,6 +65,12 @@ FOLLOWER_PAUSE_S: Final = (0.8, 1.6)
 """Less than the election timeout of a drill."""
 BYTES_PER_S: Final = (3_000, 10_000, 30_000, 100_000)
 """Bandwidths outside of drills, where the largest values have 20 kB."""
+
+ORDINARY_FAULTS: Final = ("drop_packets",)
+"""What happens to every healthy cluster: see `ordinary_use`."""
+DROPPED_S: Final = (0.05, 1.99)
+DROPPED_EVERY_S: Final = 6.0
+"""All connections have resumed in between."""
 
 CHANGE_WINDOW_S: Final = 2.5
 """The operator starts membership changes at multiples of this time."""
@@ -189,6 +197,16 @@ def draw_limits(rng: Random, members: Sequence[str], until_s: float) -> list[Fau
     """At any time, in addition to other faults."""
     limits = [(*_member_for(1, 6)(rng, members), rng.choice(BYTES_PER_S)) for _ in range(FAULTS[0])]
     return [Fault(round(rng.uniform(QUIET_S, until_s), 3), "limit_bandwidth", each) for each in limits]
+
+
+def draw_dropped_packets(rng: Random, members: Sequence[str], until_s: float) -> list[Fault]:
+    count = int((until_s - DRILL_FIRST_S) / DROPPED_EVERY_S)
+    times_s = [DRILL_FIRST_S + number * DROPPED_EVERY_S + rng.random() for number in range(count)]
+    return [Fault(round(at_s, 3), "drop_packets", _member_for(*DROPPED_S)(rng, members)) for at_s in times_s]
+
+
+def draw_address_swap(rng: Random, members: Sequence[str], until_s: float) -> Fault:
+    return Fault(round(rng.uniform(QUIET_S, 0.7 * until_s), 3), "swap_addresses", _pair_for(1, 4)(rng, members))
 
 
 def draw_pauses_in_changes(rng: Random, until_s: float) -> list[Fault]:
@@ -375,6 +393,26 @@ class Nemesis:
         inside = side.split("+")
         outside = [each for each in self._machines if each not in inside]
         self._cut({pair for one in inside for other in outside for pair in ((one, other), (other, one))}, duration_s)
+
+    def drop_packets(self, name: str, duration_s: float) -> None:
+        """Like `partition`, but each connection stays silent until TCP next retransmits."""
+        links = {link for link in permutations(self._machines, 2) if name in link}
+        self._network.cut |= links
+        self._world.after(duration_s, self._network.cut.difference_update, links)
+        self._world.after(duration_s, self._network.retransmit)
+
+    def silence_connections(self, which: str) -> None:
+        """The "first" or the "bulk" connection of every link delivers nothing more, and neither end is told."""
+        for each in self._network.connections:
+            if each.carries(BulkConnection if which == "bulk" else Link):
+                each.to_server.is_read = each.to_client.is_read = False
+
+    def swap_addresses(self, one: str, other: str, duration_s: float) -> None:
+        """Two containers restart with each other's address. For that long, lookups still return the old ones."""
+        self._network.stale.update({one: other, other: one})
+        self._world.after(duration_s, self._network.stale.clear)
+        self.stop(one)
+        self.stop(other)
 
     def cut_one_way(self, sender: str, receiver: str, duration_s: float) -> None:
         self._cut({(sender, receiver)}, duration_s)

@@ -43,6 +43,8 @@ _NEVER_LOST: Final = int(MessageType.SNAP)
 """Lost only with the connection, because a leader waits half a minute before it offers a snapshot again."""
 REPEATED_S: Final = 0.3
 """The average delay of a duplicate."""
+RETRANSMIT_S: Final = 0.2
+"""TCP's first retransmission timeout. Each further one is twice as long."""
 HEADER_BYTES: Final = 64
 """What a message takes of an uplink besides its content."""
 
@@ -61,6 +63,8 @@ class Network:
         """(from, to): a proxy between them is down, or cannot reach the member: see `Channel.refused`."""
         self.resetting: set[tuple[str, str]] = set()
         """(from, to): connections complete their handshake, and are then reset."""
+        self.stale: dict[str, str] = {}
+        """Name -> the machine that now has its last known address."""
         self.lost = self.repeated = self.overtaken = 0.0
         """Probabilities for each Raft message."""
         self._rng = world.rng("network")
@@ -128,12 +132,19 @@ class Network:
         self.slow.clear()
         self.refusing.clear()
         self.resetting.clear()
+        self.stale.clear()
         self.lost = self.repeated = self.overtaken = 0.0
         self.on_healed()
 
     def on_healed(self) -> None:
         for each in list(self.connections):
             each.release()
+
+    def retransmit(self) -> None:
+        """Like `on_healed`, but each connection resumes only when its retransmission timer expires."""
+        for each in self.connections:
+            for direction in (each.to_server, each.to_client):
+                direction.retransmit()
 
     @property
     def is_lossy(self) -> bool:
@@ -152,7 +163,17 @@ class Network:
 class _Direction:
     """One direction of a connection."""
 
-    __slots__ = ("_connection", "_held", "_last_s", "_network", "_receiver", "_sender", "is_read", "received_s")
+    __slots__ = (
+        "_connection",
+        "_held",
+        "_held_s",
+        "_last_s",
+        "_network",
+        "_receiver",
+        "_sender",
+        "is_read",
+        "received_s",
+    )
 
     def __init__(self, connection: Connection, network: Network, sender: Process, receiver: Process) -> None:
         self._connection = connection
@@ -164,6 +185,8 @@ class _Direction:
         """When something last arrived."""
         self._last_s = 0.0
         self._held: list[tuple[Callable[..., object], tuple[Any, ...]]] = []
+        self._held_s = 0.0
+        """When the first of them was sent."""
 
     def send(self, action: Callable[..., object], *arguments: Any, late_s: float = 0.0) -> None:
         uplink = self._network.uplinks.get(self._sender.name)
@@ -186,6 +209,8 @@ class _Direction:
     def _propagate(self, action: Callable[..., object], arguments: tuple[Any, ...], late_s: float = 0.0) -> None:
         network, names = self._network, (self._sender.name, self._receiver.name)
         if self._held or names in network.cut:
+            if not self._held:
+                self._held_s = network.world.now_s
             self._held.append((action, arguments))
             return
         world = network.world
@@ -201,6 +226,13 @@ class _Direction:
         for action, arguments in held:
             self._propagate(action, arguments)
 
+    def retransmit(self) -> None:
+        if self._held:
+            world, at_s, timeout_s = self._network.world, self._held_s, RETRANSMIT_S
+            while at_s < world.now_s:
+                at_s, timeout_s = at_s + timeout_s, 2 * timeout_s
+            world.at(at_s, self.release)
+
     def _arrive(self, action: Callable[..., object], arguments: tuple[Any, ...]) -> None:
         if self._connection.is_open and not self._receiver.ended:
             content = next((crc32(each) for each in reversed(arguments) if type(each) is bytes), 0)
@@ -214,16 +246,16 @@ class _Direction:
 
 
 class Connection:
-    def __init__(self, network: Network, channel: Channel, server: Process, routes: Routes) -> None:
+    def __init__(self, network: Network, channel: Channel, address: str, server: Process, routes: Routes) -> None:
         self.client = channel.process
         self.server = server
         self.routes = routes
-        scheduler = network.schedulers[channel.address]
+        scheduler = network.schedulers[address]
         self.flow = None if scheduler is None else Flow(scheduler)
         self.is_open = True
         self.calls: dict[ClientCall, ServerCall] = {}
         """The calls in flight on the server."""
-        self.address = channel.address
+        self.address = address
         self.far_s = network.distance() if channel.process.disk is None else 0.0
         """Additional delay of each message."""
         self._network = network
@@ -231,6 +263,9 @@ class Connection:
         self.to_server = _Direction(self, network, self.client, server)
         self.to_client = _Direction(self, network, server, self.client)
         network.connections[self] = None
+
+    def carries(self, stream_of: type) -> bool:
+        return any(isinstance(call._client, stream_of) for call in self.calls)
 
     def release(self) -> None:
         self.to_server.release()
@@ -381,7 +416,13 @@ class Channel:
     """`raftkv.rpc.channel.Channel`."""
 
     def __init__(
-        self, network: Network, process: Process, address: str, connect_timeout_s: float = 2.0, backoff_s: float = 0.3
+        self,
+        network: Network,
+        process: Process,
+        address: str,
+        connect_timeout_s: float = 2.0,
+        backoff_s: float = 0.3,
+        allow_stale: bool = False,
     ) -> None:
         self.network = network
         self.process = process
@@ -395,6 +436,7 @@ class Channel:
         self.calls: dict[ClientCall, None] = {}
         self._connect_timeout_s = connect_timeout_s
         self._backoff_s = backoff_s
+        self._allow_stale = allow_stale
         self._attempt = 0
 
     def stream(self, path: bytes, client: Any, metadata: Metadata = (), timeout_s: float | None = None) -> ClientCall:
@@ -465,15 +507,18 @@ class Channel:
     def _on_connected(self, attempt: int) -> None:
         if attempt != self._attempt or self.state is not ChannelState.CONNECTING:
             return
-        found = self.network.listener(self.address)
-        link = (self.process.name, self.address.partition(":")[0])
+        host, _, port = self.address.partition(":")
+        if self._allow_stale:
+            host = self.network.stale.get(host, host)
+        address, link = f"{host}:{port}", (self.process.name, host)
+        found = self.network.listener(address)
         self.refused = found is None or link in self.network.refusing
         if found is None or self.refused or link in self.network.resetting:
             self._on_failure(attempt, "connection refused" if self.refused else "connection reset")
             return
         server, routes = found
         self.state, self.failure = ChannelState.READY, ""
-        self.connection = Connection(self.network, self, server, routes())
+        self.connection = Connection(self.network, self, address, server, routes())
         for call in list(self.calls):
             call.on_connected()
 

@@ -91,6 +91,11 @@ LOAD_DRILLS: Final = 0.03
 LOAD_DRILL_S: Final = 16.0
 LIMITED: Final = 0.08
 """The fraction of the other seeds in which uplinks are slow at times."""
+SWAPPED: Final = 0.1
+"""The fraction of the other seeds in which two members swap their addresses."""
+ORDINARY: Final = 0.04
+"""The fraction of seeds that play `ordinary_use`."""
+ORDINARY_S: Final = 16.0
 RESIZED: Final = 0.05
 """The fraction of seeds in which the operator does nothing but one of RESIZINGS."""
 RESIZINGS: Final = ("shrink", "change_concurrently")
@@ -138,6 +143,8 @@ class Scenario:
     """The name of a planted bug."""
     priorities: tuple[int, ...] = ()
     """The leader priorities of the first machines. Later ones have the default."""
+    is_ordinary: bool = False
+    """The clients are those of `ordinary_use`, and no safeguard may act."""
 
     @property
     def is_drill(self) -> bool:
@@ -148,7 +155,8 @@ class Scenario:
 
     def __str__(self) -> str:
         operations = f", {', '.join(each.replace('_', ' ') for each in self.operations)}" if self.operations else ""
-        begin = f"{self.members} members{' with old data' * self.old_data}, {' and '.join(self.workloads)}{operations}"
+        work = "ordinary use" if self.is_ordinary else " and ".join(self.workloads)
+        begin = f"{self.members} members{' with old data' * self.old_data}, {work}{operations}"
         end = f", then {self.recovery.replace('_', ' ')}" if self.recovery else ""
         priorities = f", priorities {' '.join(map(str, self.priorities))}" if self.priorities else ""
         return " ".join((f"{begin}{priorities}, {len(self.faults)} faults{end}", *self.settings))
@@ -170,6 +178,7 @@ def draw(seed: int, focus: Focus | None = None, bug: str = "") -> Scenario:
         ("elections", DRILLS, faults.DRILL_FAULTS, _draw_drill),
         ("load", LOAD_DRILLS, faults.LOAD_FAULTS, _draw_load_drill),
         ("resized", RESIZED, RESIZINGS, _draw_resizing),
+        ("ordinary", ORDINARY, faults.ORDINARY_FAULTS, _draw_ordinary),
     ):
         chosen = [name for name in wanted if name in kinds]
         if chosen or (focus == Focus() and not bug and Random(f"{seed} {stream}").random() < share):
@@ -227,7 +236,7 @@ def _draw_mixed(seed: int, focus: Focus, bug: str) -> Scenario:
             operations.append(name)
     if "lose_disk" in operations:  # one replacement at a time: two could lose the quorum
         operations = [name for name in operations if not name.startswith("replace_")]
-    if focus.corruption or focus.faults == "stall_disk":
+    if focus.corruption or focus.faults in ("stall_disk", "swap_addresses"):
         plan, operations = [], wanted  # a crash or a compaction would cut short what these bugs need
     stall = Random(f"{seed} stall")
     if focus.faults == "stall_disk" or (not bug and stall.random() < STALLED):
@@ -241,6 +250,9 @@ def _draw_mixed(seed: int, focus: Focus, bug: str) -> Scenario:
     limit = Random(f"{seed} bandwidth")
     if members > 1 and not bug and limit.random() < LIMITED:
         plan = sorted([*plan, *faults.draw_limits(limit, names, until_s)])
+    swap = Random(f"{seed} addresses")
+    is_swapped = members > 1 and (focus.faults == "swap_addresses" or (not bug and swap.random() < SWAPPED))
+    plan = sorted([*plan, faults.draw_address_swap(swap, names, until_s)]) if is_swapped else plan
     priorities = _draw_priorities(priority, members) if not bug and priority.random() < PRIORITIZED else ()
     if focus.faults == "none" or (
         not (focus.faults or focus.corruption) and Random(f"{seed} calm").random() < FAULT_FREE
@@ -312,6 +324,16 @@ def _draw_resizing(seed: int, kinds: Sequence[str], bug: str) -> Scenario:
         # A member may be removed whenever it is not connected, even if it would be back before the one that is down.
         plan = [*(each for each in plan if each.name in _DELAYS), faults.draw_outage(rng, names, until_s)]
     return Scenario(seed, tuple(sorted(plan)), ("register",), (operation,), members=members, until_s=until_s, bug=bug)
+
+
+def _draw_ordinary(seed: int, _kinds: Sequence[str], bug: str) -> Scenario:
+    rng = Random(f"{seed} ordinary use")
+    names = [name_of(number + 1) for number in range(rng.choice((3, 3, 3, 5)))]
+    plan = tuple(faults.draw_dropped_packets(rng, names, ORDINARY_S))
+    settings = ("--snapshot-catchup-entries=5000",)  # the default
+    return Scenario(
+        seed, plan, (), (), members=len(names), settings=settings, until_s=ORDINARY_S, bug=bug, is_ordinary=True
+    )
 
 
 def _draw_priorities(rng: Random, members: int) -> tuple[int, ...]:

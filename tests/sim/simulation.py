@@ -36,6 +36,7 @@ from tests.sim.monitors import Monitors
 from tests.sim.network import Network
 from tests.sim.old_data import restore_old_data
 from tests.sim.operations import Operator
+from tests.sim.ordinary_use import OrdinaryUse
 from tests.sim.process import Process
 from tests.sim.recovery import Recovery
 from tests.sim.scenario import TRANSPARENT_OPERATIONS, Scenario, name_of
@@ -192,6 +193,11 @@ class Simulation:
             each.start()
         visitor = await self._make_visitor()
         nemesis.schedule(scenario.faults)
+        if scenario.is_ordinary:
+            await asyncio.sleep(LEADS_BY_S)
+            await OrdinaryUse(self).play()
+            await self._compare(self.members())
+            return
         operator = self.operator = Operator(self, scenario.operations)
         places = [name_of(number + 1) for number in range(len(self.machines) + operator.new_members)]
         stopping = asyncio.Event()
@@ -332,7 +338,7 @@ def _run(scenario: Scenario, log_sink: LogSink | None) -> Outcome:
     world, outcome = simulation.world, Outcome(scenario)
     try:
         with (
-            small_limits(),
+            small_limits(scenario.is_ordinary),
             planted(scenario.bug),
             capture_logs(world, log_sink),
             simulation.monitors.watch_commits(),

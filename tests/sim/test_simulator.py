@@ -22,7 +22,7 @@ from tests.sim.monitors import Monitors
 from tests.sim.operations import Operator
 from tests.sim.record import Record, code_of
 from tests.sim.runner import find_bugs, run_all
-from tests.sim.scenario import RESIZINGS, Scenario, draw
+from tests.sim.scenario import RESIZINGS, Focus, Scenario, draw
 from tests.sim.shrinker import shrink
 from tests.sim.simulation import Outcome, run
 from tests.sim.uplink import Uplink
@@ -85,6 +85,23 @@ def test_resizings_succeed(job: str) -> None:
     outcome = run(Scenario(1, (), ("register",), (job,), until_s=6.0))
     assert not outcome.failure
     assert outcome.operations_done == {job}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
+def test_no_safeguard_acts_in_ordinary_use(seed: int) -> None:
+    scenario = draw(seed, Focus(faults="drop_packets"))
+    assert scenario.is_ordinary
+    assert not run(scenario).failure
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("which", "warning"), [("first", "peer is not responding"), ("bulk", "check the MTU")])
+def test_silent_connections_are_replaced(which: str, warning: str) -> None:
+    lines: list[str] = []
+    plan = (Fault(3.0, "silence_connections", (which,)),)
+    assert not run(Scenario(1, plan, ("register",), (), until_s=11.0), lines.append).failure
+    assert warning in "\n".join(lines)
 
 
 def test_connections_share_an_uplink_equally() -> None:
@@ -166,14 +183,14 @@ def test_a_rollback_does_not_cost_the_only_copy_of_writes(
     """Member 2 forgets the writes that it acknowledged with `keepers`, and then forms a majority with `away`."""
     keeping, absent = ("+".join(f"10.0.0.{number}" for number in numbers) for numbers in (keepers, away))
     plan = (
-        Fault(2.5, "partition", (absent, 5.29999)),
-        Fault(2.6, "restore_volume", ("10.0.0.2", 5.3)),
-        Fault(7.8, "partition", (keeping, 6.0)),
+        Fault(2.5, "partition", (absent, 7.29999)),  # outlasts the connections, and the appends in them
+        Fault(2.6, "restore_volume", ("10.0.0.2", 7.3)),
+        Fault(9.8, "partition", (keeping, 6.0)),
     )
     lines: list[str] = []
     settings = (f"--snapshot-catchup-entries={kept_entries}",)
     outcome = run(
-        Scenario(seed, plan, ("register",), (), members=members, settings=settings, until_s=17.0), lines.append
+        Scenario(seed, plan, ("register",), (), members=members, settings=settings, until_s=19.0), lines.append
     )
     assert not outcome.failure
     log = "\n".join(lines)

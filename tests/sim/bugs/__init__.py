@@ -13,7 +13,17 @@ from typing import Final, NamedTuple
 from tests.sim.replacement import Replacement, replaced
 from tests.sim.scenario import Focus, Scenario, draw
 
-_MODULES: Final = ("consensus", "corruption", "durability", "elections", "leases", "quotas", "requests", "watches")
+_MODULES: Final = (
+    "consensus",
+    "corruption",
+    "durability",
+    "elections",
+    "leases",
+    "quotas",
+    "requests",
+    "safeguards",
+    "watches",
+)
 
 
 Replacements = Callable[[], Iterator[Replacement]]

@@ -1,0 +1,29 @@
+"""Safeguards that act in ordinary use, or make an outage of their own."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from raftkv import scheduler
+from raftkv.server.transport import Link, bulk, link
+from tests.sim.bugs import Replacement, bug
+
+
+@bug("a link is replaced before TCP has retransmitted", faults="drop_packets", symptom="in ordinary use")
+def link_dropped_early() -> Iterator[Replacement]:
+    yield link, "PROBE_TIMEOUT_S", 2.0
+
+
+@bug("a bulk connection is replaced before TCP has retransmitted", faults="drop_packets", symptom="in ordinary use")
+def bulk_dropped_early() -> Iterator[Replacement]:
+    yield bulk, "SILENT_PROBES", 1
+
+
+@bug("any watcher that catches up holds back writes", faults="drop_packets", symptom="held back writes")
+def writes_held_for_any_job() -> Iterator[Replacement]:
+    yield scheduler.Scheduler, "_is_saturated", lambda scheduler: scheduler.has_jobs
+
+
+@bug("a link keeps a connection that has led to another member", faults="swap_addresses")
+def wrong_party_kept() -> Iterator[Replacement]:
+    yield Link, "_try_another", lambda _link: None
