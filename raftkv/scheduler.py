@@ -395,7 +395,7 @@ class Scheduler:
         if until is None:
             self.enqueue(task)
         elif isinstance(until, Signal):
-            until.waiter = task
+            until.waiter, task.late_s = task, 0.0
         elif (pause_s := until - task.late_s) > 0:
             self._loop.call_later(pause_s, self._wake, task, self._loop.time() + pause_s)
         else:
