@@ -68,7 +68,7 @@ BYTES_PER_S: Final = (3_000, 10_000, 30_000, 100_000)
 
 ORDINARY_FAULTS: Final = ("drop_packets",)
 """What happens to every healthy cluster: see `ordinary_use`."""
-DROPPED_S: Final = (0.05, 1.99)
+DROPPED_S: Final = (0.8, 1.99)
 DROPPED_EVERY_S: Final = 6.0
 """All connections have resumed in between."""
 

@@ -43,8 +43,8 @@ _NEVER_LOST: Final = int(MessageType.SNAP)
 """Lost only with the connection, because a leader waits half a minute before it offers a snapshot again."""
 REPEATED_S: Final = 0.3
 """The average delay of a duplicate."""
-RETRANSMIT_S: Final = 0.2
-"""TCP's first retransmission timeout. Each further one is twice as long."""
+RETRANSMIT_S: Final = (0.2, 0.3)
+"""TCP's first retransmission timeout, which differs by connection. Each further one is twice as long."""
 HEADER_BYTES: Final = 64
 """What a message takes of an uplink besides its content."""
 
@@ -144,7 +144,7 @@ class Network:
         """Like `on_healed`, but each connection resumes only when its retransmission timer expires."""
         for each in self.connections:
             for direction in (each.to_server, each.to_client):
-                direction.retransmit()
+                direction.retransmit(self._rng.uniform(*RETRANSMIT_S))
 
     @property
     def is_lossy(self) -> bool:
@@ -226,9 +226,9 @@ class _Direction:
         for action, arguments in held:
             self._propagate(action, arguments)
 
-    def retransmit(self) -> None:
+    def retransmit(self, timeout_s: float) -> None:
         if self._held:
-            world, at_s, timeout_s = self._network.world, self._held_s, RETRANSMIT_S
+            world, at_s = self._network.world, self._held_s
             while at_s < world.now_s:
                 at_s, timeout_s = at_s + timeout_s, 2 * timeout_s
             world.at(at_s, self.release)

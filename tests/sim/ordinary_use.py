@@ -38,7 +38,7 @@ class OrdinaryUse:
         machines, rejections = self._simulation.voters(), dict(HITS.counts)
         nodes = {each: each.node for each in machines}
         links = [each for each in self._simulation.network.connections if each.carries(Link | BulkConnection)]
-        assert len(links) == 2 * len(machines) * (len(machines) - 1)
+        assert len(links) == 2 * len(machines) * (len(machines) - 1), "not all links are up"
         uses = (self._read_then_watch, self._lock, self._lock, self._lease, self._put_large, self._watch_slowly)
         await asyncio.gather(
             *(self._repeat(self._update_pod, each) for each in machines),
@@ -82,7 +82,7 @@ class OrdinaryUse:
             assert await events.next(TIMEOUT_S)
 
     async def _watch_slowly(self, client: AsyncClient) -> None:
-        """Lists the pods, and takes one of their events, so it falls ever further behind."""
+        """Lists the pods, and handles only one revision, so it falls ever further behind."""
         await client.range(prefix="/registry/")
         async with client.watch(prefix="/registry/", revision=self._watched_to + 1, previous=True) as events:
             await events.next(THINK_S[1])

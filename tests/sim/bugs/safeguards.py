@@ -11,12 +11,12 @@ from tests.sim.bugs import Replacement, bug
 
 @bug("a link is replaced before TCP has retransmitted", faults="drop_packets", symptom="in ordinary use")
 def link_dropped_early() -> Iterator[Replacement]:
-    yield link, "PROBE_TIMEOUT_S", 2.0
+    yield link, "PROBE_TIMEOUT_S", 3.0
 
 
 @bug("a bulk connection is replaced before TCP has retransmitted", faults="drop_packets", symptom="in ordinary use")
 def bulk_dropped_early() -> Iterator[Replacement]:
-    yield bulk, "SILENT_PROBES", 1
+    yield bulk, "SILENT_PROBES", 2
 
 
 @bug("any watcher that catches up holds back writes", faults="drop_packets", symptom="held back writes")
