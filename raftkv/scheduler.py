@@ -242,12 +242,12 @@ class Scheduler:
         self._advance(task)
         return task
 
-    def charge_apply(self, started: float) -> None:
-        """Count the time since `started`, a value of `perf_counter`, against the share of writes."""
+    def charge_apply(self, took_s: float) -> None:
+        """Count the time that writes have just taken against their share."""
         # Not during a hold, or the writes through other members would prolong it for ever.
         if self.has_jobs and self._release is None:
             now = perf_counter()
-            self._owed_until = min(max(self._owed_until, started) + (now - started) / APPLY_SHARE, now + MAX_OWED_S)
+            self._owed_until = min(max(self._owed_until, now - took_s) + took_s / APPLY_SHARE, now + MAX_OWED_S)
 
     def holds_writes(self, release: Callable[[], None]) -> bool:
         """Whether the next batch of writes must wait for jobs. If so, `release` is called when it may be proposed."""

@@ -76,15 +76,22 @@ class ApplyQueue:
             if not lacked_space:
                 self._raft.wake()  # the next batch was waiting for this apply
             return False  # retried on the next tick
-        started = perf_counter()
+        share, started = self._charged_share(entries), perf_counter()
         long_entry = self._apply_stage.apply(entries)
-        self._scheduler.charge_apply(started)
+        if share:
+            self._scheduler.charge_apply(share * (perf_counter() - started))
         if self._apply_stage.index >= entries[0].index:
             self._advance()
         if long_entry is not None:
             self._in_long_entry = True
             self._scheduler.add(self._finish(long_entry))
         return True
+
+    def _charged_share(self, entries: list[Entry]) -> float:
+        """Only this member's clients can be held, so they pay for no more bytes than they are writing themselves."""
+        if not self._scheduler.has_jobs:
+            return 0.0
+        return self._raft.proposals.pending_share(sum([measure_entry(each)[1] for each in entries]))
 
     def _first_entries(self) -> list[Entry]:
         entries: list[Entry] = []

@@ -134,6 +134,14 @@ class Proposals:
         """Requests that clients wait for (etcd_server_proposals_pending)."""
         return len(self._requests) + sum(len(batch.waiters) for batch in self._in_flight.values())
 
+    def pending_share(self, size_bytes: int) -> float:
+        """The size of the pending requests as a share of `size_bytes`, at most 1."""
+        pending_bytes = self._bytes
+        for batch in self._in_flight.values():
+            if pending_bytes < size_bytes:
+                pending_bytes += sum([len(message) + ITEM_BYTES for _, message in batch.requests])
+        return min(pending_bytes / max(size_bytes, 1), 1.0)
+
     def add(self, kind: int, message: bytes, finish: Finish[Context], context: Context) -> bool:
         """Returns False if the queue is full."""
         requests = self._requests

@@ -162,7 +162,7 @@ class Load:
     def apply(self, took_s: float) -> None:
         self.loop.now += took_s
         self.applied_s += took_s
-        self.scheduler.charge_apply(self.loop.now - took_s)
+        self.scheduler.charge_apply(took_s)
 
     def is_held(self) -> bool:
         return self.scheduler.holds_writes(self._release)
