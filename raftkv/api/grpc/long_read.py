@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 from raftkv.api.errors import Status, reject
 from raftkv.rpc.codes import Code
 from raftkv.scheduler import Signal
+from raftkv.server.maintenance.defragment import RETRY_S
 from raftkv.server.maintenance.list_budget import LARGE_BYTES, MAX_REPLY_BYTES
 
 if TYPE_CHECKING:
@@ -119,8 +120,8 @@ class LongRead:
     ) -> Job:
         """Continue `scan` right after its first step. `respond` gets the header and the chunks of the body.
 
-        If the budget is exhausted, what was read so far is dropped, and the read waits without holding memory or a
-        snapshot. Then `new_scan` reads the newest state. Delaying a read keeps it linearizable.
+        If the budget is exhausted or the store is about to be swapped, what was read so far is dropped, and the read
+        waits without memory or a snapshot. Then `new_scan` reads the newest state. A delay keeps it linearizable.
         """
         context, parts, expected_bytes = self.context, self.parts, scan.expected_bytes
         # A read that is long only because it counts many keys does not wait.
@@ -130,10 +131,12 @@ class LongRead:
             share = parts.budget.begin_small(expected_bytes or 1, self.call.flow)
         with ExitStack() as unless_sent:
             unless_sent.callback(share.close)
-            if not share.granted:
+            if not share.granted or (parts.backend.defer_pins and not scan.is_done):
                 steps.close()
                 del scan, steps
                 yield from wait_for(share)
+                while parts.backend.defer_pins:
+                    yield RETRY_S
                 yield from self.authorise_again()
                 scan = new_scan()
                 steps = first_step(scan)

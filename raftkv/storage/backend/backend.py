@@ -97,6 +97,7 @@ class Backend:
         "before_commit",
         "commit_durations",
         "corrupted",
+        "defer_pins",
         "failed",
         "is_partially_applied",
         "recovered",
@@ -146,6 +147,8 @@ class Backend:
         self._pins = Pins()
         self.reject_pins = False
         """Set while open pins are being drained: `pin` and `begin_snapshot` raise TooManyPinsError."""
+        self.defer_pins = False
+        """Set while a defragmentation waits for open pins: readers that can wait should take no new one."""
         self._defragmentation: Defragmentation | None = None
         self.before_commit: Callable[[WriteTxn], None] | None = None
         """Called with each write transaction before its commit, to write what only a commit needs."""

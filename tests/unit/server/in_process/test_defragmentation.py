@@ -9,10 +9,12 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from raftkv.server.consensus import apply_queue
+from raftkv.server.maintenance import defragment
 from raftkv.state.apply import Kind
-from raftkv.state.mvcc import writer
+from raftkv.state.mvcc import scan, writer
 from raftkv.storage.backend import Backend, Defragmentation
-from tests.unit.server.in_process.support import InProcessMember, MakeCluster
+from tests.support.async_waiting import until
+from tests.unit.server.in_process.support import Api, InProcessMember, MakeCluster
 from tests.unit.storage.backend.test_defragmentation import everything
 
 
@@ -67,3 +69,24 @@ async def test_all_tables_are_equal_after_each_swap(make_cluster: MakeCluster, m
     await cluster.restart(member)
     await cluster.converged()
     assert [member.read_local(b"%02d" % number) for number in range(60)] == values
+
+
+async def test_a_long_read_that_starts_while_the_swap_waits_lets_it_go_first(
+    make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise overlapping reads keep a full store from being defragmented."""
+    monkeypatch.setattr(scan, "KEYS_PER_STEP", 5)
+    monkeypatch.setattr(defragment, "WAIT_FOR_READERS_S", 60)
+    member = await (await make_cluster(size=1).start()).leader()
+    await asyncio.gather(*(member.put(b"k%d" % number) for number in range(100)))
+    backend = member.node.backend
+    earlier_read = backend.pin()
+    defragmenting = asyncio.ensure_future(member.node.defragment())
+    await until(lambda: backend.defer_pins, "the swap waits")
+    call = Api(member).call("etcdserverpb.KV/Range", rpc_pb2.RangeRequest(key=b"k", range_end=b"l", serializable=True))
+    assert (call.status, backend.blocking_pin_count) == (None, 1)
+    await member.put(b"k meanwhile")
+    earlier_read.close()
+    await defragmenting
+    await until(lambda: call.status, "the read has finished")
+    assert len(rpc_pb2.RangeResponse.FromString(call.replies[0]).kvs) == 101

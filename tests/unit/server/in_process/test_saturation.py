@@ -36,7 +36,9 @@ async def test_writes_wait_for_a_watcher(member: InProcessMember, start_revision
     assert (member.node.scheduler.held_s > 0) == is_held
 
 
-async def test_a_client_does_not_pay_for_those_of_another_member(cluster: InProcessCluster, member: InProcessMember) -> None:
+async def test_a_client_does_not_pay_for_those_of_another_member(
+    cluster: InProcessCluster, member: InProcessMember
+) -> None:
     leader = await cluster.leader()
     watch(member, 1)
     for _ in range(5):
