@@ -414,7 +414,7 @@ class Node:
         self.history = HistoryMeter(self.scheduler, backend, store, config.quota_backend_bytes or sys.maxsize)
         self.quota_defragmenter = QuotaDefragmenter(backend, self.lifecycle, self.defragment, self.defragmenter.cancel)
         self.quota_compactor = QuotaCompactor(
-            self.history, store, self.quota, is_full, self.propose, self.quota_defragmenter.on_measured
+            self.history, store, self.quota, is_full, self.propose, self.quota_defragmenter.on_counted
         )
         self.history_forecast = HistoryForecast(self.history, backend, store, config.auto_compaction, clock)
         self._ticked.subscribe(self._limit_history, self.quota_defragmenter.on_tick)

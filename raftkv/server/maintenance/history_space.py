@@ -127,10 +127,10 @@ class QuotaCompactor:
         quota: Quota,
         has_alarm: Callable[[], bool],
         propose: Propose,
-        on_measured: Callable[[Space, int], None],
+        on_counted: Callable[[Space, Callable[[], Space], int], None],
     ) -> None:
-        """`on_measured` gets the space and the compact revision, between compactions."""
-        self._on_measured = on_measured
+        """`on_counted` is `QuotaDefragmenter.on_counted`. It is called between compactions."""
+        self._on_counted = on_counted
         self._meter = meter
         self._store = store
         self._quota = quota
@@ -154,29 +154,34 @@ class QuotaCompactor:
         is_known = meter.update() or meter.sizes.total_bytes > meter.quota_bytes // 4
         if not is_known or now < self._next_s or store.compaction.pending:
             return
-        if self._revision(now) or self._space().missing:
-            self._quota.measure()  # the open transaction may have freed enough
-        self._on_measured(self._space(), store.compacted_revision)
-        if revision := self._revision(now):
+        estimate = self._estimate()
+        self._on_counted(estimate, self._measure, store.compacted_revision)
+        if self._revision(estimate, now) and (revision := self._revision(self._measure(), now)):
             self._next_s = inf
             fields = {"revision": revision, "history_bytes": meter.sizes.total_bytes, "free_bytes": meter.free_bytes}
             request = rpc_pb2.CompactionRequest(revision=revision).SerializeToString()
             self._propose(Kind.COMPACT, request, self._on_result, fields)
 
-    def _space(self) -> Space:
+    def _measure(self) -> Space:
+        """Returns the real space. That takes a commit, so it only confirms what `_estimate` calls for."""
+        self._quota.measure()
+        return self._estimate()
+
+    def _estimate(self) -> Space:
+        """Returns the space with too little free: the open transaction counts high, and what it frees not at all."""
         quota_bytes, free_bytes = self._meter.quota_bytes, self._meter.free_bytes + self._quota.exempt_bytes
         missing_bytes = max(self._quota.disarm_bytes + 1 - free_bytes, 0) if self._has_alarm() else 0
         sizes = self._meter.sizes
         history_bytes = sizes.total_bytes and sizes.total_bytes + sizes.newest_tombstone_bytes
         return Space(quota_bytes, history_bytes / quota_bytes, free_bytes / quota_bytes, missing_bytes / quota_bytes)
 
-    def _revision(self, now: float) -> int:
+    def _revision(self, space: Space, now: float) -> int:
         """Returns the revision that frees `Space.to_compact`, or an older one that spares readers. 0 for none.
 
         If 500 frees enough, but 300 was current a minute ago and the newer half of the history starts at 400: 400.
         """
         sizes = self._meter.sizes
-        if not (wanted_bytes := int(self._space().to_compact * self._meter.quota_bytes)):
+        if not (wanted_bytes := int(space.to_compact * space.quota_bytes)):
             return 0
         recent_s = RECENT_IF_FULL_S if self._has_alarm() or self._meter.is_nearly_full else RECENT_S
         settled = max((revision for time_s, revision in self._recent if time_s <= now - recent_s), default=0)

@@ -54,18 +54,21 @@ class QuotaDefragmenter:
         self.obstacle = ""
         """Why a defragmentation that is due has not succeeded."""
 
-    def on_measured(self, space: Space, compacted: int) -> None:
-        """Starts a defragmentation if one is due."""
-        self._peak_usable = max(self._peak_usable, space.usable)
-        if not space.missing:
+    def on_counted(self, estimate: Space, measure: Callable[[], Space], compacted: int) -> None:
+        """Starts a defragmentation if one is due by the estimate, and then also by the measured space."""
+        self._peak_usable = max(self._peak_usable, estimate.usable)
+        if not estimate.missing:
             self._stuck_at = None
-        is_shrinking = space.free < MAX_FREE and MIN_STEP < space.usable < min(MAX_USABLE, self._peak_usable / 2)
-        is_stuck = space.missing > 0 and not space.to_compact and compacted != self._stuck_at
-        if not is_shrinking and not is_stuck:
+        if not self._is_due(estimate, compacted):
             self.obstacle = ""
-        elif monotonic() >= self._next_s:
+        elif monotonic() >= self._next_s and self._is_due(space := measure(), compacted):
             self._next_s = inf
             self._lifecycle.spawn(self._run(space, compacted))
+
+    def _is_due(self, space: Space, compacted: int) -> bool:
+        is_shrinking = space.free < MAX_FREE and MIN_STEP < space.usable < min(MAX_USABLE, self._peak_usable / 2)
+        is_stuck = space.missing > 0 and not space.to_compact and compacted != self._stuck_at
+        return is_shrinking or is_stuck
 
     def on_tick(self, _now: float) -> None:
         """Cancels the copy before writes, which grow the old file meanwhile, leave no disk space for another try."""

@@ -134,6 +134,15 @@ async def test_a_store_in_which_compaction_frees_pages_is_not_defragmented(store
     assert not store.defragmentations
 
 
+async def test_a_store_that_is_nearly_full_only_by_the_estimate_is_not_defragmented(store):
+    """The open transaction counts twice its size, so these values seem to take 97 % of the quota."""
+    for number in range(49):
+        await store.write({b"%d" % number: Random(number).randbytes(20_000)})
+    await store.ticks(5)
+    assert store.used < 0.6
+    assert not store.defragmentations
+
+
 @pytest.mark.slow
 async def test_a_store_full_of_live_data_is_not_defragmented_again_until_keys_are_deleted(store):
     await store.fill(lambda number: {b"%d/%d" % (each, number): bytes(1200) for each in range(3)})
