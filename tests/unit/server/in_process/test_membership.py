@@ -22,6 +22,7 @@ from raftkv.server.consensus.apply_queue import ApplyQueue
 from raftkv.server.errors import DataDirectoryMismatch, Forwarded, Removed
 from raftkv.server.maintenance.defragment import DefragmentRejected
 from raftkv.server.transport import links as links_module
+from raftkv.server.transport.snapshot_server import KEEP_LOG_S
 from raftkv.state.apply import Kind
 from raftkv.state.membership import (
     LearnerNotReady,
@@ -57,9 +58,9 @@ async def _leave_behind(cluster: InProcessCluster, lagging: InProcessMember) -> 
     for number in range(30):
         await other.apply(Kind.PUT, rpc_pb2.PutRequest(key=b"k%d" % number, value=b"x" * 5000, lease=7))
     behind = lagging.node.applier.index
-    for each in cluster.running:
-        if each is not lagging:
-            await until(lambda log=each.node.log: log.first_index() > behind + 1)  # type: ignore[misc]
+    logs = [each.node.log for each in cluster.running if each is not lagging]
+    # A member that was slow to start has got a snapshot, after which the leader keeps its log for a while.
+    await until(lambda: all(log.first_index() > behind + 1 for log in logs), patience_s=2 * KEEP_LOG_S)
 
 
 async def test_lagging_member_gets_snapshot(make_cluster: MakeCluster) -> None:
