@@ -6,15 +6,15 @@ remaining steps, and sends the response in chunks. The caller supplies a functio
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from raftkv.api.errors import Status, reject
 from raftkv.rpc.codes import Code
 from raftkv.scheduler import Signal
-from raftkv.server.maintenance.defragment import RETRY_S
 from raftkv.server.maintenance.list_budget import LARGE_BYTES, MAX_REPLY_BYTES
 
 if TYPE_CHECKING:
@@ -92,12 +92,17 @@ def first_step(scan: Scan) -> Steps[None]:
 
 
 def on_snapshot(backend: Backend, scan: Scan, steps: Steps[None]) -> Steps[None]:
-    """The remaining steps. Must start right after the first, so that the snapshot has the state that it read."""
+    """Run the remaining steps. Must start right after the first, so that the snapshot has the state that it read.
+
+    If the store is replaced meanwhile, it returns before `scan.is_done`, and the caller starts a new scan.
+    """
     if not scan.is_done:
-        with closing(backend.pin()) as pin, closing(steps):
+        with closing(backend.pin(blocks_swap=False)) as pin, closing(steps):
             scan.txn = pin.txn
-            yield
-            yield from steps
+            for _ in chain((None,), steps):
+                yield
+                if pin.is_closed:
+                    return
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,8 +125,8 @@ class LongRead:
     ) -> Job:
         """Continue `scan` right after its first step. `respond` gets the header and the chunks of the body.
 
-        If the budget is exhausted or the store is about to be swapped, what was read so far is dropped, and the read
-        waits without memory or a snapshot. Then `new_scan` reads the newest state. A delay keeps it linearizable.
+        If the budget is exhausted or the store is replaced, what was read so far is dropped, and the read waits
+        without memory or a snapshot. Then `new_scan` reads the newest state. A delay keeps it linearizable.
         """
         context, parts, expected_bytes = self.context, self.parts, scan.expected_bytes
         # A read that is long only because it counts many keys does not wait.
@@ -131,26 +136,21 @@ class LongRead:
             share = parts.budget.begin_small(expected_bytes or 1, self.call.flow)
         with ExitStack() as unless_sent:
             unless_sent.callback(share.close)
-            if not share.granted or (parts.backend.defer_pins and not scan.is_done):
-                steps.close()
-                del scan, steps
-                yield from wait_for(share)
-                while parts.backend.defer_pins:
-                    yield RETRY_S
-                yield from self.authorise_again()
-                scan = new_scan()
-                steps = first_step(scan)
-            chunks, started_s = [context.header_now()], parts.now()
-            with closing(on_snapshot(parts.backend, scan, steps)) as reading:
-                for _ in reading:
-                    yield None
-                    while (expected_bytes := scan.expected_bytes) > LARGE_BYTES and not share.grow_to(expected_bytes):
-                        yield from wait_for(share)
-                    if self.call.cancelled:  # inner calls, as for a lock, are not closed with the outer call
-                        return
-                    if scan.held_bytes > MAX_REPLY_BYTES:
-                        reject(self.call, _too_large(scan.held_bytes))
-                        return
+            must_restart = not share.granted
+            while True:
+                if must_restart:
+                    steps.close()
+                    del scan, steps
+                    yield from wait_for(share)
+                    yield from self.authorise_again()
+                    scan = new_scan()
+                    steps = first_step(scan)
+                chunks, started_s = [context.header_now()], parts.now()
+                if not (yield from self._read(scan, steps, share)):
+                    return
+                if scan.is_done:
+                    break
+                must_restart = True
             parts.slow_requests.note("reads", 1, parts.now() - started_s)
             if not self.is_still_permitted():
                 return
@@ -161,6 +161,20 @@ class LongRead:
             unless_sent.pop_all()
         self.note_sent(sum(map(len, chunks)), share)
         respond(chunks, share.release)
+
+    def _read(self, scan: Scan, steps: Steps[None], share: BudgetShare) -> Generator[Signal | float | None, None, bool]:
+        """Run `on_snapshot` within the budget. Returns False if the call has ended."""
+        with closing(on_snapshot(self.parts.backend, scan, steps)) as reading:
+            for _ in reading:
+                yield None
+                while (expected_bytes := scan.expected_bytes) > LARGE_BYTES and not share.grow_to(expected_bytes):
+                    yield from wait_for(share)
+                if self.call.cancelled:  # inner calls, as for a lock, are not closed with the outer call
+                    return False
+                if scan.held_bytes > MAX_REPLY_BYTES:
+                    reject(self.call, _too_large(scan.held_bytes))
+                    return False
+        return True
 
     def authorise_again(self) -> Job:
         """After a wait, in which permissions may have changed. A rejection ends the call, and with it the job."""

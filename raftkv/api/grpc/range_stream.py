@@ -162,9 +162,11 @@ class RangeStream:
 
     def _count(self, query: RangeQuery) -> Steps[int]:
         """This may pin a snapshot: how long it takes does not depend on the client."""
-        scan = self._scan(query)
-        yield from on_snapshot(self._parts.backend, scan, first_step(scan))
-        return scan.result().total
+        while True:
+            scan = self._scan(query)
+            yield from on_snapshot(self._parts.backend, scan, first_step(scan))
+            if scan.is_done:
+                return scan.result().total
 
     def _send(self, read: LongRead, fields: bytes, share: BudgetShare | None) -> bool:
         """Send encoded RangeResponse fields. Returns False if the client is not keeping up."""

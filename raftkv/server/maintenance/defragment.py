@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 WAIT_FOR_READERS_S: Final = 5.0
-"""How long the swap waits for long reads before it gives up. Meanwhile new ranges wait, and writes continue."""
+"""How long the swap waits for a moment without long reads, such as hashes, before it gives up. Writes continue."""
 RETRY_S: Final = 0.02
 PAUSED_READER_POLLS: Final = 3
 """Writers stay paused for this many times RETRY_S if a long read has started during the last round."""
@@ -148,16 +148,14 @@ class Defragmenter:
                 while not await self._try_swap(job):
                     if perf_counter() >= deadline_s:
                         raise DefragmentRejected("long reads are using the store; retry when they have finished")
-                    self._backend.defer_pins = True  # overlapping reads would never leave a gap
                     await asyncio.sleep(RETRY_S)
         finally:
-            self._backend.defer_pins = False
             if self._job is not None:
                 self._job = None
                 self._backend.abandon_defragment(job)
 
     async def _try_swap(self, job: Defragmentation) -> bool:
-        """False if long reads use the old store. Snapshot transfers continue without it."""
+        """False if long reads use the old store. Ranges and snapshot transfers do not count."""
         await self._catch_up(job)
         if self._backend.blocking_pin_count:
             return False

@@ -97,7 +97,6 @@ class Backend:
         "before_commit",
         "commit_durations",
         "corrupted",
-        "defer_pins",
         "failed",
         "is_partially_applied",
         "recovered",
@@ -147,8 +146,6 @@ class Backend:
         self._pins = Pins()
         self.reject_pins = False
         """Set while open pins are being drained: `pin` and `begin_snapshot` raise TooManyPinsError."""
-        self.defer_pins = False
-        """Set while a defragmentation waits for open pins: readers that can wait should take no new one."""
         self._defragmentation: Defragmentation | None = None
         self.before_commit: Callable[[WriteTxn], None] | None = None
         """Called with each write transaction before its commit, to write what only a commit needs."""
@@ -475,19 +472,16 @@ class Backend:
             read = self._read = self._open.begin()
         return read
 
-    def pin(self) -> ReadPin:
+    def pin(self, *, blocks_swap: bool = True) -> ReadPin:
         """Commits, and pins the newest state as a snapshot, for work done in steps.
 
         Raises TooManyPinsError at MAX_PINS, and while `reject_pins`.
         """
-        return self._pin(streaming=False)
-
-    def _pin(self, *, streaming: bool) -> ReadPin:
         if self.reject_pins:
             raise TooManyPinsError("the store is about to be replaced; retry later")
         self._pins.check_space()
         self.commit()
-        return self._pins.add(self._open.begin(), streaming=streaming)
+        return self._pins.add(self._open.begin(), blocks_swap=blocks_swap)
 
     @property
     def pin_count(self) -> int:
@@ -496,8 +490,7 @@ class Backend:
 
     @property
     def blocking_pin_count(self) -> int:
-        """Pins that `install` and `finish_defragment` must wait for. Snapshot readers do not count: they can continue
-        without their pins."""
+        """Pins that `install` and `finish_defragment` must wait for."""
         return self._pins.blocking_count
 
     # --- space ----------------------------------------------------------------------------------------------
@@ -617,7 +610,7 @@ class Backend:
         TooManyPinsError, also while `is_partially_applied`: wait for that first."""
         if self.is_partially_applied:
             raise TooManyPinsError("a large write is being applied; retry later")
-        pin = self._pin(streaming=True)
+        pin = self.pin(blocks_swap=False)
         try:
             metas = self._metas()
             consistent = environment.consistent_index(pin.txn, self.tables.meta)
@@ -723,7 +716,7 @@ class Backend:
             datadir.stage_next(self._directory, whole)
             # Snapshot readers continue with their own descriptors. Nothing writes to the old file after the environment
             # is closed, so its pages need no pin.
-            self._pins.close_streaming()
+            self._pins.close_for_swap()
             self._detach()
             datadir.finish_swap(self._directory, consistent)
             record = datadir.load_checkpoint(self._directory)

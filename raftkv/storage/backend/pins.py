@@ -18,17 +18,19 @@ MAX_PINS: Final = 1000
 class ReadPin:
     """One pinned snapshot. Close it soon, because LMDB reuses none of its pages until then."""
 
-    __slots__ = ("_on_close", "streaming", "txn")
+    __slots__ = ("_on_close", "blocks_swap", "is_closed", "txn")
 
-    def __init__(self, txn: ReadTxn, on_close: Callable[[ReadPin], None], *, streaming: bool) -> None:
+    def __init__(self, txn: ReadTxn, on_close: Callable[[ReadPin], None], *, blocks_swap: bool) -> None:
         self.txn = txn
-        self.streaming = streaming
-        """Whether it belongs to a SnapshotReader. That reads the file directly, so it needs no pin once the environment
-        is closed."""
+        self.blocks_swap = blocks_swap
+        """Otherwise it is closed when the store is replaced. A SnapshotReader then continues on the old file, and a
+        range starts again."""
+        self.is_closed = False
         self._on_close = on_close
 
     def close(self) -> None:
         """Closes `txn` and its cursors. Idempotent."""
+        self.is_closed = True
         self.txn.abort()
         self._on_close(self)
 
@@ -50,8 +52,8 @@ class Pins:
         if len(self._open) >= self.limit:
             raise TooManyPinsError(f"{self.limit} snapshots are already pinned")
 
-    def add(self, txn: ReadTxn, *, streaming: bool) -> ReadPin:
-        pin = ReadPin(txn, self._open.discard, streaming=streaming)
+    def add(self, txn: ReadTxn, *, blocks_swap: bool) -> ReadPin:
+        pin = ReadPin(txn, self._open.discard, blocks_swap=blocks_swap)
         self._open.add(pin)
         return pin
 
@@ -59,12 +61,11 @@ class Pins:
         """Call before closing the environment, which aborts all their transactions."""
         self._open.clear()
 
-    def close_streaming(self) -> None:
-        """Releases the pins of snapshot readers, which continue to read."""
-        for pin in [pin for pin in self._open if pin.streaming]:
+    def close_for_swap(self) -> None:
+        for pin in [pin for pin in self._open if not pin.blocks_swap]:
             pin.close()
 
     @property
     def blocking_count(self) -> int:
-        """Pins that read through the environment, so it cannot be closed yet."""
-        return sum(not pin.streaming for pin in self._open)
+        """Pins for which the environment must stay open."""
+        return sum(pin.blocks_swap for pin in self._open)

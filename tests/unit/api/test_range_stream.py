@@ -20,6 +20,7 @@ from raftkv.storage.backend.backend import MAX_PINS
 from tests.support.fakes import FakeCall
 from tests.unit.api.auth_support import BOTH, DENIED, READ, WRITE, Guarded
 from tests.unit.api.support import FakeNode, raw
+from tests.unit.storage.backend.test_defragmentation import defragment
 
 KEYS = [b"k%d" % digit for digit in range(9)]
 
@@ -83,6 +84,16 @@ def test_limited_stream_counts_the_remaining_keys(fake_node: FakeNode) -> None:
     last = call.chunks()[-1]
     assert (call.keys(), last.more, last.count, last.header.revision) == (KEYS[:4], True, 9, 10)
     assert call.finished
+
+
+def test_the_count_starts_again_if_the_store_is_replaced(fake_node: FakeNode) -> None:
+    backend, call = fake_node.backend, start_stream(fake_node, limit=1)
+    while not backend.pin_count:
+        fake_node.scheduler.run(max_steps=1)
+    defragment(backend)
+    fake_node.store.rebind(backend.tables)
+    fake_node.run_steps()
+    assert (call.keys(), call.chunks()[-1].count, call.finished) == (KEYS[:1], 9, True)
 
 
 def test_slow_client_causes_backpressure(fake_node: FakeNode) -> None:

@@ -9,7 +9,6 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from raftkv.server.consensus import apply_queue
-from raftkv.server.maintenance import defragment
 from raftkv.state.apply import Kind
 from raftkv.state.mvcc import scan, writer
 from raftkv.storage.backend import Backend, Defragmentation
@@ -71,22 +70,34 @@ async def test_all_tables_are_equal_after_each_swap(make_cluster: MakeCluster, m
     assert [member.read_local(b"%02d" % number) for number in range(60)] == values
 
 
-async def test_a_long_read_that_starts_while_the_swap_waits_lets_it_go_first(
-    make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
+ALL = {"key": b"k", "range_end": b"l", "serializable": True}
+
+
+@pytest.mark.parametrize(
+    ("method", "request_", "count_of"),
+    [
+        ("Range", rpc_pb2.RangeRequest(**ALL), lambda reply: len(rpc_pb2.RangeResponse.FromString(reply).kvs)),
+        (
+            "Txn",
+            rpc_pb2.TxnRequest(success=[{"request_range": ALL}]),
+            lambda reply: len(rpc_pb2.TxnResponse.FromString(reply).responses[0].response_range.kvs),
+        ),
+    ],
+    ids=["range", "txn"],
+)
+async def test_a_list_that_waits_with_its_snapshot_starts_again_after_the_swap(
+    make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch, method, request_, count_of
 ) -> None:
-    """Otherwise overlapping reads keep a full store from being defragmented."""
+    """Otherwise slow or overlapping lists keep a full store from being defragmented."""
     monkeypatch.setattr(scan, "KEYS_PER_STEP", 5)
-    monkeypatch.setattr(defragment, "WAIT_FOR_READERS_S", 60)
-    member = await (await make_cluster(size=1).start()).leader()
-    await asyncio.gather(*(member.put(b"k%d" % number) for number in range(100)))
-    backend = member.node.backend
-    earlier_read = backend.pin()
-    defragmenting = asyncio.ensure_future(member.node.defragment())
-    await until(lambda: backend.defer_pins, "the swap waits")
-    call = Api(member).call("etcdserverpb.KV/Range", rpc_pb2.RangeRequest(key=b"k", range_end=b"l", serializable=True))
-    assert (call.status, backend.blocking_pin_count) == (None, 1)
-    await member.put(b"k meanwhile")
-    earlier_read.close()
-    await defragmenting
-    await until(lambda: call.status, "the read has finished")
-    assert len(rpc_pb2.RangeResponse.FromString(call.replies[0]).kvs) == 101
+    member = await (await make_cluster("--max-list-bytes-in-flight=1048576", size=1).start()).leader()
+    await asyncio.gather(*(member.put(b"k%03d" % number, bytes(number // 50 * 50_000)) for number in range(100)))
+    budget, backend = member.node.list_budget, member.node.backend
+    slow_client = budget.acquire(1)
+    call = Api(member).call(f"etcdserverpb.KV/{method}", request_)
+    await until(lambda: budget.waiting and backend.pin_count, "the list waits for the budget")
+    await member.node.defragment()
+    await member.put(b"k after the swap")
+    slow_client.close()
+    await until(lambda: call.status, "the list has finished")
+    assert (count_of(call.replies[0]), backend.pin_count) == (101, 0)
