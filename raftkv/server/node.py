@@ -235,10 +235,15 @@ class Node:
     def _make_maintenance(self) -> None:
         config, backend, fail = self.config, self.backend, self.lifecycle.fail
         self.checkpoints = Checkpoints(
-            self.loop, backend, self._wal, self.durations.apply, self.log.first_needed_on_disk, fail
+            self.loop, backend, self.quota, self._wal, self.durations.apply, self.log.first_needed_on_disk, fail
         )
         self.compactor = Compactor(
-            self.scheduler, backend, self.store, config.compaction_batch_limit, config.compaction_sleep_interval_s
+            self.scheduler,
+            backend,
+            self.quota,
+            self.store,
+            config.compaction_batch_limit,
+            config.compaction_sleep_interval_s,
         )
         self.scrubber = Scrubber(
             self.scheduler,

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from raftkv.observability.histogram import Histogram
+    from raftkv.server.maintenance.quota import Quota
     from raftkv.storage.backend import Backend, Checkpoint
     from raftkv.storage.wal import Wal
 
@@ -47,6 +48,7 @@ class Checkpoints:
         "_loop",
         "_on_failed",
         "_paused",
+        "_quota",
         "_started",
         "_syncing",
         "_threads",
@@ -60,6 +62,7 @@ class Checkpoints:
         self,
         loop: asyncio.AbstractEventLoop,
         backend: Backend,
+        quota: Quota,
         wal: Wal,
         applied: Histogram,
         log_floor: Callable[[int], int],
@@ -69,6 +72,7 @@ class Checkpoints:
         not needed on disk; followers may need more than this member."""
         self._loop = loop
         self._backend = backend
+        self._quota = quota
         self._wal = wal
         self._applied = applied
         self._applied_s = applied.total
@@ -91,7 +95,7 @@ class Checkpoints:
     def on_tick(self, now: float) -> None:
         if self._paused or self._checkpoint is not None or self._backend.is_partially_applied:
             return
-        if not self._is_due(now - self._last_s):
+        if not self._is_due(now - self._last_s) and not self._quota.needs_checkpoint:
             return
         self._last_s = now
         self._applied_s = self._applied.total

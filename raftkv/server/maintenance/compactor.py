@@ -19,6 +19,7 @@ from raftkv.storage.backend import NoSpaceError
 
 if TYPE_CHECKING:
     from raftkv.scheduler import Job, Scheduler
+    from raftkv.server.maintenance.quota import Quota
     from raftkv.state.mvcc import Store
     from raftkv.storage.backend import Backend
 
@@ -26,7 +27,7 @@ _log = logging.getLogger(__name__)
 
 RETRY_S: Final = 1.0
 HELD_RETRY_S: Final = 0.01
-"""Retry interval while an entry that is applied in several steps holds the write transaction (`Backend.hold`)."""
+"""Retry interval while a long entry holds the write transaction (`Backend.hold`), or a checkpoint is needed."""
 IDLE_REQUESTS: Final = 2
 """Per batch."""
 STEP_EVENTS: Final = 125
@@ -37,8 +38,11 @@ PAGES_PER_EVENT: Final = 3
 
 
 class Compactor:
-    def __init__(self, scheduler: Scheduler, backend: Backend, store: Store, batch_events: int, pause_s: float) -> None:
+    def __init__(
+        self, scheduler: Scheduler, backend: Backend, quota: Quota, store: Store, batch_events: int, pause_s: float
+    ) -> None:
         self._backend = backend
+        self._quota = quota
         self._paused = False
         self._resumed = Signal()
         self._scheduler = scheduler
@@ -93,6 +97,9 @@ class Compactor:
             for _ in self.hashes.steps():  # in each round, because a newer compaction may have arrived
                 yield 0.0 if self._waiting else self._pause_s / HASH_STEPS_PER_PAUSE
                 yield from self._wait_for_store()
+            if self._quota.needs_checkpoint:  # scattered revisions each rewrite a page, faster than a disk syncs them
+                yield HELD_RETRY_S
+                continue
             events = min(left, STEP_EVENTS)
             try:
                 batch_s += self._delete(events)

@@ -89,6 +89,14 @@ class Quota:
         rejected_bytes = min(2 * self._rejected_bytes, self._limit_bytes // 2)
         return max(self._limit_bytes // DISARM_QUOTA_DIVISOR, rejected_bytes)
 
+    @property
+    def needs_checkpoint(self) -> bool:
+        """Whether rewritten pages could take the file far beyond the quota, into the disk space that a defragmentation
+        needs. Checkpoints let them be reused instead."""
+        if not self.is_tight or self._limit_bytes is None:
+            return False
+        return self._backend.rewritten_bytes > max(self._limit_bytes - self._backend.size_bytes, AHEAD_BYTES)
+
     def update(self) -> None:
         """After every commit."""
         if not self.disk_is_full:

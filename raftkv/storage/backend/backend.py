@@ -101,6 +101,7 @@ class Backend:
         "is_partially_applied",
         "recovered",
         "reject_pins",
+        "rewritten_bytes",
         "size_bytes",
         "tables",
         "waiting_snapshots",
@@ -146,6 +147,9 @@ class Backend:
         self._pins = Pins()
         self.reject_pins = False
         """Set while open pins are being drained: `pin` and `begin_snapshot` raise TooManyPinsError."""
+        self.rewritten_bytes = 0
+        """Of the pages that may have been copied since the last checkpoint began. Those that they replace can be reused
+        only after further checkpoints."""
         self._defragmentation: Defragmentation | None = None
         self.before_commit: Callable[[WriteTxn], None] | None = None
         """Called with each write transaction before its commit, to write what only a commit needs."""
@@ -510,7 +514,7 @@ class Backend:
         NoSpaceError. On a full disk, a transaction that outgrows its reservation kills the process.
         """
         self.check_batch(value_bytes, pages)
-        self._space.note(value_bytes, pages)
+        self._note(value_bytes, pages)
 
     def check_batch(self, value_bytes: int, pages: int) -> None:
         """Raises NoSpaceError if `reserve_batch` would."""
@@ -526,7 +530,11 @@ class Backend:
         """In the middle of a batch: reserves space for copies of more pages, and for more values. Raises
         NoSpaceError."""
         self._space.check(value_bytes, pages)
+        self._note(value_bytes, pages)
+
+    def _note(self, value_bytes: int, pages: int) -> None:
         self._space.note(value_bytes, pages)
+        self.rewritten_bytes += pages * self._page_size
 
     @property
     def disk_free_bytes(self) -> int:
@@ -578,6 +586,7 @@ class Backend:
         if self._durability.distrusted:
             raise BackendError(f"{self._directory}: the kernel failed to write pages to disk; restart this member")
         self.commit()
+        self.rewritten_bytes = 0
         if self.is_partially_applied or self.is_last_commit_durable:
             return None
         return self._new_checkpoint(clean=False)

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.api.http.member_page import describe
 from raftkv.pb import rpc_pb2
-from raftkv.server.maintenance import history_space, quota_defragmenter, space_watch
+from raftkv.server.maintenance import checkpoints, history_space, quota, quota_defragmenter, space_watch
 from raftkv.server.maintenance.quota import AHEAD_BYTES
 from raftkv.state.apply import NOSPACE, Kind
 from raftkv.storage.backend import Backend, Defragmentation
@@ -153,6 +153,29 @@ async def test_a_store_full_of_live_data_is_not_defragmented_again_until_keys_ar
     assert store.defragmentations == before
     await store.member.apply(Kind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=b"0", range_end=b"1"))
     await store.write({b"key": b"v"})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_tight", [True, False], ids=["tight disk", "large disk"])
+async def test_compaction_leaves_the_disk_space_that_a_defragmentation_needs(make_cluster, monkeypatch, is_tight):
+    set_free_disk(monkeypatch, (30 if is_tight else 3000) << 20)
+    monkeypatch.setattr(quota, "AHEAD_BYTES", 1 << 20)  # scaled down like the quota
+    for name in ("INTERVAL_S", "MAX_INTERVAL_S", "APPLIED_S"):
+        monkeypatch.setattr(checkpoints, name, 600)
+    store = Store((await make_cluster(f"--quota-backend-bytes={20 << 20}", size=1).start()).members[0])
+    node = store.node
+    for number in range(100):  # each page has a key that stays, and one that is deleted
+        keys = [key % (number, each) for each in range(40) for key in (b"a%d/%d", b"b%d/%d")]
+        await store.write({key: Random(0).randbytes(1800) for key in keys})
+    revision, _ = await store.member.apply(Kind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=b"b", range_end=b"c"))
+    await node.defragment()
+    await store.ticks(2)
+    before = node.checkpoints.durations.count
+    await store.member.apply(Kind.COMPACT, rpc_pb2.CompactionRequest(revision=revision))
+    await until(lambda: not node.store.compaction.pending)
+    node.quota.measure()
+    assert (node.backend.size_bytes < 25 << 20) == is_tight
+    assert (node.checkpoints.durations.count > before) == is_tight
 
 
 @pytest.mark.slow

@@ -31,11 +31,11 @@ class Checkpoint:
 
 
 class Harness:
-    """Acts as the backend and the WAL."""
+    """Acts as the backend, the quota and the WAL."""
 
     def __init__(self) -> None:
         self.durable_index = 100
-        self.nothing_new = False
+        self.nothing_new = self.needs_checkpoint = False
         self.is_last_commit_durable = True
         self.is_partially_applied = False
         self.started: list[Checkpoint] = []
@@ -45,6 +45,7 @@ class Harness:
         self.applied = Histogram((1.0,))
         self.checkpoints = Checkpoints(
             asyncio.get_running_loop(),
+            self,  # type: ignore[arg-type]
             self,  # type: ignore[arg-type]
             self,  # type: ignore[arg-type]
             self.applied,

@@ -16,7 +16,7 @@ PAUSE_S = 0.01
 
 
 class Harness:
-    """Acts as the store and the backend, with `steps_left` steps left to delete."""
+    """Acts as the store, the quota and the backend, with `steps_left` steps left to delete."""
 
     def __init__(self, batch_events: int = EVENTS_PER_STEP) -> None:
         self.loop = FakeLoop()
@@ -26,7 +26,7 @@ class Harness:
         self.steps_left = 0
         self.done = self.puts = self.deletions = self.ranges = 0
         self.no_space = False
-        self.is_held = False
+        self.is_held = self.needs_checkpoint = False
         self.failure: Exception | None = None
         self.fatal: list[Exception] = []
         self.reserved: list[tuple[int, int]] = []
@@ -34,7 +34,7 @@ class Harness:
         self.commits = 0
         self.poisoned: list[Exception] = []
         this: Any = self
-        self.compactor = Compactor(Scheduler(this.loop, self.fatal.append), this, this, batch_events, PAUSE_S)
+        self.compactor = Compactor(Scheduler(this.loop, self.fatal.append), this, this, this, batch_events, PAUSE_S)
 
     @property
     def pending(self) -> bool:
@@ -89,6 +89,16 @@ def test_a_batch_is_deleted_in_short_steps_with_one_pause() -> None:
     assert [pages // PAGES_PER_EVENT for _, pages in harness.reserved] == [STEP_EVENTS, STEP_EVENTS, 1]
     harness.loop.advance(PAUSE_S)
     assert harness.done == 6
+
+
+def test_it_waits_while_a_checkpoint_is_needed(harness: Harness) -> None:
+    harness.steps_left, harness.needs_checkpoint = 1, True
+    harness.compactor.wake()
+    harness.loop.advance(1.0)
+    assert harness.done == 0
+    harness.needs_checkpoint = False
+    harness.loop.advance(1.0)
+    assert harness.done == 1
 
 
 def test_repeated_wake_does_not_duplicate_work(harness: Harness) -> None:
