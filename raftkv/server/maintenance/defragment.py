@@ -63,7 +63,7 @@ class Rebindable(Protocol):
 
 
 class DefragmentRejected(NodeError):
-    """A defragmentation is in progress already, long reads kept the old store open, or the member is stopping."""
+    """A snapshot is being installed, long reads kept the old store open, or the member is stopping."""
 
 
 class Defragmenter:
@@ -99,8 +99,7 @@ class Defragmenter:
     async def run(self, *, converts: bool = False) -> None:
         """`converts`: a store of an earlier format gets the current one. Raises DefragmentRejected, NoSpaceError,
         BackendError or OSError; the store is then as it was."""
-        if self._running:
-            raise DefragmentRejected("defragmentation is already in progress")
+        await self.settled()  # concurrent calls take turns, as in etcd
         if self._swap_lock.locked():
             raise DefragmentRejected("a snapshot is being installed, so the store needs no defragmentation")
         self._running = True

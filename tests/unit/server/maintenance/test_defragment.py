@@ -195,13 +195,9 @@ async def test_swap_does_not_wait_for_snapshot_transfer(harness: Harness, monkey
     snapshot.close()
 
 
-async def test_concurrent_defragmentation_is_rejected(harness: Harness) -> None:
-    first = asyncio.ensure_future(harness.defragmenter.run())
-    await asyncio.sleep(0)
-    with pytest.raises(DefragmentRejected, match="in progress"):
-        await harness.defragmenter.run()
-    await first
-    assert harness.log == ["pause", "settled", "rebind", "resume"]
+async def test_concurrent_defragmentations_take_turns(harness: Harness) -> None:
+    await asyncio.gather(*(harness.defragmenter.run() for _ in range(3)))
+    assert harness.log == ["pause", "settled", "rebind", "resume"] * 3
     harness.assert_usable()
 
 
