@@ -417,7 +417,7 @@ class Node:
             plan = make_plan(config.auto_compaction, partial(revision_by_age, backend, store))
             self._ticked.subscribe(AutoCompactor(plan, store, lambda: self.is_leader, is_full, self.propose).on_tick)
         self.history = HistoryMeter(self.scheduler, backend, store, config.quota_backend_bytes or sys.maxsize)
-        self.quota_defragmenter = QuotaDefragmenter(backend, self.lifecycle, self.defragment, self.defragmenter.cancel)
+        self.quota_defragmenter = QuotaDefragmenter(backend, store, self.lifecycle, self.defragmenter, self.defragment)
         self.quota_compactor = QuotaCompactor(
             self.history, store, self.quota, is_full, self.propose, self.quota_defragmenter.on_counted
         )

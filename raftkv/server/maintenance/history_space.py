@@ -127,7 +127,7 @@ class QuotaCompactor:
         quota: Quota,
         has_alarm: Callable[[], bool],
         propose: Propose,
-        on_counted: Callable[[Space, Callable[[], Space], int], None],
+        on_counted: Callable[[Space, Callable[[], Space]], None],
     ) -> None:
         """`on_counted` is `QuotaDefragmenter.on_counted`. It is called between compactions."""
         self._on_counted = on_counted
@@ -155,7 +155,7 @@ class QuotaCompactor:
         if not is_known or now < self._next_s or store.compaction.pending:
             return
         estimate = self._estimate()
-        self._on_counted(estimate, self._measure, store.compacted_revision)
+        self._on_counted(estimate, self._measure)
         if self._revision(estimate, now) and (revision := self._revision(self._measure(), now)):
             self._next_s = inf
             fields = {"revision": revision, "history_bytes": meter.sizes.total_bytes, "free_bytes": meter.free_bytes}

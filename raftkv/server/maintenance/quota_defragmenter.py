@@ -1,13 +1,15 @@
 """With --auto-compaction-on-quota, defragments a nearly full store in which compaction has little left to free.
 
 Small revisions share their pages with live ones, so compacting them leaves holes instead of free pages. Only a
-defragmentation tells holes from live data. So it is repeated only when the usable space has halved, or under the alarm.
+defragmentation tells holes from live data. So it is repeated only when the usable space has halved, or under the alarm
+when enough was compacted since.
 """
 
 from __future__ import annotations
 
 import logging
 from math import inf
+from mmap import PAGESIZE
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
@@ -21,7 +23,9 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from raftkv.server.lifecycle import Lifecycle
+    from raftkv.server.maintenance.defragment import Defragmenter
     from raftkv.server.maintenance.history_space import Space
+    from raftkv.state.mvcc import Store
     from raftkv.storage.backend import Backend
 
 _log = logging.getLogger(__name__)
@@ -37,49 +41,53 @@ class QuotaDefragmenter:
     def __init__(
         self,
         backend: Backend,
+        store: Store,
         lifecycle: Lifecycle,
+        defragmenter: Defragmenter,
         defragment: Callable[[], Awaitable[None]],
-        cancel: Callable[[], None],
     ) -> None:
         self._backend = backend
+        self._store = store
         self._lifecycle = lifecycle
+        self._defragmenter = defragmenter
         self._defragment = defragment
-        self._cancel = cancel
         self._peak_usable = 1.0
         """Since the last defragmentation."""
-        self._stuck_at: int | None = None
-        """The compact revision at which it has defragmented under this alarm."""
+        self._removed = -inf
+        """How many revisions compaction had removed at the last defragmentation under this alarm."""
         self._next_s = 0.0
         self._max_file_bytes = inf
         self.obstacle = ""
         """Why a defragmentation that is due has not succeeded."""
 
-    def on_counted(self, estimate: Space, measure: Callable[[], Space], compacted: int) -> None:
+    def on_counted(self, estimate: Space, measure: Callable[[], Space]) -> None:
         """Starts a defragmentation if one is due by the estimate, and then also by the measured space."""
         self._peak_usable = max(self._peak_usable, estimate.usable)
         if not estimate.missing:
-            self._stuck_at = None
-        if not self._is_due(estimate, compacted):
+            self._removed = -inf
+        if not self._is_due(estimate):
             self.obstacle = ""
-        elif monotonic() >= self._next_s and self._is_due(space := measure(), compacted):
+        elif monotonic() >= self._next_s and not self._defragmenter.running and self._is_due(space := measure()):
             self._next_s = inf
-            self._lifecycle.spawn(self._run(space, compacted))
+            self._lifecycle.spawn(self._run(space))
 
-    def _is_due(self, space: Space, compacted: int) -> bool:
-        is_shrinking = space.free < MAX_FREE and MIN_STEP < space.usable < min(MAX_USABLE, self._peak_usable / 2)
-        is_stuck = space.missing > 0 and not space.to_compact and compacted != self._stuck_at
-        return is_shrinking or is_stuck
+    def _is_due(self, space: Space) -> bool:
+        if space.missing:
+            max_holes = (self._store.compaction.removed - self._removed) * PAGESIZE / space.quota_bytes
+            return not space.to_compact and max_holes > space.missing
+        is_shrinking = MIN_STEP < space.usable < min(MAX_USABLE, self._peak_usable / 2)
+        return is_shrinking and space.free < MAX_FREE and self._store.compacted_revision > 0
 
     def on_tick(self, _now: float) -> None:
         """Cancels the copy before writes, which grow the old file meanwhile, leave no disk space for another try."""
         if self._backend.size_bytes > self._max_file_bytes:
-            self._cancel()
+            self._defragmenter.cancel()
 
-    async def _run(self, space: Space, compacted: int) -> None:
-        started_s = monotonic()
+    async def _run(self, space: Space) -> None:
+        started_s, removed = monotonic(), self._store.compaction.removed
         obstacle = await self._try(space)
         if not obstacle:
-            self._peak_usable, self._stuck_at = 0.0, compacted if space.missing else None
+            self._peak_usable, self._removed = 0.0, removed if space.missing else -inf
         elif obstacle != self.obstacle:
             _log.warning("automatic defragmentation failed", extra={"kv": {"error": obstacle}})
         self.obstacle = obstacle

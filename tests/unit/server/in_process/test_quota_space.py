@@ -144,12 +144,16 @@ async def test_a_store_that_is_nearly_full_only_by_the_estimate_is_not_defragmen
 
 
 @pytest.mark.slow
-async def test_a_store_full_of_live_data_is_not_defragmented_again_until_keys_are_deleted(store):
+async def test_a_store_full_of_live_data_is_not_defragmented_again_until_enough_is_deleted(store):
     await store.fill(lambda number: {b"%d/%d" % (each, number): bytes(1200) for each in range(3)})
     await until(lambda: store.defragmentations)
     await store.ticks(20)
     before = store.defragmentations
-    await store.ticks(20)
+    for each in range(5):
+        delete = rpc_pb2.DeleteRangeRequest(key=b"0/%d" % each)
+        revision, _ = await store.member.apply(Kind.DELETE_RANGE, delete)
+        await store.member.apply(Kind.COMPACT, rpc_pb2.CompactionRequest(revision=revision))
+        await store.ticks(5)
     assert store.defragmentations == before
     await store.member.apply(Kind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=b"0", range_end=b"1"))
     await store.write({b"key": b"v"})
