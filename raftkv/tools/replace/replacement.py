@@ -26,13 +26,26 @@ _TRANSIENT: Final = (_UNHEALTHY, _CANNOT_PROMOTE, "not enough started members")
 
 
 def swap_members(client: Client, plan: Plan, notify: Callable[[str], None]) -> int:
-    """Remove the old member and add the new one as a learner. Returns the new member's id. Raises EtcdError."""
+    """Remove the old member and add the new one as a learner. Returns the new member's id. Raises EtcdError.
+
+    A member with --replace-lost-member may take either step first.
+    """
     if (old := plan.old) is not None:
-        _retry_while_unhealthy(lambda: client.members.remove(old.id))
+        try:
+            _retry_while_unhealthy(lambda: client.members.remove(old.id))
+        except EtcdError as rejection:
+            if "member not found" not in str(rejection):
+                raise
         notify(f"{old.name} ({old.id:x}) was removed.")
     if plan.new is not None:
         return plan.new.id
-    new = _retry_while_unhealthy(lambda: client.members.add(str(plan.url), learner=True))
+    try:
+        new = _retry_while_unhealthy(lambda: client.members.add(str(plan.url), learner=True))
+    except EtcdError:
+        added = [each for each in client.members.list() if str(plan.url) in each.peer_urls]
+        if not added:
+            raise
+        (new,) = added
     notify(f"{plan.name} ({new.id:x}) was added as a learner.")
     return new.id
 

@@ -10,8 +10,12 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client
+from raftkv.config.urls import Url
 from raftkv.observability.health.commands import Caller, Commands, Supervisor
+from raftkv.observability.health.view import MemberView
+from raftkv.pb import rpc_pb2
 from raftkv.tools.replace import replacement
+from raftkv.tools.replace.plan import Plan
 from tests.support.cli import run_cli
 from tests.support.cluster import Cluster
 from tests.support.processes import RAFTKV, Server, clean_environment, free_port
@@ -42,6 +46,18 @@ def test_the_leader_may_promote_the_learner_first(member: Server, monkeypatch: p
         monkeypatch.setattr(client.members, "list", lambda: lists.pop(0))
         replacement.promote_when_ready(client, voter.id, "m", 60, Commands(Supervisor(), Caller()), print)
     assert not lists
+
+
+def test_the_lost_member_may_take_both_steps_first(member: Server) -> None:
+    """With --replace-lost-member, after the command has made its plan."""
+    url = Url.parse(f"http://127.0.0.1:{free_port()}")
+    removed = MemberView(rpc_pb2.Member(ID=1, name="m"), None, "", is_connected=False)
+    with Client(member.endpoint) as client:
+        added = client.members.add(str(url), learner=True)
+        try:
+            assert replacement.swap_members(client, Plan(None, removed, None, "m", url), print) == added.id
+        finally:
+            client.members.remove(added.id)
 
 
 @pytest.mark.slow
