@@ -348,6 +348,7 @@ def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) ->
         leader_priority=take("leader-priority"),
         max_learners=take("max-learners"),
         learner_auto_promote=take("learner-auto-promote"),
+        replace_lost_member=take("replace-lost-member"),
         raft_read_timeout_s=seconds("raft-read-timeout"),
         raft_write_timeout_s=seconds("raft-write-timeout"),
         auto_compaction=take("auto-compaction"),

@@ -203,6 +203,7 @@ class Config:
     leader_priority: int
     max_learners: int
     learner_auto_promote: bool
+    replace_lost_member: bool
     raft_read_timeout_s: float
     raft_write_timeout_s: float
 

@@ -42,6 +42,7 @@ PLAIN: Final = (
     "leader-priority",
     "max-learners",
     "learner-auto-promote",
+    "replace-lost-member",
     "auto-compaction-mode",
     "auto-compaction-retention",
     "auto-compaction-on-quota",

@@ -379,8 +379,8 @@ Global___ProbedLinks: _TypeAlias = ProbedLinks  # noqa: Y015
 
 @_typing.final
 class MembersRequest(_message.Message):
-    """Members: the cluster as the responding member knows it. The only method that needs no cluster id, because a joining
-    member learns the id from it.
+    """Members: the cluster as the responding member knows it. It needs no cluster id, because a joining member learns the
+    id from it.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -410,14 +410,22 @@ class MembersResponse(_message.Message):
     REMOVED_FIELD_NUMBER: _builtins.int
     LEADER_FIELD_NUMBER: _builtins.int
     COMMITTED_FIELD_NUMBER: _builtins.int
+    MET_FIELD_NUMBER: _builtins.int
+    TOKEN_ID_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.int
     leader: _builtins.int
     committed: _builtins.int
     """Nonzero if the responding member has a Raft log, and not just a bootstrap configuration."""
+    token_id: _builtins.int
+    """Derived from the responding member's --initial-cluster-token. Absent from earlier releases."""
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___MemberRecord]: ...
     @_builtins.property
     def removed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def met(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The members whose data directory the responding member has seen, published or not. Absent from earlier releases."""
+
     def __init__(
         self,
         *,
@@ -426,14 +434,58 @@ class MembersResponse(_message.Message):
         removed: _abc.Iterable[_builtins.int] | None = ...,
         leader: _builtins.int = ...,
         committed: _builtins.int = ...,
+        met: _abc.Iterable[_builtins.int] | None = ...,
+        token_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "committed", b"committed", "leader", b"leader", "members", b"members", "removed", b"removed"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "committed", b"committed", "leader", b"leader", "members", b"members", "met", b"met", "removed", b"removed", "token_id", b"token_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MembersResponse: _TypeAlias = MembersResponse  # noqa: Y015
+
+@_typing.final
+class ReplaceRequest(_message.Message):
+    """Replace: remove a member that has lost its data, and add a learner in its place. The caller has no member id yet."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    LOST_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.int
+    @_builtins.property
+    def lost(self) -> Global___MemberRecord:
+        """Its id and peer URLs, and whether the new member stays a learner."""
+
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.int = ...,
+        lost: Global___MemberRecord | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["lost", b"lost"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "lost", b"lost"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReplaceRequest: _TypeAlias = ReplaceRequest  # noqa: Y015
+
+@_typing.final
+class ReplaceResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReplaceResponse: _TypeAlias = ReplaceResponse  # noqa: Y015
 
 @_typing.final
 class ForwardRequest(_message.Message):

@@ -37,6 +37,7 @@ from raftkv.server.cluster.peer_manager import PeerManager
 from raftkv.server.cluster.promotions import Promotions
 from raftkv.server.cluster.publish import Publisher
 from raftkv.server.cluster.reconfiguration import Reconfiguration
+from raftkv.server.cluster.replacements import Replacements
 from raftkv.server.cluster.snapshot_installer import Installer
 from raftkv.server.conditions import Allowed, Condition, Conditions
 from raftkv.server.consensus import apply_queue
@@ -149,7 +150,7 @@ class Node:
         self._make_maintenance()
         self._make_peer_manager(booted, to_peers)
         self._make_comparisons()
-        self._make_cluster(status_of)
+        self._make_cluster(status_of, to_peers)
         self._make_space_watch()
         self._make_auto_compaction()
         self._make_disk_stall()
@@ -337,7 +338,7 @@ class Node:
     def _forbids_repair(self) -> str:
         return record_lost_vote(self.config.data_dir) if self.config.auto_repair else "--auto-repair is off"
 
-    def _make_cluster(self, status_of: Callable[[Exception], Status]) -> None:
+    def _make_cluster(self, status_of: Callable[[Exception], Status], tls: Tls | None) -> None:
         """Membership changes, and calls that only the leader can serve."""
         config, raft, links = self.config, self.raft, self.peer_manager.links
         self.reconfiguration = Reconfiguration(
@@ -361,6 +362,15 @@ class Node:
             self.promotions,
             status_of,
             timeout_s=config.request_timeout_s,
+        )
+        self.replacements = Replacements(
+            raft,
+            self.peer_manager,
+            self.reconfiguration,
+            self.leader_calls,
+            lambda member_id, since_s: self.peer_service.has_heard_since(member_id, since_s),
+            status_of,
+            tls,
         )
         self._leader_changes = LeaderChanges(
             raft,
@@ -479,6 +489,7 @@ class Node:
             self._histories,
             self.content_checks,
             self.leader_calls,
+            self.replacements,
             partial(self._describe, advertised_console_url(self.config)),
         )
         self.peer_service = PeerService(peer_manager, self.inbox, peer_manager.snapshots)
@@ -593,6 +604,7 @@ class Node:
         self.compactor.wake()
         self._lost_history.check()
         await self._publish()
+        await self.replacements.await_promotion()
         while Condition.SALVAGED in self.conditions:
             await asyncio.wait((self.stopped,), timeout=self.config.heartbeat_interval_ms / 1000)
             if self.stopped.done():

@@ -34,6 +34,8 @@ class MemberPaths:
         self.repairs = member / "repairs"
         self.diverged = member / "diverged"
         self.conflict = member / "conflict"
+        self.replacing = member / "replacing"
+        """The request of --replace-lost-member, until the new member has its WAL."""
         self.forced = member / "forced"
         """--force-new-cluster was applied. Not a record in the store, because a snapshot may replace the store."""
 

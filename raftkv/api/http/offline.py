@@ -1,4 +1,4 @@
-"""The pages of a member that is verifying or repairing its data, and so has no store to serve.
+"""The pages of a member that is verifying or repairing its data, or waits without any, and so has no store to serve.
 
 It is alive, so that no supervisor interrupts the repair, and it is not ready.
 """
@@ -9,6 +9,7 @@ import json
 from typing import TYPE_CHECKING
 
 from raftkv.api.http.request import JSON, TEXT
+from raftkv.observability.health.view import WAITING
 from raftkv.observability.metrics.exposition import CONTENT_TYPE, Exposition, Reader
 from raftkv.observability.metrics.raftkv_families import OWN_FAMILIES
 
@@ -35,7 +36,8 @@ def serve_offline(startup: Startup, exchange: HttpExchange) -> None:
     if path == "/livez" or path.startswith("/livez/"):
         exchange.respond(200, TEXT, b"ok\n")
     elif path == "/readyz" or path.startswith("/readyz/"):
-        exchange.respond(503, TEXT, f"[-]data_corruption failed: {activity}\n".encode())
+        check = "linearizable_read" if activity.startswith(WAITING) else "data_corruption"
+        exchange.respond(503, TEXT, f"[-]{check} failed: {activity}\n".encode())
     elif path == "/health":
         exchange.respond(503, TEXT, _json({"health": "false", "reason": activity}))
     elif path == "/metrics":

@@ -73,6 +73,14 @@ CLUSTERING: Final = (
         "so set it on all members. raftkv only.",
     ),
     Setting(
+        "replace-lost-member",
+        BOOL,
+        "false",
+        Group.CLUSTER,
+        "If the data directory is empty although the cluster knows this member, rejoin under a new id: the old one is "
+        "removed, and a learner is added and promoted. A new cluster then waits for all of its members. raftkv only.",
+    ),
+    Setting(
         "v2-deprecation",
         STRING,
         "write-only",

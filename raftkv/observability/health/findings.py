@@ -34,7 +34,7 @@ from raftkv.observability.health.readings import (
     sync_p99_s,
     version_of,
 )
-from raftkv.observability.health.view import OLDER_RELEASE, Outage
+from raftkv.observability.health.view import OLDER_RELEASE, WAITING, Outage
 
 if TYPE_CHECKING:
     from raftkv.observability.health.view import ClusterView, MemberView, Report
@@ -466,6 +466,9 @@ def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> F
             "",
             name,
         )
+    if Outage.WAITING in member.outage:
+        reason, _, remedy = member.error[member.error.find(WAITING) :].partition(". ")
+        return Finding(Level.ATTENTION, f"{name} is {reason}.", remedy and f"{remedy}.", "", name)
     if _fails_with_tls(member):
         return Finding(
             Level.ATTENTION,

@@ -132,9 +132,10 @@ def _reject_known(config: Config, initial: InitialCluster, response: peer_pb2.Me
 def _replacement_hint(config: Config, own_id: int) -> str:
     urls = ",".join(str(url) for url in config.initial_advertise_peer_urls)
     return (
-        "If this is the wrong data directory, correct --data-dir. If its data is lost, replace the member: "
-        f"raftkv member remove {own_id:x}; raftkv member add {config.name} --peer-urls={urls}; then start it with an "
-        "empty data directory and --initial-cluster-state=existing"
+        "If this is the wrong data directory, correct --data-dir. If its data is lost, start it with "
+        f"--replace-lost-member, or replace the member: raftkv member remove {own_id:x}; raftkv member add "
+        f"{config.name} --peer-urls={urls}; then start it with an empty data directory and "
+        "--initial-cluster-state=existing"
     )
 
 
@@ -175,7 +176,7 @@ async def _join(config: Config, tls: Tls | None) -> InitialCluster:
 
 def _match(config: Config, response: peer_pb2.MembersResponse) -> InitialCluster:
     """The settings must name the same members as the cluster. The ids are those of the cluster. Resolves host names."""
-    found = {name: _member_at(urls, response.members) for name, urls in config.initial_cluster.items()}
+    found = {name: member_at(urls, response.members) for name, urls in config.initial_cluster.items()}
     own = found[config.name]
     ids = sorted(0 if each is None else each.ID for each in found.values())
     if own is None or ids != sorted(each.ID for each in response.members):
@@ -190,13 +191,18 @@ def _match(config: Config, response: peer_pb2.MembersResponse) -> InitialCluster
             f"member {own.ID:x} has already joined with a different data directory",
             _replacement_hint(config, own.ID),
         )
+    return joining(own.ID, response)
+
+
+def joining(own_id: int, response: peer_pb2.MembersResponse) -> InitialCluster:
+    """For a member that the response lists."""
     members = sorted(
         (Member.from_bytes(each.SerializeToString()) for each in response.members), key=lambda each: each.id
     )
-    return InitialCluster(own.ID, response.cluster_id, tuple(members), tuple(sorted(response.removed)), joins=True)
+    return InitialCluster(own_id, response.cluster_id, tuple(members), tuple(sorted(response.removed)), joins=True)
 
 
-def _member_at(urls: Collection[Url], members: Collection[peer_pb2.MemberRecord]) -> peer_pb2.MemberRecord | None:
+def member_at(urls: Collection[Url], members: Collection[peer_pb2.MemberRecord]) -> peer_pb2.MemberRecord | None:
     """As in etcd, a host name and its address are equivalent."""
     texts = {str(url) for url in urls}
     for each in members:

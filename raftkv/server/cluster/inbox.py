@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from raftkv.server.cluster.leader_calls import LeaderCalls
     from raftkv.server.cluster.peer_manager import PeerManager
     from raftkv.server.cluster.reconfiguration import Reconfiguration
+    from raftkv.server.cluster.replacements import Replacements
     from raftkv.server.cluster.snapshot_installer import Installer
     from raftkv.server.consensus.log_writer import LogWriter
     from raftkv.server.consensus.raft_node import RaftNode
@@ -80,6 +81,7 @@ class Inbox:
         histories: Histories,
         content_checks: ContentChecks,
         leader_calls: LeaderCalls,
+        replacements: Replacements,
         describe: Callable[[], peer_pb2.ProbeResponse],
     ) -> None:
         """`describe` returns the fields of a probe response that do not come from Raft."""
@@ -92,6 +94,7 @@ class Inbox:
         self._histories = histories
         self._content_checks = content_checks
         self._leader_calls = leader_calls
+        self._replacements = replacements
         self._describe = describe
 
     def on_peer_message(self, message: Message) -> None:
@@ -141,6 +144,9 @@ class Inbox:
 
     def on_forwarded(self, call: Call, request: peer_pb2.ForwardRequest) -> None:
         self._leader_calls.on_forwarded(call, request)
+
+    def on_replace(self, call: Call, request: peer_pb2.ReplaceRequest) -> None:
+        self._replacements.on_request(call, request)
 
     def state_hashes(self, first: int, last: int) -> peer_pb2.StateHashesResponse:
         return self._divergence.state_hashes(first, last)

@@ -6,11 +6,14 @@ Incoming messages are dispatched by `inbox`.
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2
 from raftkv.raft import NOBODY, MessageType
 from raftkv.raft.codec import encode_conf_state
+from raftkv.rpc.codes import RpcError
+from raftkv.server.bootstrap.initial_cluster import fetch_members
 from raftkv.server.cluster.first_election import FirstElection
 from raftkv.server.cluster.own_removal import OwnRemoval
 from raftkv.server.errors import DataDirectoryMismatch, Removed
@@ -27,10 +30,12 @@ from raftkv.server.transport import (
     SnapshotServer,
 )
 from raftkv.server.transport.protocol import TEXT_REMOVED
+from raftkv.state.membership import successor_id, token_id
 from raftkv.system.member_paths import MemberPaths
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+    from pathlib import Path
 
     from raftkv.config import Config
     from raftkv.observability.histogram import Histogram
@@ -57,6 +62,7 @@ class PeerManager:
         self._lifecycle = lifecycle
         self._rawnode = raft.core
         self._config = config
+        self._tls = tls
         self._applier = booted.applier
         self._log_in_memory = booted.storage
         self.identity = Identity(booted.cluster_id, booted.member_id, booted.data_id)
@@ -168,7 +174,7 @@ class PeerManager:
         if isinstance(rejection, RejectedAsRemoved) and self.own_removal.in_flight:
             self.own_removal.on_rejected(peer_id)
         elif isinstance(rejection, RejectedAsRemoved):
-            self._lifecycle.end(removed(self.identity.member_id))
+            self._lifecycle.spawn(self._end_as_removed(self.links.get(peer_id)))
         elif isinstance(rejection, RejectedWithOtherData):
             self._lifecycle.end(data_directory_mismatch(self.identity.member_id))
         elif self._may_log_rejection(peer_id):
@@ -179,6 +185,16 @@ class PeerManager:
                 )
             fields = {"peer": f"{peer_id:x}", "reason": str(rejection), "hint": hint}
             _log.error("connection rejected by peer", extra={"kv": fields})
+
+    async def _end_as_removed(self, link: Link | None) -> None:
+        """Only the peer knows whether an operator has removed this member, or an empty one has taken its place."""
+        own_id, known = self.identity.member_id, set[int]()
+        if link is not None:
+            with suppress(RpcError):
+                response = await fetch_members(link.url, tls=self._tls)
+                known = {*response.removed, *(each.ID for each in response.members)}
+        new_ids = known & {successor_id(own_id), successor_id(own_id, is_learner=True)}
+        self._lifecycle.end(replaced(own_id, new_ids.pop(), self._config.data_dir) if new_ids else removed(own_id))
 
     def _may_log_rejection(self, peer_id: int) -> bool:
         now = self._loop.time()
@@ -258,6 +274,8 @@ class PeerManager:
             removed=self.members.removed,
             leader=self._rawnode.lead,
             committed=self._applier.index,  # the member list is as of this entry; the core may have committed more
+            met=[each.id for each in self.members if self.directories.known(each.id) is not None],
+            token_id=token_id(self._config.initial_cluster_token),
         )
 
 
@@ -268,11 +286,20 @@ def removed(member_id: int) -> Removed:
     )
 
 
+def replaced(member_id: int, new_id: int, data_dir: Path) -> DataDirectoryMismatch:
+    return DataDirectoryMismatch(
+        f"member {member_id:x} was replaced by {new_id:x}, because a process with its name and peer URL started with "
+        f"an empty data directory and --replace-lost-member. So the data in {data_dir} is outdated, and the cluster has "
+        "all of its acknowledged writes. Start the member with the volume of that process, or move this data away and "
+        "start it again with --replace-lost-member"
+    )
+
+
 def data_directory_mismatch(member_id: int) -> DataDirectoryMismatch:
     return DataDirectoryMismatch(
         f"member {member_id:x} joined the cluster with a different data directory. Its peers reject it, because it "
         "has lost its votes and Raft log. If --data-dir is wrong, correct it. If the data is lost, replace the member: "
         f"raftkv member remove {member_id:x}; raftkv member add; then start it with an empty data directory and "
-        "--initial-cluster-state=existing. If the cluster has never served clients, you can also empty the data "
-        "directories of all members and restart them"
+        "--initial-cluster-state=existing. With --replace-lost-member, the empty directory is enough. If the cluster "
+        "has never served clients, you can also empty the data directories of all members and restart them"
     )

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 
 MAX_WAITING: Final = 64
 """Limit for each of the two queues. More are rejected, or dropped if they were forwarded."""
+NO_LEARNER_LIMIT: Final = (1 << 32) - 1
 
 Operation: TypeAlias = "MemberChange.Operation.ValueType"
 
@@ -53,6 +54,7 @@ class _Change(NamedTuple):
     peer_urls: tuple[str, ...]
     finish: Finish[Any]
     context: Any
+    max_learners: int = NO_LEARNER_LIMIT
 
 
 class Reconfiguration:
@@ -96,7 +98,20 @@ class Reconfiguration:
         while self._members.was_removed(member_id := added_member_id(peer_urls, added_s)):
             added_s += 1  # it was added and removed within this second
         operation = MemberChange.ADD_LEARNER if is_learner else MemberChange.ADD
-        self._enqueue(_Change(self._clock(), operation, member_id, tuple(sorted(peer_urls)), finish, context))
+        urls = tuple(sorted(peer_urls))
+        self._enqueue(_Change(self._clock(), operation, member_id, urls, finish, context, self._max_learners))
+
+    def add_successor(
+        self, member_id: int, peer_urls: Sequence[str], finish: Finish[Context], context: Context
+    ) -> None:
+        """Add a learner in place of a removed member. The cluster does not grow, so --max-learners does not apply."""
+        urls = tuple(sorted(peer_urls))
+        self._enqueue(_Change(self._clock(), MemberChange.ADD_LEARNER, member_id, urls, finish, context))
+
+    def can_replace(self, member_id: int) -> bool:
+        """See `checks.can_replace`."""
+        links = self._connectivity(checks.STEADY_S, member_id)
+        return not self._strict or checks.can_replace(self._members, member_id, links)
 
     def remove(self, member_id: int, finish: Finish[Context], context: Context) -> None:
         self._enqueue(_Change(self._clock(), MemberChange.REMOVE, member_id, (), finish, context))
@@ -115,7 +130,7 @@ class Reconfiguration:
                 checks.check_remove(members, member_id, links, strict=strict)
             elif change.operation != MemberChange.PROMOTE:
                 member = Member(member_id, change.peer_urls, is_learner=change.operation == MemberChange.ADD_LEARNER)
-                checks.check_add(members, member, links, strict=strict, max_learners=self._max_learners)
+                checks.check_add(members, member, links, strict=strict, max_learners=change.max_learners)
             elif self._rawnode.is_leader:
                 matches = {each: progress.match for each, progress in self._rawnode.status().progress.items()}
                 checks.check_promote(members, member_id, matches, self._own_id, strict=strict)
@@ -218,7 +233,7 @@ class Reconfiguration:
             change.operation,
             change.member_id,
             change.peer_urls,
-            self._max_learners,
+            change.max_learners,
             is_strict=self._strict,
         )
         try:

@@ -16,12 +16,14 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.config.bootstrap import verify_bootstrap
 from raftkv.errors import StartError
+from raftkv.observability.health.view import WAITING
 from raftkv.raft import NOBODY
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.bootstrap.data_dir import CorruptData, DirectoryLock, boot
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
 from raftkv.server.bootstrap.force_new_cluster import should_force
 from raftkv.server.bootstrap.initial_cluster import fetch_members, find_initial_cluster
+from raftkv.server.bootstrap.lost_member import LostMember
 from raftkv.server.bootstrap.peer_check import reject_if_peers_running
 from raftkv.server.errors import Corrupt, CorruptWal, as_corrupt
 from raftkv.server.repair.conflict import clear_conflict, reject_conflict
@@ -49,6 +51,7 @@ if TYPE_CHECKING:
     from raftkv.rpc.service import Service
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.bootstrap.data_dir import Booted
+    from raftkv.server.bootstrap.initial_cluster import InitialCluster
     from raftkv.server.repair.rebuild import Rebuild, Rebuilt
 
 _log = logging.getLogger(__name__)
@@ -124,13 +127,36 @@ class Startup:
                 verify_bootstrap(config)
             if should_force(config):
                 await reject_if_peers_running(config, self._tls)
-            booted = boot(config, None if has_data else await find_initial_cluster(config, self._tls))
+            if has_data:
+                initial = None
+            elif not config.replace_lost_member:
+                initial = await find_initial_cluster(config, self._tls)
+            elif (initial := await self._find_cluster_as_lost()) is None:
+                return await self._open(verify=verify)
+            booted = boot(config, initial)
+            MemberPaths(config.data_dir).replacing.unlink(missing_ok=True)
             clear_marker(config.data_dir)
             clear_conflict(config.data_dir)
         except OSError as failure:
             text = f"the data directory {config.data_dir} cannot be used: {failure.strerror}"
             raise StartError(text, remedy_for(failure)) from failure
         return booted
+
+    async def _find_cluster_as_lost(self) -> InitialCluster | None:
+        """See `LostMember.find_cluster`."""
+
+        async def on_wait(reason: str) -> None:
+            await self._begin(f"{WAITING}: {reason}")
+
+        lost = LostMember(self._config, self._tls, on_wait)
+        await on_wait("it asks the other members")
+        await self._open_peers(lost.service())
+        return await lost.find_cluster()
+
+    async def _open_peers(self, service: Service) -> None:
+        if (serve_peers := self._serve_peers) is not None:
+            self._serve_peers = None
+            await serve_peers(service)
 
     async def _verify(self, *, always: bool) -> None:
         """LMDB may crash on a corrupt page, so the store is read without it first, unless that would take long."""
@@ -268,9 +294,7 @@ class Startup:
                         behind.add(member_id)
             offline = [url for url in urls if url not in sources]
             if unable := offline + [url for url, member_id in sources.items() if member_id in behind]:
-                if (serve_peers := self._serve_peers) is not None:
-                    self._serve_peers = None
-                    await serve_peers(salvage.service())
+                await self._open_peers(salvage.service())
                 if await _is_salvaged(salvage, unable, frozenset(behind), reasons):
                     return None
                 reasons += self._why_not_salvaged(salvage)

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
     from raftkv.raft import Message
     from raftkv.rpc.grpc.client_call import Metadata
+    from raftkv.rpc.service import Call
 
 PROTOCOL_VERSION: Final = "1"
 SERVICE: Final = "raftkvpb.Peer"
@@ -37,6 +38,7 @@ SERVICE: Final = "raftkvpb.Peer"
 MESSAGES: Final = b"/raftkvpb.Peer/Messages"
 PROBE: Final = b"/raftkvpb.Peer/Probe"
 MEMBERS: Final = b"/raftkvpb.Peer/Members"
+REPLACE: Final = b"/raftkvpb.Peer/Replace"
 FORWARD: Final = b"/raftkvpb.Peer/Forward"
 OPEN_COPY: Final = b"/raftkvpb.Peer/OpenCopy"
 READ_COPY: Final = b"/raftkvpb.Peer/ReadCopy"
@@ -62,6 +64,7 @@ TEXT_OTHER_DATA: Final = "the member has joined before with another data directo
 TEXT_WRONG_MEMBER: Final = "another member listens on this peer URL"
 TEXT_PROTOCOL: Final = "incompatible peer protocol"
 TEXT_NOT_LEADER: Final = "not the leader"
+TEXT_NO_DATA: Final = "this member has no data yet"
 
 REPAIR_NOTICE_INTERVAL_S: Final = 2.0
 REPAIR_NOTICE_VALID_S: Final = 10.0
@@ -91,6 +94,11 @@ class Identity(NamedTuple):
             (KEY_URLS, ",".join(urls)),
             (KEY_PROTOCOL, PROTOCOL_VERSION),
         )
+
+
+def caller_urls(call: Call) -> list[str]:
+    """The peer URLs that the caller advertises."""
+    return [each for each in (call.metadata(KEY_URLS) or "").split(",") if each]
 
 
 class PeerCallError(Exception):

@@ -80,6 +80,8 @@ class Inbox(Protocol):
     def on_forwarded(self, call: Call, request: peer_pb2.ForwardRequest) -> None:
         """Respond as leader. A failure carries the status for the client."""
 
+    def on_replace(self, call: Call, request: peer_pb2.ReplaceRequest) -> None: ...
+
     def state_hashes(self, first: int, last: int) -> peer_pb2.StateHashesResponse: ...
 
     def ballot(self, caller: int, request: peer_pb2.BallotRequest) -> peer_pb2.Ballot: ...
@@ -114,6 +116,7 @@ class PeerService:
             .bidi("Messages", self._open)
             .unary("Probe", self._checked(peer_pb2.ProbeRequest.FromString, self._probe))
             .unary("Members", self._members)
+            .unary("Replace", self._replace)
             .unary("Forward", self._checked(peer_pb2.ForwardRequest.FromString, self._inbox.on_forwarded))
             .unary(
                 "OpenCopy",
@@ -197,7 +200,7 @@ class PeerService:
             return stream
         self._streams[stream] = None
         self._repairing.pop(stream.sender, None)
-        urls = [each for each in (call.metadata(protocol.KEY_URLS) or "").split(",") if each]
+        urls = protocol.caller_urls(call)
         if self._host.members.get(stream.sender) is None:
             self._host.on_unknown_member(stream.sender, urls)
         elif not stream.is_bulk:
@@ -215,6 +218,10 @@ class PeerService:
     def hears_from(self, member_id: int) -> bool:
         """Whether that member has a stream of messages open to this one."""
         return any(each.sender == member_id for each in self._streams)
+
+    def has_heard_since(self, member_id: int, since_s: float) -> bool:
+        """Unlike `hears_from`, this ignores streams from a machine that has vanished without closing them."""
+        return any(each.sender == member_id and each.last_received_at >= since_s for each in self._streams)
 
     def deliver(self, sender: int, data: bytes) -> None:
         """Raises WireError and BadMessage."""
@@ -245,6 +252,15 @@ class PeerService:
             if self._host.members.get(repairing) is not None:
                 self._repairing[repairing] = time.monotonic()
         call.reply(self._host.known_members().SerializeToString())
+
+    def _replace(self, call: Call, message: bytes) -> None:
+        """The caller is not checked: it has no member id. The peer port accepts proposals from whoever reaches it."""
+        try:
+            request = peer_pb2.ReplaceRequest.FromString(message)
+        except DecodeError as error:
+            call.fail(Code.INVALID_ARGUMENT, f"malformed peer request: {error}")
+        else:
+            self._inbox.on_replace(call, request)
 
     def _state_hashes(self, call: Call, request: peer_pb2.StateHashesRequest) -> None:
         call.reply(self._inbox.state_hashes(request.first, request.last).SerializeToString())

@@ -19,7 +19,7 @@ from raftkv.state.membership.errors import (
     TooManyLearners,
     UnhealthyCluster,
 )
-from raftkv.state.membership.ids import added_member_id, cluster_id, member_id
+from raftkv.state.membership.ids import added_member_id, cluster_id, member_id, replaces_voter, successor_id, token_id
 from raftkv.state.membership.members import Member, Members
 
 __all__ = [
@@ -45,4 +45,7 @@ __all__ = [
     "check_remove",
     "cluster_id",
     "member_id",
+    "replaces_voter",
+    "successor_id",
+    "token_id",
 ]

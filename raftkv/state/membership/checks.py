@@ -20,11 +20,12 @@ from raftkv.state.membership.errors import (
     TooManyLearners,
     UnhealthyCluster,
 )
+from raftkv.state.membership.members import Member
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from raftkv.state.membership.members import Member, Members
+    from raftkv.state.membership.members import Members
 
 STEADY_S: Final = 5.0
 """A shorter connection does not count, because a member that often disconnects is of no use for a quorum."""
@@ -80,6 +81,16 @@ def check_remove(members: Members, member_id: int, links: Links, *, strict: bool
         return  # it is not connected, so removing it loses nothing
     if _steady(voters, links) - 1 < 1 + (len(voters) - 1) // 2:
         raise UnhealthyCluster
+
+
+def can_replace(members: Members, member_id: int, links: Links) -> bool:
+    """Whether a learner could be added right after this member is removed."""
+    try:
+        remaining = [each for each in _voters(members) if each.id != member_id]
+        _check_quorum_after_add(remaining, Member(0, (), is_learner=True), links)
+    except UnhealthyCluster:
+        return False
+    return True
 
 
 def check_promote(

@@ -203,6 +203,7 @@ OWN = {
     "convert-etcd-data",
     "leader-priority",
     "learner-auto-promote",
+    "replace-lost-member",
     "rpc-server",
     "workers",
 }
