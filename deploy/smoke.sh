@@ -6,6 +6,7 @@
 # It kills, pauses, disconnects and partitions members, the leader first. Each time the majority must keep working, and the
 # isolated member must not acknowledge writes, and must catch up afterwards. A client writes all the time. At the end every
 # member must have every acknowledged write, and all must have the same hash. With etcdctl it also restores a backup.
+# Last, it deletes the leader's volume, and that member must rejoin by itself.
 #
 # Needs curl, and docker with Compose 2.24.4 or newer. It uses etcdctl ($ETCDCTL, or the one on PATH) as client, or curl and
 # the JSON gateway if there is none or ETCDCTL is empty. The cluster has its own Compose project and ports, and is deleted at
@@ -142,8 +143,8 @@ same_hash() {
   [ "$(sort -u "$WORK/hashes" | lines)" = 1 ]
 }
 
-writer() { # writes to the members in `indexes` in turn, until the file `writing` is deleted
-  local number=0 indexes
+writer() { # [NUMBER]: writes to the members in `indexes` in turn, until the file `writing` is deleted
+  local number=${1:-0} indexes
   while [ -e "$WORK/writing" ]; do
     number=$((number + 1))
     read -ra indexes <"$WORK/indexes"
@@ -197,6 +198,14 @@ begin_mute() {
 }
 end_partition() { cluster heal; }
 end_mute() { cluster heal; }
+begin_wipe() {
+  cluster kill "${NODES[$1]}"
+  compose rm -sf "${NODES[$1]}" >/dev/null 2>&1
+  docker volume rm "${PROJECT}_data$(($1 + 1))" >/dev/null
+}
+end_wipe() {
+  compose up -d --wait --no-deps --no-build "${NODES[$1]}" >"$WORK/up.log" 2>&1 || fail "${NODES[$1]} has not rejoined"
+}
 
 rejects_writes() { # INDEX
   ! put "$1" "smoke-rejected" "a minority must not acknowledge this" || fail "${NODES[$1]} is isolated, but acknowledged a write"
@@ -310,6 +319,13 @@ if [ "$ETCDCTL" ]; then
   done
   log "a backup was restored: each member has its $(acknowledged) writes, and nothing newer"
 fi
+
+touch "$WORK/writing"
+writer 1000000 &
+WRITER=$!
+try wipe
+stop_writer
+await "all members have the same hash" same_hash
 
 fails_to_start ETCD_HEARTBEAT_INTERVAL -e ETCD_HEARTBEAT_INTERVAL=fast
 fails_to_start "/var/lib/raftkv/.*: Permission denied" -u 12345:12345

@@ -13,6 +13,8 @@ data:
   ETCD_INITIAL_CLUSTER_TOKEN: raftkv-1
   # A new member joins as a learner, so it cannot endanger the quorum, and is promoted when it has caught up.
   ETCD_LEARNER_AUTO_PROMOTE: "true"
+  # A pod with an empty volume rejoins under a new id. A new cluster starts only when all pods run.
+  ETCD_REPLACE_LOST_MEMBER: "true"
   ETCD_AUTO_COMPACTION_MODE: periodic
   ETCD_AUTO_COMPACTION_RETENTION: 1h
   # Near the quota, a cluster that was created with this compacts its oldest history.

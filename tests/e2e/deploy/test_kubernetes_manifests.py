@@ -132,6 +132,7 @@ def test_a_member_joins_by_the_config_map_alone(settings_file: str) -> None:
     assert (list(joining.initial_cluster), joining.initial_cluster_state) == (names, "existing")
     assert joining.initial_cluster["raftkv-3"] == joining.initial_advertise_peer_urls
     assert joining.learner_auto_promote
+    assert joining.replace_lost_member
 
 
 @pytest.mark.parametrize("settings_file", SETTINGS)

@@ -118,7 +118,7 @@ def _lose_volume(cluster, name):
     container = pod["status"]["containerStatuses"][0]["containerID"].removeprefix("containerd://")
     volume = cluster.get(f"pvc data-{name}")["spec"]["volumeName"]
     node.run(f"mv /srv/{volume}/data /srv/lost; ctr -n k8s.io tasks kill --signal KILL {container}")
-    cluster.nodes[0].wait_for(f"kubectl logs {name} | grep 'has already joined with a different data directory'")
+    cluster.nodes[0].wait_for(f"kubectl logs {name} | grep 'votes in place of the lost one'")
 
 
 # --- checks -----------------------------------------------------------------------------------------------------------
