@@ -27,6 +27,7 @@ REQUEST_TIMEOUT_S: Final = 20.0
 """For one request, including retries."""
 EXIT_TIMEOUT_S: Final = 8.0
 """A removed member that has not exited by then is killed: a fault may keep it from learning that it was removed."""
+REJOIN_TIMEOUT_S: Final = 60.0
 FILLER: Final = "filler/"
 FILLER_BYTES: Final = 1 << 20
 _POLL_S: Final = 0.1
@@ -57,6 +58,8 @@ class Context:
     """A member that has not recovered from a corruption yet -> what was corrupted."""
     recovered: list[str] = field(default_factory=list)
     """A member's name for each corruption from which it recovered."""
+    wiped: dict[str, int] = field(default_factory=dict)
+    """A member that has not rejoined since it lost its disk -> its id before."""
 
 
 Operation = Callable[[Context, Step, Member], Awaitable[str]]
@@ -86,6 +89,37 @@ async def lose(context: Context, _step: Step, victim: Member) -> str:
     slot = await _join(context, victim)
     await _promote(context, slot)
     return f"{victim.name} lost its disk, and rejoined with an empty one"
+
+
+async def wipe(context: Context, step: Step, victim: Member) -> str:
+    """A member loses its disk, and is restarted with --replace-lost-member. Nobody helps it."""
+    if context.config.program.subject == "etcd":
+        return await lose(context, step, victim)
+    await settle(context)  # a member that an earlier operation has left behind might be needed for the quorum
+    info = await _member_info(context, victim)
+    if info is None or not info.name:
+        return "skipped: it is no member, or has not started"
+    async with context.processes:
+        victim.kill9()
+        victim.reap()
+        victim.delete_data()
+        victim.command = [*victim.command, "--replace-lost-member"]
+        victim.start()
+    context.wiped[victim.name] = info.id
+    await _await_rejoined(context)
+    return f"{victim.name} lost its disk, and rejoined by itself"
+
+
+async def _await_rejoined(context: Context) -> None:
+    """Waits until each wiped member is a voter under a new id. Raises GaveUpError."""
+    give_up_s = context.now_s() + REJOIN_TIMEOUT_S
+    for name, lost_id in list(context.wiped.items()):
+        member = context.cluster.member(name)
+        while (info := await _member_info(context, member)) is None or info.id == lost_id or info.is_learner:
+            if context.now_s() > give_up_s:
+                raise GaveUpError(f"{name} has not rejoined by itself\n{member.log_tail()}")
+            await asyncio.sleep(_POLL_S)
+        del context.wiped[name]
 
 
 async def learn(context: Context, step: Step, _victim: Member) -> str:
@@ -167,6 +201,7 @@ async def _member_info(context: Context, member: Member) -> MemberInfo | None:
 
 async def settle(context: Context) -> str:
     """Completes abandoned operations, so that the cluster has its initial size and no learners. Raises GaveUpError."""
+    await _await_rejoined(context)
     infos = {info.peer_urls[0]: info for info in await context.admin.members(REQUEST_TIMEOUT_S)}
     for slot in context.cluster.slots:
         info = infos.get(context.config.peer_url(slot))

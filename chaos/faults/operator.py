@@ -17,6 +17,7 @@ from chaos.report.results import Injected
 OPERATIONS: Final[Mapping[str, Operation]] = {
     "replace": operations.replace,
     "lose": operations.lose,
+    "wipe": operations.wipe,
     "learn": operations.learn,
     "move-leader": operations.move_leader,
     "corrupt": rot.corrupt,

@@ -61,6 +61,7 @@ OPERATIONS: Final = (
     FaultSpec("members", "replace", Target.LEADER, _OPERATION_S),
     FaultSpec("members", "replace", Target.FOLLOWER, _OPERATION_S),
     FaultSpec("members", "lose", Target.FOLLOWER, _OPERATION_S),
+    FaultSpec("members", "wipe", Target.LEADER, _OPERATION_S),
     FaultSpec("members", "learn", Target.FOLLOWER, _OPERATION_S),
     FaultSpec("members", "move-leader", Target.LEADER, _OPERATION_S),
     FaultSpec("corruption", "corrupt", Target.LEADER, _OPERATION_S),

@@ -93,6 +93,7 @@ class Machine:
         self.on_new_members: Callable[[], None] | None = None
         """Called as soon as the member has applied the next membership change."""
         self._voters: tuple[int, ...] = ()
+        self._lost_id = 0
         self._term = 0
         self._committed = 0
         self._stop_requested = asyncio.Event()
@@ -198,6 +199,12 @@ class Machine:
         self.may_fail = True
         self.world.after(0.0, self._end_with, self.disk.erase)
 
+    def lose_volume(self) -> None:
+        """As `lose_disk`, for a member with --replace-lost-member: it has no reason to exit."""
+        assert self.node is not None
+        self._lost_id = self.node.member_id
+        self.world.after(0.0, self._end_with, self.disk.erase)
+
     def _end_with(self, change: Callable[[], None]) -> None:
         """Kill the process and apply `change` to the disk once its files are closed."""
         is_up = self.process is not None and not self.process.is_gone
@@ -277,6 +284,11 @@ class Machine:
         booted = await startup.open()
         for each in listening:
             self._network.close(each)
+        if self._lost_id and self.disk.is_replaced:
+            if booted.member_id == self._lost_id and self._invariants.enabled:
+                raise InvariantViolation(f"{self.name} lost its disk but started under its old id")
+            self._monitors.forget_promises(self.name)
+            self.disk.is_replaced = False
         if self.has_diverged and any(each.source == SALVAGED for each in read_history(config.data_dir).recent[-1:]):
             self.world.violations.append(f"{self.name} has salvaged a store that had diverged")
         self.has_corrupt_wal = self.has_diverged = False

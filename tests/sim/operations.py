@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from chaos.harness.admin import ROOT
@@ -56,6 +57,7 @@ class Operator:
         self._learners = jobs.count("add_learner")
         self._replacements = sum(name in jobs for name in ("replace_member", "replace_another"))
         self._loses_disk = "lose_disk" in jobs
+        self._loses_volumes = "lose_volumes" in jobs
         self._removed: set[int] = set()
         """The ids of removed members. Some members may still list them."""
         self._tasks: list[asyncio.Task[None]] = []
@@ -74,6 +76,8 @@ class Operator:
             work.append(self._switch_authentication())
         if self._loses_disk:
             work.append(self._replace_disk())
+        if self._loses_volumes:
+            work.append(self._lose_volumes())
         if self._has_bulk_workload:
             work.append(BulkWorkload(self._simulation, lambda: self._stopped).run())
         if self._has_quota_workload:
@@ -325,6 +329,38 @@ class Operator:
         machine.lose_disk()  # it may have created new data under its old id
         await asyncio.sleep(RETRY_S)
         await self._promote(await self._join(machine))
+
+    async def _lose_volumes(self) -> None:
+        """A minority loses its disks, and must rejoin without any help, also if a member crashes between two steps."""
+        await self._pause(0, 4)
+        voters = self._simulation.voters()
+        lost = self._rng.sample(voters, self._rng.randint(1, len(voters) // 2))
+        while not all(map(self._all_know, lost)):
+            await asyncio.sleep(RETRY_S)
+        old_ids = {each.peer_url: each.node.member_id for each in lost}
+        for each in lost:
+            each.is_member = False
+            each.lose_volume()
+        for each in self._simulation.voters():
+            if self._rng.random() < 0.5:
+                each.on_new_members = partial(self._crash, each, *self._rng.sample(lost, self._rng.randint(0, 1)))
+
+        def is_back(machine: Machine, members: dict[str, Any]) -> bool:
+            new = members.get(machine.peer_url)
+            return new is not None and not new.isLearner and old_ids[machine.peer_url] != new.ID
+
+        for each in lost:
+            while not is_back(each, await self._listing()):
+                await asyncio.sleep(RETRY_S)
+            each.is_member = True
+        for each in voters:
+            each.on_new_members = None
+        self.done.add("lose_volumes")
+
+    @staticmethod
+    def _crash(*machines: Machine) -> None:
+        for each in machines:
+            each.cut_power()
 
     def _all_know(self, machine: Machine) -> bool:
         """Whether all peers know this member's data directory id, which they need in order to detect a new directory. A

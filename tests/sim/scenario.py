@@ -44,6 +44,8 @@ INDEPENDENT_OPERATIONS: Final = {
     "quotas": ("quotas", 0.15),
 }
 """More operations, each with the label of its own random stream, so that adding one changes no other seed."""
+REPLACED: Final = 0.6
+"""The fraction of the seeds with "lose_disk" in which members replace themselves instead: "lose_volumes"."""
 SETTINGS: Final = {
     "--feature-gates=LeaseCheckpoint=true": 0.2,
     "--pre-vote=false": 0.1,
@@ -212,6 +214,8 @@ def _draw_mixed(seed: int, focus: Focus, bug: str) -> Scenario:
     size = Random(f"{seed} size")
     if members > 1 and not bug and size.random() < 0.15:
         members = size.choice(OTHER_SIZES)
+    if "lose_volumes" in focus.operations:
+        members = size.choice((3, 5))
     workloads = rng.choice(WORKLOAD_CHOICES)
     if focus.workloads:
         workloads = tuple(rng.choice(focus.workloads.split(" or ")).split())
@@ -234,6 +238,8 @@ def _draw_mixed(seed: int, focus: Focus, bug: str) -> Scenario:
     for name, (stream, share) in INDEPENDENT_OPERATIONS.items():
         if members > 1 and (name in wanted or (not bug and Random(f"{seed} {stream}").random() < share)):
             operations.append(name)
+    if "lose_volumes" in wanted:
+        operations.append("lose_disk")
     if "lose_disk" in operations:  # one replacement at a time: two could lose the quorum
         operations = [name for name in operations if not name.startswith("replace_")]
     if focus.corruption or focus.faults in ("stall_disk", "swap_addresses"):
@@ -241,9 +247,13 @@ def _draw_mixed(seed: int, focus: Focus, bug: str) -> Scenario:
     stall = Random(f"{seed} stall")
     if focus.faults == "stall_disk" or (not bug and stall.random() < STALLED):
         plan = sorted([*plan, faults.draw_stall(stall, names, until_s)])
-    if focus.corruption or not (bug or old_data):
+    if focus.corruption or not (bug or old_data or "lose_volumes" in wanted):
         plan, operations, more = _add_corruptions(seed, focus, names, until_s, plan, operations)
         settings += more
+    is_automatic = "lose_volumes" in wanted or (not bug and Random(f"{seed} lost volumes").random() < REPLACED)
+    if "lose_disk" in operations and members > 2 and is_automatic:
+        operations = [*(name for name in operations if name != "lose_disk"), "lose_volumes"]
+        settings += ("--replace-lost-member",)
     glitch, priority = Random(f"{seed} glitches"), Random(f"{seed} priorities")
     is_glitched = members > 1 and not bug and glitch.random() < GLITCHED
     plan = sorted([*plan, *faults.draw_glitches(glitch, until_s)]) if is_glitched else plan

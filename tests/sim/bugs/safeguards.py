@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from raftkv import scheduler
+from raftkv.server.bootstrap import lost_member
 from raftkv.server.transport import Link, bulk, link
 from tests.sim.bugs import Replacement, bug
 
@@ -27,3 +28,8 @@ def writes_held_for_any_job() -> Iterator[Replacement]:
 @bug("a link keeps a connection that has led to another member", faults="swap_addresses")
 def wrong_party_kept() -> Iterator[Replacement]:
     yield Link, "_try_another", lambda _link: None
+
+
+@bug("a lost member does not resume its replacement after the removal", operations="lose_volumes", symptom="finish")
+def replacement_not_resumed() -> Iterator[Replacement]:
+    yield lost_member, "write_checked", lambda _path, _value: None
