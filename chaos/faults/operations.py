@@ -71,6 +71,7 @@ Operation = Callable[[Context, Step, Member], Awaitable[str]]
 
 async def replace(context: Context, _step: Step, victim: Member) -> str:
     """A new member joins as a learner, is promoted, and replaces the old one."""
+    await _await_rejoined(context)
     slot = await _join(context)
     await _promote(context, slot)
     await _leave(context, victim)
@@ -79,6 +80,7 @@ async def replace(context: Context, _step: Step, victim: Member) -> str:
 
 async def lose(context: Context, _step: Step, victim: Member) -> str:
     """A member loses its disk. It is removed, and rejoins with an empty one."""
+    await _await_rejoined(context)
     async with context.processes:
         victim.leaving = True
         victim.kill9()

@@ -39,13 +39,9 @@ def spawn(
         proxies.stop(member)
     # A cluster keeps its ports, so other ports need another directory.
     reject_taken_ports(members, on_other_ports(cluster, Path(f"{cluster.directory}2")))
-    # With the flag, a member without data would wait for those that are left out.
-    is_partial_first_start = any(not each.log.exists() for each in cluster.members if each not in members)
     for member in members:
-        flags = ["--initial-cluster-state=existing"] if join else []
-        if member.log.exists() or not is_partial_first_start:
-            flags.append("--replace-lost-member=true")
-        pid = member.process.start([*cluster.command(member, direct), *flags], member.log)
+        state = ["--initial-cluster-state=existing"] if join else []
+        pid = member.process.start([*cluster.command(member, direct), *state], member.log)
         if not direct:
             proxies.start(member)
         output(f"{member.name}  pid {pid:<7} clients {member.client_url}  peers {member.peer_url}  log {member.log}")
