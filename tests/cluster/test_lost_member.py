@@ -153,9 +153,8 @@ def test_member_is_not_replaced_while_it_is_connected(new_cluster: NewCluster) -
     before = _ids(other)
     old.kill9()
     old.once = (f"--listen-peer-urls=http://127.0.0.1:{free_port()}",)
-    connections = other.log_text().count("established")
     old.spawn()
-    wait_until("it connects", lambda: old.log_text().count("established") >= connections + 2, START_S)
+    wait_until("it connects", lambda: old.log_text().count("established") >= 2, START_S)
     new = cluster.new_member("new")
     new.name, new.peer_url, new.initial_cluster = old.name, old.peer_url, old.initial_cluster
     cluster.members[0] = new
@@ -201,12 +200,13 @@ def test_removed_member_stays_out_and_a_learner_stays_one(new_cluster: NewCluste
     cluster = _started(new_cluster)
     member, other = cluster.members[:2]
     member.kill9()
-    when_healthy(lambda: cluster.leader().client.remove_member(member.id))
+    cluster.leader()
+    when_healthy(lambda: other.client.remove_member(member.id))
     member.wipe()
     member.spawn()
     _waits(member, "it was removed, or never added")
 
-    added = when_healthy(lambda: cluster.leader().client.add_member(member.peer_url, learner=True)).member
+    added = when_healthy(lambda: other.client.add_member(member.peer_url, learner=True)).member
     member.wait_serving()
     assert member.id == added.ID
 

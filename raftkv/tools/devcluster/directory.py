@@ -161,7 +161,7 @@ class LocalCluster:
         data_dir = member.data_dir.absolute()
         config = MemberConfig(member.name, data_dir, member.client_url, member.peer_url, peers, token=self.token)
         flags = config._replace(listen_peer_urls="" if direct else member.url_behind_proxy).flags()
-        return [*SERVE, *flags, "--initial-auto-compaction-on-quota=true"]
+        return [*SERVE, *flags, "--initial-auto-compaction-on-quota=true", "--replace-lost-member=true"]
 
 
 def read_faults(path: Path) -> Faults:

@@ -116,15 +116,20 @@ def test_failover_on_a_laptop(shell: Shell) -> None:
     assert {each["state"] for each in shell.status()["members"]} == {"dead"}
 
 
-def test_a_member_that_cannot_start_shows_the_reason(shell: Shell) -> None:
-    """It has lost all its data. The end of its log is shown."""
-    base_port = str(free_ports())
-    shell.cluster("start", "--base-port", base_port)
+def test_a_member_without_data_rejoins_or_shows_why_it_cannot(shell: Shell) -> None:
+    shell.cluster("start", "--base-port", str(free_ports()))
+    old_id, data = shell.member("m1")["id"], shell.directory / "raftkv.cluster" / "m1" / "member"
     shell.cluster("kill", "1")
-    shutil.rmtree(shell.directory / "raftkv.cluster" / "m1" / "member")
+    shutil.rmtree(data)
+    data.touch()
     output = shell.cluster("start", "1", code=1)
     assert "raftkv: m1 stopped while starting. Its last log lines:\n" in output
-    assert "has already been bootstrapped" in output
+    assert "cannot be used" in output
+    assert shell.member("m1")["id"] == old_id
+
+    data.unlink()
+    assert "3 of 3 members serving." in shell.cluster("start", "1")
+    assert shell.member("m1")["id"] != old_id
     shell.cluster("stop")
 
 
