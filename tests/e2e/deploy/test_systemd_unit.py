@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import shutil
@@ -10,9 +11,13 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.client import Client
 from raftkv.config import load
 from raftkv.config.inputs import SPELLINGS
 from raftkv.config.settings import env_name
+from raftkv.storage.backend.caching import SMALL_BYTES
+from tests.support.cli import run_cli
+from tests.support.processes import RAFTKV, Program, Server
 
 HERE = Path(__file__).parents[3] / "deploy" / "systemd"
 UNIT = HERE / "raftkv.service"
@@ -117,3 +122,42 @@ def test_exposure() -> None:
     exposure = re.search(r"Overall exposure level for raftkv.service: ([0-9.]+)", done.stdout)
     assert exposure is not None, done.stdout + done.stderr
     assert float(exposure[1]) <= MAX_EXPOSURE
+
+
+def allowed_system_calls() -> set[str]:
+    """The unit's filter, with systemd's groups expanded."""
+    listing = re.sub(r"#.*", "", analyze("syscall-filter", "--no-pager").stdout)
+    groups = {words[0]: words[1:] for block in listing.split("\n\n") if (words := block.split())}
+
+    def expand(names: list[str]) -> set[str]:
+        return {call for name in names for call in (expand(groups[name]) if name.startswith("@") else [name])}
+
+    allowed: set[str] = set()
+    for line in lines_of("Service")["SystemCallFilter"]:
+        calls = expand(line.removeprefix("~").split())
+        allowed = allowed - calls if line.startswith("~") else allowed | calls
+    return allowed
+
+
+@pytest.mark.nightly
+def test_the_filter_allows_the_system_calls_of_a_member(tmp_path: Path) -> None:
+    """A forbidden call fails with EPERM, which code with a fallback hides."""
+    allowed, trace = allowed_system_calls(), tmp_path / "trace"
+    if not shutil.which("strace") or subprocess.run(["strace", "-o", trace, "true"], check=False).returncode:
+        pytest.skip("no working strace on the PATH: it is in Debian's package strace")
+    strace = ("strace", "--daemonize", "--follow-forks", "--output-append-mode", f"--output={trace}")
+    server = Server(Program("raftkv", (*strace, *RAFTKV.command)), tmp_path)
+    try:
+        server.start(120)
+        with Client(server.endpoint, timeout=60) as client:
+            for key in "abc":
+                client.put(key, os.urandom(SMALL_BYTES))
+        for command in (("compact", "3"), ("defrag",), ("snapshot", "save", str(tmp_path / "snapshot"))):
+            assert run_cli((*command, f"--endpoints={server.endpoint}", "--command-timeout=60s")).returncode == 0
+        server.kill9()
+        assert server.start(120).terminate(60) == 0
+    finally:
+        server.stop()
+    used = set(re.findall(r"^\d+ +(\w+)\(", trace.read_text(), re.MULTILINE))
+    assert {"fdatasync", "mincore"} <= used
+    assert used - allowed == set()
