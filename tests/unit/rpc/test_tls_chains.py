@@ -4,6 +4,7 @@ import ssl
 import time
 from contextlib import suppress
 
+import cryptography
 import pytest
 from cryptography import x509
 
@@ -85,8 +86,10 @@ def test_loading_warns_only_about_chains_that_will_be_rejected(name, tmp_path, c
 @pytest.mark.parametrize("name", [name for name, case in cases().items() if case.raftkv is True])
 def test_an_open_connection_ends_only_with_its_own_ca(name, tmp_path):
     case = cases()[name]
-    is_strict_der = name not in ("explicit default value", "asterisk in a PrintableString")  # those connect again
-    for trusted, is_kept in (case.trusted, is_strict_der), ([ca("root")], False):
+    is_readable = name != "explicit default value"  # otherwise it connects again
+    if name == "asterisk in a PrintableString":
+        is_readable = int(cryptography.__version__.partition(".")[0]) < 45
+    for trusted, is_kept in (case.trusted, is_readable), ([ca("root")], False):
         loaded = client_tls(TlsSettings(ca_file=case._replace(trusted=trusted).write(tmp_path).ca)).loaded
         assert (chain_rejection(loaded, [each.der for each in case.chain], [ca("removed").der]) is None) is is_kept
 
