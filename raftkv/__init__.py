@@ -2,6 +2,8 @@
 
 `raftkv.client` is the Python client, `raftkv.testing` starts members for tests. All are imported at their first use:
 the command sets its signal handlers first.
+
+PYTEST_DONT_REWRITE: this package has a pytest plugin, so pytest would warn if a program has imported it earlier.
 """
 
 from __future__ import annotations

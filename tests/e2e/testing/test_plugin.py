@@ -2,8 +2,11 @@
 
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
+
+import raftkv
 
 USES = """
 import pytest
@@ -79,6 +82,16 @@ def test_options_apply_to_server_and_cluster(run):
 def test_a_project_that_does_not_use_them_imports_no_client(run):
     code, output = run(test_without=WITHOUT)
     assert code == 0, output
+
+
+def test_pytest_may_start_after_raftkv_was_imported(tmp_path, monkeypatch):
+    """pytest warns about a plugin's package if it is too late to rewrite its assertions."""
+    monkeypatch.setenv("PYTHONPATH", str(Path(raftkv.__file__).parents[1]))  # or pytest misses an editable install
+    (tmp_path / "test_uses.py").write_text("def test_fixture(raftkv_options): assert raftkv_options == {}")
+    (tmp_path / "pytest.ini").write_text("[pytest]\nfilterwarnings = error\naddopts = -p no:asyncio\n")
+    program = "import raftkv.client, raftkv.testing.pytest_plugin, pytest; raise SystemExit(pytest.main())"
+    done = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
 
 
 def test_programs_without_pytest_do_not_import_it():
