@@ -112,7 +112,9 @@ def test_etcd_with_only_v2_data_is_rejected(tmp_path: Path) -> None:
         server.start()
         url = f"{server.client_url}/v2/keys/some/key"
         request = urllib.request.Request(url, urllib.parse.urlencode({"value": "v"}).encode(), method="PUT")
-        urllib.request.urlopen(request, timeout=20).close()
+        # A lone etcd 3.5.1 may acknowledge a write before it is in the WAL, but not before the previous one is.
+        for _ in range(2):
+            urllib.request.urlopen(request, timeout=20).close()
         server.kill9()
         with pytest.raises(CorruptionError, match="has only v2 API keys"):
             restore(settings(tmp_path / "new"), server.data_dir)
