@@ -150,9 +150,13 @@ def _no_quorum(view: ClusterView, commands: Commands) -> Iterator[Finding]:
             return
         stopped = [each for each in lost if each.info.name]
         if not stopped:  # `member add` has raised the quorum
-            yield Finding(
-                Level.DOWN, text, f"Start {down} with the settings that `raftkv member add` printed.", "", down
-            )
+            remedy = f"Start {down} with the settings that `raftkv member add` printed."
+            if len(up) == 1:  # no other voter has data
+                remedy += (
+                    f" If that is impossible, as with a wrong URL, restart {up[0].name} once with --force-new-cluster: "
+                    "it keeps its data, and removes all other members."
+                )
+            yield Finding(Level.DOWN, text, remedy, "", down)
             return
         names = " or ".join(each.name for each in stopped)
         missing = view.quorum - len(up)
@@ -257,6 +261,11 @@ def _to_resume(name: str, commands: Commands) -> str:
 def _test_network(view: ClusterView, source: MemberView, commands: Commands) -> str:
     urls = (url for each in view.members if each is not source for url in each.info.peerURLs)
     return commands.doctor_network(source.name, urls)
+
+
+def _can_change_members(view: ClusterView) -> bool:
+    """That takes a quorum. A leader that has lost it keeps its role for an election timeout or two."""
+    return bool(view.leader_id) and sum(is_up(each) or each.is_connected for each in view.voters) >= view.quorum
 
 
 def _replace(member: MemberView, commands: Commands) -> str:
@@ -366,14 +375,10 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
     report = member.report
     if not member.info.name:
         peer = ", ".join(member.info.peerURLs)
-        yield Finding(
-            attention,
-            f"Member {name} at {peer} was added, but has never started.",
-            f"Start it with the settings that `raftkv member add` printed, or remove it: "
-            f"{MANUAL}/members.md, 'Changing the members'.",
-            "",
-            name,
-        )
+        remedy = "Start it with the settings that `raftkv member add` printed."
+        if _can_change_members(view):
+            remedy += f" Or remove it: `{commands.client('member', 'remove', f'{member.id:x}')}`"
+        yield Finding(attention, f"Member {name} at {peer} was added, but has never started.", remedy, "", name)
         return
     if report is None:
         # A corrupt member stops by itself, and starting it does not help. The alarm has the remedy.
@@ -495,7 +500,7 @@ def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> F
     remedy = f"{start} it{where}, and it will catch up."
     if not is_down and view.is_from_member:  # injected faults never affect clients
         remedy = _heal(commands) + remedy
-    if view.leader_id:  # without one, members cannot be changed
+    if _can_change_members(view):
         remedy += f" If its data is lost: `{_replace(member, commands)}`"
     text = f"{name} is {'down' if is_down else 'down or partitioned'}: {error}."
     return Finding(Level.ATTENTION, text, remedy, _start([member], commands), name, is_there=True)

@@ -102,6 +102,26 @@ def test_status_while_members_fail(tmp_path: Path) -> None:
         cluster.end()
 
 
+def test_the_advice_undoes_a_wrong_member_add_on_a_lone_member(tmp_path: Path) -> None:
+    server = Server(RAFTKV, tmp_path)
+    endpoints = f"--endpoints={server.endpoint}"
+    try:
+        server.start()
+        assert run_cli(("put", "k", "v", endpoints)).returncode == 0
+        wrong = f"--peer-urls=http://127.0.0.1:{free_port()}"
+        assert run_cli(("member", "add", "new", wrong, endpoints)).returncode == 0
+        advice = " ".join(run_cli(("status", endpoints)).stdout.decode().split())
+        assert "remove it" not in advice
+        [flag] = re.findall(r"restart default once with (--[a-z-]+)", advice)
+        server.terminate()
+        server = Server(RAFTKV, tmp_path, [flag]).start()
+        with Client(server.endpoint, timeout=30) as client:
+            client.put("after", "v")
+            assert (client.count(prefix=""), len(client.members.list())) == (2, 1)
+    finally:
+        server.stop()
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("setup", ["tls", "earlier release", "etcd"])
 def test_a_lost_quorum_is_reported_although_logins_fail(setup: str, tmp_path: Path, request) -> None:

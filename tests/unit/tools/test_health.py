@@ -112,14 +112,28 @@ def test_without_a_majority_the_cluster_is_down() -> None:
 
 
 def test_quorum_lost_by_member_add_advises_starting_the_new_member() -> None:
-    """The added member has no data, and the advice for lost members would end with --force-new-cluster."""
+    """--force-new-cluster is safe only if no other voter has data."""
     added = down(2)
     added.info.name = ""
     found = findings(view(healthy(1, leader=0), added, leader=0), NOW_S, Caller())
     assert [each.level for each in found] == [Level.DOWN, Level.ATTENTION]
-    assert (found[0].remedy, found[0].command) == ("Start 2 with the settings that `raftkv member add` printed.", "")
+    assert found[0].remedy.startswith("Start 2 with the settings that `raftkv member add` printed. If that is")
+    assert "restart n1 once with --force-new-cluster" in found[0].remedy
     lost = findings(view(healthy(1, leader=0), added, down(3), leader=0), NOW_S, Caller())
     assert lost[0].remedy.startswith("Start n3 again, with its data.")
+    second = down(4)
+    second.info.name = ""
+    pair = findings(view(healthy(1, leader=0), added, healthy(3, leader=0), second, leader=0), NOW_S, Caller())
+    assert not any("--force-new-cluster" in each.remedy for each in (*lost, *pair))
+
+
+def test_removing_an_unstarted_member_is_advised_only_with_a_quorum() -> None:
+    added = down(2)
+    added.info.name = ""
+    assert "raftkv member remove 2" in only(findings(view(healthy(1), added, healthy(3)), NOW_S, Caller())).remedy
+    for leader in (0, 1):  # a leader takes an election timeout to step down
+        found = findings(view(healthy(1, leader=leader), added, leader=leader), NOW_S, Caller())
+        assert not any("member remove" in each.remedy or "remove it" in each.remedy for each in found)
 
 
 def test_expired_certificates_are_not_treated_as_lost_members() -> None:
