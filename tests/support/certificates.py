@@ -72,6 +72,8 @@ class Authority:
         """Writes a revocation list with exactly these serial numbers."""
         now = datetime.now(UTC)
         builder = x509.CertificateRevocationListBuilder(self._pair.cert.subject, now - _DAY, now + _DAY)
+        key_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._pair.key.public_key())
+        builder = builder.add_extension(key_id, critical=False)
         for serial in serials:
             builder = builder.add_revoked_certificate(x509.RevokedCertificateBuilder(serial, now - _DAY).build())
         write(self.crl, builder.sign(self._pair.key, hashes.SHA256()).public_bytes(form))

@@ -319,7 +319,7 @@ def _file_signature(path: str) -> tuple[int, int, int] | None:
 
 def _next_update_s(lists: Sequence[RevocationList]) -> float | None:
     """The earliest among the CAs. A CA's newer list supersedes an older one that is still in the file."""
-    dated = sorted((each.next_update_s, each.issuer.name) for each in lists if each.next_update_s is not None)
+    dated = sorted((each.next_update_s, each.issuer) for each in lists if each.next_update_s is not None)
     return min({name: due_s for due_s, name in dated}.values(), default=None)
 
 

@@ -18,14 +18,9 @@ MIN_RANDOM_SERIAL: Final = 1 << 48
 """Smaller serial numbers may come from a counter, so several CAs may have used them."""
 
 
-class Issuer(NamedTuple):
-    name: str
-    """Empty if it cannot be read."""
-    key_id: bytes | None
-
-
 class RevocationList(NamedTuple):
-    issuer: Issuer
+    issuer: str
+    """Empty if it cannot be read."""
     serials: frozenset[int]
     next_update_s: float | None
 
@@ -44,11 +39,12 @@ class Revoked:
     """`certificate in revoked`. False as a whole if nothing is revoked.
 
     etcd goes by the serial number alone. So does this, unless the number is small, and either there are lists of
-    several CAs or the certificate is a CA's: then only the lists of the certificate's issuer count.
+    several CAs or the certificate is a CA's: then only the lists of the certificate's issuer count. A CA is known by
+    its name, because it may sign a list with another key than the certificate (RFC 5280, 5).
     """
 
     def __init__(self, lists: Iterable[RevocationList]) -> None:
-        self._serials: Final[dict[Issuer, set[int]]] = {}
+        self._serials: Final[dict[str, set[int]]] = {}
         for each in lists:
             self._serials.setdefault(each.issuer, set()).update(each.serials)
 
@@ -62,9 +58,7 @@ class Revoked:
         if not revokers or serial >= MIN_RANDOM_SERIAL or (len(self._serials) == 1 and not _is_ca(certificate)):
             return bool(revokers)
         own = _issuer_of(certificate)
-        if own.key_id is not None and own in self._serials:  # an old and a new CA may have the same name
-            return own in revokers or Issuer(own.name, None) in revokers
-        return any(each.name == own.name or not (each.name and own.name) for each in revokers)
+        return any(each == own or not (each and own) for each in revokers)
 
 
 def _is_ca(certificate: x509.Certificate) -> bool:
@@ -74,11 +68,8 @@ def _is_ca(certificate: x509.Certificate) -> bool:
         return False
 
 
-def _issuer_of(signed: x509.Certificate | x509.CertificateRevocationList) -> Issuer:
-    name, key_id = "", None
+def _issuer_of(signed: x509.Certificate | x509.CertificateRevocationList) -> str:
     try:
-        name = " ".join(signed.issuer.rfc4514_string().casefold().split())
-        key_id = signed.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier
-    except (x509.ExtensionNotFound, *UNREADABLE):
-        pass
-    return Issuer(name, key_id)
+        return " ".join(signed.issuer.rfc4514_string().casefold().split())
+    except UNREADABLE:
+        return ""

@@ -82,6 +82,16 @@ def test_a_small_serial_number_counts_only_for_its_ca(authority: Authority, monk
     assert parsed(revoker.ca) in Revoked(parse_lists(authority.revoke(0x1000).read_bytes()))
 
 
+def test_a_list_counts_for_every_key_of_its_ca(authority: Authority, other: Authority, tmp_path, monkeypatch) -> None:
+    """After a CA has changed its key, the new key signs the list for the old one's certificates too (RFC 5280, 5)."""
+    rolled = Authority(tmp_path / "rolled")  # with the same subject
+    monkeypatch.setattr(x509, "random_serial_number", lambda: 0x1000)
+    lost, kept = parsed(authority.client("lost").cert), parsed(other.client("kept").cert)
+    lists = (authority.revoke(), rolled.revoke(0x1000), other.revoke())
+    revoked = Revoked(parse_lists(b"".join(each.read_bytes() for each in lists)))
+    assert (lost in revoked, kept in revoked) == (True, False)
+
+
 def test_a_file_that_is_being_written_changes_nothing(
     authority: Authority, other: Authority, server_pair: Pair, tls_clock: SimpleNamespace
 ) -> None:
