@@ -39,8 +39,8 @@ _log = logging.getLogger(__name__)
 MAX_PINNED: Final = 4096
 """Pinned certificates (see `trust`) after which the files are reloaded, because a context cannot forget any."""
 SETTLE_S: Final = 5.0
-"""How long a CA or a revocation list must be missing from its file to count as removed. Also the interval between
-attempts to load a file that cannot be used."""
+"""How long a CA must be missing from its file before its connections are closed, and a revocation list before it stops
+counting. Also the interval between attempts to load a file that cannot be used."""
 _Entry = TypeVar("_Entry")
 _VERSIONS: Final = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
 
@@ -246,10 +246,10 @@ class Tls:
         return failures
 
     def _content(self) -> object:
-        return self._cas.in_force, set(self._cas.missing), self._lists.in_force
+        return tuple(self._cas.entries), set(self._cas.missing), self._lists.in_force
 
     def _build(self, pair: OwnPair | None, *, is_on_disk: bool = True) -> Loaded:
-        settings, cas = self.settings, self._cas.in_force
+        settings, cas = self.settings, tuple(self._cas.entries)
         context = self._make_context(settings)
         if pair is not None:
             _present(context, settings, pair, is_on_disk)

@@ -92,7 +92,7 @@ def test_a_list_counts_for_every_key_of_its_ca(authority: Authority, other: Auth
     assert (lost in revoked, kept in revoked) == (True, False)
 
 
-def test_a_file_that_is_being_written_changes_nothing(
+def test_a_file_that_is_being_written_ends_no_connection_and_no_revocation(
     authority: Authority, other: Authority, server_pair: Pair, tls_clock: SimpleNamespace
 ) -> None:
     lost = other.client("lost")
@@ -104,12 +104,13 @@ def test_a_file_that_is_being_written_changes_nothing(
     tls = server_tls(settings(authority, server_pair, ca_file=str(cas), crl_file=str(lists)))
 
     def in_force() -> tuple[int, bool]:
-        return len(tls.current().context.get_ca_certs()), parsed(lost.cert) in tls.current().revoked
+        return len(tls.current().kept_cas), parsed(lost.cert) in tls.current().revoked
 
     for path, content in whole.items():
         for size in (0, 50, len(first[path]), len(first[path]) + 3, len(first[path]) + 50, len(content)):
             path.write_bytes(content[:size])
             assert in_force() == (2, True), (path, size)
+        assert len(tls.current().context.get_ca_certs()) == 2
         path.unlink()
         tls_clock.now += 2 * SETTLE_S
         assert in_force() == (2, True)

@@ -110,6 +110,28 @@ async def test_after_a_ca_rotation_clients_reconnect_with_their_new_certificate(
 
 
 @ALL_SERVERS
+@pytest.mark.parametrize("save", [write, Path.write_bytes], ids=["renamed", "in place"])
+async def test_the_next_handshake_rejects_a_removed_ca(
+    authority: Authority, server_pair: Pair, tmp_path: Path, tls_clock: Any, kind: str, save: Any
+) -> None:
+    """Also if the server has read the file earlier, for a call or for its open connections. The clock stands still."""
+    new, cas = Authority(tmp_path / "new", "new"), tmp_path / "cas"
+    write(cas, authority.ca.read_bytes())
+    old = caller(authority, authority.client("old"))
+    async with (
+        serving(settings(authority, server_pair, ca_file=str(cas), crl_file=str(authority.revoke(1))), kind) as server,
+        holding(server, old) as (channel, kept),
+    ):
+        save(cas, new.ca.read_bytes())
+        assert await channel.unary_future(WHO, b"", 30.0) == b"old"
+        await until(lambda: server.tls.reloads)
+        with pytest.raises(RpcError):
+            await server.who(old)
+        assert await server.who(caller(authority, new.client("new"))) == "new"
+        assert await completes(server, kept)
+
+
+@ALL_SERVERS
 async def test_connections_of_an_expired_ca_end_only_when_that_ca_is_removed(
     authority: Authority, server_pair: Pair, tmp_path: Path, tls_clock: Any, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
