@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.observability.metrics import new_histogram
 from raftkv.scheduler import Signal
 from raftkv.server.maintenance.compaction_hashes import CompactionHashes
+from raftkv.state.mvcc.compaction import PAGES_PER_EVENT
 from raftkv.storage.backend import NoSpaceError
 
 if TYPE_CHECKING:
@@ -33,8 +34,6 @@ IDLE_REQUESTS: Final = 2
 STEP_EVENTS: Final = 125
 """Events of a batch that one step deletes. A put takes several loop iterations, and waits for a step in each."""
 HASH_STEPS_PER_PAUSE: Final = 4
-PAGES_PER_EVENT: Final = 3
-"""Tables that one superseded revision is deleted from; each may copy a page."""
 
 
 class Compactor:

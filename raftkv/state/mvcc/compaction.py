@@ -34,12 +34,14 @@ EVENTS_PER_STEP: Final = 1000
 """Events per step, like etcd's --compaction-batch-limit."""
 BYTES_PER_STEP: Final = 1 << 20
 """Bytes of events per step. The last one may exceed it."""
+PAGES_PER_EVENT: Final = 3
+"""Tables that one superseded revision is deleted from; each may copy a page."""
 
 
 class Compaction:
     """The compaction of one store. If a new one is scheduled before the last is finished, they continue as one."""
 
-    __slots__ = ("_position", "_state", "finished", "removed", "unhashed")
+    __slots__ = ("_position", "_state", "dropped_keys", "finished", "removed", "unhashed")
 
     def __init__(self, state: StoreState) -> None:
         self._state = state
@@ -52,6 +54,8 @@ class Compaction:
         self.unhashed: tuple[int, int] | None = None
         """(compact revision before, compact revision) of the last compaction since the start, while its hash may still
         be computed: that must happen before the next `remove_batch`. None afterwards."""
+        self.dropped_keys: dict[bytes, int] | None = None
+        """If set, it collects the keys whose last record, a tombstone, was removed, each with that revision."""
 
     @property
     def pending(self) -> bool:
@@ -136,6 +140,8 @@ class Compaction:
         if record is not None and record[:REVISION_BYTES] == revision:
             delete_record(txn, tables, key)
             self._state.blocks.change(key, 0, -1)
+            if self.dropped_keys is not None:
+                self.dropped_keys[key] = unpack_revision(revision)[0]
         else:
             tables.history.delete(txn, short, revision)
         tables.events.delete(txn, revision)

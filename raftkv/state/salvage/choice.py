@@ -36,6 +36,8 @@ class Salvaged(NamedTuple):
     """See `Replay.revisions_at_gaps`."""
     exact_revision: int
     """Later writes may have had a higher revision in the cluster."""
+    dropped_keys: dict[bytes, int]
+    """See `Replay.dropped_keys`."""
 
 
 def salvage(stores: Sequence[Gaps], log: Log, scratch: Path, *, compress: bool = True) -> Salvaged:
@@ -96,7 +98,9 @@ def salvage_one(gaps: Gaps, stores: Sequence[Gaps], log: Log, store_dir: Path, *
             raise
     exact_revision = max([gaps.revision, *replay.revisions.values()])
     position, is_verified = (applier.index, applier.term), gaps.store.has_checksums
-    return Salvaged(store_dir, losses, *position, is_verified, gaps, replay.revisions_at_gaps, exact_revision)
+    return Salvaged(
+        store_dir, losses, *position, is_verified, gaps, replay.revisions_at_gaps, exact_revision, replay.dropped_keys
+    )
 
 
 def _last_applied(gaps: Gaps) -> int:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from raftkv.state.apply.growth import PAGES_PER_REQUEST
 from raftkv.state.apply.offline import load_applier
 from raftkv.state.mvcc import Store, Writer
+from raftkv.state.mvcc.codec import KeyState
 from raftkv.state.salvage.choice import salvage_one
 from raftkv.storage.backend import Backend, Meta
 
@@ -21,7 +22,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from raftkv.state.apply import StateMachines
-    from raftkv.state.mvcc.codec import KeyState
     from raftkv.state.salvage.choice import Salvaged
     from raftkv.state.salvage.logs import Log
     from raftkv.state.salvage.records import Gaps
@@ -130,7 +130,7 @@ class _Merger:
                 continue
             is_lease_missing = each.lease != 0 and each.lease not in self._state.lessor
             facts = Facts(
-                ours=next(self._state.store.states(self._backend.read(), each.key, b""), None),
+                ours=self._ours(each.key),
                 theirs=each,
                 is_lost=each.key in self._lost,
                 is_lease_revoked=is_lease_missing and "leases" not in self._incomplete,
@@ -142,6 +142,11 @@ class _Merger:
             if (decision := decide(facts)) is not Decision.SKIP:
                 self._put(each, theirs, is_confirmed=decision is Decision.TAKE)
         self._take_accounts(donor)
+
+    def _ours(self, key: bytes) -> KeyState | None:
+        deleted_at = self._best.dropped_keys.get(key)
+        tombstone = None if deleted_at is None else KeyState(key, 0, deleted_at, 0, b"", 0)
+        return next(self._state.store.states(self._backend.read(), key, b""), tombstone)
 
     def _put(self, taken: KeyState, theirs: StateMachines, *, is_confirmed: bool) -> None:
         backend, state = self._backend, self._state

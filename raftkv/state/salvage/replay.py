@@ -77,6 +77,9 @@ class Replay:
         """The first index of each run of missing entries -> the revision before it."""
         self.revisions: Final[dict[int, int]] = {}
         """Index -> the cluster's revision after that entry, as far as the replay was exact."""
+        self.dropped_keys: Final[dict[bytes, int]] = {}
+        """Key -> the revision of its deletion, if a compaction has removed the tombstone during the replay."""
+        self._store.compaction.dropped_keys = self.dropped_keys
         quotas = self._store.quotas
         self._is_exact = gaps.knows_all_keys and gaps.index is not None
         if quotas is not None and any(map(quotas.covering, built.uncertain)):
@@ -116,7 +119,7 @@ class Replay:
 
     def _mod_revision(self, key: bytes) -> int:
         record = get_record(self._backend.read(), self._store.tables, key)
-        return 0 if record is None else int(CURRENT_HEADER.unpack_from(record)[0])
+        return self.dropped_keys.get(key, 0) if record is None else int(CURRENT_HEADER.unpack_from(record)[0])
 
     def _is_uncertain(self, key: bytes) -> bool:
         return self._mod_revision(key) <= self._uncertain[key]

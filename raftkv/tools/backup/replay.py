@@ -15,7 +15,7 @@ from raftkv.pb import peer_pb2
 from raftkv.raft import Entry, EntryType
 from raftkv.raft.codec import WireError, decode_entries
 from raftkv.state.apply import Kind, count_requests, decode_batch, encode_batch
-from raftkv.state.apply.offline import apply_offline, leave_history, load_applier
+from raftkv.state.apply.offline import apply_offline, commit_offline, leave_history, load_applier, reclaim
 from raftkv.state.mvcc import Store, times
 from raftkv.storage.backend import Backend
 from raftkv.storage.backend.snapshot.snapshot_file import open_snapshot
@@ -429,7 +429,7 @@ class _Replay:
     def _apply_up_to_revision(self, entry: Entry, revision: int) -> None:
         """The revision may be between two requests of the entry. Only applying it shows that. If so, undo it and
         apply just the first part."""
-        self._backend.commit()
+        commit_offline(self._applier, self._backend)
         results = self._apply_whole(entry)
         if self.revision > revision:
             self._backend.abort()
@@ -451,7 +451,7 @@ class _Replay:
     def save(self, path: Path) -> Replayed:
         if self._is_partial:
             leave_history(self._applier, self._backend)
-        self._backend.commit()
+        reclaim(self._applier, self._backend)
         save_store(self._backend, path)
         written_s = times.time_of(self._backend.read(), self._backend.tables, self.revision)
         return Replayed(self.revision, written_s, self._entries, self.is_done)

@@ -20,7 +20,7 @@ from raftkv.pb import etcdfiles_pb2, peer_pb2, rpc_pb2
 from raftkv.raft import Entry
 from raftkv.server.security.authenticator import MAX_PASSWORD_BYTES
 from raftkv.state.apply.batch import LOCAL_RESPONSES, Kind, encode_as_user, encode_batch
-from raftkv.state.apply.offline import apply_offline, load_applier
+from raftkv.state.apply.offline import apply_offline, load_applier, reclaim
 from raftkv.state.auth import Identity
 from raftkv.state.lease.ttl import granted_ttl_s
 from raftkv.state.mvcc import Store
@@ -68,7 +68,7 @@ def apply_entries(backend: Backend, entries: Iterable[etcdfiles_pb2.Entry], on_a
     for batch in _batches(entries):
         apply_offline(applier, backend, batch)
         on_applied(applier.index)
-    backend.commit()
+    reclaim(applier, backend)
 
 
 def _batches(entries: Iterable[etcdfiles_pb2.Entry]) -> Iterator[list[Entry]]:

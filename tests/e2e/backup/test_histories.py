@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import re
 import subprocess
 import sys
@@ -281,3 +282,22 @@ def test_the_timeout_and_the_window_reach_the_service(monkeypatch):
     arguments = parse("backup", "run", "target", "--command-timeout=90s", "--keep=7d")
     assert backup_command._client(arguments)["timeout"] == 90
     assert arguments["keep"] == 7 * 86400
+
+
+def test_a_restore_leaves_out_what_was_compacted(local_backup, client, monkeypatch):
+    monkeypatch.setattr("raftkv.state.apply.offline.RECLAIM_BYTES", 1 << 18)
+    local_backup.start()
+    wait_until("there is a base", lambda: local_backup.health.revision)
+    hashes = {}
+    for number in range(100):
+        revision = client.put(f"k{number % 3}", os.urandom(100_000)).revision
+        if number % 45 == 4:
+            hashes[revision] = client.maintenance.hash_kv(revision).hash
+        elif number % 5 == 0:
+            client.compact(revision)
+    wait_until("the backup has caught up", lambda: local_backup.health.revision == revision)
+    local_backup.kill()
+    for each in hashes.items():
+        assert local_backup.restored(f"--to={each[0]}") == each
+        assert local_backup.snapshot.stat().st_size < 2 << 20
+    local_backup.command("verify", "--full")

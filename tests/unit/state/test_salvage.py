@@ -12,17 +12,31 @@ import pytest
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry
 from raftkv.state.apply import LOCAL_RESPONSES, Kind, encode_batch
+from raftkv.state.mvcc import Store
 from raftkv.state.mvcc.codec import delete_event
 from raftkv.state.salvage.build import build
 from raftkv.state.salvage.choice import Salvaged, salvage
 from raftkv.state.salvage.logs import Log
+from raftkv.state.salvage.merge import merge
 from raftkv.state.salvage.records import Copy, Gaps, copies_of
 from raftkv.storage.backend import Backend, Meta
 from raftkv.storage.backend.integrity.remains import remains_of_file
 from raftkv.version import QUOTAS_VERSION
 from tests.support.salvage import flip
 from tests.unit.state.apply.auth_requests import add_user, enable_auth
-from tests.unit.state.apply.support import TERM, Machine, Request, delete, entry, grant, put, revoke, set_quota, txn
+from tests.unit.state.apply.support import (
+    TERM,
+    Machine,
+    Request,
+    compact,
+    delete,
+    entry,
+    grant,
+    put,
+    revoke,
+    set_quota,
+    txn,
+)
 
 Op, Txn = rpc_pb2.RequestOp, rpc_pb2.TxnRequest
 NO_LOG = Log({}, {}, 0, False)
@@ -151,3 +165,40 @@ def test_a_compare_of_an_intact_value_is_replayed(machine: Machine, tmp_path: Pa
     request = Txn(compare=[rpc_pb2.Compare(key=b"b", target="VALUE", value=b"v")], success=[DELETE_ALL])
     log = Log({2: Entry(TERM, 2, data=encode_batch(1, 2, [txn(request)], LOCAL_RESPONSES))}, {}, 2, False)
     assert not salvaged(machine, tmp_path, log, b"first value").losses.has_live_data
+
+
+def keys_of(result: Salvaged) -> list[bytes]:
+    """Including those that have a tombstone."""
+    with closing(Backend.open(result.store_dir)) as backend:
+        return [each.key for each in Store(backend.tables).states(backend.read(), b"\0", b"\0")]
+
+
+def deletion_of(key: bytes, index: int, revision: int) -> Log:
+    """From this index and revision on: the key is deleted, and its tombstone compacted."""
+    requests = (delete(key), put(b"c"), compact(revision + 1), put(b"c"))
+    batches = enumerate((encode_batch(0, 0, [each], LOCAL_RESPONSES) for each in requests), index)
+    return Log({at: Entry(TERM, at, data=data) for at, data in batches}, {}, index + 3, False)
+
+
+def test_a_lost_value_is_no_loss_once_it_is_deleted_and_compacted(
+    machine: Machine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftkv.state.apply.offline.RECLAIM_BYTES", 1)
+    result = salvaged(machine, tmp_path, deletion_of(b"a", 2, 4), b"first value")
+    assert keys_of(result) == [b"b", b"c"]
+    assert not result.losses.has_live_data
+
+
+def test_an_older_store_does_not_bring_back_a_key_whose_tombstone_is_compacted(
+    machine: Machine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftkv.state.apply.offline.RECLAIM_BYTES", 1)
+    older = gaps_of(machine, tmp_path / "older")
+    machine.apply(put(b"b", b"newer value"), put(b"c"))
+    record = machine.backend.tables.current.get(machine.backend.read(), b"b")
+    assert record is not None
+    newer = gaps_of(machine, tmp_path / "newer", b"newer value", record)
+    assert not newer.knows_all_keys
+    best = salvage([newer], deletion_of(b"a", 3, 6), tmp_path)
+    merge(best, [newer, older], log_of(6, put(b"c")), tmp_path)
+    assert b"a" not in keys_of(best)
