@@ -4,12 +4,13 @@
         base-<index>-<random>.db                      a base snapshot that includes the entries up to <index>
         base-<index>-<random>.json                    its manifest; written last, so a base without it is incomplete
         log-<first index>-<last index>                Raft log entries
-        status.json                                   up to when the backup is known to be complete
+        status-<number>.json                          up to when the backup is known to be complete; the highest counts
 
 A new generation starts unless the cluster proves that its log continues the old one (position.py). So two generations
 may hold different data at the same revisions; the command line calls each one a history. A point in time is restored
 from an earlier base and the entries after it. Files may overlap: two services may write to one target, and small files
-are merged into larger ones.
+are merged into larger ones. No file is replaced, because a bucket may keep every version and limit their number.
+Releases up to 0.4.0 did replace their only status file, `status.json`.
 
 All files of a generation have the same encryption keys, unless release 0.3.0 changed them. A service with other keys
 starts a *successor*, whose log begins where the earlier one ended. Up to the successor's first base, that log is a
@@ -38,7 +39,7 @@ FORMAT: Final = 2
 """Format 1 stores no state hashes outside the contents, and one of its generations may mix two histories."""
 _LOG: Final = re.compile(GENERATION + r"/log-(?P<first>\d{20})-(?P<last>\d{20})")
 _BASE: Final = re.compile(GENERATION + r"/base-(?P<index>\d{20})-[0-9a-f]{8}\.(?P<kind>db|json)")
-_STATUS: Final = re.compile(GENERATION + r"/status\.json")
+_STATUS: Final = re.compile(GENERATION + r"/status(-(?P<number>\d{20}))?\.json")
 
 
 class Base(NamedTuple):
@@ -131,6 +132,8 @@ class Generation:
     """The log files of its successors, up to their first bases."""
     root: str = ""
     """The first generation of those that are linked as successors. They all record the same writes."""
+    status_files: list[tuple[int, str]] = field(default_factory=list)
+    """(number, name), ascending. The number of `status.json` is 0."""
 
     def __post_init__(self) -> None:
         self.root = self.root or self.name
@@ -232,11 +235,7 @@ def read_catalog(target: Target) -> list[Generation]:
     generations: dict[str, Generation] = {}
     manifests: list[tuple[Generation, int, str]] = []
     # Read before the files are listed: a running service writes first the log and then the status that counts it.
-    statuses: dict[str, Status] = {}
-    names = target.names()
-    for name in filter(_STATUS.fullmatch, names):
-        with suppress(CorruptBackup, _Deleted):  # nothing is lost with it, and the service rewrites it
-            statuses[name] = Status(**_numbers(_json_of(target, name), Status._fields))
+    names, statuses = _read_statuses(target)
     # A listing is not atomic. If the service merges files meanwhile, it may have neither the small files nor the
     # merged one. Then the small files are in the first listing.
     for name in sorted({*names, *target.names()}):
@@ -247,7 +246,8 @@ def read_catalog(target: Target) -> list[Generation]:
         if match.re is _LOG:
             generation.logs.append(LogName(int(match["first"]), int(match["last"]), name))
         elif match.re is _STATUS:
-            generation.status = statuses.get(name, generation.status)
+            generation.status = statuses.get(generation.name, generation.status)
+            generation.status_files.append((int(match["number"] or 0), name))
         elif match["kind"] == "db":
             generation.stores.append((int(match["index"]), name))
         else:
@@ -261,9 +261,34 @@ def read_catalog(target: Target) -> list[Generation]:
             continue
     for generation in generations.values():
         generation.bases.sort(key=lambda base: (base.last_index, base.taken))
+        generation.status_files.sort()
     found = [generations[name] for name in sorted(generations)]
     _link_successors(found)
     return found
+
+
+def status_name(generation: str, number: int) -> str:
+    return f"{generation}/status-{number:020}.json"
+
+
+def _read_statuses(target: Target) -> tuple[list[str], dict[str, Status]]:
+    """The names of all files, and the status of each generation. Raises TargetError."""
+    while True:
+        names = target.names()
+        # `status.json` too: a service of an earlier release may have continued the generation.
+        newest = {(each["generation"], bool(each["number"])): each[0] for each in map(_STATUS.fullmatch, names) if each}
+        statuses: dict[str, list[Status]] = {}
+        try:
+            for (generation, _), name in newest.items():
+                with suppress(CorruptBackup):  # nothing is lost with it, and the service writes another
+                    status = Status(**_numbers(_json_of(target, name), Status._fields))
+                    statuses.setdefault(generation, []).append(status)
+        except _Deleted:
+            continue  # there may be a newer one
+        return names, {
+            generation: max(found, key=lambda each: (each.last_index, each.confirmed))
+            for generation, found in statuses.items()
+        }
 
 
 def _link_successors(generations: Iterable[Generation]) -> None:
@@ -321,7 +346,7 @@ def restorable(generations: Iterable[Generation]) -> list[Generation]:
 
 
 class _Deleted(Exception):
-    """A running service has deleted the file since it was listed, because it was too old."""
+    """A running service has deleted the file since it was listed, because it was too old or outdated."""
 
 
 def _json_of(target: Target, name: str) -> dict[str, Any]:
@@ -415,14 +440,15 @@ def expired(generations: Sequence[Generation], before_s: int) -> list[str]:
         files += [(each.last_index, 1, each.name) for each in generation.corrupt if is_over or each.last_index < oldest]
         files += [(index, 2, name) for index, name in generation.stores if is_over or index < oldest or name in unused]
         names += [name for _, _, name in sorted(files)]
-        if is_over and generation.status.confirmed:
-            names.append(f"{generation.name}/status.json")
+        if is_over:
+            names += [name for _, name in generation.status_files]
     return names
 
 
 def delete_expired(target: Target, generations: Sequence[Generation], before_s: int) -> None:
-    """Delete as many of the expired files as the target allows: it may lock them for longer. A manifest that stays
-    keeps the files after it, or its generation would have a gap. Raises the first TargetError at the end."""
+    """Delete as many of the expired files and outdated statuses as the target allows: it may lock them for longer. A
+    manifest that stays keeps the files after it, or its generation would have a gap. Raises the first TargetError at
+    the end."""
     failures: list[TargetError] = []
     for _, names in groupby(expired(generations, before_s), lambda name: name.partition("/")[0]):
         for is_manifest, group in groupby(names, lambda name: name.endswith(".json")):
@@ -432,5 +458,9 @@ def delete_expired(target: Target, generations: Sequence[Generation], before_s: 
                 failures.append(failure)
                 if is_manifest:
                     break
+    try:
+        target.delete([name for each in generations for number, name in each.status_files[:-1] if number])
+    except TargetError as failure:
+        failures.append(failure)
     if failures:
         raise failures[0]

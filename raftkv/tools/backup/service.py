@@ -4,7 +4,7 @@ These tasks share the state of one Service. The first two never wait for the oth
 
     _read_log          appends received entries to `_waiting`; starts a new generation unless they continue the backup
     _write_log         writes the waiting entries as one file
-    _report_written    writes status.json, and updates the metrics
+    _report_written    writes a status file, and updates the metrics
     _merge_files       merges small files into larger ones
     _take_bases        takes a snapshot for each new generation and every `base_every_s`, then deletes expired files
     _expire_when_full  deletes expired files if a write finds no space
@@ -34,7 +34,7 @@ from raftkv.storage.backend import BackendError
 from raftkv.system.unnamed_file import unnamed_file
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup.bases import describe, encrypted, take_store
-from raftkv.tools.backup.catalog import Generation, Status, delete_expired, read_catalog, restorable
+from raftkv.tools.backup.catalog import Generation, Status, delete_expired, read_catalog, restorable, status_name
 from raftkv.tools.backup.errors import BackupError, CorruptBackup, TargetError, TargetFull
 from raftkv.tools.backup.position import Position, has_entry, has_state, open_log, position_after
 from raftkv.tools.backup.targets.names import generation_name, started_s
@@ -155,6 +155,8 @@ class Service:
         """The last heartbeat whose entries are all in the target."""
         self._has_written = asyncio.Event()
         """Set when `_written` is replaced."""
+        self._status_number = 0
+        """The highest that was written, or seen in the target."""
         self._is_complete = asyncio.Event()
         """Set once `_generation` has a base, and has caught up."""
         self._is_full = asyncio.Event()
@@ -213,6 +215,7 @@ class Service:
 
     async def _resume(self, generations: list[Generation]) -> None:
         """Resume where the newest generation ends. Raises TargetError."""
+        self._note_statuses(generations)
         if generations:
             self._started_s = started_s(generations[-1].name)
             self._health.verified_s = max(each.status.verified for each in generations)
@@ -381,11 +384,17 @@ class Service:
             if generation != reported or time.monotonic() - status_s >= STATUS_EVERY_S:
                 status_s, reported = time.monotonic(), generation
                 body = json.dumps(status._replace(verified=self._health.verified_s)._asdict()).encode()
-                await self._put(f"{generation}/status.json", body, "write the status")
+                # The time keeps two services in step. The numbers still rise if a clock is set back.
+                self._status_number = max(int(time.time()), self._status_number + 1)
+                await self._put(status_name(generation, self._status_number), body, "write the status")
             if self._has_base(generation):
                 self._health.confirmed_s, self._health.revision = status.confirmed, status.revision
                 self._health.heartbeat_s = arrived_s
                 self._is_complete.set()
+
+    def _note_statuses(self, generations: list[Generation]) -> None:
+        numbers = (number for each in generations for number, _ in each.status_files[-1:])
+        self._status_number = max([self._status_number, *numbers])
 
     def _has_base(self, generation: str) -> bool:
         """Whether this is the current generation, and it needs no new base."""
@@ -564,7 +573,9 @@ class Service:
                 await self._delete_from(found)
 
     async def _read_catalog(self) -> list[Generation] | None:
-        return await self._once("check the target", lambda: read_catalog(self._target))
+        found = await self._once("check the target", lambda: read_catalog(self._target))
+        self._note_statuses(found or [])
+        return found
 
     async def _delete_from(self, found: list[Generation]) -> None:
         # If one of the two clocks is ahead, the other one keeps the files. Times are whole seconds, rounded down.

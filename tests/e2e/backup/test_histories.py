@@ -251,9 +251,10 @@ def test_the_service_runs_restore_drills_and_backs_up_meanwhile(backup, client, 
 
 def test_the_time_of_the_last_drill_survives_a_restart(local_backup):
     local_backup.run_once()
-    [status] = local_backup.path.glob("*/status.json")
+    [status] = local_backup.path.glob("*/status-*.json")
     status.write_text(json.dumps(json.loads(status.read_text()) | {"verified": 1234}))
     local_backup.run_once()
+    [status] = local_backup.path.glob("*/status-*.json")
     assert local_backup.health.verified_s == json.loads(status.read_text())["verified"] == 1234
 
 

@@ -223,7 +223,7 @@ def test_a_revision_that_only_the_log_of_the_old_cluster_has(backup: Backup, cli
     backup.kill()
     [base] = Path(backup.target).glob("*/base-*.json")
     later = Path(backup.target) / "29991231T000000Z-00000000"
-    shutil.copytree(base.parent, later, ignore=shutil.ignore_patterns("log-*", "status.json"))
+    shutil.copytree(base.parent, later, ignore=shutil.ignore_patterns("log-*", "status-*"))
     taken_s = int(time.time()) + 60
     (later / base.name).write_text(json.dumps(json.loads(base.read_bytes()) | {"taken": taken_s}))
 

@@ -31,11 +31,12 @@ from raftkv.tools.backup.catalog import (
     plan,
     read_catalog,
     read_restorable,
+    status_name,
 )
 from raftkv.tools.backup.errors import BackupError, CorruptBackup, TargetError
 from raftkv.tools.backup.position import Position
 from raftkv.tools.backup.replay import RestorePoint, _candidates, _check_reached, _correction_of, make_snapshot
-from raftkv.tools.backup.targets import open_target
+from raftkv.tools.backup.targets import Target, open_target
 from raftkv.tools.backup.verify import verify
 from tests.support.cli import run_raising
 from tests.unit.tools.backup_support import (
@@ -276,8 +277,48 @@ def test_a_backup_can_be_read_while_old_files_are_deleted(tmp_path: Path, monkey
     assert [each.name for each in read_restorable(target)] == [GENERATION]
 
 
+def put_status(target: Target, name: str, confirmed_s: int, index: int = 1) -> None:
+    target.put(name, json.dumps(Status(confirmed_s, index, 7)._asdict()).encode())
+
+
+def test_only_the_last_status_counts_and_is_kept(tmp_path: Path) -> None:
+    """The member's clock was ahead at first."""
+    target = open_target(str(tmp_path))
+    put_base(target, 1)
+    for number, confirmed_s in ((9, 5000), (10, 20)):
+        put_status(target, status_name(GENERATION, number), confirmed_s)
+    found = read_catalog(target)
+    assert found[0].status.confirmed == 20
+    delete_expired(target, found, 0)
+    assert [each for each in target.names() if "status" in each] == [status_name(GENERATION, 10)]
+
+
+@pytest.mark.parametrize(("confirmed_s", "expected_s"), [(10, 20), (30, 30)])
+def test_the_status_of_an_earlier_release_counts_if_it_is_newer(
+    tmp_path: Path, confirmed_s: int, expected_s: int
+) -> None:
+    target = open_target(str(tmp_path))
+    put_status(target, f"{GENERATION}/status.json", confirmed_s)
+    put_status(target, status_name(GENERATION, 1), 20)
+    assert read_catalog(target)[0].status.confirmed == expected_s
+
+
+def test_a_status_is_found_while_it_is_superseded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    target, first = open_target(str(tmp_path)), status_name(GENERATION, 1)
+    put_status(target, first, 10)
+    get = target.get
+
+    def supersedes_first(name: str) -> bytes:
+        put_status(target, status_name(GENERATION, 2), 20)
+        target.delete([first])
+        return get(name)
+
+    monkeypatch.setattr(target, "get", supersedes_first)
+    assert read_catalog(target)[0].status.confirmed == 20
+
+
 def test_a_truncated_status_file_is_ignored(tmp_path: Path) -> None:
-    """The service rewrites it."""
+    """The service writes another."""
     target = open_target(str(tmp_path))
     put_base(target, 7)
     target.put(f"{GENERATION}/status.json", b'{"confirmed": 9, "la')

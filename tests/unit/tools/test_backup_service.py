@@ -26,7 +26,7 @@ from raftkv.raft.codec import decode_entries, encode_entries
 from raftkv.system.launcher.ports import free_port
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup import service as service_module
-from raftkv.tools.backup.catalog import Base, Status, expired, read_catalog
+from raftkv.tools.backup.catalog import Base, Status, expired, read_catalog, status_name
 from raftkv.tools.backup.errors import BackupError, TargetError, TargetFull
 from raftkv.tools.backup.health import HEALTHY_S, Health, serve_health
 from raftkv.tools.backup.position import Position
@@ -194,6 +194,25 @@ async def test_once_writes_the_status_on_a_machine_that_has_just_booted(
     monkeypatch.setattr(time, "monotonic", lambda: clock() - started_s + 1)
     await _run_once(target, monkeypatch)
     assert read_catalog(target)[0].status.last_index == 1
+
+
+async def test_no_status_is_written_twice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A bucket may limit the versions of a key. The clock of the service that ran before was ahead."""
+    monkeypatch.setattr(service_module, "STATUS_EVERY_S", 0)
+    target, ahead_s = open_target(str(tmp_path)), int(time.time()) + DAY_S
+    put_base(target, 1)
+    target.put(status_name(GENERATION, ahead_s), b"{}")
+    service = make_service(target, 0.01)
+    await service._find_end()
+    task = asyncio.gather(service._write_log(), service._report_written())
+    for revision in (7, 8, 9):
+        await service._receive(backup_pb2.LogPiece(index=1, term=3, revision=revision, time=1))
+        await until(lambda revision=revision: service._health.revision >= revision)  # type: ignore[misc]
+    task.cancel()
+    [found] = read_catalog(target)
+    assert (len(found.status_files), found.status.revision) == (4, 9)
+    await service._delete_expired()
+    assert read_catalog(target)[0].status_files == found.status_files[-1:]
 
 
 async def test_a_stalled_backup_is_unhealthy_even_if_a_member_clock_was_ahead(
@@ -471,7 +490,7 @@ async def test_missing_files_trigger_a_new_snapshot(tmp_path: Path, monkeypatch:
     running.cancel()
 
 
-@pytest.mark.parametrize("slow", ["listing", "deleting", "merged file", "status.json", ".db", "no space"])
+@pytest.mark.parametrize("slow", ["listing", "deleting", "merged file", "/status-", ".db", "no space"])
 async def test_no_slow_operation_delays_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, slow: str) -> None:
     target, is_stuck, is_released = open_target(str(tmp_path)), threading.Event(), threading.Event()
     logs: list[str] = []
@@ -495,7 +514,7 @@ async def test_no_slow_operation_delays_the_log(tmp_path: Path, monkeypatch: pyt
         def put(self, name: str, data: bytes | Path) -> None:
             is_log = "/log-" in name
             is_merged = is_log and bool(logs) and name[:-21] <= logs[-1][:-21]
-            wait_if(name.endswith(slow) or (is_merged and slow == "merged file"))
+            wait_if(slow in name or (is_merged and slow == "merged file"))
             if slow == "no space" and logs and not is_stuck.is_set():
                 raise TargetFull("full")
             target.put(name, data)
