@@ -531,3 +531,32 @@ def test_instance_role(bucket: Bucket) -> None:
     }
     bucket.hook = lambda request: metadata.get(request.path)
     assert_signed_by_role(bucket, bucket.target(**NO_KEYS, AWS_EC2_METADATA_DISABLED="false"))
+
+
+# --- bucket names -----------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("name", ["etcd_backups", "Backups", "b", "b" * 255, "tenant:b", "a b?c#d%2e\\é"])
+def test_the_server_decides_which_bucket_names_exist(bucket: Bucket, name: str) -> None:
+    target = bucket.target(f"s3://{name}/c1")
+    target.put(FILE, b"x")
+    assert bucket.requests[0].path == f"/{name}/c1/{FILE}"
+    assert target.get(FILE) == b"x"
+    bucket.hook = lambda _request: error(400, "InvalidBucketName")
+    with pytest.raises(TargetError, match=r"400 InvalidBucketName\. Check the bucket's name"):
+        target.names()
+
+
+@pytest.mark.parametrize("location", ["s3://", "s3:///c1", "s3://./c1", "s3://..", "s3://a\nb/c1"])
+def test_a_location_without_a_bucket_is_rejected(bucket: Bucket, location: str) -> None:
+    with pytest.raises(BackupError, match="does not name a bucket"):
+        bucket.target(location)
+
+
+def test_a_bucket_in_the_host_name_must_fit_there(bucket: Bucket) -> None:
+    """No request is made."""
+    hosted = {"AWS_VIRTUAL_HOSTED_STYLE_REQUEST": "true"}
+    bucket.target("s3://Backups", **hosted)
+    bucket.target("s3://etcd_backups", AWS_ENDPOINT_URL="", **hosted)
+    with pytest.raises(BackupError, match="cannot be part of a host name"):
+        bucket.target("s3://Backups", AWS_ENDPOINT_URL="", **hosted)

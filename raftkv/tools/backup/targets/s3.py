@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from urllib.parse import quote
 
 from raftkv.tools.backup.errors import BackupError, TargetError, TargetFull
 from raftkv.tools.backup.targets.names import is_generation
@@ -28,7 +29,8 @@ _log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-_LOCATION: Final = re.compile(r"s3://([a-z0-9][a-z0-9.-]{1,61}[a-z0-9])(?:/(.*))?")
+_LOCATION: Final = re.compile(r"s3://(?!\.\.?(?:/|$))([^/\x00-\x1f]+)(?:/(.*))?")
+"""The server decides which bucket names exist. But `.` and `..` would vanish from the URL, and never reach it."""
 TIMEOUT: Final = "60s"
 """For a whole request with its response."""
 RANGE_BYTES: Final = 16 << 20
@@ -62,7 +64,12 @@ class S3Target:
         match = _LOCATION.fullmatch(location)
         if match is None:
             raise BackupError(f"{location!r} does not name a bucket", "Use s3://BUCKET/PREFIX")
-        settings = read_settings(environ)
+        settings, bucket = read_settings(environ), quote(os.fsencode(match[1]), safe="")
+        # A host name has no capitals, so the requests would go to another bucket.
+        if settings.puts_bucket_in_host and not re.fullmatch(r"[a-z0-9._-]+", bucket):
+            raise BackupError(
+                f"the bucket {match[1]!r} cannot be part of a host name", "Unset AWS_VIRTUAL_HOSTED_STYLE_REQUEST"
+            )
         try:
             import obstore
             from obstore.store import S3Store
@@ -76,7 +83,7 @@ class S3Target:
         options: Any = {"timeout": TIMEOUT, "allow_http": settings.is_plain_http}
         if settings.ca_bundle is not None:
             options["root_certificate"] = settings.ca_bundle
-        store = partial(S3Store, match[1], prefix=(match[2] or "").strip("/") or None)
+        store = partial(S3Store, bucket, prefix=(match[2] or "").strip("/") or None)
         # These retries only bridge a connection that the server has closed while it was idle.
         few = {"max_retries": 2, "retry_timeout": timedelta(seconds=10)}
         many = {"max_retries": 100, "retry_timeout": timedelta(seconds=RETRY_S)}

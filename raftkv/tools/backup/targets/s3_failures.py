@@ -15,6 +15,7 @@ _HINTS: Final[Mapping[str, str]] = {
     "ExpiredToken": "Renew AWS_SESSION_TOKEN, or use a role",
     "IllegalLocationConstraintException": _REGION,
     "InvalidAccessKeyId": "Check AWS_ACCESS_KEY_ID, and AWS_ENDPOINT_URL if the server is not Amazon's",
+    "InvalidBucketName": "Check the bucket's name in s3://BUCKET/PREFIX",
     "NoSuchBucket": "Create the bucket, or check its name and AWS_ENDPOINT_URL",
     "RequestTimeTooSkewed": "Correct this machine's clock",
     "SignatureDoesNotMatch": "Check AWS_SECRET_ACCESS_KEY",

@@ -48,6 +48,12 @@ class Settings(NamedTuple):
         return self.variables.get("AWS_ENDPOINT_URL", "").lower().startswith("http://")
 
     @property
+    def puts_bucket_in_host(self) -> bool:
+        """An endpoint is used as it is."""
+        is_on = self.variables.get("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "").lower() in ("1", "true", "on", "yes", "y")
+        return is_on and "AWS_ENDPOINT_URL" not in self.variables
+
+    @property
     def secrets(self) -> list[str]:
         return [self.variables[name] for name in _SECRETS if name in self.variables]
 
