@@ -13,6 +13,7 @@ import socket
 import termios
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from raftkv.observability.limit_hits import HITS, Limit
@@ -47,6 +48,8 @@ SPARE_CONNECTIONS: Final = 32
 """Beyond Limits.max_connections, for probes. The newest ones are kept, so that idle clients cannot hold them."""
 WRITE_HIGH_BYTES: Final = 512 * 1024
 """A transport that buffers more than this pauses its connection."""
+MAX_HELD_BYTES: Final = 16 * 1024
+"""Reading pauses once a held connection has sent more than this."""
 
 
 class _Connection(Protocol):
@@ -84,21 +87,29 @@ class Listener:
         stats: Stats | None = None,
         scheduler: Scheduler | None = None,
         endpoint: str = "client",
+        must_wait: Callable[[bytes], bool] | None = None,
     ) -> None:
         """With a `scheduler`, connections take turns to receive and to send. Without one, nothing is deferred.
-        `endpoint`: who connects here, for the logs."""
+        `endpoint`: who connects here, for the logs. `must_wait`: gets all that a new connection has sent. While it
+        returns True the connection is *held*: it gets no response and has no time limit, until `switch`."""
         self._endpoint: Final = endpoint
         self._loop: Final = loop
-        self.scheduler: Final = scheduler
+        self.scheduler = scheduler
+        self.must_wait = must_wait
+        self.is_retired = False
         self.limits: Final = limits
         self.stats: Final = stats if stats is not None else Stats()
-        self._context: Final = ServerContext(routes, http_handler, limits, self.stats, self._request_sweep)
+        self._context = ServerContext(routes, http_handler, limits, self.stats, self._request_sweep)
         self._servers: list[asyncio.Server] = []
+        self._sockets: dict[socket.socket, Callable[[], asyncio.Protocol]] = {}
+        """The listening sockets, with their protocol factories."""
+        self._accepting: list[asyncio.Future[Any]] = []
+        """Keeps the tasks of `retire` alive."""
         self._protocols: dict[_ServerProtocol, None] = {}
         """Open connections that are past their TLS handshake, if any. Bounded by Limits.max_connections."""
         self._spares: dict[_ServerProtocol, None] = {}
         """Those of `_protocols` that are beyond the limit, oldest first."""
-        self._probe_context: Final = probe_context(self._context, self._request_sweep)
+        self._probe_context = probe_context(self._context, self._request_sweep)
         self._handshakes: Handshakes | None = None
         """TLS handshakes in progress. None until a socket needs TLS."""
         self._with_output: deque[_ServerProtocol] = deque()
@@ -124,6 +135,7 @@ class Listener:
         make_protocol: Callable[[], asyncio.Protocol] = (
             self._make_protocol if tls is None else self._tls_handshakes().factory(tls, allow_plaintext)
         )
+        self._sockets[sock] = make_protocol
         _enable_keepalive(sock)  # accepted sockets inherit it
         if sock.family == socket.AF_UNIX:
             starting = cast(
@@ -135,6 +147,26 @@ class Listener:
         started = asyncio.ensure_future(starting, loop=self._loop)
         started.add_done_callback(self._on_started)
         return started
+
+    def switch(self, routes: Routes, http_handler: HttpHandler | None, scheduler: Scheduler | None) -> None:
+        """Serve held and future connections with these routes. Those that have used the earlier ones are drained."""
+        self.scheduler, self.must_wait = scheduler, None
+        self._context = ServerContext(routes, http_handler, self.limits, self.stats, self._request_sweep)
+        self._probe_context = probe_context(self._context, self._request_sweep)
+        for protocol in list(self._protocols):
+            protocol.switch(self._probe_context if protocol in self._spares else self._context)
+
+    def retire(self) -> None:
+        """Close the listening sockets, for another server to take their addresses. Connections that have had no
+        response yet are served the calls that they have sent, and are told to reconnect for further ones."""
+        self.is_retired = True
+        for sock, make_protocol in self._sockets.items():
+            sock.setblocking(False)
+            with suppress(OSError):  # the kernel's queue is empty. It would reset the connections that are still there
+                while True:
+                    accepting = self._loop.connect_accepted_socket(make_protocol, sock.accept()[0])
+                    self._accepting.append(asyncio.ensure_future(accepting, loop=self._loop))
+        self._stop_accepting()
 
     def drain(self) -> asyncio.Future[None]:
         """Stop accepting, let open calls finish, and close what is still open after drain_timeout_s."""
@@ -198,6 +230,9 @@ class Listener:
         self._count_refused()
         self._spares[protocol] = None
         return self._probe_context
+
+    def is_spare(self, protocol: _ServerProtocol) -> bool:
+        return protocol in self._spares
 
     def on_gone(self, protocol: _ServerProtocol) -> None:
         self._spares.pop(protocol, None)
@@ -309,11 +344,11 @@ class _ServerProtocol(asyncio.Protocol):
         self._connection: _Connection | None = None
         """None until the protocol is known from the first bytes."""
         self._first = b""
-        """The bytes received so far, while they are still a prefix of the HTTP/2 preface."""
+        """The bytes received so far, while the connection is held or they are a prefix of the HTTP/2 preface."""
         self._accepted_at = loop.time()
         self._flush_due = False
         self._is_scheduled = False
-        self._flow = None if listener.scheduler is None else Flow(listener.scheduler)
+        self._flow: Flow | None = None
         self._unread: deque[bytes] = deque()
         """Input that waits for the flow's turn. Reading pauses at the second item."""
         self._is_paused = False
@@ -333,8 +368,8 @@ class _ServerProtocol(asyncio.Protocol):
         if context is None:
             self._transport.abort()
             return
-        self._is_spare = context is not self._context
-        self._context = context
+        self._is_spare = self._listener.is_spare(self)
+        self._use(context)
         self._transport.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
 
     def data_received(self, data: bytes) -> None:
@@ -342,10 +377,14 @@ class _ServerProtocol(asyncio.Protocol):
         if connection is None:
             self._first += data
             data = self._first
+            if self._is_held():
+                return
             connection = self._choose(data)
             if connection is None:
                 return
             self._first = b""
+            if self._listener.is_retired:
+                self._loop.call_soon(self.drain, self._loop.time())
         if self._flow is None:
             connection.receive_data(data, self._loop.time())
             return
@@ -390,9 +429,22 @@ class _ServerProtocol(asyncio.Protocol):
             self._settle_in_flight()
             self._connection.on_tick(now)
             self._close_if_finished()
+        elif self._first and self._listener.must_wait is not None:
+            self.data_received(b"")  # it may have to wait no longer
         elif now - self._accepted_at > self._context.limits.handshake_timeout_s:
             self._context.stats.handshake_timeouts += 1
             self._transport.abort()
+
+    def switch(self, context: ServerContext) -> None:
+        now = self._loop.time()
+        if self._connection is not None:
+            self.drain(now)
+            self._loop.call_later(context.limits.drain_timeout_s, self.abort)
+            return
+        self._use(context)
+        self._accepted_at = now
+        if self._first:
+            self.data_received(b"")
 
     def drain(self, now: float) -> None:
         if self._connection is not None:
@@ -413,6 +465,25 @@ class _ServerProtocol(asyncio.Protocol):
         self._transport.abort()
 
     # --- internal
+
+    def _use(self, context: ServerContext) -> None:
+        scheduler = self._listener.scheduler
+        self._context = context
+        self._flow = None if scheduler is None else Flow(scheduler)
+
+    def _is_held(self) -> bool:
+        """Whether the connection must wait. It is still read, up to a limit: what a client has sent before it gave up
+        and closed is then never executed."""
+        must_wait = self._listener.must_wait
+        is_held = must_wait is not None and must_wait(self._first)
+        is_paused = is_held and len(self._first) > MAX_HELD_BYTES
+        if is_paused != self._is_paused and not self._transport.is_closing():
+            self._is_paused = is_paused
+            if is_paused:
+                self._transport.pause_reading()
+            else:
+                self._transport.resume_reading()
+        return is_held
 
     def _receive(self) -> None:
         """Give input to the connection until the flow has used up its share."""
@@ -448,7 +519,7 @@ class _ServerProtocol(asyncio.Protocol):
             is_http2 = True
         transport, context = self._transport, self._context
         # Probes use HTTP/2 only with TLS.
-        if is_http2 and (not context.limits.serves_http2 or (self._is_spare and session is None)):
+        if is_http2 and self._is_spare and session is None:
             transport.abort()
             return None
         peer, is_tls, common_name = (
