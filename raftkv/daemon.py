@@ -23,10 +23,10 @@ from raftkv.api import errors, listeners
 from raftkv.api.gateway.gateway import Gateway
 from raftkv.api.gateway.requests import RequestParser
 from raftkv.api.http.metrics_page import MetricsPage
-from raftkv.api.http.offline import serve_offline
 from raftkv.api.http.router import Guard, Pages, health_pages
 from raftkv.api.registry_counts import new_registry_counts
 from raftkv.api.services import Services
+from raftkv.api.starting import Starting
 from raftkv.errors import StartError
 from raftkv.rpc.resolver import running_resolver
 from raftkv.server import Booted, Node
@@ -98,6 +98,7 @@ async def _run(config: Config) -> int:
     opener = _Opener(config, tls)
     node = None
     try:
+        await opener.hold_clients()
         # After all validation of the settings, because etcd cannot start on a converted directory.
         opened = await _unless_stopping(stopping, opener.open()) if _convert_etcd_data(config) else None
         if opened is None:
@@ -106,11 +107,12 @@ async def _run(config: Config) -> int:
         node = new_node(config, booted, signed_tokens, tls.to_peers)
     finally:
         if node is None:
-            listeners.close(opener.bound_urls)
+            await opener.server.drain(briefly=True)
             if recorder is not None:
                 await recorder.close()
     _watch_disks(node, booted)
-    server = listeners.Serving(loop, config, opener.bound_urls, tls, node.scheduler)
+    server = opener.server
+    server.scheduler = node.scheduler
     if recorder is not None:
         node.on_tick(recorder.on_tick)
     health, registry = health_pages(node), new_registry_counts(partial(has_entries, node.store, node.backend.read))
@@ -188,11 +190,14 @@ class _Opener:
 
     def __init__(self, config: Config, tls: MemberTls) -> None:
         """Binds the listen URLs. Raises StartError."""
-        self.bound_urls = listeners.bind(config)
+        self.server = listeners.Serving(asyncio.get_running_loop(), config, listeners.bind(config), tls)
         self._config = config
-        self._tls = tls
         self._startup = Startup(config, tls.to_peers, self._serve_probes, self._serve_peers)
-        self._server: listeners.Serving | None = None
+        self._starting = Starting(config, self._startup)
+        self._serves_probes = False
+
+    async def hold_clients(self) -> None:
+        await self.server.hold_clients(self._starting.must_wait, self._starting.routes(), self._starting.handle)
 
     async def open(self) -> Booted:
         """Raises StartError."""
@@ -208,28 +213,22 @@ class _Opener:
             has_run = exists(MemberPaths(self._config.data_dir).lock)
         if has_run:  # else the directory is new, or etcd's
             record_crashes(crash_file)
-        try:
-            booted = await self._startup.open(crashed=bool(crash))
-        finally:
-            if self._server is not None:
-                await self._server.drain(briefly=True)
+        booted = await self._startup.open(crashed=bool(crash))
+        self._starting.has_store = True
         if not has_run:
             record_crashes(crash_file)
         forget_crash(crash_file)
         running_resolver().save_with(partial(write_durably, guarded(addresses_file, addresses_file.parent)))
-        if self._server is not None:  # a socket cannot stop listening, and clients must be refused until the start
-            self.bound_urls = listeners.bind(self._config)
         return booted
 
     async def _serve_probes(self) -> None:
         notify(f"STATUS=Offline, {self._startup.activity}")
-        if self._server is None:
-            self._server = listeners.Serving(asyncio.get_running_loop(), self._config, self.bound_urls, self._tls)
-            await self._server.open_offline(partial(serve_offline, self._startup))
+        if not self._serves_probes:
+            self._serves_probes = True
+            await self.server.open_probes(self._starting.handle)
 
     async def _serve_peers(self, service: Service) -> None:
-        assert self._server is not None
-        await self._server.open_peers(service, partial(serve_offline, self._startup))
+        await self.server.open_peers(service, self._starting.handle)
 
 
 def new_node(config: Config, booted: Booted, signed_tokens: SignedTokens | None, to_peers: Tls | None) -> Node:

@@ -8,6 +8,9 @@ from typing import Final
 RAFTKV_VERSION: Final = "0.4.0"
 """The only place that states raftkv's version. Packages and images take it from here."""
 
+USER_AGENT: Final = f"raftkv-client/{RAFTKV_VERSION}"
+"""Of the Python client and the commands. A starting member recognizes it (api/starting.py)."""
+
 ETCD_VERSION: Final = "3.7.4"
 """The etcd release whose API is served. Shown in `Status.version`, `/version` and `--version`."""
 

@@ -5,6 +5,8 @@
     --listen-metrics-urls        metrics and probes, also while the member is joining
     --listen-peer-urls           calls from peers, also while the member is joining
 
+The first two accept connections from the start, and hold them until the member serves.
+
 This module owns the sockets, and the order in which they are opened and closed. The caller supplies routes and
 handlers.
 """
@@ -18,7 +20,7 @@ import os
 import resource
 import socket
 import stat
-from collections.abc import Awaitable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from enum import Enum
@@ -230,24 +232,21 @@ class _Server(Protocol):
 
 
 class Serving:
-    """The servers of one member. Call `open_probes` and `open_peers`, then `open_clients`, and `drain` at the end."""
+    """The servers of one member. Call `hold_clients`, `open_probes` and `open_peers`, then `open_clients`, and `drain`
+    at the end. Opening URLs again replaces what they serve."""
 
     def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        config: Config,
-        bound_urls: list[BoundUrl],
-        tls: MemberTls,
-        scheduler: Scheduler | None = None,
+        self, loop: asyncio.AbstractEventLoop, config: Config, bound_urls: list[BoundUrl], tls: MemberTls
     ) -> None:
-        """`scheduler`: shares the event loop between client connections. Peers never wait for it."""
         self._loop = loop
-        self._scheduler = scheduler
+        self.scheduler: Scheduler | None = None
+        """Shares the event loop between client connections of the URLs that are opened later. Peers never wait."""
         self._config = config
         self._bound_urls = bound_urls
         self._tls = tls
         self._limits = _limits(config)
         self._servers: list[_Server] = []
+        self._listeners: dict[Purpose, Listener] = {}
         self.stats = Stats(bounds("grpc_server_handling_seconds") if config.metrics == "extensive" else ())
         """For all client connections, on any URL."""
         self.peer_stats = Stats()
@@ -261,8 +260,14 @@ class Serving:
     def urls(self, purpose: Purpose) -> list[str]:
         return [str(url) for bound in self._bound_urls if bound.purpose is purpose for url in bound.urls]
 
+    async def hold_clients(self, must_wait: Callable[[bytes], bool], routes: Routes, handler: HttpHandler) -> None:
+        """Accept connections of clients. Those that `must_wait` names wait for `open_clients`, and the others get
+        `routes` and `handler`. This and the `open_` methods raise StartError if another server has taken the port
+        since `bind`."""
+        await self._open_listener(Purpose.CLIENT, routes, handler, must_wait=must_wait)
+        await self._open_listener(Purpose.HTTP, {}, handler, must_wait=must_wait)
+
     async def open_probes(self, handler: HttpHandler) -> None:
-        """This and the other `open_` methods raise StartError if another server has taken the port since `bind`."""
         await self._open_listener(Purpose.PROBES, {}, handler)
         self._log_addresses("serving metrics", Purpose.PROBES)
 
@@ -278,11 +283,11 @@ class Serving:
         self._log_addresses("serving peer traffic", Purpose.PEER)
 
     async def open_clients(self, routes: Routes, handler: HttpHandler) -> None:
-        has_http_urls = bool(self.urls(Purpose.HTTP))
-        if self._config.rpc_server == "grpcio":
+        is_grpcio = self._config.rpc_server == "grpcio"
+        if is_grpcio:
             await self._open_grpcio(routes)
-        else:
-            await self._open_listener(Purpose.CLIENT, routes, None if has_http_urls else handler)
+        # With grpcio this serves only the connections that were held: grpcio cannot take them over.
+        await self._open_listener(Purpose.CLIENT, routes, None if is_grpcio or self.urls(Purpose.HTTP) else handler)
         await self._open_listener(Purpose.HTTP, {}, handler)
         self._log_ready()
 
@@ -312,13 +317,6 @@ class Serving:
             return ""
         return f"{replace(url, host=_LOOPBACK.get(url.host, url.host))}/console"
 
-    async def open_offline(self, handler: HttpHandler) -> None:
-        """Instead of the other `open_` methods, for a member that has no store to serve. Only probes get a response;
-        connections of peers and gRPC clients fail at once."""
-        await self.open_probes(handler)
-        pages = Purpose.HTTP if self.urls(Purpose.HTTP) else Purpose.CLIENT
-        await self._open_listener(pages, {}, handler, self._limits._replace(serves_http2=False))
-
     async def drain(self, *, briefly: bool = False) -> None:
         """Stop accepting, wait for the calls in flight, then close. `briefly`: those calls cannot succeed, so wait only
         until their errors are sent."""
@@ -332,12 +330,21 @@ class Serving:
         close(self._bound_urls)
 
     async def _open_listener(
-        self, purpose: Purpose, routes: Routes, handler: HttpHandler | None, limits: Limits | None = None
+        self,
+        purpose: Purpose,
+        routes: Routes,
+        handler: HttpHandler | None,
+        limits: Limits | None = None,
+        must_wait: Callable[[bytes], bool] | None = None,
     ) -> None:
         stats = self.stats if purpose is not Purpose.PEER else self.peer_stats
-        scheduler = None if purpose is Purpose.PEER else self._scheduler
+        scheduler = None if purpose is Purpose.PEER else self.scheduler
+        if purpose in self._listeners:
+            self._listeners[purpose].switch(routes, handler, scheduler)
+            return
         endpoint = "peer" if purpose is Purpose.PEER else "client"
-        listener = Listener(self._loop, routes, handler, limits or self._limits, stats, scheduler, endpoint)
+        listener = Listener(self._loop, routes, handler, limits or self._limits, stats, scheduler, endpoint, must_wait)
+        self._listeners[purpose] = listener
         self._servers.append(listener)
         for bound in self._bound_urls:
             if bound.purpose is not purpose:
@@ -359,13 +366,12 @@ class Serving:
 
         server = GrpcioServer(routes, self._limits, self.stats, reuse_port=self._config.socket_reuse_port)
         self._servers.append(server)
-        for bound in self._bound_urls:
-            if bound.purpose is Purpose.CLIENT:
-                # grpcio binds its own socket. Ours was only for finding a port in use before the data is opened.
-                close([bound])
-                server.add_port(
-                    f"unix:{bound.url.path}" if bound.url.is_unix else bound.url.address, self._tls_of(bound)
-                )
+        bound_urls = [each for each in self._bound_urls if each.purpose is Purpose.CLIENT]
+        # grpcio binds its own sockets, and the addresses refuse connections until then: nothing slow may come between.
+        self._listeners[Purpose.CLIENT].retire()
+        close(bound_urls)
+        for bound in bound_urls:
+            server.add_port(f"unix:{bound.url.path}" if bound.url.is_unix else bound.url.address, self._tls_of(bound))
         await server.start()
 
 

@@ -19,7 +19,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final
 
-from raftkv.rpc.causes import TEXT_RESET, Cause, is_not_sent
+from raftkv.rpc.causes import TEXT_RESET, Cause, is_not_sent, is_starting
 from raftkv.rpc.codes import Code, RpcError
 
 
@@ -154,11 +154,14 @@ def outcome_of(error: RpcError) -> Outcome:
 
 def cause_in(failure: EtcdError) -> Cause:
     """Why there was no connection for the call that has failed."""
-    return failure.__cause__.cause if isinstance(failure.__cause__, RpcError) else Cause.NONE
+    error = failure.__cause__
+    if not isinstance(error, RpcError):
+        return Cause.NONE
+    return Cause.STARTING if is_starting(error.text) else error.cause
 
 
 def is_absent(failure: EtcdError) -> bool:
-    """Whether no server accepted a connection."""
+    """Whether no server accepted a connection, or it is still starting."""
     cause = cause_in(failure)
     return isinstance(failure, Unavailable) and cause is not Cause.NONE and not cause.is_tls_failure
 

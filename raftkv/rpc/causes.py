@@ -14,6 +14,9 @@ or a member that forwards a call passes it on."""
 TEXT_RESET: Final = "stream terminated by RST_STREAM with error code"
 """The start of the error of a call whose stream was reset. gRPC for Go has the same, so etcd's proxy passes it on."""
 
+TEXT_STARTING: Final = "the member is still starting"
+"""Follows TEXT_NOT_SENT in the error that raftkv's own clients get from a member that does not serve yet."""
+
 TEXT_NO_RESPONSE: Final = "did not respond in time"
 TEXT_NOT_REACHED: Final = "could not be reached in time"
 TEXT_CONNECT_TIMEOUT: Final = "timed out"
@@ -30,6 +33,8 @@ class Cause(Enum):
     """There was a connection, or no attempt has failed."""
     REFUSED = auto()
     """Nothing listens at the address."""
+    STARTING = auto()
+    """A member listens there, but does not serve yet."""
     TIMED_OUT = auto()
     DROPPED = auto()
     """The connection was accepted, and closed before HTTP/2 began."""
@@ -74,6 +79,11 @@ def not_sent(why: str) -> str:
 def is_not_sent(text: str) -> bool:
     """Whether the error of a call, local or from the wire, says that it was not executed."""
     return text.startswith(TEXT_NOT_SENT)
+
+
+def is_starting(text: str) -> bool:
+    """Whether the error of a call comes from a member that does not serve yet."""
+    return text.startswith(not_sent(TEXT_STARTING))
 
 
 def without_prefix(text: str) -> str:

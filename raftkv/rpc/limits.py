@@ -84,9 +84,6 @@ class Limits(NamedTuple):
     max_http_body_bytes: int = 4 * MIB
     """Body of an HTTP request. If exceeded: 413."""
 
-    serves_http2: bool = True
-    """If False, HTTP/2 connections are closed at once, so that gRPC clients treat this server as down."""
-
     drain_timeout_s: float = 5.0
     """How long open calls may take to finish once the listener drains. After that, their connections are closed."""
 

@@ -12,6 +12,7 @@ from itertools import permutations
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from raftkv.client import EtcdError, Refused
+from raftkv.client._starting import not_waiting_for_start
 from raftkv.system.launcher.command import initial_cluster
 from raftkv.system.launcher.links import Links
 from raftkv.system.launcher.process import START_TIMEOUT_S
@@ -208,7 +209,7 @@ class Cluster(Block):
             if member.state != "running" or not self._has_quorum(member.name):
                 continue
             try:
-                with member.client(timeout=_STATUS_TIMEOUT_S) as client:
+                with not_waiting_for_start(member.client(timeout=_STATUS_TIMEOUT_S)) as client:
                     status = client.maintenance.status()
             except Refused:
                 raise  # the member is healthy, but rejects our credentials

@@ -8,6 +8,8 @@ from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Final, Self
 
+from raftkv.version import USER_AGENT
+
 MAX_BODY_BYTES: Final = 16 << 20
 """/metrics is about 100 kB."""
 HTTP_ERRORS: Final = (OSError, HTTPException, UnicodeError)
@@ -50,7 +52,7 @@ class HttpClient:
         self._connection.close()
 
     def get(self, path: str) -> bytes:
-        self._connection.request("GET", path)
+        self._connection.request("GET", path, headers={"User-Agent": USER_AGENT})
         with self._connection.getresponse() as response:
             body = response.read(MAX_BODY_BYTES + 1)
         if response.status != HTTPStatus.OK:

@@ -43,7 +43,7 @@ def fetch_report(
     except EtcdError as failure:
         # A login goes through the Raft log, so it fails without a leader and on a learner. The pages need no login.
         error = described(failure)
-        # A member that is being repaired closes gRPC connections. One that hangs is not worth a second timeout.
+        # A member that is being repaired rejects all calls. One that hangs is not worth a second timeout.
         found = pages() if logs_in or not has_timed_out(failure) else None
         if found is not None and any(each.value for each in found.metrics.all("raftkv_repair_in_progress")):
             return Unreachable(endpoint, REPAIRING, Outage.REPAIRING)
@@ -58,6 +58,8 @@ def _outage_of(failure: EtcdError) -> Outage:
     cause = cause_in(failure)
     if cause.is_tls_failure or cause is Cause.TLS_DROPPED:
         return Outage.TLS
+    if cause is Cause.STARTING:
+        return Outage.STARTING
     if cause is Cause.REFUSED:
         return Outage.REFUSED
     return Outage.TIMED_OUT if has_timed_out(failure) else Outage.OTHER

@@ -10,9 +10,9 @@ from typing import Final
 from raftkv.observability.health.commands import COMPOSE, SUPERVISOR_VARIABLE, Caller, Commands, Supervisor
 from raftkv.rpc import causes
 
-_NO_SERVER: Final = (
-    "No server is listening there. Start one with `raftkv serve`, or set --endpoints. A cluster member "
-    "starts listening once a majority is up"
+_NO_SERVER: Final = "No server is listening there. Start one with `raftkv serve`, or set --endpoints"
+_STARTING: Final = (
+    "It serves once a majority of the members is up and it has caught up. Start the others, or see its log"
 )
 _NEEDS_TLS: Final = "If it uses TLS, prefix its address with https://, and pass its CA with --cacert"
 _NO_TLS: Final = "It does not seem to use TLS: prefix its address with http://, and omit --cacert, --cert and --key"
@@ -31,6 +31,7 @@ _DOWNGRADE: Final = "raftkv does not use etcd's downgrade procedure: see docs/op
 _LOG_IN: Final = "Authentication is enabled: add --user NAME"
 
 _REMEDIES: Final = (
+    (causes.TEXT_STARTING, _STARTING),
     ("connection refused", _NO_SERVER),
     ("no such file or directory", _NO_SERVER),
     ("name or service not known", "Correct the host name in --endpoints"),

@@ -7,7 +7,8 @@ import signal
 import urllib.error
 import urllib.request
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,7 @@ from tests.support.cluster import Cluster, Member
 from tests.support.elections import STABLE_LEADER
 from tests.support.etcd_names import EtcdNames
 from tests.support.member_client import rejection_of
-from tests.support.processes import Program
+from tests.support.processes import START_S, Program
 from tests.support.secure import SecureCluster
 from tests.support.waiting import wait_until
 
@@ -113,13 +114,14 @@ def test_store_and_wal_are_repaired_without_an_operator(
     wait_until("the repair has begun", lambda: "repairing a corrupt WAL" in _get(victim, "/readyz")[1])
     assert [_get(victim, path)[0] for path in ("/livez", "/readyz", "/health")] == [200, 503, 503]
     assert "raftkv_repair_in_progress 1" in _get(victim, "/metrics")[1]
-    with pytest.raises(grpc.RpcError) as rejected:
-        victim.client.value(KEY, serializable=True)
-    assert rejection_of(rejected.value)[0] is grpc.StatusCode.UNAVAILABLE
     assert _member_status(cluster, victim, capsys)["state"] == "repairing"
     assert victim.terminate() == 0
-    absent.spawn()
     victim.spawn()
+    wait_until("the repair has resumed", lambda: "repairing a corrupt WAL" in _get(victim, "/readyz")[1])
+    with closing(HTTPConnection(victim.endpoint, timeout=START_S)) as held:
+        held.request("POST", "/v3/kv/put", json.dumps({"key": "aGVsZA=="}))
+        absent.spawn()
+        assert held.getresponse().status == 200
     assert [each["part"] for each in _wait_repaired(victim, 2)] == ["store", "wal"]
     assert victim.client.value(b"acknowledged", serializable=True) == b"yes"
     assert 'raftkv_repairs_total{part="wal"} 1' in _get(victim, "/metrics")[1]

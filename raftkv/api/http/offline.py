@@ -1,4 +1,4 @@
-"""The pages of a member that is verifying or repairing its data, or waits without any, and so has no store to serve.
+"""The pages of a member that does not serve yet, for example because it is verifying or repairing its data.
 
 It is alive, so that no supervisor interrupts the repair, and it is not ready.
 """
@@ -31,8 +31,8 @@ def repair_readers(history: History, *, is_repairing: bool) -> dict[str, Reader]
     }
 
 
-def serve_offline(startup: Startup, exchange: HttpExchange) -> None:
-    path, activity = exchange.path, startup.activity
+def serve_offline(startup: Startup, activity: str, exchange: HttpExchange) -> None:
+    path = exchange.path
     if path == "/livez" or path.startswith("/livez/"):
         exchange.respond(200, TEXT, b"ok\n")
     elif path == "/readyz" or path.startswith("/readyz/"):

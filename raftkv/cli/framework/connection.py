@@ -191,15 +191,17 @@ def ask_password(prompt: str, instead: str) -> str:
 
 
 def connect(args: ParsedArgs, endpoints: Sequence[str], login: Login, *, waits: bool) -> Client:
-    """`waits`: for a server that is not listening yet, as etcdctl does. Raises ArgumentError."""
+    """`waits`: for a server that does not serve yet, as etcdctl does. Raises ArgumentError."""
     from raftkv.client import Client
+    from raftkv.client._starting import not_waiting_for_start
 
     try:
-        return Client(**client_arguments(args, endpoints, login), wait_for_ready=waits)
+        client = Client(**client_arguments(args, endpoints, login), wait_for_ready=waits)
     except UnicodeEncodeError:
         raise  # `translating_client_errors` has a message for it
     except ValueError as error:
         raise ArgumentError(str(error), code=EXIT_BAD_ARGUMENTS) from None
+    return client if waits else not_waiting_for_start(client)
 
 
 def client_arguments(args: ParsedArgs, endpoints: Sequence[str], login: Login) -> dict[str, Any]:

@@ -55,7 +55,7 @@ class Session:
         return self.client_of(*self.endpoints)
 
     def client_of(self, *endpoints: str, waits: bool = True) -> Client:
-        """A client for these members only. `waits`: for one to listen, as etcdctl does. Raises CommandError."""
+        """A client for these members only. `waits`: for one to serve, as etcdctl does. Raises CommandError."""
         return connect(self.args, endpoints, self._login, waits=waits)
 
     @cached_property

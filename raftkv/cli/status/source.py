@@ -67,11 +67,8 @@ def _no_response(session: Session, unreachable: Sequence[Unreachable]) -> Comman
         )
     reasons = "; ".join(each.text for each in unreachable)
     hint = remedy(reasons)
-    if any(Outage.REFUSED in each.outage for each in unreachable):
+    if {each.outage for each in unreachable} & {Outage.REFUSED, Outage.STARTING} == {Outage.REFUSED}:
         command = start_command(session)
         start = f" with `{command}`" if command else " (a new one with `raftkv serve`)"
-        hint = (
-            f"No member is listening there. Start the members{start}, or set --endpoints. A cluster member "
-            "starts listening once a majority is up"
-        )
+        hint = f"No member is listening there. Start the members{start}, or set --endpoints"
     return CommandError(f"no member responded. {reasons}", hint)

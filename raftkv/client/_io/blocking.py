@@ -23,6 +23,7 @@ from raftkv.rpc.causes import cause_of, not_sent
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.grpc.request_heads import RequestHeads
 from raftkv.rpc.service import TEXT_DEADLINE
+from raftkv.version import USER_AGENT
 
 if TYPE_CHECKING:
     from raftkv.client._endpoints import Endpoint
@@ -45,7 +46,7 @@ class Member:
         self._tls: Final = tls if endpoint.is_tls else None
         self._connect_timeout_s: Final = connect_timeout_s
         authority = "localhost" if endpoint.path else str(endpoint).partition("://")[2]
-        self._heads: Final = RequestHeads(authority, "raftkv-client", is_tls=endpoint.is_tls)
+        self._heads: Final = RequestHeads(authority, USER_AGENT, is_tls=endpoint.is_tls)
         self._pool: list[Connection | None] = [None] * MAX_POOLED
         """A stack of idle connections. None is the permission to open one."""
         self._multiplexers: dict[int, Multiplexer] = {}

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.client._backoff import MAX_BACKOFF_S
 from raftkv.rpc.channel import Channel
+from raftkv.version import USER_AGENT
 
 if TYPE_CHECKING:
     import asyncio
@@ -27,7 +28,7 @@ def open_channel(
         endpoint.port,
         path=endpoint.path,
         tls=tls,
-        user_agent="raftkv-client",
+        user_agent=USER_AGENT,
         connect_timeout_s=connect_timeout_s,
         backoff_max_s=MAX_BACKOFF_S,
         max_pending=sys.maxsize,  # the application limits its own concurrency

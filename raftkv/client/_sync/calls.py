@@ -26,7 +26,7 @@ from raftkv.client._methods import AUTHENTICATE, KEEP_ALIVE, LOCAL_RANGE, MEMBER
 from raftkv.client._namespace import strip_namespace, with_namespace
 from raftkv.client._registry import Registry
 from raftkv.pb import rpc_pb2
-from raftkv.rpc.causes import TEXT_NO_RESPONSE, is_not_sent, without_prefix
+from raftkv.rpc.causes import TEXT_NO_RESPONSE, is_not_sent, is_starting, without_prefix
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.service import TEXT_DEADLINE
 
@@ -74,6 +74,8 @@ class Cluster:
         wait_for_ready: bool = False,
     ) -> None:
         self.wait_for_ready: Final = wait_for_ready
+        self.waits_for_start = True
+        """The first call waits for a member that is starting: a script may have waited for its port."""
         self.first_login_s: Final = (connect_timeout_s or 0.0) if wait_for_ready else 0.0
         """The minimum timeout of the first login. To etcd's clients it is a part of connecting."""
         min_s = SINGLE_ENDPOINT_CONNECT_S if len(endpoints) == 1 else MIN_ATTEMPT_S
@@ -308,6 +310,7 @@ class Calls:
                     error_type = OutcomeUnknown
                 cluster.was_reached = cluster.was_reached or failed.is_from_server
                 awaits_server = awaits_server or (cluster.wait_for_ready and not error.cause.is_tls_failure)
+                awaits_server = awaits_server or (cluster.waits_for_start and is_starting(error.text))
                 tried += 1
                 not_here += outcome is Outcome.NOT_HERE
                 if member is not None or tried % len(cluster.members) == 0:

@@ -74,6 +74,7 @@ class Client:
     `refresh_endpoints`: every so many seconds, add the client URLs of the cluster's members to the endpoints, and drop
     those of removed members. The given endpoints always stay.
     `wait_for_ready=True`: the first call also waits up to `timeout` for a member to listen, instead of failing at once.
+    It always waits for one that listens and is still starting.
     """
 
     def __init__(

@@ -471,9 +471,14 @@ def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> F
             "",
             name,
         )
-    if Outage.WAITING in member.outage:
-        reason, _, remedy = member.error[member.error.find(WAITING) :].partition(". ")
-        return Finding(Level.ATTENTION, f"{name} is {reason}.", remedy and f"{remedy}.", "", name)
+    if Outage.STARTING in member.outage:
+        return Finding(
+            Level.ATTENTION,
+            f"{name} does not serve yet: {member.error}.",
+            "If this lasts, read its log, and check that it can reach its peers.",
+            "",
+            name,
+        )
     if _fails_with_tls(member):
         return Finding(
             Level.ATTENTION,

@@ -22,7 +22,7 @@ def is_stopped(view: ClusterView, member: MemberView) -> bool:
     """It is known not to serve. A timeout does not show that, nor does any failure on the path between members: a proxy
     that cuts a link refuses connections too."""
     is_refused = Outage.REFUSED in member.outage and not view.is_from_member
-    return not is_up(member) and (is_refused or bool(member.outage & (Outage.REPAIRING | Outage.WAITING)))
+    return not is_up(member) and (is_refused or bool(member.outage & (Outage.REPAIRING | Outage.STARTING)))
 
 
 def is_etcd(view: ClusterView) -> bool:

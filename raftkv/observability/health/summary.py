@@ -73,8 +73,8 @@ def state_of(view: ClusterView, member: MemberView) -> str:
         return "not started"
     if member.report is None and Outage.REPAIRING in member.outage:
         return "repairing"
-    if member.report is None and Outage.WAITING in member.outage:
-        return "no data"
+    if member.report is None and Outage.STARTING in member.outage:
+        return "starting"
     if member.report is None:
         may_serve = member.is_connected or (not is_stopped(view, member) and may_have_quorum_elsewhere(view))
         return "unreachable" if may_serve else "down"

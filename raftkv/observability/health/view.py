@@ -72,6 +72,7 @@ class Outage(Flag):
     REPAIRING = auto()
     WAITING = auto()
     OLDER_RELEASE = auto()
+    STARTING = auto()
 
 
 class Unreachable(NamedTuple):

@@ -98,7 +98,7 @@ class _PageSource:
             except TimeoutError:
                 return Unreachable(endpoint, TIMED_OUT)
             except (*HTTP_ERRORS, ValueError):
-                pass  # it does not listen yet, or has just exited
+                pass  # it does not serve yet, or has just exited
         state = member.process.state
         return Unreachable(endpoint, STARTING if state is State.RUNNING else state.value)
 

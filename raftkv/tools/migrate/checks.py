@@ -58,7 +58,8 @@ async def cluster_info(side: Side) -> ClusterInfo:
 
 async def _unreachable(side: Side, failure: EtcdError) -> ImportFailed:
     address = side.client.endpoints[0]
-    version = await asyncio.to_thread(_version_by_http, address)
+    is_starting = cause_in(failure) is Cause.STARTING  # it has no /version yet
+    version = None if is_starting else await asyncio.to_thread(_version_by_http, address)
     if version is not None and re.fullmatch(r"[0-2]\.[\w.+-]{1,40}", version):
         return ImportFailed(
             f"the {side.name} {address} is etcd {version}, which has only the v2 API", "Upgrade it to etcd 3 first"

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from raftkv.client import EtcdError, PermissionDenied, Refused, Unavailable
 from raftkv.client._errors import cause_in, is_absent
 from raftkv.client._methods import QUOTA_LIST
+from raftkv.client._starting import not_waiting_for_start
 from raftkv.errors import StartError
 from raftkv.pb import quota_pb2
 from raftkv.rpc.causes import Cause
@@ -176,7 +177,7 @@ class OnlineSave:
 
     async def _read(self, target: Target, why_stale: str) -> _Source:
         """Raises EtcdError."""
-        client = await self._clients.enter_async_context(target.client(self._request_s))
+        client = await self._clients.enter_async_context(not_waiting_for_start(target.client(self._request_s)))
         found = await client.range(b"\0", count_only=True, serializable=bool(why_stale))
         return _Source(target.url, client, found.header.revision, why_stale)
 

@@ -132,7 +132,7 @@ def test_unix_sockets(tmp_path: Path, bound_urls: list[BoundUrl]) -> None:
 def test_a_second_start_leaves_the_socket_of_a_member_that_waits(
     directory: str, tmp_path: Path, bound_urls: list[BoundUrl], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The first one has bound it, and listens only when there is a quorum."""
+    """The first one has bound it, and does not listen on it yet."""
     monkeypatch.chdir(tmp_path)
     path = Path(directory or tmp_path) / "kv.sock"
     argv = (f"--listen-client-urls={ANY}", f"--listen-client-http-urls=unix://{path}")

@@ -32,6 +32,7 @@ def test_a_healthy_cluster() -> None:
             f"n3 cannot be checked from here: {OLDER_RELEASE}.",
             "",
         ),
+        (down(3)._replace(error="starting", outage=Outage.STARTING), "n3 does not serve yet: starting.", ""),
         (down(3, is_connected=True), "n3 is connected to its peers, but unreachable from here", ""),
         (
             down(3)._replace(error="TLS: certificate has expired", outage=Outage.TLS),

@@ -1,0 +1,79 @@
+"""What a connection to a client URL sees until the member serves.
+
+It waits without a response, as with etcd. raftkv's own clients try one endpoint at a time and would wait with it, so
+they are told at once that the member is starting.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+from raftkv.api import errors
+from raftkv.api.http.offline import serve_offline
+from raftkv.api.listeners import PROBE_PATHS
+from raftkv.api.methods import served_rows
+from raftkv.rpc.causes import TEXT_STARTING, not_sent
+from raftkv.rpc.codes import Code
+from raftkv.rpc.http2 import frames
+from raftkv.rpc.service import Method
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from raftkv.config import Config
+    from raftkv.rpc.http_exchange import HttpExchange
+    from raftkv.rpc.service import Routes
+    from raftkv.server.repair.startup import Startup
+
+_OWN_OPENING: Final = frames.PREFACE + frames.settings(
+    {
+        frames.SETTINGS_ENABLE_PUSH: 0,
+        frames.SETTINGS_INITIAL_WINDOW_SIZE: 1 << 20,
+        frames.SETTINGS_MAX_FRAME_SIZE: 1 << 16,
+        frames.SETTINGS_MAX_HEADER_LIST_SIZE: 1 << 16,
+    }
+)
+"""All that raftkv's gRPC clients send before the server has responded. Released clients send it too, so it is fixed."""
+_OWN_REQUEST: Final = re.compile(rb"GET \S+ HTTP/1\.1\r\n(?:.+\r\n)*?User-Agent: raftkv-client/")
+_PROBE: Final = re.compile(f"(?:GET|HEAD) (?:{'|'.join(PROBE_PATHS)})[ /?]".encode())
+_UNVERSIONED_CLIENT: Final = "raftkv-client"
+"""The user agent of clients that do not know TEXT_STARTING. After "no leader" they move on and retry just the same."""
+
+
+class Starting:
+    def __init__(self, config: Config, startup: Startup) -> None:
+        self._config = config
+        self._startup = startup
+        self.has_store = False
+        """`startup` has finished."""
+
+    @property
+    def activity(self) -> str:
+        if self.has_store:
+            return "waiting for a quorum, or catching up"
+        return self._startup.activity or "waiting for its peers"
+
+    def must_wait(self, received: bytes) -> bool:
+        """Whether a connection that has sent this gets no response yet. During a check or a repair probes get one, so
+        that no supervisor interrupts it."""
+        is_offline = bool(self._startup.activity) and not self.has_store
+        is_own = received.startswith(_OWN_OPENING) or _OWN_REQUEST.match(received)
+        return not (is_own or (is_offline and _PROBE.match(received)))
+
+    def routes(self) -> Routes:
+        """Every method, with a rejection."""
+        rows = served_rows(self._config).items()
+        return {f"/{name}".encode(): Method(f"/{name}", row.kind, _unreachable, self._reject) for name, row in rows}
+
+    def handle(self, exchange: HttpExchange) -> None:
+        serve_offline(self._startup, self.activity, exchange)
+
+    def _reject(self, metadata: Callable[[str], str | None]) -> tuple[Code, str]:
+        if metadata("user-agent") == _UNVERSIONED_CLIENT:
+            return errors.NO_LEADER
+        return Code.UNAVAILABLE, not_sent(f"{TEXT_STARTING}: it is {self.activity}")
+
+
+def _unreachable(*_arguments: object) -> None:
+    raise AssertionError("a starting member admits no call")
