@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
 
 from raftkv.client import Code, EtcdError, PermissionDenied
@@ -11,7 +12,7 @@ from raftkv.client._errors import cause_in, has_timed_out
 from raftkv.client._methods import LOCAL_MEMBER_LIST, SETTINGS, STATUS
 from raftkv.observability.health.member_page import PATH, report_from_page
 from raftkv.observability.health.metrics import Metrics
-from raftkv.observability.health.view import REPAIRING, WAITING, Outage, Pages, Report, Unreachable
+from raftkv.observability.health.view import REPAIRING, Outage, Pages, Report, Unreachable
 from raftkv.pb import inspect_pb2, rpc_pb2
 from raftkv.rpc.causes import Cause
 from raftkv.tools.http_client import HTTP_ERRORS, BadResponse, HttpClient
@@ -47,8 +48,6 @@ def fetch_report(
         found = pages() if logs_in or not has_timed_out(failure) else None
         if found is not None and any(each.value for each in found.metrics.all("raftkv_repair_in_progress")):
             return Unreachable(endpoint, REPAIRING, Outage.REPAIRING)
-        if found is not None and WAITING in (message := str(found.member.get("message"))):
-            return Unreachable(endpoint, message[message.index(WAITING) :], Outage.WAITING)
         report = found and logs_in and report_from_page(endpoint, found, error)
         return report or Unreachable(endpoint, error, _outage_of(failure))
     return Report(endpoint, status, members, pages(), settings)
@@ -83,10 +82,9 @@ def fetch_pages(endpoint: Endpoint, tls: ssl.SSLContext | None, timeout_s: float
         with HttpClient(endpoint.host, endpoint.port, timeout_s, tls, endpoint.path) as http:
             expiry_s = http.certificate_expiry_s()
             metrics = Metrics(http.get("/metrics").decode(errors="replace"))
-            try:
+            page = None
+            with suppress(BadResponse):  # etcd has no such page
                 page = json.loads(http.get(PATH) or "{}")
-            except BadResponse as failure:  # etcd has no such page, and a member that is offline says why
-                page = json.loads(failure.body) if WAITING.encode() in failure.body else None
     except (*HTTP_ERRORS, ValueError):
         return None
     return Pages(metrics, page if isinstance(page, dict) else {}, expiry_s)

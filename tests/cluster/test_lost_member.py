@@ -261,7 +261,7 @@ def test_older_members_need_the_manual_steps(new_cluster: NewCluster, releases: 
     lost.spawn()
     _waits(lost, "Replace it by hand")
     status = run_cli(("status", f"--endpoints={other.endpoint}")).stdout.decode()
-    assert f"{lost.name} is waiting without data: the other members run a release" in " ".join(status.split())
+    assert "it is waiting without data: the other members run a release" in " ".join(status.split())
 
     done = run_cli(("member", "replace", lost.name, lost.peer_url, f"--endpoints={other.endpoint}"))
     assert done.returncode == 0, done.stderr

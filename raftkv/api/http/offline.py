@@ -9,9 +9,9 @@ import json
 from typing import TYPE_CHECKING
 
 from raftkv.api.http.request import JSON, TEXT
-from raftkv.observability.health.view import WAITING
 from raftkv.observability.metrics.exposition import CONTENT_TYPE, Exposition, Reader
 from raftkv.observability.metrics.raftkv_families import OWN_FAMILIES
+from raftkv.server.repair.startup import WAITING
 
 if TYPE_CHECKING:
     from raftkv.rpc.http_exchange import HttpExchange

@@ -34,7 +34,7 @@ from raftkv.observability.health.readings import (
     sync_p99_s,
     version_of,
 )
-from raftkv.observability.health.view import OLDER_RELEASE, WAITING, Outage
+from raftkv.observability.health.view import OLDER_RELEASE, Outage
 
 if TYPE_CHECKING:
     from raftkv.observability.health.view import ClusterView, MemberView, Report
@@ -472,13 +472,9 @@ def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> F
             name,
         )
     if Outage.STARTING in member.outage:
-        return Finding(
-            Level.ATTENTION,
-            f"{name} does not serve yet: {member.error}.",
-            "If this lasts, read its log, and check that it can reach its peers.",
-            "",
-            name,
-        )
+        reason, _, remedy = member.error.partition(". ")  # a member without data names the remedy itself
+        remedy = remedy or "If this lasts, read its log, and check that it can reach its peers"
+        return Finding(Level.ATTENTION, f"{name} does not serve yet: {reason}.", f"{remedy}.", "", name)
     if _fails_with_tls(member):
         return Finding(
             Level.ATTENTION,

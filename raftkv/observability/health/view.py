@@ -16,8 +16,6 @@ OLDER_RELEASE: Final = "it runs an older release of raftkv, which does not repor
 """The error for a peer that does not implement the Inspect RPC."""
 REPAIRING: Final = "it is offline to repair corrupt data"
 """The error for a member that serves only its probes and a few metrics."""
-WAITING: Final = "waiting without data"
-"""The start of the error for a member with --replace-lost-member that cannot start yet. The rest says why."""
 DISK_FULL: Final = "the disk of this member is full"
 DISK_STALLED: Final = "the disk of this member is stalled"
 """The starts of errors in a StatusResponse. Other releases send and recognize the same."""
@@ -28,7 +26,7 @@ class Pages(NamedTuple):
 
     metrics: Metrics
     member: dict[str, Any]
-    """Empty if the server is not raftkv. From a member that is WAITING, the error with its `message`."""
+    """Empty if the server is not raftkv."""
     certificate_expiry_s: float | None
     """Unix time. None without TLS, or if the certificate was not verified."""
 
@@ -70,7 +68,6 @@ class Outage(Flag):
     TIMED_OUT = auto()
     TLS = auto()
     REPAIRING = auto()
-    WAITING = auto()
     OLDER_RELEASE = auto()
     STARTING = auto()
 

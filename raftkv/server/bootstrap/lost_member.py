@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
+from raftkv.rpc.causes import TEXT_STARTING
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.service import Service, UnaryWaiter
 from raftkv.server.bootstrap.discovery import discovered
@@ -69,16 +70,17 @@ class LostMember:
         self._paths = MemberPaths(config.data_dir)
         self._caller_urls: list[str] = []
         """Those of the member that has last tried to connect."""
+        self._status = protocol.TEXT_NO_DATA
 
     def service(self) -> Service:
         """Tells every caller that this member has no data."""
 
         def members(call: Call, _message: bytes) -> None:
-            call.fail(Code.UNAVAILABLE, protocol.TEXT_NO_DATA)
+            call.fail(Code.UNAVAILABLE, self._status)
 
         def messages(call: Call) -> UnaryWaiter:
             self._caller_urls = protocol.caller_urls(call) or self._caller_urls
-            call.fail(Code.UNAVAILABLE, protocol.TEXT_NO_DATA)
+            call.fail(Code.UNAVAILABLE, self._status)
             return UnaryWaiter(lambda: None)
 
         return Service(protocol.SERVICE).unary("Members", members).bidi("Messages", messages)
@@ -86,6 +88,12 @@ class LostMember:
     async def find_cluster(self) -> InitialCluster | None:
         """Wait until this member may start. Returns None if its data has appeared, because a volume was mounted late.
         Raises StartError and OSError."""
+        try:
+            return await self._wait()
+        finally:
+            self._status = TEXT_STARTING  # `service` is still in use while the data is opened
+
+    async def _wait(self) -> InitialCluster | None:
         config = self._config = await discovered(self._config)
         if len(config.initial_cluster) == 1:  # the cluster may have grown since, and only its members know
             await asyncio.sleep(CALLED_WITHIN_S)

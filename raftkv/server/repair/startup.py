@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.config.bootstrap import verify_bootstrap
 from raftkv.errors import StartError
-from raftkv.observability.health.view import WAITING
 from raftkv.raft import NOBODY
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.bootstrap.data_dir import CorruptData, DirectoryLock, boot
@@ -63,6 +62,8 @@ MAX_REPAIRS_PER_START: Final = 3
 RETRY_S: Final = (0.1, 5.0)
 """The first and the longest wait after all peers were tried."""
 PROGRESS_S: Final = 5.0
+WAITING: Final = "waiting without data"
+"""The start of `Startup.activity` under --replace-lost-member. The rest says why, and what to do."""
 _FREE_SPACE: Final = "Free disk space for a second copy of the store and start it again, or salvage it to another disk"
 
 
