@@ -412,12 +412,15 @@ class MembersResponse(_message.Message):
     COMMITTED_FIELD_NUMBER: _builtins.int
     MET_FIELD_NUMBER: _builtins.int
     TOKEN_ID_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.int
     leader: _builtins.int
     committed: _builtins.int
     """Nonzero if the responding member has a Raft log, and not just a bootstrap configuration."""
     token_id: _builtins.int
     """Derived from the responding member's --initial-cluster-token. Absent from earlier releases."""
+    revision: _builtins.int
+    """The revision of its store. Absent from earlier releases."""
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___MemberRecord]: ...
     @_builtins.property
@@ -436,10 +439,11 @@ class MembersResponse(_message.Message):
         committed: _builtins.int = ...,
         met: _abc.Iterable[_builtins.int] | None = ...,
         token_id: _builtins.int = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "committed", b"committed", "leader", b"leader", "members", b"members", "met", b"met", "removed", b"removed", "token_id", b"token_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "committed", b"committed", "leader", b"leader", "members", b"members", "met", b"met", "removed", b"removed", "revision", b"revision", "token_id", b"token_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

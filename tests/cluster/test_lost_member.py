@@ -9,6 +9,8 @@ from collections.abc import Callable
 import pytest
 
 from raftkv.client import Client
+from raftkv.pb.peer_pb2 import MemberRecord, ReplaceRequest
+from raftkv.server.checked_file import write_checked
 from tests.support.auth_calls import AuthCalls
 from tests.support.cli import run_cli
 from tests.support.cluster import Cluster, Member, when_healthy, when_in_sync
@@ -141,9 +143,11 @@ def test_second_process_with_the_same_name_removes_nobody(new_cluster: NewCluste
         _waits(twin, "leads to a member that has data")
         original.kill9()
         _waits(twin, "does not lead to it")
+        assert _ids(other) == before
+        marker = twin.data_dir / "member/replacing"
+        wait_until("it forgets the refused request, and so will not undo a removal", lambda: not marker.exists())
     finally:
         twin.end()
-    assert _ids(other) == before
 
 
 def test_member_is_not_replaced_while_it_is_connected(new_cluster: NewCluster) -> None:
@@ -219,6 +223,23 @@ def test_removed_member_stays_out_and_a_learner_stays_one(new_cluster: NewCluste
     assert member.name not in _ids(other)
 
 
+def test_learner_that_an_operator_has_removed_is_not_requested_again(new_cluster: NewCluster) -> None:
+    cluster = _started(new_cluster)
+    member, other = cluster.members[:2]
+    old_id, cluster_id = member.id, other.client.status().header.cluster_id
+    _lose_volume(member)
+    cluster.restart(member)
+    new_id = member.id
+    _lose_volume(member)
+    cluster.leader()
+    when_healthy(lambda: other.client.remove_member(new_id))
+    request = ReplaceRequest(cluster_id=cluster_id, lost=MemberRecord(ID=old_id, peerURLs=[member.peer_url]))
+    (member.data_dir / "member").mkdir(parents=True)
+    write_checked(member.data_dir / "member/replacing", request.SerializeToString().hex())
+    member.spawn()
+    _waits(member, "it was removed, or never added")
+
+
 def test_first_member_of_a_grown_cluster_does_not_start_a_new_one(new_cluster: NewCluster) -> None:
     """Its --initial-cluster lists no other member, as with kubeadm. A learner is at the limit of --max-learners."""
     cluster = _started(new_cluster, 1)
@@ -231,6 +252,11 @@ def test_first_member_of_a_grown_cluster_does_not_start_a_new_one(new_cluster: N
             when_in_sync(lambda added=added: first.client.promote_member(added.member.ID))
     old_id = first.id
     _lose_volume(first)
+    first.once = ("--force-new-cluster",)  # left from a recovery
+    first.spawn()
+    assert first.wait_exit(START_S) == 1
+    assert "--force-new-cluster needs the data of an existing member" in first.log_text()
+
     first.spawn()
     _rejoins(cluster, first)
     assert first.id != old_id
@@ -249,6 +275,17 @@ def test_restored_cluster_replaces_a_member(new_cluster: NewCluster, tmp_path) -
     _lose_volume(lost)
     lost.spawn()
     _rejoins(cluster, lost)
+
+
+def test_empty_members_take_the_data_of_the_one_that_was_restored(new_cluster: NewCluster, tmp_path) -> None:
+    """With the same token it has the ids of a new cluster, and two empty founders would outvote it."""
+    cluster = _started(new_cluster)
+    backup = str(tmp_path / "backup.db")
+    assert run_cli(("snapshot", "save", backup, f"--endpoints={cluster.leader().endpoint}")).returncode == 0
+    _lose_volume(*cluster.members)
+    assert run_cli(("snapshot", "restore", backup, *cluster.members[0].config().restore_flags())).returncode == 0
+    for each in cluster.start().members:
+        _rejoins(cluster, each)
 
 
 def test_older_members_need_the_manual_steps(new_cluster: NewCluster, releases: Releases) -> None:

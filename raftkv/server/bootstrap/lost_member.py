@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import closing
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -23,8 +23,9 @@ from raftkv.server.bootstrap.discovery import discovered
 from raftkv.server.bootstrap.initial_cluster import fetch_members, joining, member_at, static_initial_cluster
 from raftkv.server.checked_file import read_checked, write_checked
 from raftkv.server.transport import protocol
-from raftkv.server.transport.link import REJECTED_RETRY_S, peer_channel
-from raftkv.state.membership import replaces_voter, token_id
+from raftkv.server.transport.link import BACKOFF_MAX_S, REJECTED_RETRY_S, peer_channel
+from raftkv.server.transport.transfers import MAX_MEMBERS
+from raftkv.state.membership import replaces_voter, successor_id, token_id
 from raftkv.storage.backend.durability.datadir import make_directory
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists
@@ -41,9 +42,8 @@ _log = logging.getLogger(__name__)
 RETRY_S: Final = 0.5
 WARN_EVERY_S: Final = 15.0
 REPLACE_TIMEOUT_S: Final = 20.0
-CALLED_WITHIN_S: Final = 2 * REJECTED_RETRY_S
+CALLED_WITHIN_S: Final = REJECTED_RETRY_S + BACKOFF_MAX_S
 """Running members call the peer URL of a missing one more often than this."""
-_WITHOUT_FLAG: Final = "start this member once with --replace-lost-member=false"
 
 
 class _Wait(StartError):
@@ -68,8 +68,9 @@ class LostMember:
         self._tls = tls
         self._on_wait = on_wait
         self._paths = MemberPaths(config.data_dir)
-        self._caller_urls: list[str] = []
-        """Those of the member that has last tried to connect."""
+        self._callers: dict[str, list[str]] = {}
+        """The URLs of members that have tried to connect. The cluster may have changed since --initial-cluster."""
+        self._called_by_s = asyncio.get_running_loop().time() + CALLED_WITHIN_S
         self._status = protocol.TEXT_NO_DATA
 
     def service(self) -> Service:
@@ -79,7 +80,8 @@ class LostMember:
             call.fail(Code.UNAVAILABLE, self._status)
 
         def messages(call: Call) -> UnaryWaiter:
-            self._caller_urls = protocol.caller_urls(call) or self._caller_urls
+            if (urls := protocol.caller_urls(call)) and len(self._callers) < MAX_MEMBERS:
+                self._callers[f"the member at {urls[0]}"] = urls
             call.fail(Code.UNAVAILABLE, self._status)
             return UnaryWaiter(lambda: None)
 
@@ -95,8 +97,6 @@ class LostMember:
 
     async def _wait(self) -> InitialCluster | None:
         config = self._config = await discovered(self._config)
-        if len(config.initial_cluster) == 1:  # the cluster may have grown since, and only its members know
-            await asyncio.sleep(CALLED_WITHIN_S)
         loop = asyncio.get_running_loop()
         reason, warned_s = "", loop.time()
         while not config.has_data():
@@ -118,9 +118,10 @@ class LostMember:
         return None
 
     async def _attempt(self) -> InitialCluster | None:
-        """Returns None if it has changed the membership, and must look at it again. Raises _Wait."""
+        """Returns None if the others must be asked again at once. Raises _Wait."""
         config, founding = self._config, static_initial_cluster(self._config)
         is_new = config.initial_cluster_state != "existing"
+        early_s = self._called_by_s - asyncio.get_running_loop().time()
         survey = await self._survey(founding.cluster_id if is_new else None)
         view = survey.leader or max(survey.responses, key=lambda each: each.committed, default=None)
         if view is None:
@@ -130,6 +131,9 @@ class LostMember:
                     "Start the other members. If all data is lost, restore a backup: raftkv snapshot restore",
                 )
             _require_all(survey)
+            if early_s > 0:
+                await asyncio.sleep(early_s)
+                return None
             return founding
         own = await asyncio.get_running_loop().run_in_executor(
             None, member_at, config.initial_advertise_peer_urls, view.members
@@ -149,22 +153,23 @@ class LostMember:
             return None
         if survey.leader is None:
             _require_all(survey)
-        is_founder = is_new and (own.ID, view.cluster_id) == (founding.member_id, founding.cluster_id)
-        return founding if is_founder else joining(own.ID, view)
+        # A founder takes its empty store for the cluster's first state, which is wrong if the others were restored.
+        is_empty = all(each.revision <= 1 for each in survey.responses)
+        if is_new and is_empty and (own.ID, view.cluster_id) == (founding.member_id, founding.cluster_id):
+            return founding
+        return joining(own.ID, view)
 
     # --- asking the others --------------------------------------------------------------------------------------------
 
     async def _survey(self, cluster_id: int | None) -> _Survey:
         """`cluster_id`: what the settings result in. None accepts any cluster, as for every member that joins."""
         config = self._config
-        others: Mapping[str, Collection[object]] = {
-            name: urls for name, urls in config.initial_cluster.items() if name != config.name
-        }
-        if not others and self._caller_urls:
-            others = {"a member that has called this one": self._caller_urls}
+        others = {name: list(map(str, urls)) for name, urls in config.initial_cluster.items() if name != config.name}
+        listed = {url for urls in others.values() for url in urls}
+        others |= {name: urls for name, urls in self._callers.items() if listed.isdisjoint(urls)}
         results = dict(zip(others, await asyncio.gather(*map(self._ask, others.values())), strict=True))
         found = [each for each in results.values() if isinstance(each, peer_pb2.MembersResponse)]
-        # A restore gives a cluster another id, but its members keep their settings.
+        # A restore may give a cluster another id, but its members keep their settings.
         token = token_id(config.initial_cluster_token)
         ours = {each.cluster_id for each in found if cluster_id in (None, each.cluster_id) or each.token_id == token}
         if len(ours) > 1:
@@ -194,12 +199,12 @@ class LostMember:
                 return response
         return None
 
-    async def _ask(self, urls: Iterable[object]) -> peer_pb2.MembersResponse | str:
+    async def _ask(self, urls: Iterable[str]) -> peer_pb2.MembersResponse | str:
         """The response of the member at these URLs, or the text of its error."""
         text = ""
         for url in urls:
             try:
-                return await fetch_members(str(url), tls=self._tls, allow_stale=False)
+                return await fetch_members(url, tls=self._tls, allow_stale=False)
             except RpcError as failure:
                 text = failure.text
                 if text == protocol.TEXT_NO_DATA:
@@ -212,12 +217,21 @@ class LostMember:
         """The request that has removed the lost member, but not added this one. Raises _Wait if there is none: a member
         that an operator has removed stays out."""
         request = peer_pb2.ReplaceRequest.FromString(bytes.fromhex(read_checked(self._paths.replacing) or ""))
-        if request.cluster_id == view.cluster_id and request.lost.ID in view.removed:
+        new_id = successor_id(request.lost.ID, is_learner=request.lost.isLearner)
+        if request.cluster_id == view.cluster_id and request.lost.ID in view.removed and new_id not in view.removed:
             return request
+        for each in view.members:
+            if each.name == self._config.name:
+                raise _Wait(
+                    f"the member {each.name} has the peer URL {','.join(each.peerURLs)}",
+                    "Use that in --initial-advertise-peer-urls and --initial-cluster, or move the member: raftkv member "
+                    "update",
+                )
         urls = ",".join(map(str, self._config.initial_advertise_peer_urls))
         raise _Wait(
             "the cluster has no member with its peer URL: it was removed, or never added",
-            f"To add it: raftkv member add {self._config.name} --peer-urls={urls}",
+            f"If --initial-cluster leads to the right cluster, add it: raftkv member add {self._config.name} --learner "
+            f"--peer-urls={urls}, and then promote it",
         )
 
     async def _replace(self, request: peer_pb2.ReplaceRequest, survey: _Survey) -> None:
@@ -228,9 +242,12 @@ class LostMember:
                 "Start the other members, or repair the network to them. If most members have lost their data, see "
                 "docs/operations/recovery.md, 'When the majority is gone'",
             )
-        self._record(request)
+        is_first = self._record(request)
         leader_id = survey.leader.leader
         others = [each for each in survey.leader.members if each.ID != request.lost.ID and not each.isLearner]
+        wait = _Wait(
+            "the other members run a release that cannot replace it", "Replace it by hand: raftkv member replace"
+        )
         for member in sorted(others, key=lambda each: leader_id != each.ID):
             failure = await self._call(member.peerURLs, request)
             if failure is None:
@@ -238,23 +255,27 @@ class LostMember:
                 _log.warning("replaced the member that has lost its data, joining as a learner", extra={"kv": fields})
                 return
             if failure.code is not Code.UNIMPLEMENTED:
-                raise _Wait(f"{member.name or 'the leader'} has not replaced it: {failure.text}")
-        raise _Wait(
-            "the other members run a release that cannot replace it", "Replace it by hand: raftkv member replace"
-        )
+                wait = _Wait(f"{member.name or 'the leader'} has not replaced it: {failure.text}")
+                is_first = is_first and failure.code is Code.FAILED_PRECONDITION
+                break
+        if is_first:  # nothing was changed, so a later removal is an operator's
+            self._paths.replacing.unlink(missing_ok=True)
+        raise wait
 
-    def _record(self, request: peer_pb2.ReplaceRequest) -> None:
+    def _record(self, request: peer_pb2.ReplaceRequest) -> bool:
         """Save the request for `_interrupted`. That also shows that the directory is writable, before anything is
-        removed."""
+        removed. Returns False if it was saved already."""
         if exists(self._paths.store):
             raise StartError(
                 f"there is a store in {self._paths.store} but no WAL in {self._config.wal_dir}",
                 "If --wal-dir was changed, change it back. If the WAL is lost, empty the data directory",
             )
         encoded = request.SerializeToString().hex()
-        if read_checked(self._paths.replacing) != encoded:
-            make_directory(self._paths.member)
-            write_checked(self._paths.replacing, encoded)
+        if read_checked(self._paths.replacing) == encoded:
+            return False
+        make_directory(self._paths.member)
+        write_checked(self._paths.replacing, encoded)
+        return True
 
     async def _call(self, urls: Iterable[str], request: peer_pb2.ReplaceRequest) -> RpcError | None:
         """Returns the error of the last URL that was tried."""
@@ -280,5 +301,6 @@ def _require_all(survey: _Survey) -> None:
         notify(READY)  # the service manager may start the other members after this one
         raise _Wait(
             f"another member may have the cluster's data: {'; '.join(survey.unknown)}",
-            f"Start all members. If the cluster is new and must start without some, {_WITHOUT_FLAG}",
+            "Start all members, with the same --initial-cluster-token. If the cluster is new and must start without "
+            "some, start this member once with --replace-lost-member=false",
         )

@@ -29,10 +29,12 @@ if TYPE_CHECKING:
 async def reject_if_peers_running(config: Config, tls: Tls | None) -> None:
     """Raises StartError if another member is running, or if this one has no data."""
     if not config.has_data():
-        if len(config.initial_cluster) != 1:  # none: discovery would find the members
+        # With no member listed, discovery would find them. A lost member would join, and then remove all others.
+        if len(config.initial_cluster) != 1 or config.replace_lost_member:
             raise StartError(
                 f"--force-new-cluster needs the data of an existing member, but {config.data_dir} has none",
-                "Set --data-dir (and --wal-dir, if it had one) to the directory of the surviving member",
+                "Set --data-dir (and --wal-dir, if it had one) to the directory of the surviving member, or remove "
+                "--force-new-cluster",
             )
         return
     cluster_id, others = _others(config)

@@ -276,6 +276,7 @@ class PeerManager:
             committed=self._applier.index,  # the member list is as of this entry; the core may have committed more
             met=[each.id for each in self.members if self.directories.known(each.id) is not None],
             token_id=token_id(self._config.initial_cluster_token),
+            revision=self._applier.machines.store.current_revision,
         )
 
 

@@ -67,14 +67,15 @@ class Replacements:
     # --- for a member that has lost its data --------------------------------------------------------------------------
 
     def on_request(self, call: Call, request: peer_pb2.ReplaceRequest) -> None:
-        """Responds when the learner is added. The work continues if the caller is gone."""
+        """Responds when the learner is added. The work continues if the caller is gone. FAILED_PRECONDITION means
+        that nothing was changed."""
         lost_id = request.lost.ID
         if request.cluster_id != self._cluster_id:
             call.fail(Code.FAILED_PRECONDITION, TEXT_OTHER_CLUSTER)
         elif self._members.get(lost_id) is None and not self._members.was_removed(lost_id):
             call.fail(Code.FAILED_PRECONDITION, f"there is no member {lost_id:x}. {_BY_ITSELF}")
         elif lost_id in self._in_flight:
-            call.fail(Code.FAILED_PRECONDITION, f"an earlier request is still in progress. {_BY_ITSELF}")
+            call.fail(Code.ABORTED, f"an earlier request is still in progress. {_BY_ITSELF}")
         else:
             self._in_flight.add(lost_id)
             self._raft.lifecycle.spawn(self._serve(call, request.lost))
@@ -85,7 +86,7 @@ class Replacements:
         except _Refused as refusal:
             call.fail(Code.FAILED_PRECONDITION, str(refusal))
         except (MembershipError, NodeError) as failure:
-            call.fail(Code.FAILED_PRECONDITION, f"{self._status_of(failure)[1]}. {_BY_ITSELF}")
+            call.fail(Code.ABORTED, f"{self._status_of(failure)[1]}. {_BY_ITSELF}")
         else:
             call.reply(peer_pb2.ReplaceResponse().SerializeToString())
         finally:
@@ -94,7 +95,10 @@ class Replacements:
     async def _replace(self, lost: peer_pb2.MemberRecord) -> None:
         await self._check_empty(lost)
         # A leader without a quorum would leave the removal in its log, for when the old data has perhaps returned.
-        await self._result(self._raft.linearizable)
+        try:
+            await self._result(self._raft.linearizable)
+        except NodeError:
+            raise _Refused("the other members have no quorum. Start any that are down") from None
         fields = {"lost_member_id": f"{lost.ID:x}"}
         if not self._members.was_removed(lost.ID):
             self._check_lost(lost)

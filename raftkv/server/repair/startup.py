@@ -150,7 +150,7 @@ class Startup:
             await self._begin(f"{WAITING}: {reason}")
 
         lost = LostMember(self._config, self._tls, on_wait)
-        await on_wait("it asks the other members")
+        await on_wait("it is looking for the other members")
         await self._open_peers(lost.service())
         return await lost.find_cluster()
 

@@ -72,6 +72,7 @@ def wait_serving(cluster: LocalCluster, started: Sequence[LocalMember], progress
             return view
         if time.monotonic() > deadline:
             missing = f"{', '.join(waiting)} did not start serving" if waiting else "no leader was elected"
-            raise StartError(f"{missing} within {WAIT_S:.0f} s", f"See the logs in {cluster.directory}")
+            reasons = "".join(f"\n{tail(each.log, 1)}" for each in started if each.name in waiting)
+            raise StartError(f"{missing} within {WAIT_S:.0f} s{reasons}", f"See the logs in {cluster.directory}")
         progress(f"waiting for {', '.join(waiting)}" if waiting else "waiting for a leader")
         time.sleep(_POLL_S)
