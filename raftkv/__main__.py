@@ -78,5 +78,22 @@ def _exit_on_signal(number: int, _frame: object) -> None:
     os._exit(128 + number)
 
 
+def _stop_importing_from_working_directory() -> None:
+    """Takes it off the path, where `python -m` has put it. A project's secrets.py would replace Python's module.
+
+    If this raftkv can only be found there, that directory is its installation, and child processes need it too."""
+    try:
+        if sys.flags.safe_path or sys.path[0] != os.getcwd():
+            return
+    except OSError:  # it was deleted, so Python has left it out too
+        return
+    directory = sys.path.pop(0)
+    installed = next(filter(None, (finder.find_spec("raftkv", None) for finder in sys.meta_path)), None)
+    if installed is None or installed.origin != sys.modules["raftkv"].__file__:
+        sys.path.insert(0, directory)
+        os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (directory, os.environ.get("PYTHONPATH"))))
+
+
 if __name__ == "__main__":
+    _stop_importing_from_working_directory()
     sys.exit(main())

@@ -29,6 +29,7 @@ SERVERS = 2
 """Forks share their hash seed. With two servers in turn, members still diverge if apply depends on a set's order."""
 _PROGRAMS = (
     [sys.executable, "-m", "raftkv"],
+    [sys.executable, "-P", "-m", "raftkv"],
     [sys.executable, *python_options(), "-P", "-c", child_process._START],
 )
 _READ_AT_STARTUP = ("PYTHON", "LANG", "LC_", "LD_", "MALLOC_", "GLIBC_", "TZ", "OPENSSL_")

@@ -8,7 +8,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
-SERVE: Final = (sys.executable, "-m", "raftkv", "serve")
+RUN_MODULE: Final = (sys.executable, "-P", "-m")
+"""Without -P, a file such as secrets.py in the working directory would be executed in place of Python's module."""
+SERVE: Final = (*RUN_MODULE, "raftkv", "serve")
 SETTING_PREFIXES: Final = ("ETCD", "RAFTKV_", "GRPC_")
 """Environment variables with these prefixes would reconfigure a member or a client."""
 

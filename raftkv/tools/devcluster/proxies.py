@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import signal
-import sys
 import time
 from collections.abc import Sequence, Set
 from typing import Final
 
 from raftkv.errors import StartError
+from raftkv.system.launcher.command import RUN_MODULE
 from raftkv.tools.devcluster.directory import LocalCluster, LocalMember, read_faults, write_faults
 from raftkv.tools.devcluster.faults import Faults, Pair
 from raftkv.tools.devcluster.hints import typed
@@ -22,7 +22,7 @@ _POLL_S: Final = 0.02
 def start(member: LocalMember) -> None:
     member.proxy_log.parent.mkdir(exist_ok=True)
     member.faults_file.unlink(missing_ok=True)
-    command = [sys.executable, "-m", "raftkv.tools.devcluster.proxy", str(member.directory.absolute()), member.name]
+    command = [*RUN_MODULE, "raftkv.tools.devcluster.proxy", str(member.directory.absolute()), member.name]
     member.proxy.start(command, member.proxy_log)
 
 

@@ -228,8 +228,8 @@ def test_a_member_is_started_with_ordinary_flags(made: LocalCluster) -> None:
     from raftkv.config import load
 
     command = made.command(made.members[1])
-    assert command[:4] == [sys.executable, "-m", "raftkv", "serve"]
-    config = load(command[4:], {})
+    assert command[:5] == [sys.executable, "-P", "-m", "raftkv", "serve"]
+    config = load(command[5:], {})
     assert config.name == "m2"
     assert config.data_dir == Path("raftkv.cluster/m2").absolute()
     assert sorted(config.initial_cluster) == ["m1", "m2", "m3"]

@@ -79,6 +79,8 @@ def free_ports() -> int:
 
 @pytest.mark.slow
 def test_failover_on_a_laptop(shell: Shell) -> None:
+    for name in ("secrets", "json"):  # of the user's project: neither a member nor a proxy may import them
+        (shell.directory / f"{name}.py").write_text("raise SystemExit('imported from the working directory')")
     output = shell.cluster("start", "--base-port", str(free_ports()))
     assert output.count("clients http://127.0.0.1:") == 3
     assert "3 of 3 members serving." in output

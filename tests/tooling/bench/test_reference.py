@@ -258,7 +258,7 @@ def test_subjects_are_directories_or_commands() -> None:
         "--subjects=other", f"--subject=tuned=A=1 '{REPOSITORY}' --list-cache-bytes=0", "--subject=other=B='x y' srv -v"
     )
     assert (other.name, other.command, other.environment) == ("other", ("srv", "-v"), {"B": "x y"})
-    assert tuned.command == (sys.executable, "-m", "raftkv", "serve", "--list-cache-bytes=0")
+    assert tuned.command == (sys.executable, "-P", "-m", "raftkv", "serve", "--list-cache-bytes=0")
     assert (tuned.environment["A"], tuned.environment["PYTHONPATH"]) == ("1", str(REPOSITORY))
 
 
