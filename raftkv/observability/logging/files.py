@@ -14,6 +14,7 @@ import shutil
 import stat
 import threading
 import time
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final
@@ -54,10 +55,9 @@ class LogFile:
 
     def _was_moved(self) -> bool:
         try:
-            there = os.stat(self._path)
-        except FileNotFoundError:
+            there, ours = os.stat(self._path), os.fstat(self._fd)
+        except FileNotFoundError:  # in a Windows folder also from fstat, once the file is renamed or deleted
             return True
-        ours = os.fstat(self._fd)
         return (there.st_dev, there.st_ino) != (ours.st_dev, ours.st_ino)
 
     def _append(self, line: bytes) -> None:
@@ -70,7 +70,8 @@ class LogFile:
     def _close_file(self) -> None:
         fd, self._fd, self._partial_line = self._fd, -1, False
         if fd >= 0:
-            self._mode = stat.S_IMODE(os.fstat(fd).st_mode)  # the next file must not be more widely readable
+            with suppress(FileNotFoundError):
+                self._mode = stat.S_IMODE(os.fstat(fd).st_mode)  # the next file must not be more widely readable
             os.close(fd)
 
     def close(self) -> None:

@@ -4,9 +4,9 @@ Only the event loop thread calls this module. Slow work is in objects of `durabi
 methods run in worker threads. Of the tables' content, Backend knows only the consistent index, which is the last Raft
 entry that a snapshot contains.
 
-LMDB runs with a writable map and does not sync commits. A commit takes microseconds, and becomes durable with the next
-checkpoint. A store that was not closed rolls back to its last checkpoint at the next open, and WAL replay restores the
-rest. One write transaction stays open over many batches.
+LMDB runs with a writable map where the volume allows it, and does not sync commits. A commit takes microseconds, and
+becomes durable with the next checkpoint. A store that was not closed rolls back to its last checkpoint at the next
+open, and WAL replay restores the rest. One write transaction stays open over many batches.
 
 The map is large. The file is only as long as its content and the space reserved after it, and touching a page past the
 end of the file kills the process. So `reserve` must cover a transaction before it starts.
@@ -51,6 +51,7 @@ from raftkv.storage.backend.space.copy_on_write import CopyOnWrite
 from raftkv.storage.backend.space.extents import blocks_end
 from raftkv.storage.backend.space.map_size import choose_map_size
 from raftkv.storage.backend.space.reservation import RESERVE_STEP_BYTES, Reservation, SpaceTracker
+from raftkv.storage.backend.space.sparse import can_be_sparse
 from raftkv.system.claims import Claim, guarded
 
 _log = logging.getLogger(__name__)
@@ -236,11 +237,12 @@ class Backend:
                 self._directory, self._quota_bytes, record.metas.size_bytes
             )
             kept_bytes = blocks_end(self._fd)
+            is_sparse = can_be_sparse(self._fd)
             readers = MAX_PINS + _OWN_READERS
             with reader_table.placed(self._directory, readers) as (place, possible):
                 self._pins.limit = possible - _OWN_READERS
                 self._env = environment.open_environment(
-                    place, self._path, map_size_bytes, readers, readahead=self._readahead
+                    place, self._path, map_size_bytes, readers, readahead=self._readahead, is_sparse=is_sparse
                 )
         except BaseException:
             os.close(self._fd)
@@ -250,6 +252,9 @@ class Backend:
             self._page_size = record.metas.newest.page_size
             self._read = None
             self._free = (-1, 0)
+            if not self._env.flags()["writemap"]:
+                # Such volumes seldom have FIEMAP or fallocate, and libc would rewrite each block of the content.
+                kept_bytes = max(kept_bytes, record.metas.size_bytes)
             reservation = Reservation(
                 self._fd, self._step_bytes, self._env.info()["map_size"], kept_bytes, record.metas.size_bytes
             )

@@ -5,6 +5,8 @@ It knows nothing of checkpoints: the file is already the right snapshot when LMD
 
 from __future__ import annotations
 
+import errno
+import logging
 import os
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -33,31 +35,48 @@ from raftkv.storage.backend.schema import (
 from raftkv.storage.backend.table import CORRUPTION, Events, History, Table
 from raftkv.system.remedies import FULL_ERRNOS
 
+_log = logging.getLogger(__name__)
+
 OnCorrupt: TypeAlias = Callable[[CorruptionError], None]
 
 _NEW_STORE_BYTES: Final = 1 << 20
 """Space preallocated for a new store, so that the first writes of a new member need no further blocks."""
+_NO_WRITABLE_MAP: Final = FULL_ERRNOS | {errno.EINVAL, errno.ENODEV}
+"""From ftruncate if the file may not be that long, and from mmap on some shared folders."""
 
 
 def open_environment(
-    directory: Path, path: Path, map_size_bytes: int, max_readers: int, *, readahead: bool
+    directory: Path, path: Path, map_size_bytes: int, max_readers: int, *, readahead: bool, is_sparse: bool
 ) -> lmdb.Environment:
-    """`path`: for messages. Raises CorruptionError if LMDB does not recognise the file, OSError."""
+    """Opens a store, with a writable map if its volume allows that: the file must be sparse (`is_sparse`), and as long
+    as the map for a moment. Otherwise LMDB writes the same pages with system calls, which is slower.
+
+    `path`: for messages. Raises CorruptionError if LMDB does not recognise the file, OSError."""
+    open_with = partial(
+        lmdb.open,
+        os.fsencode(directory),
+        map_size=map_size_bytes,
+        sync=False,
+        metasync=False,
+        readahead=readahead,
+        max_dbs=len(Tables._fields) + 1,
+        max_readers=max_readers,
+        max_spare_txns=1,  # halves the cost of `read` after a commit
+        create=False,
+        mode=0o600,  # of a new file
+        lib_version=0,  # 1.0 aborts under churn with a writable map
+    )
+    reason = "the file system has no sparse files"
     try:
-        return lmdb.open(
-            os.fsencode(directory),
-            map_size=map_size_bytes,
-            writemap=True,
-            sync=False,
-            metasync=False,
-            readahead=readahead,
-            max_dbs=len(Tables._fields) + 1,
-            max_readers=max_readers,
-            max_spare_txns=1,  # halves the cost of `read` after a commit
-            create=False,
-            mode=0o600,  # of a new file
-            lib_version=0,  # 1.0 aborts under churn with a writable map
-        )
+        if is_sparse:
+            try:
+                return open_with(writemap=True)
+            except lmdb.Error as error:
+                if error.code not in _NO_WRITABLE_MAP:
+                    raise
+                reason = f"a sparse file of {map_size_bytes} bytes cannot be mapped for writing"
+        _log.info("writing the store with system calls", extra={"kv": {"path": str(path), "reason": reason}})
+        return open_with(writemap=False)
     except lmdb.Error as error:
         raise from_lmdb(error, path) from error
 

@@ -47,6 +47,7 @@ from raftkv.storage.backend.snapshot.snapshot_file import TAKE_ANOTHER, open_sna
 from raftkv.storage.wal import Wal
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import contents, exists, is_directory, sync_directory
+from raftkv.system.unnamed_file import NAMED_PREFIX
 from raftkv.tools.snapshot.from_etcd import is_of_etcd, open_etcd_source
 from raftkv.tools.snapshot.ownership import give_to_owner_of
 
@@ -174,7 +175,7 @@ def check_new(config: Config) -> None:
 
 def _is_data(config: Config, path: Path) -> bool:
     """Whether this entry of the data directory prevents a restore."""
-    return path != config.wal_dir and not path.name.startswith(_SCRATCH_PREFIX)
+    return path != config.wal_dir and not path.name.startswith((_SCRATCH_PREFIX, NAMED_PREFIX))
 
 
 def _check_new_log(wal_dir: Path) -> None:

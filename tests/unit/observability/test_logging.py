@@ -184,6 +184,21 @@ def test_file_renamed_by_logrotate_is_reopened(tmp_path: Path, root: logging.Log
     assert "second" not in (tmp_path / "raftkv.log.1").read_text()
 
 
+def test_renamed_file_is_reopened_where_it_can_no_longer_be_inspected(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As in a Windows folder."""
+    path = tmp_path / "raftkv.log"
+    file = LogFile(str(path))
+    path.rename(tmp_path / "raftkv.log.1")
+    path.touch()
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fstat", lambda _fd: os.stat(tmp_path / "missing"))
+        file.write(b"line\n")
+    file.close()
+    assert path.read_text() == "line\n"
+
+
 def test_partial_line_on_a_full_disk_does_not_corrupt_the_next(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = LogFile(str(tmp_path / "raftkv.log"))
     write, space = os.write, [3]

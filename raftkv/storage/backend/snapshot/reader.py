@@ -66,8 +66,15 @@ class SnapshotReader:
         """Releases the pin. Call it on the event loop, after the last read has returned."""
         if self._fd >= 0:
             fd, self._fd = self._fd, -1
-            if os.fstat(fd).st_nlink:
+            if _has_name(fd):
                 os.close(fd)
             else:
                 close_in_thread(fd)  # the store was replaced meanwhile, so this may be the last descriptor
             self._pin.close()
+
+
+def _has_name(fd: int) -> bool:
+    try:
+        return os.fstat(fd).st_nlink > 0
+    except FileNotFoundError:  # how a Windows folder reports a deleted file
+        return False

@@ -11,12 +11,10 @@ import errno
 import logging
 import mmap
 import os
-import tempfile
 from pathlib import Path
 from typing import Final
 
 from raftkv.storage.backend.errors import LimitError
-from raftkv.system.remedies import FULL_ERRNOS
 
 _log = logging.getLogger(__name__)
 
@@ -39,9 +37,12 @@ def choose_map_size(directory: Path, quota_bytes: int | None, used_bytes: int) -
     disk_bytes = _disk_bytes(directory) if quota_bytes is None else 0
     size_bytes = _round_up(max(DEFAULT_BYTES, 4 * allowed_bytes, disk_bytes))
     wanted_bytes = size_bytes
-    while (rejection := _rejection(directory, size_bytes)) is not None:
+    while not _can_map(size_bytes):
         if size_bytes <= min_bytes:
-            raise rejection
+            raise LimitError(
+                f"{directory}: cannot reserve {-(-size_bytes // _GIB)} GiB of address space for the store",
+                "raise `ulimit -v` (`LimitAS` in a systemd unit), or lower --quota-backend-bytes",
+            )
         size_bytes = max(_round_up(size_bytes // 2), min_bytes)
     if size_bytes < wanted_bytes:
         fields = {"store_can_grow_to_bytes": size_bytes, "wanted_bytes": wanted_bytes}
@@ -59,28 +60,12 @@ def _disk_bytes(directory: Path) -> int:
     return counts.f_blocks * counts.f_frsize
 
 
-def _rejection(directory: Path, size_bytes: int) -> LimitError | None:
-    """Probes by mapping, because several limits apply: those of the process, the machine and the file system."""
-    gib = -(-size_bytes // _GIB)
+def _can_map(size_bytes: int) -> bool:
+    """Probes by mapping, because several limits apply: those of the process and of the machine."""
     try:
         mmap.mmap(-1, size_bytes + _OTHER_BYTES, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS, mmap.PROT_READ).close()
     except OSError as error:
         if error.errno != errno.ENOMEM:
             raise
-        return LimitError(
-            f"{directory}: cannot reserve {gib} GiB of address space for the store",
-            "raise `ulimit -v` (`LimitAS` in a systemd unit), or lower --quota-backend-bytes",
-        )
-    try:
-        with tempfile.TemporaryFile(dir=directory) as file:
-            os.ftruncate(file.fileno(), size_bytes)
-    except OSError as error:
-        if error.errno not in (errno.EFBIG, errno.EINVAL):
-            if error.errno in FULL_ERRNOS:
-                return None  # there is no space for another file, but the store has its own already
-            raise
-        return LimitError(
-            f"{directory}: the file system does not allow a file of {gib} GiB, which the store may need",
-            "raise `ulimit -f`, use another file system, or lower --quota-backend-bytes",
-        )
-    return None
+        return False
+    return True

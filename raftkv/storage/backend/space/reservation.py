@@ -54,8 +54,9 @@ class Reservation:
     __slots__ = ("_end_bytes", "_fd", "_limit_bytes", "_step_bytes", "reserved_bytes")
 
     def __init__(self, fd: int, step_bytes: int, limit_bytes: int, kept_bytes: int, size_bytes: int) -> None:
-        """`limit_bytes`: the map size, which LMDB cannot exceed. LMDB has just made the file that long. This truncates
-        it again, past its content (`size_bytes`) and the blocks that it had before (`kept_bytes`)."""
+        """`limit_bytes`: the map size, which LMDB cannot exceed. For a writable map LMDB has just made the file that
+        long. This truncates it again, past its content (`size_bytes`) and the blocks that it had before
+        (`kept_bytes`)."""
         self._fd = fd
         self._step_bytes = step_bytes
         self._limit_bytes = limit_bytes
@@ -68,8 +69,14 @@ class Reservation:
         end_bytes = size_bytes + size_bytes // 16 + SPARE_BYTES
         end_bytes = min(end_bytes - end_bytes % SPARE_BYTES + SPARE_BYTES, self._limit_bytes)  # whole pages
         if end_bytes > self._end_bytes:
-            os.ftruncate(self._fd, end_bytes)
-            self._end_bytes = end_bytes
+            try:
+                os.ftruncate(self._fd, end_bytes)
+            except OSError as error:
+                # Without sparse files the spare length takes space. The map is not writable there, and needs none.
+                if error.errno not in FULL_ERRNOS:
+                    raise
+            else:
+                self._end_bytes = end_bytes
 
     def extend(self, needed_bytes: int) -> None:
         """Reserves up to `needed_bytes` and one step more, or only `needed_bytes` if disk space is low.

@@ -5,16 +5,15 @@ from __future__ import annotations
 import errno
 import os
 import resource
-import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from raftkv.storage.backend import Backend, CorruptionError, LimitError
+from raftkv.storage.backend import Backend, CorruptionError, LimitError, NoSpaceError
 from raftkv.storage.backend.snapshot.saved_store import check_saved
 from raftkv.storage.backend.space.map_size import DEFAULT_BYTES, MAX_BYTES, choose_map_size
-from tests.unit.storage.backend.support import Stores, content, fill, in_child
+from tests.unit.storage.backend.support import Stores, checkpoint, content, fill, in_child
 
 GIB = 1 << 30
 
@@ -65,29 +64,45 @@ def test_quota_beyond_the_address_space_limit_is_rejected(tmp_path: Path) -> Non
     with_address_space(28 * GIB, work)
 
 
-def test_file_size_limit_reduces_the_map_size(tmp_path: Path) -> None:
+def test_the_map_is_writable_on_an_ordinary_volume(tmp_path: Path, stores: Stores) -> None:
+    assert stores.open(tmp_path)._env.flags()["writemap"]
+
+
+def test_under_a_file_size_limit_the_store_grows_up_to_it(tmp_path: Path) -> None:
+    """The limit is far below the quota, as on a small volume without sparse files."""
+
     def work() -> None:
-        assert choose_map_size(tmp_path, 2 * GIB, 0) == 8 * GIB
-        with pytest.raises(LimitError, match="does not allow a file of 14 GiB"):
-            choose_map_size(tmp_path, 10 * GIB, 0)
+        backend, written = Backend.open(tmp_path, quota_bytes=2 * GIB), {}
+        with pytest.raises(NoSpaceError):  # noqa: PT012
+            for number in range(32):
+                backend.reserve(2 << 20)
+                fill(backend, item := {b"%d" % number: os.urandom(1 << 20)})
+                written |= item
+        assert len(written) > 10
+        backend.close()
+        assert content(Backend.open(tmp_path, quota_bytes=2 * GIB)) == written
 
-    limited(resource.RLIMIT_FSIZE, 9 * GIB, work)
+    limited(resource.RLIMIT_FSIZE, 16 << 20, work)
 
 
-def test_store_opens_if_no_file_can_be_created(tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All its own files are there already. The file system may have no inode left."""
-    backend = stores.open(tmp_path)
-    fill(backend, {b"k": b"v"})
-    stores.close(backend)
+def test_without_sparse_files_the_file_never_gets_the_length_of_the_map(
+    tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    truncate, lengths = os.ftruncate, []
 
-    def full(*_: object, **__: object) -> None:
-        raise OSError(errno.ENOSPC, "No space left on device")
+    def allocating(fd: int, size_bytes: int) -> None:
+        lengths.append(os.fstat(fd).st_size)  # shows what LMDB has done before
+        truncate(fd, size_bytes)
+        os.posix_fallocate(fd, 0, size_bytes)
 
-    with monkeypatch.context() as patch:
-        patch.setattr(tempfile, "TemporaryFile", full)
-        backend = Backend.open(tmp_path)
-    assert content(backend) == {b"k": b"v"}
-    backend.close()
+    monkeypatch.setattr(os, "ftruncate", allocating)
+    backend = stores.open(tmp_path, map_size_bytes=GIB)
+    fill(backend, {b"k": b"durable"})
+    checkpoint(backend)
+    fill(backend, {b"k": b"lost"})
+    stores.drop(backend)
+    assert content(stores.open(tmp_path, map_size_bytes=GIB)) == {b"k": b"durable"}
+    assert max(lengths) < GIB // 16
 
 
 def test_io_error_during_open_is_reported(tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
