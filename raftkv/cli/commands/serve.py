@@ -7,7 +7,10 @@ import json
 import logging
 import os
 import resource
+import shlex
+import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -101,6 +104,22 @@ def _check_before_start(config: Config) -> None:
         verify_bootstrap(config)
     if config.rpc_server == "grpcio" and importlib.util.find_spec("grpc") is None:
         raise StartError("--rpc-server=grpcio needs the grpcio library", "Install it with: pip install grpcio")
+    _require_fast_checksums()
+
+
+def _require_fast_checksums() -> None:
+    """Raises StartError if google-crc32c has fallen back to Python, as it does where pip finds no wheel of it."""
+    with suppress(ImportError):  # `_load_node` reports that
+        import google_crc32c
+
+        if google_crc32c.implementation == "python":
+            raise StartError(
+                "google-crc32c is installed without its C extension, so a write of 1 MB would block this member for "
+                "seconds, and cause elections",
+                "Install a C compiler, Python's headers and Google's crc32c library (Alpine: apk add build-base "
+                "python3-dev crc32c-dev). Then run: "
+                f"{shlex.quote(sys.executable)} -m pip install --force-reinstall --no-cache-dir google-crc32c",
+            )
 
 
 def _print_config(inputs: Inputs, config: Config, format_: str) -> None:
