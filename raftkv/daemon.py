@@ -40,6 +40,7 @@ from raftkv.server.maintenance.prefetcher import Prefetcher
 from raftkv.server.repair.marker import write_marker
 from raftkv.server.repair.startup import Startup, record
 from raftkv.server.security.tls import MemberTls, load_tls
+from raftkv.server.start_warnings import warn_at_start
 from raftkv.state.etcdfiles.recognition import is_etcd_directory
 from raftkv.state.mvcc.children import has_entries
 from raftkv.system.claims import Claim, Displaced, guarded
@@ -127,6 +128,7 @@ async def _run(config: Config) -> int:
         await server.open_peers(services.peer_service, pages.handle_peer)
 
     async def open_clients(routes: Routes) -> None:
+        warn_at_start(config, is_auth_enabled=node.auth.enabled)
         await server.open_clients(routes, partial(pages.handle, gateway=_gateway(node, routes, server)))
         # Objects created during startup live until exit, so the garbage collector can skip them.
         gc.collect()

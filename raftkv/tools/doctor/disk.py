@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from raftkv.raft import Entry
 from raftkv.storage.backend.space.copy_on_write import copies_on_write
 from raftkv.storage.backend.space.reservation import REWRITTEN_BYTES
-from raftkv.storage.backend.space.volume import Volume
+from raftkv.storage.backend.space.volume import Volume, is_container_layer
 from raftkv.storage.wal import Wal
 from raftkv.tools.doctor.latency import FEW_SAMPLES, Finding, Latencies, milliseconds
 
@@ -44,7 +44,6 @@ _NETWORK: Final = frozenset(
 )
 _NETWORK_PREFIX: Final = "fuse."
 """File systems in user space: sshfs, GlusterFS, S3 and others."""
-_LAYERS: Final = frozenset({"overlay", "aufs"})
 _UNSAFE_OPTIONS: Final = frozenset({"nobarrier", "barrier=0"})
 
 Progress = Callable[[int, int], None]
@@ -134,16 +133,16 @@ def _of_filesystem(volume: Volume) -> Iterator[Finding]:
         yield Finding(
             True, f"{kind} keeps files in memory: a restart of the machine loses them", "Use a disk-backed volume"
         )
+    elif is_container_layer(volume.mount):
+        yield Finding(
+            True, f"{kind} is a container's own layer: the data is deleted with the container", "Mount a volume here"
+        )
     elif kind in _NETWORK or kind.startswith(_NETWORK_PREFIX):
         yield Finding(
             True,
             f"{kind} is not a local file system: it may corrupt or not support the memory-mapped store, and every "
             "write waits for a remote server",
             "Use a local drive, or a network block device",
-        )
-    elif kind in _LAYERS:
-        yield Finding(
-            True, f"{kind} is a container's own layer: the data is deleted with the container", "Mount a volume here"
         )
     elif copies_on_write(volume.mount):
         yield Finding(

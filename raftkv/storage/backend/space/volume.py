@@ -15,6 +15,7 @@ from raftkv.system.paths import is_directory
 
 _MOUNTS: Final = Path("/proc/self/mountinfo")
 _BLOCK_DEVICES: Final = Path("/sys/dev/block")
+_LAYERS: Final = frozenset({"overlay", "aufs", "fuse.fuse-overlayfs"})
 _ESCAPE: Final = re.compile(r"\\([0-7]{3})")
 
 
@@ -57,6 +58,11 @@ def mount_of(path: Path) -> Mount | None:
     except OSError:
         return None  # not Linux, or no /proc
     return find_mount(text.rstrip("\n").split("\n"), path)
+
+
+def is_container_layer(mount: Mount | None) -> bool:
+    """Whether this is a file system that container engines delete with the container."""
+    return mount is not None and mount.filesystem in _LAYERS
 
 
 def find_mount(lines: list[str], path: Path) -> Mount | None:

@@ -1,0 +1,32 @@
+"""Warns of two mistakes in containers that a member serves with, and that would otherwise show too late."""
+
+from __future__ import annotations
+
+import logging
+import os
+from typing import TYPE_CHECKING
+
+from raftkv.storage.backend.space.volume import is_container_layer, mount_of
+
+if TYPE_CHECKING:
+    from raftkv.config import Config
+
+_log = logging.getLogger(__name__)
+
+
+def warn_at_start(config: Config, *, is_auth_enabled: bool) -> None:
+    """Logs what applies. Call it once the member has caught up, so that it knows whether authentication is on."""
+    if os.environ.get("ETCD_ROOT_PASSWORD") and not is_auth_enabled:
+        advice = (
+            "only the scripts of Bitnami's image read this variable. To require a password, run: "
+            "raftkv user add root && raftkv user grant-role root root && raftkv auth enable"
+        )
+        _log.warning("ETCD_ROOT_PASSWORD is set, but authentication is off", extra={"kv": {"advice": advice}})
+    for flag, directory in (("--data-dir", config.data_dir), ("--wal-dir", config.wal_dir)):
+        if is_container_layer(mount_of(place := directory.resolve())):
+            advice = f"mount a volume at this directory, or set {flag} to a directory on a volume"
+            _log.warning(
+                "the data is on the container's own layer, and will be deleted with the container",
+                extra={"kv": {"directory": str(place), "advice": advice}},
+            )
+            break  # the WAL is usually inside the data directory
