@@ -25,6 +25,7 @@ from raftkv.state.mvcc.watch import catchup
 from raftkv.storage.backend import caching
 from raftkv.storage.backend.space import map_size, reservation
 from raftkv.storage.wal import Wal, files, wal
+from raftkv.system import sparse
 from tests.sim.network import Channel
 from tests.sim.replacement import replaced
 from tests.sim.system import running
@@ -40,7 +41,7 @@ LogSink = Callable[[str], None]
 
 
 def network_of(network: Network) -> dict[object, object]:
-    """Replacements for real connections and for a memory map of many GiB."""
+    """Replacements for real connections, and for the probes of the address space and the volume."""
 
     def peer_channel(
         loop: Any, url: str, connect_timeout_s: float = 2.0, allow_stale: bool = True, **_: Any
@@ -55,6 +56,7 @@ def network_of(network: Network) -> dict[object, object]:
         link.peer_channel: peer_channel,
         dial.open_channel: client_channel,
         map_size.choose_map_size: lambda *_: MAP_BYTES,
+        sparse.can_be_sparse: lambda _fd: True,  # its calls would count as writes of the simulated disk
     }
 
 

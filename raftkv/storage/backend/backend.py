@@ -51,8 +51,8 @@ from raftkv.storage.backend.space.copy_on_write import CopyOnWrite
 from raftkv.storage.backend.space.extents import blocks_end
 from raftkv.storage.backend.space.map_size import choose_map_size
 from raftkv.storage.backend.space.reservation import RESERVE_STEP_BYTES, Reservation, SpaceTracker
-from raftkv.storage.backend.space.sparse import can_be_sparse
 from raftkv.system.claims import Claim, guarded
+from raftkv.system.sparse import can_be_sparse
 
 _log = logging.getLogger(__name__)
 
@@ -252,11 +252,13 @@ class Backend:
             self._page_size = record.metas.newest.page_size
             self._read = None
             self._free = (-1, 0)
-            if not self._env.flags()["writemap"]:
-                # Such volumes seldom have FIEMAP or fallocate, and libc would rewrite each block of the content.
-                kept_bytes = max(kept_bytes, record.metas.size_bytes)
             reservation = Reservation(
-                self._fd, self._step_bytes, self._env.info()["map_size"], kept_bytes, record.metas.size_bytes
+                self._fd,
+                self._step_bytes,
+                self._env.info()["map_size"],
+                kept_bytes,
+                record.metas.size_bytes,
+                is_sparse=is_sparse,
             )
             self._copy_on_write = CopyOnWrite(self._fd, self._directory)
             self._space = SpaceTracker(reservation, self._page_size, lambda: self.disk_free_bytes, self._copy_on_write)

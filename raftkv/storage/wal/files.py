@@ -21,6 +21,7 @@ from raftkv.storage.wal.errors import WalCorruptError, is_no_space
 from raftkv.storage.wal.records import MAX_SEGMENT_BYTES
 from raftkv.storage.wal.synced_mark import MARK_NAME
 from raftkv.system.paths import contents, files_with_suffix, sync_directory
+from raftkv.system.sparse import can_be_sparse, reserve_by_length
 
 _log = logging.getLogger(__name__)
 
@@ -256,7 +257,8 @@ def _create_reserved(path: Path, size_bytes: int) -> int:
     """Create a file with all its disk space reserved, so that no later write to it fails on a full disk."""
     descriptor = open_segment(path, create=True)
     try:
-        os.posix_fallocate(descriptor, 0, size_bytes)
+        if can_be_sparse(descriptor) or not reserve_by_length(descriptor, size_bytes):
+            os.posix_fallocate(descriptor, 0, size_bytes)
         os.fsync(descriptor)
     except OSError:
         # A partial reservation would keep space that the member needs now.

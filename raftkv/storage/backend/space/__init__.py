@@ -3,7 +3,6 @@
 reservation       blocks reserved ahead of each transaction
 copy_on_write     file systems on which that is not enough
 map_size          how large the memory map is, which bounds the store
-sparse            whether the file can be as long as the map without taking that space
 reader_table      the place and the blocks of LMDB's reader table
 extents, volume   a file's blocks, and the volume that holds a directory, as the kernel reports them
 """

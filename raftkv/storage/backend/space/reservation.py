@@ -17,6 +17,7 @@ from typing import Final
 
 from raftkv.storage.backend.errors import NoSpaceError
 from raftkv.system.remedies import FULL_ERRNOS
+from raftkv.system.sparse import has_all_blocks, reserve_by_length
 
 _log = logging.getLogger(__name__)
 
@@ -51,19 +52,25 @@ class Reservation:
     `reserved_bytes`: all blocks up to this offset exist. Never decreases.
     """
 
-    __slots__ = ("_end_bytes", "_fd", "_limit_bytes", "_step_bytes", "reserved_bytes")
+    __slots__ = ("_end_bytes", "_fd", "_is_sparse", "_limit_bytes", "_step_bytes", "reserved_bytes")
 
-    def __init__(self, fd: int, step_bytes: int, limit_bytes: int, kept_bytes: int, size_bytes: int) -> None:
+    def __init__(
+        self, fd: int, step_bytes: int, limit_bytes: int, kept_bytes: int, size_bytes: int, *, is_sparse: bool = True
+    ) -> None:
         """`limit_bytes`: the map size, which LMDB cannot exceed. For a writable map LMDB has just made the file that
         long. This truncates it again, past its content (`size_bytes`) and the blocks that it had before
-        (`kept_bytes`)."""
+        (`kept_bytes`). `is_sparse`: the result of `can_be_sparse`."""
         self._fd = fd
+        self._is_sparse = is_sparse
         self._step_bytes = step_bytes
         self._limit_bytes = limit_bytes
         # Not reserved again, because a full XFS fails fallocate even for blocks that the file already has.
         self.reserved_bytes = min(kept_bytes, limit_bytes)
         self._end_bytes = 0
-        self._grow_file_past(max(kept_bytes, size_bytes))
+        if not is_sparse and has_all_blocks(fd):
+            self.reserved_bytes = min(os.fstat(fd).st_size, limit_bytes)
+        else:
+            self._grow_file_past(max(kept_bytes, size_bytes))
 
     def _grow_file_past(self, size_bytes: int) -> None:
         end_bytes = size_bytes + size_bytes // 16 + SPARE_BYTES
@@ -72,7 +79,7 @@ class Reservation:
             try:
                 os.ftruncate(self._fd, end_bytes)
             except OSError as error:
-                # Without sparse files the spare length takes space. The map is not writable there, and needs none.
+                # The length is limited. The map is not writable then, and needs no spare.
                 if error.errno not in FULL_ERRNOS:
                     raise
             else:
@@ -87,19 +94,23 @@ class Reservation:
         step_bytes = min(self._step_bytes, max(needed_bytes, MIN_STEP_BYTES))
         for target in (min(needed_bytes + step_bytes, self._limit_bytes), needed_bytes):
             try:
-                # From the old end, not from 0. So only new blocks cost time. And where the file system has no
-                # fallocate, libc writes a byte into each block, which is safe only where no open transaction has
-                # written.
-                os.posix_fallocate(self._fd, self.reserved_bytes, target - self.reserved_bytes)
+                self._allocate(target)
             except OSError as error:
                 if error.errno not in FULL_ERRNOS:
                     raise
                 continue
             self.reserved_bytes = target
-            self._grow_file_past(target)
             return
         missing = needed_bytes - self.reserved_bytes
         raise NoSpaceError(f"not enough disk space to grow the data file by {missing} bytes")
+
+    def _allocate(self, end_bytes: int) -> None:
+        if not self._is_sparse and reserve_by_length(self._fd, end_bytes):
+            return
+        # From the old end, not from 0. So only new blocks cost time. And where the file system has no fallocate, libc
+        # writes a byte into each block, which is safe only where no open transaction has written.
+        os.posix_fallocate(self._fd, self.reserved_bytes, end_bytes - self.reserved_bytes)
+        self._grow_file_past(end_bytes)
 
 
 class SpaceTracker:

@@ -7,11 +7,13 @@ import os
 import resource
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from raftkv.storage.backend import Backend, CorruptionError, LimitError, NoSpaceError
 from raftkv.storage.backend.snapshot.saved_store import check_saved
+from raftkv.storage.backend.space import reservation
 from raftkv.storage.backend.space.map_size import DEFAULT_BYTES, MAX_BYTES, choose_map_size
 from tests.unit.storage.backend.support import Stores, checkpoint, content, fill, in_child
 
@@ -88,14 +90,17 @@ def test_under_a_file_size_limit_the_store_grows_up_to_it(tmp_path: Path) -> Non
 def test_without_sparse_files_the_file_never_gets_the_length_of_the_map(
     tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    truncate, lengths = os.ftruncate, []
+    truncate, allocate, lengths = os.ftruncate, os.posix_fallocate, []
 
     def allocating(fd: int, size_bytes: int) -> None:
         lengths.append(os.fstat(fd).st_size)  # shows what LMDB has done before
         truncate(fd, size_bytes)
-        os.posix_fallocate(fd, 0, size_bytes)
+        allocate(fd, 0, size_bytes)
 
+    stores.close(stores.open(tmp_path))
+    os.truncate(tmp_path / "data.mdb", 1 << 20)  # without the holes of this volume
     monkeypatch.setattr(os, "ftruncate", allocating)
+    monkeypatch.setattr(reservation, "os", SimpleNamespace(fstat=os.fstat, ftruncate=allocating))  # no fallocate
     backend = stores.open(tmp_path, map_size_bytes=GIB)
     fill(backend, {b"k": b"durable"})
     checkpoint(backend)
