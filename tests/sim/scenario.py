@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from random import Random
 from typing import Final, NamedTuple
 
@@ -185,7 +185,22 @@ def draw(seed: int, focus: Focus | None = None, bug: str = "") -> Scenario:
         chosen = [name for name in wanted if name in kinds]
         if chosen or (focus == Focus() and not bug and Random(f"{seed} {stream}").random() < share):
             return draw_special(seed, chosen or kinds, bug)
-    return _draw_mixed(seed, focus, bug)
+    if "lose_volumes" in wanted:
+        return _without_operator(_draw_mixed(seed, focus._replace(operations="lose_disk"), bug))
+    mixed = _draw_mixed(seed, focus, bug)
+    return _without_operator(mixed) if not bug and Random(f"{seed} lost volumes").random() < REPLACED else mixed
+
+
+def _without_operator(scenario: Scenario) -> Scenario:
+    """Members that lose their disks replace themselves, if any do. Two of five may lose them together."""
+    if "lose_disk" not in scenario.operations:
+        return scenario
+    return replace(
+        scenario,
+        members=max(scenario.members, Random(f"{scenario.seed} voters").choice((3, 5))),
+        operations=tuple("lose_volumes" if name == "lose_disk" else name for name in scenario.operations),
+        settings=(*scenario.settings, "--replace-lost-member"),
+    )
 
 
 def _add_corruptions(
@@ -214,8 +229,6 @@ def _draw_mixed(seed: int, focus: Focus, bug: str) -> Scenario:
     size = Random(f"{seed} size")
     if members > 1 and not bug and size.random() < 0.15:
         members = size.choice(OTHER_SIZES)
-    if "lose_volumes" in focus.operations:
-        members = size.choice((3, 5))
     workloads = rng.choice(WORKLOAD_CHOICES)
     if focus.workloads:
         workloads = tuple(rng.choice(focus.workloads.split(" or ")).split())
@@ -238,8 +251,6 @@ def _draw_mixed(seed: int, focus: Focus, bug: str) -> Scenario:
     for name, (stream, share) in INDEPENDENT_OPERATIONS.items():
         if members > 1 and (name in wanted or (not bug and Random(f"{seed} {stream}").random() < share)):
             operations.append(name)
-    if "lose_volumes" in wanted:
-        operations.append("lose_disk")
     if "lose_disk" in operations:  # one replacement at a time: two could lose the quorum
         operations = [name for name in operations if not name.startswith("replace_")]
     if focus.corruption or focus.faults in ("stall_disk", "swap_addresses"):
@@ -247,13 +258,9 @@ def _draw_mixed(seed: int, focus: Focus, bug: str) -> Scenario:
     stall = Random(f"{seed} stall")
     if focus.faults == "stall_disk" or (not bug and stall.random() < STALLED):
         plan = sorted([*plan, faults.draw_stall(stall, names, until_s)])
-    if focus.corruption or not (bug or old_data or "lose_volumes" in wanted):
+    if focus.corruption or not (bug or old_data):
         plan, operations, more = _add_corruptions(seed, focus, names, until_s, plan, operations)
         settings += more
-    is_automatic = "lose_volumes" in wanted or (not bug and Random(f"{seed} lost volumes").random() < REPLACED)
-    if "lose_disk" in operations and members > 2 and is_automatic:
-        operations = [*(name for name in operations if name != "lose_disk"), "lose_volumes"]
-        settings += ("--replace-lost-member",)
     glitch, priority = Random(f"{seed} glitches"), Random(f"{seed} priorities")
     is_glitched = members > 1 and not bug and glitch.random() < GLITCHED
     plan = sorted([*plan, *faults.draw_glitches(glitch, until_s)]) if is_glitched else plan

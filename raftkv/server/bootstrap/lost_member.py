@@ -224,8 +224,8 @@ class LostMember:
             if each.name == self._config.name:
                 raise _Wait(
                     f"the member {each.name} has the peer URL {','.join(each.peerURLs)}",
-                    "Use that in --initial-advertise-peer-urls and --initial-cluster, or move the member: raftkv member "
-                    "update",
+                    "Use that in --initial-advertise-peer-urls and --initial-cluster, or move the member: "
+                    "raftkv member update",
                 )
         urls = ",".join(map(str, self._config.initial_advertise_peer_urls))
         raise _Wait(

@@ -290,9 +290,9 @@ def removed(member_id: int) -> Removed:
 def replaced(member_id: int, new_id: int, data_dir: Path) -> DataDirectoryMismatch:
     return DataDirectoryMismatch(
         f"member {member_id:x} was replaced by {new_id:x}, because a process with its name and peer URL started with "
-        f"an empty data directory and --replace-lost-member. So the data in {data_dir} is outdated, and the cluster has "
-        "all of its acknowledged writes. Start the member with the volume of that process, or move this data away and "
-        "start it again with --replace-lost-member"
+        f"an empty data directory and --replace-lost-member. So the data in {data_dir} is outdated, and the cluster "
+        "has all of its acknowledged writes. Start the member with the volume of that process, or move this data away "
+        "and start it again with --replace-lost-member"
     )
 
 
