@@ -379,8 +379,8 @@ Global___ProbedLinks: _TypeAlias = ProbedLinks  # noqa: Y015
 
 @_typing.final
 class MembersRequest(_message.Message):
-    """Members: the cluster as the responding member knows it. It needs no cluster id, because a joining member learns the
-    id from it.
+    """Members: the cluster as the responding member knows it. The only method that needs no cluster id, because a joining
+    member learns the id from it.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -451,13 +451,11 @@ Global___MembersResponse: _TypeAlias = MembersResponse  # noqa: Y015
 
 @_typing.final
 class ReplaceRequest(_message.Message):
-    """Replace: remove a member that has lost its data, and add a learner in its place. The caller has no member id yet."""
+    """Replace: remove a member that has lost its data, and add a learner in its place. The caller's member id is 0."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
-    CLUSTER_ID_FIELD_NUMBER: _builtins.int
     LOST_FIELD_NUMBER: _builtins.int
-    cluster_id: _builtins.int
     @_builtins.property
     def lost(self) -> Global___MemberRecord:
         """Its id and peer URLs, and whether the new member stays a learner."""
@@ -465,12 +463,11 @@ class ReplaceRequest(_message.Message):
     def __init__(
         self,
         *,
-        cluster_id: _builtins.int = ...,
         lost: Global___MemberRecord | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lost", b"lost"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "lost", b"lost"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lost", b"lost"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

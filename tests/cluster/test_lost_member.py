@@ -233,9 +233,9 @@ def test_learner_that_an_operator_has_removed_is_not_requested_again(new_cluster
     _lose_volume(member)
     cluster.leader()
     when_healthy(lambda: other.client.remove_member(new_id))
-    request = ReplaceRequest(cluster_id=cluster_id, lost=MemberRecord(ID=old_id, peerURLs=[member.peer_url]))
+    request = ReplaceRequest(lost=MemberRecord(ID=old_id, peerURLs=[member.peer_url]))
     (member.data_dir / "member").mkdir(parents=True)
-    write_checked(member.data_dir / "member/replacing", request.SerializeToString().hex())
+    write_checked(member.data_dir / "member/replacing", [cluster_id, request.SerializeToString().hex()])
     member.spawn()
     _waits(member, "it was removed, or never added")
 

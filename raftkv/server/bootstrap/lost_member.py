@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
+from raftkv.raft import NOBODY
 from raftkv.rpc.causes import TEXT_STARTING
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.service import Service, UnaryWaiter
@@ -149,7 +150,7 @@ class LostMember:
         if own.name or any(own.ID in each.met for each in survey.responses):
             stays_learner = own.isLearner and not replaces_voter(own.ID, view.removed)
             lost = peer_pb2.MemberRecord(ID=own.ID, peerURLs=own.peerURLs, isLearner=stays_learner)
-            await self._replace(peer_pb2.ReplaceRequest(cluster_id=view.cluster_id, lost=lost), survey)
+            await self._replace(peer_pb2.ReplaceRequest(lost=lost), survey)
             return None
         if survey.leader is None:
             _require_all(survey)
@@ -216,9 +217,10 @@ class LostMember:
     def _interrupted(self, view: peer_pb2.MembersResponse) -> peer_pb2.ReplaceRequest:
         """The request that has removed the lost member, but not added this one. Raises _Wait if there is none: a member
         that an operator has removed stays out."""
-        request = peer_pb2.ReplaceRequest.FromString(bytes.fromhex(read_checked(self._paths.replacing) or ""))
+        cluster_id, encoded = read_checked(self._paths.replacing) or (0, "")
+        request = peer_pb2.ReplaceRequest.FromString(bytes.fromhex(encoded))
         new_id = successor_id(request.lost.ID, is_learner=request.lost.isLearner)
-        if request.cluster_id == view.cluster_id and request.lost.ID in view.removed and new_id not in view.removed:
+        if cluster_id == view.cluster_id and request.lost.ID in view.removed and new_id not in view.removed:
             return request
         for each in view.members:
             if each.name == self._config.name:
@@ -242,14 +244,14 @@ class LostMember:
                 "Start the other members, or repair the network to them. If most members have lost their data, see "
                 "docs/operations/recovery.md, 'When the majority is gone'",
             )
-        is_first = self._record(request)
-        leader_id = survey.leader.leader
+        cluster_id, leader_id = survey.leader.cluster_id, survey.leader.leader
+        is_first = self._record(cluster_id, request)
         others = [each for each in survey.leader.members if each.ID != request.lost.ID and not each.isLearner]
         wait = _Wait(
             "the other members run a release that cannot replace it", "Replace it by hand: raftkv member replace"
         )
         for member in sorted(others, key=lambda each: leader_id != each.ID):
-            failure = await self._call(member.peerURLs, request)
+            failure = await self._call(cluster_id, member, request)
             if failure is None:
                 fields = {"lost_member_id": f"{request.lost.ID:x}"}
                 _log.warning("replaced the member that has lost its data, joining as a learner", extra={"kv": fields})
@@ -262,7 +264,7 @@ class LostMember:
             self._paths.replacing.unlink(missing_ok=True)
         raise wait
 
-    def _record(self, request: peer_pb2.ReplaceRequest) -> bool:
+    def _record(self, cluster_id: int, request: peer_pb2.ReplaceRequest) -> bool:
         """Save the request for `_interrupted`. That also shows that the directory is writable, before anything is
         removed. Returns False if it was saved already."""
         if exists(self._paths.store):
@@ -270,20 +272,24 @@ class LostMember:
                 f"there is a store in {self._paths.store} but no WAL in {self._config.wal_dir}",
                 "If --wal-dir was changed, change it back. If the WAL is lost, empty the data directory",
             )
-        encoded = request.SerializeToString().hex()
-        if read_checked(self._paths.replacing) == encoded:
+        saved = [cluster_id, request.SerializeToString().hex()]
+        if read_checked(self._paths.replacing) == saved:
             return False
         make_directory(self._paths.member)
-        write_checked(self._paths.replacing, encoded)
+        write_checked(self._paths.replacing, saved)
         return True
 
-    async def _call(self, urls: Iterable[str], request: peer_pb2.ReplaceRequest) -> RpcError | None:
+    async def _call(
+        self, cluster_id: int, member: peer_pb2.MemberRecord, request: peer_pb2.ReplaceRequest
+    ) -> RpcError | None:
         """Returns the error of the last URL that was tried."""
-        error = None
-        for url in urls:
+        error, metadata = None, protocol.Identity(cluster_id, NOBODY, 0).metadata(member.ID)
+        for url in member.peerURLs:
             try:
                 with closing(peer_channel(asyncio.get_running_loop(), url, tls=self._tls)) as channel:
-                    await channel.unary_future(protocol.REPLACE, request.SerializeToString(), REPLACE_TIMEOUT_S)
+                    await channel.unary_future(
+                        protocol.REPLACE, request.SerializeToString(), REPLACE_TIMEOUT_S, metadata
+                    )
                 return None
             except ValueError as failure:
                 error = RpcError(Code.UNAVAILABLE, str(failure))

@@ -19,7 +19,7 @@ from raftkv.server.bootstrap.initial_cluster import fetch_members
 from raftkv.server.callbacks import settle
 from raftkv.server.errors import NodeError, Stopped
 from raftkv.server.transport.link import PROBE_TIMEOUT_S
-from raftkv.server.transport.protocol import TEXT_NO_DATA, TEXT_OTHER_CLUSTER
+from raftkv.server.transport.protocol import TEXT_NO_DATA
 from raftkv.state.membership import MembershipError, checks, replaces_voter, successor_id
 
 if TYPE_CHECKING:
@@ -53,7 +53,6 @@ class Replacements:
     ) -> None:
         """`has_heard_since`: see `PeerService`. `tls`: for https."""
         self._raft = raft
-        self._cluster_id = peer_manager.identity.cluster_id
         self._members = peer_manager.members
         self._links = peer_manager.links
         self._reconfiguration = reconfiguration
@@ -70,9 +69,7 @@ class Replacements:
         """Responds when the learner is added. The work continues if the caller is gone. FAILED_PRECONDITION means
         that nothing was changed."""
         lost_id = request.lost.ID
-        if request.cluster_id != self._cluster_id:
-            call.fail(Code.FAILED_PRECONDITION, TEXT_OTHER_CLUSTER)
-        elif self._members.get(lost_id) is None and not self._members.was_removed(lost_id):
+        if self._members.get(lost_id) is None and not self._members.was_removed(lost_id):
             call.fail(Code.FAILED_PRECONDITION, f"there is no member {lost_id:x}. {_BY_ITSELF}")
         elif lost_id in self._in_flight:
             call.fail(Code.ABORTED, f"an earlier request is still in progress. {_BY_ITSELF}")

@@ -116,7 +116,7 @@ class PeerService:
             .bidi("Messages", self._open)
             .unary("Probe", self._checked(peer_pb2.ProbeRequest.FromString, self._probe))
             .unary("Members", self._members)
-            .unary("Replace", self._replace)
+            .unary("Replace", self._checked(peer_pb2.ReplaceRequest.FromString, self._inbox.on_replace))
             .unary("Forward", self._checked(peer_pb2.ForwardRequest.FromString, self._inbox.on_forwarded))
             .unary(
                 "OpenCopy",
@@ -252,15 +252,6 @@ class PeerService:
             if self._host.members.get(repairing) is not None:
                 self._repairing[repairing] = time.monotonic()
         call.reply(self._host.known_members().SerializeToString())
-
-    def _replace(self, call: Call, message: bytes) -> None:
-        """The caller is not checked: it has no member id. The peer port accepts proposals from whoever reaches it."""
-        try:
-            request = peer_pb2.ReplaceRequest.FromString(message)
-        except DecodeError as error:
-            call.fail(Code.INVALID_ARGUMENT, f"malformed peer request: {error}")
-        else:
-            self._inbox.on_replace(call, request)
 
     def _state_hashes(self, call: Call, request: peer_pb2.StateHashesRequest) -> None:
         call.reply(self._inbox.state_hashes(request.first, request.last).SerializeToString())

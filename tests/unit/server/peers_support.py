@@ -101,6 +101,9 @@ class FakeHost:
         self.forwarded.append(request)
         call.reply(b"")
 
+    def on_replace(self, call: Any, request: peer_pb2.ReplaceRequest) -> None:
+        call.reply(b"")
+
     def state_hashes(self, first: int, last: int) -> peer_pb2.StateHashesResponse:
         return peer_pb2.StateHashesResponse(first=first, hashes=range(first, last + 1))
 

@@ -240,7 +240,7 @@ async def test_permanent_rejection_stops_the_member(
 ) -> None:
     """CL-34, RF-72."""
     harness.peer_manager.on_rejected(harness.peer, rejection(Code.FAILED_PRECONDITION, "no"))
-    ended = harness.node.stopped.result()
+    ended = await harness.node.stopped
     assert isinstance(ended, reason)
     assert f"{harness.node.member_id:x}" in str(ended)
     assert text in str(ended)

@@ -126,7 +126,7 @@ def test_caller_with_wrong_identity_is_rejected(harness: Harness, changes: dict[
         [],
         [],
     )
-    assert len(calls) == 10
+    assert len(calls) == 11
 
 
 @pytest.mark.parametrize(
