@@ -35,7 +35,10 @@ _OWN_OPENING: Final = frames.PREFACE + frames.settings(
     }
 )
 """All that raftkv's gRPC clients send before the server has responded. Released clients send it too, so it is fixed."""
-_OWN_REQUEST: Final = re.compile(rb"GET \S+ HTTP/1\.1\r\n(?:.+\r\n)*?User-Agent: raftkv-client/")
+_OWN_REQUEST: Final = re.compile(
+    rb"\S+ \S+ HTTP/1\.1\r\n(?:.+\r\n)*?(?:User-Agent: raftkv-client/|(?i:x-raftkv-client):)"
+)
+"""From a subcommand, or from the console, which cannot choose its user agent."""
 _PROBE: Final = re.compile(f"(?:GET|HEAD) (?:{'|'.join(PROBE_PATHS)})[ /?]".encode())
 _UNVERSIONED_CLIENT: Final = "raftkv-client"
 """The user agent of clients that do not know TEXT_STARTING. After "no leader" they move on and retry just the same."""

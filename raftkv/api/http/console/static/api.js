@@ -25,8 +25,11 @@ export class Unreachable extends ApiError {
   }
 }
 
+// A member that does not serve yet then says why, instead of holding the request.
+export const OWN_CLIENT = { "x-raftkv-client": "console" };
+
 export async function call(path, body, signal) {
-  const headers = { "content-type": "application/json" };
+  const headers = { ...OWN_CLIENT, "content-type": "application/json" };
   if (token) headers.authorization = token;
   let response, text;
   try {
@@ -43,7 +46,7 @@ export async function call(path, body, signal) {
     if (response.status >= 502 && response.status <= 504) throw new Unreachable(); // from a proxy in front of it
     throw new ApiError(2, text.trim() || `The member responded with status ${response.status}.`);
   }
-  const offline = response.status === 503 && /^raftkv: this member is ((?:repairing|verifying) [^:]+)/.exec(result.message);
+  const offline = response.status === 503 && /^raftkv: this member is ((?:repairing|verifying|waiting) [^:]+)/.exec(result.message);
   if (offline) throw new Unreachable(offline[1]);
   if (!response.ok) throw new ApiError(result.code ?? 2, result.message ?? result.error ?? text);
   return result;

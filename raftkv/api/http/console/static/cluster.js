@@ -1,6 +1,6 @@
 // Polls the cluster's health. After a failure, the last response is kept.
 
-import { call, Unreachable } from "./api.js";
+import { call, Unreachable, OWN_CLIENT } from "./api.js";
 import { hex } from "./text.js";
 
 const INTERVAL_MS = 2000;
@@ -18,7 +18,8 @@ export const nameOf = (member) => member.name || hex(member.ID);
 // /raftkv/member needs no login, whereas only root may inspect the cluster. After a failure the last list is kept.
 async function findOthers() {
   try {
-    const { id, members, peers } = await (await fetch("raftkv/member", { signal: AbortSignal.timeout(TIMEOUT_MS) })).json();
+    const response = await fetch("raftkv/member", { headers: OWN_CLIENT, signal: AbortSignal.timeout(TIMEOUT_MS) });
+    const { id, members, peers } = await response.json();
     const isHttp = (url) => /^https?:\/\//.test(url); // members choose their own URLs
     state.others = members.filter((each) => each.id !== id).map((each) => ({
       name: each.name || each.id,
