@@ -107,6 +107,8 @@ class _Host:
     def on_forwarded(self, call: Any, _request: Any) -> None:
         call.fail(Code.UNAVAILABLE, "no forwarding here")
 
+    on_replace = on_forwarded
+
     def known_members(self) -> peer_pb2.MembersResponse:
         records = [each.to_record() for each in self.members if each.id not in self.removed]
         for record in records:

@@ -70,6 +70,8 @@ class Peer:
     def on_forwarded(self, _call: object, _request: object) -> None:
         raise AssertionError
 
+    on_replace = on_forwarded
+
     def probed(self) -> peer_pb2.ProbeResponse:
         return self.probe
 
