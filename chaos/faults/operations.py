@@ -94,7 +94,7 @@ async def lose(context: Context, _step: Step, victim: Member) -> str:
 
 
 async def wipe(context: Context, step: Step, victim: Member) -> str:
-    """A member loses its disk, and is restarted with --replace-lost-member. Nobody helps it."""
+    """A member loses its disk, and must rejoin through --replace-lost-member, without an operator."""
     if context.config.program.subject == "etcd":
         return await lose(context, step, victim)
     await settle(context)  # a member that an earlier operation has left behind might be needed for the quorum
