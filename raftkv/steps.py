@@ -12,6 +12,7 @@ from __future__ import annotations
 import resource
 from collections.abc import Generator
 from resource import getrusage
+from time import perf_counter
 from typing import Final, TypeAlias, TypeVar
 
 T = TypeVar("T")
@@ -33,6 +34,11 @@ def has_waited_for_disk() -> bool:
     global _major_faults
     before, _major_faults = _major_faults, getrusage(_THREAD).ru_majflt
     return _major_faults != before
+
+
+def is_cold(slow_at: float) -> bool:
+    """Whether a step must end early. `slow_at`: COLD_STEP_S after its start, by `perf_counter`."""
+    return perf_counter() > slow_at and has_waited_for_disk()
 
 
 def run_to_end(steps: Steps[T]) -> T:

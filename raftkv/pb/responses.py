@@ -8,7 +8,7 @@ The state hash of old log entries includes the bodies that apply builds, so thes
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from raftkv.pb import rpc_pb2
 from raftkv.pb.splice import MAX_VARINT_BYTES, framed, varint
@@ -67,8 +67,9 @@ def range_tail(more: bool, count: int) -> bytes:
     return (b"\x18\x01" if more else b"") + (b"\x20" + varint(count) if count else b"")
 
 
-def range_stream_response(range_response: bytes) -> bytes:
-    return framed(b"\x0a", range_response)
+def range_stream_response(*fields: Any) -> bytes:
+    """`fields`: buffers that together are a RangeResponse."""
+    return b"".join([b"\x0a", varint(sum(map(len, fields))), *fields])
 
 
 def as_prev_kv(encoded_kv: bytes) -> bytes:

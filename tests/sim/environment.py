@@ -29,6 +29,7 @@ from raftkv.system import sparse
 from tests.sim.network import Channel
 from tests.sim.replacement import replaced
 from tests.sim.system import running
+from tests.support import decompression
 
 if TYPE_CHECKING:
     from tests.sim.network import Network
@@ -103,6 +104,7 @@ def small_limits(is_ordinary: bool) -> AbstractContextManager[None]:
             (prefix_quotas, "STEP_WORK", 5),
             (checks, "STEADY_S", 0.5),  # otherwise few members could be added during faults
             *((module, "KEYS_PER_STEP", 5) for module in (writer, scan, pages)),
+            *decompression.replacements(decompression.Late()),
         ]
     )
 

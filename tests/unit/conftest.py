@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.state.mvcc import scan
+from raftkv import steps
 from raftkv.testing._reaper import reaper
 
 _MEMORY = "/dev/shm"
@@ -49,7 +49,7 @@ def tmp_path(_temporary_files):
 @pytest.fixture(autouse=True)
 def _warm_store(monkeypatch: pytest.MonkeyPatch) -> None:
     """Tests count the steps of scans, so the machine's page cache must not end one early."""
-    monkeypatch.setattr(scan, "has_waited_for_disk", lambda: False)
+    monkeypatch.setattr(steps, "has_waited_for_disk", lambda: False)
 
 
 @pytest.fixture(autouse=True)

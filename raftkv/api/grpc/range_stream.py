@@ -1,9 +1,9 @@
 """KV.RangeStream (etcd 3.7): a Range response, sent in chunks as they are read.
 
 Every chunk carries keys; the header, `more` and the count come with the last one. A slow client gets the next chunk, at
-the same revision, when it has read the previous one. Neither memory nor database pages are held in between, so the
-revision may be compacted before the end, as in etcd. Each chunk of a large response waits for its own share of the
-budget of bytes in flight.
+the same revision, when it has read the previous one. At most one chunk is read ahead, and no database pages are held,
+so the revision may be compacted before the end, as in etcd. Each chunk of a large response waits for its own share of
+the budget of bytes in flight.
 
 Any other sort order, or a filter, needs the whole result before the first key can be sent. etcd and raftkv then return
 UNIMPLEMENTED, and clients fall back to Range. The exception is a sort target without a sort order: etcd sorts each
@@ -13,6 +13,7 @@ chunk separately, so keys may be repeated or skipped. raftkv reads it as a Range
 from __future__ import annotations
 
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import Status, reject, status_of
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
     from raftkv.server.maintenance.list_budget import BudgetShare
     from raftkv.state.auth import Identity
     from raftkv.state.mvcc import RangeScan
+    from raftkv.state.mvcc.chunk import Chunk
     from raftkv.steps import Steps
 
 NO_ORDERS: Final = Status(Code.UNIMPLEMENTED, "RangeStream does not support custom sort orders")
@@ -46,13 +48,14 @@ NO_FILTERS: Final = Status(Code.UNIMPLEMENTED, "RangeStream does not support rev
 class RangeStream:
     """The receiver of one RangeStream call."""
 
-    __slots__ = ("_call", "_closed", "_context", "_parts", "_task", "_writable")
+    __slots__ = ("_call", "_closed", "_context", "_parts", "_task", "_unsent", "_writable")
 
     def __init__(self, context: ApiContext, parts: ReadParts, call: Call) -> None:
         self._context = context
         self._parts = parts
         self._call = GuardedCall(context.readers, call)
         self._task: Task | None = None
+        self._unsent: list[tuple[Chunk, BudgetShare | None]] = []
         self._writable = Signal()
         self._closed = False
 
@@ -122,43 +125,49 @@ class RangeStream:
         header, *body = chunks
         for chunk in filter(None, body[:-2]):
             self._call.send_counted(range_stream_response(chunk), release)
-        self._call.send_counted(range_stream_response(b"".join([header, *body[-2:]])), release)
+        self._call.send_counted(range_stream_response(header, *body[-2:]), release)
         self._call.finish()
 
     # --- key order: sent as they are read -----------------------------------------------------------------------------
 
     def _read_pages(self, read: LongRead, query: RangeQuery) -> Job:
+        """A chunk that the thread decompresses is sent in the next step, after reading the next one."""
         store, backend, budget = self._parts.store, self._parts.backend, self._parts.budget
         header, pages = self._context.header_now(), store.pages(query)
         share: BudgetShare | None = None  # for the next chunk. A small first one needs none
+        unsent = self._unsent
         try:
             while True:
-                kvs = pages.next(backend.read())
-                if share is None and len(kvs) > LARGE_BYTES:
-                    share = budget.acquire(len(kvs), self._call.flow)
+                chunk = pages.next(backend.read())
+                if share is None and chunk.size_bytes > LARGE_BYTES:
+                    share = budget.acquire(chunk.size_bytes, self._call.flow)
                     if not share.granted:  # nothing is sent yet, so drop these keys and restart later
-                        del kvs
+                        del chunk
                         yield from wait_for(share)
                         header, pages = self._context.header_now(), store.pages(query)
                         continue
+                if chunk.size_bytes or pages.done:
+                    unsent.append((chunk, share))
+                    share = None
                 if pages.done:
                     break
-                is_writable = True
-                if kvs:
-                    sending, share = share, None
-                    is_writable = self._send(read, kvs, sending)
-                del kvs
-                yield None if is_writable else self._writable
+                keep = 1 if chunk.start() else 0
+                del chunk
+                yield self._send_unsent(read, keep)
                 if share is None and pages.returned:
                     share = budget.acquire(BYTES_PER_STEP, self._call.flow)
+                    if unsent and not share.granted:  # it may be waiting for the share of that chunk
+                        yield self._send_unsent(read, keep=0)
                     yield from wait_for(share)
+            if len(unsent) > 1:
+                yield self._send_unsent(read, keep=1)
             left = (yield from self._count(pages.rest())) if pages.limit_reached else 0
-            sending, share = share, None
-            self._send(read, header + kvs + range_tail(left > 0, pages.returned + left), sending)
+            self._send_next(read, header, range_tail(left > 0, pages.returned + left))
             self._call.finish()
         finally:
-            if share is not None:
-                share.close()
+            for each in filter(None, [share, *(held for _, held in unsent)]):
+                each.close()
+            unsent.clear()
 
     def _count(self, query: RangeQuery) -> Steps[int]:
         """This may pin a snapshot: how long it takes does not depend on the client."""
@@ -168,11 +177,20 @@ class RangeStream:
             if scan.is_done:
                 return scan.result().total
 
-    def _send(self, read: LongRead, fields: bytes, share: BudgetShare | None) -> bool:
-        """Send encoded RangeResponse fields. Returns False if the client is not keeping up."""
-        chunk = range_stream_response(fields)
-        read.note_sent(len(chunk), share)
-        return self._call.send(chunk) if share is None else self._call.send_counted(chunk, share.release)
+    def _send_unsent(self, read: LongRead, keep: int) -> Signal | None:
+        """Send all but the last `keep` chunks. Returns what to wait for if the client is not keeping up."""
+        is_writable = True
+        while len(self._unsent) > keep:
+            is_writable = self._send_next(read)
+        return None if is_writable else self._writable
+
+    def _send_next(self, read: LongRead, header: bytes = b"", tail: bytes = b"") -> bool:
+        """Returns False if the client is not keeping up."""
+        chunk, share = self._unsent[0]
+        message = range_stream_response(header, *chain(*chunk.finish_parts()), tail)
+        del self._unsent[0]  # only now, so that the share is closed if the chunk is corrupt
+        read.note_sent(len(message), share)
+        return self._call.send(message) if share is None else self._call.send_counted(message, share.release)
 
 
 def check_range_stream(request: rpc_pb2.RangeRequest) -> Status | None:

@@ -62,8 +62,6 @@ def compress_tail(tail: bytes | memoryview) -> bytes:
 
 def decompress_tail(frame: bytes | memoryview, tail_bytes: int) -> bytes:
     """Raises SchemaError if the frame is corrupt."""
-    if tail_bytes > _MAX_TAIL_BYTES:
-        raise SchemaError(f"events: a compressed event claims {tail_bytes} bytes")
     try:
         tail = _decompress(frame, tail_bytes)
     except (zstandard.ZstdError, ValueError) as error:
@@ -98,9 +96,19 @@ def decompress_event(stored: bytes) -> bytes:
     """The event of a stored form, compressed or not. Raises SchemaError if the bytes are corrupt."""
     if stored[:1] != b"\x13":
         return stored
+    event_head, frame, tail_bytes = split_event(stored)
+    return event_head + decompress_tail(frame, tail_bytes)
+
+
+def split_event(stored: bytes) -> tuple[bytes, bytes, int]:
+    """(head, zstd frame, size of the tail) of a stored form. An uncompressed event is all head. Raises SchemaError."""
+    if stored[0] != COMPRESSED:
+        return stored, b"", 0
     head_bytes, tail_bytes = _lengths(stored)
+    if not 0 < tail_bytes <= _MAX_TAIL_BYTES:
+        raise SchemaError(f"events: a compressed event claims {tail_bytes} bytes")
     start = _PREFIX_BYTES + head_bytes
-    return stored[_PREFIX_BYTES:start] + decompress_tail(stored[start:], tail_bytes)
+    return stored[_PREFIX_BYTES:start], stored[start:], tail_bytes
 
 
 def event_bytes(stored: bytes | memoryview) -> int:

@@ -11,10 +11,13 @@ newest change in it.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from itertools import accumulate
+from collections import deque
+from itertools import islice
 from typing import Final, NamedTuple
 
 from raftkv.state.mvcc.codec import key_of
+from raftkv.state.mvcc.decompression import Buffers, join
+from raftkv.storage.backend.schema import KEY_CHUNK
 
 RUN_BYTES: Final = 32 << 10
 """Target size of a run, and so of what one write invalidates: a few Kubernetes pods."""
@@ -26,6 +29,8 @@ MIN_RUN_BYTES: Final = 4 << 10
 ADMIT_ONE_IN: Final = 8
 """When the cache is full, only one in this many new runs evicts the oldest. Otherwise a list that is larger than the
 cache would always evict the runs that the next list needs first."""
+RECENT_WRITES: Final = 256
+"""What a list has read is cached unless one of these writes has changed it, or there were more."""
 
 
 class Run(NamedTuple):
@@ -60,7 +65,17 @@ class Run(NamedTuple):
 class RangeCache:
     """The runs, disjoint and in key order."""
 
-    __slots__ = ("_budget_bytes", "_by_age", "_rejected", "_runs", "_starts", "_used", "changes", "held_bytes")
+    __slots__ = (
+        "_budget_bytes",
+        "_by_age",
+        "_rejected",
+        "_runs",
+        "_starts",
+        "_used",
+        "_written",
+        "changes",
+        "held_bytes",
+    )
 
     def __init__(self, budget_bytes: int) -> None:
         self._budget_bytes = budget_bytes
@@ -74,8 +89,9 @@ class RangeCache:
         """A list has queried the cache since the last `clear_unused`."""
         self.held_bytes = 0
         self.changes = 0
-        """Number of writes so far. KeyValues that were read before the newest write may be outdated, and must not be
-        added."""
+        """Number of writes so far."""
+        self._written: deque[bytes] = deque(maxlen=RECENT_WRITES)
+        """The keys of the last ones, up to KEY_CHUNK bytes of each."""
 
     def __len__(self) -> int:
         return len(self._runs)
@@ -93,6 +109,7 @@ class RangeCache:
     def invalidate(self, key: bytes) -> None:
         """Call it before a write to `key`."""
         self.changes += 1
+        self._written.append(key if len(key) <= KEY_CHUNK else key[:KEY_CHUNK])
         at = bisect_right(self._starts, key) - 1
         if at >= 0:
             run = self._runs[at]
@@ -102,6 +119,7 @@ class RangeCache:
     def invalidate_range(self, first: bytes, last: bytes) -> None:
         """Call it before writes to keys from `first` to `last`."""
         self.invalidate(first)
+        self._written.clear()
         begin, end = bisect_left(self._starts, first), bisect_right(self._starts, last)
         for start in self._starts[begin:end]:
             del self._by_age[start]
@@ -112,6 +130,7 @@ class RangeCache:
     def clear(self) -> None:
         """Call it after the store was replaced or reloaded."""
         self.changes += 1
+        self._written.clear()
         self._starts.clear()
         self._runs.clear()
         self._by_age.clear()
@@ -124,25 +143,34 @@ class RangeCache:
             self.clear()
         self._used = False
 
-    def add(self, start: bytes, end: bytes | None, encoded_kvs: list[bytes], newest: bytes) -> None:
-        """Adds the KeyValues of all live keys in [start, end), split into several runs if they are large. `newest`: as
-        in Run."""
-        if not self._budget_bytes or sum(map(len, encoded_kvs)) < MIN_RUN_BYTES:
+    def add(self, start: bytes, end: bytes | None, buffers: Buffers, newest: bytes, changes: int) -> None:
+        """Adds the KeyValues of all live keys in [start, end), split into several runs if they are large.
+
+        `buffers`: the head and the tail of each. `newest`: as in Run. `changes`: that count when they were current."""
+        if not self._budget_bytes or sum(map(len, buffers)) < MIN_RUN_BYTES or self._is_changed(start, end, changes):
             return
         run, border = self.find(start)
         if run is not None or (border is not None and (end is None or border < end)):
-            return  # a list at an old revision read an interval that is already cached
+            return  # another list has added a part of the interval
         begin, size = 0, 0
-        for number, encoded_kv in enumerate(encoded_kvs):
-            if size >= RUN_BYTES and number - begin >= MIN_RUN_KEYS:
-                border = key_of(encoded_kv)
-                self._add(start, border, encoded_kvs[begin:number], newest)
-                start, begin, size = border, number, 0
-            size += len(encoded_kv)
-        self._add(start, end, encoded_kvs[begin:], newest)
+        ends: list[int] = []
+        for at in range(0, len(buffers), 2):
+            if size >= RUN_BYTES and len(ends) >= MIN_RUN_KEYS:
+                border = key_of(buffers[at])
+                self._add(start, border, buffers[begin:at], ends, newest)
+                start, begin, size, ends = border, at, 0, []
+            size += len(buffers[at]) + len(buffers[at + 1])
+            ends.append(size)
+        self._add(start, end, buffers[begin:], ends, newest)
 
-    def _add(self, start: bytes, end: bytes | None, encoded_kvs: list[bytes], newest: bytes) -> None:
-        ends = tuple(accumulate(map(len, encoded_kvs)))
+    def _is_changed(self, start: bytes, end: bytes | None, changes: int) -> bool:
+        """Whether [start, end) may have been written since there were that many `changes`."""
+        count, first = self.changes - changes, start[:KEY_CHUNK]
+        if count > len(self._written):
+            return True
+        return any(first <= key and (end is None or key < end) for key in islice(reversed(self._written), count))
+
+    def _add(self, start: bytes, end: bytes | None, buffers: Buffers, ends: list[int], newest: bytes) -> None:
         size = ends[-1]
         if self.held_bytes + size > self._budget_bytes:
             self._rejected += 1
@@ -152,7 +180,7 @@ class RangeCache:
                 self._remove(bisect_left(self._starts, next(iter(self._by_age))))
         at = bisect_left(self._starts, start)
         self._starts.insert(at, start)
-        self._runs.insert(at, Run(start, end, b"".join(encoded_kvs), ends, newest))
+        self._runs.insert(at, Run(start, end, join(buffers), tuple(ends), newest))
         self._by_age[start] = None
         self.held_bytes += size
 

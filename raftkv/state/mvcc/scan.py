@@ -17,14 +17,24 @@ from time import perf_counter
 from typing import Final, NamedTuple
 
 from raftkv.pb.responses import range_tail
+from raftkv.state.mvcc.chunk import Chunk
 from raftkv.state.mvcc.codec import encode_kv, key_of, live_change, parse_event
+from raftkv.state.mvcc.decompression import join
 from raftkv.state.mvcc.query import Fields, RangeQuery
 from raftkv.state.mvcc.range_cache import Run
-from raftkv.state.mvcc.records import HEADER_BYTES, encoded_kv_at, event_at, newer_than, older_kv, older_stored
+from raftkv.state.mvcc.records import (
+    HEADER_BYTES,
+    encoded_kv_at,
+    event_at,
+    newer_than,
+    older_kv,
+    older_stored,
+    stored_at,
+)
 from raftkv.state.mvcc.sort import Backwards, Ordering, SortedRuns
 from raftkv.state.mvcc.state import StoreState
 from raftkv.state.mvcc.userkeys import key_work, walk
-from raftkv.steps import COLD_STEP_S, Steps, has_waited_for_disk
+from raftkv.steps import COLD_STEP_S, Steps, is_cold
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.schema import CURRENT_HEADER, KEY_CHUNK, REVISION_BYTES, pack_revision
 
@@ -90,17 +100,17 @@ class RangeScan:
         self._newest = newest
         self._revision = query.revision or newest
         self._changes = state.range_cache.changes
-        """The cache's count of writes at the start. If it has changed, the result of this scan must not be cached."""
+        """The cache's count of writes at the start."""
         self._count = 0
         self._resume = query.key
         """The key from which the current phase continues."""
         self._resume_event = pack_revision(self._revision + 1, 0)
         self._encoded_kvs: list[bytes] = []
-        """KeyValues of the current step, if the result is in key order."""
+        """KeyValues that are not joined yet, if the result is in key order."""
         self._joined: list[bytes] = []
-        """The KeyValues of earlier steps, one chunk per step."""
+        """The KeyValues of earlier steps."""
         self._joined_count = 0
-        """Number of KeyValues in `_joined`."""
+        """Number of KeyValues in `_joined`. A plain query counts all that it has found, also beyond its limit."""
         self.held_bytes = 0
         """Memory held by the result so far."""
         self._order: Ordering | None = None
@@ -139,8 +149,12 @@ class RangeScan:
             return
         if self.query.single:
             self._collect_single()
-        elif not self.query.count_only:
-            while not (self._collect_plain() if self.query.plain else self._collect_filtered()):
+        elif self.query.count_only:
+            pass
+        elif self.query.plain:
+            yield from self._collect_plain()
+        else:
+            while not self._collect_filtered():
                 yield
         while self._edges and not self._count_edges():
             yield
@@ -202,7 +216,7 @@ class RangeScan:
         found = self._joined_count + len(self._encoded_kvs) if self._order is None else self._order.found
         if not 0 < limit < found:
             return found, False
-        if self._order is None:
+        if self._order is None and self._encoded_kvs:
             del self._encoded_kvs[limit - self._joined_count :]
         return limit, True
 
@@ -217,89 +231,101 @@ class RangeScan:
             self._encoded_kvs.append(encoded_kv)
             self._count, self.held_bytes = 1, len(encoded_kv)
 
-    def _collect_plain(self) -> bool:
-        """Collects complete KeyValues in key order, from the cache if it has them, else from the tables."""
+    def _collect_plain(self) -> Steps[None]:
+        """Collects complete KeyValues in key order. Each step's are decompressed while the next one's are read."""
+        started: list[Chunk] = []
+        while True:
+            chunk = Chunk(self._state.range_cache, self._changes)
+            is_last = self._fill(chunk)
+            self.held_bytes += chunk.size_bytes
+            # A short read gains nothing from another step.
+            is_deferred = (bool(started) or not is_last) and chunk.start()
+            self._finish(started if is_deferred else [*started, chunk])
+            started = [chunk] if is_deferred else []
+            del chunk
+            if started or not is_last:
+                yield
+            if is_last:
+                self._finish(started)
+                return
+
+    def _finish(self, chunks: list[Chunk]) -> None:
+        for chunk in chunks:
+            self._joined.extend(map(join, chunk.finish_parts()))
+
+    def _fill(self, chunk: Chunk) -> bool:
+        """Finds the KeyValues of one step, in the cache or else in the tables. Returns whether they are the last."""
         query, cache = self.query, self._state.range_cache
         newer = newer_than(self._revision)
         # A compaction that has overtaken this scan may have removed tombstones, which `newest` of a run then lacks.
         runs_before = newer if self._revision >= self._state.compacted_revision else b""
         keys_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP
         while keys_left > 0 and bytes_left > 0:
-            held_bytes = self.held_bytes
+            size_bytes = chunk.size_bytes
             run, border = cache.find(self._resume)
             if run is not None and run.newest < runs_before:
                 end = run.end
-                key = self._take(run)
-                bytes_left -= (self.held_bytes - held_bytes) // CACHE_SPEEDUP
+                key = self._take(chunk, run)
+                bytes_left -= (chunk.size_bytes - size_bytes) // CACHE_SPEEDUP
             else:
                 if border is None or (query.end is not None and query.end < border):
                     border = query.end
-                key, end, keys_left = self._read_up_to(border, newer, keys_left, bytes_left)
-                bytes_left -= self.held_bytes - held_bytes
+                key, end, keys_left = self._read_up_to(chunk, border, newer, keys_left, bytes_left)
+                bytes_left -= chunk.size_bytes - size_bytes
             self.last_step_work = KEYS_PER_STEP - keys_left
             if key is not None:
                 return self._stop_early(key, query.fetch)
             if end is None or (query.end is not None and end >= query.end):
-                return self._reached_end(self._joined_count + len(self._encoded_kvs))
+                return self._reached_end(self._joined_count)
             self._resume = end
         return False
 
-    def _take(self, run: Run) -> bytes | None:
+    def _take(self, chunk: Chunk, run: Run) -> bytes | None:
         """Takes the query's part of a cached run. Returns the last key if the query has enough then."""
-        self._join()
         query, begin, end = self.query, run.skip(self._resume), len(run.ends)
         if query.end is not None and (run.end is None or query.end < run.end):
             end = run.skip(query.end)
         is_enough = 0 < query.fetch <= self._joined_count + end - begin
         if is_enough:
             end = begin + query.fetch - self._joined_count
-        # The one KeyValue beyond the limit only shows that there are more. It stays separate, to be dropped later.
-        joined_end = min(end, begin + query.limit - self._joined_count) if query.limit else end
-        if joined_end > begin:
-            chunk = run.slice(begin, joined_end)
-            self._joined.append(chunk)
-            self._joined_count += joined_end - begin
-            self.held_bytes += len(chunk)
-        self._encoded_kvs.extend(map(run.encoded_kv, range(max(joined_end, begin), end)))
+        self._joined_count += end - begin
+        wanted_end = end - 1 if is_enough else end  # the one beyond the limit only shows that there are more
+        if wanted_end > begin:
+            chunk.add_cached(run.slice(begin, wanted_end))
         return key_of(run.encoded_kv(end - 1)) if is_enough else None
 
     def _read_up_to(
-        self, end: bytes | None, newer: bytes, keys_left: int, bytes_left: int
+        self, chunk: Chunk, end: bytes | None, newer: bytes, keys_left: int, bytes_left: int
     ) -> tuple[bytes | None, bytes | None, int]:
         """Reads from the tables until the interval or the step ends, or the query has enough.
 
         Returns (the last key if the query has enough, else None; the end of the part that was read; `keys_left`).
         """
-        tables, cache, start = self._state.tables, self._state.range_cache, self._resume
-        txn, encoded_kvs = self.txn, self._encoded_kvs
-        self._join()
-        stop = self.query.fetch - self._joined_count
-        max_bytes = bytes_left
+        txn, tables, start = self.txn, self._state.tables, self._resume
+        fetch, max_bytes = self.query.fetch, chunk.size_bytes + bytes_left
         newest, last, is_enough = b"", None, False
         slow_at = perf_counter() + COLD_STEP_S
         for key, record in walk(txn, tables, start, end):
             if record > newest:
                 newest = record
             if record >= newer:
-                encoded_kv = self._older(key, record)
+                stored = older_stored(txn, tables, key, record, self._revision)
             elif len(record) == HEADER_BYTES:
-                encoded_kv = None
+                stored = None
             else:
-                encoded_kv = event_at(txn, tables, record[:REVISION_BYTES])
-            if encoded_kv:
-                encoded_kvs.append(encoded_kv)
-                bytes_left -= len(encoded_kv)
-                is_enough = len(encoded_kvs) == stop
+                stored = stored_at(txn, tables, record[:REVISION_BYTES])
+            if stored:
+                chunk.add_stored(stored)
+                self._joined_count += 1
+                is_enough = self._joined_count == fetch
             keys_left -= 1 + len(key) // KEY_CHUNK  # as `key_work`
-            if _is_cold(slow_at):
+            if is_cold(slow_at):
                 keys_left = 0
-            if is_enough or keys_left <= 0 or bytes_left <= 0:
+            if is_enough or keys_left <= 0 or chunk.size_bytes >= max_bytes:
                 last = key
                 break
         end = end if last is None else last + b"\x00"
-        self.held_bytes += max_bytes - bytes_left
-        if newest < newer and cache.changes == self._changes:
-            cache.add(start, end, encoded_kvs, newest[:8])
+        chunk.end_part((start, end, newest[:8]) if newest < newer else None, omit_last=is_enough)
         return (last if is_enough else None), end, keys_left
 
     def _join(self) -> None:
@@ -319,7 +345,7 @@ class RangeScan:
         seen, found = 0, self._joined_count if order is None else order.found
         for key, record in walk(self.txn, self._state.tables, self._resume, query.end):
             is_older = record >= newer
-            encoded_kv = self._older(key, record) if is_older else None
+            encoded_kv = older_kv(self.txn, self._state.tables, key, record, self._revision) if is_older else None
             keys_left -= key_work(key)
             if encoded_kv or not (is_older or len(record) == HEADER_BYTES):
                 seen += 1
@@ -345,7 +371,7 @@ class RangeScan:
                     if found == query.fetch:
                         self._end_step(keys_left)
                         return self._stop_early(key, self._count + seen)
-            if keys_left <= 0 or bytes_left <= 0 or _is_cold(slow_at):
+            if keys_left <= 0 or bytes_left <= 0 or is_cold(slow_at):
                 self._count += seen
                 self._resume = key + b"\x00"
                 self._end_step(keys_left)
@@ -370,9 +396,6 @@ class RangeScan:
             return Fields(key, state.create, state.mod, state.version, state.value), state.lease
         mod, _, create, version, lease = CURRENT_HEADER.unpack_from(record)
         return Fields(key, create, mod, version, b""), lease
-
-    def _older(self, key: bytes, record: bytes) -> bytes | None:
-        return older_kv(self.txn, self._state.tables, key, record, self._revision)
 
     def _reached_end(self, count: int) -> bool:
         """The walk reached the end of the interval, so nothing is left to count."""
@@ -446,7 +469,7 @@ class RangeScan:
                         bytes_left -= len(stored)
                 keys_left -= 1 + len(key) // KEY_CHUNK  # as `key_work`
                 bytes_left -= len(record)
-                if keys_left <= 0 or bytes_left <= 0 or _is_cold(slow_at):
+                if keys_left <= 0 or bytes_left <= 0 or is_cold(slow_at):
                     self._count += self._edge_sign * count
                     self._edges.append((key + b"\x00", end))
                     return False
@@ -466,12 +489,8 @@ class RangeScan:
                 self._count -= change
             events_left -= 1
             bytes_left -= len(event)
-            if events_left <= 0 or bytes_left <= 0 or _is_cold(slow_at):
+            if events_left <= 0 or bytes_left <= 0 or is_cold(slow_at):
                 self._resume_event = revision + b"\x00"
                 return False
         self.last_step_work += KEYS_PER_STEP - events_left
         return True
-
-
-def _is_cold(slow_at: float) -> bool:
-    return perf_counter() > slow_at and has_waited_for_disk()

@@ -10,6 +10,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.state.apply import Kind, read_only_txn
 from raftkv.state.mvcc import pages, scan
+from tests.support import decompression
 from tests.support.fakes import FakeCall
 from tests.unit.api.support import FakeNode, Served, raw
 
@@ -283,7 +284,22 @@ def keys_of(call: UnreadCall) -> list[bytes]:
     return [kv.key for chunk in chunks for kv in chunk.kvs]
 
 
-def test_each_chunk_of_a_stream_has_its_own_share(node: FakeNode) -> None:
+@pytest.mark.parametrize("steps", range(3))
+def test_a_chunk_that_is_read_ahead_has_a_share_until_the_call_is_cancelled(node: FakeNode, monkeypatch, steps) -> None:
+    decompression.install(monkeypatch, decompression.Late())
+    call = stream_of(node)
+    node.scheduler.run(max_steps=steps)
+    assert keys_of(call) == KEYS[: 8 * steps]
+    call.release()
+    assert node.list_budget.in_flight_bytes > 0
+    call.cancel()
+    assert node.list_budget.in_flight_bytes == 0
+
+
+@pytest.mark.parametrize("reads_ahead", [False, True])
+def test_each_chunk_of_a_stream_has_its_own_share(node: FakeNode, monkeypatch, reads_ahead) -> None:
+    if reads_ahead:
+        decompression.install(monkeypatch, decompression.Late())
     node.list_budget.limit_bytes = 100_000
     call = stream_of(node)
     node.run_steps()

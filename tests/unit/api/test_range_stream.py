@@ -17,6 +17,7 @@ from raftkv.state.auth import Identity
 from raftkv.state.mvcc import pages, scan
 from raftkv.storage.backend import SchemaError
 from raftkv.storage.backend.backend import MAX_PINS
+from tests.support import decompression
 from tests.support.fakes import FakeCall
 from tests.unit.api.auth_support import BOTH, DENIED, READ, WRITE, Guarded
 from tests.unit.api.support import FakeNode, raw
@@ -96,8 +97,11 @@ def test_the_count_starts_again_if_the_store_is_replaced(fake_node: FakeNode) ->
     assert (call.keys(), call.chunks()[-1].count, call.finished) == (KEYS[:1], 9, True)
 
 
-def test_slow_client_causes_backpressure(fake_node: FakeNode) -> None:
+@pytest.mark.parametrize("reads_ahead", [False, True])
+def test_slow_client_causes_backpressure(fake_node: FakeNode, monkeypatch, reads_ahead) -> None:
     """And holds no snapshot meanwhile (PY-32)."""
+    if reads_ahead:
+        decompression.install(monkeypatch, decompression.Late())
     call = start_stream(fake_node, capacity=2)
     fake_node.run_steps()
     assert (len(call.sent), call.finished, fake_node.tasks) == (2, False, [])
@@ -229,6 +233,6 @@ def test_an_unreadable_record_is_passed_on_as_corruption(fake_node: FakeNode, mo
     def fail(*_args: object) -> bytes:
         raise SchemaError("events: cannot decompress 9 bytes")
 
-    monkeypatch.setattr(pages, "event_at", fail)
+    monkeypatch.setattr(pages, "stored_at", fail)
     with pytest.raises(SchemaError):
         start_stream(fake_node)

@@ -66,7 +66,7 @@ def test_other_reads_yield_after_each_long_key(long_keys: Machine) -> None:
     assert [child.keys for child in run_to_end(list_children(store, read, b"p/", b"", 10))[0]] == [len(LONG_KEYS)]
     assert count(count_usage(read(), store.tables, b"p/", 1, 0, PrefixTree(b"p/", 3, 10, sum))) >= len(LONG_KEYS)
     pages = store.pages(RangeQuery(b"p/", b"p0", revision=1))
-    assert (pages.next(read()), pages.done) == (b"", False)
+    assert (pages.next(read()).size_bytes, pages.done) == (0, False)
 
 
 def test_short_ranges_of_a_read_only_txn_add_up(member: Machine) -> None:

@@ -17,7 +17,7 @@ LONG = b"k" * 1200
 
 def chunk(disk: Disk, pages: RangePages) -> bytes:
     with disk.read() as txn:
-        return pages.next(txn)
+        return b"".join(map(b"".join, pages.next(txn).finish_parts()))
 
 
 def rest(disk: Disk, pages: RangePages) -> int:
@@ -90,6 +90,20 @@ def test_page_is_bounded_in_keys_and_in_bytes(disk: Disk, monkeypatch: pytest.Mo
     assert chunks() == [0, 0, 3, 3, 3, 1]
 
 
+@pytest.mark.sources
+def test_page_ends_when_it_has_waited_for_the_disk(disk: Disk, monkeypatch) -> None:
+    for key in (b"a", b"b", b"c"):
+        disk.put(key)
+    monkeypatch.setattr(pages_module, "COLD_STEP_S", -1.0)
+    pages = disk.store.pages(RangeQuery(b"a", b"z"))
+    with monkeypatch.context() as cold:
+        cold.setattr("raftkv.steps.has_waited_for_disk", lambda: True)
+        chunk(disk, pages)
+    assert pages.returned == 1
+    chunk(disk, pages)
+    assert (pages.returned, pages.done) == (3, True)
+
+
 def test_old_values_count_although_only_keys_are_wanted(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     for number in range(6):
         revision = disk.put(b"k%02d" % number, bytes(100))
@@ -106,7 +120,7 @@ def test_second_reader_uses_the_cache(disk: Disk, monkeypatch: pytest.MonkeyPatc
         disk.put(b"k%02d" % number)
     query = RangeQuery(b"k", b"l")
     first = chunk(disk, disk.store.pages(query))
-    monkeypatch.setattr(pages_module, "event_at", None)
+    monkeypatch.setattr(pages_module, "stored_at", None)
     assert chunk(disk, disk.store.pages(query)) == first
 
 

@@ -18,14 +18,19 @@ def encode_all(*keys: bytes, value: bytes = b"v") -> list[bytes]:
     return [encode_kv(key, 1, 1, 1, value, 0) for key in keys]
 
 
+def add(cache, start, end, encoded_kvs, changes=None):
+    buffers = [half for each in encoded_kvs for half in (each[:-1], each[-1:])]
+    cache.add(start, end, buffers, bytes(8), cache.changes if changes is None else changes)
+
+
 @pytest.fixture
 def cache() -> RangeCache:
     return RangeCache(1000)
 
 
 def test_write_invalidates_the_run_that_contains_its_key(cache: RangeCache) -> None:
-    cache.add(b"a", b"c", encode_all(b"a", b"b"), bytes(8))
-    cache.add(b"c", None, encode_all(b"c", b"x"), bytes(8))
+    add(cache, b"a", b"c", encode_all(b"a", b"b"))
+    add(cache, b"c", None, encode_all(b"c", b"x"))
     assert cache.find(b"") == (None, b"a")
     cache.invalidate(b"bb")  # a new key
     assert cache.find(b"b") == (None, b"c")
@@ -39,7 +44,7 @@ def test_write_invalidates_the_run_that_contains_its_key(cache: RangeCache) -> N
 def test_a_whole_run_is_not_copied(cache: RangeCache) -> None:
     """A list of large objects would copy all of them."""
     encoded_kvs = encode_all(b"a", b"b", b"c")
-    cache.add(b"a", None, encoded_kvs, bytes(8))
+    add(cache, b"a", None, encoded_kvs)
     run, _ = cache.find(b"a")
     assert run is not None
     assert run.slice(0, 3) is run.body
@@ -49,14 +54,14 @@ def test_a_whole_run_is_not_copied(cache: RangeCache) -> None:
 def test_large_objects_share_a_run(cache: RangeCache, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(range_cache, "MIN_RUN_KEYS", 3)
     encoded_kvs = encode_all(b"a", b"b", b"c", b"d", b"e", value=bytes(2 * range_cache.RUN_BYTES))
-    cache.add(b"a", None, encoded_kvs, bytes(8))
+    add(cache, b"a", None, encoded_kvs)
     assert [cache.find(key)[0].body for key in (b"a", b"d")] == [b"".join(encoded_kvs[:3]), b"".join(encoded_kvs[3:])]
     cache.invalidate(b"b")
     assert cache.find(b"a") == (None, b"d")
 
 
 def test_unused_cache_is_cleared(cache: RangeCache) -> None:
-    cache.add(b"a", b"c", encode_all(b"a", b"b"), bytes(8))
+    add(cache, b"a", b"c", encode_all(b"a", b"b"))
     cache.clear_unused()
     assert cache.find(b"a")[0] is not None  # that list may have been the first of many
     cache.clear_unused()
@@ -67,7 +72,7 @@ def test_unused_cache_is_cleared(cache: RangeCache) -> None:
 
 def test_invalidate_range_drops_all_overlapping_runs(cache: RangeCache) -> None:
     for key in (b"a", b"c", b"e", b"g"):
-        cache.add(key, key + b"x", encode_all(key), bytes(8))
+        add(cache, key, key + b"x", encode_all(key))
     cache.invalidate_range(b"b", b"bb")
     assert len(cache) == 4
     cache.invalidate_range(b"ab", b"e")
@@ -79,35 +84,35 @@ def test_a_range_of_runs_is_invalidated_in_bulk() -> None:
     cache = RangeCache(1 << 30)
     for number in range(1000):
         key = b"%06d" % number
-        cache.add(key, key + b"x", encode_all(key), bytes(8))
+        add(cache, key, key + b"x", encode_all(key))
     assert calls_during(lambda: cache.invalidate_range(b"0", b"9")) < 2 * 1000, "runs were removed individually"
     assert cache.held_bytes == len(cache) == 0
 
 
 def test_runs_never_overlap(cache: RangeCache) -> None:
-    cache.add(b"c", b"e", encode_all(b"c", b"d"), bytes(8))
-    cache.add(b"a", b"d", encode_all(b"a", b"c"), bytes(8))
-    cache.add(b"d", None, encode_all(b"d"), bytes(8))
-    cache.add(b"a", None, encode_all(b"a", b"c", b"d"), bytes(8))
+    add(cache, b"c", b"e", encode_all(b"c", b"d"))
+    add(cache, b"a", b"d", encode_all(b"a", b"c"))
+    add(cache, b"d", None, encode_all(b"d"))
+    add(cache, b"a", None, encode_all(b"a", b"c", b"d"))
     assert len(cache) == 1
 
 
 def test_budget_holds_and_a_long_list_does_not_evict_everything(cache: RangeCache) -> None:
     for number in range(100):
         key = b"%03d" % number
-        cache.add(key, key + b"\x00", encode_all(key, value=bytes(80)), bytes(8))
+        add(cache, key, key + b"\x00", encode_all(key, value=bytes(80)))
         assert cache.held_bytes <= 1000
     kept = [number for number in range(100) if cache.find(b"%03d" % number)[0]]
     assert len(kept) == len(cache) > 8
     assert max(kept) > 80
-    cache.add(b"x", None, encode_all(b"x", value=bytes(2000)), bytes(8))
+    add(cache, b"x", None, encode_all(b"x", value=bytes(2000)))
     assert cache.held_bytes <= 1000
 
 
 def test_without_a_budget_nothing_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(range_cache, "ADMIT_ONE_IN", 1)
     cache = RangeCache(0)
-    cache.add(b"a", None, encode_all(b"a"), bytes(8))
+    add(cache, b"a", None, encode_all(b"a"))
     assert len(cache) == 0
 
 
@@ -137,6 +142,33 @@ def test_cached_lists_equal_uncached_lists(disk: Disk) -> None:
             assert cached == disk.store.range(txn, query)
             disk.store.range_cache = whole
     assert hits > 500
+
+
+@pytest.mark.parametrize("prefix", [b"", bytes(2000)], ids=["short", "long"])
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda cache, prefix: cache.invalidate(prefix + b"c"),
+        lambda cache, prefix: cache.invalidate(prefix + b"d\xff"),
+        lambda cache, prefix: cache.invalidate_range(prefix + b"a", prefix + b"z"),
+        lambda cache, _prefix: cache.clear(),
+    ],
+)
+@pytest.mark.parametrize("later_writes", [0, 1, range_cache.RECENT_WRITES - 1, range_cache.RECENT_WRITES])
+def test_keys_that_changed_after_they_were_read_are_not_added(prefix, change, later_writes) -> None:
+    cache = RangeCache(10_000)
+    change(cache, prefix)
+    for _ in range(later_writes):
+        cache.invalidate(b"z")
+    add(cache, prefix + b"c", prefix + b"e", encode_all(prefix + b"c"), changes=0)
+    assert len(cache) == 0
+
+
+def test_earlier_writes_and_those_to_other_keys_do_not_prevent_caching(cache: RangeCache) -> None:
+    for key in (b"c", b"b", b"e"):
+        cache.invalidate(key)
+    add(cache, b"c", b"e", encode_all(b"c"), changes=1)
+    assert len(cache) == 1
 
 
 def test_list_overtaken_by_a_write_is_not_cached(disk: Disk) -> None:

@@ -46,7 +46,7 @@ def test_step_ends_when_it_has_waited_for_the_disk(disk: Disk, monkeypatch, opti
     query = RangeQuery(b"k", b"l", **options)
     monkeypatch.setattr(scan_module, "COLD_STEP_S", -1.0)
     with monkeypatch.context() as cold, disk.read() as txn:
-        cold.setattr(scan_module, "has_waited_for_disk", lambda: True)
+        cold.setattr("raftkv.steps.has_waited_for_disk", lambda: True)
         scan = disk.store.scan(txn, query)
         assert len(list(scan.steps())) >= 15
     assert steps(disk, query) == 1
@@ -122,7 +122,7 @@ def test_tombstones_between_cached_keys_count_as_work(disk: Disk, monkeypatch: p
         whole = disk.store.pages(query)
         while not whole.done:
             passed = 0
-            whole.next(txn)
+            whole.next(txn).finish_parts()
             assert passed <= 10
     assert whole.returned == 20
 

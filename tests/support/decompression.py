@@ -1,0 +1,37 @@
+"""Makes lists and hashes take the route of the decompression thread, with little data and on any machine."""
+
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from threading import Semaphore
+
+from raftkv.state.mvcc import decompression
+
+
+class Late(ThreadPoolExecutor):
+    """Never begins a job, so the event loop does it in its next step."""
+
+    def submit(self, *_arguments):
+        return Future()
+
+
+class Prompt(ThreadPoolExecutor):
+    """Has finished each job before the event loop continues."""
+
+    def submit(self, *arguments):
+        future = super().submit(*arguments)
+        wait([future])
+        return future
+
+
+def replacements(executor, max_jobs=1 << 60):
+    """(object, attribute, value) for offering every step to this executor."""
+    return [
+        (decompression, "MIN_BYTES", 0),
+        (decompression.WORKER, "is_available", True),
+        (decompression.WORKER, "_executor", executor),
+        (decompression.WORKER, "_slots", Semaphore(max_jobs)),
+    ]
+
+
+def install(monkeypatch, executor, **options):
+    for each in replacements(executor, **options):
+        monkeypatch.setattr(*each)
