@@ -17,16 +17,18 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Callable
+from time import perf_counter
 from typing import Final, NamedTuple
 
 import google_crc32c
 
 from raftkv.state.mvcc.codec import DELETE_TYPE, event_key, key_only, key_value
-from raftkv.state.mvcc.compression import decompress_event, event_bytes
+from raftkv.state.mvcc.compression import decompress_event, split_event
+from raftkv.state.mvcc.decompression import Decompression, join
 from raftkv.state.mvcc.records import LAST_SUB, newer_than, older_revision
 from raftkv.state.mvcc.state import StoreState
 from raftkv.state.mvcc.userkeys import get_record, key_work
-from raftkv.steps import Steps
+from raftkv.steps import COLD_STEP_S, Steps, is_cold
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.schema import REVISION_BYTES, pack_revision
 
@@ -66,7 +68,7 @@ def hash_kv(state: StoreState, read: Callable[[], ReadTxn], revision: int, compa
     position = pack_revision(0, 0) if revision >= 0 else None
     while position is not None and (position := sums.add_from(read(), position)) is not None:
         yield
-    return HashResult(sums.crc, compacted, revision, current)
+    return HashResult(sums.result(), compacted, revision, current)
 
 
 class LoadedHash:
@@ -116,61 +118,98 @@ def _hashed_tombstone(revision: bytes, key: bytes) -> bytes:
     return etcd_revision(revision) + b"t" + key_only(key)
 
 
+def _hashed(revision: bytes, event: bytes) -> bytes:
+    """What is hashed of an event, or of its head."""
+    if event[0] == DELETE_TYPE:
+        return _hashed_tombstone(revision, event_key(event))
+    return etcd_revision(revision) + key_value(event)
+
+
 class _Sums:
-    __slots__ = ("_any_alive", "_compact", "_crc", "_crc_if_dead", "_events_left", "_revision", "_state")
+    """The events of a step are decompressed while those of the next one are read."""
+
+    __slots__ = (
+        "_any_alive",
+        "_bytes_left",
+        "_compact",
+        "_crc",
+        "_crc_if_dead",
+        "_events_left",
+        "_revision",
+        "_state",
+        "_step",
+    )
 
     def __init__(self, state: StoreState, revision: int, compacted: int) -> None:
         self._state = state
         self._revision = revision
         self._compact = compacted
-        self._events_left = 0
+        self._events_left = self._bytes_left = 0
+        self._step = Decompression()
+        """The events of the last step, which are not in `_crc` yet."""
         self._crc: int = google_crc32c.extend(0, _BUCKET)
         self._crc_if_dead: int = self._crc
         """The hash if no key exists at the hashed revision. Updated only until one is found."""
         self._any_alive = revision == state.current_revision and state.live_keys > 0
 
-    @property
-    def crc(self) -> int:
-        return self._crc if self._any_alive else self._crc_if_dead
+    def result(self) -> int:
+        return self._crc_with(self._step) if self._any_alive else self._crc_if_dead
+
+    def _crc_with(self, step: Decompression) -> int:
+        return int(google_crc32c.extend(self._crc, join(step.finish())))
 
     def add_from(self, txn: ReadTxn, position: bytes) -> bytes | None:
         """Adds the events of one step. Returns where the next step starts, or None at the end."""
+        previous, self._step = self._step, Decompression()
+        resume = self._read(txn, position)
+        self._step.start()
+        self._crc = self._crc_with(previous)
+        return resume
+
+    def _read(self, txn: ReadTxn, position: bytes) -> bytes | None:
         end, compact_end = pack_revision(self._revision, LAST_SUB), pack_revision(max(self._compact, 0), LAST_SUB)
-        self._events_left, bytes_left = EVENTS_PER_STEP, BYTES_PER_STEP
+        self._events_left, self._bytes_left = EVENTS_PER_STEP, BYTES_PER_STEP
+        slow_at = perf_counter() + COLD_STEP_S
         for revision, event in self._state.tables.events.items(txn, position):
             if revision > end:
                 break
-            if self._events_left <= 0 or bytes_left <= 0:
+            if self._events_left <= 0 or self._bytes_left <= self._step.size_bytes:
                 return revision
-            self._events_left -= 1
-            bytes_left -= event_bytes(event)
+            self._events_left = 0 if is_cold(slow_at) else self._events_left - 1
             if revision > compact_end:
                 self._add_readable(txn, revision, event)
-            elif event[0] != DELETE_TYPE:
+            else:
                 self._add_compacted(txn, revision, event)
         return None
 
+    def _add(self, revision: bytes, event: bytes) -> None:
+        head, frame, tail_bytes = split_event(event)
+        self._step.add(_hashed(revision, head), frame, tail_bytes)
+
+    def _add_if_dead(self, revision: bytes, event: bytes) -> bytes:
+        """Returns what it has hashed."""
+        hashed = _hashed(revision, decompress_event(event))
+        self._crc_if_dead = google_crc32c.extend(self._crc_if_dead, hashed)
+        return hashed
+
     def _add_readable(self, txn: ReadTxn, revision: bytes, event: bytes) -> None:
-        if event[0] == DELETE_TYPE:
-            hashed = _hashed_tombstone(revision, event_key(event))
+        if self._any_alive:
+            self._add(revision, event)
         else:
-            hashed = etcd_revision(revision) + key_value(decompress_event(event))
-        self._crc = google_crc32c.extend(self._crc, hashed)
-        if not self._any_alive:
-            self._crc_if_dead = google_crc32c.extend(self._crc_if_dead, hashed)
-            self._any_alive = event[0] != DELETE_TYPE and self._is_newest(
-                txn, event_key(event), revision, self._revision
-            )
+            self._step.add(self._add_if_dead(revision, event))
+            if event[0] != DELETE_TYPE:
+                self._any_alive = self._is_newest(txn, event_key(event), revision, self._revision)
 
     def _add_compacted(self, txn: ReadTxn, revision: bytes, event: bytes) -> None:
-        """Adds a put at or below the compact revision."""
-        key = event_key(event)
-        hashed = etcd_revision(revision) + key_value(decompress_event(event))
-        if self._is_newest(txn, key, revision, self._revision):
-            self._crc = google_crc32c.extend(self._crc, hashed)
+        """Adds an event at or below the compact revision, if it is a put that is not superseded."""
+        key = None if event[0] == DELETE_TYPE else event_key(event)
+        if key is not None and self._is_newest(txn, key, revision, self._revision):
             self._any_alive = True
-        elif not self._any_alive and self._is_newest(txn, key, revision, self._compact):
-            self._crc_if_dead = google_crc32c.extend(self._crc_if_dead, hashed)
+            self._add(revision, event)
+        elif key is not None and not self._any_alive and self._is_newest(txn, key, revision, self._compact):
+            self._bytes_left -= len(self._add_if_dead(revision, event))
+        else:
+            self._bytes_left -= len(event)
 
     def _is_newest(self, txn: ReadTxn, key: bytes, revision: bytes, bound: int) -> bool:
         """Whether `revision` is the newest revision of `key` up to the main revision `bound`."""

@@ -55,6 +55,18 @@ def test_mt21_independent_of_physical_progress(disk: Disk) -> None:
     assert [disk.hash(revision) for revision in range(current - 7, current + 1)] == at_start
 
 
+@pytest.mark.sources
+def test_a_step_ends_when_it_has_waited_for_the_disk(disk: Disk, monkeypatch) -> None:
+    for key in (b"a", b"b", b"c"):
+        disk.put(key)
+    warm = disk.hash()
+    monkeypatch.setattr("raftkv.state.mvcc.hashkv.COLD_STEP_S", -1.0)
+    monkeypatch.setattr("raftkv.steps.has_waited_for_disk", lambda: True)
+    with disk.read() as txn:
+        assert len(list(disk.store.hash_kv(lambda: txn, 0))) == 2
+    assert disk.hash() == warm
+
+
 def test_a_step_is_bounded_in_bytes_that_are_hashed(disk: Disk) -> None:
     """However well they are compressed."""
     for number in range(20):
