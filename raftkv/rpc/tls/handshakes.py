@@ -76,7 +76,7 @@ class Handshakes:
             tls.current()  # so that changed files with an error are logged before the next client connects
         self._recheck_left_s = RECHECK_BUDGET_S
 
-    def is_rejected(self, transport: asyncio.BaseTransport) -> bool:
+    def is_rejected(self, transport: asyncio.BaseTransport | TlsLayer) -> bool:
         """Whether the client of an open connection is no longer accepted. Call it after each tick, until it is true."""
         if not isinstance(transport, TlsLayer) or not transport.needs_recheck or self._recheck_left_s <= 0:
             return False

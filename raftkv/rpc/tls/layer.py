@@ -66,9 +66,11 @@ class _State(Enum):
     CLOSED = "closed"
 
 
-class TlsLayer(asyncio.Protocol, asyncio.Transport):
+class TlsLayer(asyncio.Protocol):
     """`server_hostname`: for a client, the name or address that the server's certificate must have. None: we are the
-    server."""
+    server.
+
+    It is the inner protocol's transport, but not an `asyncio.Transport`: a compiled class has only one base."""
 
     __slots__ = (
         "_allow_plaintext",
@@ -186,6 +188,9 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             self._break(failure)
             return
         self._transport.write(self._outgoing.read())
+
+    def writelines(self, parts: list[bytes | memoryview]) -> None:
+        self.write(b"".join(parts))
 
     def close(self) -> None:
         """Shut down the TLS session, write queued output and close."""
@@ -343,7 +348,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         if self._tls.settings.rechecks_servers:
             self._loop.call_later(RECHECK_S, self._recheck_server)
         self._owner.on_secured(self)
-        self._inner.connection_made(self)
+        self._inner.connection_made(cast("Any", self))
         if self._incoming.pending and not self._transport.is_closing():
             self._read()  # data that came together with the end of the handshake
 
