@@ -64,6 +64,7 @@ class TxnSummary:
     If there is an `error`, the other attributes are incomplete."""
 
     __slots__ = (
+        "_may_overlap",
         "_step_end",
         "_writes",
         "deletes_interval",
@@ -79,6 +80,8 @@ class TxnSummary:
         self._step_end = OPERATIONS_PER_STEP
         self._writes = 0
         """Puts, deletes and nested transactions."""
+        self._may_overlap = False
+        """False: no branch does more than read, and put different keys."""
         self.operations = 0
         """The largest of compares and branches, summed over the nested transactions."""
         self.deletes_interval = False
@@ -102,7 +105,7 @@ class TxnSummary:
         """`max_ops` limits each branch and the compares."""
         self.is_serializable = bool(txn.success or txn.failure)
         self.error = yield from self._check_tree(txn, max_ops)
-        if self.error is None and self._writes > 1:
+        if self.error is None and self._writes > 1 and self._may_overlap:
             self.error = yield from _Overlaps().check(txn)
 
     @property
@@ -124,18 +127,22 @@ class TxnSummary:
             if compare.range_end or needs_value(compare):
                 self.scans = True
         for branch in (success, failure):
+            put_keys: set[bytes] = set()
+            writes = self._writes
             for op in branch:
                 field = op.WhichOneof("request")
                 if field == "request_txn":
                     self._writes += 1
                     error = yield from self._check_tree(op.request_txn, max_ops - count)
                 else:
-                    error = self._check_op(op, field)
+                    error = self._check_op(op, field, put_keys)
                 if error is not None:
                     return error
+            if self._writes - writes > len(put_keys):
+                self._may_overlap = True
         return None
 
-    def _check_op(self, op: rpc_pb2.RequestOp, field: str | None) -> Status | None:
+    def _check_op(self, op: rpc_pb2.RequestOp, field: str | None, put_keys: set[bytes]) -> Status | None:
         if field is None:
             return errors.KEY_NOT_FOUND
         if field == "request_range":
@@ -150,6 +157,7 @@ class TxnSummary:
         self._writes += 1
         if field == "request_put":
             put = op.request_put
+            put_keys.add(put.key)
             if put.prev_kv:
                 self._returns(put.key, is_newest_key=True)
             return check_put(put)

@@ -24,8 +24,10 @@ from raftkv.storage.backend.schema import KEY_CHUNK, Tables
 TARGET_ENTRIES: Final = 256
 """Entries in a block after a split. A block is split when it has twice as many, so counting a part reads at most
 that."""
-FLUSH_CHANGES: Final = 2048
-"""After this many creations and deletions the table is updated early. That takes a few milliseconds."""
+SPLIT_CHANGES: Final = 2048
+"""After this many creations and deletions large blocks are split. That takes a few milliseconds."""
+FLUSH_BLOCKS: Final = 4096
+"""Once this many blocks have changed, the table is updated before the commit."""
 MAX_SPLIT_CHUNKS: Final = 4000
 """Chunks of long keys that one split reads. It leaves the rest of the block to the next one."""
 MAX_SPLIT_ENTRIES: Final = 2000
@@ -38,7 +40,7 @@ COUNTERS: Final = Struct(">II")
 class Blocks:
     """The counters as of the newest write, committed or not."""
 
-    __slots__ = ("_changes", "_dirty", "_split_above", "_tables", "_target", "entries", "live", "starts")
+    __slots__ = ("_changes", "_dirty", "_large", "_split_above", "_tables", "_target", "entries", "live", "starts")
 
     def __init__(self, tables: Tables, target_entries: int = TARGET_ENTRIES) -> None:
         self._tables = tables
@@ -52,9 +54,11 @@ class Blocks:
         """Entries above which a split is tried. Higher where a split failed: keys that share their first KEY_CHUNK
         bytes stay in one block."""
         self._changes = 0
-        """Creations and deletions since the last flush."""
+        """Creations and deletions since the last split."""
         self._dirty: set[bytes] = set()
-        """Starts of the blocks that differ from the table, or whose split is unfinished."""
+        """Starts of the blocks that differ from the table."""
+        self._large: set[bytes] = set()
+        """Starts of the blocks that may need a split."""
 
     def load(self, txn: ReadTxn) -> None:
         self.starts, self.live, self.entries = [FIRST_KEY], [0], [0]
@@ -72,6 +76,7 @@ class Blocks:
                 self.entries.append(entries)
         self._split_above = [2 * self._target] * len(self.starts)
         self._dirty.clear()
+        self._large.clear()
         self._changes = 0
 
     def copy(self) -> Blocks:
@@ -79,7 +84,7 @@ class Blocks:
         copy = Blocks(self._tables, self._target)
         copy.starts, copy.live, copy.entries = self.starts.copy(), self.live.copy(), self.entries.copy()
         copy._split_above = self._split_above.copy()
-        copy._dirty, copy._changes = self._dirty.copy(), self._changes
+        copy._dirty, copy._large, copy._changes = self._dirty.copy(), self._large.copy(), self._changes
         return copy
 
     def rebind(self, tables: Tables) -> None:
@@ -93,12 +98,19 @@ class Blocks:
         self.live[at] += live
         self.entries[at] += entries
         self._dirty.add(starts[at])
+        if self.entries[at] > self._split_above[at]:
+            self._large.add(starts[at])
         self._changes += 1
 
     @property
-    def flush_due(self) -> bool:
+    def split_due(self) -> bool:
         """Enough has changed that a block may need a split. A later split would take longer."""
-        return self._changes >= FLUSH_CHANGES
+        return self._changes >= SPLIT_CHANGES
+
+    @property
+    def flush_due(self) -> bool:
+        """So many blocks have changed that a later flush would block the event loop."""
+        return len(self._dirty) >= FLUSH_BLOCKS
 
     def total(self) -> int:
         return sum(self.live)
@@ -150,20 +162,25 @@ class Blocks:
     def _ends_at(self, last: int, end: bytes | None) -> bool:
         return end is None or (last < len(self.starts) and self.starts[last] == end)
 
+    def split_large(self, txn: WriteTxn, max_entries: int = MAX_SPLIT_ENTRIES) -> None:
+        """Splits the blocks that have grown too large."""
+        large, self._large = self._large, set()
+        for start in sorted(large):
+            at = bisect_right(self.starts, start) - 1
+            if self.entries[at] > self._split_above[at]:
+                self._split(txn, at, max_entries + 2 * self._changes)
+        self._changes = 0
+
     def flush(self, txn: WriteTxn, max_split_entries: int = MAX_SPLIT_ENTRIES) -> None:
         """Updates the table, and splits or merges blocks that grew or shrank. Call it before every commit."""
+        self.split_large(txn, max_split_entries)
         dirty, self._dirty = self._dirty, set()
         for start in sorted(dirty):
             at = bisect_left(self.starts, start)
-            if at == len(self.starts) or self.starts[at] != start:
-                continue  # merged into its neighbour earlier in this loop
-            if self.entries[at] > self._split_above[at]:
-                self._split(txn, at, max_split_entries + 2 * self._changes)
-            elif at and self._fits_left(at):
+            if at and self._fits_left(at):
                 self._merge_left(txn, at)
             else:
                 self._store(txn, at)
-        self._changes = 0
 
     def _fits_left(self, at: int) -> bool:
         entries = self.entries[at]
@@ -212,8 +229,9 @@ class Blocks:
         self.entries[at : at + 1] = entries
         self._split_above[at : at + 1] = [2 * (n if n > 2 * self._target else self._target) for n in entries]
         if is_last and len(starts) > 1:
-            self._dirty.add(starts[-1])
+            self._large.add(starts[-1])
             self._split_above[at + len(starts) - 1] = 2 * self._target
+        self._dirty.discard(starts[0])
         for chunk in range(at, at + len(starts)):
             self._store(txn, chunk)
 

@@ -305,6 +305,8 @@ class Writer:
         """Ends the batch, or a part of one. `Store.flush` writes the remaining counters before the commit."""
         if self._blocks.flush_due:
             self._blocks.flush(self._txn)
+        elif self._blocks.split_due:
+            self._blocks.split_large(self._txn)
         state = self._state
         state.puts += self.puts
         state.deletes += self.deletes

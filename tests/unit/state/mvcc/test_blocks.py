@@ -53,6 +53,22 @@ def test_blocks_stay_within_their_bounds(order: str, small_blocks: Disk) -> None
     assert small_blocks.problems() == []
 
 
+@pytest.mark.sources
+@pytest.mark.parametrize("flush_blocks", [5, 1000])
+def test_blocks_are_split_before_the_commit(small_blocks: Disk, monkeypatch, flush_blocks) -> None:
+    monkeypatch.setattr(blocks, "SPLIT_CHANGES", 3)
+    monkeypatch.setattr(blocks, "FLUSH_BLOCKS", flush_blocks)
+    with small_blocks.batch() as writer:
+        for number in random.Random(3).sample(range(300), 300):
+            writer.begin()
+            writer.put(b"k%06d" % number, b"")
+            writer.end()
+            writer.finish()
+            assert max(small_blocks.store.blocks.entries) < 2 * 2 + 3
+            assert not small_blocks.store.blocks.flush_due
+    assert (small_blocks.load().live_keys, small_blocks.problems()) == (300, [])
+
+
 def test_count_scans_a_bounded_number_of_entries_despite_tombstones(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = Disk(block_entries=8)
     fill(disk, list(range(500)))
