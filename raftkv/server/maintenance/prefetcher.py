@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 
 COLD_BLOCKS: Final = 256
 """Blocks of 512 bytes that the event loop has read from disk within one tick."""
+STEP_BYTES: Final = 256 << 10
+"""Each page fault of the event loop queues behind two steps: 4 ms at 125 MB/s. Smaller ones slow down fast disks."""
 REST_S: Final = 60.0
 """If other programs evict the store, it is loaded again only after this long."""
 
@@ -51,7 +53,7 @@ class Prefetcher:
                 os.close(fd)
 
     def _run(self, fd: int) -> None:
-        for _ in prefetch(fd, self._backend.size_bytes):
+        for _ in prefetch(fd, self._backend.size_bytes, STEP_BYTES):
             if self._is_stopped or self._backend.tables is not self._tables:
                 break
         os.close(fd)

@@ -52,14 +52,14 @@ def is_in_large_folio(fd: int, offset: int) -> bool:
     return is_cached(fd, offset)
 
 
-def prefetch(fd: int, size_bytes: int) -> Steps[None]:
+def prefetch(fd: int, size_bytes: int, step_bytes: int = STEP_BYTES) -> Steps[None]:
     """Reads what is not cached yet, unless the file is too large to stay. Each step blocks."""
     if size_bytes < SMALL_BYTES or not fits_in_memory(size_bytes):
         return
     disable_readahead(fd)
     with suppress(OSError):
-        for start in range(0, size_bytes, STEP_BYTES):
-            for offset in range(start, min(start + STEP_BYTES, size_bytes), REQUEST_BYTES):
+        for start in range(0, size_bytes, step_bytes):
+            for offset in range(start, min(start + step_bytes, size_bytes), REQUEST_BYTES):
                 os.posix_fadvise(fd, offset, REQUEST_BYTES, os.POSIX_FADV_WILLNEED)
             os.pread(fd, 1, max(start - 1, 0))  # waits for the step before
             yield
