@@ -63,13 +63,12 @@ def add_commands(commands: Commands) -> None:
         type=node_counts,
         default=str(scale.MAX_NODES),
         metavar="N[,N...]",
-        help="each subject runs these sizes, largest first, until one fits; default %(default)s",
+        help="each subject runs these sizes, largest first, until it is in time; default %(default)s",
     )
     add("--pods", type=positive_int, metavar="N", help=f"default: {scale.PODS_PER_NODE} for each node")
     add(
         "--bindings", type=positive_int, metavar="N", help=f"a minute; default: {scale.BINDINGS_PER_NODE} for each node"
     )
-    add("--max-busy", type=positive, metavar="PERCENT", help="a size fits only if the event loop is at most this busy")
     add("--rounds", type=positive_int, default=1, metavar="N", help="default %(default)s")
     add("--seconds", type=positive, default=60.0, metavar="S", help="of warm-up, then measured; default %(default)g")
     subjects.add_options(parser)
@@ -87,7 +86,7 @@ def _run(arguments: argparse.Namespace) -> int:
         pods, bindings = nodes * scale.PODS_PER_NODE, nodes * scale.BINDINGS_PER_NODE
         size = Scale(nodes, arguments.pods or pods, arguments.bindings or bindings)
         by_size[size] = outcomes = _run_size(remaining, size, arguments)
-        remaining = [each for each in remaining if not fits(each, outcomes[each.name], size, arguments.max_busy)]
+        remaining = [each for each in remaining if not _is_in_time(outcomes[each.name], size)]
         if not remaining:
             break
     print(report(by_size, programs))
@@ -122,14 +121,13 @@ def _run_round(program: Program, size: Scale, seconds: float, root: Path) -> Out
             return str(failure)
 
 
-def fits(program: Program, rounds: Sequence[Outcome], size: Scale, max_busy: float | None) -> bool:
-    """Whether every round was in time, with an event loop that was at most `max_busy` percent busy."""
-    return all(
-        isinstance(outcome, Result)
-        and not outcome.misses(size)
-        and (max_busy is None or program.is_etcd or outcome.window.loop_cores * 100 <= max_busy)
-        for outcome in rounds
-    )
+def _is_in_time(rounds: Sequence[Outcome], size: Scale) -> bool:
+    return all(isinstance(outcome, Result) and not outcome.misses(size) for outcome in rounds)
+
+
+def _largest_size(by_size: Mapping[Scale, Outcomes], name: str) -> str:
+    nodes = [size.nodes for size, outcomes in by_size.items() if name in outcomes and _is_in_time(outcomes[name], size)]
+    return f"{name} {max(nodes):,}" if nodes else f"{name} none of these sizes"
 
 
 def report(by_size: Mapping[Scale, Outcomes], programs: Sequence[Program]) -> str:
@@ -144,6 +142,7 @@ def report(by_size: Mapping[Scale, Outcomes], programs: Sequence[Program]) -> st
         )
         for name, rounds in outcomes.items():
             notes += [f"{name} at {size.nodes:,} nodes: {error}" for error in map(_error, rounds) if error]
+    notes.append(f"The most nodes in time: {'; '.join(_largest_size(by_size, each.name) for each in programs)}.")
     notes.append("; ".join(f"{program.name}: {program.version}" for program in programs) + ".")
     return markdown(lines, labels=2) + "\n" + "".join(f"\n- {note}" for note in notes)
 

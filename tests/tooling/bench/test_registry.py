@@ -60,26 +60,27 @@ def test_each_subject_stops_at_the_largest_size_that_fits(
     outcomes = {
         ("etcd", FULL): "it has exited",
         ("ours", FULL): quick._replace(call_p99_ms=200),
-        ("etcd", Scale(4_000, 120_000, 8_000)): busy,
+        ("etcd", Scale(4_000, 120_000, 8_000)): quick._replace(paged_list_s=13),
         ("ours", Scale(4_000, 120_000, 8_000)): busy,
-        ("ours", Scale(3_000, 90_000, 6_000)): quick,
+        ("etcd", Scale(3_000, 90_000, 6_000)): quick,
     }
     monkeypatch.setattr(
         subjects, "chosen", lambda _: [Program("etcd", "1", (), is_etcd=True), Program("ours", "2", ())]
     )
     monkeypatch.setattr(command, "_run_round", lambda program, size, *_: outcomes.pop((program.name, size)))
-    assert main(["registry", "--nodes=2000,3000,5000,4000", "--max-busy=70"]) == 0
+    assert main(["registry", "--nodes=2000,3000,5000,4000"]) == 0
     assert not outcomes
     output = capsys.readouterr().out
     lines = table(output)
     assert [line for line in lines if line[1] == "in time"] == [
         ["5,000", "in time", "no (errors)", "no (calls)"],
-        ["4,000", "in time", "yes", "yes"],
-        ["3,000", "in time", "", "yes"],
+        ["4,000", "in time", "no (lists)", "yes"],
+        ["3,000", "in time", "yes", ""],
     ]
     assert ["", "event loop busy", "", "80.0 %"] in lines
     assert ["", "CPU per call", "300 µs", "300 µs (1.00x)"] in lines
     assert "- etcd at 5,000 nodes: it has exited" in output
+    assert "- The most nodes in time: etcd 3,000; ours 4,000." in output
 
 
 @pytest.mark.parametrize("nodes", ["0", "5000,", "many"])
