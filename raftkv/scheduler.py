@@ -7,7 +7,7 @@ messages, the WAL and apply belong to no flow, so they wait for one iteration at
 Long work is a *job*. One step of one job runs per loop iteration, round robin over the flows, so a flow gains nothing
 by starting many. What a job yields says when it continues:
 
-- nothing: after the other jobs. While there is urgent work, only every fifth iteration runs a step.
+- nothing: after the other jobs.
 - a `Signal`: the same, once the signal is notified.
 - a number: after that many seconds. Such a job paces itself and does not queue, so load cannot make it fall behind.
 
@@ -34,8 +34,6 @@ ITERATION_SHARE_S: Final = 0.015
 MAX_DEFERRED: Final = 1000
 """A flow's input overtakes up to this many of its deferred requests, so that they do not delay its lease renewals. With
 more, the input waits, which is backpressure."""
-MAX_SKIPPED: Final = 4
-"""Iterations in a row without a step because of urgent work. It slows long work down, but never starves it."""
 APPLY_SHARE: Final = 0.3
 """Receiving, logging and answering the same writes take about as long again."""
 BURST_S: Final = 0.05
@@ -175,7 +173,6 @@ class Scheduler:
     __slots__ = (
         "_backlogged",
         "_due",
-        "_has_urgent_work",
         "_held_since",
         "_is_stopped",
         "_loop",
@@ -183,7 +180,6 @@ class Scheduler:
         "_owed_until",
         "_release",
         "_scheduled",
-        "_skipped",
         "_tasks",
         "_with_ready_jobs",
         "has_jobs",
@@ -192,18 +188,11 @@ class Scheduler:
         "spent_s",
     )
 
-    def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        on_failed: Callable[[Exception], None],
-        has_urgent_work: Callable[[], bool] = lambda: False,
-    ) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, on_failed: Callable[[Exception], None]) -> None:
         """`on_failed` gets what a job or deferred work raises, and stops the member. So they must catch all that a
         client can cause."""
         self._loop = loop
         self._on_failed = on_failed
-        self._has_urgent_work = has_urgent_work
-        self._skipped = 0
         self._tasks: dict[Task, None] = {}
         """At most one for each open request, and a few for background work."""
         self._with_ready_jobs: OrderedDict[Flow, None] = OrderedDict()
@@ -338,10 +327,7 @@ class Scheduler:
                     pass
         else:
             self._run_due()
-            if self._skipped < MAX_SKIPPED and self._has_urgent_work():
-                self._skipped += 1
-            else:
-                self._run_step()
+            self._run_step()
 
     def _end_hold(self) -> None:
         release = self._release
@@ -360,7 +346,6 @@ class Scheduler:
 
     def _run_step(self) -> bool:
         """Run a step of the next queued job. Returns whether there was one."""
-        self._skipped = 0
         if not self._with_ready_jobs:
             return False
         flow = self._with_ready_jobs.popitem(last=False)[0]

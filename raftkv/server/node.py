@@ -217,7 +217,7 @@ class Node:
         raft = self.raft = RaftNode(self.loop, self.lifecycle, self.rawnode, self.proposals, self.reads, self.applier)
         self.propose, self.linearizable = raft.propose, raft.linearizable
         self.log_writer = LogWriter(self.loop, self._wal, self.log, self.lifecycle.fail)
-        self.scheduler = Scheduler(self.loop, self.lifecycle.fail, lambda: raft.is_awake)
+        self.scheduler = Scheduler(self.loop, self.lifecycle.fail)
 
     def _make_apply(self) -> None:
         config, backend = self.config, self.backend

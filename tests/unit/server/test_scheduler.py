@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.scheduler import APPLY_SHARE, MAX_OWED_S, MAX_SKIPPED, Job, Scheduler, Signal
+from raftkv.scheduler import APPLY_SHARE, MAX_OWED_S, Job, Scheduler, Signal
 from tests.support.fakes import FakeLoop
 
 
@@ -70,23 +70,6 @@ def test_job_error_stops_the_member(loop: FakeLoop, scheduler: Scheduler, failur
     assert [str(failure) for failure in failures] == ["a bug"]
 
 
-def test_urgent_work_delays_but_does_not_starve_jobs(loop: Any, failures: list[Exception]) -> None:
-    log: list[str] = []
-    urgent = True
-    scheduler = Scheduler(loop, failures.append, lambda: urgent)
-    scheduler.add(work("a", 2, log))
-    for _ in range(MAX_SKIPPED):
-        loop.run_once()
-    assert log == []
-    loop.run_once()
-    assert log == ["a"]
-    loop.run_once()
-    assert log == ["a"]
-    urgent = False
-    loop.run_once()
-    assert log == ["a", "a"]
-
-
 def test_job_waiting_for_signal_is_not_queued(loop: FakeLoop, scheduler: Scheduler) -> None:
     log: list[str] = []
     signal = Signal()
@@ -100,9 +83,9 @@ def test_job_waiting_for_signal_is_not_queued(loop: FakeLoop, scheduler: Schedul
     assert log == ["continued", "released"]
 
 
-def test_sleeping_job_is_not_delayed_by_urgent_work(loop: Any, failures: list[Exception]) -> None:
+def test_sleeping_job_continues_after_its_pause(loop: FakeLoop, scheduler: Scheduler) -> None:
     log: list[str] = []
-    Scheduler(loop, failures.append, lambda: True).start(waiting(1.0, log))
+    scheduler.start(waiting(1.0, log))
     loop.advance(0.5)
     assert log == []
     loop.now += 0.5
