@@ -50,7 +50,7 @@ build() {
 
 case ${1-} in
 build)
-  is_current || log_message "Compiling raftkv (one to two minutes) ..."
+  is_current || log_message "Compiling raftkv (two to four minutes) ..."
   build
   ;;
 run | serve)
@@ -62,7 +62,7 @@ run | serve)
   elif [ -e "$compiled" ]; then
     log_message "The sources have changed since they were compiled, so raftkv runs uncompiled: \`make compiled\` compiles them again"
   elif [ "$mode" = serve ] && can_compile; then
-    log_message "Compiling raftkv in the background (a minute or two): it is faster from the next start on"
+    log_message "Compiling raftkv in the background (a few minutes): it is faster from the next start on"
     (setsid nice deploy/package/compile.sh build >/dev/null 2>&1 </dev/null &)
   fi
   exec "$@"
