@@ -27,8 +27,21 @@ def dirtied_bytes():
     return int(re.search(r"\bwrite_bytes: (\d+)", Path("/proc/thread-self/io").read_text())[1])
 
 
+def bytes_dirtied_by_write(pages, offset):
+    before = dirtied_bytes()
+    pages[offset] ^= 0
+    return dirtied_bytes() - before
+
+
 def crash(server, _client):
     server.kill9()
+    server.start()
+
+
+def reboot(server, _client):
+    server.terminate()
+    with store_file(server.data_dir).open("rb") as file:
+        drop_page_cache(file.fileno())
     server.start()
 
 
@@ -60,7 +73,7 @@ def defragment(_server, client):
     client.maintenance.defragment()
 
 
-@pytest.mark.parametrize("event", [crash, copy, snapshot, restore, defragment])
+@pytest.mark.parametrize("event", [crash, reboot, copy, snapshot, restore, defragment])
 def test_the_store_is_cached_in_single_pages(raftkv_server, event):
     server = raftkv_server
     with Client(server.endpoint, timeout=60) as client:
@@ -69,12 +82,11 @@ def test_the_store_is_cached_in_single_pages(raftkv_server, event):
         server.start()
         event(server, client)
         with store_file(server.data_dir).open("r+b") as file:
-            offsets = range(1 << 20, 30 << 20, 1 << 20)
+            # Readahead would begin behind the meta pages.
+            offsets = [*range(16 << 10, 256 << 10, 16 << 10), *range(1 << 20, 30 << 20, 1 << 20)]
             wait_until("it is prefetched", lambda: all(is_cached(file.fileno(), each) for each in offsets))
             assert len(client.range(prefix="key/")) == len(KEYS)
             server.terminate()
-            before = dirtied_bytes()
             with mmap.mmap(file.fileno(), 0) as pages:
-                for each in offsets:
-                    pages[each] ^= 0
-            assert dirtied_bytes() - before <= 2 * len(offsets) * mmap.PAGESIZE
+                in_large_folios = [each for each in offsets if bytes_dirtied_by_write(pages, each) > mmap.PAGESIZE]
+            assert len(in_large_folios) <= 2, "a write may also dirty the inode"

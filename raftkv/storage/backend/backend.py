@@ -232,6 +232,7 @@ class Backend:
         try:
             if not self._readahead:
                 caching.disable_readahead(self._fd)
+                read_metas(self._fd, self._path)  # before LMDB does, with readahead
             self._claim = Claim(self._path, self._fd)
             map_size_bytes = self._map_size_bytes or choose_map_size(
                 self._directory, self._quota_bytes, record.metas.size_bytes

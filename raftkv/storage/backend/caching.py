@@ -30,7 +30,8 @@ def fits_in_memory(size_bytes: int) -> bool:
 
 
 def disable_readahead(fd: int) -> None:
-    """Also for the duplicates of this descriptor."""
+    """Also for the duplicates of this descriptor. Even a small read needs it: once readahead has begun, the kernel
+    continues it for whoever reads those pages."""
     with suppress(OSError):
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_RANDOM)
 

@@ -26,6 +26,7 @@ import shutil
 from pathlib import Path
 from typing import Final
 
+from raftkv.storage.backend.caching import disable_readahead
 from raftkv.storage.backend.durability.checkpoint_file import (
     CHECKPOINT_NAME,
     CHECKPOINT_OLD_NAME,
@@ -111,6 +112,7 @@ def finish_swap(directory: Path, consistent: tuple[int, int]) -> bool:
     except FileNotFoundError:
         return False
     try:
+        disable_readahead(fd)
         metas = read_metas(fd, staged)
     finally:
         os.close(fd)
@@ -168,6 +170,7 @@ def check_data_file(directory: Path, record: CheckpointRecord) -> None:
     path = directory / DATA_NAME
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
+        disable_readahead(fd)
         metas = read_metas(fd, path)
         size_bytes = os.fstat(fd).st_size
     finally:
