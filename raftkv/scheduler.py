@@ -28,15 +28,15 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 if TYPE_CHECKING:
     import asyncio
 
-FLOW_SHARE_S: Final = 0.003
-ITERATION_SHARE_S: Final = 0.015
+FLOW_SHARE_S: float = 0.003
+ITERATION_SHARE_S: float = 0.015
 """Both apply twice in an iteration: to work that has just arrived, and to deferred work."""
 MAX_DEFERRED: Final = 1000
 """A flow's input overtakes up to this many of its deferred requests, so that they do not delay its lease renewals. With
 more, the input waits, which is backpressure."""
-APPLY_SHARE: Final = 0.3
+APPLY_SHARE: float = 0.3
 """Receiving, logging and answering the same writes take about as long again."""
-BURST_S: Final = 0.05
+BURST_S: float = 0.05
 """Writes may be this far ahead of their share, so that a single large one is not saturation."""
 MAX_OWED_S: Final = 0.2
 """The most time that jobs can claim back, and the longest that a batch is held."""

@@ -19,7 +19,8 @@ BUILD_REQUIRES = ["mypy>=2.5,<3", "lmdb>=3.0,<4"]
 """mypyc needs lmdb's stubs: it crashes on an alias of a type that it cannot resolve (storage/backend/handles.py)."""
 GROUP = "raftkv_compiled"
 
-# One group: calls between these modules are plain calls in C. Modules that do not benefit are left out.
+# One group: calls between these modules are plain calls in C. Modules that do not benefit are left out, and so are
+# those that use a function or class which the simulator replaces.
 COMPILED = (
     "raftkv/api/admission.py",
     "raftkv/api/context.py",
@@ -38,7 +39,6 @@ COMPILED = (
     "raftkv/pb/splice.py",
     "raftkv/raft/*.py",
     "raftkv/raft/codec/*.py",
-    "raftkv/rpc/channel.py",
     "raftkv/rpc/codes.py",
     "raftkv/rpc/deadlines.py",
     "raftkv/rpc/grpc/*.py",
@@ -55,14 +55,10 @@ COMPILED = (
     "raftkv/server/maintenance/list_budget.py",
     "raftkv/server/maintenance/quota.py",
     "raftkv/server/maintenance/store_space.py",
-    "raftkv/server/maintenance/watch_catchup.py",
     "raftkv/server/slow_requests.py",
     "raftkv/server/timeline/witness.py",
-    "raftkv/server/transport/bulk.py",
-    "raftkv/server/transport/link.py",
     "raftkv/server/transport/links.py",
     "raftkv/server/transport/protocol.py",
-    "raftkv/server/transport/service.py",
     "raftkv/state/apply/alarms.py",
     "raftkv/state/apply/applier.py",
     "raftkv/state/apply/batch.py",
@@ -86,7 +82,6 @@ COMPILED = (
     "raftkv/storage/backend/backend.py",
     "raftkv/storage/backend/checked_table.py",
     "raftkv/storage/backend/checksums.py",
-    "raftkv/storage/backend/space/reservation.py",
     "raftkv/storage/backend/table.py",
     "raftkv/storage/wal/files.py",
     "raftkv/storage/wal/records.py",

@@ -70,7 +70,7 @@ def _without_device(_scrubber: object) -> Generator[float, None, bool]:
 def small_limits(is_ordinary: bool) -> AbstractContextManager[None]:
     """Small files and few calls, so that runs are fast. Correctness does not depend on these values.
 
-    Compiled modules declare them as `int` rather than `Final`, which mypyc would inline.
+    Compiled modules declare them as `int` or `float` rather than `Final`, which mypyc would inline.
     """
     return replaced(
         [

@@ -21,6 +21,7 @@ from contextlib import AbstractContextManager, nullcontext
 from hashlib import sha512
 from pathlib import Path
 from queue import SimpleQueue
+from resource import struct_rusage
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -55,7 +56,8 @@ def installed(world: World, others: dict[object, object]) -> AbstractContextMana
     calls = _Calls(world)
     in_os = [(os, name, wrap(calls, getattr(os, name))) for name, wrap in _CALLS.items()]
     fakes = _fakes(world)
-    return replaced([*in_os, *_in_modules(fakes), *_wherever_imported({**fakes, **others})])
+    no_page_faults = (steps, "getrusage", lambda _who: struct_rusage([steps._major_faults] * 16))
+    return replaced([*in_os, no_page_faults, *_in_modules(fakes), *_wherever_imported({**fakes, **others})])
 
 
 def _in_modules(fakes: dict[Any, Any]) -> Iterator[Replacement]:
@@ -216,7 +218,7 @@ class _Calls:
             if process is None:
                 return real(where)
             blocks = 0 if process.disk.space.is_full else 1 << 20
-            return SimpleNamespace(f_bavail=blocks, f_bfree=blocks, f_blocks=1 << 20, f_frsize=4096)
+            return os.statvfs_result((4096, 4096, 1 << 20, blocks, blocks, 0, 0, 0, 0, 255))
 
         return statvfs
 
@@ -254,7 +256,6 @@ def _fakes(world: World) -> dict[object, object]:
     return {
         time: _Time(world),
         time.perf_counter: lambda: running(world).precise_clock(),
-        steps.has_waited_for_disk: lambda: False,
         time.monotonic: _Time(world).monotonic,
         random: _Random(world),
         secrets: _Random(world),

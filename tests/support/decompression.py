@@ -23,13 +23,10 @@ class Prompt(ThreadPoolExecutor):
 
 
 def replacements(executor, max_jobs=1 << 60):
-    """(object, attribute, value) for offering every step to this executor."""
-    return [
-        (decompression, "MIN_BYTES", 0),
-        (decompression.WORKER, "is_available", True),
-        (decompression.WORKER, "_executor", executor),
-        (decompression.WORKER, "_slots", Semaphore(max_jobs)),
-    ]
+    """(module, attribute, value) for offering every step to this executor."""
+    worker = decompression.Worker()
+    worker.is_available, worker._executor, worker._slots = True, executor, Semaphore(max_jobs)
+    return [(decompression, "MIN_BYTES", 0), (decompression, "WORKER", worker)]
 
 
 def install(monkeypatch, executor, **options):

@@ -52,7 +52,7 @@ class Worker:
         return future
 
 
-WORKER: Final = Worker()
+WORKER: Worker = Worker()
 
 
 class Decompression:
