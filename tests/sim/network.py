@@ -382,34 +382,32 @@ class ClientCall:
             self._client.on_message(message)
 
     def on_reply(self, message: bytes) -> None:
-        self.end(Code.OK, "", message)
+        self.on_message(message)
+        self.end(Code.OK, "")
 
-    def end(self, code: Code, text: str, response: bytes = b"") -> None:
+    def end(self, code: Code, text: str) -> None:
         if self._ended:
             return
         self._ended = True
         self._channel.calls.pop(self, None)
         if self._timer is not None:
             self._timer.cancel()
-        self._client.on_closed(code, text, response) if isinstance(self._client, _Unary) else self._client.on_closed(
-            code, text
-        )
+        self._client.on_closed(code, text)
 
 
 class _Unary:
-    __slots__ = ("_context", "_on_done", "_streamed")
+    __slots__ = ("_context", "_on_done", "_response")
 
     def __init__(self, on_done: OnDone, context: Any) -> None:
         self._on_done = on_done
         self._context = context
-        self._streamed = b""
+        self._response = b""
 
     def on_message(self, message: bytes) -> None:
-        """The response of a server-streaming method."""
-        self._streamed = message
+        self._response = message
 
-    def on_closed(self, code: Code, text: str, response: bytes) -> None:
-        self._on_done(self._context, code, text, response or self._streamed)
+    def on_closed(self, code: Code, text: str) -> None:
+        self._on_done(self._context, code, text, self._response)
 
 
 class Channel:
@@ -559,7 +557,8 @@ def _serve(
     call = ServerCall(connection, client, method, metadata, timeout_s)
     connection.calls[client] = call
     if method.kind is MethodKind.UNARY:
-        call.handle(method.handler, call, message)
+        if message is not None:  # a hedged read is opened as a stream, and sends it later
+            _on_message(connection, client, message)
     else:
         call.receiver = call.handle(method.handler, call)
         if not call.ended and message is not None:
@@ -575,13 +574,17 @@ def _unimplemented(call: Any, _message: bytes) -> None:
 
 def _on_message(connection: Connection, client: ClientCall, message: bytes) -> None:
     call = connection.calls.get(client)
-    if call is not None and not call.ended:
+    if call is None or call.ended:
+        return
+    if call.method.kind is MethodKind.UNARY:
+        call.handle(call.method.handler, call, message)
+    else:
         call.handle(call.receiver.on_message, message)
 
 
 def _on_half_close(connection: Connection, client: ClientCall) -> None:
     call = connection.calls.get(client)
-    if call is not None and not call.ended:
+    if call is not None and not call.ended and call.method.kind is not MethodKind.UNARY:
         call.handle(call.receiver.on_half_close)
 
 
