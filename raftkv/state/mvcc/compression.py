@@ -62,6 +62,8 @@ def compress_tail(tail: bytes | memoryview) -> bytes:
 
 def decompress_tail(frame: bytes | memoryview, tail_bytes: int) -> bytes:
     """Raises SchemaError if the frame is corrupt."""
+    if tail_bytes > _MAX_TAIL_BYTES:
+        raise SchemaError(f"events: a compressed event claims {tail_bytes} bytes")
     try:
         tail = _decompress(frame, tail_bytes)
     except (zstandard.ZstdError, ValueError) as error:

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from raftkv.state.mvcc import KeyState, RangeQuery, decompression, hashkv, pages, scan
-from raftkv.state.mvcc.compression import COMPRESSED, compress_tail
+from raftkv.state.mvcc.compression import COMPRESSED, compress_tail, decompress_tail
 from raftkv.state.mvcc.decompression import MAX_JOBS, Decompression, Worker, join
 from raftkv.state.mvcc.range_cache import RangeCache
 from raftkv.storage.backend import SchemaError
@@ -108,6 +108,11 @@ def test_the_event_loop_uses_the_result_of_the_thread(monkeypatch):
         job = one_event()
         assert job.start()
         assert join(job.finish()) == b"head" + TAIL
+
+
+def test_an_impossible_size_is_rejected_before_it_is_allocated():
+    with pytest.raises(SchemaError, match="claims"):
+        decompress_tail(FRAME, 2**32 - 1)
 
 
 def test_the_queue_is_bounded(monkeypatch):
