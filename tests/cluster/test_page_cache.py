@@ -88,5 +88,6 @@ def test_the_store_is_cached_in_single_pages(raftkv_server, event):
             assert len(client.range(prefix="key/")) == len(KEYS)
             server.terminate()
             with mmap.mmap(file.fileno(), 0) as pages:
-                in_large_folios = [each for each in offsets if bytes_dirtied_by_write(pages, each) > mmap.PAGESIZE]
-            assert len(in_large_folios) <= 2, "a write may also dirty the inode"
+                dirtied = [bytes_dirtied_by_write(pages, each) for each in offsets]
+            assert sum(dirtied) <= (len(offsets) + 29) * mmap.PAGESIZE
+            assert sum(each > mmap.PAGESIZE for each in dirtied) <= 2, "a write may also dirty the inode"

@@ -296,7 +296,7 @@ def test_page_cache_is_dropped_after_an_unclean_shutdown(
     )
     data = (tmp_path / "data.mdb").stat().st_ino
     assert content(stores.open(tmp_path))[b"key"] == b"value"
-    assert dropped[0] == (data, 0, 0, os.POSIX_FADV_DONTNEED)
+    assert dropped == [(data, 0, 0, os.POSIX_FADV_DONTNEED), (data, 0, 0, os.POSIX_FADV_RANDOM)]
 
 
 def test_store_opens_despite_unusual_mount_names(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
