@@ -69,6 +69,7 @@ def add_commands(commands: Commands) -> None:
     add(
         "--bindings", type=positive_int, metavar="N", help=f"a minute; default: {scale.BINDINGS_PER_NODE} for each node"
     )
+    add("--max-busy", type=positive, metavar="PERCENT", help="has no effect: a size only has to be in time")
     add("--rounds", type=positive_int, default=1, metavar="N", help="default %(default)s")
     add("--seconds", type=positive, default=60.0, metavar="S", help="of warm-up, then measured; default %(default)g")
     subjects.add_options(parser)

@@ -68,7 +68,7 @@ def test_each_subject_stops_at_the_largest_size_that_fits(
         subjects, "chosen", lambda _: [Program("etcd", "1", (), is_etcd=True), Program("ours", "2", ())]
     )
     monkeypatch.setattr(command, "_run_round", lambda program, size, *_: outcomes.pop((program.name, size)))
-    assert main(["registry", "--nodes=2000,3000,5000,4000"]) == 0
+    assert main(["registry", "--nodes=2000,3000,5000,4000", "--max-busy=70"]) == 0
     assert not outcomes
     output = capsys.readouterr().out
     lines = table(output)
