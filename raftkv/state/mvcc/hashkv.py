@@ -119,7 +119,7 @@ def _hashed_tombstone(revision: bytes, key: bytes) -> bytes:
 
 
 def _hashed(revision: bytes, event: bytes) -> bytes:
-    """What is hashed of an event, or of its head."""
+    """Returns the bytes that an event adds to the hash. A caller that passes only the head must add the tail."""
     if event[0] == DELETE_TYPE:
         return _hashed_tombstone(revision, event_key(event))
     return etcd_revision(revision) + key_value(event)
@@ -187,7 +187,7 @@ class _Sums:
         self._step.add(_hashed(revision, head), frame, tail_bytes)
 
     def _add_if_dead(self, revision: bytes, event: bytes) -> bytes:
-        """Returns what it has hashed."""
+        """Adds an event to `_crc_if_dead`, and returns the bytes that it has added."""
         hashed = _hashed(revision, decompress_event(event))
         self._crc_if_dead = google_crc32c.extend(self._crc_if_dead, hashed)
         return hashed
