@@ -10,7 +10,7 @@
 #
 # Needs curl, and docker with Compose 2.24.4 or newer. It uses etcdctl ($ETCDCTL, or the one on PATH) as client, or curl and
 # the JSON gateway if there is none or ETCDCTL is empty. The cluster has its own Compose project and ports, and is deleted at
-# the end, with its volumes.
+# the start and at the end, with its volumes.
 #
 #   COMPOSE_PROFILES  default `monitoring`: with Prometheus and Grafana. Empty: only members and Toxiproxy
 #   NO_REGISTRY       if set, COMPOSE_PROFILES is empty by default, because Grafana's image cannot be pulled
@@ -244,6 +244,8 @@ fails_to_start() { # TEXT FLAGS...: a container that cannot start must print the
   log "start failed as expected, with exit code $code: $(grep "^raftkv: " "$WORK/start.log")"
 }
 
+delete_cluster() { COMPOSE_PROFILES=monitoring compose down -v -t 5 --remove-orphans >"$WORK/down.log" 2>&1; }
+
 finish() {
   local code=$? reason
   trap - EXIT INT TERM ERR
@@ -255,7 +257,7 @@ finish() {
     tail -3 "$WORK/client.log" >&2 2>/dev/null || true
     echo "smoke: the logs of the containers and errors of the clients are in $WORK" >&2
   fi
-  compose down -v -t 5 >"$WORK/down.log" 2>&1 || cat "$WORK/down.log"
+  delete_cluster || cat "$WORK/down.log"
   if ((code != 0)); then
     echo "smoke: FAILED: $reason" >&2
     exit 1
@@ -272,6 +274,8 @@ trap 'fail interrupted' INT TERM
 touch "$WORK/acknowledged" "$WORK/writing"
 write_to_all_but
 
+# Every run writes the same keys, so those of an interrupted run would hide a lost write.
+delete_cluster || fail "the cluster of an earlier run cannot be deleted"
 log "up: $SIZE members over $SCHEME, as project $PROJECT; clients are ${ETCDCTL:-curl and the JSON gateway}"
 # shellcheck disable=SC2086
 compose up -d --wait ${SMOKE_UP:---build} >"$WORK/up.log" 2>&1 || { tail -20 "$WORK/up.log"; fail "the containers do not come up"; }

@@ -32,8 +32,22 @@ def test_smoke(words: tuple[str, ...]) -> None:
     assert done.stdout.splitlines()[-1].startswith("smoke: PASSED in ")
 
 
+def test_volumes_of_an_interrupted_run_are_deleted_before_the_start(tmp_path):
+    compose = tmp_path / "compose"
+    compose.write_text('#!/bin/sh\necho "$*" >>"$0.log"\ncase " $* " in *" up "*) exit 3 ;; esac\n')
+    compose.chmod(0o755)
+    smoke("3", DOCKER="true", COMPOSE=str(compose), TMPDIR=str(tmp_path))
+    before_up, _ = (tmp_path / "compose.log").read_text().split(" up ")
+    assert "-p raftkv-smoke -f compose.yaml down -v " in before_up
+
+
 @pytest.mark.parametrize(
-    ("failing", "reason"), [("up", "the containers do not come up"), ("cp", "there are no certificates for clients")]
+    ("failing", "reason"),
+    [
+        ("down", "the cluster of an earlier run cannot be deleted"),
+        ("up", "the containers do not come up"),
+        ("cp", "there are no certificates for clients"),
+    ],
 )
 def test_the_last_line_of_a_failure_says_why(tmp_path, failing, reason):
     compose = tmp_path / "compose"
