@@ -41,6 +41,11 @@ def test_a_failed_stage_fails_the_run_and_hides_no_other(ci):
     assert "kubeadm not run" in summary
 
 
+@pytest.mark.parametrize("script", ["echo 'FAILED a lost write'; seq 50", "seq 50; echo 'smoke: a lost write'"])
+def test_the_summary_says_why_a_stage_failed(ci, script):
+    assert "a lost write" in ci("test", make=f"{script}; exit 1")[1]
+
+
 def test_a_stage_ends_at_its_first_failing_command(ci):
     assert ci("bugs", make='[ "$1" != sim ] && echo "FAILED: x: every key is linearizable"')[0] == 1
 
