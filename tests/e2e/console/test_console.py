@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -178,6 +179,10 @@ def test_diff_of_very_many_lines(browser: Browser, cluster: Cluster, client: Cli
     browser.wait_for("version 2")
     browser.click(f"{revision:,}")
     browser.wait_for("+ b")
+    assert [Counter(block.split("\n")) for block in browser.texts(".removed, .added")] == [
+        {"- a": 80_000},
+        {"+ b": 80_000},
+    ]
 
 
 def test_encrypted_value_is_not_reported_as_unchanged(browser: Browser, cluster: Cluster, client: Client) -> None:

@@ -131,8 +131,14 @@ function difference(before, after) {
   const lines = diff(before, after);
   if (lines.every(([kind]) => kind === " " || kind === "…")) return h("p", null, "No visible changes.");
   const names = { "+": "added", "-": "removed", "…": "gap" };
+  // Adjacent lines of one kind share an element: with one for each line, a long diff blocks the page for many seconds.
+  const blocks = [];
+  for (const [kind, line] of lines) {
+    if (blocks.at(-1)?.kind !== kind) blocks.push({ kind, texts: [] });
+    blocks.at(-1).texts.push(`${kind} ${line}`);
+  }
   return h("pre", { class: "value diff", tabindex: "0", "aria-label": "Lines marked + were added, and lines marked - were removed" },
-    lines.map(([kind, line]) => h("span", { class: names[kind] }, `${kind} ${line}`)));
+    blocks.map(({ kind, texts }) => h("span", { class: names[kind] }, texts.join("\n"))));
 }
 
 // Only where the operator allows it: --console=read-write.
