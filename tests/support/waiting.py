@@ -25,6 +25,8 @@ def wait_until(what: str, condition: Callable[[], T | None], timeout_s: float = 
     deadline = time.monotonic() + timeout_s
     seen: object = None
     while True:
+        # Decided before the call, because a slow call may return what it saw long before the deadline.
+        is_last = time.monotonic() > deadline
         try:
             response = condition()
         except grpc.RpcError as rejection:
@@ -33,7 +35,7 @@ def wait_until(what: str, condition: Callable[[], T | None], timeout_s: float = 
             if response:
                 return response
             seen = response
-        if time.monotonic() > deadline:
+        if is_last:
             raise WaitTimeoutError(f"not within {timeout_s:g} s: {what}; last seen: {seen}")
         time.sleep(_POLL_S)
 
