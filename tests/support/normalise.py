@@ -7,6 +7,7 @@ revision, version, count, hash, error text and exit code, and the order of all l
 
 import re
 from collections.abc import Callable
+from time import monotonic
 from typing import Final
 
 _Rewrite = tuple[re.Pattern[str], str | Callable[[re.Match[str]], str]]
@@ -23,23 +24,12 @@ _LEASE_GRANTS: Final[tuple[tuple[re.Pattern[str], int], ...]] = (
     (re.compile(r"^\S*/([0-9a-f]{9,16})$", re.MULTILINE), 16),
 )
 
-
-def _remaining(match: re.Match[str]) -> str:
-    granted, remaining = int(match[1]), int(match[2])
-    age = "fresh" if 0 <= granted - remaining <= 3 else str(remaining)
-    return f"granted with TTL({granted}s), remaining({age})"
-
-
-def _remaining_json(match: re.Match[str]) -> str:
-    remaining, granted = int(match[1]), int(match[2])
-    age = '"fresh"' if 0 <= granted - remaining <= 3 else str(remaining)
-    return f'"ttl":{age},"granted-ttl":{granted}'
-
-
-def _remaining_fields(match: re.Match[str]) -> str:
-    remaining, granted = int(match[1]), int(match[2])
-    age = "fresh" if 0 <= granted - remaining <= 3 else str(remaining)
-    return f'"TTL" : {age}\n"GrantedTTL" : {granted}'
+# `lease timetolive` as simple, json and fields.
+_REMAINING_TTLS: Final = (
+    re.compile(r"granted with TTL\((?P<granted>\d+)s\), remaining\((?P<remaining>\d+)s\)"),
+    re.compile(r'"ttl":(?P<remaining>\d+),"granted-ttl":(?P<granted>\d+)'),
+    re.compile(r'"TTL" : (?P<remaining>\d+)\n"GrantedTTL" : (?P<granted>\d+)'),
+)
 
 
 def _sorted_keys(match: re.Match[str]) -> str:
@@ -106,10 +96,7 @@ _REWRITES: Final[tuple[_Rewrite, ...]] = (
     # endpoint health.
     (re.compile(rf"took = {_DURATION}"), "took = <time>"),
     (re.compile(rf"\| {_DURATION} \|"), "| <time> |"),
-    # lease timetolive: the seconds left, and the keys, which the real server lists in no fixed order.
-    (re.compile(r"granted with TTL\((\d+)s\), remaining\((\d+)s\)"), _remaining),
-    (re.compile(r'"ttl":(\d+),"granted-ttl":(\d+)'), _remaining_json),
-    (re.compile(r'"TTL" : (\d+)\n"GrantedTTL" : (\d+)'), _remaining_fields),
+    # lease timetolive: the keys, which the real server lists in no fixed order.
     (re.compile(r"attached keys\(\[([^\]]+)\]\)"), _sorted_keys),
     (re.compile(r'"keys":\[([^\]]+)\]'), _sorted_json_keys),
     (re.compile(r'^(?:"Key" : .*\n){2,}', re.MULTILINE), _sorted_lines),
@@ -126,6 +113,7 @@ class Normaliser:
         """`known` maps this server's literal text (ids, address, scratch path) to placeholders."""
         self._words = dict(known)
         self._lease_count = 0
+        self._started = monotonic()
 
     def learn_leases(self, output: str) -> None:
         """Record lease ids in the order of their grants; call with every raw output, oldest first."""
@@ -149,4 +137,14 @@ class Normaliser:
             output = re.sub(rf"(?<![0-9A-Za-z]){re.escape(literal)}(?![0-9A-Za-z])", self._words[literal], output)
         for pattern, replacement in _REWRITES:
             output = pattern.sub(replacement, output)
+        for pattern in _REMAINING_TTLS:
+            output = pattern.sub(self._mask_remaining_ttl, output)
         return output
+
+    def _mask_remaining_ttl(self, match: re.Match[str]) -> str:
+        """Masks it if the lease has aged no more than the scenario, with two seconds for rounding."""
+        age_s = int(match["granted"]) - int(match["remaining"])
+        if not 0 <= age_s <= monotonic() - self._started + 2:
+            return match[0]
+        start, end = (at - match.start() for at in match.span("remaining"))
+        return f"{match[0][:start]}<ttl>{match[0][end:]}"

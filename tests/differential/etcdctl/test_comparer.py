@@ -73,6 +73,16 @@ def test_reports_differences_that_a_user_sees(one: str, other: str) -> None:
     assert _normaliser(1, _PORT).text(one) != _normaliser(1, _PORT).text(other)
 
 
+@pytest.mark.parametrize(
+    "template",
+    ["granted with TTL(60s), remaining({}s)", '"ttl":{},"granted-ttl":60', '"TTL" : {}\n"GrantedTTL" : 60'],
+)
+@pytest.mark.parametrize(("remaining", "shown"), [(61, 61), (60, "<ttl>"), (40, "<ttl>"), (37, 37)])
+def test_a_lease_may_age_as_much_as_its_scenario(monkeypatch, template, remaining, shown):
+    monkeypatch.setattr("tests.support.normalise.monotonic", iter([100, 120]).__next__)
+    assert _normaliser(1, _PORT).text(template.format(remaining)) == template.format(shown)
+
+
 def test_leases_are_numbered_in_the_order_of_their_grants() -> None:
     normaliser = _normaliser(1, _PORT)
     normaliser.learn_leases("lease 00000000000000ff granted with TTL(5s)")
