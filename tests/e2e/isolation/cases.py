@@ -58,6 +58,8 @@ _RANGES = [
     RangeRequest(**LARGE, count_only=True),
     RangeRequest(key=b"large/0"),
 ]
+_SOME_SMALL = {"key": b"small/", "range_end": b"small/02000"}
+"""For writes. The other client's put waits in the Raft log behind all their copies, and must not time out."""
 _WATCH = rpc_pb2.WatchCreateRequest
 
 EXPENSIVE: dict[str, list[Message]] = {
@@ -68,7 +70,7 @@ EXPENSIVE: dict[str, list[Message]] = {
     "etcdserverpb.KV/Txn": [
         nested(lambda n: put(b"other/%d" % n)),
         nested(lambda n: RequestOp(request_range=RangeRequest(key=b"small/%05d" % n))),
-        TxnRequest(compare=[Compare(**SMALL, target="VERSION", result="GREATER")], success=[put(b"other")]),
+        TxnRequest(compare=[Compare(**_SOME_SMALL, target="VERSION", result="GREATER")], success=[put(b"other")]),
         TxnRequest(success=[RequestOp(request_range=RangeRequest(**SMALL, keys_only=True))] * MAX_TXN_OPS),
         TxnRequest(compare=[Compare()] * 100_000),
     ],
