@@ -71,6 +71,10 @@ EXPENSIVE: dict[str, list[Message]] = {
         nested(lambda n: put(b"other/%d" % n)),
         nested(lambda n: RequestOp(request_range=RangeRequest(key=b"small/%05d" % n))),
         TxnRequest(compare=[Compare(**_SOME_SMALL, target="VERSION", result="GREATER")], success=[put(b"other")]),
+        # This one takes several steps. Its value makes it so large that only a third as many copies are sent.
+        TxnRequest(
+            compare=[Compare(**SMALL, target="VERSION", result="GREATER")], success=[put(b"other", value=bytes(32_000))]
+        ),
         TxnRequest(success=[RequestOp(request_range=RangeRequest(**SMALL, keys_only=True))] * MAX_TXN_OPS),
         TxnRequest(compare=[Compare()] * 100_000),
     ],
