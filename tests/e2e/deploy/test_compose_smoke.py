@@ -32,11 +32,16 @@ def test_smoke(words: tuple[str, ...]) -> None:
     assert done.stdout.splitlines()[-1].startswith("smoke: PASSED in ")
 
 
-def test_volumes_of_an_interrupted_run_are_deleted_before_the_start(tmp_path):
-    compose = tmp_path / "compose"
-    compose.write_text('#!/bin/sh\necho "$*" >>"$0.log"\ncase " $* " in *" up "*) exit 3 ;; esac\n')
+def smoke_with_failing_compose(directory, failing, *words):
+    """Compose only logs its arguments to compose.log, and fails for one subcommand."""
+    compose = directory / "compose"
+    compose.write_text(f'#!/bin/sh\necho "$*" >>"$0.log"\ncase " $* " in *" {failing} "*) exit 3 ;; esac\n')
     compose.chmod(0o755)
-    smoke("3", DOCKER="true", COMPOSE=str(compose), TMPDIR=str(tmp_path))
+    return smoke(*words, DOCKER="true", COMPOSE=str(compose), TMPDIR=str(directory))
+
+
+def test_volumes_of_an_interrupted_run_are_deleted_before_the_start(tmp_path):
+    smoke_with_failing_compose(tmp_path, "up", "3")
     before_up, _ = (tmp_path / "compose.log").read_text().split(" up ")
     assert "-p raftkv-smoke -f compose.yaml down -v " in before_up
 
@@ -50,10 +55,7 @@ def test_volumes_of_an_interrupted_run_are_deleted_before_the_start(tmp_path):
     ],
 )
 def test_the_last_line_of_a_failure_says_why(tmp_path, failing, reason):
-    compose = tmp_path / "compose"
-    compose.write_text(f'#!/bin/sh\ncase " $* " in *" {failing} "*) exit 3 ;; esac\n')
-    compose.chmod(0o755)
-    done = smoke("3", "--tls", DOCKER="true", COMPOSE=str(compose), TMPDIR=str(tmp_path))
+    done = smoke_with_failing_compose(tmp_path, failing, "3", "--tls")
     assert (done.returncode, done.stderr.splitlines()[-1]) == (1, f"smoke: FAILED: {reason}")
 
 
