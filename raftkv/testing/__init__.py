@@ -4,8 +4,9 @@
 >>> with raftkv.testing.Server() as server, server.client() as client:
 ...     client.put("greeting", "hello")
 
-`Server` is a single member, and `Cluster` is several members that can be partitioned. Each member is a `raftkv serve`
-process in a temporary directory. `pytest_plugin` has fixtures for pytest. See docs/guide/testing.md.
+`Server` is a single member, and `Cluster` is several members that can be partitioned. A `Link` is one program's path to
+them. Each member is a `raftkv serve` process in a temporary directory. `pytest_plugin` has fixtures for pytest. See
+docs/guide/testing.md.
 
 Names that are not listed here, and modules whose name starts with an underscore, may change in any release.
 """
@@ -17,12 +18,19 @@ from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from raftkv.testing._cluster import Cluster
+    from raftkv.testing._link import Link
     from raftkv.testing._member import Member, MemberFailed
     from raftkv.testing._server import Server
 
-__all__ = ["Cluster", "Member", "MemberFailed", "Server"]
+__all__ = ["Cluster", "Link", "Member", "MemberFailed", "Server"]
 
-_MODULES: Final = {"Cluster": "_cluster", "Member": "_member", "MemberFailed": "_member", "Server": "_server"}
+_MODULES: Final = {
+    "Cluster": "_cluster",
+    "Link": "_link",
+    "Member": "_member",
+    "MemberFailed": "_member",
+    "Server": "_server",
+}
 """Imported lazily, because pytest imports this package in every project where raftkv is installed."""
 
 

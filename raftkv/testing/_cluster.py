@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from raftkv.client import EtcdError, Refused
 from raftkv.client._starting import not_waiting_for_start
 from raftkv.system.launcher.command import initial_cluster
-from raftkv.system.launcher.links import Links
 from raftkv.system.launcher.process import START_TIMEOUT_S
 from raftkv.testing._block import Block
-from raftkv.testing._member import Member, MemberFailed, peer_url
-from raftkv.testing._reaper import DIRECTORY_FLAG
+from raftkv.testing._link import Link
+from raftkv.testing._member import Member, MemberFailed, MemberLike, peer_url, resolve
+from raftkv.testing._proxy import Proxy, Route, delay_seconds
 from raftkv.testing._sandbox import Sandbox, TlsChoice, clear_store, enable_auth
 
 if TYPE_CHECKING:
@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 _STATUS_TIMEOUT_S: Final = 1.0
 _POLL_S: Final = 0.05
 
-MemberLike = Member | str
-"""A member, or its name."""
+Side = MemberLike | Iterable[MemberLike]
+"""One side of a partition: a member, several, or their names in one string, such as "m1,m2"."""
 
 
 class Cluster(Block):
@@ -51,13 +51,17 @@ class Cluster(Block):
         self._has_store = False
         names = [f"m{number}" for number in range(1, size + 1)]
         initial = initial_cluster({name: peer_url(name) for name in names})
-        self._sides: dict[str, int] = dict.fromkeys(names, 0)
-        """Member name -> its side of the partition. Only members on the same side can reach each other."""
         self.members: Final = tuple(
-            Member(self._sandbox, name, initial, flags, lambda name=name: self._has_quorum(name))  # type: ignore[misc]
+            Member(self._sandbox, name, initial, flags, lambda name=name: self._finds_leader(name))  # type: ignore[misc]
             for name in names
         )
-        self._links = Links(self._sandbox.directory, names, DIRECTORY_FLAG)
+        self._routes: Final = {
+            (source, target): Route(f"{source}/{target}.sock", f"{target}/{target}.sock")
+            for source, target in permutations(names, 2)
+        }
+        """By the dialing and the listening member. The two routes of a pair always have the same faults."""
+        self._proxy = Proxy(self._sandbox)
+        self._proxy.add(self._routes.values())
         atexit.register(self.close)
 
     def __getitem__(self, name: str) -> Member:
@@ -95,6 +99,14 @@ class Cluster(Block):
 
         return AsyncClient(self.endpoints, **self._sandbox.options(options))
 
+    def link(self) -> Link:
+        """Create a path to the members for one program, which a test can cut or delay."""
+        return Link(self._sandbox, self._proxy, self.members, self._resolve)
+
+    def close_links(self) -> None:
+        """Close every link that `link` has created."""
+        self._proxy.remove_programs()
+
     # --- lifecycle
 
     def start(self) -> Self:
@@ -109,7 +121,7 @@ class Cluster(Block):
 
     def reset(self) -> None:
         """Leave all members running and connected, with empty stores. Revisions may continue from where they were."""
-        self.heal()
+        self._proxy.heal(discards=True)
         with suppress(EtcdError, MemberFailed):
             for member in self.members:
                 if member.state == "paused":
@@ -135,7 +147,7 @@ class Cluster(Block):
             atexit.unregister(self.close)
             for member in self.members:
                 member.give_up()
-            self._links.close()
+            self._proxy.close()
             self._sandbox.delete()
 
     def _start(self, members: Iterable[Member]) -> None:
@@ -170,30 +182,66 @@ class Cluster(Block):
             member.stop()
         self._start(chosen)
 
-    def partition(self, *sides: MemberLike | Iterable[MemberLike]) -> None:
-        """Split the cluster into sides that cannot reach each other. The remaining members form one more side.
+    def _resolve(self, members: Iterable[MemberLike]) -> list[Member]:
+        return resolve(members, self.members, self.wait_for_leader)
 
-        >>> cluster.partition("m1")                    # m1 | m2 m3
-        >>> cluster.partition(["m1", "m2"], ["m3"])    # m1 m2 | m3
+    # --- network faults. They add up until `heal`, and clients still reach every member.
 
-        Traffic between the sides is held back, and delivered after `heal`. Clients can still reach every member. A new
-        partition replaces the previous one.
+    def isolate(self, *members: MemberLike) -> None:
+        """Cut all links of each of these members."""
+        self.split(*([member] for member in members))
+
+    def split(self, *sides: Side) -> None:
+        """Cut the links between the sides. The remaining members form one more side.
+
+        >>> cluster.split(["m1", "m2"])    # m1 m2 | m3 m4 m5
         """
-        numbers = dict.fromkeys(self._sides, 0)
-        for number, side in enumerate(sides, 1):
-            for member in self._resolve((side,) if isinstance(side, Member | str) else side):
-                if numbers[member.name]:
-                    raise ValueError(f"{member.name} cannot be on two sides")
-                numbers[member.name] = number
-        self._links.cut((one, other) for one, other in permutations(numbers, 2) if numbers[one] != numbers[other])
-        self._sides = numbers
+        routes = self._between(sides)
+        if not routes:
+            raise ValueError("all members are on the same side; those that are not named form the other one")
+        self._proxy.change(routes, is_cut=True)
+
+    def cut(self, one: MemberLike, other: MemberLike) -> None:
+        """Cut the link between two members. Its traffic is held back, and delivered after `heal`."""
+        self._proxy.change(self._links_of((one, other)), is_cut=True)
+
+    def delay(self, time: float | str, *members: MemberLike) -> None:
+        """Delay all links, those of one member, or the one between two members.
+
+        `time` applies each way, and is in seconds or such as "50ms". 0 removes the delay.
+        """
+        delay_s = delay_seconds(time)
+        self._proxy.change(self._links_of(members), delay_s=delay_s)
+
+    def partition(self, *sides: Side) -> None:
+        """Like `split`, but restore all other links between members, so it replaces the previous partition."""
+        routes = self._between(sides)
+        self._proxy.change(routes, is_cut=True)
+        self._proxy.change(set(self._routes.values()) - routes, is_cut=False)
 
     def heal(self) -> None:
-        """Remove the partition."""
-        self.partition()
+        """Remove all network faults, including those of `link`."""
+        self._proxy.heal()
 
-    def _resolve(self, members: Iterable[MemberLike]) -> list[Member]:
-        return [self[each] if isinstance(each, str) else self[each.name] for each in members]
+    def _between(self, sides: Iterable[Side]) -> set[Route]:
+        side_of: dict[str, int] = {}
+        for number, side in enumerate(sides):
+            if isinstance(side, str):
+                members = self._resolve(side.split(","))
+            else:
+                members = self._resolve(side if isinstance(side, Iterable) else [side])
+            for member in members:
+                if member.name in side_of:
+                    raise ValueError(f"{member.name} cannot be on two sides")
+                side_of[member.name] = number
+        return {route for (one, other), route in self._routes.items() if side_of.get(one) != side_of.get(other)}
+
+    def _links_of(self, members: Sequence[MemberLike]) -> list[Route]:
+        """The routes of all links, of one member, or between two members."""
+        ends = [member.name for member in self._resolve(members)]
+        if len(ends) > 2 or len(set(ends)) < len(ends):
+            raise ValueError(f"a link is between two different members, not {', '.join(ends)}")
+        return [route for pair, route in self._routes.items() if set(ends) <= set(pair)]
 
     # --- the leader
 
@@ -233,9 +281,16 @@ class Cluster(Block):
 
     def _has_quorum(self, name: str) -> bool:
         """Whether this member can reach enough running members to elect a leader."""
-        side = self._sides[name]
-        reached = sum(each.state == "running" and self._sides[each.name] == side for each in self.members)
-        return reached > len(self.members) // 2
+        reached = [other for other in self._running_peers(name) if not self._routes[name, other].is_cut]
+        return len(reached) + 1 > len(self.members) // 2
+
+    def _finds_leader(self, name: str) -> bool:
+        """Whether this member is sure to serve: it has a quorum, and a sound link to each member that could lead."""
+        candidates = filter(self._has_quorum, self._running_peers(name))
+        return self._has_quorum(name) and not any(self._routes[name, other].has_fault for other in candidates)
+
+    def _running_peers(self, name: str) -> list[str]:
+        return [each.name for each in self.members if each.name != name and each.state == "running"]
 
     def log_tail(self) -> str:
         """The last log lines of all members, for error messages."""

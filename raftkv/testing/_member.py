@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Literal, Self
 
 from raftkv.system.launcher.command import SERVE, SETTING_PREFIXES, MemberConfig, clean_environment
@@ -147,8 +147,7 @@ class Member:
         self._notifications.bind("")  # the kernel assigns an abstract address
         self._notifications.settimeout(_POLL_S)
         address = self._notifications.getsockname()[1:].decode("ascii")
-        environment = clean_environment((*SETTING_PREFIXES, *_TEST_VARIABLES))
-        self._process.spawn(self._command, environment | {"NOTIFY_SOCKET": f"@{address}"})
+        self._process.spawn(self._command, member_environment() | {"NOTIFY_SOCKET": f"@{address}"})
 
     def wait_serving(self) -> None:
         """Wait until the member serves clients or, without a quorum, until it reports that it waits for a leader."""
@@ -184,6 +183,26 @@ class Member:
     def log_tail(self) -> str:
         """The command and the last log lines since the latest start, for error messages."""
         return self._process.describe()
+
+
+MemberLike = Member | str | int
+"""A member, its name, its number counted from 1, or "leader"."""
+
+
+def resolve(wanted: Iterable[MemberLike], members: Sequence[Member], leader: Callable[[], Member]) -> list[Member]:
+    """Looks members up. `leader` is called only if it is wanted. Raises KeyError."""
+    known = {word: each for number, each in enumerate(members, 1) for word in (each.name, str(number))}
+    found = []
+    for each in wanted:
+        word = each.name if isinstance(each, Member) else str(each)
+        if word != "leader" and word not in known:
+            raise KeyError(f"there is no member {each!r}; there are {', '.join(member.name for member in members)}")
+        found.append(leader() if word == "leader" else known[word])
+    return found
+
+
+def member_environment() -> dict[str, str]:
+    return clean_environment((*SETTING_PREFIXES, *_TEST_VARIABLES))
 
 
 def peer_url(name: str) -> str:

@@ -39,6 +39,8 @@ class Sandbox:
         self.flags: Final[list[str]] = []
         """Flags for every member."""
         self.client_options: Final[dict[str, Any]] = {}
+        self.proxy_tls: Final[dict[str, Any]] = {}
+        """The arguments of `ProxyTls`. Empty without TLS."""
         reaper.add(str(self.directory))
         self.directory.mkdir(mode=0o700)
         if tls:
@@ -61,6 +63,12 @@ class Sandbox:
         if is_mutual:
             self.flags.extend((f"--trusted-ca-file={ca_cert}", "--client-cert-auth"))
         self.client_options.update(ca=str(ca_cert), cert=str(client_cert), key=str(client_key))
+        self.proxy_tls.update(
+            ca=str(ca_cert),
+            server=[str(server_cert), str(server_key)],
+            client=[str(client_cert), str(client_key)],
+            is_mutual=is_mutual,
+        )
 
     def options(self, overrides: dict[str, Any]) -> dict[str, Any]:
         """The arguments for a client. If the test overrides the user, root's password is left out."""

@@ -11,7 +11,9 @@ from typing import Final, Self
 
 from raftkv.client import EtcdError
 from raftkv.testing._block import Block
-from raftkv.testing._member import Member, peer_url
+from raftkv.testing._link import Link
+from raftkv.testing._member import Member, peer_url, resolve
+from raftkv.testing._proxy import Proxy
 from raftkv.testing._sandbox import Sandbox, TlsChoice, clear_store, enable_auth
 
 _NAME: Final = "default"
@@ -36,6 +38,7 @@ class Server(Member, Block):
         super().__init__(Sandbox(tls, auth), _NAME, f"{_NAME}={peer_url(_NAME)}", flags)
         self._owner: Final = os.getpid()
         self._has_store = False
+        self._proxy = Proxy(self._sandbox)
         atexit.register(self.close)
 
     def start(self) -> Self:
@@ -47,9 +50,22 @@ class Server(Member, Block):
                     enable_auth(client)
         return self
 
+    def link(self) -> Link:
+        """Create a path to this member for one program, which a test can cut or delay."""
+        return Link(self._sandbox, self._proxy, [self], lambda wanted: resolve(wanted, [self], lambda: self))
+
+    def close_links(self) -> None:
+        """Close every link that `link` has created."""
+        self._proxy.remove_programs()
+
+    def heal(self) -> None:
+        """Remove the faults of all links."""
+        self._proxy.heal()
+
     def reset(self) -> None:
-        """Leave the member running with an empty store. This takes milliseconds, unless the test has stopped the member
-        or changed users. Revisions may continue from where they were."""
+        """Leave the member running with an empty store, and its links healed. This takes milliseconds, unless the test
+        has stopped the member or changed users. Revisions may continue from where they were."""
+        self._proxy.heal(discards=True)
         if self.state == "paused":
             self.resume()
         if self.state == "running":
@@ -66,4 +82,5 @@ class Server(Member, Block):
         if os.getpid() == self._owner:  # a forked process has a copy of this object, but does not own the member
             atexit.unregister(self.close)
             self.give_up()
+            self._proxy.close()
             self._sandbox.delete()

@@ -1,7 +1,8 @@
 """Fixtures that pytest loads wherever raftkv is installed: `raftkv_server`, `raftkv_client`, `raftkv_cluster`.
 
 All tests of a run (or of a pytest-xdist worker) share one server and one cluster. Before each test they are reset to be
-running, connected and empty. The report of a failed test includes the end of their logs.
+running, connected and empty. The links that a test creates are healed when it ends, and closed after its fixtures. The
+report of a failed test includes the end of the members' logs.
 
 To configure them, override `raftkv_options` in conftest.py:
 
@@ -13,13 +14,31 @@ To configure them, override `raftkv_options` in conftest.py:
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import pytest
 
 if TYPE_CHECKING:  # pytest imports this module in every project where raftkv is installed
     from raftkv.client import Client
     from raftkv.testing import Cluster, Server
+
+_Members = TypeVar("_Members", "Server", "Cluster")
+_IN_USE: Final = pytest.StashKey[list["Server | Cluster"]]()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_teardown(item: pytest.Item) -> None:
+    """Heals the links before any fixture is torn down, so that the test's program can shut down in order."""
+    for members in item.stash.get(_IN_USE, ()):
+        members.heal()
+
+
+def _lend(members: _Members, test: pytest.Item) -> Iterator[_Members]:
+    members.reset()
+    test.stash.setdefault(_IN_USE, []).append(members)
+    yield members
+    members.close_links()
+    test.add_report_section("teardown", "raftkv log", members.log_tail())
 
 
 @pytest.fixture(scope="session")
@@ -47,9 +66,7 @@ def _raftkv_cluster(raftkv_options: dict[str, Any]) -> Iterator[Cluster]:
 @pytest.fixture
 def raftkv_server(_raftkv_server: Server, request: pytest.FixtureRequest) -> Iterator[Server]:
     """A running raftkv with an empty store: a `raftkv.testing.Server`."""
-    _raftkv_server.reset()
-    yield _raftkv_server
-    request.node.add_report_section("teardown", "raftkv log", _raftkv_server.log_tail())
+    yield from _lend(_raftkv_server, request.node)
 
 
 @pytest.fixture
@@ -63,6 +80,4 @@ def raftkv_client(raftkv_server: Server) -> Iterator[Client]:
 def raftkv_cluster(_raftkv_cluster: Cluster, request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """Three running members with empty stores, which a test may kill, pause and partition: a
     `raftkv.testing.Cluster`."""
-    _raftkv_cluster.reset()
-    yield _raftkv_cluster
-    request.node.add_report_section("teardown", "raftkv log", _raftkv_cluster.log_tail())
+    yield from _lend(_raftkv_cluster, request.node)

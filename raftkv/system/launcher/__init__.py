@@ -2,7 +2,7 @@
 runs.
 
 `command` builds a member's command line, `ports` allocates ports, and `process` controls the process and reads its log.
-`links` cuts and delays the connections between members.
+`links` cuts and delays the connections to members.
 
 They use only flags that etcd also has, so they can run etcd or another release of raftkv as well.
 """

@@ -1,11 +1,15 @@
 """`raftkv.testing.Cluster`: members that fail, and links that are cut."""
 
 import asyncio
+import time
+from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 
 from raftkv.client import EtcdError
 from raftkv.testing import Cluster
+from raftkv.tools.devcluster.faults import between, links_of
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -66,6 +70,92 @@ def test_no_side_without_a_majority_has_a_leader(cluster):
         cluster.wait_for_leader(timeout=0.1)
     cluster.heal()
     cluster.wait_for_leader()
+
+
+def cut_links(cluster):
+    return {pair for pair, route in cluster._routes.items() if route.is_cut}
+
+
+def both_ways(pairs):
+    return {ends for pair in pairs for ends in (pair, pair[::-1])}
+
+
+def test_the_verbs_mean_what_they_mean_on_the_command_line():
+    cluster = Cluster(5)
+    network = SimpleNamespace(names=[member.name for member in cluster])
+    cases = [
+        (lambda: cluster.isolate(1, "m2"), between(network, [["1"], ["2"]])),
+        (lambda: cluster.split("1,2"), between(network, [["1", "2"]])),
+        (lambda: cluster.split([cluster["m1"], 2], "m3"), between(network, [["1", "2"], ["3"]])),
+        (lambda: cluster.cut(2, "1"), links_of(network, ["2", "1"])),
+    ]
+    with closing(cluster):
+        for fault, links in cases:
+            cluster.heal()
+            fault()
+            assert cut_links(cluster) == both_ways(links)
+        for members in ((), ("3",), ("3", "5")):
+            cluster.heal()
+            cluster.delay("50ms", *members)
+            delays = {pair: route.delay_s for pair, route in cluster._routes.items() if route.has_fault}
+            assert delays == dict.fromkeys(both_ways(links_of(network, members)), 0.05)
+
+
+def test_cuts_add_up_and_a_partition_replaces_them(cluster):
+    cluster.cut(1, 2)
+    cluster.cut(1, 3)
+    with cluster["m1"].client(timeout=1) as client, pytest.raises(EtcdError):
+        client.get("any")
+    cluster.partition("m2")
+    assert cut_links(cluster) == both_ways([("m1", "m2"), ("m2", "m3")])
+    with cluster["m1"].client(timeout=60) as client:
+        assert client.get("any") is None
+
+
+def test_isolating_the_leader_elects_another(cluster):
+    old = cluster.wait_for_leader()
+    cluster.isolate("leader")
+    assert cluster.wait_for_leader() is not old
+
+
+def test_a_member_restarts_behind_a_cut_link(cluster):
+    leader = cluster.wait_for_leader()
+    follower = next(member for member in cluster if member is not leader)
+    cluster.cut(leader, follower)
+    follower.restart()
+    cluster.heal()
+    with follower.client(timeout=60) as client:
+        assert client.get("any") is None
+
+
+def test_a_write_waits_for_a_delayed_round_trip(cluster):
+    cluster.delay(0.1)
+    with cluster.client(timeout=60) as client:
+        began = time.monotonic()
+        client.put("greeting", "hello")
+        assert time.monotonic() - began >= 0.2
+
+
+@pytest.mark.parametrize(
+    ("verb", "arguments", "message"),
+    [
+        ("isolate", (), "all members are on the same side"),
+        ("isolate", (1, 4), "there is no member 4"),
+        ("isolate", (None,), "there is no member None"),
+        ("split", ("1,2,3",), "all members are on the same side"),
+        ("cut", (1, "m1"), "two different members"),
+        ("delay", (0.1, 1, 2, 3), "two different members"),
+        ("delay", ("50",), "the unit is missing"),
+        ("delay", (-1,), "must be 0 to 60 seconds"),
+        ("delay", (200,), "must be 0 to 60 seconds"),
+        ("delay", (float("nan"),), "must be 0 to 60 seconds"),
+        ("delay", (None,), "must be 0 to 60 seconds"),
+    ],
+)
+def test_a_wrong_fault_changes_nothing(cluster, verb, arguments, message):
+    with pytest.raises((KeyError, ValueError), match=message):
+        getattr(cluster, verb)(*arguments)
+    assert not any(route.has_fault for route in cluster._routes.values())
 
 
 def test_a_member_can_be_started_without_a_majority(cluster):

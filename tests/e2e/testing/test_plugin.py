@@ -18,6 +18,26 @@ def test_store(number, raftkv_client, raftkv_server):
     if number == 1:
         raftkv_server.kill()
 """
+LINKS = """
+import socket
+import pytest
+
+links = []
+
+@pytest.fixture
+def application(raftkv_server):
+    links.append(raftkv_server.link())
+    with links[0].client() as client:
+        yield client
+        client.put("shutdown", "in order")
+
+def test_cut(application):
+    links[0].cut()
+
+def test_closed(raftkv_server):
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection(links[0].endpoints[0].split(":"))
+"""
 FAILS = """
 def test_fails(raftkv_server):
     assert not raftkv_server
@@ -63,6 +83,11 @@ def test_each_test_gets_an_empty_store(run):
 @pytest.mark.slow
 def test_each_worker_of_xdist_has_a_member(run):
     code, output = run("-n", "2", test_uses=USES)
+    assert code == 0, output
+
+
+def test_links_are_healed_before_fixtures_end_and_closed_after(run):
+    code, output = run(test_links=LINKS)
     assert code == 0, output
 
 

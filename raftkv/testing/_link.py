@@ -1,0 +1,97 @@
+"""A program's own path to the members, which a test can break while the members stay healthy."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Any, Final, Self
+
+from raftkv.system.launcher.ports import HOST
+from raftkv.testing._member import Member, MemberLike
+from raftkv.testing._proxy import Proxy, Route, delay_seconds
+from raftkv.testing._sandbox import Sandbox
+
+if TYPE_CHECKING:
+    from raftkv.client import AsyncClient, Client
+
+Resolve = Callable[[Iterable[MemberLike]], list[Member]]
+
+
+class Link:
+    """A path to the members for one program, from `Cluster.link` or `Server.link`.
+
+    >>> link = cluster.link()
+    >>> worker = Worker(link.endpoints)
+    >>> link.cut()    # the worker reaches no member; other clients notice nothing
+    >>> link.heal()
+
+    Each fault applies to the given members, or to all. Faults add up until they are healed.
+    """
+
+    def __init__(self, sandbox: Sandbox, proxy: Proxy, members: Sequence[Member], resolve: Resolve) -> None:
+        self._sandbox, self._proxy, self._resolve = sandbox, proxy, resolve
+        self._routes: Final = dict(zip(members, proxy.add_program(each.port for each in members), strict=True))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        self.close()
+
+    # --- clients
+
+    @property
+    def endpoints(self) -> list[str]:
+        """One `127.0.0.1:port` for each member, in the order of the members."""
+        return [f"{HOST}:{route.listen}" for route in self._routes.values()]
+
+    @property
+    def urls(self) -> list[str]:
+        """The endpoints with `http://` or `https://`."""
+        return [f"{self._sandbox.scheme}://{endpoint}" for endpoint in self.endpoints]
+
+    @property
+    def client_options(self) -> dict[str, Any]:
+        """See `Member.client_options`."""
+        return dict(self._sandbox.client_options)
+
+    def client(self, **options: Any) -> Client:
+        """A client that reaches the members through this link. `options` are passed to `Client`."""
+        from raftkv.client import Client
+
+        return Client(self.endpoints, **self._sandbox.options(options))
+
+    def async_client(self, **options: Any) -> AsyncClient:
+        """Like `client`, for asyncio."""
+        from raftkv.client import AsyncClient
+
+        return AsyncClient(self.endpoints, **self._sandbox.options(options))
+
+    # --- faults
+
+    def cut(self, *members: MemberLike) -> None:
+        """Hold back all traffic. It is delivered after `heal`, as with TCP after an outage."""
+        self._proxy.change(self._routes_to(members), is_cut=True)
+
+    def delay(self, time: float | str, *members: MemberLike) -> None:
+        """Delay all traffic each way, by seconds or a time such as "50ms". 0 removes the delay."""
+        delay_s = delay_seconds(time)
+        self._proxy.change(self._routes_to(members), delay_s=delay_s)
+
+    def drop_responses(self, *members: MemberLike) -> None:
+        """Let writes apply without a response.
+
+        A connection works until it has sent a call that can change keys. From then on it receives nothing, and `heal`
+        closes it. So a program can still connect, log in and read before it writes.
+        """
+        self._proxy.change(self._routes_to(members), drops_responses=True)
+
+    def heal(self) -> None:
+        """Remove all faults of this link."""
+        self._proxy.heal(self._routes.values())
+
+    def close(self) -> None:
+        """Close the endpoints and their connections. Closing the server or the cluster does that too."""
+        self._proxy.remove_programs(self._routes.values())
+
+    def _routes_to(self, members: Sequence[MemberLike]) -> list[Route]:
+        return [self._routes[member] for member in (self._resolve(members) or self._routes)]
