@@ -117,8 +117,7 @@ def _campaign(arguments: argparse.Namespace) -> int:
     if len(done) < len(trials):
         return EXIT_INTERRUPTED
     if arguments.write is not None:
-        conditions = f"`{program.version}`: seed {seed}, {started}, {arguments.jobs} clusters at once, {took_s} s"
-        results.write_counts(arguments.write, program.subject, totals, conditions)
+        results.write_counts(arguments.write, program.subject, totals, f"`{program.version}`, seed {seed}")
     return EXIT_PASSED if passed else EXIT_FAILED
 
 

@@ -89,7 +89,7 @@ def _compare(arguments: argparse.Namespace) -> int:
     passed = not failure and not any(row.worse for row in rows)
     if passed:
         shutil.rmtree(directory)
-    conditions = f"{started}, {versions}, on {os.cpu_count()} cores"
+    conditions = f"{versions}, on {os.cpu_count()} cores"
     if arguments.output == "json":
         about = {program.subject: program.version for program in programs} | {"started": started, "failure": failure}
         print(json.dumps(about | {"passed": passed, "rows": [row.as_json() for row in rows]}))

@@ -45,19 +45,15 @@ def text(report: Report, command: str) -> str:
     calls = sum(sum(counts) for counts in report.counts.values())
     state = "interrupted" if report.interrupted else "complete"
     summary = (
-        f"**{report.members} members, {duration(report.took_s)}, {state}.** {report.started}, version"
-        f" `{report.version}`, seed {report.seed}, {report.security}. {report.injected:,} faults and operations,"
+        f"**{report.members} members, {duration(report.took_s)}, {state}.** Version"
+        f" `{report.version}`, {report.security}. {report.injected:,} faults and operations,"
         f" {calls:,} calls, {report.rounds} rounds of faults, recovery and checking."
     )
     rest = [each for each in report.verdicts if each.result is not Result.PASSED]
     lines = [
-        summary,
-        f"{len(report.verdicts) - len(rest)} of {len(report.verdicts)} rules passed.",
+        f"{summary} {len(report.verdicts) - len(rest)} of {len(report.verdicts)} rules passed.",
         *(f"- **{each.result}**: {each.workload}: {each.law} ({each.checked})" for each in rest),
-        "",
-        "```console",
-        f"$ {command}",
-        "```",
+        f"Command: `{command}`",
         "",
     ]
     return "\n".join(lines)

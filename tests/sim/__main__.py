@@ -147,7 +147,6 @@ def _recorded(arguments: argparse.Namespace) -> tuple[Record | None, RunAll]:
     if arguments.write is None:
         return None, run_some
     record = Record.for_current_sources()
-    page.resume_seeds(arguments.write, record)
     return record, record.resumed(run_some)
 
 

@@ -38,8 +38,6 @@ class Record:
     """A file with one line per run. An incomplete line is ignored."""
 
     def __init__(self, path: Path) -> None:
-        self.sources: Final = path.stem
-        """The digest of the sources."""
         path.parent.mkdir(parents=True, exist_ok=True)
         self._file = path.open("a+", encoding="utf-8")
         self._file.seek(0)
@@ -52,9 +50,7 @@ class Record:
 
     def add(self, outcome: Outcome) -> None:
         scenario = outcome.scenario
-        self.note(Run(scenario.bug, scenario.seed, outcome.failure, round(outcome.simulated_s, 1), outcome.calls))
-
-    def note(self, run: Run) -> None:
+        run = Run(scenario.bug, scenario.seed, outcome.failure, round(outcome.simulated_s, 1), outcome.calls)
         self._runs[run[:2]] = run
         self._file.write(f"{json.dumps(run)}\n")
         self._file.flush()

@@ -319,20 +319,15 @@ def test_failing_scenario_is_shrunk() -> None:
     assert run(Scenario.from_json(shrunk.scenario.to_json())).trace_hash == shrunk.trace_hash
 
 
-def test_search_resumes_from_the_page_written_on_another_machine(tmp_path: Path) -> None:
+def test_the_page_gets_the_totals_of_a_search(tmp_path: Path) -> None:
     path = tmp_path / "page.md"
     path.write_text(f"before\n{page.SEEDS}\n<!-- recorded: end -->\nafter\n")
     first = Record(tmp_path / "here" / "abc.jsonl")
     for seed in (1, 2, 3, 7):
         first.add(Outcome(draw(seed), simulated_s=3600, calls=5 + seed))
     page.write_seeds(path, first, "make sim")
-    second, other = Record(tmp_path / "there" / "abc.jsonl"), Record(tmp_path / "there" / "def.jsonl")
-    for record in (second, other):
-        page.resume_seeds(path, record)
-    assert other.runs() == []
-    assert [run.seed for run in second.runs()] == [1, 2, 3, 7]
-    assert sum(run.calls for run in second.runs()) == 33
-    assert sum(run.simulated_s for run in second.runs()) == pytest.approx(4 * 3600)
+    assert "**4 seeds, 4.0 simulated hours, none failed.**" in path.read_text()
+    assert "33 client calls were checked. Seeds 1..3, 7..7." in path.read_text()
 
 
 def test_interrupted_search_resumes(tmp_path: Path) -> None:
