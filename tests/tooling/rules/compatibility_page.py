@@ -19,6 +19,7 @@ from typing import Any, Final
 from raftkv.version import ETCD_VERSION
 from tests.differential.differ import known
 from tests.e2e.upstream import reasons
+from tests.support.etcd_tools import ETCDCTL_VERSIONS
 from tests.tooling.rules import rule_list
 from tests.tooling.rules.rule_list import DIFFERS, STATUSES, Rule, RuleList, Section
 from tests.tooling.rules.rule_report import Record
@@ -32,6 +33,10 @@ raftkv serves the client API of etcd 3.7: the same messages, error texts, flags 
 differs, and which clients were tested. `make compatibility` tests each rule of the API, and writes the results to
 `build/compatibility.md`, with what older releases of etcd do differently.
 """
+_ETCDCTL: Final = (
+    f"| etcdctl | {', '.join(ETCDCTL_VERSIONS)} | keys, transactions, watches, leases, locks, users and maintenance:"
+    " `tests/differential/etcdctl` compares its output on raftkv and on etcd |  |"
+)
 _UPSTREAM_HEAD: Final = """\
 ## etcd's own tests
 
@@ -282,7 +287,7 @@ def _clients(tests: Mapping[str, Record]) -> str:
             by_outcome.setdefault(record["outcome"], set()).add(f"{what}{note}")
     if not found:
         return ""
-    lines = ["## Clients\n", "| Client | Version | Works | Fails or not tested |", "|---|---|---|---|"]
+    lines = ["## Clients\n", "| Client | Version | Works | Fails or not tested |", "|---|---|---|---|", _ETCDCTL]
     for (name, version), outcomes in sorted(found.items()):
         works = "; ".join(sorted(outcomes.pop("passed", ())))
         rest = "; ".join(f"{outcome}: {what}" for outcome, whats in sorted(outcomes.items()) for what in sorted(whats))
