@@ -106,6 +106,32 @@ def test_charts_show_what_happened_before_the_page_was_opened(browser: Browser, 
     assert browser.errors() == []
 
 
+@pytest.mark.parametrize(
+    ("times", "has_dot"),
+    [
+        pytest.param([1800], True, id="a lone sample"),
+        pytest.param([1800, 1805], True, id="a line shorter than a pixel"),
+        pytest.param(list(range(1500, 2100, 5)), False, id="a long line"),
+    ],
+)
+def test_a_few_samples_are_drawn_as_dots(times: list[int], has_dot: bool, browser: Browser, cluster: Cluster) -> None:
+    """Hit testing finds what is painted 2.5 px above the sample at 1800 s, which is in the middle of the plot."""
+    browser.open(cluster.members[0].endpoint, "#/leases")
+    script = """
+        const [times, done] = arguments;
+        import('./console/chart.js').then(({ chart }) => {
+          const { element, draw } = chart({ title: '', explanation: '', format: String, least: 2 }, () => {});
+          document.body.prepend(element);
+          const points = new Map(times.map((time) => [time, 1]));
+          draw([{ name: 'm1', points }], { start: 0, end: 3600, step: 5, now: 3600 }, []);
+          const { left, top, width, height } = element.querySelector('svg').getBoundingClientRect();
+          done(document.elementFromPoint(left + width / 2, top + height / 2 - 2.5).matches('.line-0'));
+        });
+    """
+    assert browser.driver.execute_async_script(script, times) == has_dot
+    assert browser.errors() == []
+
+
 def test_events_survive_the_leader_and_the_page_survives_its_member(browser: Browser, tmp_path: Path) -> None:
     with Cluster(3, flags=["--strict-reconfig-check=false"]) as cluster:
         leader = cluster.wait_for_leader()

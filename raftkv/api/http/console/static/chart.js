@@ -6,6 +6,7 @@ import { timeOfDay } from "./text.js";
 const SIZE = 1000; // the plot's coordinates, which are stretched to fit
 const TIME_STEPS_S = [30, 60, 120, 300, 600, 900];
 const RECENT_S = 15;
+const MIN_LINE = 0.02; // a line over a smaller share of the time axis is too short to notice
 
 // The last value that was measured shortly before `now`, or undefined. points: Map(time -> value).
 export const latest = (points, now) => [...points].findLast(([time]) => time > now - RECENT_S)?.[1];
@@ -50,14 +51,18 @@ export function chart({ title, explanation, format, least }, select) {
     const top = roundUp(Math.max(least, ...visible.flat().map(([, value]) => value)));
     const x = (time) => (share(time) * SIZE).toFixed(1);
     const y = (value) => (SIZE - (value / top) * SIZE).toFixed(1);
-    // After a gap, "h0" draws a dot, so that a lone sample is visible.
-    const path = (points) => points.map(([time, value], at) =>
-      (time - points[at - 1]?.[0] === span.step ? `L${x(time)} ${y(value)}` : `M${x(time)} ${y(value)}h0`)).join("");
+    const xy = ([time, value]) => `${x(time)} ${y(value)}`;
+    const isShort = (run) => share(run.at(-1)[0]) - share(run[0][0]) < MIN_LINE;
+    const paths = (runs, at) => [
+      svg("path", { class: `line line-${at % 5}`, d: runs.map((run) => `M${run.map(xy).join("L")}`).join("") }),
+      // Unlike a circle, the round cap of an empty segment is not stretched with the plot.
+      svg("path", { class: `line dots line-${at % 5}`, d: runs.filter(isShort).flat().map((point) => `M${xy(point)}h0`).join("") }),
+    ];
     const levels = [0, top / 2, top];
     show(picture,
       levels.map((value) => svg("path", { class: "rule", d: `M0 ${y(value)}H${SIZE}` })),
       marks.filter((time) => time >= span.start).map((time) => svg("path", { class: "mark", d: `M${x(Math.min(time, span.end))} 0V${SIZE}` })),
-      visible.map((points, at) => svg("path", { class: `line line-${at % 5}`, d: path(points) })));
+      visible.flatMap((points, at) => paths(runsOf(points, span.step), at)));
     show(values, levels.map((value) => place(h("span", null, value ? format(value) : "0"), "bottom", value / top)));
     show(times, labelledTimes(span).map(([time, text]) => place(h("span", null, text), "left", share(time))));
     showValuesAt(selected !== null && selected >= span.start ? selected : null);
@@ -67,6 +72,13 @@ export function chart({ title, explanation, format, least }, select) {
     h("h3", null, title, moment), h("div", { class: "axes" }, values, plot, times), legend,
     h("p", { class: "quiet" }, explanation));
   return { element, draw, showValuesAt };
+}
+
+// Splits [time, value] pairs at each missing sample.
+function runsOf(points, step) {
+  const runs = [];
+  points.forEach((point, at) => (point[0] - points[at - 1]?.[0] === step ? runs.at(-1).push(point) : runs.push([point])));
+  return runs;
 }
 
 function place(element, side, share) {
