@@ -67,13 +67,13 @@ def headline(view: View) -> str:
 
 
 def as_text(view: View) -> str:
-    """A line for each member, then alarms and faults, then the headline."""
+    """A line for each member, then alarms, faults and how to undo them, then the headline."""
     lines = [list(_COLUMNS), *([cell(row) for _, cell in _COLUMNS.values()] for row in view.rows)]
     widths = [max(len(line[at]) for line in lines) for at in range(len(_COLUMNS))]
     rights = [right for right, _ in _COLUMNS.values()]
     aligned = ["  ".join(_aligned(*each) for each in zip(line, widths, rights, strict=True)) for line in lines]
     notes = [f"alarm: {visible_line(alarm)}" for alarm in view.alarms]
-    return "".join(f"{line.rstrip()}\n" for line in [*aligned, *notes, *view.faults, headline(view)])
+    return "".join(f"{line.rstrip()}\n" for line in [*aligned, *notes, *view.faults, *view.advice, headline(view)])
 
 
 def _aligned(text: str, width: int, right: bool) -> str:
@@ -110,5 +110,6 @@ def as_rich(view: View, width: int, changes: Sequence[str] = ()) -> RenderableTy
     parts: list[RenderableType] = [table, Text(headline(view), style="" if view.leader else "bold red")]
     parts += [Text(f"alarm: {visible_line(alarm)}", style="bold red") for alarm in view.alarms]
     parts += [Text(line, style="yellow") for line in view.faults]
+    parts += [Text(line) for line in view.advice]
     parts += [Text(visible_line(line), style="dim") for line in changes]
     return Group(*parts)

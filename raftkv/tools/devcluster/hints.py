@@ -6,6 +6,7 @@ import os
 import shlex
 import shutil
 import sys
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -45,6 +46,15 @@ def what_next(cluster: LocalCluster) -> str:
     }
     width = max(map(len, rows))
     return "\nTry:\n" + "\n".join(f"  {command:<{width}}   {what}".rstrip() for command, what in rows.items())
+
+
+def how_to_undo(directory: Path, stopped: Sequence[str], paused: Sequence[str], has_link_faults: bool) -> Iterator[str]:
+    """A line with a command for each kind of fault in force."""
+    if has_link_faults:
+        yield f"To restore the links: {typed(directory, 'heal')}"
+    for subcommand, names in (("start", stopped), ("resume", paused)):
+        if names:
+            yield f"To {subcommand} {', '.join(names)}: {typed(directory, subcommand, *names)}"
 
 
 def program() -> str:

@@ -16,6 +16,7 @@ from raftkv.observability.health.metrics import Metrics
 from raftkv.observability.health.view import ClusterView, Pages, Report, Unreachable
 from raftkv.system.launcher.ports import HOST
 from raftkv.tools.devcluster.directory import LocalCluster, LocalMember, read_faults
+from raftkv.tools.devcluster.hints import how_to_undo
 from raftkv.tools.devcluster.processes import State
 from raftkv.tools.http_client import HTTP_ERRORS, HttpClient
 
@@ -71,6 +72,8 @@ class View:
     """Such as "CORRUPT at m2"."""
     faults: tuple[str, ...] = ()
     """Such as "cut: m1-m2"."""
+    advice: tuple[str, ...] = ()
+    """Such as "To resume m2: raftkv cluster resume m2"."""
 
     def row(self, name: str) -> Row:
         return next(row for row in self.rows if row.name == name)
@@ -115,6 +118,10 @@ def make_view(cluster: LocalCluster, health: ClusterView) -> View:
     ids = {each.name: f"{each.id:x}" for each in health.members}
     names = {each.id: each.name for each in health.members}
     states = {each.endpoint: each.error for each in health.unreachable}
+    faults = tuple(read_faults(cluster.faults_file).lines())
+    # A member that was removed from the cluster cannot start again.
+    stopped = [name for name, state in states.items() if state == State.DEAD.value and (name in ids or not ids)]
+    paused = [name for name, state in states.items() if state == State.PAUSED.value]
     return View(
         rows=tuple(
             _row(each, states.get(each.name, State.RUNNING.value), ids.get(each.name), pages.get(each.name), leader)
@@ -123,7 +130,8 @@ def make_view(cluster: LocalCluster, health: ClusterView) -> View:
         leader=leader["name"] if leader is not None else None,
         term=max((page["term"] for page in pages.values()), default=None),
         alarms=tuple(sorted(f"{kind} at {names.get(id_, f'{id_:x}')}" for id_, kind in health.alarms)),
-        faults=tuple(read_faults(cluster.faults_file).lines()),
+        faults=faults,
+        advice=tuple(how_to_undo(cluster.directory, stopped, paused, bool(faults))),
     )
 
 

@@ -13,7 +13,9 @@ from raftkv.observability.health.collector import collect
 from raftkv.observability.health.member_page import report_from_page
 from raftkv.observability.health.metrics import Metrics
 from raftkv.observability.health.view import Pages, Unreachable
-from raftkv.tools.devcluster.directory import LocalCluster
+from raftkv.tools.devcluster.directory import LocalCluster, write_faults
+from raftkv.tools.devcluster.faults import Faults
+from raftkv.tools.devcluster.hints import typed
 from raftkv.tools.devcluster.view import View, make_view
 
 IDS = {"m1": "a1", "m2": "b2", "m3": "c3"}
@@ -71,14 +73,30 @@ def failover(cluster: LocalCluster) -> View:
     return view_of(cluster, "dead", page("m2", "leader", commit=123), page("m3", applied_index=118))
 
 
-def test_as_text(failover: View) -> None:
+def test_as_text(failover: View, cluster: LocalCluster) -> None:
     assert table.as_text(failover) == (
         "MEMBER  STATE    ROLE      TERM  INDEX  APPLIED  LAG  DB SIZE     RTT  PID  ID\n"
         "m1      stopped  -            -      -        -   23        -       -    -  a1\n"
         "m2      running  leader       4    123      123    0    74 kB       -    -  b2\n"
         "m3      running  follower     4    120      118    5    74 kB  0.4 ms    -  c3\n"
+        f"To start m1: {typed(cluster.directory, 'start', 'm1')}\n"
         "m2 is the leader in term 4, 2 of 3 members serving\n"
     )
+
+
+def test_each_fault_is_shown_with_the_command_that_undoes_it(cluster: LocalCluster) -> None:
+    cluster.directory.mkdir()
+    write_faults(cluster.faults_file, Faults({("m1", "m2")}, {}))
+    view = view_of(cluster, page("m1"), "paused", "dead")
+    commands = [typed(cluster.directory, *each) for each in (["heal"], ["start", "m3"], ["resume", "m2"])]
+    assert [line.partition(": ")[2] for line in view.advice] == commands
+    assert all(each in table.as_text(view) and each in rendered(view, 500) for each in commands)
+
+
+def test_a_removed_member_is_not_to_be_started(cluster: LocalCluster) -> None:
+    leader = page("m1", "leader")
+    del leader["peers"][1]
+    assert view_of(cluster, leader, "starting", "dead").advice == ()
 
 
 def test_as_json(failover: View, cluster: LocalCluster) -> None:
