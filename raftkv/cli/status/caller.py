@@ -36,6 +36,12 @@ def start_command(session: Session) -> str:
     return Commands(supervisor, Caller()).control("start") if supervisor.kind == COMPOSE else ""
 
 
+def resume_command(session: Session) -> str:
+    """The command that resumes the paused members of ./raftkv.cluster that the endpoints name. Empty if none is."""
+    paused = [each.name for each in _default_members(session) if each.process.state is State.PAUSED]
+    return typed(DEFAULT_DIR, "resume", *paused) if paused else ""
+
+
 def _own_supervisor() -> Supervisor:
     return Supervisor.parse(without_comment(os.environ.get(SUPERVISOR_VARIABLE, "")))
 

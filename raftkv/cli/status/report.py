@@ -40,13 +40,14 @@ _NO_BREAK: Final = "\N{NO-BREAK SPACE}"
 def as_text(view: ClusterView, found: Sequence[Finding]) -> str:
     """Everything but the table."""
     lines = [*_wrapped(verdict(view, found))]
-    first = next((each for each in found if each.command), None)
-    if first is not None:
-        lines += ["", f"Next{_where(first)}: {first.command}"]
-    for each in found:
+    steps = [f"{_where(each)}: {each.command}" if each.command else "" for each in found]
+    first = next(filter(None, steps), "")
+    if first:
+        lines += ["", f"Next{first}"]
+    for at, (each, step) in enumerate(zip(found, steps, strict=True)):
         lines += ["", *_wrapped(each.text, "- ")]
         lines += _wrapped(each.remedy, "  ") if each.remedy else []
-        lines += [f"  Then{_where(each)}: {each.command}"] if each.command and each is not first else []
+        lines += [f"  Then{step}"] if step and step not in (first, *steps[:at]) else []
     return "\n".join(map(visible_line, lines))
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.framework.connection import endpoints_of_member
 from raftkv.cli.framework.failures import CommandError
-from raftkv.cli.status.caller import caller_of, start_command
+from raftkv.cli.status.caller import caller_of, resume_command, start_command
 from raftkv.client._endpoints import load_tls, parse_endpoints
 from raftkv.observability.health.collector import collect
 from raftkv.observability.health.view import Outage
@@ -67,7 +67,9 @@ def _no_response(session: Session, unreachable: Sequence[Unreachable]) -> Comman
         )
     reasons = "; ".join(each.text for each in unreachable)
     hint = remedy(reasons)
-    if {each.outage for each in unreachable} & {Outage.REFUSED, Outage.STARTING} == {Outage.REFUSED}:
+    if resume := resume_command(session):
+        hint = f"Resume the paused members with `{resume}`, or set --endpoints"
+    elif {each.outage for each in unreachable} & {Outage.REFUSED, Outage.STARTING} == {Outage.REFUSED}:
         command = start_command(session)
         start = f" with `{command}`" if command else " (a new one with `raftkv serve`)"
         hint = f"No member is listening there. Start the members{start}, or set --endpoints"

@@ -82,24 +82,24 @@ class Commands:
         return shlex.join((caller.program, *words, *caller.flags))
 
     def control(self, action: str, *members: str) -> str:
-        """`action`: start, stop or restart."""
+        """`action`: a verb of the supervisor, such as start or stop."""
         if self.kind == COMPOSE:
             return self._compose(action, *members)
         if self.kind == LOCAL:
             return self._cluster(action, *members)
         return f"systemctl {action} {self._name}" if self.kind == SYSTEMD else ""
 
+    def check(self) -> str:
+        """Asks the supervisor whether the members run. On one machine, it also says how to undo each fault."""
+        if self.kind == COMPOSE:
+            return self._script("faults")
+        return self._cluster("status") if self.kind == LOCAL else self.control("status")
+
     def heal(self) -> str:
         """Restores the links that were cut or delayed on purpose."""
         if self.kind == COMPOSE:
-            project = "" if self._name in _COMPOSE_PROJECTS else f"COMPOSE_PROJECT_NAME={self._name} "
-            return f"{project}deploy/cluster.sh heal"
+            return self._script("heal")
         return self._cluster("heal") if self.kind == LOCAL else ""
-
-    def resume(self, member: str) -> str:
-        if self.kind == COMPOSE:
-            return self._compose("unpause", member)
-        return self._cluster("resume", member) if self.kind == LOCAL else ""
 
     def disk_usage(self, member: str) -> str:
         return self._compose("exec", member, "df", "-h") if self.kind == COMPOSE else "df -h"
@@ -144,6 +144,10 @@ class Commands:
         """With the project's name, Compose finds existing containers from any directory, without its files."""
         return shlex.join(("docker", "compose", "-p", self._name, *words))
 
+    def _script(self, subcommand: str) -> str:
+        project = "" if self._name in _COMPOSE_PROJECTS else f"COMPOSE_PROJECT_NAME={self._name} "
+        return f"{project}deploy/cluster.sh {subcommand}"
+
     def _in_new_container(self, *words: str) -> str:
         return self._compose("-f", "FILE", "run", "--rm", "--no-deps", *words)
 
@@ -156,13 +160,14 @@ class Commands:
 
 _PLACEHOLDERS: Final = {
     " -f FILE ": "-f FILE stands for the -f flags that the project was started with.",
-    "--dir=DIR": "DIR is the directory that holds the data.",
-    "--data-dir DIR/": "DIR is the directory of the cluster.",
+    "disk --dir=DIR": "DIR is the directory that holds the data.",
+    "cluster .*--dir=DIR|--data-dir DIR/": "DIR is the directory of the cluster, by default raftkv.cluster.",
     "--data-dir DIR ": "DIR is its data directory.",
     "PEER-CA-FILE": "Use the files from its --peer-* settings.",
 }
+"""Regular expression -> explanation."""
 
 
 def legend(command: str) -> str:
     """Explains the placeholders in a command."""
-    return " ".join(text for placeholder, text in _PLACEHOLDERS.items() if placeholder in command)
+    return " ".join(text for pattern, text in _PLACEHOLDERS.items() if re.search(pattern, command))

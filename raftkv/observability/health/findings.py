@@ -1,5 +1,6 @@
 """Lists the problems of a cluster, worst first, each with its remedy.
 
+A command changes something only if the cause is known. Otherwise it finds the cause.
 The thresholds are those of the alerts in deploy/prometheus/raftkv.rules.yaml.
 """
 
@@ -148,8 +149,8 @@ def _no_quorum(view: ClusterView, commands: Commands) -> Iterator[Finding]:
         if any(_fails_with_tls(each) for each in lost):
             yield Finding(Level.DOWN, text, _RENEW, "", down)
             return
-        stopped = [each for each in lost if each.info.name]
-        if not stopped:  # `member add` has raised the quorum
+        absent = [each for each in lost if each.info.name]
+        if not absent:  # `member add` has raised the quorum
             remedy = f"Start {down} with the settings that `raftkv member add` printed."
             if len(up) == 1:  # no other voter has data
                 remedy += (
@@ -158,30 +159,28 @@ def _no_quorum(view: ClusterView, commands: Commands) -> Iterator[Finding]:
                 )
             yield Finding(Level.DOWN, text, remedy, "", down)
             return
-        names = " or ".join(each.name for each in stopped)
+        names = " or ".join(each.name for each in absent)
         missing = view.quorum - len(up)
-        which = f"{names} again, with its"
-        if missing > 1:
-            which = f"at least {missing} of {', '.join(each.name for each in lost)} again, with their"
-        remedy = f"Start {which} data."
-        if all(is_stopped(view, each) for each in stopped):
-            remedy += f" Only if that is impossible: {MANUAL}/recovery.md, 'When the majority is gone'."
-        else:
-            remedy += " If a member is running already, repair the network to it."
-        yield Finding(Level.DOWN, text, remedy, _start(stopped, commands), names, is_there=True)
+        which, their = (f"at least {missing} of {_names(lost)}", "their") if missing > 1 else (names, "its")
+        if all(_needs_start(view, each) for each in absent):
+            remedy = (
+                f"Start {which} again, with {their} data. Only if that is impossible: {MANUAL}/recovery.md, "
+                "'When the majority is gone'."
+            )
+            command = commands.control("start", *(each.name for each in absent))
+            yield Finding(Level.DOWN, text, remedy, command, names, is_there=True)
+        else:  # each has a finding of its own, with the remedy that fits it
+            yield Finding(Level.DOWN, text, f"Bring back {which}, with {their} data.", "", names)
     elif not leader_has_quorum(view):
         first = next((each for each in up if each.report is not None), up[0])
-        yield Finding(
-            Level.DOWN,
-            "The leader cannot reach a majority."
-            if view.leader_id
-            else "There is no leader, although enough members are up.",
-            f"{_heal(commands)}If this lasts longer than a few seconds, the members cannot reach each other: test the "
-            "network from each of them.",
-            _test_network(view, first, commands),
-            first.name,
-            is_there=True,
+        text = "There is no leader, although enough members are up."
+        if view.leader_id:
+            text = "The leader cannot reach a majority."
+        remedy = (
+            "If this lasts longer than a few seconds, the members cannot reach each other: test the network from each "
+            "of them."
         )
+        yield _network_fault(view, first, text, remedy, commands)._replace(level=Level.DOWN)
 
 
 def _minority(view: ClusterView, commands: Commands) -> Finding:
@@ -193,17 +192,18 @@ def _minority(view: ClusterView, commands: Commands) -> Finding:
     )
     if any(map(_fails_with_tls, silent)):
         return Finding(Level.DOWN, text, _RENEW, "", _names(silent))
-    start = commands.control("start", *(each.name for each in silent))
+    warning = (
+        "Do not restore or recreate the cluster while they may be running: that would split it. "
+        f"See {MANUAL}/health.md, 'Links and partitions'."
+    )
+    if not commands.is_remote:
+        return Finding(Level.DOWN, text, f"{_ask_supervisor(silent)} {warning}", commands.check(), _names(silent))
     remedy = (
         "Check them directly, in their consoles or with `raftkv status`. If they are running, repair the network. If "
-        f"not, start them with their data{_in_parentheses(start)}. Do not restore or recreate the cluster while they "
-        f"may be running: that would split it. See {MANUAL}/health.md, 'Links and partitions'."
+        f"not, start them with their data{_in_parentheses(commands.control('start'))}. {warning}"
     )
-    if not commands.is_remote and not view.is_from_member:  # on one machine, no network hides them from a client
-        return Finding(Level.DOWN, text, remedy, _start(silent, commands), _names(silent))
     here = next((each for each in view.members if each.report is not None), silent[0])
-    command = _test_network(view, here, commands)
-    return Finding(Level.DOWN, text, _heal(commands) + remedy, command, here.name, is_there=True)
+    return _network_fault(view, here, text, remedy, commands)._replace(level=Level.DOWN)
 
 
 def _broken_links(view: ClusterView, commands: Commands) -> Iterator[Finding]:
@@ -217,50 +217,55 @@ def _broken_links(view: ClusterView, commands: Commands) -> Iterator[Finding]:
         cuts = "; ".join(f"{source.name} cannot reach {_names(targets)}" for source, targets in unreached if targets)
         text = f"Links between running members are down: {cuts}."
     source = max((each.source for each in broken), key=lambda member: sum(each.source is member for each in broken))
-    remedy = _heal(commands) + (
+    remedy = (
         "Check firewalls, proxies, DNS, the MTU and peer certificates; the members' logs give the reason. They "
         "reconnect by themselves. Until then, stopping a member may stop all writes."
     )
-    yield Finding(Level.ATTENTION, text, remedy, _test_network(view, source, commands), source.name, is_there=True)
+    yield _network_fault(view, source, text, remedy, commands)
 
 
 def _faulty_links(view: ClusterView, commands: Commands) -> Iterator[Finding]:
     if faulty := [each for each in links(view) if each.fault]:
         listed = "; ".join(f"{each.source.name} to {each.target.name} is {each.fault}" for each in faulty)
-        remedy = _heal(commands) + (
+        remedy = (
             "An unstable link keeps reconnecting: check proxies, firewalls, the MTU, and whether a member keeps "
             "restarting. A congested one needs more bandwidth, unless a member is just catching up."
         )
-        source = faulty[0].source
-        command = _test_network(view, source, commands)
         text = f"Writes may time out on some links: {listed}."
-        yield Finding(Level.ATTENTION, text, remedy, command, source.name, is_there=True)
+        yield _network_fault(view, faulty[0].source, text, remedy, commands)
+
+
+def _network_fault(view: ClusterView, source: MemberView, text: str, remedy: str, commands: Commands) -> Finding:
+    """A finding about the links of `source`. `remedy` is for a network between machines.
+
+    On one machine the fault is usually injected, and may affect only the members' own connections, so that a network
+    test misses it.
+    """
+    if not commands.is_remote:
+        remedy = (
+            f"If links were cut or delayed on purpose, `{commands.heal()}` restores them. Otherwise check the members' "
+            "logs, and the load on the machine."
+        )
+        return Finding(Level.ATTENTION, text, remedy, commands.check(), source.name)
+    urls = (url for each in view.members if each is not source for url in each.info.peerURLs)
+    return Finding(
+        Level.ATTENTION, text, remedy, commands.doctor_network(source.name, urls), source.name, is_there=True
+    )
 
 
 def _names(members: Sequence[MemberView]) -> str:
     return ", ".join(each.name for each in members)
 
 
-def _start(members: Sequence[MemberView], commands: Commands) -> str:
-    """A process that is paused or hangs counts as running, so `start` would do nothing."""
-    may_hang = any(_timed_out(each) for each in members)
-    return commands.control("restart" if may_hang else "start", *(each.name for each in members))
+def _needs_start(view: ClusterView, member: MemberView) -> bool:
+    """Whether its process is known not to run."""
+    return is_stopped(view, member) and not member.outage & (Outage.REPAIRING | Outage.STARTING)
 
 
-def _heal(commands: Commands) -> str:
-    """The first sentence of a remedy for the network. In a development cluster, the fault is usually injected."""
-    heal = commands.heal()
-    return f"If links were cut or delayed on purpose, `{heal}` restores them. " if heal else ""
-
-
-def _to_resume(name: str, commands: Commands) -> str:
-    resume = commands.resume(name)
-    return f" (`{resume}` resumes it)" if resume else ""
-
-
-def _test_network(view: ClusterView, source: MemberView, commands: Commands) -> str:
-    urls = (url for each in view.members if each is not source for url in each.info.peerURLs)
-    return commands.doctor_network(source.name, urls)
+def _ask_supervisor(members: Sequence[MemberView]) -> str:
+    """The remedy that goes with `Commands.check` on one machine."""
+    stopped = "" if all(map(is_up, members)) else "stopped, "
+    return f"Find out whether {'it is' if len(members) == 1 else 'they are'} {stopped}paused or cut off."
 
 
 def _can_change_members(view: ClusterView) -> bool:
@@ -403,14 +408,9 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
             name,
         )
     if not status.leader and view.leader_id:
-        yield Finding(
-            attention,
-            f"{name} has no leader, but other members do. It is partitioned from the leader.",
-            f"{_heal(commands)}Test the network from {name}. Its logs show why it cannot reach a peer.",
-            _test_network(view, member, commands),
-            name,
-            is_there=True,
-        )
+        text = f"{name} has no leader, but other members do. It is partitioned from the leader."
+        remedy = f"Test the network from {name}. Its logs show why it cannot reach a peer."
+        yield _network_fault(view, member, text, remedy, commands)
     behind = entries_behind(view, member)
     if behind is not None and behind > MAX_ENTRIES_BEHIND:
         yield Finding(
@@ -449,10 +449,6 @@ def _fails_with_tls(member: MemberView) -> bool:
     return Outage.TLS in member.outage
 
 
-def _timed_out(member: MemberView) -> bool:
-    return Outage.TIMED_OUT in member.outage
-
-
 def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> Finding:
     if Outage.OLDER_RELEASE in member.outage:
         return Finding(
@@ -462,7 +458,7 @@ def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> F
             "",
             member.name,
         )
-    name, hosts = member.name, {_host(url) for url in member.info.peerURLs}
+    name = member.name
     if Outage.REPAIRING in member.outage:
         return Finding(
             Level.ATTENTION,
@@ -484,27 +480,39 @@ def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> F
             "",
             name,
         )
+    return _silent(view, member, commands)
+
+
+def _silent(view: ClusterView, member: MemberView, commands: Commands) -> Finding:
+    """A member that has given no reason for not responding."""
+    name, error = member.name, member.error or "it advertises no address"
+    is_down = _needs_start(view, member)
     if member.is_connected:
-        return Finding(
-            Level.ATTENTION,
-            f"{name} is connected to its peers, but unreachable from here: {member.error}.",
-            f"It may be paused{_to_resume(name, commands)} or still starting. If not, check the firewall, and that it "
-            "advertises an address that clients can reach.",
-            "",
-            name,
-        )
-    error, is_down = member.error or "it advertises no address", is_stopped(view, member)
-    if not is_down and may_have_quorum_elsewhere(view):
+        text = f"{name} is connected to its peers, but unreachable from here: {error}."
+    elif not is_down and may_have_quorum_elsewhere(view):  # `_minority` has the remedy
         return Finding(Level.ATTENTION, f"{name} is unreachable from here: {error}.", "", "", name)
-    where = f" on {', '.join(sorted(hosts))}" if commands.is_remote else ""
-    start = "Start" if is_down else "If it is running, repair the network to it. Otherwise start"
-    remedy = f"{start} it{where}, and it will catch up."
-    if not is_down and view.is_from_member:  # injected faults never affect clients
-        remedy = _heal(commands) + remedy
-    if _can_change_members(view):
-        remedy += f" If its data is lost: `{_replace(member, commands)}`"
-    text = f"{name} is {'down' if is_down else 'down or partitioned'}: {error}."
-    return Finding(Level.ATTENTION, text, remedy, _start([member], commands), name, is_there=True)
+    else:
+        text = f"{name} is {'down' if is_down else 'down or partitioned'}: {error}."
+
+    where = f" on {', '.join(sorted({_host(url) for url in member.info.peerURLs}))}" if commands.is_remote else ""
+    start = commands.control("start", name)
+    if_lost = f" If its data is lost: `{_replace(member, commands)}`" if _can_change_members(view) else ""
+    if is_down:
+        remedy, command = f"Start it{where}, and it will catch up.{if_lost}", start
+    elif not commands.is_remote:
+        remedy, command = _ask_supervisor([member]), commands.check()
+    elif member.is_connected:
+        path = "that it advertises an address that clients can reach"
+        if view.is_from_member:
+            path = "the link to it from this member"
+        remedy, command = f"It may be paused or still starting. If not, check the firewall, and {path}.", ""
+    else:
+        remedy = (
+            f"If it is running, repair the network to it, or restart it if it hangs. Otherwise start it{where}"
+            f"{_in_parentheses(start)}, and it will catch up.{if_lost}"
+        )
+        command = commands.check()
+    return Finding(Level.ATTENTION, text, remedy, command, name, is_there=True)
 
 
 def _host(url: str) -> str:
@@ -541,14 +549,9 @@ def _slow(view: ClusterView, member: MemberView, commands: Commands) -> Iterator
             is_there=True,
         )
     if trip_s is not None and trip_s >= SLOW_ROUND_TRIP_S:
-        yield Finding(
-            Level.ATTENTION,
-            f"A round trip from {member.name} to a peer takes {trip_s * 1000:.0f} ms.",
-            f"{_heal(commands)}Move the members closer together, or use longer timeouts. Measure from its machine.",
-            _test_network(view, member, commands),
-            member.name,
-            is_there=True,
-        )
+        text = f"A round trip from {member.name} to a peer takes {trip_s * 1000:.0f} ms."
+        remedy = "Move the members closer together, or use longer timeouts. Measure from its machine."
+        yield _network_fault(view, member, text, remedy, commands)
 
 
 def _full_prefixes(view: ClusterView, commands: Commands) -> Iterator[Finding]:

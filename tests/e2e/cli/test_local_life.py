@@ -43,6 +43,12 @@ class Shell:
         assert done.returncode == code, done.stderr + self.logs()
         return done.stdout + done.stderr
 
+    def run_line(self, line: str) -> subprocess.CompletedProcess[str]:
+        """Runs a command as it was suggested."""
+        environment = clean_environment() | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+        options = {"capture_output": True, "text": True, "timeout": 90, "cwd": self.directory, "env": environment}
+        return subprocess.run(shlex.split(line), check=False, **options)
+
     def status(self) -> dict[str, Any]:
         whole: dict[str, Any] = json.loads(self.cluster("status", "-o", "json"))
         return whole
@@ -139,12 +145,7 @@ def test_a_member_without_data_rejoins_or_shows_why_it_cannot(shell: Shell) -> N
 def test_the_suggested_commands_repair_a_local_cluster(shell: Shell) -> None:
     port = free_ports()
     shell.cluster("start", "--base-port", str(port))
-    environment = clean_environment() | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-
-    def run_line(line: str) -> subprocess.CompletedProcess[str]:
-        options = {"capture_output": True, "text": True, "timeout": 90, "cwd": shell.directory, "env": environment}
-        return subprocess.run(shlex.split(line), check=False, **options)
-
+    run_line = shell.run_line
     status = f"raftkv status --endpoints=127.0.0.1:{port} -o json"
     shell.cluster("kill", "m2", "m3")
     worst = json.loads(run_line(status).stdout)["findings"][0]
@@ -160,6 +161,22 @@ def test_the_suggested_commands_repair_a_local_cluster(shell: Shell) -> None:
     steps = run_line(f"{replace} --wait=0s").stdout.split("\n\n")[2].splitlines()
     assert [run_line(step).returncode for step in steps] == [0, 0, 0]
     assert run_line(replace).stdout.endswith("m3 has caught up and is now a voting member.\n")
+
+
+@pytest.mark.slow
+def test_the_suggested_commands_find_a_partition_and_a_pause(shell: Shell) -> None:
+    port = free_ports()
+    shell.cluster("start", "--base-port", str(port))
+    status = f"raftkv status --endpoints=127.0.0.1:{port} -o json"
+
+    shell.cluster("isolate", "m1")
+    found = wait_until("status sees the partition", lambda: json.loads(shell.run_line(status).stdout)["findings"])
+    diagnosis = shell.run_line(found[0]["command"]).stdout
+    assert "cut: m1-m2, m1-m3\nTo restore the links: raftkv cluster heal\n" in diagnosis
+
+    shell.cluster("pause", "m1")
+    assert "`raftkv cluster resume m1`" in shell.run_line(status).stderr
+    shell.cluster("stop")
 
 
 @pytest.mark.slow

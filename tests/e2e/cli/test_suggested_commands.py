@@ -75,7 +75,7 @@ def check_raftkv(*argv: str) -> None:
 
 
 def check(line: str, supervisor: str | None) -> None:
-    if line == "COMPOSE_PROJECT_NAME=blue deploy/cluster.sh heal" and supervisor == "compose:blue":
+    if re.fullmatch("COMPOSE_PROJECT_NAME=blue deploy/cluster.sh (heal|faults)", line) and supervisor == "compose:blue":
         return
     program, *words = shlex.split(line.removeprefix("RAFTKV_CLUSTER_STATE=existing "))
     if program == "raftkv":
@@ -109,8 +109,9 @@ def test_every_suggested_command_is_valid(supervisor: str | None, scheme: str) -
         lines |= set(Commands(Supervisor.parse(supervisor), caller).rejoin("n3"))
     for line in lines:
         check(line, supervisor)
-    for part in ("replace", "promote", "compact", " du ", "defrag", "disarm", "rebuild", "disk", "network", "df -h"):
+    for part in ("replace", "promote", "compact", " du ", "defrag", "disarm", "rebuild", "disk", "df -h"):
         assert any(part in line for line in lines), part
+    assert any("network" in line for line in lines) == (supervisor not in ("compose:blue", "cluster"))
     assert any(" start " in line for line in lines) == (supervisor is not None)
 
 
@@ -124,8 +125,6 @@ def test_advice_about_links_names_heal_where_faults_can_be_injected(supervisor: 
     isolated = healthy(3, page=page, cannot_reach=[1, 2], leader=0)
     for state in (
         view(*majority, isolated),
-        view(*majority, down(3), is_from_member=True),
-        view(down(1), down(2), isolated, leader=0, is_from_member=True),
         view(healthy(1, page=page | {"peers": [{"mean_rtt_s": 0.2}]})),
     ):
         advice = findings(state, NOW_S, Caller())[0].remedy
