@@ -191,7 +191,8 @@ def test_every_recording_rule_returns_data(prometheus: Prometheus) -> None:
 
 def test_queries_in_the_manual_return_data(prometheus: Prometheus) -> None:
     manual = Path(__file__).parents[3] / "docs" / "operations" / "health.md"
-    queries = re.findall(r"```promql\n(.*?)```", manual.read_text(), re.DOTALL)
+    blocks = re.findall(r"```promql\n(.*?)```", manual.read_text(), re.DOTALL)
+    queries = [query for block in blocks for query in re.split(r"\n(?=\S)", block)]  # continued lines are indented
     assert queries
     check_all(prometheus, {query: query for query in queries})
 
