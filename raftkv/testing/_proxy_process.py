@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import resource
 import sys
 from contextlib import suppress
 from functools import partial
@@ -76,5 +77,7 @@ async def _serve(tls: ProxyTls | None) -> None:
 
 
 if __name__ == "__main__":
+    _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))  # each connection of a program takes four
     settings = json.loads(sys.argv[2])
     asyncio.run(_serve(ProxyTls(**settings) if settings else None))

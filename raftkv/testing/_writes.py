@@ -14,9 +14,10 @@ _WRITE_PATH: Final = (
 )
 """The calls that can change keys. Apart from their prefix and case, the paths of gRPC and the gateway are alike."""
 _HTTP2_WRITE: Final = re.compile(_WRITE_PATH, re.IGNORECASE)
-_HTTP1_WRITE: Final = re.compile(rb"POST " + _WRITE_PATH, re.IGNORECASE)
-_HTTP1_LOOKBACK_BYTES: Final = 64
-"""Enough for a request line that arrives in two parts."""
+_HTTP1_WRITE: Final = re.compile(rb"(?:POST|GET) \S*" + _WRITE_PATH + rb".*?\r\n\r\n.", re.IGNORECASE | re.DOTALL)
+"""Up to the first byte of the body or WebSocket message. Until then the client may wait for status 100 or 101."""
+_HTTP1_LOOKBACK_BYTES: Final = 16 * 1024
+"""Enough for the headers of a request that arrives in parts."""
 _MAX_HEADER_BYTES: Final = 1 << 20
 
 
@@ -71,4 +72,4 @@ class WriteDetector:
 
 
 def _is_write(headers: list[Header]) -> bool:
-    return any(name == b":path" and _HTTP2_WRITE.match(value) for name, value, _ in headers)
+    return any(name == b":path" and _HTTP2_WRITE.search(value) for name, value, _ in headers)

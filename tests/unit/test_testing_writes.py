@@ -17,6 +17,8 @@ PATHS = {
     "/v3beta/kv/txn": True,
     "/v3/kv/lease/revoke": True,
     "/v3/lock/lock": True,
+    "//v3/kv/put": True,
+    "http://127.0.0.1:2379/v3/kv/put": True,
     "/etcdserverpb.KV/Range": False,
     "/etcdserverpb.Auth/Authenticate": False,
     "/etcdserverpb.Lease/LeaseGrant": False,
@@ -51,3 +53,10 @@ def test_an_http2_write_is_complete_with_its_last_frame(path, is_write, size):
 def test_each_http1_write_counts_once(path, is_write):
     request = f"POST {path} HTTP/1.1\r\nContent-Length: 2\r\n\r\n{{}}".encode()
     assert len(detections(request * 2, 1)) == 2 * is_write
+
+
+@pytest.mark.parametrize(("method", "header"), [("POST", "Expect: 100-continue"), ("GET", "Upgrade: websocket")])
+def test_a_write_that_waits_for_an_interim_response_gets_it(method, header):
+    detector = WriteDetector()
+    assert not detector.completes_write(f"{method} /v3/kv/put HTTP/1.1\r\n{header}\r\n\r\n".encode())
+    assert detector.completes_write(b"{}")

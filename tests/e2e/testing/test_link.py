@@ -2,12 +2,14 @@
 
 import http.client
 import json
+import os
+import resource
 import ssl
 import subprocess
 import time
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 
 import grpc
 import pytest
@@ -165,6 +167,21 @@ def test_a_held_write_is_delivered_by_heal_but_not_by_reset(server, direct, ends
             wait_until("the write arrives", lambda: client.get("k"))
         else:
             stays_true("nothing is written", lambda: client.range(prefix="").revision == revision, 0.3)
+
+
+def test_a_link_is_not_bound_by_the_soft_limit_of_files():
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with Server() as server, ExitStack() as connections:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (len(os.listdir("/proc/self/fd")) + 64, limits[1]))
+        try:
+            count = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+            link = server.link()
+        finally:
+            resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+        for _ in range(count):
+            connection = connections.enter_context(closing(http.client.HTTPConnection(link.endpoints[0], timeout=30)))
+            connection.request("GET", "/version")
+            assert connection.getresponse().status == 200
 
 
 def test_a_link_outlasts_a_restart(server):
