@@ -1,7 +1,8 @@
 # Three members, every link between them through Toxiproxy:
-#   docker compose -f deploy/compose.yaml up
+#   docker compose up
 # The same with Prometheus and Grafana:
-#   docker compose -f deploy/compose.yaml --profile monitoring up
+#   docker compose --profile monitoring up
+# The compose.yaml at the top of the checkout includes this file, so `-f deploy/compose.yaml` is the same cluster.
 # deploy/cluster.sh runs these commands, and cuts and delays the links.
 # Clients: 127.0.0.1:2379, :22379 and :32379. Toxiproxy's API :8474, Prometheus :9090, Grafana :3000. All on this machine
 # only; change them with RAFTKV_PORT_1 and the other variables below. See also docs/operations/containers.md.
@@ -162,6 +163,10 @@ services:
       GF_SECURITY_ADMIN_PASSWORD: ${RAFTKV_GRAFANA_PASSWORD:-admin}
       GF_ANALYTICS_REPORTING_ENABLED: "false"
       GF_ANALYTICS_CHECK_FOR_UPDATES: "false"
+      # Docker passes the user's proxy to every container. Grafana would send its queries to Prometheus there, and wget,
+      # which ignores no_proxy, the health check.
+      HTTP_PROXY: ""
+      http_proxy: ""
     volumes:
       - ./grafana/provisioning:/etc/grafana/provisioning:ro
       - ./grafana/dashboards:/etc/grafana/dashboards:ro

@@ -145,16 +145,19 @@ def compose_command() -> list[str] | None:
     return ["docker", "compose"] if found.returncode == 0 else None
 
 
-def as_compose_reads(command: list[str], name: str) -> Tree:
-    """The output of `docker compose config`. Raises CalledProcessError if it rejects the files."""
-    files = [word for file in PROJECTS[name] for word in ("-f", str(DEPLOY / file))]
+def as_compose_reads(
+    command: list[str], files: Iterable[str], top: Path = DEPLOY.parent, given: Mapping[str, str] = MappingProxyType({})
+) -> Tree:
+    """The output of `docker compose config` at the top of a checkout. Raises CalledProcessError if it fails."""
+    flags = [word for file in files for word in ("-f", f"deploy/{file}")]
     clean = {key: value for key, value in os.environ.items() if not key.startswith(("RAFTKV_", "COMPOSE_"))}
     done = subprocess.run(
-        [*command, *files, "--profile", "*", "config", "--format", "json"],
+        [*command, *flags, "--profile", "*", "config", "--format", "json"],
         capture_output=True,
         text=True,
         check=True,
-        env=clean,
+        cwd=top,
+        env={**clean, **given},
     )
     parsed: Tree = json.loads(done.stdout)
     return parsed

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import json
 import re
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -224,12 +225,34 @@ def test_grafana_finds_what_is_provisioned() -> None:
         assert list((DEPLOY / mounts[provider["options"]["path"]]).glob("*.json"))
 
 
+def test_grafana_gets_no_http_proxy(tree: Tree) -> None:
+    """Members keep the user's proxy for S3. Nothing else in a container uses one for its calls inside the cluster."""
+    environment = tree["services"]["grafana"]["environment"]
+    assert environment["HTTP_PROXY"] == environment["http_proxy"] == ""
+
+
+@pytest.mark.docker
+@pytest.mark.parametrize("given", [{}, {"COMPOSE_PROJECT_NAME": "blue", "RAFTKV_PORT_2": "4002"}])
+def test_the_top_of_a_checkout_has_the_same_project(tmp_path: Path, given: dict[str, str]) -> None:
+    command = compose_command()
+    if command is None:
+        pytest.skip("`docker compose` is not installed")
+    shutil.copy(DEPLOY.parent / "compose.yaml", tmp_path)
+    shutil.copytree(DEPLOY, tmp_path / "deploy")
+    (tmp_path / "deploy/members.env").write_text("ETCD_ELECTION_TIMEOUT=2000\n")
+    top, below = (as_compose_reads(command, files, tmp_path, given) for files in ((), PROJECTS["three"]))
+    assert top["name"] == given.get("COMPOSE_PROJECT_NAME", "raftkv")
+    assert top["services"]["node1"]["environment"]["ETCD_ELECTION_TIMEOUT"] == "2000"
+    for part in ("name", "services", "networks", "volumes"):
+        assert top[part] == below[part]
+
+
 @pytest.mark.docker
 def test_compose_reads_the_files_as_these_tests_do(name: str, tree: Tree) -> None:
     command = compose_command()
     if command is None:
         pytest.skip("`docker compose` is not installed")
-    theirs = as_compose_reads(command, name)
+    theirs = as_compose_reads(command, PROJECTS[name])
     assert set(theirs["services"]) == set(tree["services"])
     assert set(theirs["networks"]) == set(tree["networks"])
     assert set(theirs["volumes"]) == set(tree["volumes"])
