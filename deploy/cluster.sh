@@ -33,6 +33,7 @@ set -euo pipefail
 
 # shellcheck disable=SC2016
 NETWORKS='{{range $name, $_ := .NetworkSettings.Networks}}{{println $name}}{{end}}'
+A_RATE=instance:etcd_disk_wal_fsync_duration_seconds:p99_rate5m
 
 usage() { sed -n '2,/^set /s/^# \{0,1\}//p' "$0"; }
 misuse() { fail "$1. See $0 --help" 2; }
@@ -49,6 +50,7 @@ up() {
       *) misuse "up takes 3 or 5, and --build, but not '$word'" ;;
     esac
   done
+  need_compose
   : "${PROJECT:=raftkv${size#3}}"
   check_project
   other=$(projects | grep -vx "$PROJECT" | head -1 || true)
@@ -68,9 +70,9 @@ up() {
   COMPOSE_PROFILES='' compose "${FILES[@]}" up -d --wait ||
     fail "the members are not ready. See '$(typed faults)' and '$(typed logs)'. If a port is taken, see Compose in docs/operations/troubleshooting.md"
   if [[ ${COMPOSE_PROFILES-monitoring} == *monitoring* ]]; then
-    urls=$(monitor prometheus 9090 && monitor grafana 3000)
-    # Rates miss whatever happens before the first scrape.
-    [ -z "$(container prometheus)" ] || (query 'sum(up{job="etcd"}) >= '"$size") >/dev/null 2>&1 ||
+    urls=$(monitor prometheus 9090 RAFTKV_PROMETHEUS_PORT && monitor grafana 3000 RAFTKV_GRAFANA_PORT)
+    # Rates miss whatever happens before the first scrape, and leave out a member until its second.
+    [ -z "$(container prometheus)" ] || (query "sum(up{job='etcd'} and on (instance) $A_RATE) >= $size") >/dev/null 2>&1 ||
       echo "cluster: Prometheus does not reach all members yet. See: $(typed query up)" >&2
   fi
   for word in $(members); do endpoints+=,$(address "$word" 2379); done
@@ -78,8 +80,9 @@ up() {
   printf 'toxiproxy   http://%s\n%s\n' "$(address toxiproxy 8474)" "$urls"
 }
 
-monitor() { # SERVICE PORT. The cluster is useful without it, so an image that cannot be pulled is no failure.
-  local image
+# The cluster is useful without the monitoring, so neither an image that cannot be pulled nor a taken port is a failure.
+monitor() { # SERVICE PORT VARIABLE
+  local image note='' start=(compose "${FILES[@]}" --profile monitoring up -d --no-deps)
   image=$(sed -n "s/^ *image: \(.*$1:.*\)/\1/p" "$DEPLOY/compose.yaml")
   if has_foreign_monitoring; then
     printf '%-11s not started: another application in the project %s has its own\n' "$1" "$PROJECT"
@@ -89,9 +92,13 @@ monitor() { # SERVICE PORT. The cluster is useful without it, so an image that c
     printf '%-11s not started: its image cannot be pulled\n' "$1"
     return
   fi
-  compose "${FILES[@]}" --profile monitoring up -d --wait --no-deps "$1" >&2 ||
-    fail "the members are running, but $1 is not. Logs: $(typed logs "$1")"
-  printf '%-11s http://%s\n' "$1" "$(address "$1" "$2")"
+  # With port 0 Docker picks a free one. If the port was not the cause, the second attempt shows the error.
+  if ! "${start[@]}" "$1" >/dev/null 2>&1; then
+    note=" (port ${!3:-$2} is taken; $3 chooses another)"
+    export "$3=0"
+  fi
+  "${start[@]}" --wait "$1" >&2 || fail "the members are running, but $1 is not. Logs: $(typed logs "$1")"
+  printf '%-11s http://%s%s\n' "$1" "$(address "$1" "$2")" "$note"
 }
 
 has_foreign_monitoring() { # ours is always on the network of the clients
@@ -104,6 +111,7 @@ has_foreign_monitoring() { # ours is always on the network of the clients
 
 down() {
   local foreign profiles=''
+  need_compose
   foreign=$(foreign_parts)
   if [ -z "$foreign" ] && ! has_foreign_monitoring; then compose down "$@"; return; fi
   # Another application shares the project. Given our files, Compose removes only what they define.
@@ -156,6 +164,7 @@ report_faults() { # on stderr, so that `status -o json` stays JSON
 
 logs() {
   local word words=()
+  need_compose
   for word in "$@"; do
     case $word in
       -* | toxiproxy | prometheus | grafana) ;;
@@ -167,8 +176,8 @@ logs() {
 }
 
 query() { # A rate needs two scrapes, so just after the start or the first write the query is retried.
-  local id result until nan_until=$((SECONDS + 12))
-  id=$(container prometheus)
+  local id result until nan_until=$((SECONDS + 15))
+  id=$(containers -q --filter "label=$LABEL.service=prometheus")
   [ "$id" ] || fail "Prometheus is not running. '$(typed_up)' starts it"
   while true; do
     result=$(docker exec "$id" promtool query instant http://localhost:9090 "$1")

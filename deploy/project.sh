@@ -17,8 +17,23 @@ compose() { ${COMPOSE:-docker compose} -p "$PROJECT" "$@"; }
 typed() { echo "${COMPOSE_PROJECT_NAME:+COMPOSE_PROJECT_NAME=$PROJECT }$DEPLOY/cluster.sh $*"; }
 
 need_docker() {
-  docker version >/dev/null 2>&1 ||
-    fail "no Docker daemon responds (${DOCKER:-docker} version). Start it. On Linux, 'make cluster' needs no Docker"
+  local error code=0 otherwise="On Linux, 'make cluster' needs no Docker"
+  error=$(docker version 2>&1 >/dev/null) || code=$?
+  case $code:$error in
+    0:*) ;;
+    127:*) fail "${DOCKER:-docker} is not installed. See https://docs.docker.com/get-docker/. $otherwise" ;;
+    *[Pp]"ermission denied"*)
+      echo "$error" >&2
+      fail "you may not use Docker's socket. Run 'sudo usermod -aG docker \$USER' and log in again, or use sudo" ;;
+    *)
+      [ -z "$error" ] || echo "$error" >&2
+      fail "no Docker daemon responds (${DOCKER:-docker} version). Start it. $otherwise" ;;
+  esac
+}
+
+need_compose() {
+  ${COMPOSE:-docker compose} version >/dev/null 2>&1 ||
+    fail "Docker Compose is missing ('${COMPOSE:-${DOCKER:-docker} compose} version' fails). Install the plugin, 2.24.4 or newer: https://docs.docker.com/compose/install/"
 }
 
 containers() { docker ps --filter "label=$LABEL.project=$PROJECT" --filter "label=$LABEL.oneoff=False" "$@"; }
@@ -59,13 +74,19 @@ is_cluster() {
   local settings
   settings=$(inspect_members '{{.Config.Env}}') || return 1
   if [ "$settings" ]; then grep -F //node1.peer.internal: <<<"$settings" >/dev/null; return; fi
-  # Under one of our own names, whatever a failed `up` or a removal by hand has left.
-  if [[ $PROJECT =~ ^$DEFAULT_NAMES$ ]] && [ -z "$(foreign_parts)" ]; then return 0; fi
+  # What a failed `up`, a removal by hand or a `down` without the profile has left.
+  if { [[ $PROJECT =~ ^$DEFAULT_NAMES$ ]] || has_our_prometheus; } && [ -z "$(foreign_parts)" ]; then return 0; fi
   has_volume data1 || return 1
   docker image inspect raftkv:local >/dev/null 2>&1 || build_image
   # shellcheck disable=SC2016
   docker run --rm --pull never --network none -v "${PROJECT}_data1:/data:ro" --entrypoint sh raftkv:local \
     -c '[ -O /data ] && { [ -d /data/member ] || ! ls /data | grep -qvE "^(before-|restored)"; }'
+}
+
+has_our_prometheus() {
+  local id
+  id=$(container prometheus)
+  [ "$id" ] && docker inspect -f '{{.Mounts}}' "$id" | grep -F deploy/prometheus/targets/members. >/dev/null
 }
 
 # The containers and volumes that none of our files defines.

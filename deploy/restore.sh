@@ -76,6 +76,7 @@ rm -r restored'
 
 [ -r "$BACKUP" ] || fail "$BACKUP cannot be read"
 need_docker
+need_compose
 choose_project "$@"
 MEMBERS=$(compose "${FILES[@]}" config --services | grep -E '^node[0-9]+$' | sort) || fail "the files define no members"
 case $(grep -c . <<<"$MEMBERS"):$(data_size) in

@@ -61,7 +61,7 @@ for file in ${SMOKE_FILES:-}; do FILES+=(-f "$file"); done
 compose() { ${COMPOSE:-docker compose} -p $PROJECT "${FILES[@]}" "$@"; }
 docker() { env ${DOCKER:-docker} "$@"; }
 
-docker info >/dev/null 2>&1 || cannot "no Docker daemon responds (docker info)"
+ERROR=$(docker info 2>&1 >/dev/null) || cannot "no Docker daemon responds (docker info)${ERROR:+: $ERROR}"
 command -v curl >/dev/null || cannot "curl is missing"
 compose config -q || cannot "Compose is missing, or rejects the files"
 SERVICES=" $(compose config --services | tr '\n' ' ') "

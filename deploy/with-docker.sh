@@ -32,7 +32,7 @@ download() {
       docker.io mmdebstrap dpkg-dev iptables iproute2 prometheus >/dev/null
   fi
   if [ ! -e config/cli-plugins/docker-compose ]; then
-    # Debian 12 has only Compose 1, and Compose 5 needs a newer daemon than Debian's.
+    # Debian 12 has only Compose 1, and Compose 5 uses BuildKit only through a plugin that Debian lacks.
     micromamba create -qy -p "$CACHE/compose" -c conda-forge --no-deps 'docker-compose>=2.24.4,<3' >/dev/null
     install -D "$(find compose -type f -name docker-compose | head -1)" config/cli-plugins/docker-compose
   fi

@@ -24,8 +24,10 @@ for word; do
 done
 [ "$all" ] || state='running|paused'
 rows() { awk -v p="$project" -v s="$service" -v t="$state" '$1 ~ p && $2 ~ s && $3 ~ t { print '"$1"' }' containers; }
+publish() { ! grep -x "$2" taken && echo "$2" | sed 's/^0$/49152/' >"$1.port"; }
 case $* in
-  ps*-aq*) rows '$1 "/" $2' ;;
+  'compose version') ;;
+  ps*' -q'* | ps*-aq*) rows '$1 "/" $2' ;;
   ps*'project"}}') rows '$1' ;;
   ps*.ID*) rows '$2, $1 "/" $2' ;;
   ps*) rows '$2' ;;
@@ -33,11 +35,17 @@ case $* in
   inspect*Env*' shop/'*) echo '[A=b]' ;;
   inspect*Env*) echo '[ETCD_INITIAL_CLUSTER=node1=http://node1.peer.internal:2381]' ;;
   inspect*PortBindings*) printf '%s\n' 'node1 2379' 'node2 22379' 'node3 32379' ;;
-  inspect*Networks*/grafana) echo default ;;
+  inspect*Networks*blue/grafana) echo default ;;
   inspect*Networks*) printf '%s\n' "${word%/*}_clients" "${word%/*}_links1" ;;
   run*shop_data1*) exit 1 ;;
   run*--help) echo toxiproxy ;;
   run*faults*) echo 'cut: node1-node2' ;;
+  inspect*Mounts*' blue/'*) echo '[{bind /src/deploy/prometheus/targets/members.3.yaml}]' ;;
+  port*/prometheus*) echo "127.0.0.1:$(cat prometheus.port)" ;;
+  port*/grafana*) echo "127.0.0.1:$(cat grafana.port)" ;;
+  compose*--no-deps*prometheus) publish prometheus "${RAFTKV_PROMETHEUS_PORT:-9090}" ;;
+  compose*--no-deps*grafana) publish grafana "${RAFTKV_GRAFANA_PORT:-3000}" ;;
+  exec*promtool*) echo '{} => 3' ;;
   compose*--print-config) exit 2 ;;
   compose*--services) seq -f node%g "$(case $* in *.5.yaml*) echo 5 ;; *) echo 3 ;; esac)" ;;
   'compose -p blue'*config) echo 'name: blue' ;;
@@ -50,12 +58,12 @@ esac
 class Host:
     def __init__(self, directory):
         self.directory = directory
-        for name in ("containers", "volumes", "changes", "backup.db"):
+        for name in ("containers", "volumes", "changes", "taken", "backup.db"):
             (directory / name).touch()
         (directory / "docker").write_text(DOCKER)
         (directory / "docker").chmod(0o755)
         (directory / "deploy").mkdir()
-        for name in ("cluster.sh", "restore.sh", "project.sh"):
+        for name in ("cluster.sh", "restore.sh", "project.sh", "compose.yaml"):
             (directory / "deploy" / name).symlink_to(DEPLOY / name)
 
     def add(self, name, services="", volumes="", state="running"):
@@ -68,12 +76,12 @@ class Host:
         members = " ".join(f"node{number}" for number in range(1, size + 1))
         self.add(name, "" if is_down else members, members.replace("node", "data"))
 
-    def run(self, line, name="", code=0):
+    def run(self, line, name="", code=0, **variables):
         own = {"DOCKER": "./docker", "COMPOSE": "", "COMPOSE_PROJECT_NAME": name, "COMPOSE_PROFILES": ""}
         done = subprocess.run(
             (os.environ.get("BASH32", "bash"), *f"deploy/{line}".split()),
             cwd=self.directory,
-            env=clean_environment() | own,
+            env=clean_environment() | own | variables,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
@@ -118,6 +126,58 @@ def test_down_in_a_shared_project_is_limited_to_our_files(host, service):
     host.add("blue", service)
     host.run("cluster.sh down -v", "blue")
     assert host.changes == ["compose -p blue -f deploy/compose.yaml down -v"]
+
+
+def test_monitoring_that_compose_down_has_left_can_be_deleted(host):
+    host.add("blue", "prometheus", "prometheus")
+    host.run("cluster.sh down -v", "blue")
+    assert host.changes == ["compose -p blue down -v"]
+
+
+@pytest.mark.parametrize(
+    ("moved", "port", "kept"), [("prometheus", 9090, "grafana     http://127.0.0.1:3000"), ("grafana", 3000, ":9090")]
+)
+def test_monitoring_moves_off_a_taken_port(host, moved, port, kept):
+    host.add_cluster("raftkv")
+    host.add("raftkv", "prometheus grafana")
+    (host.directory / "taken").write_text(f"{port}\n")
+    said = host.run("cluster.sh up", COMPOSE_PROFILES="monitoring")
+    assert f"{moved:11} http://127.0.0.1:49152 (port {port} is taken; RAFTKV_{moved.upper()}_PORT chooses" in said
+    assert f"{kept}\n" in said
+
+
+def test_monitoring_that_fails_on_any_port_is_not_blamed_on_the_port(host):
+    host.add_cluster("raftkv")
+    (host.directory / "taken").write_text("9090\n0\n")
+    said = host.run("cluster.sh up", code=1, COMPOSE_PROFILES="monitoring")
+    assert "the members are running, but prometheus is not" in said
+    assert "is taken" not in said
+
+
+@pytest.mark.parametrize("line", ["cluster.sh up", "cluster.sh status", "restore.sh backup.db"])
+@pytest.mark.parametrize(
+    ("error", "advice"),
+    [
+        ("dial unix /var/run/docker.sock: connect: permission denied", "usermod -aG docker $USER"),
+        ("Cannot connect to the Docker daemon", "Start it"),
+    ],
+)
+def test_an_unusable_daemon_is_reported_with_its_cause(host, line, error, advice):
+    (host.directory / "docker").write_text(f"#!/bin/sh\necho '{error}' >&2\nexit 1\n")
+    cause, remedy = host.run(line, code=1).splitlines()
+    assert cause == error
+    assert advice in remedy
+
+
+def test_missing_docker_is_not_called_a_stopped_daemon(host):
+    assert "./absent is not installed" in host.run("cluster.sh up", code=1, DOCKER="./absent")
+
+
+@pytest.mark.parametrize("line", ["cluster.sh up", "cluster.sh down", "cluster.sh logs", "restore.sh backup.db"])
+def test_missing_compose_is_reported(host, line):
+    host.add_cluster("raftkv")
+    assert "Docker Compose is missing" in host.run(line, code=1, COMPOSE="false")
+    host.run("cluster.sh kill 1", COMPOSE="false")
 
 
 def test_two_stopped_clusters_need_a_choice(host):

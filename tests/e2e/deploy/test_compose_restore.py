@@ -20,7 +20,7 @@ MEMBERS = ("node1", "node2", "node3")
 COMPOSE = """\
 #!/bin/sh
 while [ "$1" = -f ] || [ "$1" = -p ]; do shift 2; done
-echo "$1" >>calls
+[ "$1" = version ] || echo "$1" >>calls
 case $1 in
   config) printf 'name: raftkv\\ntoxiproxy\\nnode2\\nnode1\\nnode3\\n' ;;
   run)
