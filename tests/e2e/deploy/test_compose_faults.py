@@ -1,4 +1,4 @@
-"""deploy/cluster.sh: the README's commands and the other faults, from a checkout that only its owner may read.
+"""The README's first screen and the faults of deploy/cluster.sh: behind a proxy, in a checkout closed to other users.
 
 `make smoke` runs these tests after it has built the image.
 """
@@ -7,27 +7,34 @@ import json
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import urllib.request
+from pathlib import Path
 
 import pytest
 
 from chaos.checkers.verdict import Result
 from raftkv.client import Client, EtcdError
 from tests.e2e.deploy.compose_support import DEPLOY, skip_without_docker
+from tests.support.etcd_tools import distro_program
 from tests.support.processes import clean_environment, free_port
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(1200)]
 PATIENCE_S = 90
+DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 CHAOS = (sys.executable, "-m", "chaos", "--compose", "--seed=1", "--output=json")
 
 
+def first_screen():
+    return (DEPLOY.parent / "README.md").read_text().partition("Every member serves")[0].partition("\n## ")[0]
+
+
 def readme_commands():
-    """Each command of the first block, with the output that is shown for it."""
-    block = (DEPLOY.parent / "README.md").read_text().split("```")[1]
-    steps = [step.splitlines() for step in block.split("\n$ ")[1:]]
+    """Each command of the first screen, with the output that is shown for it."""
+    steps = [step.splitlines() for block in first_screen().split("```")[1::2] for step in block.split("\n$ ")[1:]]
     return [(command.partition("#")[0].strip(), output) for command, *output in steps]
 
 
@@ -36,6 +43,8 @@ class Checkout:
 
     def __init__(self, directory, size):
         self.directory, self.size = directory, size
+        self.compose = "docker compose" if size == 3 else "docker compose -f deploy/compose.5.yaml"
+        self.started = ""
         self.ports = [free_port() for _ in range(size)]
         self.environment = clean_environment() | {
             "RAFTKV_SETTINGS": "none",
@@ -53,6 +62,11 @@ class Checkout:
         assert done.returncode == code, done.stdout
         return done.stdout.strip()
 
+    def members(self):
+        """The ids of their running containers."""
+        listed = self.run('docker ps --filter "name=^$COMPOSE_PROJECT_NAME-node" --quiet')
+        return set(listed.stdout.split())
+
     def client(self, number):
         return Client(f"127.0.0.1:{self.ports[number - 1]}", timeout=2)
 
@@ -69,7 +83,7 @@ class Checkout:
 
     def toxics(self):
         url = f"http://127.0.0.1:{self.environment['RAFTKV_TOXIPROXY_PORT']}/proxies"
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url) as response:
+        with DIRECT.open(url) as response:
             return [toxic for proxy in json.load(response).values() for toxic in proxy["toxics"]]
 
     def keys(self):
@@ -78,43 +92,103 @@ class Checkout:
             return [kv.key for kv in client.with_timeout(PATIENCE_S).range(prefix="")]
 
 
+def behind_a_proxy(directory):
+    """The user's settings for Docker, with a proxy that refuses connections. Docker passes it to all containers."""
+    own = Path(os.environ.get("DOCKER_CONFIG", Path.home() / ".docker"))
+    found = {file.name: file for file in own.glob("*")}
+    settings = json.loads(found.pop("config.json").read_text()) if "config.json" in found else {}
+    for name, file in found.items():
+        (directory / name).symlink_to(file)
+    proxies = dict.fromkeys(("httpProxy", "httpsProxy", "allProxy"), "http://127.0.0.1:9")
+    (directory / "config.json").write_text(json.dumps(settings | {"proxies": {"default": proxies}}))
+    return str(directory)
+
+
 @pytest.fixture(scope="module", params=[3, 5], ids=["three", "five"])
-def checkout(request, tmp_path_factory):
+def fresh_checkout(request, tmp_path_factory):
     skip_without_docker()
     directory = tmp_path_factory.mktemp("checkout")
-    sources = ("deploy", "raftkv", "pyproject.toml", "README.md", "LICENSE")
+    sources = ("compose.yaml", "deploy", "raftkv", "pyproject.toml", "README.md", "LICENSE")
     subprocess.run(("cp", "-r", *sources, directory), cwd=DEPLOY.parent, umask=0o027, check=True)
     if os.getuid() == 0:
         subprocess.run(("chown", "-R", "1000:1000", directory), check=True)
+    # A build needs a proxy that works.
+    subprocess.run("docker image inspect raftkv:local >/dev/null || docker compose build", shell=True, cwd=directory)
     checkout = Checkout(directory, request.param)
+    checkout.environment["DOCKER_CONFIG"] = behind_a_proxy(tmp_path_factory.mktemp("docker"))
     try:
-        done = checkout.run(readme_commands()[0][0] + (" 5" if checkout.size == 5 else ""))
-        assert done.returncode == 0, done.stdout
-        assert ",".join(f"127.0.0.1:{port}" for port in checkout.ports) in done.stdout
         yield checkout
     finally:
         checkout.cluster("down -v -t 1")
 
 
-@pytest.mark.parametrize("etcdctl", ["etcdctl", "deploy/cluster.sh etcdctl"])
-def test_the_readme_works_as_typed(checkout, etcdctl):
-    if etcdctl == "etcdctl" and shutil.which("etcdctl") is None:
-        pytest.skip("needs etcdctl on PATH")
-    for command, shown in readme_commands()[1:]:
-        line = command.replace(":22379", f":{checkout.ports[1]}")
-        if etcdctl == "etcdctl":
-            line = re.sub("^etcdctl (?!--endpoints)", f"etcdctl --endpoints=127.0.0.1:{checkout.ports[0]} ", line)
-        line = re.sub("^etcdctl", etcdctl, line)
+@pytest.fixture
+def checkout(fresh_checkout):
+    """With a running cluster, whose `up` ran while another program had the port of Prometheus."""
+    checkout = fresh_checkout
+    if not checkout.started:
+        checkout.run(f"{checkout.compose} stop prometheus")
+        with socket.create_server(("127.0.0.1", int(checkout.environment["RAFTKV_PROMETHEUS_PORT"]))):
+            checkout.started = checkout.cluster(f"up {checkout.size}")
+    return checkout
 
-        def works(line=line, shown=shown):
-            done = checkout.run(line)
-            print(f"$ {line}\n{done.stdout}")
-            if shown and shown[0].startswith("Error"):
-                return done.returncode != 0 and "Error: " in done.stdout
-            names = [f'"node{number}"' for number in range(1, checkout.size + 1)] if " query " in line else []
-            return done.returncode == 0 and all(text in done.stdout for text in (*shown, *names))
 
-        wait_until(command, works, PATIENCE_S)
+def as_typed(checkout, command, etcdctl):
+    """The README's command for this checkout's ports and size, and for this etcdctl."""
+    if checkout.size == 5:
+        command = command.replace("docker compose", checkout.compose).replace("cluster.sh up", "cluster.sh up 5")
+    command = command.replace(":22379", f":{checkout.ports[1]}")
+    if "cluster.sh" not in etcdctl:
+        command = re.sub("^etcdctl (?!--endpoints)", f"etcdctl --endpoints=127.0.0.1:{checkout.ports[0]} ", command)
+    return re.sub("^etcdctl", etcdctl, command)
+
+
+def pattern_of(checkout, shown):
+    """Measurements vary, each etcdctl has its own words for a timeout, and five members have more links to cut."""
+    if shown.startswith("Error: "):
+        return f"({re.escape(shown)}|Error: .* did not respond in time)$"
+    if "=>" in shown:
+        return re.escape(shown.partition("=>")[0]) + r"=> \d[\d.e-]*$"
+    shown = shown.replace(":9090", f":{checkout.environment['RAFTKV_PROMETHEUS_PORT']}")
+    return re.escape(shown) + ("" if shown.startswith("cut:") else "$")
+
+
+@pytest.mark.parametrize("has_etcdctl", [True, False], ids=["etcdctl", "no-etcdctl"])
+def test_the_readme_works_as_typed(fresh_checkout, has_etcdctl, tmp_path):
+    """From no containers and no data, each command once, right after the one before."""
+    checkout, etcdctl = fresh_checkout, "deploy/cluster.sh etcdctl"
+    assert f"type `{etcdctl}` in its place" in first_screen()
+    if has_etcdctl:
+        etcdctl = shutil.which("etcdctl") or str(distro_program("etcdctl", tmp_path))
+    *steps, (run, _), (test, _) = readme_commands()
+    assert (run, test) == ("make run", "make test")
+    if checkout.members():
+        checkout.cluster("down -v -t 1")
+    checkout.started, members = "", set()
+    for command, shown in steps:
+        done = checkout.run(as_typed(checkout, command, etcdctl))
+        print(f"$ {command}\n{done.stdout}")
+        assert (done.returncode != 0) == any(line.startswith("Error") for line in shown), command
+        for line in shown:
+            assert line == "..." or re.search(f"^{pattern_of(checkout, line)}", done.stdout, re.MULTILINE), command
+        members |= checkout.members()
+    assert len(members) == checkout.size, "a member was recreated"
+
+
+def test_up_names_the_endpoints_and_the_port_that_prometheus_got(checkout):
+    assert ",".join(f"127.0.0.1:{port}" for port in checkout.ports) in checkout.started
+    moved = re.search(r"^prometheus +(http://\S+) .*RAFTKV_PROMETHEUS_PORT", checkout.started, re.MULTILINE)
+    assert moved, checkout.started
+    with DIRECT.open(f"{moved[1]}/api/v1/query?query=sum(up{{job='etcd'}})") as response:
+        assert json.load(response)["data"]["result"][0]["value"][1] == str(checkout.size)
+
+
+def test_compose_takes_over_the_members_of_the_script(checkout):
+    before = checkout.members()
+    done = checkout.run(f"{checkout.compose} up -d --wait")
+    assert done.returncode == 0, done.stdout
+    assert checkout.members() == before
+    checkout.cluster("status")
 
 
 def test_a_split_leaves_only_the_majority_serving(checkout):
