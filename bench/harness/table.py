@@ -29,19 +29,24 @@ class Series(NamedTuple):
         return [own / base for own, base in pairs if base]
 
     def ratio(self, subject: str, baseline: str) -> float | None:
-        ratios = self.ratios(subject, baseline)
-        return statistics.median(ratios) if ratios else None
+        """Of the two medians, so that it agrees with the values that are shown."""
+        own, base = self.median(subject), self.median(baseline)
+        return own / base if own is not None and base else None
 
-    def cell(self, subject: str, baseline: str) -> str:
-        """The subject's median, then the median and the range of its ratios to the baseline."""
-        median, ratios = self.median(subject), self.ratios(subject, baseline)
+    def value(self, subject: str) -> str:
+        """The subject's median with its unit."""
+        median = self.median(subject)
         if median is None:
             return "failed" if subject in self.values else ""
-        text = number(median) + self.unit
-        if subject == baseline or not ratios:
-            return text
+        return number(median) + self.unit
+
+    def cell(self, subject: str, baseline: str) -> str:
+        """The subject's median, its ratio to the baseline's, and the range of the rounds' ratios."""
+        ratio, ratios = self.ratio(subject, baseline), self.ratios(subject, baseline)
+        if subject == baseline or ratio is None:
+            return self.value(subject)
         spread = f", {min(ratios):.2f}-{max(ratios):.2f}" if len(ratios) > 1 else ""
-        return f"{text} ({statistics.median(ratios):.2f}x{spread})"
+        return f"{self.value(subject)} ({ratio:.2f}x{spread})"
 
 
 def number(value: float) -> str:

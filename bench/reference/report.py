@@ -9,9 +9,9 @@ from typing import Final
 
 from bench.harness.errors import BenchError
 from bench.harness.subjects import BUILT_IN
-from bench.harness.table import Series, comparison, markdown, number
+from bench.harness.table import comparison, markdown
 from bench.reference.chart import chart
-from bench.reference.metrics import BREAK_EVEN, advantage, caveats, control_ratios, disturbed, series_of
+from bench.reference.metrics import BREAK_EVEN, advantage, caveats, series_of
 from bench.reference.results import Results
 from bench.reference.rows import Plan
 
@@ -22,7 +22,7 @@ README: Final = Path("README.md")
 CHART: Final = Path("docs/images/benchmark.svg")
 BEGIN: Final = "<!-- bench:begin -->"
 END: Final = "<!-- bench:end -->"
-SUMMARY_ROWS: Final = ("put", "get", "put-one", "update", "put-1ms", "failover")
+SUMMARY_ROWS: Final = ("put", "get", "put-one", "update", "failover")
 """Fixed, so that a run's results do not choose them. Each subject's worst of all metrics is added."""
 
 
@@ -57,7 +57,7 @@ def full_report(results: Results, *, is_brief: bool = False) -> str:
 
 
 def summary(results: Results) -> str:
-    """How many times better than etcd the headlines of SUMMARY_ROWS and the worst results are, then the method."""
+    """Each store's values for the headlines of SUMMARY_ROWS and for the worst results, then the method."""
     plan, etcd, ours = results.plan, results.names[0], results.ours
     by_row = {row.name: series_of(results, row) for row in plan.chosen_rows}
     all_series = [series for of_row in by_row.values() for series in of_row]
@@ -66,26 +66,16 @@ def summary(results: Results) -> str:
     for series in worst.values():
         if series not in shown:
             shown.append(series)
-    lines = [[f"times better than etcd {results.subjects[0].version}; below 1 is worse", *ours]]
+    lines = [["", f"etcd {results.subjects[0].version}", *(f"raftkv, {name}" for name in ours)]]
     for series in shown:
         worst_of = " and ".join(subject for subject in ours if worst[subject] is series)
         label = f"{series.workload}: {series.metric}{f' (**worst result** of {worst_of})' if worst_of else ''}"
-        lines.append([label, *(_score(series, subject, etcd) for subject in ours)])
-    method = f"{_cluster(plan)} share {results.machine.cores} cores with the load, and take turns with etcd's"
-    if controls := control_ratios(results).values():
-        method += f"; the noise, etcd against itself, was {min(controls):.2f} to {max(controls):.2f}"
-    if count := len(disturbed(results)):
-        method += f", and other processes disturbed {count} of {len(results.measurements)} measurements"
-    method += f" ([method and all results]({PAGE}), commit {results.commit})."
+        lines.append([label, *map(series.value, (etcd, *ours))])
+    method = (
+        f"{_cluster(plan)} share {results.machine.cores} cores with the load, and take turns with etcd's"
+        f" ([method, noise and all results]({PAGE}), commit {results.commit})."
+    )
     return "\n".join([markdown(lines, labels=1), "", method, *filter(None, [results.remark])])
-
-
-def _score(series: Series, subject: str, baseline: str) -> str:
-    """A rate is shown beside the score, but no time or size: every number is better when it is larger."""
-    times, median = advantage(series, subject, baseline), series.median(subject)
-    if times is None or median is None:
-        return series.cell(subject, baseline)
-    return f"{f'{number(median)}{series.unit}, ' if series.higher_is_better else ''}**{times:.2f}x**"
 
 
 def generated_files(results: Results, repository: Path) -> dict[Path, str]:

@@ -89,12 +89,17 @@ def test_results_are_medians_with_the_range_of_the_ratios() -> None:
     assert [cells(results, "put", name)["break-even cores"] for name in ("etcd", "control")] == ["", ""]
 
 
-def test_a_ratio_compares_slices_of_the_same_round() -> None:
+def test_the_range_compares_slices_of_the_same_round() -> None:
     results = run_with(
         Measurement("put", "pure", 1, {"operations": 2000}),
         Measurement("put", "etcd", 2, {"operations": 500}),  # the machine is half as fast
     )
     assert cells(results, "put", "pure")["rate"] == "150/s (2.00x, 2.00-2.00)"
+
+
+def test_a_ratio_is_that_of_the_values_shown() -> None:
+    results = run_with(Measurement("put", "etcd", 2, {"operations": 250}))
+    assert [cells(results, "put", name)["rate"] for name in ("etcd", "pure")] == ["62.5/s", "100/s (1.60x, 1.00-4.00)"]
 
 
 def test_the_p99_of_all_slices_is_that_of_the_last_round() -> None:
@@ -119,7 +124,6 @@ def test_a_control_that_differs_from_etcd_is_reported() -> None:
     assert "against itself" not in report.full_report(run_with())
     results = run_with(*(Measurement("get", "control", number, {"operations": 800}) for number in (1, 2)))
     assert "etcd against itself is outside 0.9 to 1.1 in get (0.80x)." in report.full_report(results)
-    assert "the noise, etcd against itself, was 0.80 to 1.00" in report.summary(results)
 
 
 def test_one_failed_round_fails_the_row() -> None:
@@ -156,13 +160,14 @@ def test_the_summary_shows_the_worst_result_of_each_subject(row: str, readings: 
     ]
 
 
-def test_larger_is_better_everywhere_in_the_summary() -> None:
+def test_the_summary_has_the_values_of_both_stores_with_their_units() -> None:
     changes = (("failover", {"outage_s": 0.25}), ("put", {"operations": 500, "other_cores": 1}))
-    text = report.summary(run_with(*(Measurement(row, "pure", n, each) for row, each in changes for n in (1, 2))))
-    pure = {cells[1].strip(): cells[2].strip() for line in text.splitlines() if (cells := line.split("|"))[1:]}
-    assert pure["kill -9 of the leader: time without writes"] == "**4.00x**"
-    assert [cell for label, cell in pure.items() if label.startswith("put 256 B, 1,000")] == ["50.0/s, **0.50x**"]
-    assert "other processes disturbed 2 of" in text
+    results = run_with(*(Measurement(row, "pure", n, each) for row, each in changes for n in (1, 2)))
+    lines = [[cell.strip() for cell in line.split("|")[1:-1]] for line in report.summary(results).splitlines()]
+    assert lines[0] == ["", "etcd 3.7.4", "raftkv, pure", "raftkv, compiled"]
+    assert ["kill -9 of the leader: time without writes", "1.00 s", "0.250 s", "1.00 s"] in lines
+    assert lines[2][1:] == ["100/s", "50.0/s", "100/s"]
+    assert "more than 0.25 cores in 2 of" in report.full_report(results)
 
 
 def test_publishing_replaces_only_what_is_between_the_markers(tmp_path: Path) -> None:

@@ -41,6 +41,20 @@ def test_links_lead_somewhere(page: Path) -> None:
     assert lost == []
 
 
+@pytest.mark.parametrize(
+    ("page", "pattern"),
+    [
+        ("reference/compatibility.md", r"(\d+ of the \d+) test functions"),
+        ("internals/reliability.md", r"(\d+ of \d+ rules) passed"),
+        ("internals/reliability.md", r"([\d,]+ faults and operations)"),
+        ("internals/reliability.md", r"(\d+ of \d+) planted bugs"),
+    ],
+)
+def test_the_readme_repeats_the_recorded_figures(page: str, pattern: str) -> None:
+    [figure] = re.findall(pattern, (ROOT / "docs" / page).read_text())
+    assert figure in (ROOT / "README.md").read_text()
+
+
 def test_troubleshooting_quotes_messages_that_exist() -> None:
     rows = re.findall(r"^\| (`.*?) \|", (ROOT / "docs/operations/troubleshooting.md").read_text(), re.MULTILINE)
     messages = [message for row in rows for message in re.findall(r"`(.+?)`", row)]
