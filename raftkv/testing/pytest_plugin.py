@@ -23,19 +23,20 @@ if TYPE_CHECKING:  # pytest imports this module in every project where raftkv is
     from raftkv.testing import Cluster, Server
 
 _Members = TypeVar("_Members", "Server", "Cluster")
-_IN_USE: Final = pytest.StashKey[list["Server | Cluster"]]()
+_in_use: Final[dict[pytest.Item, list[Server | Cluster]]] = {}
+"""By test. Not in its stash, which would keep pytest 6 from starting wherever raftkv is installed."""
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_teardown(item: pytest.Item) -> None:
     """Heals the links before any fixture is torn down, so that the test's program can shut down in order."""
-    for members in item.stash.get(_IN_USE, ()):
+    for members in _in_use.pop(item, ()):
         members.heal()
 
 
 def _lend(members: _Members, test: pytest.Item) -> Iterator[_Members]:
     members.reset()
-    test.stash.setdefault(_IN_USE, []).append(members)
+    _in_use.setdefault(test, []).append(members)
     yield members
     members.close_links()
     test.add_report_section("teardown", "raftkv log", members.log_tail())
