@@ -24,7 +24,6 @@ _STATUS_METHOD: Final = "/etcdserverpb.Maintenance/Status"
 # By default a channel backs off for a second after a refused connection. A server is up sooner than that.
 _FAST_RECONNECT: Final = (
     ("grpc.initial_reconnect_backoff_ms", 50),
-    ("grpc.min_reconnect_backoff_ms", 50),
     ("grpc.max_reconnect_backoff_ms", 200),
     ("grpc.use_local_subchannel_pool", 1),
 )
