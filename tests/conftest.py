@@ -7,6 +7,7 @@ import functools
 import gc
 import os
 import signal
+import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
@@ -57,6 +58,19 @@ def pytest_collection() -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol() -> Iterator[None]:
+    """Put pytest's hook for unraisable exceptions back, which a command that sets up logging replaces.
+
+    Python's own hook would print one test's unclosed socket to the stderr of whichever test collects it.
+    """
+    hook = sys.unraisablehook
+    try:
+        return (yield)
+    finally:
+        sys.unraisablehook = hook
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
