@@ -44,7 +44,7 @@ _UPSTREAM_HEAD: Final = """\
 `etcdctl` and `etcdutl`. **{passed} of the {ran} test functions that run pass**; {skipped} more are skipped.
 Deadlines are six times as long, because raftkv's commands start more slowly, and `common` runs without automatic TLS.
 [reasons.toml](../../tests/e2e/upstream/reasons.toml) names each function that does not pass, and why. Many open
-etcd's files or use its proxy. Three allow a watch 150 ms under heavy reads, which raftkv exceeds on two shared cores.
+etcd's files or use its proxy. Three allow a watch 150 ms under heavy reads, which raftkv often exceeds on two cores.
 """
 _EVIDENCE_HEAD: Final = """\
 # Evidence of compatibility

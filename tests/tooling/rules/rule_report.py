@@ -1,7 +1,7 @@
 """A pytest plugin that selects tests by the contract rules they name, and reports their results.
 
 --compatibility-report=FILE   writes the outcome of every test that names a rule, and of every client, as JSON
---rules=all                   runs only tests that name a rule
+--rules=all                   runs only tests that name a rule or record a client
 --rules=W-72,"L-20 to L-29"   runs only tests that name one of these
 
 Works with and without pytest-xdist. `compatibility_page` renders the report.
@@ -50,7 +50,7 @@ def rules() -> rule_list.RuleList:
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("rules of the etcd v3 contract")
     group.addoption("--compatibility-report", metavar="FILE", help="write the test results for each rule, as JSON")
-    group.addoption("--rules", metavar="IDS", help="run only tests that name these rules; all: any rule")
+    group.addoption("--rules", metavar="IDS", help="run only tests that name these rules; all: any rule or client")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -68,7 +68,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.user_properties += [("rules", sorted(named)), ("module_rules", sorted(by_module))]
     if chosen:
         wanted = _wanted(chosen)
-        kept = [item for item in items if not wanted.isdisjoint(frozenset().union(*_named(item)))]
+        kept = [
+            item
+            for item in items
+            if not wanted.isdisjoint(frozenset().union(*_named(item))) or (chosen == "all" and _records_client(item))
+        ]
         config.hook.pytest_deselected(items=[item for item in items if item not in set(kept)])
         items[:] = kept
 
@@ -78,6 +82,10 @@ def _named(item: pytest.Item) -> tuple[frozenset[str], frozenset[str]]:
     if item.path.is_relative_to(_ABOUT_RULES):
         return frozenset(), frozenset()
     return rule_evidence.named_by_test(item, rules()), rule_evidence.named_by_module(item, rules())
+
+
+def _records_client(item: pytest.Item) -> bool:
+    return "record_property" in getattr(item, "fixturenames", ())
 
 
 def _wanted(chosen: str) -> frozenset[str]:

@@ -217,3 +217,11 @@ def test_tests_are_selected_by_rule(directory: Path) -> None:
         "test_cases[CL-01: one]",
         "test_cases[two]",
     }
+
+
+def test_all_rules_include_the_tests_of_clients(tmp_path: Path) -> None:
+    """The page lists the clients from the same run, and most of their tests name no rule."""
+    (tmp_path / "test_sample.py").write_text(
+        "def test_client(record_property): pass\ndef test_rule(): 'TXN-01'\ndef test_neither(): pass\n"
+    )
+    assert set(_results(tmp_path, "--rules=all")) == {"test_client", "test_rule"}
