@@ -14,6 +14,14 @@ import grpc
 if TYPE_CHECKING:
     from raftkv.client import Client
 
+# By default a channel backs off for a second after a refused connection. A server is up sooner than that.
+# grpc.min_reconnect_backoff_ms keeps its default: despite its name, it is the time that a connection attempt may take.
+FAST_RECONNECT: Final = (
+    ("grpc.initial_reconnect_backoff_ms", 50),
+    ("grpc.max_reconnect_backoff_ms", 200),
+    ("grpc.use_local_subchannel_pool", 1),
+)
+
 _credentials: Final[dict[str, grpc.ChannelCredentials]] = {}
 _files: Final[dict[str, dict[str, str]]] = {}
 

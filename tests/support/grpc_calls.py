@@ -9,18 +9,15 @@ import grpc
 from google.protobuf import message_factory
 
 from raftkv.pb import election_pb2, lock_pb2, rpc_pb2
-from tests.support.endpoints import open_channel
+from tests.support.endpoints import FAST_RECONNECT, open_channel
 
 _FILES: Final = (rpc_pb2, lock_pb2, election_pb2)
 
-# Responses may be large (LIM-04), and a killed server is back within a second.
-# grpc.min_reconnect_backoff_ms keeps its default: despite its name, it is the time that a connection attempt may take.
+# Responses may be large (LIM-04).
 CHANNEL_OPTIONS: Final = (
     ("grpc.max_receive_message_length", -1),
     ("grpc.max_send_message_length", -1),
-    ("grpc.initial_reconnect_backoff_ms", 50),
-    ("grpc.max_reconnect_backoff_ms", 200),
-    ("grpc.use_local_subchannel_pool", 1),
+    *FAST_RECONNECT,
 )
 
 

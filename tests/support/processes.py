@@ -17,16 +17,10 @@ from raftkv.system.launcher.command import SERVE, MemberConfig, clean_environmen
 from raftkv.system.launcher.ports import HOST, free_port
 from raftkv.system.launcher.process import START_TIMEOUT_S, Process
 from raftkv.testing._reaper import reaper
-from tests.support.endpoints import open_channel
+from tests.support.endpoints import FAST_RECONNECT, open_channel
 
 START_S: Final = START_TIMEOUT_S
 _STATUS_METHOD: Final = "/etcdserverpb.Maintenance/Status"
-# By default a channel backs off for a second after a refused connection. A server is up sooner than that.
-_FAST_RECONNECT: Final = (
-    ("grpc.initial_reconnect_backoff_ms", 50),
-    ("grpc.max_reconnect_backoff_ms", 200),
-    ("grpc.use_local_subchannel_pool", 1),
-)
 
 
 class ServerNotServingError(Exception):
@@ -111,7 +105,7 @@ class Server:
                 return error.code() is grpc.StatusCode.INVALID_ARGUMENT  # it serves, but requires a user
             return True
 
-        with open_channel(self.endpoint, _FAST_RECONNECT) as channel:
+        with open_channel(self.endpoint, FAST_RECONNECT) as channel:
             status = channel.unary_unary(_STATUS_METHOD)
             try:
                 self._process.wait_ready(responds, timeout_s)
