@@ -73,7 +73,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             for item in items
             if not wanted.isdisjoint(frozenset().union(*_named(item))) or (chosen == "all" and _records_client(item))
         ]
-        config.hook.pytest_deselected(items=[item for item in items if item not in set(kept)])
+        is_kept = set(kept)
+        config.hook.pytest_deselected(items=[item for item in items if item not in is_kept])
         items[:] = kept
 
 
