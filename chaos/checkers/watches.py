@@ -73,7 +73,7 @@ def check_order(workload: str, watched: Sequence[Watched]) -> Verdict:
 def _disorder(batches: Sequence[Batch]) -> list[str]:
     violations = []
     last = 0
-    """Revision of the last event in earlier batches."""
+    """The highest revision that earlier batches have named, in an event or in their header."""
     for batch in batches:
         within = last
         keys: set[tuple[int, str]] = set()
@@ -88,7 +88,7 @@ def _disorder(batches: Sequence[Batch]) -> list[str]:
             within = max(within, event.revision)
         if batch.events and batch.revision < within:
             violations.append(f"{_where(batch)}: the header says {batch.revision}, but an event has revision {within}")
-        last = max(last, within)
+        last = max(last, within, batch.revision)
     return violations
 
 

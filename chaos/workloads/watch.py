@@ -1,7 +1,7 @@
 """Writers, and watchers that move from member to member and must see every change.
 
 A watcher starts at the first revision. When its stream breaks, or after a while, it resumes on another member after
-the last revision that is complete according to an event or a progress notification. Revisions that all watchers have
+the revision in the header of its last response, as etcd's gRPC proxy does. Revisions that all watchers have
 seen are read back during the run, and may then be compacted.
 """
 
@@ -143,10 +143,8 @@ class Watch(Workload):
             batch = Batch(self.world.clock(), member, response.revision, tuple(map(_event, response.events)))
             watcher.batches.append(batch)
             watcher.unread += batch.events
-            watcher.completed = max(watcher.completed, batch.events[-1].revision)
-        else:
-            # After a progress notification no event up to its revision may follow.
-            watcher.completed = max(watcher.completed, response.revision)
+        # No event up to the revision in a header may follow.
+        watcher.completed = max(watcher.completed, response.revision)
 
     # --- the end ------------------------------------------------------------------------------------------------------
 
@@ -244,7 +242,7 @@ class Watch(Workload):
             Verdict(self.name, "no watch is cancelled by a member", result, streams, tuple(rejections)),
             Verdict(
                 self.name,
-                "no event arrives after its progress notification",
+                "no event arrives after a response has named its revision",
                 Result.FAILED if late else Result.PASSED,
                 streams,
                 tuple(late),

@@ -1,6 +1,7 @@
 """Members for the contract tests: most tests share one per worker; those that need an empty store start their own.
 
-Tests run on raftkv's own RPC server. Those marked `all_rpc_servers` run on grpcio's server, too.
+Tests run on raftkv's own RPC server. Those marked `all_rpc_servers` run on grpcio's server, too, and those marked
+`through_proxy` with etcd's gRPC proxy between their watch streams and the member.
 """
 
 import os
@@ -14,16 +15,20 @@ from tests.contract.auth import CHEAP_HASHES, Guarded
 from tests.contract.gateway import Gateway, Lines
 from tests.contract.support import GRPCIO, Client, StartServer, new_prefix
 from tests.support.endpoints import open_channel
-from tests.support.grpc_calls import CHANNEL_OPTIONS, connect
+from tests.support.grpc_calls import CHANNEL_OPTIONS, Calls, connect
+from tests.support.grpc_proxy import grpc_proxy
 from tests.support.processes import Program, Server
 
 _ETCD = os.environ.get("RAFTKV_TEST_SUBJECT") == "etcd"
 _NATIVE = "native"
+_PROXY = "proxy"
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "all_rpc_servers(quick): also runs on grpcio's server; if quick, in make test")
     config.addinivalue_line("markers", "native_only(reason): needs a feature that the grpcio server lacks")
+    config.addinivalue_line("markers", "through_proxy: also runs with its watches behind etcd's gRPC proxy")
+    config.addinivalue_line("markers", "direct_only(reason): fails behind that proxy with etcd too")
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -33,7 +38,13 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         servers.append("grpcio" if mark.kwargs.get("quick") else GRPCIO)
     for fixture, scope in (("shared_server", "session"), ("start_server", "function")):
         if fixture in metafunc.fixturenames:
-            metafunc.parametrize(fixture, servers, indirect=True, scope=scope)
+            proxy = [pytest.param(_PROXY, marks=pytest.mark.slow)] if _runs_through_proxy(metafunc) else []
+            metafunc.parametrize(fixture, servers + proxy, indirect=True, scope=scope)
+
+
+def _runs_through_proxy(metafunc: pytest.Metafunc) -> bool:
+    marks = {each.name for each in metafunc.definition.iter_markers()}
+    return "through_proxy" in marks and "direct_only" not in marks and "client" in metafunc.fixturenames
 
 
 @pytest.fixture(scope="session")
@@ -44,7 +55,8 @@ def shared_server(
     if subject_program.kind == "etcd":
         flags = ["--experimental-watch-progress-notify-interval=200ms"]
     else:
-        flags = ["--watch-progress-notify-interval=200ms", f"--rpc-server={request.param}"]
+        rpc_server = _NATIVE if request.param == _PROXY else request.param
+        flags = ["--watch-progress-notify-interval=200ms", f"--rpc-server={rpc_server}"]
     server = Server(subject_program, tmp_path_factory.mktemp("contract"), flags)
     try:
         yield server.start()
@@ -59,9 +71,16 @@ def shared_client(shared_server: Server) -> Iterator[Client]:
 
 
 @pytest.fixture
-def client(shared_client: Client) -> Iterator[Client]:
+def client(request: pytest.FixtureRequest, shared_server: Server, shared_client: Client) -> Iterator[Client]:
     """A client of the shared member. Nothing else writes to it while the test runs, not even an expiring lease."""
-    yield shared_client
+    if request.node.callspec.params["shared_server"] == _PROXY:
+        etcd, directory = request.getfixturevalue("etcd_program"), request.getfixturevalue("tmp_path")
+        with grpc_proxy(etcd, shared_server.endpoint, directory) as address, connect(address) as channel:
+            proxied = Client(shared_client.channel)
+            proxied.calls.Watch = Calls(channel).Watch
+            yield proxied
+    else:
+        yield shared_client
     for lease_id in shared_client.leases():
         with suppress(grpc.RpcError):  # it may have just expired
             shared_client.revoke(lease_id)

@@ -13,7 +13,7 @@ from tests.contract.support import (
     put_op,
 )
 
-pytestmark = pytest.mark.all_rpc_servers
+pytestmark = [pytest.mark.all_rpc_servers, pytest.mark.through_proxy]
 
 _NOPUT, _NODELETE = rpc_pb2.WatchCreateRequest.NOPUT, rpc_pb2.WatchCreateRequest.NODELETE
 _DUPLICATE = "mvcc: duplicate watch ID provided on the WatchStream"
@@ -39,6 +39,7 @@ def test_created_response_comes_first_and_has_the_revision(client: Client, prefi
         assert [_summary(event) for event in stream.events(2)] == [(PUT, b"1", first), (PUT, b"2", now)]
 
 
+@pytest.mark.direct_only("the proxy assigns its own watch ids")
 def test_ids_count_from_zero_and_skip_what_is_taken(client: Client, prefix: bytes) -> None:
     """W-05, W-06."""
     with client.watch() as stream:
@@ -50,6 +51,7 @@ def test_ids_count_from_zero_and_skip_what_is_taken(client: Client, prefix: byte
         assert stream.create(prefix, watch_id=1).watch_id == 1
 
 
+@pytest.mark.direct_only("the proxy assigns its own watch ids")
 def test_duplicate_id_is_rejected(client: Client, prefix: bytes) -> None:
     """W-21: the watcher that has it is untouched."""
     with client.watch() as stream:
@@ -95,6 +97,7 @@ def test_duplicate_id_is_rejected(client: Client, prefix: bytes) -> None:
         ),
     ],
 )
+@pytest.mark.direct_only("the proxy validates requests itself")
 def test_failed_creations(client: Client, key: bytes, end: bytes, fields: dict[str, Any], reason: str) -> None:
     """The stream stays open, and no id is used up (W-05)."""
     with client.watch() as stream:
@@ -105,6 +108,7 @@ def test_failed_creations(client: Client, key: bytes, end: bytes, fields: dict[s
         assert (created.canceled, created.watch_id) == (False, 0)
 
 
+@pytest.mark.direct_only("the proxy validates requests itself")
 def test_empty_range_is_reported_before_duplicate_id(client: Client) -> None:
     """W-21 comes after W-20."""
     with client.watch() as stream:
@@ -167,6 +171,7 @@ def test_a_start_in_the_future(client: Client, prefix: bytes) -> None:
 # --- cancelling ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.direct_only("the proxy assigns its own watch ids")
 def test_cancel(client: Client, prefix: bytes) -> None:
     """W-30: nothing follows."""
     with client.watch() as stream:
@@ -192,6 +197,7 @@ def test_unknown_cancel_and_empty_request_get_no_response(client: Client, prefix
         assert len(stream.events(1)) == 1
 
 
+@pytest.mark.direct_only("the proxy takes it as the end")
 def test_half_close_does_not_end_the_stream(client: Client, prefix: bytes) -> None:
     """W-32."""
     with client.watch() as stream:
@@ -309,6 +315,42 @@ def test_history_is_ordered_and_never_splits_a_revision(client: Client, prefix: 
     assert received == wanted
 
 
+def _write_among_others(client: Client, prefix: bytes, count: int) -> list[int]:
+    """Puts keys below `prefix`, so far apart that they are read in several steps. Returns their revisions."""
+    revisions = []
+    for number in range(count):
+        revisions.append(client.put(prefix + b"%d" % number).header.revision)
+        for _ in range(3):
+            client.txn(success=[put_op(b"other/%s%d" % (prefix, each)) for each in range(100)])
+    return revisions
+
+
+def test_a_header_names_no_revision_whose_events_are_still_to_come(client: Client, prefix: bytes) -> None:
+    """W-57: so a client may resume after the revision in any header."""
+    owed = _write_among_others(client, prefix, 6)
+    with client.watch() as stream:
+        stream.create(prefix, prefix_end(prefix), start_revision=owed[0])
+        while owed:
+            response = stream.next()
+            complete = [revision for revision in owed if revision <= response.header.revision]
+            assert [event.kv.mod_revision for event in response.events] == complete
+            owed = owed[len(complete) :]
+
+
+def test_a_watcher_catches_up_beside_a_synced_one(client: Client, prefix: bytes) -> None:
+    """W-57: etcd's gRPC proxy merges the two as soon as their headers say that they are at the same revision."""
+    with client.watch() as synced, client.watch() as late:
+        synced.create(prefix, prefix_end(prefix))
+        revisions = _write_among_others(client, prefix, 6)
+        synced.events(len(revisions))
+        late.create(prefix, prefix_end(prefix), start_revision=revisions[0])
+        received = [event.kv.mod_revision for event in late.next().events]
+        revisions.append(client.put(prefix).header.revision)
+        while received[-1] < revisions[-1]:
+            received += [event.kv.mod_revision for event in late.next().events]
+    assert received == revisions
+
+
 @pytest.mark.parametrize("past", [False, True], ids=["live", "history"])
 @pytest.mark.parametrize(
     ("filters", "kinds"),
@@ -319,6 +361,7 @@ def test_history_is_ordered_and_never_splits_a_revision(client: Client, prefix: 
         pytest.param([9], [PUT, DELETE, PUT], id="W-14: unknown number"),
     ],
 )
+@pytest.mark.direct_only("the proxy does not pass on progress requests")
 def test_filters(client: Client, prefix: bytes, filters: list[int], kinds: list[int], past: bool) -> None:
     """W-58: filtered events produce no response."""
 
@@ -344,6 +387,7 @@ def test_filters(client: Client, prefix: bytes, filters: list[int], kinds: list[
 
 
 @pytest.mark.parametrize("physical", [False, True])
+@pytest.mark.direct_only("the proxy assigns its own watch ids")
 def test_a_compacted_start(client: Client, prefix: bytes, physical: bool) -> None:
     """W-12, W-40."""
     revisions = [client.put(prefix, b"%d" % number).header.revision for number in range(4)]
@@ -359,6 +403,7 @@ def test_a_compacted_start(client: Client, prefix: bytes, physical: bool) -> Non
 
 
 @pytest.mark.beyond_etcd("W-43: etcd keeps the id until the client cancels it")
+@pytest.mark.direct_only("the proxy assigns its own watch ids")
 def test_compacted_watcher_frees_its_id(client: Client, prefix: bytes) -> None:
     """W-43: and no longer blocks progress responses."""
     client.put(prefix)
@@ -383,6 +428,7 @@ def test_compaction_does_not_affect_a_synced_watcher(client: Client, prefix: byt
         assert [event.kv.value for event in stream.events(2)] == [b"2", b"3"]
 
 
+@pytest.mark.direct_only("the proxy assigns its own watch ids")
 def test_all_fields_of_a_request_for_a_watcher_work_together(client: Client, prefix: bytes) -> None:
     """W-01."""
     first = client.put(prefix + b"k", b"1").header.revision

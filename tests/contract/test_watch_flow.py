@@ -21,7 +21,7 @@ from tests.contract.support import (
 from tests.support.processes import Server
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.all_rpc_servers
+pytestmark = [pytest.mark.all_rpc_servers, pytest.mark.through_proxy]
 
 _LIMIT_BYTES = (1536 + 512) * 1024
 """--max-request-bytes and 512 KiB: where a fragmented response is cut (W-80)."""
@@ -29,6 +29,7 @@ _LIMIT_BYTES = (1536 + 512) * 1024
 # --- progress on request ------------------------------------------------------------------------------------
 
 
+@pytest.mark.direct_only("the proxy does not pass on progress requests")
 def test_progress_on_request(client: Client, prefix: bytes) -> None:
     """W-70: when all watchers are synced."""
     start = client.put(prefix).header.revision
@@ -57,6 +58,7 @@ def test_no_progress_without_watchers(client: Client, prefix: bytes) -> None:
 
 
 @pytest.mark.beyond_etcd("W-70: since 3.6.2")
+@pytest.mark.direct_only("the proxy does not pass on progress requests")
 def test_no_progress_before_the_start_revision(client: Client, prefix: bytes) -> None:
     """W-70: and the request is not queued."""
     now = client.revision()
@@ -72,6 +74,7 @@ def test_no_progress_before_the_start_revision(client: Client, prefix: bytes) ->
 
 
 @pytest.mark.beyond_etcd("W-72: in 3.5.1 progress overtakes events")
+@pytest.mark.direct_only("the proxy does not pass on progress requests")
 def test_progress_never_overtakes_events(client: Client, prefix: bytes) -> None:
     """W-72: what was written up to the progress revision is on the stream before it."""
     count = 100
@@ -102,6 +105,7 @@ def _write(client: Client, prefix: bytes, count: int) -> None:
 # --- progress in intervals ----------------------------------------------------------------------------------
 
 
+@pytest.mark.direct_only("the proxy assigns its own watch ids")
 def test_progress_notify(client: Client, prefix: bytes) -> None:
     """W-73: with the watcher's own id, only for those that asked; the member is started with 200 ms."""
     with client.watch() as stream:
@@ -175,6 +179,7 @@ def _check_fragments(fragments: Sequence[rpc_pb2.WatchResponse]) -> None:
     assert fragments[-1].ByteSize() < _LIMIT_BYTES or len(fragments[-1].events) == 1
 
 
+@pytest.mark.direct_only("the proxy sends no fragments")
 def test_history_in_fragments(client: Client, prefix: bytes) -> None:
     """W-80, W-81."""
     start = _put_large(client, prefix, [700, 700, 700, 10, 10, 1400, 1])
@@ -188,6 +193,7 @@ def test_history_in_fragments(client: Client, prefix: bytes) -> None:
     assert [event.kv.mod_revision for event in events] == list(range(start, start + 7))
 
 
+@pytest.mark.direct_only("the proxy sends no fragments")
 def test_a_live_revision_in_fragments(client: Client, prefix: bytes) -> None:
     """W-80, W-55: one transaction whose events, with their previous values, exceed 2 MiB."""
     ops = [put_op(prefix + b"%d" % number, bytes(350 << 10)) for number in range(4)]
@@ -274,8 +280,8 @@ def test_watchers_that_join_while_others_write(client: Client, prefix: bytes, sp
         received: dict[int, list[int]] = {}
         for number in range(12):
             start = first + number * spread
-            stream.request_create(prefix, prefix_end(prefix), start_revision=start, watch_id=number + 1)
-            starts[number + 1] = start
+            stream.request_create(prefix, prefix_end(prefix), start_revision=start)
+            starts[number] = start
         while len(received) < len(starts) or any(revisions[-1] < last for revisions in received.values()):
             response = stream.next()
             received.setdefault(response.watch_id, [starts[response.watch_id] - 1])
@@ -355,6 +361,7 @@ def test_watch_resumes_after_a_restart(start_server: StartServer, connected: Con
         assert [event.kv.mod_revision for event in stream.events(2)] == [now, now + 1]
 
 
+@pytest.mark.direct_only("the proxy does not pass on progress requests")
 def test_watch_can_resume_from_a_progress_revision(client: Client, prefix: bytes) -> None:
     """W-76, W-95: resuming after it repeats nothing and misses nothing."""
     with client.watch() as stream:
@@ -372,6 +379,7 @@ def test_watch_can_resume_from_a_progress_revision(client: Client, prefix: bytes
         assert [event.kv.mod_revision for event in stream.events(3)] == expected
 
 
+@pytest.mark.direct_only("the proxy sends no fragments")
 def test_initial_history_is_fragmented(client: Client, prefix: bytes) -> None:
     """W-83, W-80: existing history that exceeds the limit."""
     start = client.put(prefix + b"0", bytes(900 << 10)).header.revision

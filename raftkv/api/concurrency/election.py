@@ -243,17 +243,18 @@ class Observer:
             return False
         events = rpc_pb2.WatchResponse.FromString(batch.body).events
         if self._followed:
-            self._on_followed(batch.header_revision, events)
+            self._on_followed(events)
         else:
             self._on_first(events[0].kv)
         return True
 
-    def _on_followed(self, revision: int, events: Iterable[kv_pb2.Event]) -> None:
+    def _on_followed(self, events: Iterable[kv_pb2.Event]) -> None:
+        """Each value is a response of its own, so its header must not name the revision of a later one."""
         for event in events:
             if event.type == kv_pb2.Event.DELETE:
                 self._switch(self._read)
                 return
-            self._send(revision, event.kv)
+            self._send(event.kv.mod_revision, event.kv)
 
     def _on_first(self, kv: kv_pb2.KeyValue) -> None:
         self._send(kv.mod_revision, kv)

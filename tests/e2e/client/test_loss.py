@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
-from raftkv.client import AsyncClient, Client, ClusterRestored, LeaseLost, LockTimeout, Op, Unavailable
-from raftkv.system.launcher.ports import free_port
+from raftkv.client import AsyncClient, Client, ClusterRestored, LeaseLost, LockTimeout, Op
 from tests.e2e.client.support import watchers
+from tests.support.grpc_proxy import grpc_proxy
 from tests.support.processes import Program, Server
 from tests.support.waiting import wait_until
 
@@ -173,30 +173,14 @@ def test_forked_child_sees_what_the_parent_sees(client: Client) -> None:
 
 
 def test_lease_lives_behind_a_grpc_proxy(etcd_program: Program, endpoint: str, tmp_path: Path) -> None:
-    address = f"127.0.0.1:{free_port()}"
-    flags = [f"--endpoints={endpoint}", f"--listen-addr={address}", f"--advertise-client-url={address}"]
-    command = [*etcd_program.command, "grpc-proxy", "start", *flags, f"--data-dir={tmp_path}"]
-
-    def is_up() -> bool:
-        try:
-            return client.count() == 0
-        except Unavailable:
-            return False
-
-    proxy = subprocess.Popen(command, stderr=subprocess.DEVNULL)
-    try:
-        with Client(address, timeout=60) as client:
-            wait_until("the proxy is up", is_up)
-            assert client.leases.keep_alive(client.leases.grant(30).id) == 30
-            lock = client.lock("l", ttl=6)
-            lock.acquire()
-            state = lock._held.lease._state
-            granted_until = state.expires_at
-            wait_until("the lease is renewed", lambda: state.expires_at > granted_until)
-            assert not lock.is_lost
-    finally:
-        proxy.kill()
-        proxy.wait()
+    with grpc_proxy(etcd_program, endpoint, tmp_path) as address, Client(address, timeout=60) as client:
+        assert client.leases.keep_alive(client.leases.grant(30).id) == 30
+        lock = client.lock("l", ttl=6)
+        lock.acquire()
+        state = lock._held.lease._state
+        granted_until = state.expires_at
+        wait_until("the lease is renewed", lambda: state.expires_at > granted_until)
+        assert not lock.is_lost
 
 
 @pytest.mark.parametrize("token", ["etcd-cluster", "another"])

@@ -10,7 +10,7 @@ from raftkv.api.grpc.watch import NO_WATCH_ID, WatchStream
 from raftkv.pb import rpc_pb2
 from raftkv.state.mvcc import compaction
 from raftkv.state.mvcc.records import LAST_SUB
-from raftkv.state.mvcc.watch import WatchHub, catchup
+from raftkv.state.mvcc.watch import EventBatch, WatchHub, catchup
 from tests.sim.bugs import Replacement, bug
 
 
@@ -43,6 +43,17 @@ def progress_too_early() -> Iterator[Replacement]:
         stream._send(stream._context.header(stream._hub.revision), rpc_pb2.WatchResponse(watch_id=NO_WATCH_ID))
 
     yield watch, "_HANDLERS", {**watch._HANDLERS, "progress_request": report}
+
+
+@bug("each part of a catch-up names the newest revision", workloads="watch", faults="kill")
+def header_too_early() -> Iterator[Replacement]:
+    deliver = WatchStream.deliver
+
+    def deliver_as_newest(stream: WatchStream, watcher: Any, batch: EventBatch) -> bool:
+        revision = batch.header_revision if watcher.synced else stream._hub.revision
+        return deliver(stream, watcher, EventBatch(revision, batch.first_revision, batch.last_revision, batch.entries))
+
+    yield WatchStream, "deliver", deliver_as_newest
 
 
 @bug("the events of one revision are split across responses", workloads="watch")

@@ -54,6 +54,12 @@ def test_events_in_the_wrong_order() -> None:
     assert order(watched([A2, A4, B3, A5])) is Result.FAILED
 
 
+@pytest.mark.parametrize(("header", "result"), [(3, Result.PASSED), (4, Result.FAILED)])
+def test_a_header_must_not_name_the_revision_of_a_later_event(header: int, result: Result) -> None:
+    """W-57."""
+    assert order(Watched("w1", [Batch(0.0, "m1", header, (A2,)), Batch(1.0, "m1", 4, (A4,))])) is result
+
+
 def test_revision_must_arrive_in_one_response() -> None:
     """W-55: two keys of one transaction in two responses."""
     first, second = Event(2, "a", "v1", 1, 2, 0), Event(2, "b", "v1", 1, 2, 0)

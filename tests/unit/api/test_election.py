@@ -109,7 +109,7 @@ def test_observer_gets_all_values_of_one_entry(services: Services) -> None:
     for value in (b"1", b"2", b"3"):
         services.node.add(*put(b"n/1", value))
     services.settle()
-    assert observed(call) == [(2, b"n/1", b"1"), (4, b"n/1", b"2"), (4, b"n/1", b"3")]
+    assert observed(call) == [(2, b"n/1", b"1"), (3, b"n/1", b"2"), (4, b"n/1", b"3")]
 
 
 def test_leader_deleted_and_recreated_in_one_entry(services: Services) -> None:

@@ -89,7 +89,7 @@ class EventBatch:
 
     def __init__(self, header_revision: int, first_revision: int, last_revision: int, entries: list[bytes]) -> None:
         self.header_revision = header_revision
-        """Revision for the response header: that of the events when live, the newest one in catch-up."""
+        """Revision for the response header. With this batch, the watcher has all its events up to it."""
         self.first_revision = first_revision
         self.last_revision = last_revision
         self.entries = entries

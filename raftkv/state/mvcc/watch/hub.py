@@ -267,9 +267,10 @@ class WatchHub:
     def _step(self, txn: ReadTxn, scan: CatchupScan, budget: int) -> int:
         """Does one step of a scan. Returns the budget that it used."""
         part, events_sent = self._catchup.read_step(txn, scan, self._revision, budget), self._events_sent
-        self._park_rejected(
-            fan_out(self._revision, part.hits) if part.long is None else part.long.fan_out(self._revision)
-        )
+        # Not the newest revision: etcd's gRPC proxy and many clients resume after the one in the header, and would
+        # skip the events of later steps.
+        complete = part.next_position - 1
+        self._park_rejected(fan_out(complete, part.hits) if part.long is None else part.long.fan_out(complete))
         scan.position = part.next_position
         if scan.position > self._revision:
             for watcher in scan.watcher_set:

@@ -146,7 +146,8 @@ class HubModel(RuleBasedStateMachine):
         if self.publishing:
             assert batch.header_revision == batch.first_revision == batch.last_revision, "W-56"
         else:
-            assert batch.header_revision == self.hub.revision >= batch.last_revision, "W-57"
+            assert batch.last_revision <= batch.header_revision <= self.hub.revision, "W-57"
+            assert expected.outstanding(self.history.changes, batch.header_revision) == wanted, "W-57"
             assert len({change.revision for change in wanted}) <= self.step_revisions, "W-57"
         expected.next_revision = batch.last_revision + 1
 
