@@ -15,7 +15,7 @@ from raftkv.api.listeners import PROBE_PATHS
 from raftkv.api.methods import served_rows
 from raftkv.rpc.causes import TEXT_STARTING, not_sent
 from raftkv.rpc.codes import Code
-from raftkv.rpc.http2 import frames
+from raftkv.rpc.opening import OWN_OPENING
 from raftkv.rpc.service import Method
 
 if TYPE_CHECKING:
@@ -26,15 +26,6 @@ if TYPE_CHECKING:
     from raftkv.rpc.service import Routes
     from raftkv.server.repair.startup import Startup
 
-_OWN_OPENING: Final = frames.PREFACE + frames.settings(
-    {
-        frames.SETTINGS_ENABLE_PUSH: 0,
-        frames.SETTINGS_INITIAL_WINDOW_SIZE: 1 << 20,
-        frames.SETTINGS_MAX_FRAME_SIZE: 1 << 16,
-        frames.SETTINGS_MAX_HEADER_LIST_SIZE: 1 << 16,
-    }
-)
-"""All that raftkv's gRPC clients send before the server has responded. Released clients send it too, so it is fixed."""
 _OWN_REQUEST: Final = re.compile(
     rb"\S+ \S+ HTTP/1\.1\r\n(?:.+\r\n)*?(?:User-Agent: raftkv-client/|(?i:x-raftkv-client):)"
 )
@@ -61,7 +52,7 @@ class Starting:
         """Whether a connection that has sent this gets no response yet. During a check or a repair probes get one, so
         that no supervisor interrupts it."""
         is_offline = bool(self._startup.activity) and not self.has_store
-        is_own = received.startswith(_OWN_OPENING) or _OWN_REQUEST.match(received)
+        is_own = received.startswith(OWN_OPENING) or _OWN_REQUEST.match(received)
         return not (is_own or (is_offline and _PROBE.match(received)))
 
     def routes(self) -> Routes:

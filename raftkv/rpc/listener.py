@@ -26,6 +26,7 @@ from raftkv.rpc.http2.frames import PREFACE
 from raftkv.rpc.http2.in_flight import BytesInFlight
 from raftkv.rpc.http_exchange import HttpHandler
 from raftkv.rpc.limits import DEFAULT_LIMITS, Limits
+from raftkv.rpc.opening import Opening
 from raftkv.rpc.probes import probe_context
 from raftkv.rpc.service import Routes
 from raftkv.rpc.stats import Stats
@@ -48,8 +49,6 @@ SPARE_CONNECTIONS: Final = 32
 """Beyond Limits.max_connections, for probes. The newest ones are kept, so that idle clients cannot hold them."""
 WRITE_HIGH_BYTES: Final = 512 * 1024
 """A transport that buffers more than this pauses its connection."""
-MAX_HELD_BYTES: Final = 16 * 1024
-"""Reading pauses once a held connection has sent more than this."""
 
 
 class _Connection(Protocol):
@@ -90,13 +89,15 @@ class Listener:
         must_wait: Callable[[bytes], bool] | None = None,
     ) -> None:
         """With a `scheduler`, connections take turns to receive and to send. Without one, nothing is deferred.
-        `endpoint`: who connects here, for the logs. `must_wait`: gets all that a new connection has sent. While it
-        returns True the connection is *held*: it gets no response and has no time limit, until `switch`."""
+        `endpoint`: who connects here, for the logs. `must_wait`: gets the start of what a new connection has sent.
+        While it returns True the connection is *held*: it gets no response and has no time limit, until `switch`."""
         self._endpoint: Final = endpoint
         self._loop: Final = loop
         self.scheduler = scheduler
         self.must_wait = must_wait
         self.is_retired = False
+        self.unanswered_bytes = 0
+        """Received on connections that have had no response yet. Bounded by Limits.max_partial_bytes."""
         self.limits: Final = limits
         self.stats: Final = stats if stats is not None else Stats()
         self._context = ServerContext(routes, http_handler, limits, self.stats, self._request_sweep)
@@ -321,7 +322,6 @@ class _ServerProtocol(asyncio.Protocol):
         "_accepted_at",
         "_connection",
         "_context",
-        "_first",
         "_flow",
         "_flush_due",
         "_had_turn",
@@ -332,6 +332,7 @@ class _ServerProtocol(asyncio.Protocol):
         "_is_spare",
         "_listener",
         "_loop",
+        "_opening",
         "_transport",
         "_unread",
     )
@@ -343,7 +344,7 @@ class _ServerProtocol(asyncio.Protocol):
         self._transport: asyncio.Transport = cast(asyncio.Transport, None)
         self._connection: _Connection | None = None
         """None until the protocol is known from the first bytes."""
-        self._first = b""
+        self._opening = Opening()
         """The bytes received so far, while the connection is held or they are a prefix of the HTTP/2 preface."""
         self._accepted_at = loop.time()
         self._flush_due = False
@@ -375,14 +376,14 @@ class _ServerProtocol(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         connection = self._connection
         if connection is None:
-            self._first += data
-            data = self._first
-            if self._is_held():
+            self._opening.data += data
+            self._listener.unanswered_bytes += len(data)
+            if self._hold():
                 return
-            connection = self._choose(data)
+            connection = self._choose(self._opening.head)
             if connection is None:
                 return
-            self._first = b""
+            data = self._take_opening()
             if self._listener.is_retired:
                 self._loop.call_soon(self.drain, self._loop.time())
         if self._flow is None:
@@ -400,6 +401,7 @@ class _ServerProtocol(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         connection, self._connection = self._connection, None
         self._unread.clear()
+        self._take_opening()
         if connection is not None:
             connection.connection_lost()
         self._listener.on_gone(self)
@@ -429,7 +431,7 @@ class _ServerProtocol(asyncio.Protocol):
             self._settle_in_flight()
             self._connection.on_tick(now)
             self._close_if_finished()
-        elif self._first and self._listener.must_wait is not None:
+        elif self._opening.data and self._listener.must_wait is not None:
             self.data_received(b"")  # it may have to wait no longer
         elif now - self._accepted_at > self._context.limits.handshake_timeout_s:
             self._context.stats.handshake_timeouts += 1
@@ -443,7 +445,7 @@ class _ServerProtocol(asyncio.Protocol):
             return
         self._use(context)
         self._accepted_at = now
-        if self._first:
+        if self._opening.data:
             self.data_received(b"")
 
     def drain(self, now: float) -> None:
@@ -471,19 +473,30 @@ class _ServerProtocol(asyncio.Protocol):
         self._context = context
         self._flow = None if scheduler is None else Flow(scheduler)
 
-    def _is_held(self) -> bool:
-        """Whether the connection must wait. It is still read, up to a limit: what a client has sent before it gave up
-        and closed is then never executed."""
-        must_wait = self._listener.must_wait
-        is_held = must_wait is not None and must_wait(self._first)
-        is_paused = is_held and len(self._first) > MAX_HELD_BYTES
-        if is_paused != self._is_paused and not self._transport.is_closing():
-            self._is_paused = is_paused
-            if is_paused:
-                self._transport.pause_reading()
-            else:
-                self._transport.resume_reading()
-        return is_held
+    def _hold(self) -> bool:
+        """Returns whether the connection gets no response now.
+
+        A held one is still read, or the end of a client that has given up would go unnoticed behind its request. That
+        could then run minutes later, over newer writes. So one that sends too much is closed, not paused.
+        """
+        listener, opening, limits = self._listener, self._opening, self._context.limits
+        if self._transport.is_closing():
+            return True
+        if listener.must_wait is None or not listener.must_wait(opening.head):
+            return False
+        if (
+            opening.has_cancelled
+            or len(opening.data) > limits.max_http_body_bytes + limits.max_header_block_bytes
+            or listener.unanswered_bytes > limits.max_partial_bytes
+        ):
+            self._transport.abort()
+        return True
+
+    def _take_opening(self) -> bytes:
+        data = bytes(self._opening.data)
+        self._opening = Opening()
+        self._listener.unanswered_bytes -= len(data)
+        return data
 
     def _receive(self) -> None:
         """Give input to the connection until the flow has used up its share."""

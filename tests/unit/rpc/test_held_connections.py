@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.rpc.http2 import frames
 from raftkv.rpc.http_exchange import HttpExchange
-from raftkv.rpc.limits import Limits
-from raftkv.rpc.listener import MAX_HELD_BYTES, Listener
+from raftkv.rpc.limits import MIB, Limits
+from raftkv.rpc.listener import Listener
 from raftkv.rpc.tls.contexts import server_tls
 from raftkv.scheduler import Scheduler
 from tests.support.async_waiting import until
@@ -19,6 +20,8 @@ from tests.support.certificates import Authority
 from tests.unit.rpc.tls_kit import context_of, settings
 
 EVENT_LOOPS = ["asyncio", "uvloop"]
+H2_REQUEST = frames.frame(frames.HEADERS, frames.END_HEADERS | frames.END_STREAM, 1, b"\x82\x86\x84")
+"""GET /"""
 Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
@@ -30,9 +33,8 @@ class Port:
         self.served: list[str] = []
         self.exempt = b"POST /exempt "
         self._loop = asyncio.get_running_loop()
-        self.listener = Listener(
-            self._loop, {}, lambda each: each.respond(503, ()), Limits(drain_timeout_s=600.0), must_wait=self._must_wait
-        )
+        limits = Limits(drain_timeout_s=600.0, max_partial_bytes=8 * MIB)
+        self.listener = Listener(self._loop, {}, lambda each: each.respond(503, ()), limits, must_wait=self._must_wait)
         self.sock = socket.create_server(("127.0.0.1", 0))
         self.address = self.sock.getsockname()
         self.context = authority and context_of(authority, alpn=())
@@ -49,12 +51,12 @@ class Port:
 
         self.listener.switch({}, handle, Scheduler(self._loop, lambda error: pytest.fail(repr(error))))
 
-    async def post(self, path: str, body: bytes = b"") -> Stream:
-        """Returns when the listener has looked at the request."""
+    async def post(self, path: str, body: bytes = b"", opening: bytes = b"") -> Stream:
+        """Returns when the listener has looked at the request. `opening` is sent instead of it."""
         reader, writer = await asyncio.open_connection(*self.address, ssl=self.context)
         self.writers.append(writer)
-        writer.write(request(path, body))
-        await until(lambda: any(each.startswith(f"POST {path} ".encode()) for each in self.seen))
+        writer.write(opening or request(path, body))
+        await until(lambda: any(each.startswith(opening or f"POST {path} ".encode()) for each in self.seen))
         return reader, writer
 
 
@@ -79,22 +81,42 @@ async def port(request: pytest.FixtureRequest, tmp_path: Path, fast_housekeeping
 
 
 async def test_a_held_request_is_served_after_the_switch(port: Port) -> None:
-    small, large = await port.post("/small"), await port.post("/large", bytes(200 * MAX_HELD_BYTES))
+    small, large = await port.post("/small"), await port.post("/large", bytes(3 * MIB))
     exempt = await port.post("/exempt")
     assert await status(exempt) == 503
-    assert max(map(len, port.seen)) < 100 * MAX_HELD_BYTES
     port.open()
     assert [await status(small), await status(large)] == [200, 200]
     assert await exempt[0].read() == b"", "it would get the old responses for ever"
 
 
-async def test_the_request_of_a_client_that_gave_up_is_not_executed(port: Port) -> None:
-    (_, writer), kept = await port.post("/abandoned"), await port.post("/kept")
+@pytest.mark.parametrize("size_bytes", [0, 20_000, 3 * MIB])
+async def test_the_request_of_a_client_that_gave_up_is_not_executed(port: Port, size_bytes: int) -> None:
+    (_, writer), kept = await port.post("/abandoned", bytes(size_bytes)), await port.post("/kept")
     writer.close()
     await until(lambda: port.listener.connections == 1)
     port.open()
     assert await status(kept) == 200
     assert port.served == ["/kept"]
+
+
+async def test_a_request_that_was_cancelled_on_an_open_connection_is_not_executed(port: Port) -> None:
+    _, writer = await port.post("", opening=frames.PREFACE + frames.settings({}) + H2_REQUEST)
+    writer.write(frames.rst_stream(1, frames.ErrorCode.CANCEL))
+    await until(lambda: port.listener.connections == 0)
+    port.open()
+    assert port.served == []
+
+
+async def test_held_requests_take_limited_memory(port: Port) -> None:
+    await port.post("/too-large", bytes(5 * MIB))
+    await until(lambda: port.listener.connections == 0)
+    kept = [await port.post(f"/kept{each}", bytes(3 * MIB)) for each in range(2)]
+    await until(lambda: port.listener.unanswered_bytes > 6 * MIB)
+    await port.post("/one-too-many", bytes(3 * MIB))
+    await until(lambda: port.listener.connections == 2)
+    port.open()
+    assert [await status(each) for each in kept] == [200, 200]
+    assert port.listener.unanswered_bytes == 0
 
 
 async def test_a_held_connection_has_no_time_limit(port: Port) -> None:
