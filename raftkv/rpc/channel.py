@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 HOUSEKEEPING_S: Final = 1.0
+LOOKUP_TIMEOUT_S: Final = 30.0
+"""The system's resolver gives up earlier, unless it tries many search domains."""
 MAX_PENDING_CALLS: Final = 10_000
 """Default limit on calls waiting for a connection or a free stream. Further calls fail immediately with UNAVAILABLE."""
 
@@ -115,6 +117,8 @@ class Channel:
         self._protocols: dict[_ClientProtocol, None] = {}
         """All open connections: after a GOAWAY, the old one stays open alongside the new one until its calls finish."""
         self._connecting: asyncio.Future[object] | None = None
+        self._looked_up: list[tuple[str, int]] = []
+        """The result of `look_up`, until the next connection attempt."""
         self._layer: TlsLayer | None = None
         """The TLS handshake of the connection that is being set up."""
         self._timers: dict[str, asyncio.TimerHandle] = {}
@@ -132,6 +136,18 @@ class Channel:
         """Connect now rather than at the first call. No effect while connecting, ready or backing off."""
         if self._state is ChannelState.IDLE:
             self._connect()
+
+    async def look_up(self) -> None:
+        """Resolve the host name for the next connection attempt, so that a slow name server uses up neither its timeout
+        nor those of the calls. Raises RpcError."""
+        if self._path or not _is_name(self._host):
+            return
+        try:
+            async with asyncio.timeout(LOOKUP_TIMEOUT_S):
+                self._looked_up = await self._addresses()
+        except (OSError, UnicodeError) as error:
+            text = not_sent(f"connecting to {self._target}: {str(error) or TEXT_CONNECT_TIMEOUT}")
+            raise RpcError(Code.UNAVAILABLE, text, cause_of(error)) from error
 
     def unary(
         self,
@@ -289,7 +305,8 @@ class Channel:
 
     async def _connect_by_name(self, make: Callable[[], asyncio.Protocol]) -> None:
         """Try each address in order. An unreachable one never responds, so each gets an equal share of the timeout."""
-        found = await running_resolver().addresses(self._host, self._port, allow_stale=self._allow_stale)
+        found = self._looked_up or await self._addresses()
+        self._looked_up = []
         failure = OSError("host name has no addresses")
         for host, port in found:
             try:
@@ -299,6 +316,9 @@ class Channel:
             except OSError as error:
                 failure = error
         raise failure
+
+    async def _addresses(self) -> list[tuple[str, int]]:
+        return await running_resolver().addresses(self._host, self._port, allow_stale=self._allow_stale)
 
     def _make_protocol(self) -> asyncio.Protocol:
         return _ClientProtocol(self, self._loop)

@@ -474,6 +474,8 @@ class Channel:
             self._connect()
         return call
 
+    async def look_up(self) -> None: ...
+
     def flush(self) -> None: ...
 
     def close(self) -> None:

@@ -244,6 +244,7 @@ async def fetch_members(
         raise RpcError(Code.INVALID_ARGUMENT, str(failure)) from None
     request = peer_pb2.MembersRequest(repairing=repairing).SerializeToString()
     try:
+        await channel.look_up()  # a slow name server must not make a running member look absent
         response = await channel.unary_future(MEMBERS, request, timeout_s)
     finally:
         channel.close()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import closing
 from dataclasses import replace
@@ -465,3 +466,23 @@ async def test_force_is_rejected_without_data(tmp_path: Path) -> None:
     with pytest.raises(StartError, match="has none"):
         await force(load([f"--data-dir={tmp_path / 'a'}", "--discovery-srv=localhost", "--force-new-cluster"], {}))
     await force(config(tmp_path, f"a={OWN}", "--force-new-cluster"))
+
+
+@pytest.mark.parametrize("allow_stale", [False, True])
+async def test_a_slow_name_server_does_not_make_a_member_look_absent(
+    monkeypatch: pytest.MonkeyPatch, allow_stale: bool
+) -> None:
+    """The clock jumps during the lookup, so that no real timeout decides."""
+    peer, loop, look_up = FakePeer(), asyncio.get_running_loop(), socket.getaddrinfo
+    peer.response = peer_pb2.MembersResponse(cluster_id=7)
+    await peer.open()
+
+    def slowly(_host: str, *rest: Any, **options: Any) -> Any:
+        monkeypatch.setattr(loop, "time", lambda: time.monotonic() + 20)
+        asyncio.run_coroutine_threadsafe(asyncio.sleep(0.01), loop).result()  # until the timers that are due have run
+        return look_up("127.0.0.1", *rest, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", slowly)
+    with closing(peer):
+        url = peer.url.replace("127.0.0.1", "members.test")
+        assert (await module.fetch_members(url, 15, allow_stale=allow_stale)).cluster_id == 7
