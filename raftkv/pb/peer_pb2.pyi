@@ -290,6 +290,7 @@ class ProbeResponse(_message.Message):
     LINKS_FIELD_NUMBER: _builtins.int
     IS_HISTORY_EXPENDABLE_FIELD_NUMBER: _builtins.int
     BULK_RECEIVED_S_FIELD_NUMBER: _builtins.int
+    CANNOT_APPLY_FIELD_NUMBER: _builtins.int
     version: _builtins.str
     leader: _builtins.int
     term: _builtins.int
@@ -313,6 +314,8 @@ class ProbeResponse(_message.Message):
     """When a byte last arrived on the caller's bulk connection, on the member's monotonic clock; 0: it has none. Absent
     from earlier releases.
     """
+    cannot_apply: _builtins.bool
+    """The member applies no entries, for example because its disk is full. Absent from earlier releases."""
     @_builtins.property
     def links(self) -> Global___ProbedLinks:
         """Absent from earlier releases."""
@@ -333,10 +336,11 @@ class ProbeResponse(_message.Message):
         links: Global___ProbedLinks | None = ...,
         is_history_expendable: _builtins.bool = ...,
         bulk_received_s: _builtins.float | None = ...,
+        cannot_apply: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_bulk_received_s", b"_bulk_received_s", "_console_url", b"_console_url", "bulk_received_s", b"bulk_received_s", "console_url", b"console_url", "links", b"links"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bulk_received_s", b"_bulk_received_s", "_console_url", b"_console_url", "bulk_received_s", b"bulk_received_s", "can_lead", b"can_lead", "clock_ms", b"clock_ms", "cluster_version", b"cluster_version", "console_url", b"console_url", "is_history_expendable", b"is_history_expendable", "last_index", b"last_index", "leader", b"leader", "leader_priority", b"leader_priority", "links", b"links", "pins_leader", b"pins_leader", "term", b"term", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bulk_received_s", b"_bulk_received_s", "_console_url", b"_console_url", "bulk_received_s", b"bulk_received_s", "can_lead", b"can_lead", "cannot_apply", b"cannot_apply", "clock_ms", b"clock_ms", "cluster_version", b"cluster_version", "console_url", b"console_url", "is_history_expendable", b"is_history_expendable", "last_index", b"last_index", "leader", b"leader", "leader_priority", b"leader_priority", "links", b"links", "pins_leader", b"pins_leader", "term", b"term", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__bulk_received_s: _TypeAlias = _typing.Literal["bulk_received_s"]  # noqa: Y015
     _WhichOneofArgType__bulk_received_s: _TypeAlias = _typing.Literal["_bulk_received_s", b"_bulk_received_s"]  # noqa: Y015
@@ -413,6 +417,7 @@ class MembersResponse(_message.Message):
     MET_FIELD_NUMBER: _builtins.int
     TOKEN_ID_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
+    BEGAN_EMPTY_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.int
     leader: _builtins.int
     committed: _builtins.int
@@ -420,7 +425,9 @@ class MembersResponse(_message.Message):
     token_id: _builtins.int
     """Derived from the responding member's --initial-cluster-token. Absent from earlier releases."""
     revision: _builtins.int
-    """The revision of its store. Absent from earlier releases."""
+    """The revision of its store. Only 0.5.0 reads it, and it is absent from earlier releases."""
+    began_empty: _builtins.bool
+    """Its log is known to begin with an empty store, not with a restored one. Absent from earlier releases."""
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___MemberRecord]: ...
     @_builtins.property
@@ -440,10 +447,11 @@ class MembersResponse(_message.Message):
         met: _abc.Iterable[_builtins.int] | None = ...,
         token_id: _builtins.int = ...,
         revision: _builtins.int = ...,
+        began_empty: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "committed", b"committed", "leader", b"leader", "members", b"members", "met", b"met", "removed", b"removed", "revision", b"revision", "token_id", b"token_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["began_empty", b"began_empty", "cluster_id", b"cluster_id", "committed", b"committed", "leader", b"leader", "members", b"members", "met", b"met", "removed", b"removed", "revision", b"revision", "token_id", b"token_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -39,6 +39,7 @@ from raftkv.server.cluster.publish import Publisher
 from raftkv.server.cluster.reconfiguration import Reconfiguration
 from raftkv.server.cluster.replacements import Replacements
 from raftkv.server.cluster.snapshot_installer import Installer
+from raftkv.server.cluster.split_cluster import SplitCluster
 from raftkv.server.conditions import Allowed, Condition, Conditions
 from raftkv.server.consensus import apply_queue
 from raftkv.server.consensus.apply_queue import ApplyQueue
@@ -78,6 +79,7 @@ from raftkv.server.maintenance.watch_catchup import WatchCatchUp
 from raftkv.server.repair.conflict import record_conflict
 from raftkv.server.repair.history import read_history
 from raftkv.server.repair.identity import IdentityKeeper
+from raftkv.server.repair.split import record_split
 from raftkv.server.security.authenticator import Authenticator
 from raftkv.server.slow_requests import SlowRequests
 from raftkv.server.timeline.events import Events
@@ -155,7 +157,7 @@ class Node:
         self._make_auto_compaction()
         self._make_disk_stall()
         self._make_ready_loop()
-        self._make_peer_service()
+        self._make_peer_service(to_peers)
         self._make_timeline()
         self.authenticator = Authenticator(
             loop, config, self.auth, self.applier, self.propose, self.linearizable, signed_tokens
@@ -474,7 +476,7 @@ class Node:
         self._ready_loop.leader_changed.subscribe(self._leader_changes.on_soft_state, self.leader_calls.on_soft_state)
         self._ticked.subscribe(batcher.on_tick)
 
-    def _make_peer_service(self) -> None:
+    def _make_peer_service(self, tls: Tls | None) -> None:
         raft, log, peer_manager = self.raft, self.log_writer, self.peer_manager
         forwarded = ForwardedProposals(
             raft, log, self.reconfiguration, self._time_marks, self.config.election_timeout_ms / 1000
@@ -497,6 +499,8 @@ class Node:
         peer_manager.link_closed.subscribe(self.peer_service.drop)
         self._failover = Failover(raft, peer_manager.links, self.peer_service.hears_from, self._can_lead, self.config)
         self.peer_service.disconnected.subscribe(self._failover.on_disconnected)
+        split_cluster = SplitCluster(raft, peer_manager, partial(record_split, self.config), tls)
+        self.peer_service.unknown_called.subscribe(split_cluster.on_unknown_caller)
 
     def _can_lead(self) -> bool:
         return self.conditions.allowed.leadership

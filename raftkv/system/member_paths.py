@@ -34,6 +34,8 @@ class MemberPaths:
         self.repairs = member / "repairs"
         self.diverged = member / "diverged"
         self.conflict = member / "conflict"
+        self.split = member / "split"
+        """Another cluster has the same id: see `server/repair/split.py`."""
         self.replacing = member / "replacing"
         """The request of --replace-lost-member, until the new member has its WAL."""
         self.forced = member / "forced"

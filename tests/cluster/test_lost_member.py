@@ -10,6 +10,7 @@ import pytest
 
 from raftkv.client import Client
 from raftkv.pb.peer_pb2 import MemberRecord, ReplaceRequest
+from raftkv.pb.rpc_pb2 import AuthRoleListRequest
 from raftkv.server.checked_file import write_checked
 from tests.support.auth_calls import AuthCalls
 from tests.support.cli import run_cli
@@ -277,15 +278,20 @@ def test_restored_cluster_replaces_a_member(new_cluster: NewCluster, tmp_path) -
     _rejoins(cluster, lost)
 
 
-def test_empty_members_take_the_data_of_the_one_that_was_restored(new_cluster: NewCluster, tmp_path) -> None:
+@pytest.mark.parametrize("has_keys", [True, False])
+def test_empty_members_take_the_data_of_the_one_that_was_restored(
+    new_cluster: NewCluster, tmp_path, has_keys: bool
+) -> None:
     """With the same token it has the ids of a new cluster, and two empty founders would outvote it."""
-    cluster = _started(new_cluster)
+    cluster = _started(new_cluster) if has_keys else new_cluster(3, FLAG, AT_ONCE, failover=True).start()
+    wait_until("a role is added", lambda: AuthCalls(cluster.leader().client.calls).add_role("kept"))
     backup = str(tmp_path / "backup.db")
     assert run_cli(("snapshot", "save", backup, f"--endpoints={cluster.leader().endpoint}")).returncode == 0
     _lose_volume(*cluster.members)
     assert run_cli(("snapshot", "restore", backup, *cluster.members[0].config().restore_flags())).returncode == 0
     for each in cluster.start().members:
-        _rejoins(cluster, each)
+        assert each.client.value(b"kept") == (b"v" if has_keys else None)
+        assert each.client.calls.Auth.RoleList(AuthRoleListRequest(), timeout=START_S).roles == ["kept"]
 
 
 def test_older_members_need_the_manual_steps(new_cluster: NewCluster, releases: Releases) -> None:

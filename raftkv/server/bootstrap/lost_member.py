@@ -1,9 +1,8 @@
 """Determines how a member without data starts under --replace-lost-member: as a founder, as a member that was added,
 or in the place of one that has lost its data.
 
-Its own directory cannot tell which, so it asks the others. It decides only when the leader has responded, or all of
-them have: a silent member may be the only one that knows. Until then it waits, and creates no data.
-`server/cluster/replacements.py` makes the membership changes.
+Its own directory cannot tell which, so it asks the others until `lost_member_decision.py` lets it start. Meanwhile it
+creates no data. `server/cluster/replacements.py` makes the membership changes.
 """
 
 from __future__ import annotations
@@ -22,6 +21,7 @@ from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.service import Service, UnaryWaiter
 from raftkv.server.bootstrap.discovery import discovered
 from raftkv.server.bootstrap.initial_cluster import fetch_members, joining, member_at, static_initial_cluster
+from raftkv.server.bootstrap.lost_member_decision import Decision, Facts, Place, decide
 from raftkv.server.checked_file import read_checked, write_checked
 from raftkv.server.transport import protocol
 from raftkv.server.transport.link import BACKOFF_MAX_S, REJECTED_RETRY_S, peer_channel
@@ -47,8 +47,16 @@ CALLED_WITHIN_S: Final = REJECTED_RETRY_S + BACKOFF_MAX_S
 """Running members call the peer URL of a missing one more often than this."""
 
 
-class _Wait(StartError):
-    """This member cannot start yet. The text and the hint are public, so they have no paths."""
+_SEVERAL_CLUSTERS: Final = "the members in --initial-cluster belong to different clusters"
+_NO_VIEW: Final = peer_pb2.MembersResponse()
+_NO_MEMBER: Final = peer_pb2.MemberRecord()
+
+
+class _Wait(NamedTuple):
+    """Why this member cannot start yet, and what to do. Both are public, so they have no paths."""
+
+    text: str
+    hint: str = ""
 
 
 class _Survey(NamedTuple):
@@ -60,11 +68,21 @@ class _Survey(NamedTuple):
     """Why the others may have data of this cluster, one reason each."""
 
 
+class _Findings(NamedTuple):
+    facts: Facts
+    survey: _Survey
+    view: peer_pb2.MembersResponse
+    """The leader's response, or else the newest one. Empty if there is none."""
+    own: peer_pb2.MemberRecord
+    """The member at this one's peer URLs; a lost one as `ReplaceRequest` names it. Empty if there is none."""
+
+
 class LostMember:
     """The peer URLs must serve `service` while `find_cluster` runs."""
 
-    def __init__(self, config: Config, tls: Tls | None, on_wait: Callable[[str], Awaitable[None]]) -> None:
-        """`tls`: for calling members over https. `on_wait` gets the reason for waiting, whenever that changes."""
+    def __init__(self, config: Config, tls: Tls | None, on_wait: Callable[[str, bool], Awaitable[None]]) -> None:
+        """`tls`: for calling members over https. `on_wait` gets the reason for waiting whenever that changes, and
+        whether this may be the first start of a new cluster."""
         self._config = config
         self._tls = tls
         self._on_wait = on_wait
@@ -73,6 +91,9 @@ class LostMember:
         """The URLs of members that have tried to connect. The cluster may have changed since --initial-cluster."""
         self._called_by_s = asyncio.get_running_loop().time() + CALLED_WITHIN_S
         self._status = protocol.TEXT_NO_DATA
+        self._wait: _Wait | None = None
+        """The reason that was reported last."""
+        self._warned_s = asyncio.get_running_loop().time()
 
     def service(self) -> Service:
         """Tells every caller that this member has no data."""
@@ -92,75 +113,121 @@ class LostMember:
         """Wait until this member may start. Returns None if its data has appeared, because a volume was mounted late.
         Raises StartError and OSError."""
         try:
-            return await self._wait()
+            self._config = await discovered(self._config)
+            while not self._config.has_data():
+                found = await self._look()
+                decision = decide(found.facts)
+                if decision is Decision.FOUND:
+                    return static_initial_cluster(self._config)
+                if decision is Decision.JOIN:
+                    return joining(found.own.ID, found.view)
+                await self._proceed(decision, found)
+            return None
         finally:
             self._status = TEXT_STARTING  # `service` is still in use while the data is opened
 
-    async def _wait(self) -> InitialCluster | None:
-        config = self._config = await discovered(self._config)
-        loop = asyncio.get_running_loop()
-        reason, warned_s = "", loop.time()
-        while not config.has_data():
-            try:
-                initial = await self._attempt()
-            except _Wait as wait:
-                fields = {"reason": wait.text, "hint": wait.hint}
-                if reason != str(wait):
-                    reason = str(wait)
-                    _log.info("this member has no data, waiting", extra={"kv": fields})
-                    await self._on_wait(reason)
-                elif loop.time() - warned_s >= WARN_EVERY_S:
-                    warned_s = loop.time()
-                    _log.warning("this member has no data, still waiting", extra={"kv": fields})
-                await asyncio.sleep(RETRY_S)
-            else:
-                if initial is not None:
-                    return initial
-        return None
+    async def _proceed(self, decision: Decision, found: _Findings) -> None:
+        """Carry out a decision after which the others are asked again."""
+        if decision is Decision.ASK_AGAIN:
+            await asyncio.sleep(self._called_by_s - asyncio.get_running_loop().time())
+            return
+        wait = await self._replace(found) if decision is Decision.REPLACE else self._explain(decision, found)
+        if wait is None:
+            return
+        is_founding = decision is Decision.WAIT_FOR_ALL
+        if is_founding:
+            notify(READY)  # the service manager may start the other members after this one
+        now_s, fields = asyncio.get_running_loop().time(), {"reason": wait.text, "hint": wait.hint}
+        if wait != self._wait:
+            self._wait = wait
+            _log.info("this member has no data, waiting", extra={"kv": fields})
+            await self._on_wait(". ".join(filter(None, wait)), is_founding)
+        elif now_s - self._warned_s >= WARN_EVERY_S:
+            self._warned_s = now_s
+            _log.warning("this member has no data, still waiting", extra={"kv": fields})
+        await asyncio.sleep(RETRY_S)
 
-    async def _attempt(self) -> InitialCluster | None:
-        """Returns None if the others must be asked again at once. Raises _Wait."""
-        config, founding = self._config, static_initial_cluster(self._config)
-        is_new = config.initial_cluster_state != "existing"
-        early_s = self._called_by_s - asyncio.get_running_loop().time()
-        survey = await self._survey(founding.cluster_id if is_new else None)
-        view = survey.leader or max(survey.responses, key=lambda each: each.committed, default=None)
-        if view is None:
-            if not is_new:
-                raise _Wait(
-                    f"no member with data responds: {'; '.join(survey.unknown) or 'the others have none either'}",
-                    "Start the other members. If all data is lost, restore a backup: raftkv snapshot restore",
-                )
-            _require_all(survey)
-            if early_s > 0:
-                await asyncio.sleep(early_s)
-                return None
-            return founding
-        own = await asyncio.get_running_loop().run_in_executor(
-            None, member_at, config.initial_advertise_peer_urls, view.members
-        )
-        if own is None:
-            await self._replace(self._interrupted(view), survey)
-            return None
-        if own.name not in ("", config.name):
-            raise _Wait(
-                f"its peer URL belongs to the member {own.name}",
-                f"Correct --name or --initial-advertise-peer-urls. To replace {own.name}: raftkv member replace",
+    def _explain(self, decision: Decision, found: _Findings) -> _Wait:
+        unknown = found.survey.unknown
+        if _SEVERAL_CLUSTERS in unknown:
+            return _Wait(
+                _SEVERAL_CLUSTERS, "Stop those that are left from an earlier cluster, or correct --initial-cluster"
             )
-        if own.name or any(own.ID in each.met for each in survey.responses):
-            stays_learner = own.isLearner and not replaces_voter(own.ID, view.removed)
-            lost = peer_pb2.MemberRecord(ID=own.ID, peerURLs=own.peerURLs, isLearner=stays_learner)
-            await self._replace(peer_pb2.ReplaceRequest(lost=lost), survey)
-            return None
-        if survey.leader is None:
-            _require_all(survey)
-        # A founder takes its empty store for the cluster's first state, which is wrong if the others were restored.
-        is_empty = all(each.revision <= 1 for each in survey.responses)
-        if is_new and is_empty and (own.ID, view.cluster_id) == (founding.member_id, founding.cluster_id):
-            return founding
-        return joining(own.ID, view)
+        if decision is Decision.WAIT_FOR_ANY:
+            return _Wait(
+                f"no member with data responds: {'; '.join(unknown) or 'the others have none either'}",
+                "Start the other members. If all data is lost, restore a backup: raftkv snapshot restore",
+            )
+        if decision is Decision.WAIT_FOR_ALL:
+            return _Wait(
+                f"another member may have the cluster's data: {'; '.join(unknown)}",
+                "Start all members, with the same --initial-cluster-token. If the cluster is new and must start "
+                "without some, start this member once with --replace-lost-member=false",
+            )
+        if decision is Decision.WAIT_FOR_LEADER:
+            return _Wait(
+                "; ".join(("it is replaced only while the others have a leader, and none responds", *unknown)),
+                "Start the other members, or repair the network to them. If most members have lost their data, see "
+                "docs/operations/recovery.md, 'When the majority is gone'",
+            )
+        if found.facts.place is Place.OTHER_MEMBER:
+            name = found.own.name
+            return _Wait(
+                f"its peer URL belongs to the member {name}",
+                f"Correct --name or --initial-advertise-peer-urls. To replace {name}: raftkv member replace",
+            )
+        for each in found.view.members:
+            if each.name == self._config.name:
+                return _Wait(
+                    f"the member {each.name} has the peer URL {','.join(each.peerURLs)}",
+                    "Use that in --initial-advertise-peer-urls and --initial-cluster, or move the member: "
+                    "raftkv member update",
+                )
+        urls = ",".join(map(str, self._config.initial_advertise_peer_urls))
+        return _Wait(
+            "the cluster has no member with its peer URL: it was removed, or never added",
+            f"If --initial-cluster leads to the right cluster, add it: raftkv member add {self._config.name} --learner "
+            f"--peer-urls={urls}, and then promote it",
+        )
 
     # --- asking the others --------------------------------------------------------------------------------------------
+
+    async def _look(self) -> _Findings:
+        config, loop = self._config, asyncio.get_running_loop()
+        founding = static_initial_cluster(config)
+        is_new = config.initial_cluster_state != "existing"
+        has_listened = loop.time() >= self._called_by_s
+        callers = len(self._callers)
+        survey = await self._survey(founding.cluster_id if is_new else None)
+        view = survey.leader or max(survey.responses, key=lambda each: each.committed, default=_NO_VIEW)
+        listed = await loop.run_in_executor(None, member_at, config.initial_advertise_peer_urls, view.members)
+        place, own = self._place(listed, view, survey)
+        has_same_ids = (own.ID, view.cluster_id) == (founding.member_id, founding.cluster_id)
+        facts = Facts(
+            place=place,
+            is_new=is_new,
+            has_heard_callers=has_listened and len(self._callers) == callers,
+            have_all_responded=not survey.unknown,
+            has_leader=survey.leader is not None,
+            is_same_founding=has_same_ids and all(each.began_empty for each in survey.responses),
+        )
+        return _Findings(facts, survey, view, own)
+
+    def _place(
+        self, listed: peer_pb2.MemberRecord | None, view: peer_pb2.MembersResponse, survey: _Survey
+    ) -> tuple[Place, peer_pb2.MemberRecord]:
+        """The second value is `_Findings.own`."""
+        if not survey.responses:
+            return Place.NO_CLUSTER, _NO_MEMBER
+        if listed is None:
+            removed = self._removed_by_own_request(view)
+            return (Place.NOBODY, _NO_MEMBER) if removed is None else (Place.VACATED, removed)
+        if listed.name not in ("", self._config.name):
+            return Place.OTHER_MEMBER, listed
+        if not listed.name and not any(listed.ID in each.met for each in survey.responses):
+            return Place.UNUSED, listed
+        stays_learner = listed.isLearner and not replaces_voter(listed.ID, view.removed)
+        return Place.USED, peer_pb2.MemberRecord(ID=listed.ID, peerURLs=listed.peerURLs, isLearner=stays_learner)
 
     async def _survey(self, cluster_id: int | None) -> _Survey:
         """`cluster_id`: what the settings result in. None accepts any cluster, as for every member that joins."""
@@ -174,10 +241,7 @@ class LostMember:
         token = token_id(config.initial_cluster_token)
         ours = {each.cluster_id for each in found if cluster_id in (None, each.cluster_id) or each.token_id == token}
         if len(ours) > 1:
-            raise _Wait(
-                "the members in --initial-cluster belong to different clusters",
-                "Stop those that are left from an earlier cluster, or correct --initial-cluster",
-            )
+            return _Survey([], None, [_SEVERAL_CLUSTERS])
         unknown = []
         for name, result in results.items():
             if isinstance(result, str):
@@ -214,59 +278,40 @@ class LostMember:
 
     # --- replacing ----------------------------------------------------------------------------------------------------
 
-    def _interrupted(self, view: peer_pb2.MembersResponse) -> peer_pb2.ReplaceRequest:
-        """The request that has removed the lost member, but not added this one. Raises _Wait if there is none: a member
-        that an operator has removed stays out."""
+    def _removed_by_own_request(self, view: peer_pb2.MembersResponse) -> peer_pb2.MemberRecord | None:
+        """The lost member, if the saved request has removed it but not added this one. A member that an operator has
+        removed stays out."""
         cluster_id, encoded = read_checked(self._paths.replacing) or (0, "")
-        request = peer_pb2.ReplaceRequest.FromString(bytes.fromhex(encoded))
-        new_id = successor_id(request.lost.ID, is_learner=request.lost.isLearner)
-        if cluster_id == view.cluster_id and request.lost.ID in view.removed and new_id not in view.removed:
-            return request
-        for each in view.members:
-            if each.name == self._config.name:
-                raise _Wait(
-                    f"the member {each.name} has the peer URL {','.join(each.peerURLs)}",
-                    "Use that in --initial-advertise-peer-urls and --initial-cluster, or move the member: "
-                    "raftkv member update",
-                )
-        urls = ",".join(map(str, self._config.initial_advertise_peer_urls))
-        raise _Wait(
-            "the cluster has no member with its peer URL: it was removed, or never added",
-            f"If --initial-cluster leads to the right cluster, add it: raftkv member add {self._config.name} --learner "
-            f"--peer-urls={urls}, and then promote it",
-        )
+        lost = peer_pb2.ReplaceRequest.FromString(bytes.fromhex(encoded)).lost
+        new_id = successor_id(lost.ID, is_learner=lost.isLearner)
+        is_interrupted = cluster_id == view.cluster_id and lost.ID in view.removed and new_id not in view.removed
+        return lost if is_interrupted else None
 
-    async def _replace(self, request: peer_pb2.ReplaceRequest, survey: _Survey) -> None:
-        """Have the lost member removed, and a learner added in its place. Raises _Wait."""
-        if survey.leader is None:
-            raise _Wait(
-                "; ".join(("it is replaced only while the others have a leader, and none responds", *survey.unknown)),
-                "Start the other members, or repair the network to them. If most members have lost their data, see "
-                "docs/operations/recovery.md, 'When the majority is gone'",
-            )
-        cluster_id, leader_id = survey.leader.cluster_id, survey.leader.leader
-        is_first = self._record(cluster_id, request)
-        others = [each for each in survey.leader.members if each.ID != request.lost.ID and not each.isLearner]
+    async def _replace(self, found: _Findings) -> _Wait | None:
+        """Have the lost member removed, and a learner added in its place. Returns why that has not happened."""
+        view, request = found.view, peer_pb2.ReplaceRequest(lost=found.own)
+        is_first = self._record(view.cluster_id, request)
+        others = [each for each in view.members if each.ID != request.lost.ID and not each.isLearner]
         wait = _Wait(
             "the other members run a release that cannot replace it", "Replace it by hand: raftkv member replace"
         )
-        for member in sorted(others, key=lambda each: leader_id != each.ID):
-            failure = await self._call(cluster_id, member, request)
+        for member in sorted(others, key=lambda each: view.leader != each.ID):
+            failure = await self._call(view.cluster_id, member, request)
             if failure is None:
                 fields = {"lost_member_id": f"{request.lost.ID:x}"}
                 _log.warning("replaced the member that has lost its data, joining as a learner", extra={"kv": fields})
-                return
+                return None
             if failure.code is not Code.UNIMPLEMENTED:
                 wait = _Wait(f"{member.name or 'the leader'} has not replaced it: {failure.text}")
                 is_first = is_first and failure.code is Code.FAILED_PRECONDITION
                 break
         if is_first:  # nothing was changed, so a later removal is an operator's
             self._paths.replacing.unlink(missing_ok=True)
-        raise wait
+        return wait
 
     def _record(self, cluster_id: int, request: peer_pb2.ReplaceRequest) -> bool:
-        """Save the request for `_interrupted`. That also shows that the directory is writable, before anything is
-        removed. Returns False if it was saved already."""
+        """Save the request for `_removed_by_own_request`. That also shows that the directory is writable, before
+        anything is removed. Returns False if it was saved already."""
         if exists(self._paths.store):
             raise StartError(
                 f"there is a store in {self._paths.store} but no WAL in {self._config.wal_dir}",
@@ -298,15 +343,3 @@ class LostMember:
                 if failure.code is not Code.UNAVAILABLE:
                     break
         return error
-
-
-def _require_all(survey: _Survey) -> None:
-    """Raises _Wait unless all others have responded. Empty members that are a majority would otherwise start an empty
-    cluster beside the one that has the data."""
-    if survey.unknown:
-        notify(READY)  # the service manager may start the other members after this one
-        raise _Wait(
-            f"another member may have the cluster's data: {'; '.join(survey.unknown)}",
-            "Start all members, with the same --initial-cluster-token. If the cluster is new and must start without "
-            "some, start this member once with --replace-lost-member=false",
-        )

@@ -13,7 +13,7 @@ from raftkv.pb import peer_pb2
 from raftkv.raft import NOBODY, MessageType
 from raftkv.raft.codec import encode_conf_state
 from raftkv.rpc.codes import RpcError
-from raftkv.server.bootstrap.initial_cluster import fetch_members
+from raftkv.server.bootstrap.initial_cluster import GENESIS, fetch_members
 from raftkv.server.cluster.first_election import FirstElection
 from raftkv.server.cluster.own_removal import OwnRemoval
 from raftkv.server.errors import DataDirectoryMismatch, Removed
@@ -68,7 +68,7 @@ class PeerManager:
         self.identity = Identity(booted.cluster_id, booted.member_id, booted.data_id)
         self.members = booted.members
         self.directories = KnownDirectories(MemberPaths(config.data_dir).member, booted.members)
-        self.links = Links(loop, self.identity, self._own_urls, self, tls)
+        self.links = Links(loop, self.identity, self.own_urls, self, tls)
         self.snapshots = SnapshotServer(
             loop, booted.backend, self._encoded_conf_state, self._on_snapshot_ended, sent_snapshots
         )
@@ -97,7 +97,7 @@ class PeerManager:
         self._reported_s: dict[int, float] = {}
         """Peer -> when its rejection was last logged."""
 
-    def _own_urls(self) -> Sequence[str]:
+    def own_urls(self) -> Sequence[str]:
         """This member's peer URLs, from both the member list and its settings. They differ while the URLs are being
         changed."""
         own = self.members.get(self.identity.member_id)
@@ -176,7 +176,8 @@ class PeerManager:
         elif isinstance(rejection, RejectedAsRemoved):
             self._lifecycle.spawn(self._end_as_removed(self.links.get(peer_id)))
         elif isinstance(rejection, RejectedWithOtherData):
-            self._lifecycle.end(data_directory_mismatch(self.identity.member_id))
+            if self.members.get(peer_id) is not None:  # any other may be left from an earlier cluster: `split_cluster`
+                self._lifecycle.end(data_directory_mismatch(self.identity.member_id))
         elif self._may_log_rejection(peer_id):
             hint = ""
             if isinstance(rejection, RejectedByCluster):
@@ -277,6 +278,7 @@ class PeerManager:
             met=[each.id for each in self.members if self.directories.known(each.id) is not None],
             token_id=token_id(self._config.initial_cluster_token),
             revision=self._applier.machines.store.current_revision,
+            began_empty=self._applier.hashes.at(GENESIS.index) == 0,  # a restore leaves another state hash
         )
 
 

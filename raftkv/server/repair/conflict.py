@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import closing
-from shlex import quote
 from typing import TYPE_CHECKING, Final
 
 from google.protobuf.message import DecodeError
@@ -22,7 +21,7 @@ from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import RpcError
 from raftkv.server.bootstrap.initial_cluster import REQUEST_TIMEOUT_S
 from raftkv.server.checked_file import read_checked, write_checked
-from raftkv.server.repair.identity import read_identity, salvage_identity, wal_location
+from raftkv.server.repair.identity import directory_flags, read_identity, salvage_identity
 from raftkv.server.transport import Identity
 from raftkv.server.transport.link import peer_channel
 from raftkv.server.transport.protocol import STATE_HASHES
@@ -126,8 +125,7 @@ def clear_conflict(data_dir: Path) -> None:
 
 
 def _hint(config: Config) -> str:
-    location = wal_location(config.data_dir, config.wal_dir)
-    flags = f"--data-dir {quote(str(config.data_dir))}" + (f" --wal-dir {quote(location)}" if location else "")
+    flags = directory_flags(config)
     return (
         f"Save its data: raftkv snapshot save conflict.db {flags}; let the others serve again: raftkv alarm disarm; "
         f"then take over their data, and start this member: raftkv rebuild {flags} --from <peer URL of another member>"

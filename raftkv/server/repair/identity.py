@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+from shlex import quote
 from typing import TYPE_CHECKING, NamedTuple
 
 from raftkv.server.bootstrap.data_dir import Ids
@@ -38,6 +39,12 @@ def wal_location(data_dir: Path, wal_dir: Path) -> str:
     """Empty for the default, which moves with the data directory."""
     path = os.path.abspath(wal_dir)
     return "" if path == os.path.abspath(MemberPaths(data_dir).default_wal) else path
+
+
+def directory_flags(config: Config) -> str:
+    """The flags with which a command finds this member's files, quoted for a shell."""
+    location = wal_location(config.data_dir, config.wal_dir)
+    return f"--data-dir {quote(str(config.data_dir))}" + (f" --wal-dir {quote(location)}" if location else "")
 
 
 def other_urls(members: Iterable[Member], own_id: int) -> tuple[str, ...]:

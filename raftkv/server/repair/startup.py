@@ -11,7 +11,7 @@ import errno
 import logging
 from contextlib import closing, suppress
 from functools import partial
-from shlex import join, quote
+from shlex import join
 from typing import TYPE_CHECKING, Final
 
 from raftkv.config.bootstrap import verify_bootstrap
@@ -27,11 +27,12 @@ from raftkv.server.bootstrap.peer_check import reject_if_peers_running
 from raftkv.server.errors import Corrupt, CorruptWal, as_corrupt
 from raftkv.server.repair.conflict import clear_conflict, reject_conflict
 from raftkv.server.repair.history import read_history
-from raftkv.server.repair.identity import read_identity, salvage_identity, wal_location
+from raftkv.server.repair.identity import directory_flags, read_identity, salvage_identity, wal_location
 from raftkv.server.repair.marker import clear_marker, read_marker, write_marker
 from raftkv.server.repair.rebuild import is_wal_lost, open_rebuild
 from raftkv.server.repair.salvage import SelfSalvage
 from raftkv.server.repair.salvage_decision import Decision
+from raftkv.server.repair.split import reject_split
 from raftkv.server.repair.survey import NoQuorum, Unrepairable
 from raftkv.server.repair.threads import run_detached
 from raftkv.server.transport import PeerCallError
@@ -114,6 +115,7 @@ class Startup:
         reject_etcd_data(config.data_dir, config.wal_dir)
         has_data = config.has_data()
         try:
+            reject_split(config)
             if not should_force(config):
                 await reject_conflict(config, self._tls)
             if not has_data and is_wal_lost(config.data_dir, config.wal_dir, read_identity(config.data_dir)):
@@ -146,11 +148,11 @@ class Startup:
     async def _find_cluster_as_lost(self) -> InitialCluster | None:
         """See `LostMember.find_cluster`."""
 
-        async def on_wait(reason: str) -> None:
+        async def on_wait(reason: str, is_founding: bool) -> None:
             await self._begin(f"{WAITING}: {reason}")
 
         lost = LostMember(self._config, self._tls, on_wait)
-        await on_wait("it is looking for the other members")
+        await on_wait("it is looking for the other members", is_founding=True)
         await self._open_peers(lost.service())
         return await lost.find_cluster()
 
@@ -375,9 +377,7 @@ def _is_disk_full(failure: BaseException | None) -> bool:
 
 
 def _command(config: Config) -> str:
-    location = wal_location(config.data_dir, config.wal_dir)
-    wal_flag = f" --wal-dir {quote(location)}" if location else ""
-    return f"raftkv rebuild --data-dir {quote(str(config.data_dir))}{wal_flag} --from <peer URL of another member>"
+    return f"raftkv rebuild {directory_flags(config)} --from <peer URL of another member>"
 
 
 def _salvage_hint(config: Config, *, has_peers: bool) -> str:

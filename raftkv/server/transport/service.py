@@ -99,6 +99,8 @@ class PeerService:
         self._streams: dict[MessageReceiver, None] = {}
         self.disconnected: Final[Hook[[int]]] = Hook()
         """With the id of a member whose last stream to this one has closed."""
+        self.unknown_called: Final[Hook[[int, Sequence[str]]]] = Hook()
+        """With the id and the URLs of a caller that has this cluster's id, but is not in the member list."""
         self.received_bytes = 0
         self.received_from: dict[int, int] = {}
         """Member -> bytes of messages; bounded by MAX_MEMBERS."""
@@ -194,14 +196,17 @@ class PeerService:
     def _open(self, call: Call) -> MessageReceiver:
         stream = MessageReceiver(self, call)
         rejection = self.rejection(call)
+        urls = protocol.caller_urls(call)
+        is_unknown = self._host.members.get(stream.sender) is None
+        if is_unknown and rejection in (None, protocol.TEXT_WRONG_MEMBER):
+            self.unknown_called.emit(stream.sender, urls)
         if rejection is not None:
             _log_rejection(call, rejection)
             stream.reject(rejection)
             return stream
         self._streams[stream] = None
         self._repairing.pop(stream.sender, None)
-        urls = protocol.caller_urls(call)
-        if self._host.members.get(stream.sender) is None:
+        if is_unknown:
             self._host.on_unknown_member(stream.sender, urls)
         elif not stream.is_bulk:
             self._host.on_member_connected(stream.sender, urls)
