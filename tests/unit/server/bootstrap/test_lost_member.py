@@ -13,6 +13,7 @@ from raftkv.errors import StartError
 from raftkv.pb.peer_pb2 import MemberRecord, MembersResponse, ReplaceRequest
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.bootstrap import lost_member
+from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.bootstrap.initial_cluster import InitialCluster, static_initial_cluster
 from raftkv.server.bootstrap.lost_member import LostMember
 from raftkv.server.checked_file import write_checked
@@ -175,6 +176,22 @@ async def test_unlisted_members_get_the_time_to_call(peers: Peers, monkeypatch: 
 async def test_the_newest_member_list_counts(peers: Peers) -> None:
     peers.responses = {A: peers.view(), B: peers.view(peers.published(), committed=9)}
     await peers.waits("only while the others have a leader")
+
+
+async def test_the_leader_knows_better_than_a_member_that_has_applied_more(peers: Peers) -> None:
+    """Only the leader's own response says where a request must go."""
+    peers.lead(peers.published())
+    peers.responses[B] = peers.view(peers.published(name="other"), committed=9)
+    await peers.waits("not now")
+
+
+async def test_data_that_appears_is_used_and_no_longer_denied(peers: Peers) -> None:
+    """A peer that is told otherwise would agree to replace this member."""
+    boot(peers.config).close()
+    assert await peers.start() is None
+    call = FakeCall()
+    peers.member.service().methods[0].handler(call, b"")
+    assert call.failure != (Code.UNAVAILABLE, TEXT_NO_DATA)
 
 
 # --- replacing
