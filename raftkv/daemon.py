@@ -56,6 +56,7 @@ if TYPE_CHECKING:
     from raftkv.config import Config
     from raftkv.rpc.service import Routes, Service
     from raftkv.rpc.tls.contexts import Tls
+    from raftkv.server.conditions import Allowed, Conditions
     from raftkv.server.security.authenticator import SignedTokens
 
 _log = logging.getLogger(__name__)
@@ -129,6 +130,7 @@ async def _run(config: Config) -> int:
 
     async def open_clients(routes: Routes) -> None:
         warn_at_start(config, is_auth_enabled=node.auth.enabled)
+        _follow(server, node.conditions)
         await server.open_clients(routes, partial(pages.handle, gateway=_gateway(node, routes, server)))
         # Objects created during startup live until exit, so the garbage collector can skip them.
         gc.collect()
@@ -200,6 +202,7 @@ class _Opener:
 
     async def hold_clients(self) -> None:
         await self.server.hold_clients(self._starting.must_wait, self._starting.routes(), self._starting.handle)
+        _follow(self.server, self._startup.conditions)
 
     async def open(self) -> Booted:
         """Raises StartError."""
@@ -231,6 +234,16 @@ class _Opener:
 
     async def _serve_peers(self, service: Service) -> None:
         await self.server.open_peers(service, self._starting.handle)
+
+
+def _follow(server: listeners.Serving, conditions: Conditions) -> None:
+    """Shed the connections of clients whenever the conditions allow none."""
+
+    def on_changed(allowed: Allowed) -> None:
+        server.shed_clients(not allowed.clients)
+
+    conditions.changed.subscribe(on_changed)
+    on_changed(conditions.allowed)
 
 
 def new_node(config: Config, booted: Booted, signed_tokens: SignedTokens | None, to_peers: Tls | None) -> Node:

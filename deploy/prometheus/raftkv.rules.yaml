@@ -70,16 +70,27 @@ groups:
           summary: A member is down.
           description: "{{ $labels.instance }} of {{ $labels.job }} has not responded to scrapes for three minutes."
           runbook: docs/operations/alerts.md#raftkvmemberdown
+      # Where etcd exits, raftkv stays up. So this waits as long as RaftkvMemberDown.
+      - alert: RaftkvMemberNotServing
+        expr: raftkv_serving == 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: A member runs, but does not serve.
+          description: "{{ $labels.instance }} of {{ $labels.job }} has not served for three minutes. Its /readyz says why."
+          runbook: docs/operations/alerts.md#raftkvmembernotserving
       - alert: RaftkvQuorumLost
-        expr: sum by (job) (up{job=~".*(etcd|raftkv).*"}) < (count by (job) (up{job=~".*(etcd|raftkv).*"}) + 1) / 2
+        expr: >-
+          sum by (job) (raftkv_serving{job=~".*(etcd|raftkv).*"} or on (job, instance) up{job=~".*(etcd|raftkv).*"})
+          < (count by (job) (up{job=~".*(etcd|raftkv).*"}) + 1) / 2
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: The cluster has lost quorum.
-          description: "Only {{ $value }} members of {{ $labels.job }} are up, so the cluster accepts no writes."
+          description: "Only {{ $value }} members of {{ $labels.job }} serve, so the cluster accepts no writes."
           runbook: docs/operations/alerts.md#raftkvquorumlost
       - alert: RaftkvNoLeader
-        expr: etcd_server_has_leader == 0
+        expr: etcd_server_has_leader == 0 unless raftkv_serving == 0
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -19,13 +19,13 @@ from raftkv.api.errors import (
     NOT_FOR_LEARNERS,
     STOPPED,
     Status,
-    for_login,
+    not_executed,
     reject,
     status_of,
 )
 from raftkv.api.identity import NAMELESS
 from raftkv.api.leader_watch import Member
-from raftkv.api.methods import Access, MethodRow, OnLearner, OnStall, method_rows
+from raftkv.api.methods import Access, Audience, MethodRow, OnLearner, OnStall, method_rows
 from raftkv.api.readers import GuardedCall
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.service import Method, MethodKind
@@ -59,8 +59,9 @@ class Admission:
     ) -> None:
         self._context = context
         self._member = member
-        self.is_closed = False
-        """All calls are rejected: see `Allowed.calls`."""
+        self.closed_to: tuple[Audience, ...] = ()
+        """Their calls are rejected now: see `Allowed.calls` and `Allowed.clients`."""
+        self.why_closed: Callable[[], str] = str
         self.stalled: tuple[OnStall, ...] = ()
         """The methods that are rejected now: see `Allowed.streams`."""
         self.report_if_corrupt: Callable[[Exception], bool] = _never
@@ -68,9 +69,10 @@ class Admission:
         self.rows: Final = method_rows(max_txn_ops)
         handlers = {name: handler for service in services for name, handler in service.items()}
         assert handlers.keys() <= self.rows.keys(), "every method has a row"
-        self.for_inner_calls: Final[Routes] = self._routes(handlers, None)
-        """For Lock and Election, whose callers are charged only once."""
-        self._for_voters: Final[Routes] = self._routes(handlers, limiter)
+        inner_rows = {name: row._replace(audience=Audience.OPERATOR) for name, row in self.rows.items()}
+        self.for_inner_calls: Final[Routes] = self._routes(inner_rows, handlers, None)
+        """For Lock and Election, whose callers are charged only once. A waiter that is sent away can still withdraw."""
+        self._for_voters: Final[Routes] = self._routes(self.rows, handlers, limiter)
         self._for_learners: Final[Routes] = {
             path: self._learner_admitted(self.rows[method.path[1:]], method)
             for path, method in self._for_voters.items()
@@ -81,10 +83,10 @@ class Admission:
         lookups. A voter never becomes a learner."""
         return self._for_learners if self._member.is_learner else self._for_voters
 
-    def _routes(self, handlers: Handlers, limiter: RateLimiter | None) -> Routes:
+    def _routes(self, rows: Mapping[str, MethodRow], handlers: Handlers, limiter: RateLimiter | None) -> Routes:
         return {
             f"/{name}".encode(): self._admitted(name, row, handlers[name], limiter)
-            for name, row in self.rows.items()
+            for name, row in rows.items()
             if name in handlers
         }
 
@@ -106,6 +108,9 @@ class Admission:
 
         return handle
 
+    def _send_away(self, call: Call) -> None:
+        reject(call, not_executed(call.metadata("user-agent"), self.why_closed()))
+
     def on_error(self, error: Exception) -> tuple[Code, str] | None:
         """See `Method.on_error`."""
         return (STOPPED.code, STOPPED.text) if self.report_if_corrupt(error) else None
@@ -119,13 +124,13 @@ class Admission:
             handler = _checked(row.check, handler)
         needs_identity = row.access is not Access.NONE
         needs_leader = row.wants_leader
-        stopped = for_login(STOPPED) if row.request is rpc_pb2.AuthenticateRequest else STOPPED
+        audience = row.audience
         traffic = context.traffic
         tallies = traffic.tallies
 
         def admit(call: Call, message: bytes) -> None:
-            if self.is_closed:
-                reject(call, stopped)
+            if self.closed_to and audience in self.closed_to:
+                self._send_away(call)
                 return
             if not member.leader_id and needs_leader and _wants_leader(call):
                 reject(call, NO_LEADER)
@@ -159,8 +164,8 @@ class Admission:
         traffic = self._context.traffic
 
         def admit(call: Call) -> StreamReceiver:
-            if self.is_closed:
-                reject(call, STOPPED)
+            if row.audience in self.closed_to:
+                self._send_away(call)
                 return RejectedStream()
             if row.wants_leader and not self._member.leader_id and _wants_leader(call):
                 reject(call, NO_LEADER)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.display.escape import visible_prefix
 from raftkv.display.units import counted
+from raftkv.rpc.causes import TEXT_NOT_SENT, not_sent
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import TEXT_DEADLINE
 from raftkv.server import errors as node
@@ -19,6 +20,9 @@ from raftkv.storage import backend
 
 if TYPE_CHECKING:
     from raftkv.rpc.service import Call
+
+_UNVERSIONED_CLIENT: Final = "raftkv-client"
+"""The user agent of raftkv's clients before 0.5.0. They move on and retry after "no leader"."""
 
 
 class Status(NamedTuple):
@@ -88,6 +92,7 @@ NO_LEADER: Final = Status(Code.UNAVAILABLE, "etcdserver: no leader")
 LEADER_CHANGED: Final = Status(Code.UNAVAILABLE, "etcdserver: leader changed")
 STOPPED: Final = Status(Code.UNAVAILABLE, "etcdserver: server stopped")
 DISK_STALLED: Final = Status(Code.UNAVAILABLE, "raftkv: the disk of this member is stalled; use another member")
+OUT_OF_ROTATION: Final = Status(Code.UNAVAILABLE, "raftkv: this member cannot apply changes; use another member")
 TIMED_OUT: Final = Status(Code.UNAVAILABLE, "etcdserver: request timed out")
 TIMED_OUT_LEADER_FAILED: Final = Status(
     Code.UNAVAILABLE, "etcdserver: request timed out, possibly due to previous leader failure"
@@ -181,6 +186,7 @@ _BY_TYPE: Final[dict[type[Exception], Status]] = {
     node.BadTransferee: BAD_LEADER_TRANSFEREE,
     node.TransferTooSlow: TRANSFER_TOO_SLOW,
     node.NotPrimaryLessor: NOT_PRIMARY_LESSOR,
+    node.OutOfRotation: OUT_OF_ROTATION,
     node.Stopped: STOPPED,
 }
 
@@ -208,6 +214,14 @@ def status_of(error: Exception) -> Status:
     if status is None and node.as_corrupt(error) is not None:
         return STOPPED  # clients fail over, and cannot conclude that a write was not applied
     return status or Status(Code.UNKNOWN, str(error) or type(error).__name__)
+
+
+def not_executed(user_agent: str | None, why: str) -> Status:
+    """The status after which a client sends its call to another member, even if it is a write."""
+    if user_agent == _UNVERSIONED_CLIENT:
+        return NO_LEADER
+    is_go = "grpc-go/" in (user_agent or "")
+    return Status(Code.UNAVAILABLE, TEXT_NOT_SENT if is_go else not_sent(why))  # etcd's client compares the whole text
 
 
 def for_login(status: Status) -> Status:

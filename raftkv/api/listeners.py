@@ -291,6 +291,11 @@ class Serving:
         await self._open_listener(Purpose.HTTP, {}, handler)
         self._log_ready()
 
+    def shed_clients(self, is_on: bool) -> None:
+        """See `Listener.shed`. grpcio's server keeps its connections, so there only the calls are rejected."""
+        for purpose in (Purpose.CLIENT, Purpose.HTTP):
+            self._listeners[purpose].shed(is_on)
+
     def _log_addresses(self, message: str, purpose: Purpose) -> None:
         for url in map(Url.parse, self.urls(purpose)):
             _log.info(message, extra={"kv": {"address": url.address}})

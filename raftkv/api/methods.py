@@ -69,6 +69,15 @@ class OnStall(Enum):
     """Lease renewals need no disk. If no other member can serve them, rejecting them would only expire leases."""
 
 
+class Audience(Enum):
+    """Who needs a call from this very member. That decides until when it is served: see `conditions.Allowed`."""
+
+    CLIENT = "client"
+    """Any member will do."""
+    OPERATOR = "operator"
+    PROBE = "probe"
+
+
 class MethodRow(NamedTuple):
     kind: MethodKind
     request: type[Message]
@@ -85,6 +94,7 @@ class MethodRow(NamedTuple):
     on_stall: OnStall = OnStall.SERVED
     is_charged: bool = True
     """Each request counts against the caller's rate limit."""
+    audience: Audience = Audience.CLIENT
 
 
 def served_rows(config: Config) -> Mapping[str, MethodRow]:
@@ -101,11 +111,17 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
 
     def inspect_row(request: type[Message], access: Access = Access.ROOT) -> MethodRow:
         """Also served by a partitioned member or a learner."""
-        return MethodRow(unary, request, read, access, on_learner=OnLearner.SERVED, wants_leader=False)
+        return MethodRow(
+            unary, request, read, access, on_learner=OnLearner.SERVED, wants_leader=False, audience=operator
+        )
+
+    def health_row(kind: MethodKind, request: type[Message]) -> MethodRow:
+        return MethodRow(kind, request, read, none, is_charged=False, audience=Audience.PROBE)
 
     unary, server_stream, bidi = MethodKind.UNARY, MethodKind.SERVER_STREAM, MethodKind.BIDI
     read, write = False, True
     none, name, user, root = Access.NONE, Access.NAME, Access.USER, Access.ROOT
+    operator = Audience.OPERATOR
     return {
         "etcdserverpb.KV/Range": MethodRow(
             unary,
@@ -133,7 +149,7 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         ),
         "etcdserverpb.Lease/LeaseTimeToLive": MethodRow(unary, rpc_pb2.LeaseTimeToLiveRequest, read, name),
         "etcdserverpb.Lease/LeaseLeases": MethodRow(unary, rpc_pb2.LeaseLeasesRequest, read),
-        "etcdserverpb.Cluster/MemberList": MethodRow(unary, rpc_pb2.MemberListRequest, read),
+        "etcdserverpb.Cluster/MemberList": MethodRow(unary, rpc_pb2.MemberListRequest, read, audience=operator),
         "etcdserverpb.Cluster/MemberAdd": MethodRow(unary, rpc_pb2.MemberAddRequest, write, root, check_peer_urls),
         "etcdserverpb.Cluster/MemberRemove": MethodRow(unary, rpc_pb2.MemberRemoveRequest, write, root),
         "etcdserverpb.Cluster/MemberUpdate": MethodRow(
@@ -141,16 +157,20 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         ),
         "etcdserverpb.Cluster/MemberPromote": MethodRow(unary, rpc_pb2.MemberPromoteRequest, write, root),
         "etcdserverpb.Maintenance/Status": MethodRow(
-            unary, rpc_pb2.StatusRequest, read, name, on_learner=OnLearner.SERVED
+            unary, rpc_pb2.StatusRequest, read, name, on_learner=OnLearner.SERVED, audience=operator
         ),
         "etcdserverpb.Maintenance/Alarm": MethodRow(unary, rpc_pb2.AlarmRequest, write),
-        "etcdserverpb.Maintenance/Defragment": MethodRow(unary, rpc_pb2.DefragmentRequest, write, root),
-        "etcdserverpb.Maintenance/Hash": MethodRow(unary, rpc_pb2.HashRequest, read, root),
-        "etcdserverpb.Maintenance/HashKV": MethodRow(unary, rpc_pb2.HashKVRequest, read, root),
+        "etcdserverpb.Maintenance/Defragment": MethodRow(
+            unary, rpc_pb2.DefragmentRequest, write, root, audience=operator
+        ),
+        "etcdserverpb.Maintenance/Hash": MethodRow(unary, rpc_pb2.HashRequest, read, root, audience=operator),
+        "etcdserverpb.Maintenance/HashKV": MethodRow(unary, rpc_pb2.HashKVRequest, read, root, audience=operator),
         "etcdserverpb.Maintenance/Snapshot": MethodRow(
             server_stream, rpc_pb2.SnapshotRequest, read, root, on_learner=OnLearner.SERVED, on_stall=OnStall.REJECTED
         ),
-        "etcdserverpb.Maintenance/MoveLeader": MethodRow(unary, rpc_pb2.MoveLeaderRequest, write, root),
+        "etcdserverpb.Maintenance/MoveLeader": MethodRow(
+            unary, rpc_pb2.MoveLeaderRequest, write, root, audience=operator
+        ),
         "etcdserverpb.Maintenance/Downgrade": MethodRow(unary, rpc_pb2.DowngradeRequest, write, root),
         "etcdserverpb.Auth/Authenticate": MethodRow(unary, rpc_pb2.AuthenticateRequest, read, none),
         "etcdserverpb.Auth/AuthEnable": MethodRow(unary, rpc_pb2.AuthEnableRequest, write),
@@ -201,15 +221,13 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         "raftkvpb.Backup/Entries": MethodRow(
             server_stream, backup_pb2.EntriesRequest, read, root, on_learner=OnLearner.SERVED, on_stall=OnStall.REJECTED
         ),
-        "grpc.health.v1.Health/Check": MethodRow(unary, health_pb2.HealthCheckRequest, read, none, is_charged=False),
-        "grpc.health.v1.Health/List": MethodRow(unary, health_pb2.HealthListRequest, read, none, is_charged=False),
-        "grpc.health.v1.Health/Watch": MethodRow(
-            server_stream, health_pb2.HealthCheckRequest, read, none, is_charged=False
-        ),
+        "grpc.health.v1.Health/Check": health_row(unary, health_pb2.HealthCheckRequest),
+        "grpc.health.v1.Health/List": health_row(unary, health_pb2.HealthListRequest),
+        "grpc.health.v1.Health/Watch": health_row(server_stream, health_pb2.HealthCheckRequest),
         "grpc.reflection.v1.ServerReflection/ServerReflectionInfo": MethodRow(
-            bidi, reflection_pb2.ServerReflectionRequest, read, wants_leader=False
+            bidi, reflection_pb2.ServerReflectionRequest, read, wants_leader=False, audience=operator
         ),
         "grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo": MethodRow(
-            bidi, reflection_pb2.ServerReflectionRequest, read, wants_leader=False
+            bidi, reflection_pb2.ServerReflectionRequest, read, wants_leader=False, audience=operator
         ),
     }

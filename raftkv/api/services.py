@@ -6,6 +6,7 @@ The one module that knows which components of the member each service uses.
 from __future__ import annotations
 
 from functools import partial
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final, Protocol
 
 from raftkv.api.admission import Admission
@@ -14,7 +15,7 @@ from raftkv.api.concurrency.local_client import LocalClient
 from raftkv.api.concurrency.lock import Lock
 from raftkv.api.concurrency.lock_queue import Claims
 from raftkv.api.context import ApiContext
-from raftkv.api.errors import DISK_STALLED, STOPPED
+from raftkv.api.errors import DISK_STALLED, OUT_OF_ROTATION, STOPPED
 from raftkv.api.grpc.auth import Auth
 from raftkv.api.grpc.backup import Backup
 from raftkv.api.grpc.cluster import Cluster
@@ -34,7 +35,7 @@ from raftkv.api.grpc.watch import WatchService
 from raftkv.api.identity import Identifier
 from raftkv.api.inspect.service import Inspect
 from raftkv.api.leader_watch import LeaderWatch
-from raftkv.api.methods import OnStall
+from raftkv.api.methods import Audience, OnStall
 from raftkv.api.rate_limits import RateLimiter
 from raftkv.api.write_window import WriteWindows
 from raftkv.display import units
@@ -120,7 +121,7 @@ class Services:
             node.alarms,
             node.space,
             config.quota_backend_bytes,
-            lambda: node.disk_stall.reason,
+            partial(node.conditions.why_not, attrgetter("streams")),
         )
         inspect = Inspect(context, node, status.status, metrics)
         self.peer_service: Final = node.peer_service.service(inspect.on_peer_request)
@@ -153,6 +154,7 @@ class Services:
             self._streaming.append(reflection)
         self._admission = Admission(context, node, config.max_txn_ops, *services, limiter=limiter)
         local.bind(self._admission.for_inner_calls)
+        self._admission.why_closed = partial(node.conditions.why_not, attrgetter("clients"))
         self._admission.report_if_corrupt = node.lifecycle.report_if_corrupt
         peer_methods = self.peer_service.methods  # they read the store too
         peer_methods[:] = [each._replace(on_error=self._admission.on_error) for each in peer_methods]
@@ -162,16 +164,18 @@ class Services:
 
     def _on_conditions_changed(self, allowed: Allowed) -> None:
         admission = self._admission
-        admission.is_closed = not allowed.calls
+        columns = ((Audience.CLIENT, allowed.clients), (Audience.OPERATOR, allowed.calls))
+        admission.closed_to = tuple(audience for audience, is_served in columns if not is_served)
+        self._health.set_serving(is_serving=allowed.ready)
         if allowed.streams == (not admission.stalled):
             return
-        self._health.set_serving(is_serving=allowed.streams)
         if allowed.streams:
             admission.stalled = ()
             if Condition.STOPPING not in self._node.conditions:
                 self._claims.ending = None
             return
-        status = DISK_STALLED if allowed.calls else STOPPED
+        cannot_apply = DISK_STALLED if Condition.STALLED in self._node.conditions else OUT_OF_ROTATION
+        status = cannot_apply if allowed.calls else STOPPED
         admission.stalled = (OnStall.REJECTED,)
         if not self._node.raft.is_only_member():
             admission.stalled += (OnStall.IF_ONLY_MEMBER,)

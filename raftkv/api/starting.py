@@ -1,7 +1,7 @@
 """What a connection to a client URL sees until the member serves.
 
 It waits without a response, as with etcd. raftkv's own clients try one endpoint at a time and would wait with it, so
-they are told at once that the member is starting.
+they are told at once that the member is starting. So is every client once the listener sheds them.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from raftkv.api import errors
 from raftkv.api.http.offline import serve_offline
 from raftkv.api.listeners import PROBE_PATHS
 from raftkv.api.methods import served_rows
-from raftkv.rpc.causes import TEXT_STARTING, not_sent
+from raftkv.rpc.causes import TEXT_STARTING
 from raftkv.rpc.codes import Code
 from raftkv.rpc.opening import OWN_OPENING
 from raftkv.rpc.service import Method
@@ -31,8 +31,6 @@ _OWN_REQUEST: Final = re.compile(
 )
 """From a subcommand, or from the console, which cannot choose its user agent."""
 _PROBE: Final = re.compile(f"(?:GET|HEAD) (?:{'|'.join(PROBE_PATHS)})[ /?]".encode())
-_UNVERSIONED_CLIENT: Final = "raftkv-client"
-"""The user agent of clients that do not know TEXT_STARTING. After "no leader" they move on and retry just the same."""
 
 
 class Starting:
@@ -64,9 +62,7 @@ class Starting:
         serve_offline(self._startup, self.activity, exchange)
 
     def _reject(self, metadata: Callable[[str], str | None]) -> tuple[Code, str]:
-        if metadata("user-agent") == _UNVERSIONED_CLIENT:
-            return errors.NO_LEADER
-        return Code.UNAVAILABLE, not_sent(f"{TEXT_STARTING}: it is {self.activity}")
+        return errors.not_executed(metadata("user-agent"), f"{TEXT_STARTING}: it is {self.activity}")
 
 
 def _unreachable(*_arguments: object) -> None:

@@ -258,7 +258,7 @@ class MemberState(_message.Message):
     ID: _builtins.int
     name: _builtins.str
     state: _builtins.str
-    """leader, follower, learner, no leader, down, repairing, unreachable or not started."""
+    """leader, follower, learner, no leader, not serving, starting, down, repairing, unreachable or not started."""
     error: _builtins.str
     """Why the member did not respond. If set, the fields below are absent."""
     version: _builtins.str

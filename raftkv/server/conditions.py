@@ -2,6 +2,9 @@
 
 The parts that detect a condition report it here. Admission, probes, leadership and snapshots all read the same table,
 so they cannot disagree, and the end of one condition cannot lift the restrictions of another.
+
+Where etcd exits, this member stays up, so that it can recover by itself. The rule is that clients and operators are no
+worse off than after an exit: clients move to the others (`clients`), and every view and alert shows it (`ready`).
 """
 
 from __future__ import annotations
@@ -16,43 +19,62 @@ from raftkv.server.hooks import Hook
 class Condition(Enum):
     """The values are shown by probes, which need no login."""
 
+    VERIFYING = "this member is verifying its store"
+    REPAIRING = "this member is repairing its data"
+    WITHOUT_DATA = "this member is waiting without data"
     STARTING = "this member is starting"
     STOPPING = "this member is stopping"
     LAGGING = "this member is behind with applying entries"
     FULL = "the disk of this member is full"
     REPLACING = "the store of this member is about to be replaced"
     STALLED = "the disk of this member is stalled"
+    OUT_OF_ROTATION = "this member sends its clients to the other members"
+    """It comes with the condition that keeps the member from applying entries, if the others can serve instead."""
     OUTVOTED = "the data of this member differs from that of most members"
     SALVAGED = "this member is about to compact history that was lost to corruption"
     CORRUPT = "the data of this member is corrupt"
 
 
 class Allowed(NamedTuple):
-    calls: bool
-    streams: bool
+    """What a condition leaves to the member. A row names what it takes away."""
+
+    calls: bool = True
+    """Otherwise even an operator's are rejected."""
+    clients: bool = True
+    """Otherwise their calls are rejected so that they retry elsewhere, and their connections are closed."""
+    streams: bool = True
     """Otherwise open streams and waiting locks end, and new ones are rejected."""
-    ready: bool
-    live: bool
+    ready: bool = True
+    """Otherwise the member does not serve: so say /readyz, gRPC health, the metrics and `raftkv status`."""
+    live: bool = True
     """Otherwise a supervisor should restart the member."""
-    leadership: bool
+    leadership: bool = True
     """Whether it offers to take over. Any voter still leads if it must."""
-    snapshots: bool
+    snapshots: bool = True
     """For peers, clients and long reads."""
 
 
+_NOT_READY: Final = Allowed(ready=False, leadership=False)
+"""Until a member has started, its clients wait, as with etcd."""
+_NO_CLIENTS: Final = _NOT_READY._replace(clients=False, streams=False)
+
 ALLOWED: Final[Mapping[Condition, Allowed]] = {
-    Condition.STARTING: Allowed(calls=True, streams=True, ready=False, live=True, leadership=False, snapshots=True),
-    Condition.STOPPING: Allowed(calls=True, streams=True, ready=False, live=True, leadership=False, snapshots=True),
-    Condition.LAGGING: Allowed(calls=True, streams=True, ready=True, live=True, leadership=False, snapshots=True),
-    Condition.FULL: Allowed(calls=True, streams=True, ready=True, live=True, leadership=False, snapshots=True),
-    Condition.REPLACING: Allowed(calls=True, streams=True, ready=True, live=True, leadership=False, snapshots=False),
-    Condition.STALLED: Allowed(calls=True, streams=False, ready=False, live=False, leadership=False, snapshots=True),
+    Condition.VERIFYING: _NOT_READY,
+    Condition.REPAIRING: _NOT_READY,
+    Condition.WITHOUT_DATA: _NOT_READY,
+    Condition.STARTING: _NOT_READY,
+    Condition.STOPPING: _NOT_READY,
+    Condition.LAGGING: Allowed(leadership=False),
+    Condition.FULL: Allowed(leadership=False),
+    Condition.REPLACING: Allowed(leadership=False, snapshots=False),
+    Condition.STALLED: _NOT_READY._replace(streams=False, live=False),
+    Condition.OUT_OF_ROTATION: _NO_CLIENTS,
     # It stays live, because a restart would abort the verification that decides the vote.
-    Condition.OUTVOTED: Allowed(calls=False, streams=False, ready=False, live=True, leadership=False, snapshots=False),
+    Condition.OUTVOTED: _NO_CLIENTS._replace(calls=False, snapshots=False),
     # A peer may need its snapshot before the compaction can be committed. The snapshot brings the condition along.
-    Condition.SALVAGED: Allowed(calls=False, streams=False, ready=False, live=True, leadership=True, snapshots=True),
+    Condition.SALVAGED: _NO_CLIENTS._replace(calls=False, leadership=True),
     # It may be found in the middle of a stream's read. So that is left to the shutdown, which follows at once.
-    Condition.CORRUPT: Allowed(calls=False, streams=True, ready=False, live=True, leadership=False, snapshots=False),
+    Condition.CORRUPT: _NO_CLIENTS._replace(calls=False, streams=True, snapshots=False),
 }
 
 
@@ -77,9 +99,14 @@ class Conditions:
             self.allowed = self._combine()
             self.changed.emit(self.allowed)
 
+    def describe(self) -> dict[str, str]:
+        """The reasons, by the names of the active conditions."""
+        return {each.name.lower(): reason for each, reason in self._reasons.items()}
+
     def why_not(self, column: Callable[[Allowed], bool]) -> str:
-        """Empty if it is allowed."""
-        return "; ".join(reason for each, reason in self._reasons.items() if not column(ALLOWED[each]))
+        """Empty if it is allowed. A reason that another one repeats is left out."""
+        reasons = [reason for each, reason in self._reasons.items() if not column(ALLOWED[each])]
+        return "; ".join(each for each in reasons if not any(other.startswith(f"{each},") for other in reasons))
 
     def _combine(self) -> Allowed:
         rows = [ALLOWED[each] for each in self._reasons]

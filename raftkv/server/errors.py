@@ -5,6 +5,7 @@
     │   ├── TimedOutByLeaderFailure    ... and a leader was lost at about the time when the request started
     │   └── TimedOutByConnectionLoss   ... and the connection to the leader, or to a quorum, was down meanwhile
     ├── ApplyLags                      the leader did not apply in time what it has committed
+    ├── OutOfRotation                  a read would wait for entries that this member cannot apply
     ├── NoLeaderInTime                 a proposal waited for a leader until its timeout
     ├── TooManyRequests                a queue is full, usually that of proposals
     ├── LeaderChanged                  a linearizable read was waiting for the old leader
@@ -59,6 +60,10 @@ class TimedOutByConnectionLoss(RequestTimedOut):
 
 
 class ApplyLags(NodeError):
+    pass
+
+
+class OutOfRotation(NodeError):
     pass
 
 

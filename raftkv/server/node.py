@@ -38,6 +38,7 @@ from raftkv.server.cluster.promotions import Promotions
 from raftkv.server.cluster.publish import Publisher
 from raftkv.server.cluster.reconfiguration import Reconfiguration
 from raftkv.server.cluster.replacements import Replacements
+from raftkv.server.cluster.rotation import Rotation
 from raftkv.server.cluster.snapshot_installer import Installer
 from raftkv.server.cluster.split_cluster import SplitCluster
 from raftkv.server.conditions import Allowed, Condition, Conditions
@@ -54,7 +55,7 @@ from raftkv.server.consensus.time_marks import TimeMarks
 from raftkv.server.consensus.timeout_errors import TimeoutErrors
 from raftkv.server.counters import Counters
 from raftkv.server.durations import Durations
-from raftkv.server.errors import RequestTimedOut, Stopped
+from raftkv.server.errors import OutOfRotation, RequestTimedOut, Stopped
 from raftkv.server.hooks import Hook
 from raftkv.server.lifecycle import Lifecycle
 from raftkv.server.maintenance.autocompact import AutoCompactor, make_plan, revision_by_age
@@ -513,6 +514,7 @@ class Node:
             links=self.peer_manager.links.describe(),
             pins_leader=self.leadership.is_pinned(),
             is_history_expendable=self.store.is_history_expendable,
+            cannot_apply=bool(self._why_not_applying()),
         )
 
     def _prepare_repairs(self, booted: Booted) -> None:
@@ -528,11 +530,17 @@ class Node:
 
     def _make_conditions(self) -> None:
         conditions = self.conditions = Conditions()
+        rotation = Rotation(self.raft, self.peer_manager.links)
 
         def poll(_now: float) -> None:
             conditions.set(Condition.STALLED, bool(self.disk_stall.reason), self.disk_stall.reason)
             conditions.set(Condition.FULL, self.quota.has_full_disk or self._waits_for_space())
             conditions.set(Condition.LAGGING, not self._leader_priority.keeps_up or self.apply_queue.is_paused)
+            rotation.update(self._why_not_applying())
+            if rotation.why_out:  # otherwise these would wait for the request timeout
+                self.proposals.fail_all(RequestTimedOut())
+                self.reads.fail_all(OutOfRotation())
+            conditions.set(Condition.OUT_OF_ROTATION, bool(rotation.why_out), rotation.why_out)
 
         def on_changed(allowed: Allowed) -> None:
             self.backend.reject_pins = not allowed.snapshots
@@ -545,6 +553,9 @@ class Node:
         self._lost_history = LostHistory(self.store, self.alarms, self.propose, on_lost_history)
         self.peer_manager.store_replaced.subscribe(self._lost_history.check)
         self._ticked.subscribe(poll, self._lost_history.check)
+
+    def _why_not_applying(self) -> str:
+        return self.disk_stall.reason or (Condition.FULL.value if self._waits_for_space() else "")
 
     def _make_timeline(self) -> None:
         self._fsyncs = RecentLatency()

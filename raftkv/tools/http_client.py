@@ -19,6 +19,10 @@ HTTP_ERRORS: Final = (OSError, HTTPException, UnicodeError)
 class BadResponse(HTTPException):
     """The server speaks HTTP, but did not return the page."""
 
+    def __init__(self, text: str, body: bytes = b"") -> None:
+        super().__init__(text)
+        self.body: Final = body
+
 
 class HttpClient:
     """One connection, which is opened on entering the context."""
@@ -52,7 +56,7 @@ class HttpClient:
         with self._connection.getresponse() as response:
             body = response.read(MAX_BODY_BYTES + 1)
         if response.status != HTTPStatus.OK:
-            raise BadResponse(f"GET {path} returned {response.status} {response.reason}")
+            raise BadResponse(f"GET {path} returned {response.status} {response.reason}", body)
         if len(body) > MAX_BODY_BYTES:
             raise BadResponse(f"GET {path} returned more than {MAX_BODY_BYTES:,} bytes")
         return body

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, TypeVar
 from raftkv.client import Code, EtcdError, PermissionDenied
 from raftkv.client._errors import cause_in, has_timed_out
 from raftkv.client._methods import LOCAL_MEMBER_LIST, SETTINGS, STATUS
+from raftkv.observability.health.conditions import why_not_serving
 from raftkv.observability.health.member_page import PATH, report_from_page
 from raftkv.observability.health.metrics import Metrics
 from raftkv.observability.health.view import REPAIRING, Outage, Pages, Report, Unreachable
@@ -48,7 +49,11 @@ def fetch_report(
         found = pages() if logs_in or not has_timed_out(failure) else None
         if found is not None and any(each.value for each in found.metrics.all("raftkv_repair_in_progress")):
             return Unreachable(endpoint, REPAIRING, Outage.REPAIRING)
-        report = found and logs_in and report_from_page(endpoint, found, error)
+        report = None
+        if found is not None and why_not_serving(found.member):
+            report = report_from_page(endpoint, found)
+        elif found is not None and logs_in:
+            report = report_from_page(endpoint, found, error)
         return report or Unreachable(endpoint, error, _outage_of(failure))
     return Report(endpoint, status, members, pages(), settings)
 

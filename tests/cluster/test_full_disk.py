@@ -1,6 +1,6 @@
 """One member's disk is full: the others keep serving, and no data is lost (AL-20 to AL-28, RF-73).
 
-The full member lags, serves what it can, and catches up once it has disk space. An etcd member exits instead.
+The full member sends its clients away, and catches up once it has disk space. An etcd member exits instead.
 """
 
 import os
@@ -13,10 +13,11 @@ from random import Random
 
 import pytest
 
+from raftkv.client import Client, EtcdError
 from raftkv.pb import rpc_pb2
 from tests.cluster.load import value_of
 from tests.support.cluster import Cluster, Member
-from tests.support.member_client import NO_SPACE, outcome
+from tests.support.member_client import NO_SPACE, TIMEOUT_S, outcome
 from tests.support.small_disk import small_file_system
 from tests.support.waiting import wait_until
 
@@ -47,8 +48,16 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
         yield tmp_path
 
 
+def _errors(member: Member) -> str:
+    """Those of its status. grpcio's client cannot connect to a member that sends its clients away."""
+    status = (rpc_pb2.StatusRequest(), rpc_pb2.StatusResponse)
+    with Client(member.endpoint, timeout=TIMEOUT_S) as client, suppress(EtcdError):
+        return " ".join(client.call("etcdserverpb.Maintenance/Status", *status).errors)
+    return ""
+
+
 def _has_full_disk(member: Member) -> bool:
-    return not member.is_running() or any("disk" in error for error in member.client.status().errors)
+    return not member.is_running() or "disk" in _errors(member)
 
 
 class _Writer:
@@ -82,16 +91,8 @@ class _Writer:
             self.put()
 
 
-def _wait_rejected(writer: _Writer, victim: Member) -> None:
-    """A checkpoint on the full member may free WAL space, which must then be filled too."""
-
-    def is_rejected() -> bool:
-        if outcome(lambda: victim.client.put(b"through the full one")) == NO_SPACE:
-            return True
-        writer.fill(victim)
-        return False
-
-    wait_until("the full member rejects writes", is_rejected, _LONG_WAIT_S)
+def _wait_out_of_rotation(victim: Member) -> None:
+    wait_until("the full member sends its clients away", lambda: "to the others" in _errors(victim), _LONG_WAIT_S)
 
 
 def _check_all_there(member: Member, acknowledged: dict[bytes, int]) -> None:
@@ -117,18 +118,18 @@ def test_full_disk_on_the_leader_does_not_stop_the_cluster(small_cluster: Cluste
     writer = _Writer(cluster.others(victim))
     writer.fill(victim)
     assert len(writer.acknowledged) > 20, "it was full before it was used"
-    wait_until("another member is the leader", lambda: cluster.leader_now() not in {None, victim})
-    wait_until("there is no alarm", lambda: not cluster.leader().client.alarms())
+    other = cluster.others(victim)[0].client
+    wait_until("another member is the leader", lambda: other.status().leader not in {0, victim_id})
+    wait_until("there is no alarm", lambda: not other.alarms())
     if cluster.program.kind == "raftkv":
-        assert victim.client.value(b"fill/000000", serializable=True) == _value(b"fill/000000")
-        _wait_rejected(writer, victim)
+        _wait_out_of_rotation(victim)
     for member in cluster.others(victim):
         _check_all_there(member, writer.acknowledged)
 
     _enlarge(small_disk)
     if cluster.program.kind == "etcd":
         cluster.start()
-    cluster.others(victim)[0].client.put(b"after", b"m2")
+    other.put(b"after", b"m2")
     wait_until("the member has caught up", lambda: victim.client.value(b"after", serializable=True) == b"m2")
     assert victim.client.status().header.member_id == victim_id
     wait_until("it accepts writes", lambda: victim.client.put(b"through it again"))
@@ -139,19 +140,18 @@ def test_full_disk_on_the_leader_does_not_stop_the_cluster(small_cluster: Cluste
 
 @pytest.mark.beyond_etcd("a crashed etcd 3.5.1 may lose applied entries (pull request 13908)")
 def test_follower_restarts_on_its_full_disk(small_cluster: Cluster, small_disk: Path) -> None:
-    """RF-73: it serves the data that it has, and causes no election."""
+    """RF-73: it says why it does not serve, and causes no election."""
     cluster, victim = small_cluster, small_cluster.members[2]
     cluster.let_lead(cluster.members[0])
     writer = _Writer(cluster.others(victim))
     writer.fill(victim)
-    term = cluster.leader().client.status().raftTerm
+    term = cluster.members[0].client.status().raftTerm
     victim.kill9()
     victim.spawn()
-    victim.wait_serving()  # after its attempt to publish itself has timed out
-    wait_until("it reports a full disk", lambda: _has_full_disk(victim))
-    assert victim.client.value(b"fill/000000", serializable=True) == _value(b"fill/000000")
+    _wait_out_of_rotation(victim)  # after its attempt to publish itself has timed out
+    assert "disk" in _errors(victim)
     cluster.members[0].client.put(b"meanwhile")
-    assert cluster.leader().client.status().raftTerm == term
+    assert cluster.members[0].client.status().raftTerm == term
     _check_all_there(cluster.members[0], writer.acknowledged)
     _enlarge(small_disk)
     wait_until("it has caught up", lambda: victim.client.value(b"meanwhile"))

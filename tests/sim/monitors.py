@@ -11,8 +11,8 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.api.errors import STOPPED
 from raftkv.raft import NOBODY, Message, MessageType
+from raftkv.rpc.causes import is_not_sent
 from raftkv.rpc.service import Routes
 from raftkv.server.transport.protocol import unseal
 from raftkv.storage.backend.space.reservation import SpaceTracker
@@ -177,8 +177,8 @@ class Monitors:
 
         def rejects_calls() -> bool:
             call = FakeCall()
-            routes[b"/grpc.health.v1.Health/Check"].handler(call, b"")
-            return call.failure == STOPPED
+            routes[b"/etcdserverpb.KV/Range"].handler(call, b"")  # invalid, so nothing is read
+            return call.failure is not None and is_not_sent(call.failure[1])
 
         def on_status(status: int) -> None:
             if status == 200 and rejects_calls():

@@ -22,6 +22,27 @@ tests:
           - {labels: '{alertname="RaftkvQuorumLost", severity="critical"}', value: 1}
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 40m, exp_samples: []}
 
+  - name: a member restarts, later stays up without serving, and then another does too
+    interval: 1m
+    input_series:
+      - {series: 'up{job="etcd", instance="a"}', values: 1x60}
+      - {series: 'up{job="etcd", instance="b"}', values: 1x60}
+      - {series: 'up{job="etcd", instance="c"}', values: 1x60}
+      - {series: 'raftkv_serving{job="etcd", instance="b"}', values: 1 0 0 1x6 0x20 1x30}
+      - {series: 'etcd_server_has_leader{job="etcd", instance="b"}', values: 1 0 0 1x6 0x20 1x30}
+      - {series: 'raftkv_serving{job="etcd", instance="c"}', values: 1x19 0x10 1x30}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 2m30s, exp_samples: []}
+      - expr: count by (alertname, job, instance) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples: [{labels: '{alertname="RaftkvMemberNotServing", job="etcd", instance="b"}', value: 1}]
+      - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 24m
+        exp_samples:
+          - {labels: '{alertname="RaftkvMemberNotServing", severity="critical"}', value: 2}
+          - {labels: '{alertname="RaftkvQuorumLost", severity="critical"}', value: 1}
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 40m, exp_samples: []}
+
   - name: a brief and a long loss of the leader
     interval: 30s
     input_series:

@@ -1,4 +1,4 @@
-"""grpc.health.v1.Health: SERVING for the empty service name, while streams are served. Other names are unknown."""
+"""grpc.health.v1.Health: SERVING for the empty service name, while the member is ready. Other names are unknown."""
 
 from __future__ import annotations
 
@@ -22,9 +22,11 @@ class Health:
         self.status = _Status.SERVING
 
     def set_serving(self, *, is_serving: bool) -> None:
-        self.status = _Status.SERVING if is_serving else _Status.NOT_SERVING
-        for stream in list(self._streams):
-            stream.on_changed()
+        status = _Status.SERVING if is_serving else _Status.NOT_SERVING
+        if status != self.status:
+            self.status = status
+            for stream in list(self._streams):
+                stream.on_changed()
 
     def handlers(self) -> Handlers:
         return {

@@ -35,9 +35,9 @@ class Status:
         alarms: Alarms,
         space: SpaceWatch,
         quota_bytes: int | None,
-        stall_reason: Callable[[], str],
+        why_not_serving: Callable[[], str],
     ) -> None:
-        self._stall_reason = stall_reason
+        self._why_not_serving = why_not_serving
         self._context = context
         self._member = member
         self._raft_status = raft_status
@@ -69,9 +69,9 @@ class Status:
 
     def _errors(self) -> list[str]:
         errors = [] if self._member.leader_id else [NO_LEADER.text]
-        if reason := self._stall_reason():
+        if reason := self._why_not_serving():
             errors.append(reason)
-        if self._space.is_left_behind:
+        if self._space.is_left_behind and DISK_FULL not in reason:
             errors.append(f"{DISK_FULL}, so it is falling behind")
         return errors + [_alarm_text(*alarm) for alarm in self._alarms.active()]
 

@@ -113,7 +113,7 @@ class HealthPages:
         report = partial(self._respond_read_health, request)
         if request.query.get("serializable", [""])[0] == "true":
             self._serializable_read(report)
-        elif not self._member.leader_id and self._conditions.allowed.live:
+        elif not self._member.leader_id and self._conditions.allowed.streams:
             self._respond_health(request, "RAFT NO LEADER")
         else:
             self._linearizable_read(report)
@@ -178,7 +178,7 @@ class HealthPages:
     def _linearizable_read(self, report: Report) -> None:
         """Fails after the request timeout if there is no quorum. The read itself may take twice as long, because it
         waits for the previous round."""
-        if reason := self._conditions.why_not(lambda allowed: allowed.live):
+        if reason := self._conditions.why_not(lambda allowed: allowed.streams):  # this member applies nothing
             report(reason)
             return
         waiting = _Waiting()

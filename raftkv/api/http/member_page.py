@@ -43,6 +43,8 @@ def describe(node: Node) -> dict[str, Any]:
         "version": RAFTKV_VERSION,
         "role": status.role.value,
         "is_learner": node.is_learner,
+        "is_serving": node.conditions.allowed.ready,
+        "conditions": node.conditions.describe(),
         "term": status.term,
         "vote": _hex(status.vote),
         "leader": _hex(status.lead),

@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api.errors import status_of
-from raftkv.api.http.offline import repair_readers
+from raftkv.api.http.offline import repair_readers, serving_readers
 from raftkv.api.methods import MethodRow, served_rows
 from raftkv.api.registry_counts import METHODS, READS
 from raftkv.config.tables import FEATURE_GATES
@@ -111,7 +111,7 @@ def _server(node: Node, health: HealthPages) -> dict[str, Reader]:
     config = node.config
     gates = [((name, gate.stage.upper()), name) for name, gate in FEATURE_GATES.items()]
     return {
-        "etcd_server_has_leader": lambda: int(bool(node.leader_id)),
+        **serving_readers(lambda: node.conditions.allowed.ready, lambda: bool(node.leader_id)),
         "etcd_server_is_leader": lambda: int(node.leader_id == node.member_id),
         "etcd_server_is_learner": lambda: int(node.is_learner),
         "etcd_server_leader_changes_seen_total": lambda: counters.leader_changes,

@@ -9,11 +9,13 @@ import json
 from typing import TYPE_CHECKING
 
 from raftkv.api.http.request import JSON, TEXT
+from raftkv.observability.metrics import ALL_FAMILIES
 from raftkv.observability.metrics.exposition import CONTENT_TYPE, Exposition, Reader
-from raftkv.observability.metrics.raftkv_families import OWN_FAMILIES
 from raftkv.server.repair.startup import WAITING
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from raftkv.rpc.http_exchange import HttpExchange
     from raftkv.server.repair.history import History
     from raftkv.server.repair.startup import Startup
@@ -31,6 +33,15 @@ def repair_readers(history: History, *, is_repairing: bool) -> dict[str, Reader]
     }
 
 
+def serving_readers(is_serving: Callable[[], bool], has_leader: Callable[[], bool]) -> dict[str, Reader]:
+    """A member that does not serve reports no leader either. etcd's alert rules know nothing of `raftkv_serving`, and
+    rely on an exit for everything else."""
+    return {
+        "raftkv_serving": lambda: int(is_serving()),
+        "etcd_server_has_leader": lambda: int(is_serving() and has_leader()),
+    }
+
+
 def serve_offline(startup: Startup, activity: str, exchange: HttpExchange) -> None:
     path = exchange.path
     if path == "/livez" or path.startswith("/livez/"):
@@ -42,7 +53,8 @@ def serve_offline(startup: Startup, activity: str, exchange: HttpExchange) -> No
         exchange.respond(503, TEXT, _json({"health": "false", "reason": activity}))
     elif path == "/metrics":
         readers = repair_readers(startup.history, is_repairing=startup.is_repairing)
-        text = "".join(Exposition((each for each in OWN_FAMILIES if each.name in readers), readers).chunks())
+        readers |= serving_readers(lambda: False, lambda: False)
+        text = "".join(Exposition((each for each in ALL_FAMILIES if each.name in readers), readers).chunks())
         exchange.respond(200, [("content-type", CONTENT_TYPE)], text.encode())
     else:  # in the form of the gateway's errors, with the code UNAVAILABLE
         exchange.respond(503, JSON, _json({"code": 14, "message": f"raftkv: this member is {activity}"}))

@@ -37,7 +37,9 @@ _COLUMNS: Final[dict[str, tuple[bool, Cell]]] = {
 _MIN_WIDTH_FOR_IDS: Final = 100
 """Terminal width from which the ids are shown. They are long and rarely needed."""
 
-_STYLES: Final = {"dead": "red", "paused": "yellow", "starting": "yellow", "no answer": "yellow"}
+_STYLES: Final = {"stopped": "red", "not serving": "red"} | dict.fromkeys(
+    ("paused", "starting", "repairing", "no answer"), "yellow"
+)
 
 
 def _number(value: int | None) -> str:
@@ -55,7 +57,7 @@ def _milliseconds(seconds: float | None) -> str:
 def headline(view: View) -> str:
     size = len(view.rows)
     verb = "responding" if view.faults else "serving"  # an isolated member responds, but does not serve
-    serving = f"{sum(row.page is not None for row in view.rows)} of {size} members {verb}"
+    serving = f"{sum(row.is_serving for row in view.rows)} of {size} members {verb}"
     if view.leader is not None:
         return f"{view.leader} is the leader in term {view.term}, {serving}"
     running = sum(row.state not in (State.DEAD.value, State.PAUSED.value) for row in view.rows)
@@ -72,8 +74,14 @@ def as_text(view: View) -> str:
     widths = [max(len(line[at]) for line in lines) for at in range(len(_COLUMNS))]
     rights = [right for right, _ in _COLUMNS.values()]
     aligned = ["  ".join(_aligned(*each) for each in zip(line, widths, rights, strict=True)) for line in lines]
-    notes = [f"alarm: {visible_line(alarm)}" for alarm in view.alarms]
+    notes = [*(f"alarm: {visible_line(alarm)}" for alarm in view.alarms), *_not_serving(view)]
     return "".join(f"{line.rstrip()}\n" for line in [*aligned, *notes, *view.faults, *view.advice, headline(view)])
+
+
+def _not_serving(view: View) -> list[str]:
+    return [
+        visible_line(f"{row.name} does not serve: {row.why_not_serving}") for row in view.rows if row.why_not_serving
+    ]
 
 
 def _aligned(text: str, width: int, right: bool) -> str:
@@ -105,11 +113,11 @@ def as_rich(view: View, width: int, changes: Sequence[str] = ()) -> RenderableTy
     for title, (right, _) in columns.items():
         table.add_column(title, justify="right" if right else "left", no_wrap=True, overflow="ellipsis")
     for row in view.rows:
-        style = _STYLES.get(row.state, "bold green" if row.name == view.leader else "")
+        style = _STYLES.get(row.state_text, "bold green" if row.name == view.leader else "")
         table.add_row(*(cell(row) for _, cell in columns.values()), style=style)
     parts: list[RenderableType] = [table, Text(headline(view), style="" if view.leader else "bold red")]
     parts += [Text(f"alarm: {visible_line(alarm)}", style="bold red") for alarm in view.alarms]
-    parts += [Text(line, style="yellow") for line in view.faults]
+    parts += [Text(line, style="yellow") for line in (*_not_serving(view), *view.faults)]
     parts += [Text(line) for line in view.advice]
     parts += [Text(visible_line(line), style="dim") for line in changes]
     return Group(*parts)

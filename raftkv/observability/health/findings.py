@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 
 from raftkv.display.units import rough_duration, size
 from raftkv.observability.health.commands import Caller, Commands, legend, supervisor_of
+from raftkv.observability.health.conditions import REMEDIES
 from raftkv.observability.health.drift import QUOTA, drifts
 from raftkv.observability.health.links import broken_links, leader_has_quorum, links, may_have_quorum_elsewhere, sides
 from raftkv.observability.health.quotas import prefix_quotas
@@ -28,6 +29,7 @@ from raftkv.observability.health.readings import (
     is_stopped,
     is_up,
     metric,
+    not_serving,
     quota_bytes,
     quota_fraction,
     repairs,
@@ -80,6 +82,7 @@ def findings(view: ClusterView, now_s: float, caller: Caller) -> list[Finding]:
     found = [
         *_stalled_disks(view),
         *_no_quorum(view, commands),
+        *_not_serving(view),
         *_alarms(view, commands),
         *_broken_links(view, commands),
         *_faulty_links(view, commands),
@@ -107,11 +110,19 @@ def _stalled_disks(view: ClusterView) -> Iterator[Finding]:
         yield Finding(
             Level.ATTENTION if working >= view.quorum else Level.DOWN,
             f"The disk on {member.name} is stalled: writes to it do not return, so the member cannot apply changes.",
-            "Check the device and the kernel log there. The member recovers by itself when the disk responds. "
-            f"See {MANUAL}/maintenance.md, 'A stalled disk'.",
+            REMEDIES["stalled"],
             "",
             member.name,
         )
+
+
+def _not_serving(view: ClusterView) -> Iterator[Finding]:
+    any_serves = any(is_up(each) and not_serving(each) is None for each in view.voters)
+    for member in view.members:
+        why = not_serving(member)
+        if why is not None and not has_stalled_disk(member) and not has_full_disk(member):  # those have their own
+            text = f"{member.name} does not serve: {why.reason}."
+            yield Finding(Level.ATTENTION if any_serves else Level.DOWN, text, why.remedy, "", member.name)
 
 
 def _recent_repairs(view: ClusterView, now_s: float) -> Iterator[Finding]:
@@ -423,8 +434,8 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
     if has_full_disk(member):
         yield Finding(
             attention,
-            f"The disk on {name} is full, so it is falling behind.",
-            "Free disk space there, and it will catch up.",
+            f"The disk on {name} is full, so it {'does not serve' if not_serving(member) else 'is falling behind'}.",
+            REMEDIES["full"],
             commands.disk_usage(name),
             name,
             is_there=True,
@@ -469,8 +480,8 @@ def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> F
         )
     if Outage.STARTING in member.outage:
         reason, _, remedy = member.error.partition(". ")  # a member without data names the remedy itself
-        remedy = remedy or "If this lasts, read its log, and check that it can reach its peers"
-        return Finding(Level.ATTENTION, f"{name} does not serve yet: {reason}.", f"{remedy}.", "", name)
+        remedy = f"{remedy}." if remedy else REMEDIES["starting"]
+        return Finding(Level.ATTENTION, f"{name} does not serve yet: {reason}.", remedy, "", name)
     if _fails_with_tls(member):
         return Finding(
             Level.ATTENTION,

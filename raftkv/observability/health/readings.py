@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from raftkv.observability.health.conditions import NotServing, why_not_serving
 from raftkv.observability.health.view import BUILD, DISK_FULL, DISK_STALLED, Outage
 
 if TYPE_CHECKING:
@@ -56,6 +57,11 @@ def history_fills_quota_s(member: MemberView) -> float | None:
 
 def metric(member: MemberView, name: str) -> float | None:
     return member.pages.metrics.one(name) if member.pages is not None else None
+
+
+def not_serving(member: MemberView) -> NotServing | None:
+    """For a member that has sent a report."""
+    return why_not_serving(member.pages.member) if member.pages is not None else None
 
 
 def has_full_disk(member: MemberView) -> bool:

@@ -16,6 +16,7 @@ from raftkv.observability.health.readings import (
     is_stopped,
     is_up,
     last_scrub_s,
+    not_serving,
     quota_bytes,
     repairs,
     round_trip_s,
@@ -55,7 +56,9 @@ def _summary(view: ClusterView) -> str:
     led = f" {leader} is the leader." if leader else ""
     if len(voters) == 1:
         return f"It has only one member, so it cannot tolerate a failure.{led}"
-    return f"{up} of {len(voters)} members are up.{led}{_tolerance(view)}"
+    idle = [each.name for each in voters if not_serving(each)]
+    but = f", but {', '.join(idle)} {'does' if len(idle) == 1 else 'do'} not serve" if idle else ""
+    return f"{up} of {len(voters)} members are up{but}.{led}{_tolerance(view)}"
 
 
 def _tolerance(view: ClusterView) -> str:
@@ -78,6 +81,8 @@ def state_of(view: ClusterView, member: MemberView) -> str:
     if member.report is None:
         may_serve = member.is_connected or (not is_stopped(view, member) and may_have_quorum_elsewhere(view))
         return "unreachable" if may_serve else "down"
+    if why := not_serving(member):
+        return "starting" if why.condition == "starting" else "not serving"
     if view.leader_id == member.id:
         return "leader"
     return "learner" if member.info.isLearner else "follower" if member.report.status.leader else "no leader"

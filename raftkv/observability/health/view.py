@@ -16,6 +16,8 @@ OLDER_RELEASE: Final = "it runs an older release of raftkv, which does not repor
 """The error for a peer that does not implement the Inspect RPC."""
 REPAIRING: Final = "it is offline to repair corrupt data"
 """The error for a member that serves only its probes and a few metrics."""
+WITHOUT_DATA: Final = "it is waiting without data. Its /readyz and its log say why, and what to do"
+"""The error for such a peer."""
 DISK_FULL: Final = "the disk of this member is full"
 DISK_STALLED: Final = "the disk of this member is stalled"
 """The starts of errors in a StatusResponse. Other releases send and recognize the same."""

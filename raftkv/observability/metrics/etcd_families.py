@@ -15,7 +15,7 @@ TRANSFER_S: Final = exponential(0.1, 2, 10)
 CALL: Final = ("grpc_method", "grpc_service", "grpc_type")
 
 SERVER: Final = (
-    gauge("etcd_server_has_leader", "1 if this member knows of a leader."),
+    gauge("etcd_server_has_leader", "1 if this member knows of a leader, and serves clients."),
     gauge("etcd_server_is_leader", "1 if this member is the leader."),
     gauge("etcd_server_is_learner", "1 if this member is a learner."),
     counter("etcd_server_leader_changes_seen_total", "Leader changes seen by this member."),

@@ -68,6 +68,10 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
         "a majority still has space.",
     ),
     gauge(
+        "raftkv_serving",
+        "0 while the member starts, stops, repairs or waits for its data, or cannot apply changes. /readyz says why.",
+    ),
+    gauge(
         "raftkv_disk_stalled",
         "1 while a write or fsync does not return. The member then fails /livez, and rejects watches.",
     ),
@@ -106,7 +110,7 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
         "raftkv_repair_lost_history_timestamp_seconds",
         "When a repair last had to give up old revisions that had no intact copy; 0 if none did.",
     ),
-    gauge("raftkv_repair_in_progress", "1 during a repair, when the member exports only the metrics about repairs."),
+    gauge("raftkv_repair_in_progress", "1 during a repair, when the member exports only a few metrics."),
     counter("raftkv_state_hash_checks_total", "Comparisons of this member's state hash with a peer's."),
     counter("raftkv_state_hash_differences_total", "State hash mismatches: one of the two members is corrupt."),
     counter("raftkv_content_hash_checks_total", "Comparisons of this member's stored data with that of its peers."),

@@ -124,6 +124,8 @@ class LogWriter:
         was_full = self._wal.preallocate_failed
         if was_full:
             self._wal.retry_preallocation()
+        else:
+            self.lacks_space = False  # the entries that it dropped may never be sent again
         # This usually follows a sync. A member that started without a spare segment may accept nothing to sync.
         self._syncer.maintain_log()
         return was_full and not (space_was_freed and self._wal.disk_has_space())

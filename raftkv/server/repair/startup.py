@@ -24,6 +24,7 @@ from raftkv.server.bootstrap.force_new_cluster import should_force
 from raftkv.server.bootstrap.initial_cluster import fetch_members, find_initial_cluster
 from raftkv.server.bootstrap.lost_member import LostMember
 from raftkv.server.bootstrap.peer_check import reject_if_peers_running
+from raftkv.server.conditions import Condition, Conditions
 from raftkv.server.errors import Corrupt, CorruptWal, as_corrupt
 from raftkv.server.repair.conflict import clear_conflict, reject_conflict
 from raftkv.server.repair.history import read_history
@@ -96,8 +97,12 @@ class Startup:
         self._serve_peers = serve_peers
         self.activity = ""
         """The reason why the member is not serving. It has no paths or keys, because probes need no login."""
-        self.is_repairing = False
+        self.conditions: Final = Conditions()
         self.history = read_history(config.data_dir)
+
+    @property
+    def is_repairing(self) -> bool:
+        return Condition.REPAIRING in self.conditions
 
     async def open(self, *, crashed: bool = False) -> Booted:
         """`crashed`: a fault killed the last process, so the store is verified whatever its size. May be cancelled.
@@ -149,12 +154,14 @@ class Startup:
         """See `LostMember.find_cluster`."""
 
         async def on_wait(reason: str, is_founding: bool) -> None:
-            await self._begin(f"{WAITING}: {reason}")
+            await self._begin(Condition.WITHOUT_DATA, f"{WAITING}: {reason}", others_serve=not is_founding)
 
         lost = LostMember(self._config, self._tls, on_wait)
         await on_wait("it is looking for the other members", is_founding=True)
         await self._open_peers(lost.service())
-        return await lost.find_cluster()
+        initial = await lost.find_cluster()
+        self._end(Condition.WITHOUT_DATA)
+        return initial
 
     async def _open_peers(self, service: Service) -> None:
         if (serve_peers := self._serve_peers) is not None:
@@ -173,7 +180,7 @@ class Startup:
                 check_directory(store_dir)
             elif always or config.feature_gates["InitialCorruptCheck"]:
                 _log.info("verifying the store", extra={"kv": {"size_bytes": size_bytes}})
-                await self._begin("verifying its store")
+                await self._begin(Condition.VERIFYING, "verifying its store")
                 await run_detached(partial(check_directory, store_dir))
                 _log.info("verified the store")
         except CorruptionError as error:
@@ -184,12 +191,20 @@ class Startup:
                 raise
             raise CorruptData(Corrupt(f"the store in {store_dir} cannot be read: {error.strerror}")) from error
         finally:
+            self._end(Condition.VERIFYING)
             lock.release()
 
-    async def _begin(self, activity: str) -> None:
+    async def _begin(self, condition: Condition, activity: str, *, others_serve: bool = False) -> None:
+        """`others_serve`: clients should not wait for this member, where etcd would have exited."""
         self.activity = activity
+        self.conditions.set(condition, True)
+        self.conditions.set(Condition.OUT_OF_ROTATION, others_serve)
         if self._on_busy is not None:
             await self._on_busy()
+
+    def _end(self, condition: Condition) -> None:
+        self.conditions.set(condition, False)
+        self.conditions.set(Condition.OUT_OF_ROTATION, False)
 
     def _peer_urls(self) -> Sequence[str]:
         """Empty for the only member of a cluster."""
@@ -212,8 +227,7 @@ class Startup:
                 found = rebuild.found or found
                 text = "data is corrupt, repairing from peers" if urls else "data is corrupt, salvaging it"
                 _log.error(text, extra={"kv": {"part": found.part, "reason": str(found)}})
-                self.is_repairing = True
-                await self._begin(f"repairing a corrupt {found.name}")
+                await self._begin(Condition.REPAIRING, f"repairing a corrupt {found.name}", others_serve=bool(urls))
                 with closing(SelfSalvage(config, rebuild, urls, self._tls)) as salvage:
                     await (self._repair_with_peers(rebuild, salvage, urls) if urls else self._repair_alone(salvage))
         except Unrepairable as failure:
@@ -222,7 +236,7 @@ class Startup:
             else:
                 hint = ". ".join(filter(None, (failure.hint, _hint(config, has_peers=False))))
             raise StartError(f"{found}. It cannot be repaired: {failure.text}", hint) from failure
-        self.is_repairing = False
+        self._end(Condition.REPAIRING)
 
     async def _repair_alone(self, salvage: SelfSalvage) -> None:
         """Waits for disk space, as a running member would. Raises Unrepairable."""

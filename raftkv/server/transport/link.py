@@ -24,7 +24,16 @@ from raftkv.rpc.codes import Code
 from raftkv.rpc.limits import Limits
 from raftkv.server.transport.addresses import Addresses
 from raftkv.server.transport.bulk import PROBE_INTERVAL_S, SILENT_PROBES, BulkConnection
-from raftkv.server.transport.protocol import HANDSHAKE, MESSAGES, PROBE, PeerCallError, Rejected, error_of, seal
+from raftkv.server.transport.protocol import (
+    HANDSHAKE,
+    MESSAGES,
+    PROBE,
+    TEXT_NO_DATA,
+    PeerCallError,
+    Rejected,
+    error_of,
+    seal,
+)
 from raftkv.version import FIRST_CLUSTER_VERSION
 
 if TYPE_CHECKING:
@@ -154,6 +163,12 @@ class Link:
         """The peer's --leader-priority."""
         self.can_lead = False
         """The peer reports that it is healthy enough to take over. False while it is disconnected."""
+        self.can_apply = False
+        """The peer does not report that it applies no entries. False while it is disconnected."""
+        self.last_index = 0
+        """The end of the peer's Raft log, as of its last response. 0 for an earlier release."""
+        self.has_no_data = False
+        """The last attempt to connect has found a member that waits without data."""
         self.pins = False
         """The peer reports that an operator chose the current leader. False while it is disconnected."""
         self.reaches: tuple[int, ...] | None = None
@@ -378,7 +393,8 @@ class Link:
         self._bulk.close()
         was_up, self.up_since_s = self.up, None
         self.cluster_version = self.says_it_leads = self.reaches = None
-        self.can_lead = self.pins = self._is_reached = False
+        self.can_lead = self.can_apply = self.pins = self._is_reached = False
+        self.has_no_data = text == TEXT_NO_DATA
         if self._closed:
             return
         if self._channel is not None and self._channel.refused:
@@ -417,6 +433,8 @@ class Link:
                 self.cluster_version = probe.cluster_version or FIRST_CLUSTER_VERSION
                 self.says_it_leads = probe.leader == self.peer_id
                 self.can_lead, self.pins = probe.can_lead, probe.pins_leader
+                self.can_apply = not probe.cannot_apply
+                self.last_index = probe.last_index
                 self.reaches = tuple(probe.links.mutual) if probe.HasField("links") else None
                 self._is_reached = self.reaches is None or self._own_id in probe.links.outgoing
                 self._bulk.check(probe)

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.observability.health.collector import collect
+from raftkv.observability.health.conditions import why_not_serving
 from raftkv.observability.health.member_page import PATH, report_from_page
 from raftkv.observability.health.metrics import Metrics
 from raftkv.observability.health.view import ClusterView, Pages, Report, Unreachable
@@ -18,7 +19,7 @@ from raftkv.system.launcher.ports import HOST
 from raftkv.tools.devcluster.directory import LocalCluster, LocalMember, read_faults
 from raftkv.tools.devcluster.hints import how_to_undo
 from raftkv.tools.devcluster.processes import State
-from raftkv.tools.http_client import HTTP_ERRORS, HttpClient
+from raftkv.tools.http_client import HTTP_ERRORS, BadResponse, HttpClient
 
 if TYPE_CHECKING:
     from raftkv.pb import rpc_pb2
@@ -52,13 +53,25 @@ class Row:
     db_size_bytes: int | None = None
     rtt_s: float | None = None
     """The member's last round trip to the leader."""
+    why_not_serving: str | None = None
+    """For a member that runs, if it says. With the remedy."""
     page: dict[str, Any] | None = None
     """Its /raftkv/member."""
 
     @property
+    def is_serving(self) -> bool:
+        return self.page is not None and self.why_not_serving is None
+
+    @property
     def state_text(self) -> str:
         """`state` for display. JSON keeps "dead", which scripts depend on."""
-        return "stopped" if self.state == State.DEAD.value else self.state
+        if self.state == State.DEAD.value:
+            return "stopped"
+        if self.why_not_serving is None:
+            return self.state
+        if self.page is not None:
+            return "not serving"
+        return "repairing" if self.why_not_serving.startswith("it is repairing") else self.state
 
 
 @dataclass(frozen=True)
@@ -85,7 +98,7 @@ def view_of(cluster: LocalCluster) -> View:
 
 
 class _PageSource:
-    """Its endpoints are member names, and its errors are the `state` of a row."""
+    """Its endpoints are member names. Its errors are the `state` of a row, and perhaps ": " and the reason."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self._members = {each.name: each for each in cluster.members}
@@ -100,6 +113,9 @@ class _PageSource:
                     return report
             except TimeoutError:
                 return Unreachable(endpoint, TIMED_OUT)
+            except BadResponse as response:
+                if activity := _activity(response.body):
+                    return Unreachable(endpoint, f"{STARTING}: it is {activity}")
             except (*HTTP_ERRORS, ValueError):
                 pass  # it does not serve yet, or has just exited
         state = member.process.state
@@ -107,6 +123,14 @@ class _PageSource:
 
     def endpoints_of(self, member: rpc_pb2.Member) -> Sequence[str]:
         return ()
+
+
+def _activity(body: bytes) -> str:
+    """What a member that does not serve yet is doing, according to its error. Empty for any other body."""
+    try:
+        return str(json.loads(body)["message"].partition("raftkv: this member is ")[2])
+    except (ValueError, LookupError, TypeError, AttributeError):
+        return ""
 
 
 def make_view(cluster: LocalCluster, health: ClusterView) -> View:
@@ -143,7 +167,9 @@ def _row(
         # The match index is 0 until the member has responded to this leader.
         match = (_peer(leader, id_).get("progress") or {}).get("match_index")
         lag = max(0, leader["commit_index"] - match) if leader and match else None
-        return Row(name=member.name, state=state, pid=pid, id=id_, lag=lag)
+        state, _, reason = state.partition(": ")
+        return Row(name=member.name, state=state, pid=pid, id=id_, lag=lag, why_not_serving=reason or None)
+    why = why_not_serving(page)
     return Row(
         name=member.name,
         state=state,
@@ -156,6 +182,7 @@ def _row(
         lag=max(0, leader["commit_index"] - page["applied_index"]) if leader else None,
         db_size_bytes=page["db"]["size_bytes"],
         rtt_s=_peer(page, leader["id"]).get("rtt_s") if leader else None,
+        why_not_serving=why and f"{why.reason}. {why.remedy}",
         page=page,
     )
 

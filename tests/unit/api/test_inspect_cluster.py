@@ -28,6 +28,7 @@ class FakeLink:
     """Holds each call until `respond`."""
 
     up = True
+    has_no_data = False
     clock_ahead_s: float | None = None
 
     def __init__(self) -> None:
@@ -158,6 +159,12 @@ def test_scrubs_repairs_and_a_stalled_disk_of_a_peer(check: ClusterCheck, link: 
 def test_disconnected_peer_is_not_waited_for(check: ClusterCheck, link: FakeLink) -> None:
     link.up = False
     assert response_of(query(check)).members[1].state == "unreachable"
+
+
+def test_peer_that_waits_without_data_is_not_shown_as_down(check: ClusterCheck, link: FakeLink) -> None:
+    link.up = False
+    link.has_no_data = True
+    assert response_of(query(check)).members[1].state == "starting"
 
 
 def test_internal_error_fails_only_the_waiting_calls(

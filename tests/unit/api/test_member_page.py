@@ -11,6 +11,7 @@ from raftkv.api.http import member_page
 from raftkv.api.http.router import Guard, Pages
 from raftkv.raft import ConfState, PeerStatus, ProgressState, Role, Status
 from raftkv.rpc.http_exchange import HttpExchange
+from raftkv.server.conditions import Conditions
 from raftkv.server.repair.history import History, Repair
 from raftkv.state.apply import CORRUPT
 from raftkv.state.membership import Member
@@ -66,6 +67,7 @@ def node(**status: Any) -> Any:
         member_id=OWN,
         cluster_id=0xC,
         is_learner=False,
+        conditions=Conditions(),
         applier=SimpleNamespace(index=120),
         store=SimpleNamespace(current_revision=77),
         linearizable=None,
@@ -112,6 +114,8 @@ def test_page_of_a_leader() -> None:
         "version": RAFTKV_VERSION,
         "role": "leader",
         "is_learner": False,
+        "is_serving": True,
+        "conditions": {},
         "term": 4,
         "vote": "8e9e05c52164694d",
         "leader": "8e9e05c52164694d",

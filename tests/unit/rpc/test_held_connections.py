@@ -1,18 +1,21 @@
-"""A listener that holds connections until it gets its real routes."""
+"""A listener that holds connections until it gets its real routes, or sheds them."""
 
 from __future__ import annotations
 
 import asyncio
 import socket
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from raftkv.rpc import listener
 from raftkv.rpc.http2 import frames
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.limits import MIB, Limits
 from raftkv.rpc.listener import Listener
+from raftkv.rpc.opening import GO_OPENING, OWN_OPENING
 from raftkv.rpc.tls.contexts import server_tls
 from raftkv.scheduler import Scheduler
 from tests.support.async_waiting import until
@@ -20,8 +23,9 @@ from tests.support.certificates import Authority
 from tests.unit.rpc.tls_kit import context_of, settings
 
 EVENT_LOOPS = ["asyncio", "uvloop"]
-H2_REQUEST = frames.frame(frames.HEADERS, frames.END_HEADERS | frames.END_STREAM, 1, b"\x82\x86\x84")
+H2_REQUEST = frames.frame(frames.HEADERS, frames.END_HEADERS | frames.END_STREAM, 1, b"\x82\x86\x84\x01\x01h")
 """GET /"""
+JAVA_OPENING = frames.PREFACE + frames.settings({frames.SETTINGS_INITIAL_WINDOW_SIZE: 1 << 20})
 Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
@@ -38,6 +42,7 @@ class Port:
         self.sock = socket.create_server(("127.0.0.1", 0))
         self.address = self.sock.getsockname()
         self.context = authority and context_of(authority, alpn=())
+        self.h2_context = authority and context_of(authority, alpn=("h2",))
         self.writers: list[asyncio.StreamWriter] = []
 
     def _must_wait(self, received: bytes) -> bool:
@@ -51,12 +56,19 @@ class Port:
 
         self.listener.switch({}, handle, Scheduler(self._loop, lambda error: pytest.fail(repr(error))))
 
-    async def post(self, path: str, body: bytes = b"", opening: bytes = b"") -> Stream:
-        """Returns when the listener has looked at the request. `opening` is sent instead of it."""
+    async def send(self, opening: bytes) -> Stream:
+        """Opens an HTTP/2 connection."""
+        reader, writer = await asyncio.open_connection(*self.address, ssl=self.h2_context)
+        self.writers.append(writer)
+        writer.write(opening)
+        return reader, writer
+
+    async def post(self, path: str, body: bytes = b"") -> Stream:
+        """Returns when the listener has looked at the request."""
         reader, writer = await asyncio.open_connection(*self.address, ssl=self.context)
         self.writers.append(writer)
-        writer.write(opening or request(path, body))
-        await until(lambda: any(each.startswith(opening or f"POST {path} ".encode()) for each in self.seen))
+        writer.write(request(path, body))
+        await until(lambda: any(each.startswith(f"POST {path} ".encode()) for each in self.seen))
         return reader, writer
 
 
@@ -100,7 +112,8 @@ async def test_the_request_of_a_client_that_gave_up_is_not_executed(port: Port, 
 
 
 async def test_a_request_that_was_cancelled_on_an_open_connection_is_not_executed(port: Port) -> None:
-    _, writer = await port.post("", opening=frames.PREFACE + frames.settings({}) + H2_REQUEST)
+    _, writer = await port.send(GO_OPENING + H2_REQUEST)
+    await until(lambda: port.seen)
     writer.write(frames.rst_stream(1, frames.ErrorCode.CANCEL))
     await until(lambda: port.listener.connections == 0)
     port.open()
@@ -151,3 +164,62 @@ async def test_retiring_frees_the_address_and_keeps_what_the_kernel_has_accepted
     port.open()
     assert await status(stream) == 200
     assert await stream[0].read() == b""
+
+
+# --- shedding
+
+
+async def frame_types(stream: Stream, last: int) -> list[int]:
+    """Those that arrive up to the first of this type, or up to the end of the connection."""
+    types: list[int] = []
+    with suppress(asyncio.IncompleteReadError, ConnectionError):
+        while last not in types:
+            word, _, _ = frames.HEADER.unpack(await stream[0].readexactly(frames.FRAME_HEADER_BYTES))
+            await stream[0].readexactly(word >> 8)
+            types.append(word & 0xFF)
+    return types
+
+
+@pytest.fixture
+def shedding(port: Port, monkeypatch: pytest.MonkeyPatch) -> Port:
+    """Its delay does not end by itself."""
+    monkeypatch.setattr(listener, "SHED_DELAY_S", 1e6)
+    port.open()
+    port.listener.shed(True)
+    return port
+
+
+async def end_delays(port: Port, count: int) -> None:
+    await until(lambda: sum(each._delay is not None for each in port.listener._protocols) == count)
+    for protocol in list(port.listener._protocols):
+        protocol._end_delay()
+
+
+async def test_only_go_clients_get_through_after_the_delay_and_only_for_one_call(shedding: Port) -> None:
+    go, java = await shedding.send(GO_OPENING), await shedding.send(JAVA_OPENING)
+    await end_delays(shedding, 2)
+    assert await frame_types(java, frames.SETTINGS) == []
+    assert await frame_types(go, frames.SETTINGS) == [frames.SETTINGS]
+    go[1].write(H2_REQUEST)
+    assert {frames.HEADERS, frames.GOAWAY} <= set(await frame_types(go, frames.GOAWAY))
+
+
+@pytest.mark.parametrize("opening", [OWN_OPENING, JAVA_OPENING + H2_REQUEST], ids=["own client", "probe"])
+async def test_own_clients_and_probes_do_not_wait(shedding: Port, opening: bytes) -> None:
+    assert await frame_types(await shedding.send(opening), frames.SETTINGS) == [frames.SETTINGS]
+
+
+async def test_an_http_response_announces_the_end_of_its_connection(shedding: Port) -> None:
+    reader, writer = await asyncio.open_connection(*shedding.address, ssl=shedding.context)
+    shedding.writers.append(writer)
+    writer.write(request("/page"))
+    assert b"connection: close" in (await reader.read()).lower()
+
+
+async def test_open_connections_are_drained_and_waiting_ones_are_served_afterwards(shedding: Port) -> None:
+    waiting = await shedding.send(JAVA_OPENING)
+    await until(lambda: shedding.listener.unanswered_bytes)
+    shedding.listener.shed(False)
+    assert await frame_types(waiting, frames.SETTINGS) == [frames.SETTINGS]
+    shedding.listener.shed(True)
+    assert frames.GOAWAY in await frame_types(waiting, frames.GOAWAY)

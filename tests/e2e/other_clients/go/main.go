@@ -43,6 +43,7 @@ var scenarios = map[string]func(*run){
 	"mirror":          mirrorPrefix,
 	"mutex":           mutex,
 	"namespace":       namespaces,
+	"rotation":        rotation,
 	"stm":             softwareTransactions,
 	"txn":             txn,
 	"watch":           watch,

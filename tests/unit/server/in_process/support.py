@@ -146,6 +146,18 @@ class InProcessMember:
         return value
 
 
+class FullDisk:
+    """Limits the blocks that a member's store can reserve, until `end`."""
+
+    def __init__(self, member: InProcessMember, left_bytes: int = 0) -> None:
+        self._reservation = member.node.backend._space._reservation
+        self._was = self._reservation.reserved_bytes, self._reservation._limit_bytes
+        self._reservation.reserved_bytes = self._reservation._limit_bytes = member.node.backend.size_bytes + left_bytes
+
+    def end(self) -> None:
+        self._reservation.reserved_bytes, self._reservation._limit_bytes = self._was
+
+
 class Api:
     """Calls the gRPC methods of a member."""
 

@@ -7,8 +7,8 @@ from itertools import permutations
 
 import pytest
 
-from raftkv.api.errors import STOPPED
-from raftkv.pb import rpc_pb2
+from raftkv.pb import health_pb2, rpc_pb2
+from raftkv.rpc.causes import is_not_sent
 from raftkv.server.conditions import ALLOWED, Allowed, Condition
 from raftkv.storage.backend.errors import TooManyPinsError
 from tests.support.fakes import FakeCall
@@ -16,13 +16,19 @@ from tests.support.probes import probe
 from tests.unit.server.in_process.support import Api, InProcessMember, MakeCluster
 
 WATCH = "etcdserverpb.Watch/Watch"
-EVERYTHING = Allowed(*[True] * len(Allowed._fields))
+EVERYTHING = Allowed()
+SERVING = health_pb2.HealthCheckResponse.SERVING
 
 
 async def passes(member: InProcessMember, path: str) -> bool:
     status = asyncio.get_running_loop().create_future()
     probe(member.node, path, status.set_result)
     return await status == 200
+
+
+def is_served(call: FakeCall) -> bool:
+    assert call.failure is None or is_not_sent(call.failure[1]), "a client would not retry it elsewhere"
+    return call.failure is None
 
 
 async def observe(member: InProcessMember, api: Api, watch: FakeCall) -> Allowed:
@@ -32,8 +38,11 @@ async def observe(member: InProcessMember, api: Api, watch: FakeCall) -> Allowed
     except TooManyPinsError:
         pins = False
     assert await passes(member, "/health") == await passes(member, "/readyz")
+    [health] = api.call("grpc.health.v1.Health/Check").replies
+    assert (health_pb2.HealthCheckResponse.FromString(health).status == SERVING) == await passes(member, "/readyz")
     return Allowed(
-        calls=api.call("etcdserverpb.KV/Range", rpc_pb2.RangeRequest(key=b"k", serializable=True)).failure != STOPPED,
+        calls=is_served(api.call("etcdserverpb.Maintenance/Status")),
+        clients=is_served(api.call("etcdserverpb.KV/Range", rpc_pb2.RangeRequest(key=b"k", serializable=True))),
         streams=watch.failure is None,
         ready=await passes(member, "/readyz"),
         live=await passes(member, "/livez"),
@@ -43,7 +52,7 @@ async def observe(member: InProcessMember, api: Api, watch: FakeCall) -> Allowed
 
 
 def test_ready_member_serves_calls_and_streams() -> None:
-    assert all(row.calls and row.streams and row.live for row in ALLOWED.values() if row.ready)
+    assert all(row.calls and row.clients and row.streams and row.live for row in ALLOWED.values() if row.ready)
 
 
 @pytest.mark.parametrize("flag", ["--rate-limit=0", "--rate-limit=100000"])
@@ -60,6 +69,6 @@ async def test_every_condition_alone_and_after_another_has_ended(make_cluster: M
         assert await observe(member, api, watch) == row, staying
         set_condition(passing, True)
         set_condition(passing, False)
-        expected = row._replace(streams=row.calls and row.streams)
+        expected = row._replace(streams=row.clients and row.streams)
         assert await observe(member, api, api.call(WATCH)) == expected, (staying, passing)
         set_condition(staying, False)

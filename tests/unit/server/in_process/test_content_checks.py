@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
-from raftkv.api.errors import STOPPED
+from raftkv.api.errors import not_executed
 from raftkv.pb import auth_pb2, rpc_pb2
 from raftkv.server import Node
 from raftkv.server.cluster import content_checks, content_hashes
+from raftkv.server.conditions import Condition
 from raftkv.server.errors import Corrupt, Diverged, Stopped
 from raftkv.server.repair.survey import verify_peer
 from raftkv.state.apply import Kind, content_hash
@@ -139,7 +140,7 @@ async def test_outvoted_member_rejects_calls_until_it_is_cleared(make_cluster: M
     member.node.content_checks.check_within(0.0)
     await until(lambda: member.node.backend.reject_pins, "it is outvoted")
     rejected = [api.call(RANGE, get), api.call(WATCH, WATCH_K)]
-    assert [each.failure for each in rejected] == [(STOPPED.code, STOPPED.text)] * 2
+    assert [each.failure for each in rejected] == [not_executed(None, Condition.OUTVOTED.value)] * 2
     assert watch.failure is not None
     statuses: list[int] = []
     probe(member.node, "/readyz", statuses.append)

@@ -11,7 +11,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.server.maintenance import full_members, space_watch
 from raftkv.state.apply import NOSPACE, Kind, NoSpaceAlarm
 from tests.support.async_waiting import until
-from tests.unit.server.in_process.support import InProcessCluster, InProcessMember
+from tests.unit.server.in_process.support import FullDisk, InProcessCluster
 
 
 async def test_follower_over_its_own_quota_raises_alarm(cluster: InProcessCluster) -> None:
@@ -49,18 +49,6 @@ async def test_follower_over_its_own_quota_raises_alarm(cluster: InProcessCluste
 def _frequent_checks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(space_watch, "INTERVAL_S", 0.05)
     monkeypatch.setattr(full_members, "COLLECT_REPORTS_S", 0.1)
-
-
-class FullDisk:
-    """Limits the blocks that a member's store can reserve, until `end`."""
-
-    def __init__(self, member: InProcessMember, left_bytes: int = 0) -> None:
-        self._reservation = member.node.backend._space._reservation
-        self._was = self._reservation.reserved_bytes, self._reservation._limit_bytes
-        self._reservation.reserved_bytes = self._reservation._limit_bytes = member.node.backend.size_bytes + left_bytes
-
-    def end(self) -> None:
-        self._reservation.reserved_bytes, self._reservation._limit_bytes = self._was
 
 
 async def test_only_follower_with_full_disk_lags(cluster: InProcessCluster) -> None:

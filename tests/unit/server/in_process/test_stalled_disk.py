@@ -58,7 +58,7 @@ async def stalled(member: InProcessMember) -> str:
 
 
 async def recovered(member: InProcessMember) -> None:
-    await until(lambda: not member.node.disk_stall.reason, "the stall has ended")
+    await until(lambda: member.node.conditions.allowed.ready, "the stall has ended")
 
 
 def start_put(member: InProcessMember) -> None:
@@ -82,9 +82,9 @@ async def test_stuck_wal(cluster: InProcessCluster, role: str) -> None:
         assert "a write to the WAL" in await stalled(member)
         assert [each.failure for each in streams] == [DISK_STALLED] * len(streams)
         for name in LONG_CALLS:
-            assert api.call(name).failure == DISK_STALLED, name
+            assert "the disk of this member is stalled" in api.call(name).failure[1], name
         status = rpc_pb2.StatusResponse.FromString(api.call("etcdserverpb.Maintenance/Status").replies[0])
-        assert member.node.disk_stall.reason in status.errors
+        assert any(each.startswith(member.node.disk_stall.reason) for each in status.errors)
         assert Health.FromString(api.call("grpc.health.v1.Health/Check").replies[0]).status == Health.NOT_SERVING
         await until(lambda: other.node.leader_id not in (0, member.id), "another member leads")
         await other.put(b"k", b"meanwhile")

@@ -48,6 +48,9 @@ export async function call(path, body, signal) {
   }
   const offline = response.status === 503 && /^raftkv: this member is ((?:repairing|verifying|waiting) [^:]+)/.exec(result.message);
   if (offline) throw new Unreachable(offline[1]);
+  const sentAway = response.status === 503 && /^there is no connection available: (.+)/.exec(result.message);
+  if (sentAway && path === "inspect/cluster") throw new Unreachable(`not serving: ${sentAway[1]}`);
+  if (sentAway) throw new ApiError(14, `Open another member's console: ${sentAway[1]}.`);
   if (!response.ok) throw new ApiError(result.code ?? 2, result.message ?? result.error ?? text);
   return result;
 }

@@ -12,6 +12,8 @@ const STATES = {
   follower: ["Follower", "replicates and votes"],
   learner: ["Learner", "does not vote yet"],
   "no leader": ["No leader", "cannot reach one"],
+  "not serving": ["Not serving", "clients must use another member"],
+  starting: ["Starting", "does not serve yet"],
   down: ["Down", "or partitioned"],
   repairing: ["Offline", "repairing corrupt data"],
   unreachable: ["Unreachable", "from this member"],

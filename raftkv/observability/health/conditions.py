@@ -1,0 +1,42 @@
+"""Why a running member does not serve, and what to do, from the conditions on its page /raftkv/member."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+_RECOVERS: Final = "It recovers by itself. If this lasts, read its log."
+REMEDIES: Final = {
+    "stalled": (
+        "Check the device and the kernel log there. The member recovers by itself when the disk responds. "
+        "See docs/operations/maintenance.md, 'A stalled disk'."
+    ),
+    "corrupt": "It restarts to repair its data: docs/operations/corruption.md.",
+    "outvoted": (
+        "It is verifying its data, and is then repaired or serves again: docs/operations/maintenance.md, "
+        "'Comparing the members'."
+    ),
+    "salvaged": _RECOVERS,
+    "stopping": "Start it again when it has exited.",
+    "full": "Free disk space there, and it will catch up.",
+    "starting": "If this lasts, read its log, and check that it can reach its peers.",
+    "out_of_rotation": _RECOVERS,
+}
+"""By the name of the condition. A cause comes before its consequences."""
+
+
+class NotServing(NamedTuple):
+    condition: str
+    reason: str
+    remedy: str
+
+
+def why_not_serving(page: Mapping[str, Any]) -> NotServing | None:
+    """None if the member serves, or does not say: etcd, or an earlier release."""
+    if page.get("is_serving") is not False:
+        return None
+    listed = page.get("conditions")
+    conditions = listed if isinstance(listed, dict) else {}
+    name = next((each for each in REMEDIES if each in conditions), "")
+    reason = conditions.get("out_of_rotation") or conditions.get(name) or "it gives no reason"
+    return NotServing(name, str(reason), REMEDIES.get(name, "Read its log."))
