@@ -76,9 +76,9 @@ def issue(
     return KeyPair(builder.sign(ca.key, hashes.SHA256()), key)
 
 
-def self_signed(hosts: Sequence[str], years: int) -> KeyPair:
+def self_signed(hosts: Sequence[str], years: int, key: ec.EllipticCurvePrivateKey | None = None) -> KeyPair:
     """A certificate like that of etcd's --auto-tls: P-521, and no common name."""
-    key = ec.generate_private_key(ec.SECP521R1())
+    key = key or ec.generate_private_key(ec.SECP521R1())
     name = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "raftkv")])
     lifetime = timedelta(days=min(365 * years, timedelta.max.days))
     builder = _leaf(_builder(name, key, None, hosts, lifetime, CLOCK_SKEW), SERVER_AND_CLIENT)

@@ -5,13 +5,18 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
+from raftkv.system.certificates import create_ca
+from raftkv.system.launcher.ports import HOST
 from tests.cluster.cluster_load import ClusterLoad, check_all_members_have
 from tests.cluster.load import check_nothing_lost
 from tests.support.certificates import Authority, Pair, write
+from tests.support.cli import run_cli
 from tests.support.cluster import Cluster, Member
 from tests.support.elections import STABLE_LEADER
 from tests.support.processes import Program, clean_environment
@@ -141,6 +146,35 @@ def test_tls_08_peer_auto_tls(subject_program: Program, tmp_path_factory: pytest
         made = [member.data_dir / "fixtures" / "peer" for member in cluster.members]
         assert all((each / "cert.pem").exists() and (each / "key.pem").exists() for each in made)
         assert len({(each / "cert.pem").read_bytes() for each in made}) == 3
+    finally:
+        cluster.discard()
+
+
+def test_a_running_member_renews_its_own_certificates(tmp_path: Path) -> None:
+    script = tmp_path / "hurried.py"
+    script.write_text(
+        "import sys, raftkv.__main__, raftkv.server.security.tls as tls\n"
+        "tls.RENEWAL_CHECK_S = 0.1\n"
+        "sys.exit(raftkv.__main__.main())\n"
+    )
+    flags = [STABLE_LEADER, "--peer-auto-tls", "--auto-tls", f"--listen-metrics-urls=https://{HOST}:0"]
+    cluster = Cluster(Program("raftkv", (sys.executable, str(script), "serve")), tmp_path, 2, flags)
+    try:
+        for member in cluster.members:
+            member.peer_url = member.peer_url.replace("http://", "https://")
+        cluster.use_initial_cluster(cluster.members)
+        first, second = cluster.start().members
+        untouched = {path: path.read_bytes() for path in second.data_dir.glob("fixtures/*/*.pem")}
+        for side in ("client", "peer"):
+            cert, key = (first.data_dir / "fixtures" / side / name for name in ("cert.pem", "key.pem"))
+            old = create_ca("old", timedelta(days=3), key=load_pem_private_key(key.read_bytes(), None))
+            write(cert, old.cert_pem)
+            wait_until(f"the {side} certificate is renewed", lambda: cert.read_bytes() != old.cert_pem)  # noqa: B023
+        wait_until("it is healthy", lambda: run_cli(("status", f"--endpoints={first.endpoint}")).returncode == 0)
+        first.client.put(b"k")
+        assert "failed to reload" not in first.log_text()
+        assert len(untouched) == 4
+        assert {path: path.read_bytes() for path in untouched} == untouched
     finally:
         cluster.discard()
 

@@ -75,7 +75,7 @@ SECURITY: Final = (
         "auto-tls",
         BOOL,
         "false",
-        "Generate a self-signed certificate for client connections on the first start.",
+        "Generate a self-signed certificate for client connections, and renew it 15 days before it expires.",
         "auto-tls",
     ),
     _peer("peer-cert-file", STRING, "", "Server certificate for peer connections.", "cert-file"),
@@ -126,7 +126,7 @@ SECURITY: Final = (
         "peer-auto-tls",
         BOOL,
         "false",
-        "Generate a self-signed certificate for peer connections on the first start.",
+        "Generate a self-signed certificate for peer connections, and renew it 15 days before it expires.",
         "auto-tls",
     ),
     _peer(

@@ -1,4 +1,4 @@
-"""Stores the self-signed certificates of --auto-tls and --peer-auto-tls in the data directory.
+"""Stores the self-signed certificates of --auto-tls and --peer-auto-tls in the data directory, and renews them.
 
 They only protect against eavesdropping: clients must skip verification, or use the certificate as their CA. This module
 is imported only if such a certificate is needed.
@@ -13,22 +13,29 @@ from pathlib import Path
 from typing import Final
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from raftkv.system.certificates import remaining_lifetime, self_signed
+from raftkv.system.certificates import remaining_lifetime, self_signed, write_private
 from raftkv.system.paths import exists
 
 _log = logging.getLogger(__name__)
 
 CERT: Final = "cert.pem"
 KEY: Final = "key.pem"
+RENEW_BEFORE: Final = timedelta(days=15)
+"""Just before `raftkv status` and the alerts would warn. No earlier, because a client may trust the old file."""
 
 
 def keep_self_signed(directory: Path, hosts: Sequence[str], years: int) -> tuple[str, str]:
-    """The paths of the certificate and the key, which are created if missing or expired. Raises OSError."""
+    """The paths of the certificate and the key, which are created if missing, and renewed when due. Raises OSError if
+    no valid ones are left."""
     cert, key = directory / CERT, directory / KEY
     fields = {"directory": str(directory)}
     if exists(cert) and exists(key):
-        if not _is_expired(cert):
+        if not _is_due(cert, timedelta(0)):
+            renew_if_due(directory, hosts, years)
             return str(cert), str(key)
         _log.warning("self-signed certificate expired, creating a new one", extra={"kv": fields})
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -37,9 +44,26 @@ def keep_self_signed(directory: Path, hosts: Sequence[str], years: int) -> tuple
     return str(cert), str(key)
 
 
-def _is_expired(cert: Path) -> bool:
+def renew_if_due(directory: Path, hosts: Sequence[str], years: int) -> None:
+    """Keeps the key, so that one file changes and a reload never sees half of a pair. A failure is only logged."""
+    cert, fields = directory / CERT, {"directory": str(directory)}
+    try:
+        if not _is_due(cert, RENEW_BEFORE):
+            return
+        old = x509.load_pem_x509_certificate(cert.read_bytes())
+        key = load_pem_private_key((directory / KEY).read_bytes(), None)
+        if old.issuer != old.subject or not isinstance(key, ec.EllipticCurvePrivateKey):
+            return  # an operator has put it there
+        write_private(cert, self_signed(hosts, years, key).cert_pem)
+    except (OSError, ValueError, TypeError, UnsupportedAlgorithm) as failure:
+        _log.error("failed to renew self-signed certificate", extra={"kv": fields | {"error": str(failure)}})
+        return
+    _log.warning("renewed self-signed certificate; give it to clients that trust the old one", extra={"kv": fields})
+
+
+def _is_due(cert: Path, margin: timedelta) -> bool:
     try:
         certificate = x509.load_pem_x509_certificate(cert.read_bytes())
     except ValueError:
         return False  # the error is reported when the certificate is loaded
-    return remaining_lifetime(certificate) <= timedelta(0)
+    return remaining_lifetime(certificate) <= margin

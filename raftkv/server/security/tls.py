@@ -6,6 +6,7 @@ There are four: from clients, from other members, to other members, and to the d
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -34,12 +35,16 @@ class MemberTls(NamedTuple):
 
 def load_tls(config: Config) -> MemberTls:
     """Raises StartError for files that cannot be used."""
-    client_urls = (*config.listen_client_urls, *config.listen_client_http_urls, *config.listen_metrics_urls)
+    client_urls = _client_urls(config)
     return MemberTls(
         _for_clients(config, client_urls) if _any_tls(client_urls) else None,
         _for_peers(config) if _any_tls(config.listen_peer_urls) else None,
         _to_peers(config),
     )
+
+
+def _client_urls(config: Config) -> Sequence[Url]:
+    return *config.listen_client_urls, *config.listen_client_http_urls, *config.listen_metrics_urls
 
 
 def _any_tls(urls: Iterable[Url]) -> bool:
@@ -88,7 +93,7 @@ def _to_peers(config: Config) -> Tls | None:
         pair, names = (files.cert_file, files.key_file), _peer_names("")
     settings = _settings(config, files, pair, names)._replace(
         # As in etcd: a member with a self-signed certificate does not know those of the others.
-        skips_verification=files.auto_tls and not files.cert_file,
+        skips_verification=_is_self_signed(files),
         rechecks_servers=True,
         usages=("clientAuth",),
     )
@@ -151,18 +156,39 @@ def _load(make: Callable[[], Tls]) -> Tls:
 
 FIXTURES: Final = "fixtures"
 """Directory below the data directory, as in etcd."""
+RENEWAL_CHECK_S: Final = 3600.0
+
+
+async def renew_self_signed(config: Config) -> None:
+    """Renew the certificates of --auto-tls and --peer-auto-tls while the member runs. They are reloaded like any."""
+    sides = (("client", config.client_tls, _client_urls(config)), ("peer", config.peer_tls, config.listen_peer_urls))
+    own = {side: _hosts(urls) for side, files, urls in sides if _is_self_signed(files) and _any_tls(urls)}
+    while own:
+        from raftkv.server.security.self_signed import renew_if_due
+
+        await asyncio.sleep(RENEWAL_CHECK_S)
+        for side, hosts in own.items():
+            directory = config.data_dir / FIXTURES / side
+            await asyncio.to_thread(renew_if_due, directory, hosts, config.self_signed_cert_validity_years)
+
+
+def _is_self_signed(files: TlsFiles) -> bool:
+    return files.auto_tls and not files.cert_file
+
+
+def _hosts(urls: Sequence[Url]) -> list[str]:
+    return sorted({url.host for url in urls if url.is_tls and url.host})
 
 
 def _own_pair(config: Config, files: TlsFiles, side: str, urls: Sequence[Url]) -> tuple[str, str]:
     """The configured files. With --auto-tls, the self-signed ones, which are generated if there are none."""
-    if files.cert_file or not files.auto_tls:
+    if not _is_self_signed(files):
         return files.cert_file, files.key_file
     from raftkv.server.security.self_signed import keep_self_signed
 
     directory: Path = config.data_dir / FIXTURES / side
-    hosts = sorted({url.host for url in urls if url.is_tls and url.host})
     try:
-        return keep_self_signed(directory, hosts, config.self_signed_cert_validity_years)
+        return keep_self_signed(directory, _hosts(urls), config.self_signed_cert_validity_years)
     except OSError as failure:
         flag = "--peer-auto-tls" if side == "peer" else "--auto-tls"
         raise StartError(

@@ -13,7 +13,7 @@ from raftkv.config import Config, load
 from raftkv.errors import StartError
 from raftkv.server.security.self_signed import keep_self_signed
 from raftkv.server.security.tls import load_tls
-from raftkv.system.certificates import self_signed
+from raftkv.system.certificates import create_ca, self_signed
 from tests.support.certificates import Authority, Pair
 
 HTTPS_PEERS = (
@@ -178,6 +178,42 @@ def test_tls_08_expired_certificate_is_replaced(tmp_path: Path, caplog: pytest.L
         assert keep_self_signed(tmp_path / "fixtures", ["localhost"], 1) == (cert, key)
     assert Path(cert).read_bytes() != expired
     assert [record.getMessage() for record in caplog.records] == ["self-signed certificate expired, creating a new one"]
+
+
+def _own_files(directory: Path, days_left: int) -> None:
+    directory.mkdir(parents=True)
+    create_ca("own", datetime.timedelta(days=days_left)).save(directory / "cert.pem", directory / "key.pem")
+
+
+def _contents(directory: Path) -> list[bytes]:
+    return [(directory / name).read_bytes() for name in ("cert.pem", "key.pem")]
+
+
+@pytest.mark.parametrize(("days_left", "is_renewed"), [(14, True), (16, False)])
+def test_a_certificate_is_renewed_with_its_key_before_any_warning(
+    tmp_path: Path, days_left: int, is_renewed: bool
+) -> None:
+    _own_files(tmp_path / "own", days_left)
+    cert, key = _contents(tmp_path / "own")
+    keep_self_signed(tmp_path / "own", ["localhost"], 1)
+    assert [each in (cert, key) for each in _contents(tmp_path / "own")] == [not is_renewed, True]
+
+
+def test_a_certificate_from_a_ca_is_not_renewed(tmp_path: Path) -> None:
+    pair = Authority(tmp_path).server("cert")
+    pair.key.rename(tmp_path / "key.pem")
+    before = _contents(tmp_path)
+    keep_self_signed(tmp_path, ["localhost"], 1)
+    assert _contents(tmp_path) == before
+
+
+def test_a_failed_renewal_does_not_stop_the_start(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    _own_files(tmp_path / "own", 3)
+    before = _contents(tmp_path / "own")
+    (tmp_path / "own" / ".cert.pem.part").mkdir()
+    keep_self_signed(tmp_path / "own", ["localhost"], 1)
+    assert _contents(tmp_path / "own") == before
+    assert caplog.messages == ["failed to renew self-signed certificate"]
 
 
 def test_tls_08_unwritable_directory_is_reported(tmp_path: Path) -> None:
