@@ -323,6 +323,7 @@ class Node:
         """The parts that compare this member's state and data with those of its peers."""
         raft, links = self.raft, self.peer_manager.links
         content = ContentHashes(self.scheduler, self.backend, self.store, self.apply_queue, self.durations.hash_kv)
+        self.compactor.may_delete = content.may_delete
         self.divergence = Divergence(
             raft,
             self.applier,

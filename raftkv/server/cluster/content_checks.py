@@ -43,7 +43,7 @@ FIRST_CHECK_S: Final = 3600.0
 """After the start, so that members that are restarted daily are compared too."""
 SOON_S: Final = 420.0
 """After a conversion of the store, and after a check that gave no result. It is no multiple of five minutes, the usual
-interval of compactions, which interrupt a check."""
+interval of compactions, some of which interrupt a check."""
 REPEAT_S: Final = 2.0
 """After a mismatch that is not settled."""
 POLL_S: Final = 0.05
@@ -84,6 +84,10 @@ class ContentChecks:
         """When the leader last named an entry."""
         self._comparing = 0
         """Checks that are fetching the hashes of the peers."""
+        self._compared_index = 0
+        """The entry of the last check that compared this member with a peer."""
+        self._owed_since_s: float | None = None
+        """When a check fell due, if none has had a result since."""
         self.checked = 0
         """Checks that compared this member with at least one peer."""
         self.differed = 0
@@ -102,7 +106,15 @@ class ContentChecks:
         """The data has valid checksums now, even if it was wrong."""
         self.check_within(SOON_S)
 
+    @property
+    def overdue_s(self) -> float:
+        return 0.0 if self._owed_since_s is None else self._raft.loop.time() - self._owed_since_s
+
     def on_tick(self, now: float) -> None:
+        if self._raft.is_only_member():
+            self._owed_since_s = None
+        elif now >= self._due_s and self._owed_since_s is None:
+            self._owed_since_s = now
         if now >= self._due_s and not self._is_busy and self._raft.core.lead:
             self._due_s = now + min(self._interval_s, SOON_S)
             self._raft.lifecycle.spawn(self._request_quietly())
@@ -218,6 +230,7 @@ class ContentChecks:
         if own is None or not hashes:
             return
         self.checked += 1
+        self._compared_index, self._owed_since_s = index, None
         self.last_s = int(time.time())
         self._due_s = self._raft.loop.time() + self._interval_s
         other = next((each for each in hashes if hashes[each] != own), None)
@@ -228,7 +241,7 @@ class ContentChecks:
             self._divergence.investigate(other, self._mismatch)
 
     async def _fetch_hashes(self, index: int) -> dict[int, int]:
-        """Slower peers get some time. One that takes longer will fetch this member's hash when it has its own."""
+        """Slower peers get some time. One that takes longer asks for this member's hash when it has its own."""
         stopped, loop = self._raft.lifecycle.stopped, self._raft.loop
         until_s, pause_s = loop.time() + self._timeout_s, POLL_S
         while True:
@@ -239,7 +252,14 @@ class ContentChecks:
             await asyncio.wait((stopped,), timeout=pause_s)
             pause_s = min(2 * pause_s, MAX_POLL_S)
 
+    def _compare_with_late_peer(self, index: int) -> None:
+        """Otherwise the fastest member would never get a result, and ask for one check after another."""
+        if index > self._compared_index and not self._comparing and self._content.at(index) is not None:
+            self._on_hashed(index)
+
     def on_poll(self, caller: int, request: BallotRequest) -> Ballot:
+        if request.kind == BallotRequest.CONTENT and not request.is_vote:
+            self._compare_with_late_peer(request.position)
         if request.kind in (BallotRequest.STATE, BallotRequest.CONTENT):
             return self._divergence.on_poll(caller, request)
         found = self._compactions.find(request.position) if request.kind == BallotRequest.COMPACTION else None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from contextlib import closing
 from time import perf_counter
 from typing import TYPE_CHECKING, Final
@@ -16,6 +17,8 @@ if TYPE_CHECKING:
     from raftkv.server.consensus.apply_queue import ApplyQueue
     from raftkv.state.mvcc import Store
     from raftkv.storage.backend import Backend
+
+_log = logging.getLogger(__name__)
 
 KEPT: Final = 4
 PAUSE_S: Final = 0.03
@@ -37,6 +40,8 @@ class ContentHashes:
         """The entry for which a hash is awaited or being computed. 0: none."""
         self._is_urgent = False
         self._task: Task | None = None
+        self._compacted = 0
+        """The compact revision at which that task began."""
         self.hashed: Final[Hook[[int]]] = Hook()
         """With the index for which `at` now has a hash."""
 
@@ -72,6 +77,16 @@ class ContentHashes:
             else:
                 self._cancel()
 
+    def may_delete(self, cannot_wait: bool) -> bool:
+        """Whether compacted revisions may be deleted now. A hash that still has to read them goes first, or a large
+        store that is compacted every five minutes would never be compared. If the deletion cannot wait, it ends."""
+        if not self.is_hashing or self._store.compacted_revision == self._compacted:
+            return True
+        if cannot_wait:
+            _log.warning("comparison of the members is postponed for a compaction that cannot wait")
+            self._cancel()
+        return cannot_wait
+
     def on_store_replaced(self) -> None:
         self._cancel()
         self._results.clear()
@@ -82,11 +97,10 @@ class ContentHashes:
             task.cancel()
 
     def _hash(self, index: int) -> Job:
-        """A compaction ends it without a result, because it deletes revisions that are yet to be hashed."""
-        backend, compacted, started_s = self._backend, self._store.compacted_revision, perf_counter()
-        with closing(hash_content(backend, self._store)) as steps:
+        self._compacted, started_s = self._store.compacted_revision, perf_counter()
+        with closing(hash_content(self._backend, self._store)) as steps:
             try:
-                while self._store.compacted_revision == compacted:
+                while True:
                     is_pinned = next(steps)
                     yield None if is_pinned or self._is_urgent else PAUSE_S
             except StopIteration as end:

@@ -29,6 +29,7 @@ _log = logging.getLogger(__name__)
 RETRY_S: Final = 1.0
 HELD_RETRY_S: Final = 0.01
 """Retry interval while a long entry holds the write transaction (`Backend.hold`), or a checkpoint is needed."""
+READER_RETRY_S: Final = 0.1
 IDLE_REQUESTS: Final = 2
 """Per batch."""
 STEP_EVENTS: Final = 125
@@ -53,6 +54,8 @@ class Compactor:
         self._working = False
         self._waiting: list[Callable[[], None]] = []
         """Called when nothing is left to delete. Bounded by the open Compact requests."""
+        self.may_delete: Callable[[bool], bool] = lambda _cannot_wait: True
+        """Asked before each step, for a reader of old revisions. It must agree if the deletion cannot wait."""
         self.last_s = 0
         """Unix time at which the last compaction started; 0: none yet."""
         self.steps_ms = new_histogram("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds")
@@ -98,6 +101,9 @@ class Compactor:
                 yield from self._wait_for_store()
             if self._quota.needs_checkpoint:  # scattered revisions each rewrite a page, faster than a disk syncs them
                 yield HELD_RETRY_S
+                continue
+            if not self.may_delete(bool(self._waiting) or not self._quota.has_enough_headroom):
+                yield READER_RETRY_S
                 continue
             events = min(left, STEP_EVENTS)
             try:

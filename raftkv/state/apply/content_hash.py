@@ -33,7 +33,7 @@ RECORDS_PER_STEP: Final = 1000
 def hash_content(backend: Backend, store: Store) -> Generator[bool, None, int]:
     """Hash the state as of the first step, which must run between two entries. Yields whether a snapshot is pinned.
 
-    Close it if the store is compacted or replaced meanwhile. Raises TooManyPinsError.
+    Close it before a later compaction deletes anything, or if the store is replaced. Raises TooManyPinsError.
     """
     revision, compacted = store.current_revision, store.compacted_revision
     digest = blake2b(b"%d %d %d" % (revision, compacted, store.live_keys), digest_size=8)

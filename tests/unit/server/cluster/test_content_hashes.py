@@ -51,8 +51,22 @@ async def test_only_the_agreed_entry_is_hashed(monkeypatch: pytest.MonkeyPatch, 
     assert await harness.result() == result
 
 
+def compact(harness: Harness, *, cannot_wait: bool) -> None:
+    assert harness.hashes.may_delete(cannot_wait), "an earlier compaction deletes nothing that it reads"
+    harness.compacted_revision = 3
+    assert harness.hashes.may_delete(cannot_wait) == cannot_wait
+
+
+async def test_a_compaction_deletes_after_the_hash(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = Harness(monkeypatch)
+    harness.hashes.on_applied(INDEX)
+    compact(harness, cannot_wait=False)
+    assert await harness.result() == (HASH, [INDEX])
+    assert harness.hashes.may_delete(False)
+
+
 INTERRUPTIONS: Final[dict[str, Callable[[Harness], None]]] = {
-    "compaction": lambda harness: setattr(harness, "compacted_revision", 3),
+    "compaction": lambda harness: compact(harness, cannot_wait=True),
     "snapshot": lambda harness: harness.hashes.on_store_replaced(),
     "no pin": lambda harness: setattr(harness, "can_pin", False),
 }

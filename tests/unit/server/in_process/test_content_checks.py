@@ -163,6 +163,71 @@ async def test_conversion_schedules_a_check(make_cluster: MakeCluster, monkeypat
     await assert_repaired_without_alarm(cluster, wrong)
 
 
+async def begin_slow_check(cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch) -> asyncio.Event:
+    """The leader has its hash, and gives up on the followers. Theirs continue when the event is set."""
+    leader, followers, goes_on = await cluster.leader(), await cluster.followers(), asyncio.Event()
+    begun = []
+
+    def hash_content(backend, store):
+        steps = content_hash.hash_content(backend, store)
+        yield next(steps)
+        begun.append(store)
+        while store is not leader.node.store and not goes_on.is_set():
+            yield False
+        return (yield from steps)
+
+    monkeypatch.setattr(content_hashes, "hash_content", hash_content)
+    checks = leader.node.content_checks
+    checks._timeout_s = 0.0
+    checks.check_within(0.0)
+    await until(lambda: len(begun) == 1 + len(followers) and not checks._is_busy, "the leader has given up")
+    assert checks.checked == 0
+    return goes_on
+
+
+async def compact_all(cluster: InProcessCluster) -> None:
+    leader = await cluster.leader()
+    await leader.apply(Kind.COMPACT, rpc_pb2.CompactionRequest(revision=await leader.put(KEY, b"newer")))
+    await cluster.converged()
+
+
+async def test_a_slow_check_outlasts_a_compaction(make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = await with_key(make_cluster())
+    nodes = [each.node for each in cluster.members]
+    goes_on = await begin_slow_check(cluster, monkeypatch)
+    await compact_all(cluster)
+    leader = (await cluster.leader()).node
+    await until(lambda: not leader.store.compaction.pending and leader.content_checks.overdue_s > 0)
+    goes_on.set()
+    await until(lambda: all(each.content_checks.checked for each in nodes), "all have a result")
+    assert {(each.content_checks.differed, each.content_checks.overdue_s) for each in nodes} == {(0, 0)}
+    await until(lambda: not any(each.store.compaction.pending for each in nodes), "the revisions are deleted")
+
+
+@pytest.mark.parametrize("cause", ["physical", "space"])
+async def test_a_compaction_that_cannot_wait_ends_the_check(
+    make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch, cause: str
+) -> None:
+    cluster = await with_key(make_cluster())
+    await begin_slow_check(cluster, monkeypatch)
+    node = (await cluster.followers())[0].node
+    await compact_all(cluster)
+    if cause == "physical":
+        node.compactor.when_finished(lambda: None)
+    else:
+        monkeypatch.setattr(type(node.quota), "has_enough_headroom", False)
+    await until(lambda: not node.store.compaction.pending, "the revisions are deleted")
+    assert not node.content_checks._content.is_hashing
+    assert node.content_checks.checked == 0
+
+
+async def test_a_single_member_owes_no_check(make_cluster: MakeCluster) -> None:
+    [member] = (await with_key(make_cluster(OFTEN, size=1))).members
+    checks = member.node.content_checks
+    checks.on_tick(member.node.loop.time() + 1)
+    assert checks.overdue_s == 0
+
+
 @pytest.mark.slow
 async def test_no_false_alarm_under_load(make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """Writes and leases change between the steps, compactions are slow, and one member lags and needs a snapshot."""
@@ -183,8 +248,6 @@ async def test_no_false_alarm_under_load(make_cluster: MakeCluster, monkeypatch:
             await leader.apply(Kind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=b"k%d" % (rounds % 5)))
             if rounds % 20 == 0:
                 await leader.apply(Kind.COMPACT, rpc_pb2.CompactionRequest(revision=revision))
-                checks = leader.node.content_checks
-                await until(lambda checks=checks, before=checks.checked: checks.checked > before)  # type: ignore[misc]
 
     await write_until_checked(cluster.members)
     await lagging.stop()

@@ -26,6 +26,7 @@ class Harness:
         self.steps_left = 0
         self.done = self.puts = self.deletions = self.ranges = 0
         self.no_space = False
+        self.has_enough_headroom = True
         self.is_held = self.needs_checkpoint = False
         self.failure: Exception | None = None
         self.fatal: list[Exception] = []
