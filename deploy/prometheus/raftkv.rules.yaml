@@ -205,6 +205,13 @@ groups:
           summary: A follower no longer compares its data with that of the leader.
           description: "{{ $labels.instance }} of {{ $labels.job }} has not compared its data for half an hour."
           runbook: docs/operations/alerts.md#raftkvstateunchecked
+      - alert: RaftkvContentUnchecked
+        expr: raftkv_content_hash_overdue_seconds > 86400
+        labels: {severity: warning}
+        annotations:
+          summary: The daily comparison of the members' stored data does not finish.
+          description: "That of {{ $labels.instance }} of {{ $labels.job }} is {{ $value | humanizeDuration }} overdue."
+          runbook: docs/operations/alerts.md#raftkvcontentunchecked
       - alert: RaftkvNoSpace
         expr: max by (job, server_id) (etcd_debugging_server_alarms{alarm_type="NOSPACE"}) > 0
         labels: {severity: critical}
@@ -484,6 +491,20 @@ groups:
           summary: A certificate expires within two days.
           description: "The {{ $labels.side }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
           runbook: docs/operations/alerts.md#raftkvcertificateends
+      - alert: RaftkvCaEnds
+        expr: raftkv_tls_ca_expiry_timestamp_seconds - time() < 30 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: A CA expires within 30 days.
+          description: "A {{ $labels.side }} CA of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+          runbook: docs/operations/alerts.md#raftkvcaends
+      - alert: RaftkvCaEnds
+        expr: raftkv_tls_ca_expiry_timestamp_seconds - time() < 2 * 86400
+        labels: {severity: critical}
+        annotations:
+          summary: A CA expires within two days.
+          description: "A {{ $labels.side }} CA of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+          runbook: docs/operations/alerts.md#raftkvcaends
       - alert: RaftkvCertificateUnusable
         expr: increase(raftkv_tls_reload_failures_total[1h]) > 0
         labels: {severity: critical}

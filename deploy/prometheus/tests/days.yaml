@@ -78,6 +78,25 @@ tests:
         exp_samples: [{labels: '{alertname="RaftkvBackupBehind", instance="a", severity="warning"}', value: 1}]
       - {expr: 'ALERTS', eval_time: 27h, exp_samples: []}
 
+  - name: CAs with 31 and 3 days left, and a comparison of the members that does not finish
+    interval: 10m
+    input_series:
+      - {series: 'raftkv_tls_ca_expiry_timestamp_seconds{job="etcd", instance="a", side="client"}', values: 2678400x360}
+      - {series: 'raftkv_tls_ca_expiry_timestamp_seconds{job="etcd", instance="b", side="peer"}', values: 259200x360}
+      - {series: 'raftkv_content_hash_overdue_seconds{job="etcd", instance="a"}', values: 0+600x360}
+      - {series: 'raftkv_content_hash_overdue_seconds{job="etcd", instance="b"}', values: 0x360}
+    promql_expr_test:
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+        eval_time: 20h
+        exp_samples: [{labels: '{alertname="RaftkvCaEnds", instance="b", severity="warning"}', value: 1}]
+      - expr: count by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+        eval_time: 28h
+        exp_samples:
+          - {labels: '{alertname="RaftkvCaEnds", instance="a", severity="warning"}', value: 1}
+          - {labels: '{alertname="RaftkvCaEnds", instance="b", severity="warning"}', value: 1}
+          - {labels: '{alertname="RaftkvCaEnds", instance="b", severity="critical"}', value: 1}
+          - {labels: '{alertname="RaftkvContentUnchecked", instance="a", severity="warning"}', value: 1}
+
   - name: certificates with 15 and 3 days left, a day before and a day after
     interval: 10m
     input_series:

@@ -72,6 +72,7 @@ def describe(node: Node) -> dict[str, Any]:
             }
             for each in node.members
         ],
+        "recent_sync_p99_s": node.samples.recent_sync_p99_s(),
         "defragmentation_error": node.quota_defragmenter.obstacle or None,
         "supervisor": supervisor(),
         "last_scrub_time_s": round(node.scrubber.last_finished_s, 3) or None,

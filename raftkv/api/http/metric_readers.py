@@ -408,6 +408,7 @@ def _own(node: Node, server: Serving) -> dict[str, Reader]:
         "raftkv_content_hash_checks_total": lambda: node.content_checks.checked,
         "raftkv_content_hash_differences_total": lambda: node.content_checks.differed,
         "raftkv_content_hash_last_check_timestamp_seconds": lambda: node.content_checks.last_s,
+        "raftkv_content_hash_overdue_seconds": lambda: node.content_checks.overdue_s,
         "raftkv_backups_total": lambda: node.counters.backups,
         "raftkv_list_bytes_in_flight": lambda: budget.in_flight_bytes,
         "raftkv_store_format": lambda: node.backend.version,

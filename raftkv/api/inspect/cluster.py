@@ -58,12 +58,14 @@ FIGURES: Final = (
 """The metrics in `MemberState.figures`."""
 FAMILIES: Final = (
     "raftkv_build_info",
+    "raftkv_content_hash_overdue_seconds",
     "raftkv_disk_full",
     "raftkv_disk_stalled",
     "raftkv_auto_compaction_on_quota",
     "raftkv_history_bytes",
     "raftkv_history_fills_quota_seconds",
     "raftkv_tls_certificate_expiry_timestamp_seconds",
+    "raftkv_tls_ca_expiry_timestamp_seconds",
     "etcd_network_active_peers",
     "etcd_disk_wal_fsync_duration_seconds",
     *QUOTA_FAMILIES,

@@ -17,12 +17,12 @@ from raftkv.observability.health.readings import (
     certificate_expiry_s,
     entries_behind,
     last_scrub_s,
+    latest_sync_p99_s,
     quota_bytes,
     quota_fraction,
     repairs,
     round_trip_s,
     sync_mean_s,
-    sync_p99_s,
     used_bytes,
     version_of,
 )
@@ -122,7 +122,7 @@ def _behind(view: ClusterView, member: MemberView) -> str:
 
 
 def _fsync(member: MemberView) -> str:
-    for name, seconds in (("p99", sync_p99_s(member)), ("mean", sync_mean_s(member))):
+    for name, seconds in (("p99", latest_sync_p99_s(member)), ("mean", sync_mean_s(member))):
         if seconds is not None:
             return f"{name} {_milliseconds(seconds)}"
     return "-"

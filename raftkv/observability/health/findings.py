@@ -20,21 +20,23 @@ from raftkv.observability.health.drift import QUOTA, drifts
 from raftkv.observability.health.links import broken_links, leader_has_quorum, links, may_have_quorum_elsewhere, sides
 from raftkv.observability.health.quotas import prefix_quotas
 from raftkv.observability.health.readings import (
+    ca_expiry_s,
     certificate_expiry_s,
     entries_behind,
     has_full_disk,
+    has_only_totals,
     has_stalled_disk,
     history_fills_quota_s,
     is_etcd,
     is_stopped,
     is_up,
+    latest_sync_p99_s,
     metric,
     not_serving,
     quota_bytes,
     quota_fraction,
     repairs,
     round_trip_s,
-    sync_p99_s,
     version_of,
 )
 from raftkv.observability.health.view import OLDER_RELEASE, Outage
@@ -46,7 +48,10 @@ MAX_ENTRIES_BEHIND: Final = 5000
 """Committed entries that a member has not applied yet."""
 QUOTA_FRACTION: Final = 0.8
 CERTIFICATE_DAYS: Final = 14
+CA_DAYS: Final = 30
+"""More, because every client needs the new CA."""
 REPAIR_DAYS: Final = 7
+OVERDUE_S: Final = 86400
 SLOW_SYNC_S: Final = 0.5
 SLOW_ROUND_TRIP_S: Final = 0.15
 MANUAL: Final = "docs/operations"
@@ -443,16 +448,31 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
     if not view.alarms:
         yield from _filling(view, member, report, commands)
     yield from _slow(view, member, commands)
-    expiry_s = certificate_expiry_s(member)
-    if expiry_s is not None and expiry_s < now_s + CERTIFICATE_DAYS * 86400:
-        verb = "expires" if expiry_s > now_s else "expired"
-        yield Finding(
-            attention,
-            f"A certificate of {name} {verb} on {datetime.fromtimestamp(expiry_s, UTC):%Y-%m-%d}.",
-            "Replace its file. No restart is needed: docs/operations/security.md, 'Renewing certificates'.",
-            "",
-            name,
-        )
+    yield from _expiring(member, now_s)
+    if (overdue_s := metric(member, "raftkv_content_hash_overdue_seconds") or 0) > OVERDUE_S:
+        text = f"The comparison of the data of {name} with that of its peers is {rough_duration(overdue_s)} overdue."
+        yield Finding(attention, text, f"See {MANUAL}/alerts.md, 'RaftkvContentUnchecked'.", "", name)
+
+
+def _expiring(member: MemberView, now_s: float) -> Iterator[Finding]:
+    for what, expiry_s, days, remedy in (
+        ("A certificate", certificate_expiry_s(member), CERTIFICATE_DAYS, "Replace its file. No restart is needed"),
+        (
+            "A CA",
+            ca_expiry_s(member),
+            CA_DAYS,
+            "Give all members and clients a new one, or remove it if unused",
+        ),
+    ):
+        if expiry_s is not None and expiry_s < now_s + days * 86400:
+            verb = "expires" if expiry_s > now_s else "expired"
+            yield Finding(
+                Level.ATTENTION,
+                f"{what} of {member.name} {verb} on {datetime.fromtimestamp(expiry_s, UTC):%Y-%m-%d}.",
+                f"{remedy}: {MANUAL}/security.md, 'Renewing certificates'.",
+                "",
+                member.name,
+            )
 
 
 def _fails_with_tls(member: MemberView) -> bool:
@@ -549,11 +569,12 @@ def _filling(view: ClusterView, member: MemberView, report: Report, commands: Co
 
 
 def _slow(view: ClusterView, member: MemberView, commands: Commands) -> Iterator[Finding]:
-    sync_s, trip_s = sync_p99_s(member), round_trip_s(member)
+    sync_s, trip_s = latest_sync_p99_s(member), round_trip_s(member)
     if sync_s is not None and sync_s >= SLOW_SYNC_S:
+        when = " since its start" if has_only_totals(member) else ""
         yield Finding(
             Level.ATTENTION,
-            f"The disk on {member.name} is slow: fsync p99 is up to {sync_s:.1f} s.",
+            f"The disk on {member.name} is slow: fsync p99{when} is up to {sync_s:.1f} s.",
             "Move other workloads off this disk, or the WAL to a faster one. Test a disk before you use it.",
             commands.doctor_disk(member.name),
             member.name,

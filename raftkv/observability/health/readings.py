@@ -11,8 +11,10 @@ if TYPE_CHECKING:
     from raftkv.observability.health.view import ClusterView, MemberView, Report
 
 FSYNC: Final = "etcd_disk_wal_fsync_duration_seconds"
+CA_EXPIRY: Final = "raftkv_tls_ca_expiry_timestamp_seconds"
 MIN_FSYNCS: Final = 1000
 """Fewer samples give no meaningful p99."""
+_RECENT_SYNC: Final = "recent_sync_p99_s"
 
 
 def is_up(member: MemberView) -> bool:
@@ -115,6 +117,22 @@ def sync_p99_s(member: MemberView) -> float | None:
     return member.pages.metrics.quantile(FSYNC, 0.99, MIN_FSYNCS)
 
 
+def has_only_totals(member: MemberView) -> bool:
+    """It has no recent figures, only histograms since its start: etcd, or an earlier release."""
+    return member.pages is not None and _RECENT_SYNC not in member.pages.member
+
+
+def recent_sync_p99_s(member: MemberView) -> float | None:
+    """The p99 of WAL fsync latency in the last seconds with writes."""
+    found = member.pages.member.get(_RECENT_SYNC) if member.pages is not None else None
+    return float(found) if isinstance(found, int | float) else None
+
+
+def latest_sync_p99_s(member: MemberView) -> float | None:
+    """The most current p99 that the member reports."""
+    return sync_p99_s(member) if has_only_totals(member) else recent_sync_p99_s(member)
+
+
 def sync_mean_s(member: MemberView) -> float | None:
     """The mean of WAL fsync latency since the member started. Unlike the p99, it is known from the first fsync on."""
     total_s, count = metric(member, f"{FSYNC}_sum"), metric(member, f"{FSYNC}_count")
@@ -140,3 +158,9 @@ def certificate_expiry_s(member: MemberView) -> float | None:
         return None
     expiries = [each.value for each in pages.metrics.all("raftkv_tls_certificate_expiry_timestamp_seconds")]
     return min((expiry for expiry in (*expiries, pages.certificate_expiry_s) if expiry), default=None)
+
+
+def ca_expiry_s(member: MemberView) -> float | None:
+    """When the first of the CAs that the member relies on expires, as Unix time."""
+    found = member.pages.metrics.all(CA_EXPIRY) if member.pages is not None else ()
+    return min((each.value for each in found), default=None)

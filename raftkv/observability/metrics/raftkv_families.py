@@ -116,6 +116,7 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
     counter("raftkv_content_hash_checks_total", "Comparisons of this member's stored data with that of its peers."),
     counter("raftkv_content_hash_differences_total", "Comparisons of stored data that found a difference."),
     gauge("raftkv_content_hash_last_check_timestamp_seconds", "Time of the last such comparison; 0 if there was none."),
+    gauge("raftkv_content_hash_overdue_seconds", "How long such a comparison has been due without a result."),
     counter("raftkv_backups_total", "Snapshots that clients have downloaded completely."),
     gauge("raftkv_prefix_quota_used_bytes", "Size of the live keys and values under a prefix with a quota.", QUOTA),
     gauge("raftkv_prefix_quota_used_keys", "Number of live keys under a prefix with a quota.", QUOTA),
@@ -175,7 +176,7 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
     ),
     gauge(
         "raftkv_tls_ca_expiry_timestamp_seconds",
-        "Unix time at which the first of the CA certificates in use expires.",
+        "Unix time at which the next CA expires: of the CA file, or in this member's own chain.",
         ("side",),
     ),
     gauge(

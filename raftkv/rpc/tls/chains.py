@@ -9,8 +9,10 @@ The functions raise UNREADABLE.
 
 from __future__ import annotations
 
+import time
 import warnings
 from collections.abc import Container, Iterator, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import pairwise
 from typing import Final, TypeVar
@@ -52,6 +54,22 @@ def parse(der: bytes) -> Certificate:
 
 def parse_pem(pem: bytes) -> list[Certificate]:
     return x509.load_pem_x509_certificates(pem)
+
+
+def next_ca_expiry_s(trusted_ders: Sequence[bytes], own_pem: bytes) -> float | None:
+    """When the next of the trusted CAs, or of those in our own chain, expires, as Unix time.
+
+    Old CAs stay in bundles for years. So one does not count if it was renewed under the same name, or has already
+    expired while others have not."""
+    trusted: dict[x509.Name, float] = {}
+    for each in trusted_ders:
+        with suppress(*UNREADABLE):
+            ca = parse(each)
+            trusted[ca.subject] = max(ca.not_valid_after_utc.timestamp(), trusted.get(ca.subject, 0.0))
+    expiries = [each for each in trusted.values() if each > time.time()] or list(trusted.values())
+    with suppress(*UNREADABLE):
+        expiries += [ca.not_valid_after_utc.timestamp() for ca in parse_pem(own_pem)[1:] if ca.subject not in trusted]
+    return min(expiries, default=None)
 
 
 class Authorities:

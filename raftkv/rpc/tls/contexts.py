@@ -28,7 +28,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat,
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from raftkv.rpc.tls.bundles import certificates_in
-from raftkv.rpc.tls.chains import UNREADABLE, USAGES, Authorities, difference, parse_pem, short_key
+from raftkv.rpc.tls.chains import UNREADABLE, USAGES, Authorities, difference, next_ca_expiry_s, parse_pem, short_key
 from raftkv.rpc.tls.names import ALPN_HTTP2
 from raftkv.rpc.tls.revocation import RevocationList, Revoked, parse_lists
 from raftkv.rpc.tls.trust import Trust
@@ -128,7 +128,7 @@ class Loaded(NamedTuple):
     serial: int | None
     """Serial number of our own certificate."""
     ca_not_after_s: float | None
-    """Unix time at which the first certificate in the CA file expires. None without a CA file."""
+    """Unix time at which the next CA expires: of the CA file, or in our own chain. None without either."""
     crl_next_update_s: float | None
     """Unix time at which the next revocation list is due. The old one stays in use until it is replaced. None without a
     list, or if it does not say."""
@@ -274,7 +274,7 @@ class Tls:
             revoked,
             not_after_s,
             serial,
-            _ca_not_after_s(context, settings),
+            next_ca_expiry_s(cas, pair.cert if pair is not None else b""),
             due_s,
         )
 
@@ -321,12 +321,6 @@ def _next_update_s(lists: Sequence[RevocationList]) -> float | None:
     """The earliest among the CAs. A CA's newer list supersedes an older one that is still in the file."""
     dated = sorted((each.next_update_s, each.issuer) for each in lists if each.next_update_s is not None)
     return min({name: due_s for due_s, name in dated}.values(), default=None)
-
-
-def _ca_not_after_s(context: ssl.SSLContext, settings: TlsSettings) -> float | None:
-    if not settings.ca_file:
-        return None  # the operator of this member does not maintain the system's CAs
-    return min((ssl.cert_time_to_seconds(str(each["notAfter"])) for each in context.get_ca_certs()), default=None)
 
 
 def _server_context(settings: TlsSettings) -> ssl.SSLContext:

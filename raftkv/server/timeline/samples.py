@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import statistics
 import time
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -13,6 +14,7 @@ if TYPE_CHECKING:
 
 INTERVAL_S: Final = 5
 MAX_SAMPLES: Final = 3600 // INTERVAL_S
+RECENT_S: Final = 300
 
 
 class Sample(NamedTuple):
@@ -42,6 +44,12 @@ class Samples:
 
     def after(self, time_s: int) -> list[Sample]:
         return [each for each in self._samples if each.time > time_s]
+
+    def recent_sync_p99_s(self) -> float | None:
+        """The p99 of WAL fsyncs now: the median of the last three intervals that had any, so that one slow fsync does
+        not count. None if fewer than two are recent."""
+        found = [each.sync_p99_s for each in self.after(self._slot - RECENT_S) if each.sync_p99_s][-3:]
+        return statistics.median_low(found) if len(found) > 1 else None
 
     def on_tick(self, now: float) -> None:
         slot = int(time.time()) // INTERVAL_S * INTERVAL_S

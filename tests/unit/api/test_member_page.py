@@ -76,6 +76,7 @@ def node(**status: Any) -> Any:
         alarms=SimpleNamespace(active=lambda: [(AWAY, CORRUPT)]),
         members=Members([Member(OTHER, ("http://m2:2380",), "m2", ("http://m2:2379",))]),
         peer_manager=SimpleNamespace(links=links),
+        samples=SimpleNamespace(recent_sync_p99_s=lambda: 0.004),
         scrubber=SimpleNamespace(last_finished_s=0.0),
         repairs=History({}, (Repair(1.8e9, "wal", "m2", 4096, 0.5),)),
         now=lambda: 100.5,
@@ -124,6 +125,7 @@ def test_page_of_a_leader() -> None:
         "last_index": 121,
         "revision": 77,
         "db": {"size_bytes": 8192, "in_use_bytes": 4096, "quota_bytes": None},
+        "recent_sync_p99_s": 0.004,
         "defragmentation_error": None,
         "alarms": [{"member": "b2", "alarm": "CORRUPT"}],
         "members": [

@@ -484,13 +484,36 @@ def test_the_expiry_of_the_ca_file_and_of_the_revocation_list_is_known(
     assert list_.next_update_utc is not None
     assert tls.loaded.ca_not_after_s == ca.not_valid_after_utc.timestamp()
     assert tls.loaded.crl_next_update_s == list_.next_update_utc.timestamp()
-    later = Authority(tmp_path / "later")
+    later = Authority(tmp_path / "later", "later", valid=datetime.timedelta(days=2))
     bundle = tmp_path / "bundle.pem"
     write(bundle, later.ca.read_bytes() + authority.ca.read_bytes())
     tls = server_tls(settings(authority, server_pair, ca_file=str(bundle)))
     assert tls.loaded.ca_not_after_s == ca.not_valid_after_utc.timestamp()
     assert tls.loaded.crl_next_update_s is None
     assert client_tls(TlsSettings(skips_verification=True)).loaded.ca_not_after_s is None
+
+
+@pytest.mark.parametrize(
+    ("trusted", "in_own_chain", "days"),
+    [
+        ([("a", 5), ("a", 90)], None, 90),
+        ([("a", -5), ("b", 90)], None, 90),
+        ([("a", -5)], None, -5),
+        ([("a", 90)], 7, 7),
+    ],
+    ids=["renewed", "left over", "all expired", "intermediate"],
+)
+def test_the_ca_that_expires_next_is_one_that_matters(
+    tmp_path: Path, trusted: list[tuple[str, int]], in_own_chain: int | None, days: int
+) -> None:
+    day = datetime.timedelta(days=1)
+    cas = [Authority(tmp_path / str(left), name, valid=left * day) for name, left in trusted]
+    write(tmp_path / "bundle.pem", b"".join(each.ca.read_bytes() for each in cas))
+    issuer = Authority(tmp_path, "intermediate", cas[-1], in_own_chain * day) if in_own_chain else cas[-1]
+    pair = issuer.server()
+    write(pair.cert, pair.cert.read_bytes() + issuer.ca.read_bytes())
+    loaded = server_tls(settings(issuer, pair, ca_file=str(tmp_path / "bundle.pem"))).loaded
+    assert round((loaded.ca_not_after_s - datetime.datetime.now(datetime.UTC).timestamp()) / 86400) == days
 
 
 # --- files that cannot be used (TLS-01) -------------------------------------------------------------------------------

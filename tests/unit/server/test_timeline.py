@@ -75,9 +75,9 @@ class Sampled:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now, self.wall_s = 0, EPOCH_S
         self.store: Any = SimpleNamespace(puts=1_000_000, deletes=0, ranges=0)
-        self.writes = RecentLatency()
+        self.writes, self.syncs = RecentLatency(), RecentLatency()
         links: Any = [SimpleNamespace(up=up, mean_rtt_s=rtt_s) for up, rtt_s in ((1, 0.001), (1, 0.002), (0, 9))]
-        self.samples = Samples(self.store, links, self.writes, RecentLatency(), RecentLatency())
+        self.samples = Samples(self.store, links, self.writes, RecentLatency(), self.syncs)
         monkeypatch.setattr(samples_module, "time", SimpleNamespace(time=lambda: self.wall_s))
         self.run(1, step_s=1)
 
@@ -94,6 +94,18 @@ class Sampled:
 @pytest.fixture
 def sampled(monkeypatch: pytest.MonkeyPatch) -> Sampled:
     return Sampled(monkeypatch)
+
+
+def test_the_recent_fsync_latency_follows_the_disk_but_not_one_outlier(sampled: Sampled) -> None:
+    def after(took_s: float) -> float | None:
+        sampled.syncs.observe(took_s)
+        sampled.run(10)
+        return sampled.samples.recent_sync_p99_s()
+
+    fast, slow = 0.002, 1.0
+    assert [after(each) for each in (slow, fast, fast, slow, slow, fast, fast)] == [None, *[fast] * 3, slow, slow, fast]
+    sampled.run(300)
+    assert sampled.samples.recent_sync_p99_s() is None
 
 
 def test_samples_have_the_rates_and_latencies_of_their_interval(sampled: Sampled) -> None:

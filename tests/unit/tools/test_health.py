@@ -9,6 +9,7 @@ from raftkv.observability.health.collector import Collector
 from raftkv.observability.health.commands import Caller
 from raftkv.observability.health.findings import Level, findings
 from raftkv.observability.health.metrics import Metrics
+from raftkv.observability.health.readings import CA_EXPIRY
 from raftkv.observability.health.summary import as_json
 from raftkv.observability.health.view import OLDER_RELEASE, Alarm, ClusterView, MemberView, Outage, Pages, Unreachable
 from raftkv.pb import rpc_pb2
@@ -43,6 +44,13 @@ def test_a_healthy_cluster() -> None:
         (healthy(3, leader=0), "n3 has no leader, but other members do.", "raftkv doctor network http://10.0.0.1:2380"),
         (healthy(3, raftAppliedIndex=100), "n3 is 8,900 log entries behind.", "raftkv status"),
         (healthy(3, metrics="raftkv_disk_full 1.0\n"), "The disk on n3 is full", "df -h"),
+        (
+            healthy(3, page={"recent_sync_p99_s": 1.2}),
+            "The disk on n3 is slow: fsync p99 is up to 1.2 s.",
+            "raftkv doctor disk",
+        ),
+        (healthy(3, metrics=f'{CA_EXPIRY}{{side="peer"}} {NOW_S + 29 * 86400}\n'), "A CA of n3 expires on", ""),
+        (healthy(3, metrics="raftkv_content_hash_overdue_seconds 2e5\n"), "The comparison of the data of n3", ""),
         (healthy(3, metrics="raftkv_disk_stalled 1.0\n"), "The disk on n3 is stalled", ""),
         (
             healthy(3, dbSizeInUse=600, metrics="raftkv_history_bytes 500\nraftkv_history_fills_quota_seconds 7e5\n"),
@@ -99,8 +107,10 @@ def test_a_slow_disk() -> None:
     counts = (("0.001", 10), ("0.512", 900), ("1.024", 2000), ("+Inf", 2000))
     text = "".join(f'{bucket}{{le="{bound}"}} {count}\n' for bound, count in counts)
     found = only(findings(view(healthy(1, metrics=text)), NOW_S, Caller()))
-    assert "is up to 1.0 s" in found.text
+    assert "since its start is up to 1.0 s" in found.text
     assert found.command.startswith("raftkv doctor disk")
+    for recent_s in (None, 0.01):
+        assert findings(view(healthy(1, metrics=text, page={"recent_sync_p99_s": recent_s})), NOW_S, Caller()) == []
     few = text.replace(" 2000", " 950")
     assert findings(view(healthy(1, metrics=few)), NOW_S, Caller()) == []
 
