@@ -69,10 +69,9 @@ class Admission:
         self.rows: Final = method_rows(max_txn_ops)
         handlers = {name: handler for service in services for name, handler in service.items()}
         assert handlers.keys() <= self.rows.keys(), "every method has a row"
-        inner_rows = {name: row._replace(audience=Audience.OPERATOR) for name, row in self.rows.items()}
-        self.for_inner_calls: Final[Routes] = self._routes(inner_rows, handlers, None)
-        """For Lock and Election, whose callers are charged only once. A waiter that is sent away can still withdraw."""
-        self._for_voters: Final[Routes] = self._routes(self.rows, handlers, limiter)
+        self.for_inner_calls: Final[Routes] = self._routes(handlers, None)
+        """For Lock and Election, whose callers are charged only once."""
+        self._for_voters: Final[Routes] = self._routes(handlers, limiter)
         self._for_learners: Final[Routes] = {
             path: self._learner_admitted(self.rows[method.path[1:]], method)
             for path, method in self._for_voters.items()
@@ -83,10 +82,10 @@ class Admission:
         lookups. A voter never becomes a learner."""
         return self._for_learners if self._member.is_learner else self._for_voters
 
-    def _routes(self, rows: Mapping[str, MethodRow], handlers: Handlers, limiter: RateLimiter | None) -> Routes:
+    def _routes(self, handlers: Handlers, limiter: RateLimiter | None) -> Routes:
         return {
             f"/{name}".encode(): self._admitted(name, row, handlers[name], limiter)
-            for name, row in rows.items()
+            for name, row in self.rows.items()
             if name in handlers
         }
 

@@ -60,11 +60,13 @@ class OnLearner(Enum):
 
 
 class OnStall(Enum):
-    """What a member with a stalled disk does with a call."""
+    """What a member that applies no entries does with a call."""
 
     SERVED = "served"
     REJECTED = "rejected"
     """It would wait for changes that this member cannot apply."""
+    IF_DISK_WORKS = "if disk works"
+    """It needs no new entries, but reads the whole store."""
     IF_ONLY_MEMBER = "if only member"
     """Lease renewals need no disk. If no other member can serve them, rejecting them would only expire leases."""
 
@@ -166,7 +168,13 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         "etcdserverpb.Maintenance/Hash": MethodRow(unary, rpc_pb2.HashRequest, read, root, audience=operator),
         "etcdserverpb.Maintenance/HashKV": MethodRow(unary, rpc_pb2.HashKVRequest, read, root, audience=operator),
         "etcdserverpb.Maintenance/Snapshot": MethodRow(
-            server_stream, rpc_pb2.SnapshotRequest, read, root, on_learner=OnLearner.SERVED, on_stall=OnStall.REJECTED
+            server_stream,
+            rpc_pb2.SnapshotRequest,
+            read,
+            root,
+            on_learner=OnLearner.SERVED,
+            on_stall=OnStall.IF_DISK_WORKS,
+            audience=operator,
         ),
         "etcdserverpb.Maintenance/MoveLeader": MethodRow(
             unary, rpc_pb2.MoveLeaderRequest, write, root, audience=operator

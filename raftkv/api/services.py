@@ -167,21 +167,29 @@ class Services:
         columns = ((Audience.CLIENT, allowed.clients), (Audience.OPERATOR, allowed.calls))
         admission.closed_to = tuple(audience for audience, is_served in columns if not is_served)
         self._health.set_serving(is_serving=allowed.ready)
-        if allowed.streams == (not admission.stalled):
+        had_streams, admission.stalled = not admission.stalled, self._stalled_methods(allowed)
+        if allowed.streams == had_streams:
             return
         if allowed.streams:
-            admission.stalled = ()
             if Condition.STOPPING not in self._node.conditions:
                 self._claims.ending = None
             return
-        cannot_apply = DISK_STALLED if Condition.STALLED in self._node.conditions else OUT_OF_ROTATION
+        cannot_apply = DISK_STALLED if self._node.disk_stall.reason else OUT_OF_ROTATION
         status = cannot_apply if allowed.calls else STOPPED
-        admission.stalled = (OnStall.REJECTED,)
-        if not self._node.raft.is_only_member():
-            admission.stalled += (OnStall.IF_ONLY_MEMBER,)
+        if OnStall.IF_ONLY_MEMBER in admission.stalled:
             self._lease.end_streams(status)
         for each in self._waiting_for_changes:
             each.end_streams(status)
+
+    def _stalled_methods(self, allowed: Allowed) -> tuple[OnStall, ...]:
+        if allowed.streams:
+            return ()
+        rejected = {
+            OnStall.REJECTED: True,
+            OnStall.IF_DISK_WORKS: Condition.STALLED in self._node.conditions,
+            OnStall.IF_ONLY_MEMBER: not self._node.raft.is_only_member(),
+        }
+        return tuple(each for each, is_rejected in rejected.items() if is_rejected)
 
     def routes(self) -> Routes:
         """Every method of every service. Call again after startup: a learner gets different routes."""

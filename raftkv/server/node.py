@@ -534,14 +534,15 @@ class Node:
         rotation = Rotation(self.raft, self.peer_manager.links)
 
         def poll(_now: float) -> None:
+            rotation.update(self._why_not_applying())
+            # First, so that the calls which end below propose nothing more.
+            conditions.set(Condition.OUT_OF_ROTATION, bool(rotation.why_out), rotation.why_out)
             conditions.set(Condition.STALLED, bool(self.disk_stall.reason), self.disk_stall.reason)
             conditions.set(Condition.FULL, self.quota.has_full_disk or self._waits_for_space())
             conditions.set(Condition.LAGGING, not self._leader_priority.keeps_up or self.apply_queue.is_paused)
-            rotation.update(self._why_not_applying())
             if rotation.why_out:  # otherwise these would wait for the request timeout
                 self.proposals.fail_all(RequestTimedOut())
                 self.reads.fail_all(OutOfRotation())
-            conditions.set(Condition.OUT_OF_ROTATION, bool(rotation.why_out), rotation.why_out)
 
         def on_changed(allowed: Allowed) -> None:
             self.backend.reject_pins = not allowed.snapshots

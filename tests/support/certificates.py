@@ -32,15 +32,13 @@ class Pair(NamedTuple):
 class Authority:
     """`ca` is the path of the CA's certificate."""
 
-    def __init__(
-        self, directory: Path, name: str = "ca", parent: Authority | None = None, valid: timedelta = _DAY
-    ) -> None:
+    def __init__(self, directory: Path, name: str = "ca", parent: Authority | None = None) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self.directory = directory
         self.ca = directory / f"{name}.pem"
         self.crl = directory / f"{name}.crl"
         issuer = parent._pair if parent else None
-        self._pair = certificates.create_ca(f"test {name}", valid, issuer=issuer, path_length=None, backdate=_DAY)
+        self._pair = certificates.create_ca(f"test {name}", _DAY, issuer=issuer, path_length=None, backdate=_DAY)
         self.serial = self._pair.cert.serial_number
         write(self.ca, self._pair.cert_pem)
 

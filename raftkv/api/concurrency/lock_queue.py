@@ -101,6 +101,18 @@ def if_unchanged(key: bytes, revision: int, then: rpc_pb2.RequestOp) -> rpc_pb2.
     return rpc_pb2.TxnRequest(compare=(created,), success=(then,))
 
 
+def _unless_oldest(name: bytes, revision: int, then: rpc_pb2.TxnRequest) -> rpc_pb2.TxnRequest:
+    """Run `then` only if a claim is older than this revision."""
+    none_older = _Compare(
+        key=prefix_of(name),
+        range_end=prefix_end(name),
+        result=_Compare.GREATER,
+        target=_Compare.CREATE,
+        create_revision=revision - 1,
+    )
+    return rpc_pb2.TxnRequest(compare=(none_older,), failure=(_Op(request_txn=then),))
+
+
 def _claim_txn(name: bytes, key: bytes, value: bytes, lease: int) -> rpc_pb2.TxnRequest:
     """Create the claim unless it exists, and count the claims in the queue.
 
@@ -416,7 +428,8 @@ class Claim:
 
     def _abandon(self, status: Status) -> None:
         """Delete the claim, then fail the call. An immediate retry, possibly on another member, must create a new claim
-        and not find the old one."""
+        and not find the old one. A member that is out of rotation rejects the deletion, because it could not learn when
+        that is done. The claim then stays for the retry, as after an exit."""
         self._over = True
         self._stop_waiting()
         self._rejection = status
@@ -445,7 +458,11 @@ class Claim:
             self._on_deleted(None)
             return
         delete = _Op(request_delete_range=rpc_pb2.DeleteRangeRequest(key=shared.key))
-        self._claims.local.clean_up(self._call, if_unchanged(shared.key, shared.revision, delete), self._on_deleted)
+        request = if_unchanged(shared.key, shared.revision, delete)
+        if self._retries:
+            # By now the client may have repeated its call on another member, and own the name through this very key.
+            request = _unless_oldest(self._name, shared.revision, request)
+        self._claims.local.clean_up(self._call, request, self._on_deleted)
 
     def _on_deleted(self, response: rpc_pb2.TxnResponse | Status | None) -> None:
         if self._rejection is not None:

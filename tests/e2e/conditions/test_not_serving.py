@@ -48,7 +48,7 @@ class State(NamedTuple):
     in_console: str = ""
     """Its state in a peer's console, if that differs."""
     is_maintainable: bool = False
-    """etcdctl can inspect and defragment it."""
+    """etcdctl can inspect it, defragment it and save its data."""
     is_live: bool = True
 
 
@@ -237,7 +237,8 @@ def check_maintenance(testbed: Testbed, state: State) -> None:
     etcdctl = [etcd_tools.etcdctl(VERSION, testbed.directory).path, f"--endpoints={testbed.victim.endpoint}"]
     etcdctl += ["--dial-timeout=60s", "--command-timeout=60s"]
     assert state.reason in subprocess.check_output([*etcdctl, "endpoint", "status"], text=True)
-    subprocess.run([*etcdctl, "defrag"], check=True)
+    for command in (["defrag"], ["member", "list", "--consistency=s"], ["snapshot", "save", testbed.directory / "db"]):
+        subprocess.run([*etcdctl, *command], check=True, timeout=START_S)
 
 
 @pytest.mark.parametrize("fault", STATES)

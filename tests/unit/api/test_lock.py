@@ -315,6 +315,19 @@ def test_cleanup_stops_when_the_client_retries(services: Services) -> None:
     assert [key for _, key in services.queue()] == [b"n/2"]
 
 
+def test_a_late_cleanup_spares_the_owner(services: Services) -> None:
+    """The client has repeated its call on another member, which found the key and has granted the lock."""
+    services.lock(lease=services.lease())
+    waiter = services.lock(lease=services.lease())
+    services.node.rejections = [RequestTimedOut()]
+    waiter.cancel()
+    services.unlock(b"n/1")
+    services.node.loop.advance(RETRY_S)
+    services.settle()
+    assert [key for _, key in services.queue()] == [b"n/2"]
+    assert not services.claims.shared_keys
+
+
 # --- failures and shutdown --------------------------------------------------------------------------------------------
 
 

@@ -162,7 +162,8 @@ class Api:
     """Calls the gRPC methods of a member."""
 
     def __init__(self, member: InProcessMember) -> None:
-        self._routes = Services(member.node, new_registry_counts(), lambda _families: "").routes()
+        self.services = Services(member.node, new_registry_counts(), lambda _families: "")
+        self._routes = self.services.routes()
 
     def call(self, name: str, request: Any = None) -> FakeCall:
         method: Any = self._routes[f"/{name}".encode()]

@@ -70,16 +70,31 @@ def test_each_client_gets_the_error_after_which_it_retries_a_write(user_agent: s
     assert errors.not_executed(user_agent, "why") == (errors.Code.UNAVAILABLE, text)
 
 
-async def test_a_waiter_that_is_sent_away_leaves_the_queue_of_its_lock(cluster: InProcessCluster) -> None:
+@pytest.mark.parametrize("fault", ["full", "stalled"])
+async def test_a_waiter_that_is_sent_away_keeps_its_place(cluster: InProcessCluster, fault: str) -> None:
+    """A deletion of its claim could arrive after its retry has got the lock, which would then have two holders."""
     leader, (victim, _) = await cluster.leader(), await cluster.followers()
     for lease_id in (1, 2):
         await leader.apply(Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=3600))
-    holder = Api(leader).call("v3lockpb.Lock/Lock", lock_pb2.LockRequest(name=b"l", lease=1))
+    api, victim_api = Api(leader), Api(victim)
+    holder = api.call("v3lockpb.Lock/Lock", lock_pb2.LockRequest(name=b"l", lease=1))
     await until(lambda: holder.replies, "the lock is held")
-    Api(victim).call("v3lockpb.Lock/Lock", lock_pb2.LockRequest(name=b"l", lease=2))
+    lock = ("v3lockpb.Lock/Lock", lock_pb2.LockRequest(name=b"l", lease=2))
+    waiter = victim_api.call(*lock)
     await until(lambda: victim.node.hub.statistics().watchers, "the other one waits")
-    await fill(leader, victim)
-    await until(lambda: leader.read_local(b"l/2") is None, "its claim is deleted")
+    if fault == "full":
+        await fill(leader, victim)
+    else:
+        await until(lambda: all(each.can_apply for each in victim.node.peer_manager.links), "it knows its peers")
+        victim.node.disk_stall.watch("a test write", lambda: 1, limits=0)
+    await until(lambda: waiter.failure, "it is sent away")
+    assert not victim_api.services._claims.shared_keys, "it will not try to delete the claim later"
+    await leader.put(b"after any deletion")
+    assert leader.read_local(b"l/2") is not None
+
+    retry = api.call(*lock)
+    api.call("v3lockpb.Lock/Unlock", lock_pb2.UnlockRequest(key=b"l/1"))
+    await until(lambda: retry.replies, "it holds the lock")
 
 
 async def test_it_returns_only_when_it_has_caught_up(cluster: InProcessCluster) -> None:
