@@ -5,13 +5,12 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from datetime import timedelta
 from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from raftkv.system.certificates import create_ca
+from raftkv.system.certificates import self_signed
 from raftkv.system.launcher.ports import HOST
 from tests.cluster.cluster_load import ClusterLoad, check_all_members_have
 from tests.cluster.load import check_nothing_lost
@@ -167,7 +166,7 @@ def test_a_running_member_renews_its_own_certificates(tmp_path: Path) -> None:
         untouched = {path: path.read_bytes() for path in second.data_dir.glob("fixtures/*/*.pem")}
         for side in ("client", "peer"):
             cert, key = (first.data_dir / "fixtures" / side / name for name in ("cert.pem", "key.pem"))
-            old = create_ca("old", timedelta(days=3), key=load_pem_private_key(key.read_bytes(), None))
+            old = self_signed([HOST], 3 / 365, load_pem_private_key(key.read_bytes(), None))
             write(cert, old.cert_pem)
             wait_until(f"the {side} certificate is renewed", lambda: cert.read_bytes() != old.cert_pem)  # noqa: B023
         wait_until("it is healthy", lambda: run_cli(("status", f"--endpoints={first.endpoint}")).returncode == 0)

@@ -9,7 +9,6 @@ The functions raise UNREADABLE.
 
 from __future__ import annotations
 
-import time
 import warnings
 from collections.abc import Container, Iterator, Sequence
 from contextlib import suppress
@@ -20,6 +19,7 @@ from typing import Final, TypeVar
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from cryptography.x509 import Certificate
 from cryptography.x509.oid import ExtendedKeyUsageOID, ExtensionOID
 
@@ -59,17 +59,19 @@ def parse_pem(pem: bytes) -> list[Certificate]:
 def next_ca_expiry_s(trusted_ders: Sequence[bytes], own_pem: bytes) -> float | None:
     """When the next of the trusted CAs, or of those in our own chain, expires, as Unix time.
 
-    Old CAs stay in bundles for years. So one does not count if it was renewed under the same name, or has already
-    expired while others have not."""
-    trusted: dict[x509.Name, float] = {}
-    for each in trusted_ders:
-        with suppress(*UNREADABLE):
-            ca = parse(each)
-            trusted[ca.subject] = max(ca.not_valid_after_utc.timestamp(), trusted.get(ca.subject, 0.0))
-    expiries = [each for each in trusted.values() if each > time.time()] or list(trusted.values())
+    Old CAs stay in bundles for years. So one does not count if it was renewed with the same key. Nor does one that has
+    already expired, unless it has signed our own chain, or all have expired."""
+    chain: list[Certificate] = []
     with suppress(*UNREADABLE):
-        expiries += [ca.not_valid_after_utc.timestamp() for ca in parse_pem(own_pem)[1:] if ca.subject not in trusted]
-    return min(expiries, default=None)
+        chain = parse_pem(own_pem)
+    newest: dict[tuple[x509.Name, bytes], Certificate] = {}
+    for der in (*trusted_ders, *(each.public_bytes(Encoding.DER) for each in chain[1:])):
+        with suppress(*UNREADABLE):
+            ca = parse(der)
+            name = ca.subject, ca.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+            newest[name] = max(ca, newest.get(name, ca), key=lambda each: each.not_valid_after_utc)
+    counted = [ca for ca in newest.values() if _is_current(ca) or any(_signed(ca, each) for each in chain)]
+    return min((ca.not_valid_after_utc.timestamp() for ca in counted or newest.values()), default=None)
 
 
 class Authorities:

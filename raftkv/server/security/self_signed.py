@@ -24,6 +24,7 @@ _log = logging.getLogger(__name__)
 
 CERT: Final = "cert.pem"
 KEY: Final = "key.pem"
+_MAKERS: Final = ("O=raftkv", "O=etcd")
 RENEW_BEFORE: Final = timedelta(days=15)
 """Just before `raftkv status` and the alerts would warn. No earlier, because a client may trust the old file."""
 
@@ -52,7 +53,7 @@ def renew_if_due(directory: Path, hosts: Sequence[str], years: int) -> None:
             return
         old = x509.load_pem_x509_certificate(cert.read_bytes())
         key = load_pem_private_key((directory / KEY).read_bytes(), None)
-        if old.issuer != old.subject or not isinstance(key, ec.EllipticCurvePrivateKey):
+        if old.issuer.rfc4514_string() not in _MAKERS or not isinstance(key, ec.EllipticCurvePrivateKey):
             return  # an operator has put it there
         write_private(cert, self_signed(hosts, years, key).cert_pem)
     except (OSError, ValueError, TypeError, UnsupportedAlgorithm) as failure:

@@ -28,6 +28,7 @@ from raftkv.rpc.http2.frames import PREFACE
 from raftkv.rpc.tls.contexts import TlsFilesError, TlsSettings, client_tls, server_tls
 from raftkv.rpc.tls.layer import TlsLayer
 from raftkv.rpc.tls.names import common_name_in
+from raftkv.system.certificates import create_ca, issue
 from tests.support.async_waiting import until
 from tests.support.certificates import CLIENT_AUTH, SERVER_AUTH, Authority, Pair, write
 from tests.support.cycles import cyclic_garbage
@@ -484,7 +485,7 @@ def test_the_expiry_of_the_ca_file_and_of_the_revocation_list_is_known(
     assert list_.next_update_utc is not None
     assert tls.loaded.ca_not_after_s == ca.not_valid_after_utc.timestamp()
     assert tls.loaded.crl_next_update_s == list_.next_update_utc.timestamp()
-    later = Authority(tmp_path / "later", "later", valid=datetime.timedelta(days=2))
+    later = Authority(tmp_path / "later")
     bundle = tmp_path / "bundle.pem"
     write(bundle, later.ca.read_bytes() + authority.ca.read_bytes())
     tls = server_tls(settings(authority, server_pair, ca_file=str(bundle)))
@@ -494,26 +495,30 @@ def test_the_expiry_of_the_ca_file_and_of_the_revocation_list_is_known(
 
 
 @pytest.mark.parametrize(
-    ("trusted", "in_own_chain", "days"),
+    ("own_days", "other", "intermediate_days", "days"),
     [
-        ([("a", 5), ("a", 90)], None, 90),
-        ([("a", -5), ("b", 90)], None, 90),
-        ([("a", -5)], None, -5),
-        ([("a", 90)], 7, 7),
+        (5, ("own", "same key", 90), None, 90),
+        (5, ("own", "new key", 90), None, 5),
+        (90, ("old", "new key", -5), None, 90),
+        (90, ("of clients", "new key", 5), None, 5),
+        (-5, ("next", "new key", 90), None, -5),
+        (90, ("next", "new key", 90), 7, 7),
     ],
-    ids=["renewed", "left over", "all expired", "intermediate"],
+    ids=["renewed", "replaced", "left over", "another", "expired in use", "intermediate"],
 )
 def test_the_ca_that_expires_next_is_one_that_matters(
-    tmp_path: Path, trusted: list[tuple[str, int]], in_own_chain: int | None, days: int
+    authority: Authority, own_days: int, other: tuple[str, str, int], intermediate_days: int | None, days: int
 ) -> None:
-    day = datetime.timedelta(days=1)
-    cas = [Authority(tmp_path / str(left), name, valid=left * day) for name, left in trusted]
-    write(tmp_path / "bundle.pem", b"".join(each.ca.read_bytes() for each in cas))
-    issuer = Authority(tmp_path, "intermediate", cas[-1], in_own_chain * day) if in_own_chain else cas[-1]
-    pair = issuer.server()
-    write(pair.cert, pair.cert.read_bytes() + issuer.ca.read_bytes())
-    loaded = server_tls(settings(issuer, pair, ca_file=str(tmp_path / "bundle.pem"))).loaded
-    assert round((loaded.ca_not_after_s - datetime.datetime.now(datetime.UTC).timestamp()) / 86400) == days
+    day, (name, key, other_days) = datetime.timedelta(days=1), other
+    own = create_ca("own", own_days * day, path_length=None)
+    second = create_ca(name, other_days * day, key=own.key if key == "same key" else None)
+    issuer = create_ca("intermediate", intermediate_days * day, issuer=own) if intermediate_days else own
+    pair, leaf = authority.server(), issue(issuer, "server", ["localhost"], day)
+    leaf.save(pair.cert, pair.key)
+    write(pair.cert, leaf.cert_pem + (issuer.cert_pem if intermediate_days else b""))
+    write(authority.ca, own.cert_pem + second.cert_pem)
+    expiry_s = server_tls(settings(authority, pair)).loaded.ca_not_after_s
+    assert round((expiry_s - datetime.datetime.now(datetime.UTC).timestamp()) / 86400) == days
 
 
 # --- files that cannot be used (TLS-01) -------------------------------------------------------------------------------

@@ -182,7 +182,7 @@ def test_tls_08_expired_certificate_is_replaced(tmp_path: Path, caplog: pytest.L
 
 def _own_files(directory: Path, days_left: int) -> None:
     directory.mkdir(parents=True)
-    create_ca("own", datetime.timedelta(days=days_left)).save(directory / "cert.pem", directory / "key.pem")
+    self_signed(["localhost"], days_left / 365).save(directory / "cert.pem", directory / "key.pem")
 
 
 def _contents(directory: Path) -> list[bytes]:
@@ -199,9 +199,8 @@ def test_a_certificate_is_renewed_with_its_key_before_any_warning(
     assert [each in (cert, key) for each in _contents(tmp_path / "own")] == [not is_renewed, True]
 
 
-def test_a_certificate_from_a_ca_is_not_renewed(tmp_path: Path) -> None:
-    pair = Authority(tmp_path).server("cert")
-    pair.key.rename(tmp_path / "key.pem")
+def test_the_certificate_of_an_operator_is_not_renewed(tmp_path: Path) -> None:
+    create_ca("own", datetime.timedelta(days=3)).save(tmp_path / "cert.pem", tmp_path / "key.pem")
     before = _contents(tmp_path)
     keep_self_signed(tmp_path, ["localhost"], 1)
     assert _contents(tmp_path) == before
