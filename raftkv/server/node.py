@@ -501,8 +501,8 @@ class Node:
         peer_manager.link_closed.subscribe(self.peer_service.drop)
         self._failover = Failover(raft, peer_manager.links, self.peer_service.hears_from, self._can_lead, self.config)
         self.peer_service.disconnected.subscribe(self._failover.on_disconnected)
-        split_cluster = SplitCluster(raft, peer_manager, partial(record_split, self.config), tls)
-        self.peer_service.unknown_called.subscribe(split_cluster.on_unknown_caller)
+        self.split_cluster = SplitCluster(raft, peer_manager, partial(record_split, self.config), tls)
+        self.peer_service.unknown_called.subscribe(self.split_cluster.on_unknown_caller)
 
     def _can_lead(self) -> bool:
         return self.conditions.allowed.leadership

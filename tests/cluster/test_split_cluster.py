@@ -82,6 +82,8 @@ def test_one_leftover_member_does_not_stop_it_and_its_side_can_be_kept(new_clust
     calls = first.metric('raftkv_connections_accepted_total{port="peer"}')
     wait_until("it is called again", lambda: first.metric('raftkv_connections_accepted_total{port="peer"}') > calls + 1)
     first.client.put(b"still")
+    status = ("status", f"--endpoints={first.endpoint}")
+    wait_until("status says so", lambda: b"An earlier cluster with the same id" in run_cli(status).stdout, START_S)
 
     third.spawn()
     assert first.wait_exit(START_S) == 1

@@ -72,6 +72,7 @@ def describe(node: Node) -> dict[str, Any]:
             }
             for each in node.members
         ],
+        "members_of_twin_cluster": [_hex(each) for each in node.split_cluster.witnesses()],
         "recent_sync_p99_s": node.samples.recent_sync_p99_s(),
         "defragmentation_error": node.quota_defragmenter.obstacle or None,
         "supervisor": supervisor(),

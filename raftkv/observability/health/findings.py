@@ -37,6 +37,7 @@ from raftkv.observability.health.readings import (
     quota_fraction,
     repairs,
     round_trip_s,
+    twin_members,
     version_of,
 )
 from raftkv.observability.health.view import OLDER_RELEASE, Outage
@@ -449,6 +450,9 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
         yield from _filling(view, member, report, commands)
     yield from _slow(view, member, commands)
     yield from _expiring(member, now_s)
+    if twins := twin_members(member):
+        text = f"An earlier cluster with the same id knows {name} with other data, and still runs: {', '.join(twins)}."
+        yield Finding(attention, text, f"Choose one: {MANUAL}/recovery.md, 'Two clusters have the same id'.", "", name)
     if (overdue_s := metric(member, "raftkv_content_hash_overdue_seconds") or 0) > OVERDUE_S:
         text = f"The comparison of the data of {name} with that of its peers is {rough_duration(overdue_s)} overdue."
         yield Finding(attention, text, f"See {MANUAL}/alerts.md, 'RaftkvContentUnchecked'.", "", name)

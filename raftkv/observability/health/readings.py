@@ -66,6 +66,12 @@ def not_serving(member: MemberView) -> NotServing | None:
     return why_not_serving(member.pages.member) if member.pages is not None else None
 
 
+def twin_members(member: MemberView) -> list[str]:
+    """The ids of running members of another cluster with the same id, which knows this member with other data."""
+    found = member.pages.member.get("members_of_twin_cluster") if member.pages is not None else None
+    return [str(each) for each in found] if isinstance(found, list) else []
+
+
 def has_full_disk(member: MemberView) -> bool:
     errors = member.report.status.errors if member.report is not None else ()
     return any(DISK_FULL in each for each in errors) or metric(member, "raftkv_disk_full") == 1

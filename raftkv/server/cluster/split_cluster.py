@@ -46,6 +46,10 @@ class SplitCluster:
         self._witnessed_s: dict[int, float] = {}
         """Member of the other cluster -> when it last said so (loop time)."""
 
+    def witnesses(self) -> list[int]:
+        """The members of the other cluster that are running."""
+        return [each for each, at_s in self._witnessed_s.items() if self._raft.loop.time() - at_s < RUNNING_S]
+
     def on_unknown_caller(self, member_id: int, urls: Sequence[str]) -> None:
         """A member that has this cluster's id, but is not in the member list, has called."""
         # Without a leader this member is no second cluster, but perhaps an outdated one that must catch up.
@@ -68,10 +72,9 @@ class SplitCluster:
     def _on_view(self, member_id: int, view: peer_pb2.MembersResponse) -> None:
         if self._raft.lifecycle.stopped.done() or not self._disowns(view):
             return
-        now_s = self._raft.loop.time()
-        self._witnessed_s = {each: at_s for each, at_s in self._witnessed_s.items() if now_s - at_s < RUNNING_S}
+        self._witnessed_s = {each: self._witnessed_s[each] for each in self.witnesses()}
         is_news = member_id not in self._witnessed_s
-        self._witnessed_s[member_id] = now_s
+        self._witnessed_s[member_id] = self._raft.loop.time()
         voters = {each.ID for each in view.members if not each.isLearner}
         # A running majority is about to elect a leader.
         if view.leader != NOBODY or 2 * len(voters.intersection(self._witnessed_s)) > len(voters):
