@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.client import EtcdError, PermissionDenied, Refused, Unavailable
 from raftkv.client._errors import cause_in, is_absent
-from raftkv.client._methods import QUOTA_LIST
+from raftkv.client._methods import QUOTA_LIST, STATUS
 from raftkv.client._starting import not_waiting_for_start
 from raftkv.errors import StartError
-from raftkv.pb import quota_pb2
-from raftkv.rpc.causes import Cause
+from raftkv.pb import quota_pb2, rpc_pb2
+from raftkv.rpc.causes import Cause, is_not_sent
 from raftkv.rpc.codes import Code
 from raftkv.state.etcdfiles.bbolt.writer import file_start
 from raftkv.tools.remedies import described, remedy
@@ -178,8 +178,11 @@ class OnlineSave:
     async def _read(self, target: Target, why_stale: str) -> _Source:
         """Raises EtcdError."""
         client = await self._clients.enter_async_context(not_waiting_for_start(target.client(self._request_s)))
-        found = await client.range(b"\0", count_only=True, serializable=bool(why_stale))
-        return _Source(target.url, client, found.header.revision, why_stale)
+        if why_stale:  # a member that sends its clients away still tells its status
+            revision = (await client.call(STATUS.name, rpc_pb2.StatusRequest(), STATUS.response)).header.revision
+        else:
+            revision = (await client.range(b"\0", count_only=True)).header.revision
+        return _Source(target.url, client, revision, why_stale)
 
     async def _download(self, source: _Source) -> int | None:
         """The size of the store. None: it failed, and another member may be tried."""
@@ -223,7 +226,8 @@ class OnlineSave:
     def _hint_for(self, failure: EtcdError) -> str:
         if isinstance(failure, PermissionDenied) or failure.text.startswith("auth: "):  # etcd's code for it is UNKNOWN
             return _NEEDS_ROOT
-        if _is_learner_error(failure) or _lacks_quorum(failure):
+        sends_away = is_not_sent(failure.text) and cause_in(failure) is Cause.NONE
+        if _is_learner_error(failure) or _lacks_quorum(failure) or sends_away:
             if not self._allow_stale:
                 return _LEARNER if _is_learner_error(failure) else _NO_QUORUM
             if self._targets[0].credentials is not None:

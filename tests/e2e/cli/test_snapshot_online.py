@@ -42,14 +42,17 @@ class Member:
         return build_routes(
             (
                 Service("etcdserverpb.Maintenance").server_stream("Snapshot", lambda call: Stream(self, call)),
+                Service("etcdserverpb.Maintenance").unary("Status", self._status),
                 Service("etcdserverpb.Auth").unary("Authenticate", self._authenticate),
                 Service("etcdserverpb.KV").unary("Range", self._range),
             )
         )
 
-    def _range(self, call, message):
-        failure = None if rpc_pb2.RangeRequest.FromString(message).serializable else self.consensus
-        if failure is None:
+    def _status(self, call, _message):
+        call.reply(rpc_pb2.StatusResponse(header={"revision": self.revision}).SerializeToString())
+
+    def _range(self, call, _message):
+        if (failure := self.consensus) is None:
             call.reply(rpc_pb2.RangeResponse(header={"revision": self.revision}).SerializeToString())
         elif failure != HANGS:
             call.fail(*failure)

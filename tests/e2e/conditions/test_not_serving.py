@@ -237,7 +237,10 @@ def check_maintenance(testbed: Testbed, state: State) -> None:
     etcdctl = [etcd_tools.etcdctl(VERSION, testbed.directory).path, f"--endpoints={testbed.victim.endpoint}"]
     etcdctl += ["--dial-timeout=60s", "--command-timeout=60s"]
     assert state.reason in subprocess.check_output([*etcdctl, "endpoint", "status"], text=True)
-    for command in (["defrag"], ["member", "list", "--consistency=s"], ["snapshot", "save", testbed.directory / "db"]):
+    save = ("snapshot", "save", str(testbed.directory / "own.db"), f"--endpoints={testbed.victim.endpoint}")
+    assert b"--allow-stale" in run_cli(save).stderr
+    assert run_cli((*save, "--allow-stale")).returncode == 0
+    for command in (["member", "list", "--consistency=s"], ["snapshot", "save", testbed.directory / "db"], ["defrag"]):
         subprocess.run([*etcdctl, *command], check=True, timeout=START_S)
 
 
