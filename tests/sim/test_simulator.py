@@ -5,6 +5,7 @@ import os
 import re
 import subprocess
 import sys
+from collections import Counter
 from dataclasses import replace
 from functools import partial
 from multiprocessing import active_children
@@ -16,20 +17,21 @@ from raftkv.server.conditions import Conditions
 from raftkv.system.compiled import IS_COMPILED
 from tests.sim import bugs, page, regressions
 from tests.sim.disk import Disk
-from tests.sim.faults import Fault
+from tests.sim.faults import Fault, Nemesis
 from tests.sim.machine import Machine
 from tests.sim.monitors import Monitors
 from tests.sim.operations import Operator
 from tests.sim.record import Record, code_of
 from tests.sim.runner import find_bugs, run_all
-from tests.sim.scenario import RESIZINGS, Focus, Scenario, draw
+from tests.sim.scenario import INDEPENDENT_OPERATIONS, OPERATIONS, RECOVERIES, RESIZINGS, Focus, Scenario, draw
 from tests.sim.shrinker import shrink
 from tests.sim.simulation import Outcome, run
 from tests.sim.uplink import Uplink
 from tests.sim.world import World
 
 ROOT = Path(__file__).parents[2]
-SEEDS = range(16, 56)
+CANDIDATE_SEEDS = range(1, 1201)
+RUNS_PER_KIND = 3
 JOBS = os.cpu_count() or 1
 
 RARE_BUGS = {
@@ -58,6 +60,26 @@ RARE_BUGS = {
     "vote_for_shorter_log",
 }
 """These take tens of seeds or more to find, so only `make sim SIM=--bugs` searches for them."""
+
+
+def kinds_of(seed: int) -> set[str]:
+    """The faults and operations that a seed draws, including the recovery at its end."""
+    scenario = draw(seed)
+    return {*(each.name for each in scenario.faults), *scenario.operations, scenario.recovery} - {""}
+
+
+def choose_seeds() -> list[int]:
+    """Few seeds that draw every kind RUNS_PER_KIND times, or as often as the candidates do. Consecutive seeds would
+    miss the rare kinds."""
+    candidates = {seed: kinds_of(seed) for seed in CANDIDATE_SEEDS}
+    drawn = Counter(kind for kinds in candidates.values() for kind in kinds)
+    missing = Counter({kind: min(count, RUNS_PER_KIND) for kind, count in drawn.items()})
+    chosen = []
+    while missing:
+        best = max(candidates, key=lambda seed: len(candidates[seed] & missing.keys()))  # of equal ones, the lowest
+        missing -= Counter(candidates.pop(best))
+        chosen.append(best)
+    return sorted(chosen)
 
 
 def trace_of(seed: int, hash_seed: str) -> str:
@@ -286,9 +308,18 @@ def test_idle_workers_exit() -> None:
     assert set(active_children()) <= before
 
 
+def test_chosen_seeds_draw_every_kind_of_fault_and_operation() -> None:
+    methods = {name for name in vars(Nemesis) if not name.startswith("_")} - {"schedule", "heal"}
+    faults = methods - {"corrupt_all", "silence_connections"}  # only scripts and planted bugs have these
+    operations = {*OPERATIONS, *INDEPENDENT_OPERATIONS, *RESIZINGS, *RECOVERIES, "lose_volumes"}
+    runs = Counter(kind for seed in choose_seeds() for kind in kinds_of(seed))
+    assert set(runs) == faults | operations
+    assert min(runs.values()) >= RUNS_PER_KIND
+
+
 @pytest.mark.slow
 def test_more_seeds() -> None:
-    for outcome in run_all(map(draw, SEEDS), JOBS):
+    for outcome in run_all(map(draw, choose_seeds()), JOBS):
         assert not outcome.failure, f'make sim SIM="--seed {outcome.scenario.seed}"\n{outcome.failure}'
 
 
