@@ -233,25 +233,30 @@ class RangeScan:
 
     def _collect_plain(self) -> Steps[None]:
         """Collects complete KeyValues in key order. Each step's are decompressed while the next one's are read."""
-        started: list[Chunk] = []
-        while True:
+        previous: Chunk | None = None  # of the step before, if the thread has taken it
+        is_last = False
+        while not is_last:
             chunk = Chunk(self._state.range_cache, self._changes)
             is_last = self._fill(chunk)
             self.held_bytes += chunk.size_bytes
             # A short read gains nothing from another step.
-            is_deferred = (bool(started) or not is_last) and chunk.start()
-            self._finish(started if is_deferred else [*started, chunk])
-            started = [chunk] if is_deferred else []
-            del chunk
-            if started or not is_last:
+            is_short = is_last and previous is None
+            is_deferred = not is_short and chunk.start()
+            if previous is not None:
+                self._finish(previous)
+            if is_deferred:
+                previous = chunk
+            else:
+                previous = None
+                self._finish(chunk)
+            del chunk  # a waiting scan must not keep the buffers of a finished chunk
+            if is_deferred or not is_last:
                 yield
-            if is_last:
-                self._finish(started)
-                return
+        if previous is not None:
+            self._finish(previous)
 
-    def _finish(self, chunks: list[Chunk]) -> None:
-        for chunk in chunks:
-            self._joined.extend(map(join, chunk.finish_parts()))
+    def _finish(self, chunk: Chunk) -> None:
+        self._joined.extend(map(join, chunk.finish_parts()))
 
     def _fill(self, chunk: Chunk) -> bool:
         """Finds the KeyValues of one step, in the cache or else in the tables. Returns whether they are the last."""
