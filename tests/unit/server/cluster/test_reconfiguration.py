@@ -35,6 +35,7 @@ from raftkv.state.membership import (
     TooManyLearners,
     UnhealthyCluster,
 )
+from raftkv.state.membership.checks import STEADY_S
 from raftkv.storage.backend import Backend
 from tests.support.fakes import FakeLoop
 from tests.unit.server.support import raft_node
@@ -355,6 +356,12 @@ def test_too_many_learners_are_rejected(harness: Harness) -> None:
     assert harness.rejections()[1:] == [TooManyLearners]
 
 
+def test_learner_limit_is_part_of_the_entry(harness: Harness) -> None:
+    """CL-22. Another member may be adding a learner too, so apply has the last word."""
+    harness.add("second", is_learner=True)
+    assert MemberChange.FromString(harness.proposed[0].context).max_learners == 2
+
+
 def test_unstarted_member_blocks_further_additions(harness: Harness) -> None:
     """CL-24."""
     txn = harness.backend.begin_write()
@@ -638,3 +645,26 @@ def test_held_changes_are_bounded(harness: Harness, monkeypatch: pytest.MonkeyPa
     harness.can_change_conf = True
     harness.propose_next()
     assert len(harness.received) == 2
+
+
+# --- in place of a lost member ----------------------------------------------------------------------------------------
+
+
+def test_successor_is_a_learner_beyond_the_limit(tmp_path: Path) -> None:
+    harness = Harness(tmp_path, max_learners=1)
+    harness.changes.add_successor(9, ["http://m9:1"], harness.finish, "successor")
+    harness.backend.close()
+    assert harness.changes_proposed() == [(MemberChange.ADD_LEARNER, 9)]
+    assert MemberChange.FromString(harness.proposed[0].context).max_learners > 1, "apply checks the limit too"
+
+
+@pytest.mark.parametrize(
+    ("strict", "connected_s", "is_allowed"), [(True, STEADY_S, True), (True, 1.0, False), (False, 1.0, True)]
+)
+def test_replacement_needs_a_steady_quorum(tmp_path: Path, strict: bool, connected_s: float, is_allowed: bool) -> None:
+    """`connected_s`: for how long the only other voter that remains has been connected."""
+    harness = Harness(tmp_path, strict=strict)
+    del harness.since[TWO]
+    harness.changes._timeout_errors.connected_for = lambda seconds, _now: {ME, ONE} if seconds <= connected_s else {ME}
+    harness.backend.close()
+    assert harness.changes.can_replace(TWO) is is_allowed

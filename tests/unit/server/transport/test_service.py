@@ -161,6 +161,14 @@ def test_connected_peer_is_rejected_when_other_data_id_is_published(harness: Har
     assert (replaced.status, intact.status) == ((Code.FAILED_PRECONDITION, p.TEXT_OTHER_DATA), None)
 
 
+def test_member_is_heard_only_while_its_own_stream_receives(harness: Harness) -> None:
+    call, _ = harness.stream()
+    call.last_received_at = 10.0
+    assert harness.service.has_heard_since(PEER, 9.0)
+    assert not harness.service.has_heard_since(PEER, 11.0)
+    assert not harness.service.has_heard_since(UNKNOWN, 9.0)
+
+
 def test_members_call_needs_no_identity(harness: Harness) -> None:
     """F-72: a member that joins does not know the cluster's id yet."""
     response = harness.call(p.MEMBERS, b"", ())

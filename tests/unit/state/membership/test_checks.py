@@ -30,6 +30,7 @@ from raftkv.state.membership import (
     check_promote,
     check_remove,
 )
+from raftkv.state.membership.checks import can_replace
 
 Rejection = type[Exception] | None
 
@@ -263,3 +264,26 @@ def test_errors_of_applying_come_before_too_many_learners(newcomer: Member, expe
     these errors."""
     view = view_of(HEALTHY, LEARNER)
     assert rejection(check_add, view.members, newcomer, view.links, strict=True, max_learners=1) is expected
+
+
+@pytest.mark.parametrize(
+    ("voters", "learners", "is_allowed"),
+    [
+        ((LONG, LONG), (), True),
+        ((LONG, NOW), (), False),
+        ((LONG, NEVER), (LONG, LONG), False),
+        ((LONG, LONG), (NEVER, NEVER), True),
+        ((LONG, LONG, LONG, NEVER), (), True),
+        ((LONG, LONG, NEVER), (), False),
+        ((LONG,), (), True),
+    ],
+)
+def test_voter_is_replaced_only_if_the_remaining_ones_can_add_a_learner(
+    voters: tuple[str, ...], learners: tuple[str, ...], is_allowed: bool
+) -> None:
+    """The parameters are the links to all but the lost voter."""
+    others = [MemberState(True, True, link) for link in voters] + [MemberState(False, True, link) for link in learners]
+    states = {**dict(enumerate(others, 1)), STRANGER: MemberState(True, True, NEVER)}
+    connected = {each for each, state in states.items() if state.link != NEVER}
+    steady = {each for each, state in states.items() if state.link == LONG}
+    assert can_replace(members_of(states), STRANGER, Links(1, connected, steady)) is is_allowed

@@ -1,6 +1,6 @@
 """Ids that the members of a new cluster compute independently: CL-04, CL-05."""
 
-from raftkv.state.membership import added_member_id, cluster_id, member_id
+from raftkv.state.membership import added_member_id, cluster_id, member_id, replaces_voter, successor_id, token_id
 
 TOKEN = "etcd-cluster"
 
@@ -28,3 +28,19 @@ def test_id_of_an_added_member_depends_on_the_time() -> None:
     assert f"{added_member_id(urls, 1_700_000_000):016x}" == "96fcebf4b5eb21bc"
     assert added_member_id(urls, 1_700_000_000) == added_member_id(sorted(urls), 1_700_000_000)
     assert added_member_id(urls, 1_700_000_000) != added_member_id(urls, 1_700_000_001)
+
+
+def test_id_of_a_successor_is_the_same_in_every_release() -> None:
+    r"""Each member computes it: printf '\0\0\0\0\0\0\0\7voter' | sha1sum."""
+    assert f"{successor_id(7):016x}" == "f482bebf3a781db1"
+    assert f"{successor_id(7, is_learner=True):016x}" == "ee471654133279f7"
+
+
+def test_only_the_successor_of_a_removed_voter_replaces_one() -> None:
+    assert replaces_voter(successor_id(7), [3, 7])
+    assert not replaces_voter(successor_id(7), [3])
+    assert not replaces_voter(successor_id(7, is_learner=True), [3, 7])
+
+
+def test_token_ids_tell_clusters_apart() -> None:
+    assert token_id(TOKEN) != token_id("other")
