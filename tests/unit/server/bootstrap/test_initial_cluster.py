@@ -382,6 +382,21 @@ async def test_host_name_matches_its_address(tmp_path: Path, b: FakePeer) -> Non
     assert (await find(config(tmp_path, f"a={OWN},b={by_name}", state="existing"), b)).member_id == 9
 
 
+async def test_cluster_at_a_stale_address_is_not_joined(tmp_path, b, monkeypatch) -> None:
+    """Another cluster may have got that address, and this member cannot tell its id from the right one."""
+    url = b.url.replace("127.0.0.1", "localhost")
+    b.response = peer_pb2.MembersResponse(cluster_id=1, members=[member(5, url), member(9, OWN)], committed=3, leader=5)
+    settings = config(tmp_path, f"a={OWN},b={url}", state="existing")
+    assert (await find(settings, b)).member_id == 9
+
+    def name_server_is_down(*_: Any, **__: Any) -> Any:
+        raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
+
+    monkeypatch.setattr(socket, "getaddrinfo", name_server_is_down)
+    assert (await module.fetch_members(url)).cluster_id == 1, "the address is still known"
+    assert "name resolution" in str(await rejection(settings, b))
+
+
 # --- before --force-new-cluster ---------------------------------------------------------------------------------------
 
 
@@ -445,6 +460,20 @@ async def test_force_ignores_a_foreign_certificate_at_a_stale_address(tmp_path, 
     await force(with_data(tmp_path, f"a={OWN},b={b.url}"))
 
 
+async def test_force_is_rejected_if_a_peer_runs_at_a_stale_address(tmp_path, b, monkeypatch) -> None:
+    """The name server may be down for the same reason that the cluster seems to be."""
+    settings = with_data(tmp_path, f"a={OWN},b={b.url}")
+
+    async def fetch(_url: str, *, allow_stale: bool, **_: Any) -> Any:
+        if not allow_stale:
+            raise RpcError(Code.UNAVAILABLE, "name lookup failed")
+        return peer_pb2.MembersResponse(cluster_id=static_initial_cluster(settings).cluster_id)
+
+    monkeypatch.setattr(peer_check, "fetch_members", fetch)
+    with pytest.raises(StartError, match="still running"):
+        await force(settings)
+
+
 async def test_force_is_allowed_if_peers_are_down(tmp_path: Path, b: FakePeer) -> None:
     settings = with_data(tmp_path, f"a={OWN},b={b.url}")
     b.close()
@@ -486,3 +515,9 @@ async def test_a_slow_name_server_does_not_make_a_member_look_absent(
     with closing(peer):
         url = peer.url.replace("127.0.0.1", "members.test")
         assert (await module.fetch_members(url, 15, allow_stale=allow_stale)).cluster_id == 7
+
+
+async def test_force_is_rejected_without_data_if_the_member_may_be_a_lost_one(tmp_path: Path) -> None:
+    """It would join its cluster, and then remove all other members."""
+    with pytest.raises(StartError, match="has none"):
+        await force(config(tmp_path, f"a={OWN}", "--force-new-cluster", "--replace-lost-member"))

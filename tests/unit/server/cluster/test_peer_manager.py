@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -18,11 +18,11 @@ from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import BadMessage, ConfState, Entry, Message, MessageType, Snapshot
 from raftkv.rpc.codes import Code
 from raftkv.server import Node, boot
-from raftkv.server.cluster import divergence
+from raftkv.server.cluster import divergence, peer_manager
 from raftkv.server.errors import DataDirectoryMismatch, Removed, TimedOutByLeaderFailure
 from raftkv.server.transport import Rejected, RejectedAsRemoved, RejectedByCluster, RejectedWithOtherData
 from raftkv.state.apply import CORRUPT, Kind, decode_batch, encode_batch
-from raftkv.state.membership import Member
+from raftkv.state.membership import Member, successor_id, token_id
 from tests.support.async_waiting import until
 
 TERM = 7
@@ -246,6 +246,29 @@ async def test_permanent_rejection_stops_the_member(
     assert text in str(ended)
 
 
+@pytest.mark.parametrize("is_learner", [False, True])
+@pytest.mark.parametrize("is_successor_removed", [False, True])
+async def test_replaced_member_stops_and_names_its_successor(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch, is_learner: bool, is_successor_removed: bool
+) -> None:
+    new_id = successor_id(harness.node.member_id, is_learner=is_learner)
+    response = peer_pb2.MembersResponse(removed=[harness.node.member_id])
+    if is_successor_removed:
+        response.removed.append(new_id)
+    else:
+        response.members.add(ID=new_id)
+    monkeypatch.setattr(peer_manager, "fetch_members", AsyncMock(return_value=response))
+    harness.peer_manager.on_rejected(harness.peer, RejectedAsRemoved(Code.FAILED_PRECONDITION, "no"))
+    ended = await harness.node.stopped
+    assert isinstance(ended, DataDirectoryMismatch)
+    assert f"was replaced by {new_id:x}" in str(ended)
+
+
+async def test_removed_member_stops_if_its_link_to_the_peer_is_gone(harness: Harness) -> None:
+    harness.peer_manager.on_rejected(UNKNOWN, RejectedAsRemoved(Code.FAILED_PRECONDITION, "no"))
+    assert isinstance(await harness.node.stopped, Removed)
+
+
 async def test_other_rejections_are_logged_periodically(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
     now = 1000.0
     clock: Any = SimpleNamespace(time=lambda: now)
@@ -365,6 +388,16 @@ async def test_known_members_include_data_ids(harness: Harness) -> None:
     assert (known.committed, known.leader, list(known.removed)) == (1, 0, [])
     probed = harness.inbox.probed()
     assert (probed.leader, probed.term) == (0, harness.node.raft_status().term)
+
+
+async def test_known_members_tell_a_member_without_data_that_it_had_some(harness: Harness) -> None:
+    """It may have voted and acknowledged entries before it published itself."""
+    assert harness.peer_manager.accepts(harness.peer, 4)
+    known = harness.peer_manager.known_members()
+    assert harness.peer in known.met
+    assert harness.other not in known.met
+    assert known.token_id == token_id(harness.node.config.initial_cluster_token)
+    assert known.revision == harness.node.store.current_revision
 
 
 async def test_state_hashes_are_served(harness: Harness) -> None:
