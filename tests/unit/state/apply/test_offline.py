@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
@@ -11,8 +12,9 @@ from raftkv.raft import Entry
 from raftkv.state.apply import offline
 from raftkv.state.apply.growth import batch_growth
 from raftkv.state.apply.offline import apply_offline, commit_offline, reclaim
-from raftkv.storage.backend import NoSpaceError
-from raftkv.storage.backend.space.reservation import Reservation
+from raftkv.state.mvcc.compaction import Compaction
+from raftkv.storage.backend import BackendError, NoSpaceError, WriteTxn
+from raftkv.storage.backend.space.reservation import Reservation, SpaceTracker
 from tests.unit.state.apply.support import Machine, Request, compact, delete, entry, grant, machines, put, revoke
 
 MIB = 1 << 20
@@ -87,3 +89,52 @@ def test_a_full_disk_only_postpones_the_deletion(pair: list[Machine], monkeypatc
         replay(machine, log)
     assert machine.store.compaction.removed == 0
     check_same(machine, pair[1], log)
+
+
+def test_an_abort_keeps_the_entries_before_the_last_commit(pair: list[Machine]) -> None:
+    """A restore to a revision undoes only its last entry."""
+    machine = pair[0]
+    replay(machine, [machine.entry(put(b"kept"))])
+    commit_offline(machine.applier, machine.backend)
+    replay(machine, [machine.entry(put(b"undone"))])
+    machine.backend.abort()
+    keys = machine.backend.tables.current.items(machine.backend.read())
+    assert [key for key, _ in keys] == [b"kept"]
+
+
+def test_a_checkpoint_needs_no_more_space(pair: list[Machine], monkeypatch: pytest.MonkeyPatch) -> None:
+    machine = pair[0]
+    replay(machine, [machine.entry(put(b"k"))])
+    monkeypatch.setattr(SpaceTracker, "check", Mock(side_effect=NoSpaceError("full")))
+    reclaim(machine.applier, machine.backend)
+    assert machine.backend.durable_index == machine.applier.index
+
+
+@pytest.mark.sources
+def test_a_deletion_declares_its_pages(pair: list[Machine], monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise many steps in one transaction would outgrow the space that was checked for each."""
+    machine = pair[0]
+    machine.apply(put(b"k"), put(b"k"), compact(3))
+    before = machine.backend.rewritten_bytes
+    declared = []
+    remove_batch = Compaction.remove_batch
+
+    def recording(compaction: Compaction, txn: WriteTxn) -> None:
+        declared.append(machine.backend.rewritten_bytes - before)
+        remove_batch(compaction, txn)
+
+    monkeypatch.setattr(Compaction, "remove_batch", recording)
+    reclaim(machine.applier, machine.backend)
+    assert declared[0] > 0
+
+
+@pytest.mark.sources
+def test_nothing_is_committed_after_a_failed_deletion(pair: list[Machine], monkeypatch: pytest.MonkeyPatch) -> None:
+    """It may have deleted a revision from only some of the tables."""
+    machine = pair[0]
+    machine.apply(put(b"k"), put(b"k"), compact(3))
+    monkeypatch.setattr(Compaction, "remove_batch", Mock(side_effect=OSError("the disk fails")))
+    with pytest.raises(OSError, match="the disk fails"):
+        reclaim(machine.applier, machine.backend)
+    with pytest.raises(BackendError, match="writes are disabled"):
+        machine.backend.commit()

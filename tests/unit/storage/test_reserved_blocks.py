@@ -1,0 +1,81 @@
+"""Reserved space has its blocks, whatever the probe for sparse files has said. Otherwise a full disk would fail a
+write to the WAL, or kill a process that writes to the map."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from raftkv.storage.backend.space.reservation import SPARE_BYTES, Reservation
+from raftkv.storage.wal import files
+from raftkv.system.sparse import can_be_sparse
+
+MIB = 1 << 20
+MAP_BYTES = 1 << 30
+
+
+@pytest.fixture
+def fd(tmp_path: Path) -> Iterator[int]:
+    with (tmp_path / "file").open("w+b") as file:
+        if not can_be_sparse(file.fileno()):
+            pytest.skip("not applicable without sparse files")
+        yield file.fileno()
+
+
+def allocated_bytes(fd: int) -> int:
+    return os.fstat(fd).st_blocks * 512
+
+
+def failing(number: int) -> Mock:
+    return Mock(side_effect=OSError(number, os.strerror(number)))
+
+
+def test_file_that_cannot_grow_is_not_taken_for_sparse(fd: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a full volume without sparse files."""
+    monkeypatch.setattr(os, "ftruncate", failing(errno.ENOSPC))
+    assert not can_be_sparse(fd)
+
+
+def test_io_error_is_not_taken_for_a_limited_length(fd: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "ftruncate", failing(errno.EIO))
+    with pytest.raises(OSError, match="Input/output"):
+        can_be_sparse(fd)
+    with pytest.raises(OSError, match="Input/output"):
+        Reservation(fd, MIB, MAP_BYTES, 0, 0)
+
+
+@pytest.mark.usefixtures("fd")
+def test_segment_has_its_blocks_if_the_probe_is_wrong(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    truncate = os.ftruncate
+
+    def limited(fd: int, size_bytes: int) -> None:
+        if size_bytes > 2 * MIB:  # less than the probe needs
+            raise OSError(errno.EFBIG, "File too large")
+        truncate(fd, size_bytes)
+
+    monkeypatch.setattr(os, "ftruncate", limited)
+    with open(files._create_reserved(tmp_path / "segment", MIB), "rb") as segment:
+        assert allocated_bytes(segment.fileno()) >= MIB
+
+
+def test_store_has_its_blocks_if_the_probe_is_wrong(fd: int) -> None:
+    os.ftruncate(fd, 8 * MIB)
+    reservation = Reservation(fd, MIB, MAP_BYTES, 0, 0, is_sparse=False)
+    assert reservation.reserved_bytes == 0, "a hole is no reservation"
+    reservation.extend(MIB)
+    assert allocated_bytes(fd) >= reservation.reserved_bytes >= MIB
+
+
+def test_mapped_file_is_longer_than_its_reservation(fd: int) -> None:
+    """A transaction that touches a page past the end would kill the process."""
+    os.posix_fallocate(fd, 0, MIB)
+    reservation = Reservation(fd, MIB, MAP_BYTES, MIB, MIB)
+    assert os.fstat(fd).st_size >= reservation.reserved_bytes + SPARE_BYTES
+    os.posix_fallocate(fd, 0, 4 * MIB)  # blocks that a failed attempt has left
+    reservation.extend(2 * MIB)
+    assert os.fstat(fd).st_size >= reservation.reserved_bytes + SPARE_BYTES
