@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import json
 import os
 import socket
 import threading
@@ -213,6 +214,23 @@ async def test_no_status_is_written_twice(tmp_path: Path, monkeypatch: pytest.Mo
     assert (len(found.status_files), found.status.revision) == (4, 9)
     await service._delete_expired()
     assert read_catalog(target)[0].status_files == found.status_files[-1:]
+
+
+@pytest.mark.parametrize("ahead_s", [-60, DAY_S], ids=["not seen yet", "seen, with a clock that is ahead"])
+async def test_a_status_supersedes_those_of_another_service(tmp_path: Path, ahead_s: int) -> None:
+    """Otherwise it would be deleted as outdated, and the backup would seem to end where the other one stopped."""
+    target = open_target(str(tmp_path))
+    put_base(target, 1)
+    service = make_service(target, 0.01)
+    await service._find_end()
+    target.put(status_name(GENERATION, int(time.time()) + ahead_s), json.dumps(Status(1, 1, 7)._asdict()).encode())
+    if ahead_s > 0:
+        await service._delete_expired()
+    task = asyncio.gather(service._write_log(), service._report_written())
+    await service._receive(backup_pb2.LogPiece(index=1, term=3, revision=8, time=1))
+    await until(lambda: service._health.revision >= 8)
+    task.cancel()
+    assert read_catalog(target)[0].status.revision == 8
 
 
 async def test_a_stalled_backup_is_unhealthy_even_if_a_member_clock_was_ahead(
