@@ -87,6 +87,15 @@ def test_huge_claimed_size_is_rejected_without_allocating() -> None:
         compression.decompress_event(bytes(compressed))
 
 
+@pytest.mark.parametrize("tail_bytes", [0, 1 << 31])
+def test_impossible_size_is_rejected_before_the_event_is_queued(tail_bytes: int) -> None:
+    """A list would return the event without its value, or have the thread allocate that much."""
+    compressed = bytearray(compression.compress_event(*event_of(TEXT)))
+    compressed[3:7] = tail_bytes.to_bytes(4, "big")
+    with pytest.raises(SchemaError, match="claims"):
+        compression.split_event(bytes(compressed))
+
+
 def test_a_corrupt_frame_has_no_size() -> None:
     before, head, frame = compression.compress_event(b"head" + TEXT, 4).partition(b"head")
     with pytest.raises(SchemaError, match="cannot decompress"):

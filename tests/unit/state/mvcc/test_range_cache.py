@@ -164,6 +164,14 @@ def test_keys_that_changed_after_they_were_read_are_not_added(prefix, change, la
     assert len(cache) == 0
 
 
+def test_keys_of_a_replaced_store_are_not_added_after_earlier_writes(cache: RangeCache) -> None:
+    """The key of such a write must not stand in for the replacement."""
+    cache.invalidate(b"z")
+    cache.clear()
+    add(cache, b"c", b"e", encode_all(b"c"), changes=1)
+    assert len(cache) == 0
+
+
 def test_earlier_writes_and_those_to_other_keys_do_not_prevent_caching(cache: RangeCache) -> None:
     for key in (b"c", b"b", b"e"):
         cache.invalidate(key)

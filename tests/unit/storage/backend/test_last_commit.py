@@ -95,6 +95,16 @@ def test_later_commits_of_the_snapshot_sender_are_ignored(tmp_path: Path, stores
         assert last_applied(store) == index
 
 
+def test_commit_with_the_id_of_another_member_is_ignored(tmp_path: Path, stores: Stores) -> None:
+    backend = stores.open(tmp_path)
+    identify(backend, (1, 1), SENDER_ID + 1)
+    checkpoint(backend)
+    apply(backend, 2)
+    identify(backend, (1000, 1), SENDER_ID)
+    backend.commit()
+    assert last_applied(tmp_path) == 2
+
+
 def _pages_with_an_index(path: Path) -> int:
     """Leaf pages only: the unused end of a large value's page keeps its earlier bytes, which are never parsed."""
     data = path.read_bytes()

@@ -503,6 +503,11 @@ def test_a_search_guesses_no_node(fd):
         search(fd, leaf()[:16] + b"\xff\xff" + leaf()[18:])
 
 
+def test_a_search_takes_no_page_number_for_a_value(fd):
+    with pytest.raises(KeyError):
+        search(fd, leaf(numbers(3), BIG_DATA))
+
+
 def test_a_search_gives_up_in_a_large_tree(fd, monkeypatch):
     pages = root_of(range(3, 8)) + bytes(2 * PAGE) + leaf() + bytes(2 * PAGE)
     assert search(fd, pages) == b"vv"
