@@ -446,6 +446,21 @@ async def test_only_the_rebuild_command_ends_a_conflict(three: Three) -> None:
     assert three.repaired == []
 
 
+async def test_volume_that_is_mounted_late_keeps_its_conflict(three: Three) -> None:
+    """The checks before the wait for the cluster have seen an empty directory."""
+    conflict.record_conflict(three.config, LAST)
+    data_dir = three.config.data_dir
+    volume = data_dir.rename(data_dir.with_name("unmounted"))
+
+    async def mount() -> None:
+        if volume.exists():
+            volume.rename(data_dir)
+
+    with pytest.raises(StartError, match=conflict.CONFLICT):
+        await Startup(replace(three.config, replace_lost_member=True), on_busy=mount).open()
+    assert conflict.has_conflict(data_dir)
+
+
 # --- no repair --------------------------------------------------------------------------------------------------------
 
 
