@@ -120,6 +120,11 @@ def test_overlap_check_matches_the_model(txn: Txn) -> None:
 _COMPARE = rpc_pb2.Compare(key=b"k")
 
 
+def test_the_branches_do_not_share_their_keys() -> None:
+    txn = Txn(success=[put(b"a"), put(b"b")], failure=[put(b"c"), put(b"c")])
+    assert check_txn(txn, 128) == errors.DUPLICATE_KEY
+
+
 def test_nested_txn_gets_the_remaining_operation_budget() -> None:
     """TXN-11: the limit minus the parent's own longest list; siblings do not add up."""
 
