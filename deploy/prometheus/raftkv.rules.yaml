@@ -54,6 +54,9 @@ groups:
           instance:etcd_mvcc_db_total_size_in_use:ratio_of_quota
           - raftkv_history_bytes * raftkv_auto_compaction_on_quota / etcd_server_quota_backend_bytes
           or instance:etcd_mvcc_db_total_size_in_use:ratio_of_quota
+      # Earlier releases, and etcd, do not say whether they serve.
+      - record: instance:up:and_serving
+        expr: raftkv_serving{job=~".*(etcd|raftkv).*"} or on (job, instance) up{job=~".*(etcd|raftkv).*"}
       - record: instance_port:raftkv_abuse:rate5m
         expr: >-
           rate(raftkv_http2_floods_total[5m]) + rate(raftkv_http2_ping_strikes_total[5m])
@@ -80,9 +83,7 @@ groups:
           description: "{{ $labels.instance }} of {{ $labels.job }} has not served for three minutes. Its /readyz says why."
           runbook: docs/operations/alerts.md#raftkvmembernotserving
       - alert: RaftkvQuorumLost
-        expr: >-
-          sum by (job) (raftkv_serving{job=~".*(etcd|raftkv).*"} or on (job, instance) up{job=~".*(etcd|raftkv).*"})
-          < (count by (job) (up{job=~".*(etcd|raftkv).*"}) + 1) / 2
+        expr: sum by (job) (instance:up:and_serving) < (count by (job) (instance:up:and_serving) + 1) / 2
         for: 1m
         labels: {severity: critical}
         annotations:

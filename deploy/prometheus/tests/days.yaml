@@ -78,7 +78,7 @@ tests:
         exp_samples: [{labels: '{alertname="RaftkvBackupBehind", instance="a", severity="warning"}', value: 1}]
       - {expr: 'ALERTS', eval_time: 27h, exp_samples: []}
 
-  - name: CAs with 31 and 3 days left, and a comparison of the members that does not finish
+  - name: CA certificates with 31 and 3 days left, and a comparison of the members that does not finish
     interval: 10m
     input_series:
       - {series: 'raftkv_tls_ca_expiry_timestamp_seconds{job="etcd", instance="a", side="client"}', values: 2678400x360}

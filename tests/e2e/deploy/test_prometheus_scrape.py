@@ -7,12 +7,14 @@ import re
 import threading
 import tomllib
 from collections.abc import Iterator
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from raftkv.pb import quota_pb2, rpc_pb2
+from raftkv.system.certificates import create_ca
 from tests.e2e.deploy.prometheus_support import JOB, Prometheus, alerts, dashboard_queries, panels, records, tool
 from tests.support.backup_service import Backup
 from tests.support.cluster import Cluster, Member
@@ -88,7 +90,9 @@ def watch_request() -> Any:
 def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]:
     tool("prometheus")  # skip before starting a cluster
     directory = tmp_path_factory.mktemp("prometheus")
-    cluster = Cluster(RAFTKV, directory, 3, ["--metrics=extensive", "--peer-auto-tls"])
+    (directory / "ca.pem").write_bytes(create_ca("ca", timedelta(days=365)).cert_pem)
+    with_ca = ["--auto-tls", f"--trusted-ca-file={directory}/ca.pem", "--listen-metrics-urls=https://127.0.0.1:0"]
+    cluster = Cluster(RAFTKV, directory, 3, ["--metrics=extensive", "--peer-auto-tls", *with_ca])
     for member in cluster.members:  # so that there are handshakes and certificates to show
         member.peer_url = member.peer_url.replace("http://", "https://")
     cluster.use_initial_cluster(cluster.members)
