@@ -166,6 +166,12 @@ def is_absent(failure: EtcdError) -> bool:
     return isinstance(failure, Unavailable) and cause is not Cause.NONE and not cause.is_tls_failure
 
 
+def is_sent_away(failure: EtcdError) -> bool:
+    """Whether a running member has rejected the call, so that it is repeated on another."""
+    error = failure.__cause__
+    return isinstance(error, RpcError) and is_not_sent(error.text) and cause_in(failure) is Cause.NONE
+
+
 def has_timed_out(failure: EtcdError) -> bool:
     """Whether the connection attempt, the call, or the server's work on it took too long."""
     is_late = failure.code is Code.DEADLINE_EXCEEDED or cause_in(failure) is Cause.TIMED_OUT

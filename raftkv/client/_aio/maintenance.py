@@ -118,13 +118,16 @@ class AsyncMaintenance:
             return await in_thread(file.finish)
 
     async def snapshot_chunks(
-        self, endpoint: str | None = None, *, own_format: bool = False
+        self, endpoint: str | None = None, *, own_format: bool = False, allow_stale: bool = False
     ) -> AsyncGenerator[rpc_pb2.SnapshotResponse]:
         """Stream a snapshot in chunks, each with a `blob` and the `remaining_bytes`. The last 32 bytes are the SHA-256
-        of the rest, which the caller must verify."""
+        of the rest, which the caller must verify. `allow_stale`: even from a member that sends its clients away."""
         member = self._member(endpoint)
         # This finds a member that responds.
-        await self._calls.call(LOCAL_RANGE, range_request(b"\0", serializable=True, keys_only=True), member)
+        if allow_stale:
+            await self._calls.call(STATUS, rpc_pb2.StatusRequest(), member)
+        else:
+            await self._calls.call(LOCAL_RANGE, range_request(b"\0", serializable=True, keys_only=True), member)
         member = member or self._calls.cluster.member
         try:
             wanted = _OWN_FORMAT if own_format else ()

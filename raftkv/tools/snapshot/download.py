@@ -13,12 +13,12 @@ from contextlib import AsyncExitStack, aclosing
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.client import EtcdError, PermissionDenied, Refused, Unavailable
-from raftkv.client._errors import cause_in, is_absent
-from raftkv.client._methods import QUOTA_LIST, STATUS
+from raftkv.client._errors import cause_in, is_absent, is_sent_away
+from raftkv.client._methods import QUOTA_LIST
 from raftkv.client._starting import not_waiting_for_start
 from raftkv.errors import StartError
-from raftkv.pb import quota_pb2, rpc_pb2
-from raftkv.rpc.causes import Cause, is_not_sent
+from raftkv.pb import quota_pb2
+from raftkv.rpc.causes import Cause
 from raftkv.rpc.codes import Code
 from raftkv.state.etcdfiles.bbolt.writer import file_start
 from raftkv.tools.remedies import described, remedy
@@ -179,7 +179,7 @@ class OnlineSave:
         """Raises EtcdError."""
         client = await self._clients.enter_async_context(not_waiting_for_start(target.client(self._request_s)))
         if why_stale:  # a member that sends its clients away still tells its status
-            revision = (await client.call(STATUS.name, rpc_pb2.StatusRequest(), STATUS.response)).header.revision
+            revision = (await client.maintenance.status()).header.revision
         else:
             revision = (await client.range(b"\0", count_only=True)).header.revision
         return _Source(target.url, client, revision, why_stale)
@@ -189,7 +189,10 @@ class OnlineSave:
         self._downloading = source.url
         writer = self._open_writer()
         try:
-            async with aclosing(source.client.maintenance.snapshot_chunks(own_format=self._own_format)) as chunks:
+            maintenance, is_stale = source.client.maintenance, bool(source.why_stale)
+            async with aclosing(
+                maintenance.snapshot_chunks(own_format=self._own_format, allow_stale=is_stale)
+            ) as chunks:
                 async for chunk in chunks:
                     if not (self._own_format or writer.written_bytes or _may_be_etcd_format(chunk.blob)):
                         raise Refused(
@@ -226,8 +229,7 @@ class OnlineSave:
     def _hint_for(self, failure: EtcdError) -> str:
         if isinstance(failure, PermissionDenied) or failure.text.startswith("auth: "):  # etcd's code for it is UNKNOWN
             return _NEEDS_ROOT
-        sends_away = is_not_sent(failure.text) and cause_in(failure) is Cause.NONE
-        if _is_learner_error(failure) or _lacks_quorum(failure) or sends_away:
+        if _is_learner_error(failure) or _lacks_quorum(failure) or is_sent_away(failure):
             if not self._allow_stale:
                 return _LEARNER if _is_learner_error(failure) else _NO_QUORUM
             if self._targets[0].credentials is not None:
