@@ -171,13 +171,14 @@ class PeerManager:
         self._raft.wake()
 
     def on_rejected(self, peer_id: int, rejection: Rejected) -> None:
+        # An unlisted peer may belong to an earlier cluster with the same id. `split_cluster` decides about that.
+        is_listed = self.members.get(peer_id) is not None
         if isinstance(rejection, RejectedAsRemoved) and self.own_removal.in_flight:
             self.own_removal.on_rejected(peer_id)
-        elif isinstance(rejection, RejectedAsRemoved):
+        elif isinstance(rejection, RejectedAsRemoved) and (is_listed or self._rawnode.lead == NOBODY):
             self._lifecycle.spawn(self._end_as_removed(self.links.get(peer_id)))
-        elif isinstance(rejection, RejectedWithOtherData):
-            if self.members.get(peer_id) is not None:  # any other may be left from an earlier cluster: `split_cluster`
-                self._lifecycle.end(data_directory_mismatch(self.identity.member_id))
+        elif isinstance(rejection, RejectedWithOtherData) and is_listed:
+            self._lifecycle.end(data_directory_mismatch(self.identity.member_id))
         elif self._may_log_rejection(peer_id):
             hint = ""
             if isinstance(rejection, RejectedByCluster):

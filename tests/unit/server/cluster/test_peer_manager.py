@@ -269,6 +269,18 @@ async def test_removed_member_stops_if_its_link_to_the_peer_is_gone(harness: Har
     assert isinstance(await harness.node.stopped, Removed)
 
 
+@pytest.mark.parametrize("rejection", [RejectedAsRemoved, RejectedWithOtherData])
+async def test_an_unlisted_peer_does_not_call_a_member_with_a_leader_outdated(
+    harness: Harness, rejection: type[Rejected]
+) -> None:
+    """It may have acknowledged writes that the peer's cluster lacks, so its operator must not be told to delete it."""
+    harness.receive(Message(MessageType.HEARTBEAT, harness.node.member_id, sender=harness.peer, term=TERM))
+    await until(lambda: harness.node.raft.core.lead == harness.peer)
+    harness.peer_manager.on_rejected(UNKNOWN, rejection(Code.FAILED_PRECONDITION, "no"))
+    await asyncio.sleep(0)
+    assert not harness.node.stopped.done()
+
+
 async def test_other_rejections_are_logged_periodically(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
     now = 1000.0
     clock: Any = SimpleNamespace(time=lambda: now)
