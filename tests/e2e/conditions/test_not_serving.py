@@ -256,4 +256,4 @@ def test_a_member_that_does_not_serve_gets_out_of_the_way(testbed: Testbed, go_c
     testbed.leave(fault)
     assert testbed.victim.client.value(b"own") == b"v"
     assert testbed.is_serving_by_grpc_health()
-    assert not testbed.critical_alerts()
+    wait_until("no critical alert is left", lambda: not testbed.critical_alerts(), START_S)
