@@ -61,6 +61,11 @@ def metric(member: MemberView, name: str) -> float | None:
     return member.pages.metrics.one(name) if member.pages is not None else None
 
 
+def _field(member: MemberView, name: str) -> Any:
+    """From /raftkv/member. None if that page or the field is missing."""
+    return member.pages.member.get(name) if member.pages is not None else None
+
+
 def not_serving(member: MemberView) -> NotServing | None:
     """For a member that has sent a report."""
     return why_not_serving(member.pages.member) if member.pages is not None else None
@@ -68,7 +73,7 @@ def not_serving(member: MemberView) -> NotServing | None:
 
 def twin_members(member: MemberView) -> list[str]:
     """The ids of running members of another cluster with the same id, which knows this member with other data."""
-    found = member.pages.member.get("members_of_twin_cluster") if member.pages is not None else None
+    found = _field(member, "members_of_twin_cluster")
     return [str(each) for each in found] if isinstance(found, list) else []
 
 
@@ -85,13 +90,13 @@ def has_stalled_disk(member: MemberView) -> bool:
 
 def last_scrub_s(member: MemberView) -> float | None:
     """Unix time. None if no pass has finished since the member started."""
-    time_s = member.pages.member.get("last_scrub_time_s") if member.pages is not None else None
+    time_s = _field(member, "last_scrub_time_s")
     return time_s if isinstance(time_s, int | float) else None
 
 
 def repairs(member: MemberView) -> list[dict[str, Any]]:
     """Its recent repairs as /raftkv/member lists them, oldest first."""
-    listed = member.pages.member.get("repairs") if member.pages is not None else None
+    listed = _field(member, "repairs")
     if not isinstance(listed, list):
         return []
     return [each for each in listed if isinstance(each, dict) and isinstance(each.get("time_s"), int | float)]
@@ -130,7 +135,7 @@ def has_only_totals(member: MemberView) -> bool:
 
 def recent_sync_p99_s(member: MemberView) -> float | None:
     """The p99 of WAL fsync latency in the last seconds with writes."""
-    found = member.pages.member.get(_RECENT_SYNC) if member.pages is not None else None
+    found = _field(member, _RECENT_SYNC)
     return float(found) if isinstance(found, int | float) else None
 
 
