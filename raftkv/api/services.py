@@ -174,6 +174,7 @@ class Services:
             if Condition.STOPPING not in self._node.conditions:
                 self._claims.ending = None
             return
+        # Not `Condition.STALLED`, which is set only after the OUT_OF_ROTATION that a stall causes.
         cannot_apply = DISK_STALLED if self._node.disk_stall.reason else OUT_OF_ROTATION
         status = cannot_apply if allowed.calls else STOPPED
         if OnStall.IF_ONLY_MEMBER in admission.stalled:
