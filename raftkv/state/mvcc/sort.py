@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from heapq import merge
 from itertools import islice
 from operator import itemgetter
-from typing import Final
+from typing import Any, Final
 
 KV_OVERHEAD_BYTES: Final = 150
 """Memory overhead of a separate KeyValue: the object, its place in a list, and its sort value."""
@@ -41,36 +41,42 @@ class SortedRuns:
         self.kept = 0
         """Number of KeyValues in memory."""
         self.max_kept = limit if limit <= MAX_BEST else 0
-        """Maximum KeyValues to keep after a step; 0: all."""
+        """Maximum KeyValues to keep; 0: all."""
         self.held_bytes = 0
         """Memory for the KeyValues that are kept."""
 
     def add(self, value: bytes | int, encoded_kv: bytes) -> None:
-        self._run.append((value, encoded_kv))
         self.found += 1
+        if not self.max_kept:
+            self._run.append((value, encoded_kv))
+        elif self._make_room(value):
+            # One by one: sorting would compare all kept values in every step, and they may be megabytes.
+            insort = insort_left if self._descend else insort_right
+            insort(self._best, (value, encoded_kv), key=_value)
+        else:
+            return
         self.kept += 1
         self.held_bytes += _cost(value, encoded_kv)
+
+    def _make_room(self, value: Any) -> bool:
+        """Whether this value is among the best so far. If so, drops the KeyValue that it displaces."""
+        if self.kept < self.max_kept:
+            return True
+        at = 0 if self._descend else -1
+        worst, encoded_kv = self._best[at]
+        if value <= worst if self._descend else value >= worst:
+            return False
+        del self._best[at]
+        self.kept -= 1
+        self.held_bytes -= _cost(worst, encoded_kv)
+        return True
 
     def end_run(self) -> None:
         """Call it after each step. The keys of the next step are greater."""
         run, self._run = self._run, []
-        if self.max_kept:
-            self._keep_best(run)
-        elif run:
+        if run:
             run.sort(key=_value, reverse=self._descend)
             self._runs.append(run)
-
-    def _keep_best(self, run: list[tuple[bytes | int, bytes]]) -> None:
-        """Inserts one by one: sorting again would compare all kept values in every step, and they may be megabytes."""
-        best, insort = self._best, insort_left if self._descend else insort_right
-        for entry in run:
-            insort(best, entry, key=_value)
-        excess = len(best) - self.max_kept
-        if excess > 0:
-            begin = 0 if self._descend else self.max_kept
-            self.held_bytes -= sum([_cost(value, encoded_kv) for value, encoded_kv in best[begin : begin + excess]])
-            self.kept -= excess
-            del best[begin : begin + excess]
 
     def encoded_kvs(self) -> Iterator[bytes]:
         """The KeyValues in order, up to the limit. Can be called once, because each KeyValue is freed when it is
