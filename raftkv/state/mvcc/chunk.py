@@ -14,13 +14,14 @@ Cacheable: TypeAlias = tuple[bytes, bytes | None, bytes]
 class Chunk(Decompression):
     """Consists of *parts*: adjacent KeyValues from the cache, or from the tables. It holds no transaction."""
 
-    __slots__ = ("_cache", "_changes", "_parts")
+    __slots__ = ("_cache", "_changes", "_keys_only", "_parts")
 
-    def __init__(self, cache: RangeCache, changes: int) -> None:
+    def __init__(self, cache: RangeCache, changes: int, *, keys_only: bool = False) -> None:
         """`changes`: the cache's count of writes when the snapshot was taken."""
         super().__init__()
         self._cache = cache
         self._changes = changes
+        self._keys_only = keys_only
         self._parts: list[tuple[int, int, Cacheable | None]] = []
         """(end of the result's buffers, end of all buffers, what to cache)."""
 
@@ -41,7 +42,7 @@ class Chunk(Decompression):
         for wanted_end, part_end, cacheable in self._parts:
             if cacheable is not None:
                 start, end, newest = cacheable
-                self._cache.add(start, end, buffers[begin:part_end], newest, self._changes)
+                self._cache.add(start, end, buffers[begin:part_end], newest, self._changes, keys_only=self._keys_only)
             if wanted_end > begin:
                 parts.append(buffers[begin:wanted_end])
             begin = part_end

@@ -6,12 +6,16 @@ broken watch. The second list has nothing to look up and nothing to decompress.
 A *run* covers an interval and has the KeyValues of all live keys there. The first write into the interval removes it.
 So a run in the cache is valid for the newest state, and for every older revision that is not compacted, back to the
 newest change in it.
+
+Lists of keys without values have runs of their own, under the same budget.
 """
 
 from __future__ import annotations
 
+from array import array
 from bisect import bisect_left, bisect_right
 from collections import deque
+from collections.abc import Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -41,7 +45,7 @@ class Run(NamedTuple):
     """None: up to the last key."""
     body: bytes
     """Their encoded KeyValues, concatenated."""
-    ends: tuple[int, ...]
+    ends: Sequence[int]
     """End offset of each KeyValue in `body`."""
     newest: bytes
     """Main revision (8B) of the newest change in the interval."""
@@ -62,16 +66,34 @@ class Run(NamedTuple):
         return bisect_left(range(len(self.ends)), key, key=lambda number: key_of(self.encoded_kv(number)))
 
 
+class _Runs:
+    """Disjoint runs in key order."""
+
+    __slots__ = ("runs", "starts")
+
+    def __init__(self) -> None:
+        self.starts: list[bytes] = []
+        self.runs: list[Run] = []
+
+    def number_of(self, key: bytes) -> int:
+        """The number of the run that contains `key`; -1 if there is none."""
+        at = bisect_right(self.starts, key) - 1 if self.starts else -1
+        if at < 0:
+            return -1
+        end = self.runs[at].end
+        return at if end is None or key < end else -1
+
+
 class RangeCache:
-    """The runs, disjoint and in key order."""
+    """The runs of both kinds."""
 
     __slots__ = (
         "_budget_bytes",
         "_by_age",
+        "_keys_only",
         "_rejected",
-        "_runs",
-        "_starts",
         "_used",
+        "_with_values",
         "_written",
         "changes",
         "held_bytes",
@@ -79,11 +101,10 @@ class RangeCache:
 
     def __init__(self, budget_bytes: int) -> None:
         self._budget_bytes = budget_bytes
-        self._starts: list[bytes] = []
-        self._runs: list[Run] = []
-        """In the same order as `_starts`."""
-        self._by_age: dict[bytes, None] = {}
-        """Starts of the runs, the oldest run first."""
+        self._with_values = _Runs()
+        self._keys_only = _Runs()
+        self._by_age: dict[tuple[_Runs, bytes], None] = {}
+        """Kinds and starts of the runs, the oldest run first."""
         self._rejected = 0
         self._used = False
         """A list has queried the cache since the last `clear_unused`."""
@@ -94,45 +115,44 @@ class RangeCache:
         """The keys of the last ones, up to KEY_CHUNK bytes of each."""
 
     def __len__(self) -> int:
-        return len(self._runs)
+        return len(self._by_age)
 
-    def find(self, key: bytes) -> tuple[Run | None, bytes | None]:
+    def find(self, key: bytes, *, keys_only: bool = False) -> tuple[Run | None, bytes | None]:
         """(the run that contains `key`, None). If there is none: (None, start of the next run or None)."""
         self._used = True
-        at = bisect_right(self._starts, key)
-        if at:
-            run = self._runs[at - 1]
-            if run.end is None or key < run.end:
-                return run, None
-        return None, self._starts[at] if at < len(self._starts) else None
+        kind = self._keys_only if keys_only else self._with_values
+        at = kind.number_of(key)
+        if at >= 0:
+            return kind.runs[at], None
+        at = bisect_right(kind.starts, key)
+        return None, kind.starts[at] if at < len(kind.starts) else None
 
     def invalidate(self, key: bytes) -> None:
         """Call it before a write to `key`."""
         self.changes += 1
         self._written.append(key if len(key) <= KEY_CHUNK else key[:KEY_CHUNK])
-        at = bisect_right(self._starts, key) - 1
-        if at >= 0:
-            run = self._runs[at]
-            if run.end is None or key < run.end:
-                self._remove(at)
+        if self.held_bytes:
+            self._remove(self._with_values, key)
+            self._remove(self._keys_only, key)
 
     def invalidate_range(self, first: bytes, last: bytes) -> None:
         """Call it before writes to keys from `first` to `last`."""
         self.invalidate(first)
         self._written.clear()
-        begin, end = bisect_left(self._starts, first), bisect_right(self._starts, last)
-        for start in self._starts[begin:end]:
-            del self._by_age[start]
-        self.held_bytes -= sum([len(run.body) for run in self._runs[begin:end]])
-        # One operation: deleting one by one would shift the tail each time.
-        del self._starts[begin:end], self._runs[begin:end]
+        for kind in (self._with_values, self._keys_only):
+            begin, end = bisect_left(kind.starts, first), bisect_right(kind.starts, last)
+            for start in kind.starts[begin:end]:
+                del self._by_age[kind, start]
+            self.held_bytes -= sum([len(run.body) for run in kind.runs[begin:end]])
+            # One operation: deleting one by one would shift the tail each time.
+            del kind.starts[begin:end], kind.runs[begin:end]
 
     def clear(self) -> None:
         """Call it after the store was replaced or reloaded."""
         self.changes += 1
         self._written.clear()
-        self._starts.clear()
-        self._runs.clear()
+        self._with_values = _Runs()
+        self._keys_only = _Runs()
         self._by_age.clear()
         self.held_bytes = 0
 
@@ -143,25 +163,28 @@ class RangeCache:
             self.clear()
         self._used = False
 
-    def add(self, start: bytes, end: bytes | None, buffers: Buffers, newest: bytes, changes: int) -> None:
+    def add(
+        self, start: bytes, end: bytes | None, buffers: Buffers, newest: bytes, changes: int, *, keys_only: bool = False
+    ) -> None:
         """Adds the KeyValues of all live keys in [start, end), split into several runs if they are large.
 
         `buffers`: the head and the tail of each. `newest`: as in Run. `changes`: that count when they were current."""
         if not self._budget_bytes or sum(map(len, buffers)) < MIN_RUN_BYTES or self._is_changed(start, end, changes):
             return
-        run, border = self.find(start)
+        run, border = self.find(start, keys_only=keys_only)
         if run is not None or (border is not None and (end is None or border < end)):
             return  # another list has added a part of the interval
+        kind = self._keys_only if keys_only else self._with_values
         begin, size = 0, 0
         ends: list[int] = []
         for at in range(0, len(buffers), 2):
             if size >= RUN_BYTES and len(ends) >= MIN_RUN_KEYS:
                 border = key_of(buffers[at])
-                self._add(start, border, buffers[begin:at], ends, newest)
+                self._add(kind, start, border, buffers[begin:at], ends, newest)
                 start, begin, size, ends = border, at, 0, []
             size += len(buffers[at]) + len(buffers[at + 1])
             ends.append(size)
-        self._add(start, end, buffers[begin:], ends, newest)
+        self._add(kind, start, end, buffers[begin:], ends, newest)
 
     def _is_changed(self, start: bytes, end: bytes | None, changes: int) -> bool:
         """Whether [start, end) may have been written since there were that many `changes`."""
@@ -170,21 +193,26 @@ class RangeCache:
             return True
         return any(first <= key and (end is None or key < end) for key in islice(reversed(self._written), count))
 
-    def _add(self, start: bytes, end: bytes | None, buffers: Buffers, ends: list[int], newest: bytes) -> None:
+    def _add(
+        self, kind: _Runs, start: bytes, end: bytes | None, buffers: Buffers, ends: list[int], newest: bytes
+    ) -> None:
         size = ends[-1]
         if self.held_bytes + size > self._budget_bytes:
             self._rejected += 1
             if self._rejected % ADMIT_ONE_IN or size > self._budget_bytes:
                 return
             while self.held_bytes + size > self._budget_bytes:
-                self._remove(bisect_left(self._starts, next(iter(self._by_age))))
-        at = bisect_left(self._starts, start)
-        self._starts.insert(at, start)
-        self._runs.insert(at, Run(start, end, join(buffers), tuple(ends), newest))
-        self._by_age[start] = None
+                self._remove(*next(iter(self._by_age)))
+        at = bisect_left(kind.starts, start)
+        kind.starts.insert(at, start)
+        # An array, because Python's numbers would take more memory than the KeyValues of keys.
+        kind.runs.insert(at, Run(start, end, join(buffers), array("Q", ends), newest))
+        self._by_age[kind, start] = None
         self.held_bytes += size
 
-    def _remove(self, at: int) -> None:
-        start = self._starts.pop(at)
-        self.held_bytes -= len(self._runs.pop(at).body)
-        del self._by_age[start]
+    def _remove(self, kind: _Runs, key: bytes) -> None:
+        """Removes the run that contains `key`, if there is one."""
+        at = kind.number_of(key)
+        if at >= 0:
+            self.held_bytes -= len(kind.runs.pop(at).body)
+            del self._by_age[kind, kind.starts.pop(at)]
