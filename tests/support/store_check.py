@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
-from raftkv.state.mvcc.blocks import COUNTERS
+from raftkv.state.mvcc.blocks import COUNTERS, HAS_LONG_KEYS, Blocks
 from raftkv.state.mvcc.codec import DELETE_TYPE, KeyState, delete_event, encode_kv, parse_event
 from raftkv.state.mvcc.compression import decompress_event
 from raftkv.state.mvcc.userkeys import FIRST_KEY
@@ -163,10 +163,21 @@ def _check_blocks(txn: ReadTxn, store: Store, records: dict[bytes, bytes]) -> It
         live[at] += unpack_current(record).live
     if (live, entries) != (blocks.live, blocks.entries):
         yield "blocks: the counters in memory differ from current"
+    yield from _check_live_keys(blocks, records)
     stored = {start: COUNTERS.unpack(raw) for start, raw in store.tables.blocks.items(txn)}
     expected = dict(zip(blocks.starts, zip(live, entries, strict=True), strict=True))
     if stored != expected and stored | {FIRST_KEY: (0, 0)} != expected:
         yield "blocks: the table differs from the counters in memory"
+
+
+def _check_live_keys(blocks: Blocks, records: dict[bytes, bytes]) -> Iterator[str]:
+    live_keys: list[list[bytes]] = [[] for _ in blocks.starts]
+    for key, record in sorted(records.items()):
+        if unpack_current(record).live:
+            live_keys[bisect_right(blocks.starts, key) - 1].append(key)
+    for listed, keys in zip(blocks.live_keys, live_keys, strict=True):
+        if listed not in (None, HAS_LONG_KEYS, tuple(keys)):
+            yield "blocks: a list of live keys differs from current"
 
 
 def _check_numbers(

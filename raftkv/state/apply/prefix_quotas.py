@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from raftkv.pb import quota_pb2, rpc_pb2
 from raftkv.state.apply.errors import QuotaExceeded, QuotaNotFound, TooManyQuotas
+from raftkv.state.mvcc.live_walk import walk_live
 from raftkv.state.mvcc.prefix_quotas import (
     MAX_QUOTAS,
     PrefixQuota,
@@ -47,6 +48,7 @@ class Tally:
 
     def __init__(self, quotas: PrefixQuotas, store: Store, txn: WriteTxn, budget: WorkBudget) -> None:
         self._quotas = quotas
+        self._store = store
         self._tables = store.tables
         self._txn = txn
         self._budget = budget
@@ -104,7 +106,8 @@ class Tally:
     def count_interval(self, start: bytes, end: bytes | None, sign: int) -> Steps[None]:
         """Add (1) or subtract (-1) the stored keys. The cursor survives a yield, because nothing else writes while a
         long entry is applied."""
-        for key, size_bytes in sizes(self._txn, self._tables, start, end):
+        records = walk_live(self._store, self._txn, start, end, self._store.current_revision)
+        for key, size_bytes in sizes(self._txn, self._tables, records):
             self._add(key, size_bytes, sign)
             if self._is_step_full(size_bytes, key):
                 yield

@@ -16,9 +16,9 @@ from raftkv.state.apply.txn import OPERATIONS_PER_STEP
 from raftkv.state.mvcc import MvccError, RangeQuery
 from raftkv.state.mvcc.codec import parse_event
 from raftkv.state.mvcc.compression import decompress_event, event_bytes
-from raftkv.state.mvcc.query import Fields
+from raftkv.state.mvcc.live_walk import walk_live
 from raftkv.state.mvcc.records import BYTES_PER_KEY, is_live, newer_than, older_stored, stored_at
-from raftkv.state.mvcc.userkeys import get_record, key_work, walk
+from raftkv.state.mvcc.userkeys import get_record, key_work
 from raftkv.storage.backend.schema import REVISION_BYTES
 
 if TYPE_CHECKING:
@@ -130,7 +130,7 @@ class ResponseSize:
             except MvccError:
                 return 0  # apply rejects it
             txn = self._read()
-            for key, record in walk(txn, store.tables, start, query.end):
+            for key, record in walk_live(store, txn, start, query.end, query.revision or store.current_revision):
                 size_bytes, read_bytes = self._of_key(txn, query, key, record)
                 found += size_bytes > 0
                 total_bytes += size_bytes
@@ -161,7 +161,7 @@ class ResponseSize:
         read_bytes = event_bytes(stored)
         if query.filters is not None:
             state = parse_event(decompress_event(stored))
-            if not query.filters.admit(Fields(key, state.create, state.mod, state.version, b"")):
+            if not query.filters.admit(state.create, state.mod):
                 return 0, read_bytes
         return (len(key) if query.keys_only else read_bytes) + _KEY_VALUE_BYTES, read_bytes
 

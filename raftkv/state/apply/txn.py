@@ -66,23 +66,25 @@ class View(Protocol):
         """A key, or None if it does not exist."""
 
     def states(self, key: bytes, range_end: bytes, *, with_value: bool = True) -> Iterable[KeyState]:
-        """The keys of a range in order. Deleted ones have version 0."""
+        """The keys of a range in order. Deleted ones may be among them, with version 0."""
 
 
 class Snapshot:
     """The View of a read transaction of the database."""
 
-    __slots__ = ("_store", "txn")
+    __slots__ = ("_revision", "_store", "txn")
 
     def __init__(self, store: Store, txn: ReadTxn) -> None:
+        """`txn`: the newest state. It may be replaced by another transaction on the same snapshot."""
         self._store = store
+        self._revision = store.current_revision
         self.txn = txn
 
     def get(self, key: bytes, *, with_value: bool = True) -> KeyState | None:
         return self._store.get(self.txn, key, with_value=with_value)
 
     def states(self, key: bytes, range_end: bytes, *, with_value: bool = True) -> Iterable[KeyState]:
-        return self._store.states(self.txn, key, range_end, with_value=with_value)
+        return self._store.live_states(self.txn, key, range_end, self._revision, with_value=with_value)
 
 
 class Choice:

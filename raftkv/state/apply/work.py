@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from raftkv.state.apply.response_size import newest_bytes
 from raftkv.state.apply.txn import OPERATIONS_PER_STEP, needs_value
 from raftkv.state.mvcc import RangeQuery
+from raftkv.state.mvcc.live_walk import walk_live
 from raftkv.state.mvcc.query import interval
 from raftkv.state.mvcc.records import BYTES_PER_KEY, size_work
 
@@ -54,10 +55,11 @@ class WorkBudget:
         """Sizes are measured, because an average would hide a few huge keys or values. That reads no more than the
         budget allows, or than a step if there is no limit. Raises OverBudget."""
         max_used = self.used + MEASURED_WORK if self.limit is None else self.limit
-        self.charge(store.count_bounds(key, range_end)[1] if range_end else 0)
+        start, end = interval(key, range_end)
+        self.charge(store.blocks.walk_work(start, end, max_used - self.used) if range_end else 0)
         if self.used <= max_used and (with_values or store.tables.current_ext.count(txn)):
-            start, end = interval(key, range_end)
-            self.charge(size_work(txn, store.tables, start, end, max_used - self.used, with_values=with_values))
+            records = walk_live(store, txn, start, end, store.current_revision)
+            self.charge(size_work(txn, store.tables, records, max_used - self.used, with_values=with_values))
 
     def check_requests(self, count: int) -> None:
         """Raises OverBudget if an entry with this many requests is long, however short each of them is."""

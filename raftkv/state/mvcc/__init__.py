@@ -9,7 +9,7 @@ Read in this order:
     compaction.py     removes old revisions; hashkv.py hashes all,
                       usage.py counts space usage by prefix
     records.py        one key at one revision: how the tables relate
-    blocks.py         counters, so that counting need not read all keys
+    blocks.py         counters, so that counting need not read all keys; live_walk.py skips deleted keys with them
     prefix_quotas.py  the limits and usage of prefixes that have a quota
     userkeys.py, codec.py, compression.py   how keys, values and events are stored
     watch/            watches

@@ -5,8 +5,11 @@ has two numbers: its entries in `current`, and how many of them are live (the ot
 remove). Blocks are split and merged by their entries. So counting a part of a block is cheap, however many of its keys
 were deleted.
 
-The counters are in memory (about 100 bytes for each block) and change with every new or deleted key. They are written
+The counters are in memory (about 150 bytes for each block) and change with every new or deleted key. They are written
 to the table `blocks` before each commit, in the same transaction as the keys. Overwrites do not change them.
+
+A *sparse* block has few live keys among its tombstones. Those keys are listed, in memory only, so that a walk need not
+search for them (live_walk.py).
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from raftkv.state.mvcc.records import is_live
 from raftkv.state.mvcc.userkeys import FIRST_KEY, key_work, walk
 from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
-from raftkv.storage.backend.schema import KEY_CHUNK, Tables
+from raftkv.storage.backend.schema import KEY_CHUNK, NODE_ID_BYTES, Tables
 
 TARGET_ENTRIES: Final = 256
 """Entries in a block after a split. A block is split when it has twice as many, so counting a part reads at most
@@ -32,6 +35,14 @@ MAX_SPLIT_CHUNKS: Final = 4000
 """Chunks of long keys that one split reads. It leaves the rest of the block to the next one."""
 MAX_SPLIT_ENTRIES: Final = 2000
 """The same for entries, beyond twice those that have changed. So splits keep up with writes, and cost no more."""
+SPARSE: int = 8
+"""A block is sparse if at most one in this many entries is live. So a walk reads fewer tombstones than that for each
+live key, and the lists take a few per cent of the size of their blocks' history."""
+SKIPS_PER_KEY: Final = 16
+"""Skipping this many blocks takes as long as reading one key."""
+
+HAS_LONG_KEYS: Final[tuple[bytes, ...]] = (b"",)
+"""Stands for the list of a sparse block with keys above KEY_CHUNK bytes, which could take megabytes."""
 
 COUNTERS: Final = Struct(">II")
 """live, entries: value in `blocks`."""
@@ -40,7 +51,19 @@ COUNTERS: Final = Struct(">II")
 class Blocks:
     """The counters as of the newest write, committed or not."""
 
-    __slots__ = ("_changes", "_dirty", "_large", "_split_above", "_tables", "_target", "entries", "live", "starts")
+    __slots__ = (
+        "_changes",
+        "_dirty",
+        "_large",
+        "_split_above",
+        "_tables",
+        "_target",
+        "changed",
+        "entries",
+        "live",
+        "live_keys",
+        "starts",
+    )
 
     def __init__(self, tables: Tables, target_entries: int = TARGET_ENTRIES) -> None:
         self._tables = tables
@@ -50,6 +73,10 @@ class Blocks:
         self.live: list[int] = [0]
         self.entries: list[int] = [0]
         """Invariant for each block: 0 <= live <= entries."""
+        self.changed: list[int] = [0]
+        """No key of the block was created or deleted after this main revision."""
+        self.live_keys: list[tuple[bytes, ...] | None] = [None]
+        """All live keys of a sparse block, ascending. None for other blocks, and until a walk has needed them."""
         self._split_above: list[int] = [2 * target_entries]
         """Entries above which a split is tried. Higher where a split failed: keys that share their first KEY_CHUNK
         bytes stay in one block."""
@@ -60,9 +87,11 @@ class Blocks:
         self._large: set[bytes] = set()
         """Starts of the blocks that may need a split."""
 
-    def load(self, txn: ReadTxn) -> None:
+    def load(self, txn: ReadTxn, revision: int) -> None:
+        """Reads the counters of a store whose current revision is `revision`. Raises SchemaError."""
         self.starts, self.live, self.entries = [FIRST_KEY], [0], [0]
-        for start, raw in self._tables.blocks.items(txn):
+        # An outdated counter would hide keys from walks.
+        for start, raw in self._tables.blocks.all_items(txn):
             if len(raw) != COUNTERS.size:
                 raise SchemaError(f"blocks: expected {COUNTERS.size} bytes, got {len(raw)}")
             live, entries = COUNTERS.unpack(raw)
@@ -74,6 +103,8 @@ class Blocks:
                 self.starts.append(start)
                 self.live.append(live)
                 self.entries.append(entries)
+        self.changed = [revision] * len(self.starts)
+        self.live_keys = [None] * len(self.starts)
         self._split_above = [2 * self._target] * len(self.starts)
         self._dirty.clear()
         self._large.clear()
@@ -83,6 +114,8 @@ class Blocks:
         """An independent copy of the counters."""
         copy = Blocks(self._tables, self._target)
         copy.starts, copy.live, copy.entries = self.starts.copy(), self.live.copy(), self.entries.copy()
+        copy.changed = self.changed.copy()
+        copy.live_keys = self.live_keys.copy()
         copy._split_above = self._split_above.copy()
         copy._dirty, copy._large, copy._changes = self._dirty.copy(), self._large.copy(), self._changes
         return copy
@@ -91,8 +124,26 @@ class Blocks:
         """Switches to the table handles of the reopened environment. The data is the same."""
         self._tables = tables
 
-    def change(self, key: bytes, live: int, entries: int) -> None:
-        """Adds to the counters of the block with `key`. Hot path: called for every new key."""
+    def note_created(self, key: bytes, revision: int, *, has_tombstone: bool) -> None:
+        """Counts a key that is created at this main revision. Hot path."""
+        at = self.add(key, 1, 0 if has_tombstone else 1)
+        self.changed[at] = revision
+        keys = () if self.live[at] == 1 and self.is_sparse(at) else self.live_keys[at]
+        if keys is not None and keys is not HAS_LONG_KEYS:
+            place = bisect_left(keys, key)
+            self.live_keys[at] = (*keys[:place], key, *keys[place:]) if len(key) <= KEY_CHUNK else HAS_LONG_KEYS
+
+    def note_deleted(self, key: bytes, revision: int) -> None:
+        """Counts a key that becomes a tombstone at this main revision."""
+        at = self.add(key, -1, 0)
+        self.changed[at] = revision
+        keys = self.live_keys[at]
+        if keys is not None and keys is not HAS_LONG_KEYS:
+            place = bisect_left(keys, key)
+            self.live_keys[at] = keys[:place] + keys[place + 1 :]
+
+    def add(self, key: bytes, live: int, entries: int) -> int:
+        """Adds to the counters of the block with `key`, and returns its number."""
         starts = self.starts
         at = bisect_right(starts, key) - 1
         self.live[at] += live
@@ -100,7 +151,29 @@ class Blocks:
         self._dirty.add(starts[at])
         if self.entries[at] > self._split_above[at]:
             self._large.add(starts[at])
+        if not self.is_sparse(at):
+            self.live_keys[at] = None
         self._changes += 1
+        return at
+
+    def is_sparse(self, at: int) -> bool:
+        return self.live[at] * SPARSE <= self.entries[at]
+
+    def list_live_keys(self, txn: ReadTxn, at: int) -> None:
+        """Finds the live keys of a sparse block. `txn` must have reached the revision of its last change."""
+        end = self.starts[at + 1] if at + 1 < len(self.starts) else None
+        keys: list[bytes] = []
+        for key, record in self._tables.current.items(txn, self.starts[at]):
+            if end is not None and key >= end:
+                break
+            if len(record) == NODE_ID_BYTES:
+                self.live_keys[at] = HAS_LONG_KEYS
+                return
+            if is_live(record):
+                keys.append(key)
+        if len(keys) != self.live[at]:
+            raise self._tables.current.corrupt(f"a block has {len(keys)} live keys instead of {self.live[at]}")
+        self.live_keys[at] = tuple(keys)
 
     @property
     def split_due(self) -> bool:
@@ -115,14 +188,39 @@ class Blocks:
     def total(self) -> int:
         return sum(self.live)
 
+    def overlapping(self, start: bytes, end: bytes | None) -> tuple[int, int]:
+        """(number of the first block that overlaps [start, end), number after the last one)."""
+        first = bisect_right(self.starts, start or FIRST_KEY) - 1
+        return first, len(self.starts) if end is None else bisect_left(self.starts, end)
+
+    def walk_work(self, start: bytes, end: bytes | None, limit: int) -> int:
+        """An upper bound of the entries that `walk_live` reads in the newest state. Stops counting above `limit`."""
+        first, last = self.overlapping(start, end)
+        work = max(last - first, 0) // SKIPS_PER_KEY
+        for at in range(first, last):
+            if work > limit:
+                break
+            if self.live[at]:
+                keys = self.live_keys[at]
+                work += self.entries[at] if keys is None or keys is HAS_LONG_KEYS else len(keys)
+        return work
+
+    def newest_skipped(self, start: bytes, end: bytes | None, revision: int) -> int:
+        """An upper bound for the revisions of the tombstones that `walk_live` leaves out at `revision`."""
+        first, last = self.overlapping(start, end)
+        newest = 0
+        for at in range(first, last):
+            if newest < self.changed[at] <= revision and self.is_sparse(at):
+                newest = self.changed[at]
+        return newest
+
     def max_keys(self, start: bytes, end: bytes | None) -> int:
         """Live keys in all blocks that overlap [start, end)."""
         return self.count_bounds(start, end)[0]
 
     def count_bounds(self, start: bytes, end: bytes | None) -> tuple[int, int]:
-        """(live keys, all entries) in all blocks that overlap [start, end). A walk reads the tombstones too."""
-        first = bisect_right(self.starts, start or FIRST_KEY) - 1
-        last = len(self.starts) if end is None else bisect_left(self.starts, end)
+        """(live keys, all entries) in all blocks that overlap [start, end)."""
+        first, last = self.overlapping(start, end)
         return sum(self.live[first:last]), sum(self.entries[first:last])
 
     def key_bytes(self, start: bytes, end: bytes | None) -> int:
@@ -131,8 +229,7 @@ class Blocks:
         Adjacent keys usually have similar lengths, so the boundaries of a block represent all its keys. The outermost
         blocks have only one boundary that is a key, so the maximum length is assumed for them.
         """
-        first = bisect_right(self.starts, start or FIRST_KEY) - 1
-        last = len(self.starts) if end is None else bisect_left(self.starts, end)
+        first, last = self.overlapping(start, end)
         total = 0
         for at in range(first, last):
             has_neighbours = 0 < at < len(self.starts) - 1
@@ -144,8 +241,7 @@ class Blocks:
         """(live keys in the blocks completely inside [start, end), intervals at its edges that must be counted one by
         one)."""
         starts = self.starts
-        first = bisect_right(starts, start or FIRST_KEY) - 1
-        last = len(starts) if end is None else bisect_left(starts, end)
+        first, last = self.overlapping(start, end)
         # Blocks first .. last - 1 have keys in the interval, the outer two perhaps only in part.
         edges: list[tuple[bytes, bytes | None]] = []
         if last - first == 1 and (start > starts[first] or not self._ends_at(last, end)):
@@ -190,7 +286,9 @@ class Blocks:
         self._tables.blocks.delete(txn, self.starts[at])
         self.live[at - 1] += self.live[at]
         self.entries[at - 1] += self.entries[at]
-        for column in (self.starts, self.live, self.entries, self._split_above):
+        self.changed[at - 1] = max(self.changed[at - 1], self.changed[at])
+        self.live_keys[at - 1] = None
+        for column in (self.starts, self.live, self.entries, self.changed, self.live_keys, self._split_above):
             del column[at]
         self._store(txn, at - 1)
 
@@ -227,6 +325,8 @@ class Blocks:
         self.starts[at : at + 1] = starts
         self.live[at : at + 1] = live
         self.entries[at : at + 1] = entries
+        self.changed[at : at + 1] = [self.changed[at]] * len(starts)
+        self.live_keys[at : at + 1] = [None] * len(starts)
         self._split_above[at : at + 1] = [2 * (n if n > 2 * self._target else self._target) for n in entries]
         if is_last and len(starts) > 1:
             self._large.add(starts[-1])

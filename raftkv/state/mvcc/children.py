@@ -12,6 +12,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.state.mvcc.compression import event_bytes
+from raftkv.state.mvcc.live_walk import walk_live
 from raftkv.state.mvcc.query import RangeQuery
 from raftkv.state.mvcc.records import BYTES_PER_KEY, is_live, stored_at
 from raftkv.state.mvcc.scan import RangeScan
@@ -99,7 +100,7 @@ def list_children(
             return found, None
         live, position = None, interval[1]
         passed += _SEEK_WORK
-        for key, record in walk(read(), store.tables, *interval):
+        for key, record in walk_live(store, read(), *interval, store.current_revision):
             passed += key_work(key)
             if is_live(record):
                 live = key, record
@@ -221,7 +222,7 @@ def find_keys(
         if interval is None:
             return found, None, searched
         txn, work, position = read(), 0, interval[1]
-        for key, record in walk(txn, store.tables, *interval):
+        for key, record in walk_live(store, txn, *interval, store.current_revision):
             work += key_work(key)
             if is_live(record):
                 searched += 1

@@ -139,7 +139,7 @@ class Compaction:
         record = get_record(txn, tables, key)
         if record is not None and record[:REVISION_BYTES] == revision:
             delete_record(txn, tables, key)
-            self._state.blocks.change(key, 0, -1)
+            self._state.blocks.add(key, 0, -1)
             if self.dropped_keys is not None:
                 self.dropped_keys[key] = unpack_revision(revision)[0]
         else:

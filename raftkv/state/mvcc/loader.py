@@ -80,7 +80,7 @@ def load_history(
         short.close()
         long.close()
     blocks = Blocks(store.tables)
-    blocks.change(FIRST_KEY, live + more_live, entries + more_entries)
+    blocks.add(FIRST_KEY, live + more_live, entries + more_entries)
     blocks.flush(store.txn, entries + more_entries)  # divides that one block
     return hashed.result() if live + more_live else None
 

@@ -10,17 +10,18 @@ from __future__ import annotations
 from time import perf_counter
 
 from raftkv.state.mvcc.chunk import Chunk
-from raftkv.state.mvcc.codec import encode_kv, key_of, parse_event
-from raftkv.state.mvcc.compression import decompress_event
+from raftkv.state.mvcc.codec import key_of
+from raftkv.state.mvcc.compression import event_bytes
+from raftkv.state.mvcc.live_walk import newest_change, walk_live
 from raftkv.state.mvcc.query import RangeQuery
 from raftkv.state.mvcc.range_cache import Run
-from raftkv.state.mvcc.records import HEADER_BYTES, newer_than, older_stored, stored_at
+from raftkv.state.mvcc.records import HEADER_BYTES, key_only_kv, newer_than, older_key_only_kv, older_stored, stored_at
 from raftkv.state.mvcc.scan import BYTES_PER_STEP, KEYS_PER_STEP
 from raftkv.state.mvcc.state import StoreState
-from raftkv.state.mvcc.userkeys import key_work, walk
+from raftkv.state.mvcc.userkeys import key_work
 from raftkv.steps import COLD_STEP_S, is_cold
 from raftkv.storage.backend.handles import ReadTxn
-from raftkv.storage.backend.schema import CURRENT_HEADER, REVISION_BYTES
+from raftkv.storage.backend.schema import REVISION_BYTES
 
 
 class RangePages:
@@ -64,10 +65,10 @@ class RangePages:
         self._state.check_readable(self.revision)
         cache, keys_only = self._state.range_cache, self._query.keys_only
         newer = newer_than(self.revision)
-        chunk = Chunk(cache, cache.changes)
+        chunk = Chunk(cache, cache.changes, keys_only=keys_only)
         keys_left, slow_at = KEYS_PER_STEP, perf_counter() + COLD_STEP_S
         while keys_left > 0 and chunk.size_bytes < BYTES_PER_STEP and not self.done:
-            run, border = (None, None) if keys_only else cache.find(self._resume)
+            run, border = cache.find(self._resume, keys_only=keys_only)
             if run is not None and run.newest < newer:
                 self._take(chunk, run)
             else:
@@ -96,24 +97,24 @@ class RangePages:
         self, txn: ReadTxn, chunk: Chunk, border: bytes | None, newer: bytes, keys_left: int, slow_at: float
     ) -> int:
         """Reads from the tables up to `border`, the end of the query or of the step. Returns `keys_left`."""
-        query, tables, start = self._query, self._state.tables, self._resume
+        query, state, start = self._query, self._state, self._resume
         end = border if query.end is None or (border is not None and border < query.end) else query.end
         newest, max_bytes = b"", BYTES_PER_STEP
-        for key, record in walk(txn, tables, start, end):
+        for key, record in walk_live(state, txn, start, end, self.revision):
             newest = max(newest, record)
             stored = self._stored(txn, key, record, newer)
             if stored:
                 if query.keys_only and record >= newer:
-                    state = parse_event(decompress_event(stored))
-                    stored = encode_kv(key, state.create, state.mod, state.version, b"", 0)
-                    max_bytes -= len(state.value)  # reading it has cost time too
+                    max_bytes -= event_bytes(stored)  # reading it has cost time too
+                    stored = older_key_only_kv(stored)
                 chunk.add_stored(stored)
                 self.returned += 1
             keys_left = 0 if is_cold(slow_at) else keys_left - key_work(key)
             if self.limit_reached or keys_left <= 0 or chunk.size_bytes >= max_bytes:
                 end = key + b"\x00"
                 break
-        chunk.end_part((start, end, newest[:8]) if newest < newer and not query.keys_only else None)
+        newest = newest_change(state, start, end, self.revision, newest)
+        chunk.end_part((start, end, newest) if newest < newer else None)
         if self.limit_reached and end is not None:
             self._resume = end
             self.done = True
@@ -129,8 +130,7 @@ class RangePages:
         if len(record) == HEADER_BYTES:
             return None
         if self._query.keys_only:
-            mod, _, create, version, _ = CURRENT_HEADER.unpack_from(record)
-            return encode_kv(key, create, mod, version, b"", 0)
+            return key_only_kv(key, record)
         return stored_at(txn, tables, record[:REVISION_BYTES])
 
     def _continue_from(self, key: bytes | None) -> None:

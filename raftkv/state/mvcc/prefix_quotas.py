@@ -20,6 +20,7 @@ from raftkv.state.mvcc.userkeys import get_record, walk
 from raftkv.storage.backend.errors import SchemaError
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
 from raftkv.storage.backend.schema import REVISION_BYTES, Meta, Tables, pack_u64
+from raftkv.storage.backend.table import Record
 
 MAX_QUOTAS: Final = 250
 MAX_PREFIX_BYTES: Final = 256
@@ -147,7 +148,7 @@ def load_quotas(txn: ReadTxn, tables: Tables, revision: int) -> PrefixQuotas | N
 
 def _recount(txn: ReadTxn, tables: Tables, quota: PrefixQuota) -> None:
     quota.used_bytes = quota.used_keys = 0
-    for key, size_bytes in sizes(txn, tables, quota.prefix, None):
+    for key, size_bytes in sizes(txn, tables, walk(txn, tables, quota.prefix, None)):
         if not key.startswith(quota.prefix):
             break
         if size_bytes:
@@ -161,9 +162,9 @@ def size_of(txn: ReadTxn, tables: Tables, key: bytes) -> int:
     return 0 if record is None else _size(txn, tables, key, record)
 
 
-def sizes(txn: ReadTxn, tables: Tables, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, int]]:
-    """(key, `size_of`) in [start, end). Includes tombstones, so that the caller can pause in a long run of them."""
-    for key, record in walk(txn, tables, start, end):
+def sizes(txn: ReadTxn, tables: Tables, records: Iterator[Record]) -> Iterator[tuple[bytes, int]]:
+    """(key, `size_of`) for each key of a walk."""
+    for key, record in records:
         yield key, _size(txn, tables, key, record)
 
 

@@ -5,7 +5,6 @@ The API rejects invalid requests. Here an unknown sort target means the key, as 
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from raftkv.pb import rpc_pb2
@@ -14,17 +13,11 @@ _ALL_ABOVE: Final = b"\x00"
 """A range_end of one zero byte: no upper bound."""
 
 NONE, ASCEND, DESCEND = 0, 1, 2
-KEY, VERSION, CREATE, MOD, VALUE = range(5)
-
-
-class Fields(NamedTuple):
-    """The fields that filters and orders use. `value` is only set if the order needs it."""
-
-    key: bytes
-    create: int
-    mod: int
-    version: int
-    value: bytes
+KEY: Final = 0
+VERSION: Final = 1
+CREATE: Final = 2
+MOD: Final = 3
+VALUE: Final = 4
 
 
 class Filters(NamedTuple):
@@ -35,24 +28,13 @@ class Filters(NamedTuple):
     min_create: int
     max_create: int
 
-    def admit(self, fields: Fields) -> bool:
-        mod, create = fields.mod, fields.create
+    def admit(self, create: int, mod: int) -> bool:
         return not (
             mod < self.min_mod
             or (self.max_mod and mod > self.max_mod)
             or create < self.min_create
             or (self.max_create and create > self.max_create)
         )
-
-
-SortKey = Callable[[Fields], bytes | int]
-
-_SORT_KEYS: Final[dict[int, SortKey]] = {
-    VERSION: lambda fields: fields.version,
-    CREATE: lambda fields: fields.create,
-    MOD: lambda fields: fields.mod,
-    VALUE: lambda fields: fields.value,
-}
 
 
 def interval(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
@@ -80,7 +62,7 @@ class RangeQuery:
         "point",
         "revision",
         "single",
-        "sort_key",
+        "sort_target",
         "wants_value",
     )
 
@@ -108,8 +90,7 @@ class RangeQuery:
         self.keys_only = keys_only
         self.count_only = count_only
         self.filters = filters
-        self.sort_key: SortKey | None = _SORT_KEYS.get(sort_target)
-        """None: sorted by key, the order in which keys are read."""
+        self.sort_target = sort_target if KEY <= sort_target <= VALUE else KEY
         self.descend = sort_order == DESCEND
         self.wants_value = sort_target == VALUE
         # Without a sort order, but with a sort target, etcd truncates to the limit before it sorts, unless there are
@@ -126,12 +107,21 @@ class RangeQuery:
     @property
     def by_key(self) -> bool:
         """In ascending key order, explicitly or by default."""
-        return self.sort_key is None and not self.descend
+        return self.sort_target == KEY and not self.descend
 
     @property
     def plain(self) -> bool:
-        """The response is the stored KeyValues in key order, unchanged."""
-        return not (self.keys_only or self.descend or self.filters or self.sort_key)
+        """The response has all KeyValues in key order, up to the limit."""
+        return self.by_key and self.filters is None
+
+    def sort_value(self, create: int, mod: int, version: int, value: bytes) -> bytes | int:
+        """What a KeyValue with these fields is sorted by, unless that is its key."""
+        target = self.sort_target
+        if target == CREATE:
+            return create
+        if target == MOD:
+            return mod
+        return value if target == VALUE else version
 
     @staticmethod
     def from_request(request: rpc_pb2.RangeRequest) -> RangeQuery:

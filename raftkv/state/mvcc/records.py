@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from raftkv.state.mvcc.codec import DELETE_TYPE, KeyState, event_key, live_change, parse_event
+from raftkv.state.mvcc.codec import DELETE_TYPE, KeyState, encode_kv, event_key, live_change, parse_event
 from raftkv.state.mvcc.compression import decompress_event, event_bytes
-from raftkv.state.mvcc.userkeys import get_record, key_work, walk
+from raftkv.state.mvcc.userkeys import get_record, key_work
 from raftkv.storage.backend.checksums import UNKNOWN_PREVIOUS
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.schema import (
@@ -24,6 +24,7 @@ from raftkv.storage.backend.schema import (
     short_key,
     unpack_u64,
 )
+from raftkv.storage.backend.table import Record
 
 LAST_SUB: Final = (1 << 32) - 1
 HEADER_BYTES: Final = CURRENT_HEADER_BYTES
@@ -118,26 +119,35 @@ def encoded_kv_at(txn: ReadTxn, tables: Tables, key: bytes, revision: int) -> by
     return event_at(txn, tables, record[:REVISION_BYTES]) if is_live(record) else None
 
 
+def key_only_kv(key: bytes, record: bytes) -> bytes:
+    """The encoded KeyValue of a live record for a list of keys: without value and lease, as from etcd 3.7's index."""
+    mod, _, create, version, _ = CURRENT_HEADER.unpack_from(record)
+    return encode_kv(key, create, mod, version, b"", 0)
+
+
+def older_key_only_kv(stored: bytes) -> bytes:
+    """The same for the stored form of an encoded KeyValue."""
+    state = parse_event(decompress_event(stored))
+    return encode_kv(state.key, state.create, state.mod, state.version, b"", 0)
+
+
 def newest_state(txn: ReadTxn, tables: Tables, key: bytes, *, with_value: bool = True) -> KeyState | None:
     """The newest state of `key`; None if it does not exist. Without the value this is only one lookup."""
     record = get_record(txn, tables, key)
     return None if record is None or len(record) == HEADER_BYTES else _state(txn, tables, key, record, with_value)
 
 
-def newest_states(
-    txn: ReadTxn, tables: Tables, start: bytes, end: bytes | None, *, with_value: bool = True
-) -> Iterator[KeyState]:
-    """The newest state of each key in [start, end), in key order. Reads lazily. Deleted keys are included, with version
-    0, so that the caller can pause between them."""
-    for key, record in walk(txn, tables, start, end):
+def states_of(txn: ReadTxn, tables: Tables, records: Iterator[Record], *, with_value: bool) -> Iterator[KeyState]:
+    """The newest state of each key of a walk. Reads lazily. A tombstone has version 0."""
+    for key, record in records:
         yield _state(txn, tables, key, record, with_value and len(record) > HEADER_BYTES)
 
 
-def size_work(txn: ReadTxn, tables: Tables, start: bytes, end: bytes | None, limit: int, *, with_values: bool) -> int:
-    """What the size of the keys in [start, end), and of their values, adds to the work of one unit for each. Stops
+def size_work(txn: ReadTxn, tables: Tables, records: Iterator[Record], limit: int, *, with_values: bool) -> int:
+    """What the size of the keys of a walk, and of their values, adds to the work of one unit for each. Stops
     reading above `limit`."""
     work = 0
-    for key, record in walk(txn, tables, start, end):
+    for key, record in records:
         work += key_work(key) - 1
         if with_values and len(record) > HEADER_BYTES:
             work += event_bytes(stored_at(txn, tables, record[:REVISION_BYTES])) // BYTES_PER_KEY

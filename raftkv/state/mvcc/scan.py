@@ -19,21 +19,25 @@ from typing import Final, NamedTuple
 from raftkv.pb.responses import range_tail
 from raftkv.state.mvcc.chunk import Chunk
 from raftkv.state.mvcc.codec import encode_kv, key_of, live_change, parse_event
+from raftkv.state.mvcc.compression import event_bytes
 from raftkv.state.mvcc.decompression import join
-from raftkv.state.mvcc.query import Fields, RangeQuery
+from raftkv.state.mvcc.live_walk import newest_change, walk_live
+from raftkv.state.mvcc.query import KEY, RangeQuery
 from raftkv.state.mvcc.range_cache import Run
 from raftkv.state.mvcc.records import (
     HEADER_BYTES,
     encoded_kv_at,
     event_at,
+    key_only_kv,
     newer_than,
+    older_key_only_kv,
     older_kv,
     older_stored,
     stored_at,
 )
 from raftkv.state.mvcc.sort import Backwards, Ordering, SortedRuns
 from raftkv.state.mvcc.state import StoreState
-from raftkv.state.mvcc.userkeys import key_work, walk
+from raftkv.state.mvcc.userkeys import key_work
 from raftkv.steps import COLD_STEP_S, Steps, is_cold
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.schema import CURRENT_HEADER, KEY_CHUNK, REVISION_BYTES, pack_revision
@@ -67,6 +71,7 @@ class RangeScan:
 
     __slots__ = (
         "_by_counters",
+        "_bytes_left",
         "_changes",
         "_count",
         "_edge_sign",
@@ -81,6 +86,7 @@ class RangeScan:
         "_resume",
         "_resume_event",
         "_revision",
+        "_sorts_keys_first",
         "_state",
         "_stopped_at",
         "held_bytes",
@@ -110,11 +116,15 @@ class RangeScan:
         self._joined: list[bytes] = []
         """The KeyValues of earlier steps."""
         self._joined_count = 0
-        """Number of KeyValues in `_joined`. A plain query counts all that it has found, also beyond its limit."""
+        """Number of KeyValues in `_joined`. In the end, also those that were found beyond the limit."""
         self.held_bytes = 0
         """Memory held by the result so far."""
         self._order: Ordering | None = None
         """The result so far, if it is not in key order."""
+        self._sorts_keys_first = False
+        """`_order` gets keys instead of KeyValues, so that only the values within the limit are read."""
+        self._bytes_left = 0
+        """Of the current step, if the query is not plain."""
         self._edges: list[tuple[bytes, bytes | None]] = []
         """Intervals whose live keys must still be counted, the next one at the end."""
         self._edge_sign = 1
@@ -141,7 +151,11 @@ class RangeScan:
         if query.count_only:
             self._count = self._planned
         elif not query.by_key:
-            self._order = SortedRuns(query.descend, query.limit) if query.sort_key else Backwards(query.limit)
+            is_reversed = query.sort_target == KEY
+            self._order = Backwards(query.limit) if is_reversed else SortedRuns(query.descend, query.limit)
+            if query.limit and not (query.fetch or query.keys_only or query.wants_value):
+                # A key within the limit is then looked up again, which pays if most keys are beyond it.
+                self._sorts_keys_first = 2 * query.limit < state.blocks.max_keys(query.key, query.end)
 
     def steps(self) -> Steps[None]:
         """Runs the scan. A short one does not yield at all."""
@@ -151,11 +165,13 @@ class RangeScan:
             self._collect_single()
         elif self.query.count_only:
             pass
-        elif self.query.plain:
+        elif self.query.plain and not (self.query.keys_only and self._state.follows_36):  # etcd 3.6 shows leases
             yield from self._collect_plain()
         else:
             while not self._collect_filtered():
                 yield
+            if self._sorts_keys_first and self._order is not None:
+                yield from self._read_sorted(self._order)
         while self._edges and not self._count_edges():
             yield
         while self._by_counters and self._revision < self._newest and not self._count_events():
@@ -166,7 +182,7 @@ class RangeScan:
     @property
     def is_joined(self) -> bool:
         """The chunks of the result are already built, except the last ones."""
-        return self.query.by_key
+        return self._order is None
 
     @property
     def expected_bytes(self) -> int:
@@ -176,7 +192,7 @@ class RangeScan:
         if self.is_done or not found:
             return self.held_bytes
         ahead = self._state.blocks.max_keys(self._resume, self.query.end)
-        max_kept = self.query.fetch or (order.max_kept if order is not None else 0)
+        max_kept = self.query.fetch or (self.query.limit if order is None else order.max_kept)
         if max_kept:
             ahead = min(ahead, max_kept - found)
         return self.held_bytes + self.held_bytes * max(ahead, 0) // found
@@ -212,8 +228,7 @@ class RangeScan:
 
     def _cut(self) -> tuple[int, bool]:
         """Truncates the result to the limit. Returns (number of kvs, whether there are more)."""
-        limit = self.query.limit
-        found = self._joined_count + len(self._encoded_kvs) if self._order is None else self._order.found
+        limit, found = self.query.limit, self._found()
         if not 0 < limit < found:
             return found, False
         if self._order is None and self._encoded_kvs:
@@ -232,11 +247,11 @@ class RangeScan:
             self._count, self.held_bytes = 1, len(encoded_kv)
 
     def _collect_plain(self) -> Steps[None]:
-        """Collects complete KeyValues in key order. Each step's are decompressed while the next one's are read."""
+        """Collects KeyValues in key order. Each step's are decompressed while the next one's are read."""
         previous: Chunk | None = None  # of the step before, if the thread has taken it
         is_last = False
         while not is_last:
-            chunk = Chunk(self._state.range_cache, self._changes)
+            chunk = Chunk(self._state.range_cache, self._changes, keys_only=self.query.keys_only)
             is_last = self._fill(chunk)
             self.held_bytes += chunk.size_bytes
             # A short read gains nothing from another step.
@@ -267,7 +282,7 @@ class RangeScan:
         keys_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP
         while keys_left > 0 and bytes_left > 0:
             size_bytes = chunk.size_bytes
-            run, border = cache.find(self._resume)
+            run, border = cache.find(self._resume, keys_only=query.keys_only)
             if run is not None and run.newest < runs_before:
                 end = run.end
                 key = self._take(chunk, run)
@@ -308,15 +323,21 @@ class RangeScan:
         """
         txn, tables, start = self.txn, self._state.tables, self._resume
         fetch, max_bytes = self.query.fetch, chunk.size_bytes + bytes_left
+        keys_only = self.query.keys_only
         newest, last, is_enough = b"", None, False
         slow_at = perf_counter() + COLD_STEP_S
-        for key, record in walk(txn, tables, start, end):
+        for key, record in walk_live(self._state, txn, start, end, self._revision):
             if record > newest:
                 newest = record
             if record >= newer:
                 stored = older_stored(txn, tables, key, record, self._revision)
+                if stored and keys_only:
+                    max_bytes -= event_bytes(stored)  # reading it has cost time too
+                    stored = older_key_only_kv(stored)
             elif len(record) == HEADER_BYTES:
                 stored = None
+            elif keys_only:
+                stored = key_only_kv(key, record)
             else:
                 stored = stored_at(txn, tables, record[:REVISION_BYTES])
             if stored:
@@ -324,13 +345,14 @@ class RangeScan:
                 self._joined_count += 1
                 is_enough = self._joined_count == fetch
             keys_left -= 1 + len(key) // KEY_CHUNK  # as `key_work`
-            if is_cold(slow_at):
+            if chunk.size_bytes >= max_bytes or is_cold(slow_at):
                 keys_left = 0
-            if is_enough or keys_left <= 0 or chunk.size_bytes >= max_bytes:
+            if is_enough or keys_left <= 0:
                 last = key
                 break
         end = end if last is None else last + b"\x00"
-        chunk.end_part((start, end, newest[:8]) if newest < newer else None, omit_last=is_enough)
+        newest = newest_change(self._state, start, end, self._revision, newest)
+        chunk.end_part((start, end, newest) if newest < newer else None, omit_last=is_enough)
         return (last if is_enough else None), end, keys_left
 
     def _join(self) -> None:
@@ -341,50 +363,79 @@ class RangeScan:
             self._encoded_kvs.clear()
 
     def _collect_filtered(self) -> bool:
-        """Takes the keys that pass the filters, in any order. Leaves out values that only the sort needs."""
-        query, order = self.query, self._order
-        filters, sort_key = query.filters, query.sort_key
+        """Takes the keys that pass the filters, in any order."""
+        txn, tables, query, order = self.txn, self._state.tables, self.query, self._order
         newer = newer_than(self._revision)
-        keys_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP
-        slow_at = perf_counter() + COLD_STEP_S
-        seen, found = 0, self._joined_count if order is None else order.found
-        for key, record in walk(self.txn, self._state.tables, self._resume, query.end):
-            is_older = record >= newer
-            encoded_kv = older_kv(self.txn, self._state.tables, key, record, self._revision) if is_older else None
+        keys_left, slow_at = KEYS_PER_STEP, perf_counter() + COLD_STEP_S
+        self._bytes_left = BYTES_PER_STEP
+        for key, record in walk_live(self._state, txn, self._resume, query.end, self._revision):
             keys_left -= key_work(key)
-            if encoded_kv or not (is_older or len(record) == HEADER_BYTES):
-                seen += 1
-                if encoded_kv is None and query.wants_value:
-                    encoded_kv = event_at(self.txn, self._state.tables, record[:REVISION_BYTES])
-                if encoded_kv is not None:  # reading it costs time even if the response omits the value or the key
-                    bytes_left -= len(encoded_kv)
-                fields, lease = self._fields(key, record, encoded_kv)
-                if filters is None or filters.admit(fields):
-                    if query.keys_only:
-                        # If no values are needed, etcd 3.7 responds from its index, which has no leases.
-                        shown = lease if query.wants_value or self._state.follows_36 else 0
-                        encoded_kv = encode_kv(key, fields.create, fields.mod, fields.version, b"", shown)
-                        bytes_left -= len(encoded_kv)
-                    elif encoded_kv is None:
-                        encoded_kv = event_at(self.txn, self._state.tables, record[:REVISION_BYTES])
-                        bytes_left -= len(encoded_kv)
-                    if order is None:
-                        self._encoded_kvs.append(encoded_kv)
-                    else:
-                        order.add(0 if sort_key is None else sort_key(fields), encoded_kv)
-                    found += 1
-                    if found == query.fetch:
-                        self._end_step(keys_left)
-                        return self._stop_early(key, self._count + seen)
-            if keys_left <= 0 or bytes_left <= 0 or is_cold(slow_at):
-                self._count += seen
+            if record >= newer:
+                older = older_kv(txn, tables, key, record, self._revision)
+                if older is not None:
+                    self._offer(key, record, older)
+            elif len(record) > HEADER_BYTES:
+                self._offer(key, record, event_at(txn, tables, record[:REVISION_BYTES]) if query.wants_value else None)
+            if query.fetch and query.fetch == self._found():
+                self._end_step(keys_left)
+                return self._stop_early(key, self._count)
+            if keys_left <= 0 or self._bytes_left <= 0 or is_cold(slow_at):
                 self._resume = key + b"\x00"
                 self._end_step(keys_left)
                 if order is None:
                     self._join()
                 return False
         self._end_step(keys_left)
-        return self._reached_end(self._count + seen)
+        return self._reached_end(self._count)
+
+    def _offer(self, key: bytes, record: bytes, encoded_kv: bytes | None) -> None:
+        """Counts a live key, and takes it if it passes the filters. Without `encoded_kv`, `record` describes it."""
+        query, value = self.query, b""
+        self._count += 1
+        if encoded_kv is None:
+            mod, _, create, version, lease = CURRENT_HEADER.unpack_from(record)
+        else:
+            self._bytes_left -= len(encoded_kv)  # reading it has cost time even if the response omits it
+            _, create, mod, version, value, lease = parse_event(encoded_kv)
+        if query.filters is not None and not query.filters.admit(create, mod):
+            return
+        if self._sorts_keys_first:
+            taken = key
+        elif query.keys_only:
+            # If no values are needed, etcd 3.7 responds from its index, which has no leases.
+            shown = lease if query.wants_value or self._state.follows_36 else 0
+            taken = encode_kv(key, create, mod, version, b"", shown)
+        else:
+            taken = encoded_kv or event_at(self.txn, self._state.tables, record[:REVISION_BYTES])
+        if taken is not encoded_kv:
+            self._bytes_left -= len(taken)
+        if self._order is None:
+            self._encoded_kvs.append(taken)
+        else:
+            self._order.add(query.sort_value(create, mod, version, value), taken)
+
+    def _read_sorted(self, order: Ordering) -> Steps[None]:
+        """Reads the KeyValues of the keys that `order` has kept."""
+        self._order, self._resume, self.held_bytes = None, self.query.key, 0
+        work, slow_at = self.last_step_work, perf_counter() + COLD_STEP_S
+        for key in order.encoded_kvs():
+            if work >= KEYS_PER_STEP or self._bytes_left <= 0 or is_cold(slow_at):
+                self._join()
+                yield
+                work, slow_at = 0, perf_counter() + COLD_STEP_S
+                self._bytes_left = BYTES_PER_STEP
+            encoded_kv = encoded_kv_at(self.txn, self._state.tables, key, self._revision)
+            assert encoded_kv is not None, "the walk has found it in the same snapshot"
+            self._encoded_kvs.append(encoded_kv)
+            self.held_bytes += len(encoded_kv)
+            self._bytes_left -= len(encoded_kv)
+            work += key_work(key)
+        self._join()
+        self.last_step_work, self._joined_count = work, order.found
+
+    def _found(self) -> int:
+        """The number of keys so far that belong to the result, or would without a limit."""
+        return self._joined_count + len(self._encoded_kvs) if self._order is None else self._order.found
 
     def _end_step(self, keys_left: int) -> None:
         self.last_step_work = KEYS_PER_STEP - keys_left
@@ -393,14 +444,6 @@ class RangeScan:
         else:
             self._order.end_run()
             self.held_bytes = self._order.held_bytes
-
-    def _fields(self, key: bytes, record: bytes, encoded_kv: bytes | None) -> tuple[Fields, int]:
-        """`encoded_kv`: if it was already read. Without it the numbers come from the record, and the value is empty."""
-        if encoded_kv is not None:
-            state = parse_event(encoded_kv)
-            return Fields(key, state.create, state.mod, state.version, state.value), state.lease
-        mod, _, create, version, lease = CURRENT_HEADER.unpack_from(record)
-        return Fields(key, create, mod, version, b""), lease
 
     def _reached_end(self, count: int) -> bool:
         """The walk reached the end of the interval, so nothing is left to count."""
@@ -458,13 +501,14 @@ class RangeScan:
 
     def _count_edges(self) -> bool:
         tables = self._state.tables
-        newer = newer_than(self._newest if self._by_counters else self._revision)
+        revision = self._newest if self._by_counters else self._revision
+        newer = newer_than(revision)
         keys_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP
         slow_at = perf_counter() + COLD_STEP_S
         while self._edges:
             start, end = self._edges.pop()
             count = 0
-            for key, record in walk(self.txn, tables, start, end):
+            for key, record in walk_live(self._state, self.txn, start, end, revision):
                 if record < newer:
                     count += len(record) > HEADER_BYTES
                 else:

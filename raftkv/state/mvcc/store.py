@@ -20,12 +20,14 @@ from raftkv.state.mvcc.codec import KeyState
 from raftkv.state.mvcc.compaction import Compaction
 from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError
 from raftkv.state.mvcc.hashkv import HashResult, hash_kv
+from raftkv.state.mvcc.live_walk import walk_live
 from raftkv.state.mvcc.pages import RangePages
 from raftkv.state.mvcc.prefix_quotas import load_quotas
 from raftkv.state.mvcc.query import RangeQuery, interval
-from raftkv.state.mvcc.records import HEADER_BYTES, encoded_kv_at, event_at, newest_state, newest_states
+from raftkv.state.mvcc.records import HEADER_BYTES, encoded_kv_at, event_at, newest_state, states_of
 from raftkv.state.mvcc.scan import RangeResult, RangeScan
 from raftkv.state.mvcc.state import FIRST_REVISION, StoreState
+from raftkv.state.mvcc.userkeys import walk
 from raftkv.state.mvcc.writer import DELETE_BYTES
 from raftkv.steps import Steps
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
@@ -65,7 +67,7 @@ class Store(StoreState):
         )
         self.is_history_expendable = tables.meta.get(txn, Meta.EXPENDABLE_HISTORY) is not None
         self.lost_before = unpack_u64(tables.meta.get(txn, Meta.LOST_BEFORE) or bytes(8))
-        self.blocks.load(txn)
+        self.blocks.load(txn, self.current_revision)
         self.quotas = load_quotas(txn, tables, self.current_revision)
 
     def rebind(self, tables: Tables) -> None:
@@ -105,8 +107,7 @@ class Store(StoreState):
         return 2 * self.blocks.key_bytes(start, end) + DELETE_BYTES * self.blocks.max_keys(start, end)
 
     def count_bounds(self, key: bytes, range_end: bytes) -> tuple[int, int]:
-        """Upper bounds for (live keys, all entries) in an interval. Entries include tombstones, which a scan reads
-        too."""
+        """Upper bounds for (live keys, all entries) in an interval. Entries include tombstones."""
         return self.blocks.count_bounds(*interval(key, range_end))
 
     def flush(self, txn: WriteTxn) -> None:
@@ -146,9 +147,17 @@ class Store(StoreState):
         """The newest state of a key; None if the key does not exist."""
         return newest_state(txn, self.tables, key, with_value=with_value)
 
-    def states(self, txn: ReadTxn, key: bytes, range_end: bytes, *, with_value: bool = True) -> Iterator[KeyState]:
+    def states(self, txn: ReadTxn, key: bytes, range_end: bytes) -> Iterator[KeyState]:
         """The newest state of each key in an interval, in key order. Deleted keys have version 0."""
-        return newest_states(txn, self.tables, *interval(key, range_end), with_value=with_value)
+        start, end = interval(key, range_end)
+        return states_of(txn, self.tables, walk(txn, self.tables, start, end), with_value=True)
+
+    def live_states(
+        self, txn: ReadTxn, key: bytes, range_end: bytes, newest: int, *, with_value: bool
+    ) -> Iterator[KeyState]:
+        """The same without most deleted keys (`walk_live`). `newest`: the current revision of `txn`."""
+        start, end = interval(key, range_end)
+        return states_of(txn, self.tables, walk_live(self, txn, start, end, newest), with_value=with_value)
 
     def encoded_kv(self, txn: ReadTxn, revision: bytes) -> bytes:
         """A superseded KeyValue, encoded. `revision`: the one in its `Change`."""

@@ -27,11 +27,12 @@ from raftkv.state.mvcc.codec import (
 )
 from raftkv.state.mvcc.compression import MIN_COMPRESSED_BYTES, CompressedTail, compress_event
 from raftkv.state.mvcc.errors import KeyNotFoundError
+from raftkv.state.mvcc.live_walk import walk_live
 from raftkv.state.mvcc.query import RangeQuery, interval
-from raftkv.state.mvcc.records import HEADER_BYTES, event_at, newest_state, newest_states
+from raftkv.state.mvcc.records import HEADER_BYTES, event_at, newest_state, states_of
 from raftkv.state.mvcc.scan import RangeResult, RangeScan
 from raftkv.state.mvcc.state import StoreState
-from raftkv.state.mvcc.userkeys import get_record, key_work, put_record, walk
+from raftkv.state.mvcc.userkeys import get_record, key_work, put_record
 from raftkv.storage.backend.checksums import NO_PREVIOUS
 from raftkv.storage.backend.handles import WriteTxn
 from raftkv.storage.backend.schema import CURRENT_HEADER, KEY_CHUNK, LIVE, REVISION_BYTES, short_key
@@ -164,7 +165,7 @@ class Writer:
         else:
             mod, create, version, old_lease, prev = 0, main, 1, 0, None
             encoded_kv = encode_put(key, self._created, value, lease)
-            self._blocks.change(key, 1, old is None)
+            self._blocks.note_created(key, main, has_tombstone=old is not None)
         stored = encoded_kv
         if self._compress and len(encoded_kv) >= MIN_COMPRESSED_BYTES:
             stored = compress_event(encoded_kv, put_head_bytes(encoded_kv, value, lease), self.compressed)
@@ -232,7 +233,7 @@ class Writer:
         keys: list[bytes] = []
         resume: bytes | None = None
         keys_left = KEYS_PER_STEP
-        for found, record in walk(self._txn, self._tables, start, end):
+        for found, record in walk_live(self._state, self._txn, start, end, self.revision):
             if len(record) > HEADER_BYTES:
                 keys.append(found)
             keys_left -= key_work(found)
@@ -261,7 +262,7 @@ class Writer:
         self._sub = sub + 1
         event, revision = delete_event(key, main), old[:REVISION_BYTES]
         self._replace(key, old, _pack_header(main, sub, 0, 0, 0), event)
-        self._blocks.change(key, -1, 0)
+        self._blocks.note_deleted(key, main)
         mod, _, _, _, old_lease = _unpack_header(old)
         self._changes.append((key, event, revision if mod != main else self._prev_before(key)))
         if old_lease:
@@ -283,8 +284,10 @@ class Writer:
         return newest_state(self._txn, self._tables, key, with_value=with_value)
 
     def states(self, key: bytes, range_end: bytes, *, with_value: bool = True) -> Iterator[KeyState]:
-        """As `Store.states`. For a compare with range_end."""
-        return newest_states(self._txn, self._tables, *interval(key, range_end), with_value=with_value)
+        """As `Store.live_states`. For a compare with range_end."""
+        start, end = interval(key, range_end)
+        records = walk_live(self._state, self._txn, start, end, self.revision)
+        return states_of(self._txn, self._tables, records, with_value=with_value)
 
     def range(self, query: RangeQuery) -> RangeResult:
         """Runs `query`, with the changes of this request so far.

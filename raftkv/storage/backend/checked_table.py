@@ -82,6 +82,13 @@ class CheckedTable(Table):
         except CORRUPTION as error:
             raise self.corrupt(error) from error
 
+    def all_items(self, txn: ReadTxn) -> list[Record]:
+        """Verifies the digest too, which reveals a page that has reverted to earlier content."""
+        records = super().all_items(txn)
+        if sum([crc(crc(self.salt, key), value) for key, value in records]) + crc(self.salt, END) != self.digest:
+            raise self.corrupt("its records do not match its digest: some are missing or outdated")
+        return records
+
     def last_before(self, txn: ReadTxn, key: bytes = END) -> Record | None:
         candidate = super().last_before(txn, key)
         records = self.items(txn, b"" if candidate is None else candidate[0][: len(END)])

@@ -76,6 +76,10 @@ class Table:
         except CORRUPTION as error:
             raise self.corrupt(error) from error
 
+    def all_items(self, txn: ReadTxn) -> list[Record]:
+        """All records of a small table. `txn` must have the newest write."""
+        return list(self.items(txn))
+
     def last_before(self, txn: ReadTxn, key: bytes = END) -> Record | None:
         try:
             cursor = txn.cursor(self.db)

@@ -91,6 +91,7 @@ def test_sorted_chunks_are_limited_when_large_values_are_adjacent(
 def test_compare_yields_between_tombstones(member: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transactions, "KEYS_PER_STEP", 10)
     apply(member, *(put(b"p/%d" % number) for number in range(50)), delete(b"p/", b"p0"))
+    apply(member, *(put(b"q/%d" % number) for number in range(50)))  # or the block would be skipped
     view, request = (
         transactions.Snapshot(member.store, member.backend.read()),
         rpc_pb2.TxnRequest(compare=[NEVER_CREATED]),
@@ -135,7 +136,7 @@ PUTS = [Op(request_put=rpc_pb2.PutRequest(key=b"p/%d" % number, prev_kv=True)) f
             [grant(1), *(put(bytes(600) + key, lease=1) for key in LONG_KEYS)], revoke(1), id="revoke long keys"
         ),
         pytest.param(
-            [*map(put, LONG_KEYS), delete(b"p/", b"p0")],
+            [*map(put, LONG_KEYS), delete(b"p/", b"p0"), put(b"q")],
             txn(rpc_pb2.TxnRequest(compare=[NEVER_CREATED])),
             id="compare deleted long keys",
         ),

@@ -81,7 +81,7 @@ def test_count_scans_a_bounded_number_of_entries_despite_tombstones(monkeypatch:
             walked.append(key)
             yield key, record
 
-    monkeypatch.setattr("raftkv.state.mvcc.scan.walk", watched_walk)
+    monkeypatch.setattr("raftkv.state.mvcc.live_walk.walk", watched_walk)
     assert disk.range(b"k000050", b"k000495", count_only=True).count == 55
     assert len(walked) <= 2 * 2 * 8
     disk.close()

@@ -9,6 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.state.mvcc import CompactedError, FutureRevisionError, KeyNotFoundError, RangeQuery, Writer
+from raftkv.state.mvcc import blocks as blocks_module
 from raftkv.state.mvcc import hashkv as hashkv_module
 from raftkv.state.mvcc import scan as scan_module
 from raftkv.state.mvcc import sort as ordering_module
@@ -103,8 +104,10 @@ class StoreModel(RuleBasedStateMachine):
         step_keys=st.sampled_from([1, 3, 2000]),
         few_events=st.sampled_from([0, 4, 512]),
         max_best=st.sampled_from([0, 2, 10_000]),
+        sparse=st.sampled_from([1, 2, 8]),
     )
-    def bounds(self, step_keys: int, few_events: int, max_best: int) -> None:
+    def bounds(self, step_keys: int, few_events: int, max_best: int, sparse: int) -> None:
+        self.patch.setattr(blocks_module, "SPARSE", sparse)
         self.patch.setattr(scan_module, "KEYS_PER_STEP", step_keys)
         self.patch.setattr(scan_module, "FEW_EVENTS", few_events)
         self.patch.setattr(ordering_module, "MAX_BEST", max_best)

@@ -135,6 +135,7 @@ def test_cached_lists_equal_uncached_lists(disk: Disk) -> None:
             rng.choice((b"\x00", b"%03d" % rng.randrange(200))),
             limit=rng.choice((0, 0, 1, 5, 70)),
             revision=rng.choice((0, 0, max(newest - 3, 1), newest)),
+            keys_only=rng.random() < 0.3,
         )
         with disk.read() as txn:
             cached = disk.store.range(txn, query)
@@ -206,3 +207,26 @@ def test_a_long_list_keeps_keys_that_a_compaction_has_removed(disk: Disk, monkey
         assert disk.keys(b"b", b"d") == [b"c"]
         run_to_end(steps)
         assert [kv.key for kv in response(long_list.result()).kvs] == [b"a", b"b", b"c"]
+
+
+def test_lists_of_keys_have_their_own_runs_under_the_same_budget(disk: Disk) -> None:
+    cache = disk.store.range_cache
+    for key in (b"a", b"b"):
+        disk.put(key, b"value", lease=7)
+    for _ in range(2):
+        assert [(kv.value, kv.lease) for kv in disk.range(b"a", b"c", keys_only=True).kvs] == [(b"", 0)] * 2
+        assert [(kv.value, kv.lease) for kv in disk.range(b"a", b"c").kvs] == [(b"value", 7)] * 2
+    runs = [cache.find(b"a", keys_only=keys_only)[0] for keys_only in (False, True)]
+    assert cache.held_bytes == sum(len(run.body) for run in runs)
+    disk.put(b"ab")
+    assert cache.held_bytes == len(cache) == 0
+    assert disk.keys(b"a", b"c", keys_only=True) == [b"a", b"ab", b"b"]
+    cache.invalidate_range(b"0", b"z")
+    assert cache.held_bytes == len(cache) == 0
+
+
+def test_keys_have_their_leases_in_a_cluster_that_follows_etcd_36(disk: Disk) -> None:
+    disk.put(b"a", b"value", lease=7)
+    assert disk.range(b"a", b"c", keys_only=True).kvs[0].lease == 0
+    disk.store.follows_36 = True
+    assert disk.range(b"a", b"c", keys_only=True).kvs[0].lease == 7

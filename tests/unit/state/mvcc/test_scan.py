@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.state.mvcc import Filters, RangeQuery, pages, range_cache
+from raftkv.state.mvcc import Filters, RangeQuery, blocks, pages, range_cache
 from raftkv.state.mvcc import scan as scan_module
 from raftkv.state.mvcc.query import DESCEND, VALUE
 from tests.unit.state.mvcc.support import Disk, response
@@ -87,28 +87,30 @@ def test_values_that_are_read_and_not_returned_count_too(
 
 def test_tombstones_and_older_revisions_count_as_work(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     fill(disk, 100)
-    revision = disk.delete(b"k", b"l")
+    revision = disk.delete(b"k0020", b"l")
     monkeypatch.setattr(scan_module, "KEYS_PER_STEP", 10)
     assert steps(disk, RangeQuery(b"k", b"l")) >= 10
+    disk.store.range_cache.clear()
     assert steps(disk, RangeQuery(b"k", b"l", revision=revision - 1)) >= 10
 
 
 @pytest.mark.sources
 def test_tombstones_between_cached_keys_count_as_work(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A queue may have thousands of them between any two keys that are left."""
+    """Those of blocks that are not sparse."""
+    monkeypatch.setattr(blocks, "SPARSE", 100)
     monkeypatch.setattr(range_cache, "MIN_RUN_BYTES", 1)
     passed = 0
 
     def walk(*args: Any) -> Iterator[tuple[bytes, bytes]]:
         nonlocal passed
-        for entry in userkeys_walk(*args):
+        for entry in walk_live(*args):
             passed += 1
             yield entry
 
-    userkeys_walk = scan_module.walk
+    walk_live = scan_module.walk_live
     for module in (scan_module, pages):
         monkeypatch.setattr(module, "KEYS_PER_STEP", 10)
-        monkeypatch.setattr(module, "walk", walk)
+        monkeypatch.setattr(module, "walk_live", walk)
     fill(disk, 300)
     for number in range(0, 300, 15):
         disk.delete(b"k%04d" % number, b"k%04d" % (number + 14))

@@ -1,0 +1,68 @@
+"""Walks the keys of an interval that exist at a revision, without reading most of the deleted ones.
+
+A deleted key stays in `current` as a tombstone until it is compacted. A lock or a queue leaves one for each use, and
+many users never compact. So the walk skips blocks without live keys, and looks up the few live keys of a sparse block
+(blocks.py). It reads the other blocks completely, where at least one entry in SPARSE is live.
+
+Blocks describe the newest state. What they say holds for an older revision too, and for a pinned snapshot, unless a key
+of the block was created or deleted since. Such a block is read completely.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator
+from itertools import chain
+
+from raftkv.state.mvcc.blocks import HAS_LONG_KEYS
+from raftkv.state.mvcc.records import is_live
+from raftkv.state.mvcc.state import StoreState
+from raftkv.state.mvcc.userkeys import walk
+from raftkv.storage.backend.checksums import describe
+from raftkv.storage.backend.handles import ReadTxn
+from raftkv.storage.backend.schema import Tables, pack_u64
+from raftkv.storage.backend.table import Record
+
+
+def walk_live(state: StoreState, txn: ReadTxn, start: bytes, end: bytes | None, revision: int) -> Iterator[Record]:
+    """As `walk`, but it may leave out keys that do not exist at `revision`, which `txn` must have reached.
+
+    The tombstones that it has to read are yielded too, so that the caller can pause among them. Nothing may be written
+    to `state` until the walk has ended or is dropped.
+    """
+    if end == start + b"\x00":
+        return walk(txn, state.tables, start, end)
+    return chain.from_iterable(_by_block(state, txn, start, end, revision))
+
+
+def newest_change(state: StoreState, start: bytes, end: bytes | None, revision: int, record: bytes) -> bytes:
+    """`Run.newest` for an interval that `walk_live` has just read. `record`: the greatest one that it has yielded."""
+    return max(record[:8], pack_u64(state.blocks.newest_skipped(start, end, revision)))
+
+
+def _by_block(
+    state: StoreState, txn: ReadTxn, start: bytes, end: bytes | None, revision: int
+) -> Iterator[Iterable[Record]]:
+    blocks = state.blocks
+    first, last = blocks.overlapping(start, end)
+    for at in range(first, last):
+        is_unchanged = blocks.changed[at] <= revision
+        if is_unchanged and not blocks.live[at]:
+            continue
+        keys = blocks.live_keys[at]
+        if is_unchanged and keys is not None and keys is not HAS_LONG_KEYS:
+            stop = len(keys) if end is None else bisect_left(keys, end)
+            yield _look_up(txn, state.tables, keys[bisect_left(keys, start) : stop])
+            continue
+        if is_unchanged and keys is None and blocks.is_sparse(at):
+            blocks.list_live_keys(txn, at)
+        block_end = end if at + 1 == last else blocks.starts[at + 1]
+        yield walk(txn, state.tables, max(start, blocks.starts[at]), block_end)
+
+
+def _look_up(txn: ReadTxn, tables: Tables, keys: tuple[bytes, ...]) -> Iterator[Record]:
+    for key in keys:
+        record = tables.current.get(txn, key)
+        if record is None or not is_live(record):
+            raise tables.current.corrupt(f"the record {describe(key)} is missing or outdated")
+        yield key, record

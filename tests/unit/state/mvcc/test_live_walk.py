@@ -1,0 +1,266 @@
+"""Calls read the keys that exist and not the deleted ones, with the same results, and still notice corruption."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from raftkv.pb import rpc_pb2
+from raftkv.state.apply.response_size import ResponseSize
+from raftkv.state.apply.txn import Snapshot, choose
+from raftkv.state.apply.work import WorkBudget
+from raftkv.state.mvcc import Filters, RangeQuery, blocks, scan
+from raftkv.state.mvcc.children import find_keys, list_children
+from raftkv.state.mvcc.live_walk import walk_live
+from raftkv.state.mvcc.query import ASCEND, CREATE, DESCEND, MOD
+from raftkv.state.mvcc.records import is_live
+from raftkv.state.mvcc.watch.range_index import EVERYTHING
+from raftkv.steps import run_to_end
+from raftkv.storage.backend.checked_table import CheckedEvents, CheckedTable
+from raftkv.storage.backend.errors import CorruptionError
+from tests.support.store_writes import delete_range
+from tests.unit.state.mvcc.support import response, run
+
+USES = 3000
+HOLDERS = [b"job/%04d" % number for number in range(50, USES, 100)]
+QUEUE = {"key": b"job/", "range_end": b"job0"}
+OWNER = rpc_pb2.TxnRequest(
+    compare=[rpc_pb2.Compare(**QUEUE, target="CREATE", result="GREATER", create_revision=0)],
+    success=[{"request_range": {**QUEUE, "limit": 1, "sort_order": "ASCEND", "sort_target": "CREATE"}}],
+)
+
+
+def write(disk, keys=(), deleted=()):
+    with disk.batch() as writer:
+        writer.begin()
+        for key in keys:
+            writer.put(key, b"v")
+        writer.delete_keys(sorted(deleted))
+        return writer.end()
+
+
+@pytest.fixture
+def used(disk):
+    """Has a few live keys in each block of deleted ones."""
+    keys = [b"job/%04d" % number for number in range(USES)]
+    write(disk, keys)
+    write(disk, deleted=set(keys) - set(HOLDERS))
+    return disk
+
+
+@pytest.fixture
+def reads(monkeypatch):
+    """The names of the tables from which a record was read, once for each."""
+    names = []
+    items = CheckedTable.items
+
+    def counted_items(table, txn, start=b""):
+        for record in items(table, txn, start):
+            names.append(table.name)
+            yield record
+
+    monkeypatch.setattr(CheckedTable, "items", counted_items)
+    for kind in (CheckedTable, CheckedEvents):
+        monkeypatch.setattr(
+            kind, "get", lambda table, *args, get=kind.get: names.append(table.name) or get(table, *args)
+        )
+    return names
+
+
+def read_pages(store, txn):
+    pages = store.pages(RangeQuery(b"job/", b"job0"))
+    while not pages.done:
+        pages.next(txn).finish_parts()
+
+
+CALLS = {
+    "list": lambda store, txn: store.range(txn, RangeQuery(b"job/", b"job0")),
+    "keys": lambda store, txn: store.range(txn, RangeQuery(b"job/", b"job0", keys_only=True)),
+    "count": lambda store, txn: store.range(txn, RangeQuery(b"job/", b"job0", count_only=True)),
+    "first": lambda store, txn: store.range(txn, RangeQuery(b"job/", b"job0", limit=1)),
+    "last": lambda store, txn: store.range(txn, RangeQuery(b"job/", b"job0", limit=1, sort_order=DESCEND)),
+    "oldest": lambda store, txn: store.range(txn, RangeQuery.from_request(OWNER.success[0].request_range)),
+    "filter": lambda store, txn: store.range(txn, RangeQuery(b"job/", b"job0", filters=Filters(0, 0, 0, 9))),
+    "stream": read_pages,
+    "compare": lambda store, txn: run_to_end(choose(Snapshot(store, txn), OWNER)),
+    "measure": lambda store, txn: run_to_end(ResponseSize(store, lambda: txn, 1 << 20, 1 << 20).of_txn(OWNER)),
+    "charge": lambda store, txn: WorkBudget(2 * USES).charge_interval(store, txn, b"job/", b"job0", with_values=True),
+    "children": lambda store, txn: run_to_end(list_children(store, lambda: txn, b"job/", b"", 100)),
+    "search": lambda store, txn: run_to_end(find_keys(store, lambda: txn, b"x", (b"job/", b"job0"), 9, [EVERYTHING])),
+}
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("call", CALLS)
+def test_a_repeated_call_reads_only_the_live_keys(used, reads, call):
+    store = used.load()
+    with used.read() as txn:
+        CALLS[call](store, txn)
+        store.range_cache.clear()
+        reads.clear()
+        CALLS[call](store, txn)
+    assert 0 < reads.count("current") <= len(HOLDERS) + 1  # a sorted range looks up its result again
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("call", CALLS)
+def test_the_first_call_after_a_start_reads_no_block_of_deleted_keys(used, reads, call):
+    used.delete(b"job/", b"job0")
+    store = used.load()
+    reads.clear()
+    with used.read() as txn:
+        CALLS[call](store, txn)
+    assert reads == []
+
+
+@pytest.mark.sources
+def test_writes_read_only_the_live_keys(used, reads):
+    assert used.keys(b"job/", b"job0") == HOLDERS
+    with used.batch() as writer:
+        reads.clear()
+        writer.begin()
+        writer.put(b"job/1234", b"")
+        assert [state.key for state in writer.states(b"job/", b"job0")] == sorted([*HOLDERS, b"job/1234"])
+        assert len(delete_range(writer, b"job/", b"job0")) == len(HOLDERS) + 1
+        writer.end()
+        assert reads.count("current") == 2 * (len(HOLDERS) + 1)
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("options", [{"sort_order": ASCEND, "sort_target": MOD}, {"sort_order": DESCEND}], ids=str)
+def test_a_sorted_range_reads_only_the_values_within_its_limit(disk, reads, options):
+    write(disk, [b"job/%04d" % number for number in range(100)])
+    reads.clear()
+    found = disk.range(b"job/", b"job0", limit=2, **options)
+    assert ([kv.value for kv in found.kvs], found.count, found.more) == ([b"v", b"v"], 100, True)
+    assert reads.count("events") == 2
+
+
+def test_the_values_of_a_sorted_range_are_read_in_steps(disk):
+    for number in range(30):
+        disk.put(b"job/%04d" % number, bytes(400_000))
+    with disk.read() as txn:
+        reading = disk.store.scan(txn, RangeQuery(b"job/", b"job0", limit=12, sort_order=DESCEND, sort_target=CREATE))
+        estimates = [round(reading.expected_bytes, -5) for _ in reading.steps()]
+        assert estimates == [12 * 400_000] * 3
+        assert [kv.key for kv in response(reading.result()).kvs] == [b"job/%04d" % n for n in range(29, 17, -1)]
+
+
+def test_a_lock_is_not_a_long_entry_however_often_it_was_used(used):
+    assert used.keys(b"job/", b"job0") == HOLDERS
+    with used.read() as txn:
+        WorkBudget(len(HOLDERS)).charge_interval(used.store, txn, b"job/", b"job0", with_values=True)
+
+
+@pytest.mark.parametrize("keys_only", [False, True])
+def test_a_cached_list_does_not_hide_the_keys_of_an_older_revision(disk, keys_only):
+    """The list has not seen the tombstones, whose revisions limit what it is valid for."""
+    keys = [b"job/%04d" % number for number in range(20)]
+    revision = write(disk, keys)
+    write(disk, deleted=keys[1:])
+    for _ in range(2):
+        disk.store.range_cache.clear()
+        assert disk.keys(b"job/", b"job0", keys_only=keys_only) == keys[:1]
+    assert len(disk.store.range_cache) == 1
+    assert disk.keys(b"job/", b"job0", revision=revision, keys_only=keys_only) == keys
+
+
+def test_a_cached_stream_does_not_hide_the_keys_of_an_older_revision(used):
+    assert used.keys(b"job/", b"job0") == HOLDERS
+    used.store.range_cache.clear()
+    with used.read() as txn:
+        read_pages(used.store, txn)
+    assert len(used.keys(b"job/", b"job0", revision=2)) == USES
+
+
+def test_a_compare_on_a_snapshot_sees_keys_that_were_deleted_since(used):
+    with used.read() as txn:
+        view = Snapshot(used.store, txn)
+        used.delete(b"job/", b"job0")
+        assert run_to_end(choose(view, OWNER)).succeeded
+
+
+def test_long_keys_are_found_and_not_kept_in_memory(used):
+    long_keys = [b"job/0001" + bytes(5000), b"job/2001" + bytes(5000)]
+    used.put(long_keys[0])
+    assert used.keys(b"job/", b"job0") == sorted([*HOLDERS, long_keys[0]])
+    used.put(long_keys[1])
+    assert used.keys(b"job/", b"job0") == sorted([*HOLDERS, *long_keys])
+    assert max(len(key) for keys in used.store.blocks.live_keys for key in keys) == 8
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_walks_equal_the_model_despite_writes_compactions_and_restarts(small_blocks, monkeypatch, seed):
+    """A scan that began earlier keeps its snapshot."""
+    disk, chance = small_blocks, random.Random(seed)
+    monkeypatch.setattr(blocks, "SPARSE", 1 + seed % 3)
+    monkeypatch.setattr(scan, "KEYS_PER_STEP", 3)
+    everything = [b"%02d" % number for number in range(40)]
+    live_at = {1: set()}
+    for _ in range(120):
+        store, live = disk.store, live_at[disk.store.current_revision]
+        with disk.read() as pinned:
+            pending = store.scan(pinned, RangeQuery(b"0", b"9", keys_only=chance.random() < 0.5))
+            deleted = set(chance.sample(sorted(live), chance.randint(0, len(live))))
+            created = set(chance.sample(everything, chance.randint(1, 4))) - deleted
+            live_at[write(disk, created, deleted)] = (live | created) - deleted
+            if chance.random() < 0.15:
+                disk.compact(chance.randint(max(store.compacted_revision + 1, 1), store.current_revision))
+            assert [kv.key for kv in response(run(pending)).kvs] == sorted(live)
+        if chance.random() < 0.05:
+            store = disk.load()
+        for revision in range(max(store.compacted_revision, store.current_revision - 4, 1), store.current_revision + 1):
+            start, end = sorted(chance.sample(everything, 2))
+            expected = sorted(key for key in live_at[revision] if start <= key < end)
+            assert disk.keys(start, end, revision=revision, keys_only=chance.random() < 0.5) == expected
+            assert disk.range(start, end, revision=revision, count_only=True).count == len(expected)
+    assert disk.problems() == []
+
+
+# --- corruption
+
+
+def raw_record(disk, table, key):
+    with disk.read() as txn:
+        return txn.get(key, db=getattr(disk.tables, table).db)
+
+
+def overwrite(disk, table, key, raw):
+    """Changes the file behind the store's back."""
+    with disk.env.begin(write=True) as txn:
+        txn.put(key, raw, db=getattr(disk.tables, table).db)
+
+
+def walk_all(disk):
+    with disk.read() as txn:
+        records = walk_live(disk.store, txn, b"job/", b"job0", disk.store.current_revision)
+        return [key for key, record in records if is_live(record)]
+
+
+@pytest.mark.parametrize("is_listed", [False, True])
+@pytest.mark.parametrize("damage", ["changed", "missing", "reverted"])
+def test_a_corrupt_live_key_is_noticed(used, is_listed, damage):
+    key = b"job/1234"
+    tombstone = raw_record(used, "current", key)
+    used.put(key)
+    if is_listed:
+        assert key in walk_all(used)
+    if damage == "missing":
+        with used.env.begin(write=True) as txn:
+            txn.delete(key, db=used.tables.current.db)
+    else:
+        overwrite(used, "current", key, tombstone if damage == "reverted" else b"?" + raw_record(used, "current", key))
+    with pytest.raises(CorruptionError, match="table current"):
+        walk_all(used)
+
+
+def test_a_reverted_counter_is_noticed_at_the_start(used):
+    """It has a valid checksum, and says that its block has no live key."""
+    used.delete(b"job/", b"job0")
+    start = used.store.blocks.starts[1]
+    empty = raw_record(used, "blocks", start)
+    used.put(start)
+    overwrite(used, "blocks", start, empty)
+    with pytest.raises(CorruptionError, match="table blocks: its records do not match its digest"):
+        used.load()
