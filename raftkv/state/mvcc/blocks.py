@@ -28,7 +28,7 @@ TARGET_ENTRIES: Final = 256
 """Entries in a block after a split. A block is split when it has twice as many, so counting a part reads at most
 that."""
 SPLIT_CHANGES: Final = 2048
-"""After this many creations and deletions large blocks are split. That takes a few milliseconds."""
+"""After this many changes of counters large blocks are split. That takes a few milliseconds."""
 FLUSH_BLOCKS: Final = 4096
 """Once this many blocks have changed, the table is updated before the commit."""
 MAX_SPLIT_CHUNKS: Final = 4000
@@ -81,7 +81,7 @@ class Blocks:
         """Entries above which a split is tried. Higher where a split failed: keys that share their first KEY_CHUNK
         bytes stay in one block."""
         self._changes = 0
-        """Creations and deletions since the last split."""
+        """Changes of counters since the last split."""
         self._dirty: set[bytes] = set()
         """Starts of the blocks that differ from the table."""
         self._large: set[bytes] = set()
@@ -133,14 +133,18 @@ class Blocks:
             place = bisect_left(keys, key)
             self.live_keys[at] = (*keys[:place], key, *keys[place:]) if len(key) <= KEY_CHUNK else HAS_LONG_KEYS
 
-    def note_deleted(self, key: bytes, revision: int) -> None:
-        """Counts a key that becomes a tombstone at this main revision."""
-        at = self.add(key, -1, 0)
-        self.changed[at] = revision
-        keys = self.live_keys[at]
-        if keys is not None and keys is not HAS_LONG_KEYS:
-            place = bisect_left(keys, key)
-            self.live_keys[at] = keys[:place] + keys[place + 1 :]
+    def note_deleted(self, keys: list[bytes], revision: int) -> None:
+        """Counts keys that become tombstones at this main revision. They must be ascending."""
+        begin = 0
+        while begin < len(keys):
+            following = bisect_right(self.starts, keys[begin])
+            end = bisect_left(keys, self.starts[following], begin) if following < len(self.starts) else len(keys)
+            at = self.add(keys[begin], begin - end, 0)
+            self.changed[at] = revision
+            listed = self.live_keys[at]
+            if listed is not None and listed is not HAS_LONG_KEYS:
+                self.live_keys[at] = tuple(sorted(set(listed).difference(keys[begin:end])))
+            begin = end
 
     def add(self, key: bytes, live: int, entries: int) -> int:
         """Adds to the counters of the block with `key`, and returns its number."""

@@ -36,6 +36,7 @@ from raftkv.state.mvcc.userkeys import get_record, key_work, put_record
 from raftkv.storage.backend.checksums import NO_PREVIOUS
 from raftkv.storage.backend.handles import WriteTxn
 from raftkv.storage.backend.schema import CURRENT_HEADER, KEY_CHUNK, LIVE, REVISION_BYTES, short_key
+from raftkv.storage.backend.table import Record
 
 _pack_header = CURRENT_HEADER.pack
 _unpack_header = CURRENT_HEADER.unpack_from
@@ -180,14 +181,18 @@ class Writer:
     def _find(self, key: bytes) -> bytes | None:
         return self._current.find(key) if len(key) <= KEY_CHUNK else get_record(self._txn, self._tables, key)
 
-    def _replace(self, key: bytes, old: bytes | None, record: bytes, event: bytes) -> None:
-        """Writes one change to the tables. Must directly follow the `_find` that returned `old`."""
-        tables = self._tables
+    def _store(self, key: bytes, record: bytes) -> None:
+        """Writes a record of `current`. Must directly follow the `_find` of its key."""
         self._invalidate(key)
         if len(key) <= KEY_CHUNK:
             self._current.store(key, record)
         else:
-            put_record(self._txn, tables, key, record)
+            put_record(self._txn, self._tables, key, record)
+
+    def _replace(self, key: bytes, old: bytes | None, record: bytes, event: bytes) -> None:
+        """Writes a put to the tables. Must directly follow the `_find` that returned `old`."""
+        tables = self._tables
+        self._store(key, record)
         # A record starts with its revision, in the bytes of a key of `events`.
         previous = NO_PREVIOUS if old is None else old[:REVISION_BYTES]
         if old is not None:
@@ -243,32 +248,42 @@ class Writer:
         return self._delete_all(keys), resume
 
     def _delete_all(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Deletes those of these keys that are live, and returns their revisions."""
+        """Deletes those of these ascending keys that are live, and returns their revisions. Each table is written for
+        all of them together."""
         if len(keys) >= FEW_KEYS:
             self._reserve_deletes(keys)
-        return [revision for key in keys if (revision := self._delete(key)) is not None]
+        main = self._main
+        deleted: list[bytes] = []
+        revisions: list[bytes] = []
+        superseded: list[Record] = []
+        events: list[Record] = []
+        for key in keys:
+            old = self._find(key)
+            if old is None or len(old) == HEADER_BYTES:
+                continue
+            if len(key) > KEY_CHUNK:
+                self._reserve_deletes([key])
+            tombstone = _pack_header(main, self._sub, 0, 0, 0)
+            self._sub += 1
+            self._store(key, tombstone)
+            event, revision = delete_event(key, main), old[:REVISION_BYTES]
+            deleted.append(key)
+            revisions.append(revision)
+            superseded.append((key if len(key) <= KEY_CHUNK else short_key(key), revision))
+            events.append((tombstone[:REVISION_BYTES], event))
+            mod, _, _, _, old_lease = _unpack_header(old)
+            self._changes.append((key, event, revision if mod != main else self._prev_before(key)))
+            if old_lease:
+                self.lease_moves.append((key, old_lease, 0))
+        if deleted:
+            self._tables.history.add_all(self._history, superseded)
+            self._tables.events.add_all(self._events, events, revisions)
+            self._blocks.note_deleted(deleted, main)
+            self.deletes += len(deleted)
+        return revisions
 
     def _reserve_deletes(self, keys: Sequence[bytes]) -> None:
         self._reserve(2 * sum(map(len, keys)) + DELETE_BYTES * len(keys))
-
-    def _delete(self, key: bytes) -> bytes | None:
-        """Returns the revision of the deleted KeyValue; None if the key did not exist."""
-        old = self._find(key)
-        if old is None or len(old) == HEADER_BYTES:
-            return None
-        if len(key) > KEY_CHUNK:
-            self._reserve_deletes([key])
-        main, sub = self._main, self._sub
-        self._sub = sub + 1
-        event, revision = delete_event(key, main), old[:REVISION_BYTES]
-        self._replace(key, old, _pack_header(main, sub, 0, 0, 0), event)
-        self._blocks.note_deleted(key, main)
-        mod, _, _, _, old_lease = _unpack_header(old)
-        self._changes.append((key, event, revision if mod != main else self._prev_before(key)))
-        if old_lease:
-            self.lease_moves.append((key, old_lease, 0))
-        self.deletes += 1
-        return revision
 
     def _prev_before(self, key: bytes) -> bytes | None:
         """The revision of a key before this request, which has already changed the key. Watchers get that as previous

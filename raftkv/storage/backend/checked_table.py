@@ -264,6 +264,10 @@ class CheckedEvents(Events):
         super().add(cursor, revision, seal_event(revision_crc, value, previous), previous)
         self.account(revision, revision_crc)
 
+    def add_all(self, cursor: Cursor, records: list[Record], previous: list[bytes]) -> None:
+        sealed = [self._seal(revision, value, previous[at]) for at, (revision, value) in enumerate(records)]
+        super().add_all(cursor, sealed, previous)
+
     def put(self, txn: WriteTxn, key: bytes, value: bytes) -> None:
         revision_crc = crc(self.salt, key)
         if txn.put(key, seal_event(revision_crc, value, UNKNOWN_PREVIOUS), True, False, False, self.db):
@@ -276,12 +280,13 @@ class CheckedEvents(Events):
         return existed
 
     def append(self, txn: WriteTxn, records: Sequence[Record]) -> bool:
-        sealed: list[Record] = []
-        for revision, value in records:
-            revision_crc = crc(self.salt, revision)
-            sealed.append((revision, seal_event(revision_crc, value, UNKNOWN_PREVIOUS)))
-            self.account(revision, revision_crc)
-        return super().append(txn, sealed)
+        return super().append(txn, [self._seal(revision, value, UNKNOWN_PREVIOUS) for revision, value in records])
+
+    def _seal(self, revision: bytes, value: bytes, previous: bytes) -> Record:
+        """A new event as it will be in the file. Adds it to the digest."""
+        revision_crc = crc(self.salt, revision)
+        self.account(revision, revision_crc)
+        return revision, seal_event(revision_crc, value, previous)
 
     def _value(self, revision: bytes, raw: bytes) -> bytes:
         if not is_intact_event(crc(self.salt, revision), raw):

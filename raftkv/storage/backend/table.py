@@ -150,6 +150,15 @@ class Events(Table):
         if not is_newest:
             raise self.corrupt(f"the last event is not before the new revision {revision.hex()}")
 
+    def add_all(self, cursor: Cursor, records: list[Record], previous: list[bytes]) -> None:
+        """As `add` for each (revision, value), with one call of LMDB."""
+        try:
+            added = cursor.putmulti(records, True, True, True)[1]
+        except CORRUPTION as error:
+            raise self.corrupt(error) from error
+        if added != len(records):
+            raise self.corrupt(f"the last event is not before the new revision {records[0][0].hex()}")
+
     def previous(self, txn: ReadTxn, revision: bytes) -> tuple[bytes, bytes]:
         """The `previous` of an event that must exist, and its value if that is known."""
         return UNKNOWN_PREVIOUS, b""
@@ -168,6 +177,17 @@ class History(Table):
         except CORRUPTION as error:
             raise self.corrupt(error) from error
         if is_new:
+            self.account(key, self._checksum(key, revision), revision)
+
+    def add_all(self, cursor: Cursor, records: list[Record]) -> None:
+        """As `add` for each (key, revision), none of which may exist."""
+        try:
+            added = cursor.putmulti(records, False)[1]
+        except CORRUPTION as error:
+            raise self.corrupt(error) from error
+        if added != len(records):
+            raise self.corrupt("it has a revision that is not superseded")
+        for key, revision in records:
             self.account(key, self._checksum(key, revision), revision)
 
     def put(self, txn: WriteTxn, key: bytes, value: bytes) -> None:

@@ -7,7 +7,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftkv.state.mvcc import Writer, writer
-from raftkv.storage.backend.schema import Tables
+from raftkv.storage.backend.errors import CorruptionError
+from raftkv.storage.backend.schema import Tables, pack_revision
 from tests.support.examples import examples
 from tests.support.store_writes import delete_range
 from tests.unit.state.mvcc.support import Disk
@@ -54,3 +55,19 @@ def content(disk: Disk) -> dict[str, list[tuple[bytes, bytes]]]:
     """Everything except the block counters, because blocks may be divided differently."""
     with disk.read() as txn:
         return {name: list(getattr(disk.tables, name).items(txn)) for name in Tables._fields if name != "blocks"}
+
+
+@pytest.mark.parametrize(
+    ("table", "key", "value", "found"),
+    [
+        ("history", b"b", pack_revision(3, 0), "a revision that is not superseded"),
+        ("events", pack_revision(9, 0), b"?", "is not before the new revision"),
+    ],
+)
+def test_a_delete_notices_a_record_that_is_in_its_way(disk, table, key, value, found):
+    for each in (b"a", b"b"):
+        disk.put(each)
+    with disk.write() as txn:
+        getattr(disk.tables, table).put(txn, key, value)
+    with pytest.raises(CorruptionError, match=found):
+        disk.delete(b"a", b"c")
