@@ -19,7 +19,7 @@ from raftkv.state.mvcc.watch.range_index import EVERYTHING
 from raftkv.steps import run_to_end
 from raftkv.storage.backend.checked_table import CheckedEvents, CheckedTable
 from raftkv.storage.backend.errors import CorruptionError
-from tests.support.store_writes import delete_range
+from tests.support.store_writes import delete_range, new_writer
 from tests.unit.state.mvcc.support import response, run
 
 USES = 3000
@@ -68,10 +68,11 @@ def reads(monkeypatch):
     return names
 
 
-def read_pages(store, txn):
-    pages = store.pages(RangeQuery(b"job/", b"job0"))
+def read_pages(store, txn, revision=0):
+    pages = store.pages(RangeQuery(b"job/", b"job0", revision=revision))
     while not pages.done:
         pages.next(txn).finish_parts()
+    return pages.returned
 
 
 CALLS = {
@@ -179,6 +180,50 @@ def test_a_compare_on_a_snapshot_sees_keys_that_were_deleted_since(used):
         view = Snapshot(used.store, txn)
         used.delete(b"job/", b"job0")
         assert run_to_end(choose(view, OWNER)).succeeded
+
+
+def test_every_read_at_an_older_revision_sees_keys_that_were_deleted_since(used, monkeypatch):
+    monkeypatch.setattr(scan, "FEW_EVENTS", 0)
+    store, revision = used.store, used.store.current_revision
+    used.delete(b"job/", b"job0")
+    assert used.keys(b"job/", b"job0", revision=revision, sort_order=DESCEND) == HOLDERS[::-1]
+    assert used.range(b"job/", b"job0", revision=revision, count_only=True).count == len(HOLDERS)
+    request = rpc_pb2.TxnRequest(success=[{"request_range": {**QUEUE, "revision": revision}}])
+    with used.read() as txn:
+        assert read_pages(store, txn, revision) == len(HOLDERS)
+        assert run_to_end(ResponseSize(store, lambda: txn, 1 << 20, 1 << 20).of_txn(request)) > 48 * len(HOLDERS)
+
+
+def test_a_merged_block_has_the_keys_and_the_last_change_of_both(used):
+    store = used.store
+    assert used.keys(b"job/", b"job0") == HOLDERS
+    revision = write(used, deleted=HOLDERS[3:4])
+    assert store.blocks.changed[0] < store.blocks.changed[1] == revision
+    with used.write() as txn:
+        store.blocks._merge_left(txn, 1)  # as after a compaction
+    store.range_cache.clear()
+    assert used.keys(b"job/", b"job0", sort_target=CREATE) == HOLDERS[:3] + HOLDERS[4:]
+    assert used.keys(b"job/", b"job0", revision=revision - 1) == HOLDERS
+
+
+def test_readers_and_a_long_entry_have_their_own_lists(used):
+    store = used.store
+    assert used.keys(b"job/", b"job0", sort_target=CREATE) == HOLDERS
+    fork = store.fork()
+    with used.read() as visible, used.write() as hidden:
+        writer = new_writer(fork, hidden)
+        writer.begin()
+        writer.delete_keys(HOLDERS[:1])
+        writer.end()
+        assert run(store.scan(visible, RangeQuery(b"job/", b"job0", sort_target=CREATE))).total == len(HOLDERS)
+        store.join(fork, [(HOLDERS[0], HOLDERS[0])])
+    assert len(used.keys(b"job/", b"job0", revision=2)) == USES
+
+
+def test_a_block_that_fills_up_drops_its_list(used):
+    assert used.keys(b"job/", b"job0") == HOLDERS
+    write(used, [b"job/%04d" % number for number in range(100)])
+    assert [keys is None for keys in used.store.blocks.live_keys[:2]] == [True, False]
 
 
 def test_long_keys_are_found_and_not_kept_in_memory(used):
