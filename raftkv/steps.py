@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 Steps: TypeAlias = Generator[None, None, T]
 
-COLD_STEP_S: Final = 0.003
+COLD_STEP_S: float = 0.003
 """A step that has taken this long ends early if `has_waited_for_disk`. The store is mapped, so each page that is not in
 memory blocks the event loop for a disk read."""
 
@@ -36,9 +36,21 @@ def has_waited_for_disk() -> bool:
     return _major_faults != before
 
 
-def is_cold(slow_at: float) -> bool:
-    """Whether a step must end early. `slow_at`: COLD_STEP_S after its start, by `perf_counter`."""
-    return perf_counter() > slow_at and has_waited_for_disk()
+class StepTimer:
+    """Tells a step whether it must end early. Create it when the step starts."""
+
+    __slots__ = ("_check_at",)
+
+    def __init__(self) -> None:
+        self._check_at = perf_counter() + COLD_STEP_S
+
+    def is_cold(self) -> bool:
+        """Asks the kernel once in COLD_STEP_S, because that takes as long as reading a key."""
+        now = perf_counter()
+        if now <= self._check_at:
+            return False
+        self._check_at = now + COLD_STEP_S
+        return has_waited_for_disk()
 
 
 def run_to_end(steps: Steps[T]) -> T:

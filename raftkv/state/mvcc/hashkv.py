@@ -17,7 +17,6 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Callable
-from time import perf_counter
 from typing import Final, NamedTuple
 
 import google_crc32c
@@ -28,7 +27,7 @@ from raftkv.state.mvcc.decompression import Decompression, join
 from raftkv.state.mvcc.records import LAST_SUB, newer_than, older_revision
 from raftkv.state.mvcc.state import StoreState
 from raftkv.state.mvcc.userkeys import get_record, key_work
-from raftkv.steps import COLD_STEP_S, Steps, is_cold
+from raftkv.steps import Steps, StepTimer
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.schema import REVISION_BYTES, pack_revision
 
@@ -169,13 +168,13 @@ class _Sums:
     def _read(self, txn: ReadTxn, position: bytes) -> bytes | None:
         end, compact_end = pack_revision(self._revision, LAST_SUB), pack_revision(max(self._compact, 0), LAST_SUB)
         self._events_left, self._bytes_left = EVENTS_PER_STEP, BYTES_PER_STEP
-        slow_at = perf_counter() + COLD_STEP_S
+        timer = StepTimer()
         for revision, event in self._state.tables.events.items(txn, position):
             if revision > end:
                 break
             if self._events_left <= 0 or self._bytes_left <= self._step.size_bytes:
                 return revision
-            self._events_left = 0 if is_cold(slow_at) else self._events_left - 1
+            self._events_left = 0 if timer.is_cold() else self._events_left - 1
             if revision > compact_end:
                 self._add_readable(txn, revision, event)
             else:

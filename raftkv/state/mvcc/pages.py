@@ -7,8 +7,6 @@ slow client, as it may overtake one that pages with limits.
 
 from __future__ import annotations
 
-from time import perf_counter
-
 from raftkv.state.mvcc.chunk import Chunk
 from raftkv.state.mvcc.codec import key_of
 from raftkv.state.mvcc.compression import event_bytes
@@ -19,7 +17,7 @@ from raftkv.state.mvcc.records import HEADER_BYTES, key_only_kv, newer_than, old
 from raftkv.state.mvcc.scan import BYTES_PER_STEP, KEYS_PER_STEP
 from raftkv.state.mvcc.state import StoreState
 from raftkv.state.mvcc.userkeys import key_work
-from raftkv.steps import COLD_STEP_S, is_cold
+from raftkv.steps import StepTimer
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.schema import REVISION_BYTES
 
@@ -66,13 +64,14 @@ class RangePages:
         cache, keys_only = self._state.range_cache, self._query.keys_only
         newer = newer_than(self.revision)
         chunk = Chunk(cache, cache.changes, keys_only=keys_only)
-        keys_left, slow_at = KEYS_PER_STEP, perf_counter() + COLD_STEP_S
+        keys_left = KEYS_PER_STEP
+        timer = StepTimer()
         while keys_left > 0 and chunk.size_bytes < BYTES_PER_STEP and not self.done:
             run, border = cache.find(self._resume, keys_only=keys_only)
             if run is not None and run.newest < newer:
                 self._take(chunk, run)
             else:
-                keys_left = self._read(txn, chunk, border if run is None else run.end, newer, keys_left, slow_at)
+                keys_left = self._read(txn, chunk, border if run is None else run.end, newer, keys_left, timer)
                 if self._resume != border:
                     break  # the step has enough keys or bytes
         return chunk
@@ -94,7 +93,7 @@ class RangePages:
             self._continue_from(run.end)
 
     def _read(
-        self, txn: ReadTxn, chunk: Chunk, border: bytes | None, newer: bytes, keys_left: int, slow_at: float
+        self, txn: ReadTxn, chunk: Chunk, border: bytes | None, newer: bytes, keys_left: int, timer: StepTimer
     ) -> int:
         """Reads from the tables up to `border`, the end of the query or of the step. Returns `keys_left`."""
         query, state, start = self._query, self._state, self._resume
@@ -109,7 +108,7 @@ class RangePages:
                     stored = older_key_only_kv(stored)
                 chunk.add_stored(stored)
                 self.returned += 1
-            keys_left = 0 if is_cold(slow_at) else keys_left - key_work(key)
+            keys_left = 0 if timer.is_cold() else keys_left - key_work(key)
             if self.limit_reached or keys_left <= 0 or chunk.size_bytes >= max_bytes:
                 end = key + b"\x00"
                 break

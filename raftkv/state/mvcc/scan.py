@@ -13,7 +13,6 @@ limited by keys and bytes, so the same data always gives the same steps, unless 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from time import perf_counter
 from typing import Final, NamedTuple
 
 from raftkv.pb.responses import range_tail
@@ -38,7 +37,7 @@ from raftkv.state.mvcc.records import (
 from raftkv.state.mvcc.sort import Backwards, Ordering, SortedRuns
 from raftkv.state.mvcc.state import StoreState
 from raftkv.state.mvcc.userkeys import key_work
-from raftkv.steps import COLD_STEP_S, Steps, is_cold
+from raftkv.steps import Steps, StepTimer
 from raftkv.storage.backend.handles import ReadTxn
 from raftkv.storage.backend.schema import CURRENT_HEADER, KEY_CHUNK, REVISION_BYTES, pack_revision
 
@@ -325,7 +324,7 @@ class RangeScan:
         fetch, max_bytes = self.query.fetch, chunk.size_bytes + bytes_left
         keys_only = self.query.keys_only
         newest, last, is_enough = b"", None, False
-        slow_at = perf_counter() + COLD_STEP_S
+        timer = StepTimer()
         for key, record in walk_live(self._state, txn, start, end, self._revision):
             if record > newest:
                 newest = record
@@ -345,7 +344,7 @@ class RangeScan:
                 self._joined_count += 1
                 is_enough = self._joined_count == fetch
             keys_left -= 1 + len(key) // KEY_CHUNK  # as `key_work`
-            if chunk.size_bytes >= max_bytes or is_cold(slow_at):
+            if chunk.size_bytes >= max_bytes or timer.is_cold():
                 keys_left = 0
             if is_enough or keys_left <= 0:
                 last = key
@@ -366,7 +365,8 @@ class RangeScan:
         """Takes the keys that pass the filters, in any order."""
         txn, tables, query, order = self.txn, self._state.tables, self.query, self._order
         newer = newer_than(self._revision)
-        keys_left, slow_at = KEYS_PER_STEP, perf_counter() + COLD_STEP_S
+        keys_left = KEYS_PER_STEP
+        timer = StepTimer()
         self._bytes_left = BYTES_PER_STEP
         for key, record in walk_live(self._state, txn, self._resume, query.end, self._revision):
             keys_left -= key_work(key)
@@ -379,7 +379,7 @@ class RangeScan:
             if query.fetch and query.fetch == self._found():
                 self._end_step(keys_left)
                 return self._stop_early(key, self._count)
-            if keys_left <= 0 or self._bytes_left <= 0 or is_cold(slow_at):
+            if keys_left <= 0 or self._bytes_left <= 0 or timer.is_cold():
                 self._resume = key + b"\x00"
                 self._end_step(keys_left)
                 if order is None:
@@ -417,12 +417,14 @@ class RangeScan:
     def _read_sorted(self, order: Ordering) -> Steps[None]:
         """Reads the KeyValues of the keys that `order` has kept."""
         self._order, self._resume, self.held_bytes = None, self.query.key, 0
-        work, slow_at = self.last_step_work, perf_counter() + COLD_STEP_S
+        work = self.last_step_work
+        timer = StepTimer()
         for key in order.encoded_kvs():
-            if work >= KEYS_PER_STEP or self._bytes_left <= 0 or is_cold(slow_at):
+            if work >= KEYS_PER_STEP or self._bytes_left <= 0 or timer.is_cold():
                 self._join()
                 yield
-                work, slow_at = 0, perf_counter() + COLD_STEP_S
+                work = 0
+                timer = StepTimer()
                 self._bytes_left = BYTES_PER_STEP
             encoded_kv = encoded_kv_at(self.txn, self._state.tables, key, self._revision)
             assert encoded_kv is not None, "the walk has found it in the same snapshot"
@@ -504,7 +506,7 @@ class RangeScan:
         revision = self._newest if self._by_counters else self._revision
         newer = newer_than(revision)
         keys_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP
-        slow_at = perf_counter() + COLD_STEP_S
+        timer = StepTimer()
         while self._edges:
             start, end = self._edges.pop()
             count = 0
@@ -518,7 +520,7 @@ class RangeScan:
                         bytes_left -= len(stored)
                 keys_left -= 1 + len(key) // KEY_CHUNK  # as `key_work`
                 bytes_left -= len(record)
-                if keys_left <= 0 or bytes_left <= 0 or is_cold(slow_at):
+                if keys_left <= 0 or bytes_left <= 0 or timer.is_cold():
                     self._count += self._edge_sign * count
                     self._edges.append((key + b"\x00", end))
                     return False
@@ -530,7 +532,7 @@ class RangeScan:
         """Corrects the count for a past revision: undoes how each event since then changed the number of live keys."""
         start, end = self.query.key, self.query.end
         events_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP
-        slow_at = perf_counter() + COLD_STEP_S
+        timer = StepTimer()
         events, compacted = self._state.tables.events, self._state.compacted_revision
         for revision, event in events.since(self.txn, self._resume_event, compacted, self._newest):
             key, change = live_change(event)
@@ -538,7 +540,7 @@ class RangeScan:
                 self._count -= change
             events_left -= 1
             bytes_left -= len(event)
-            if events_left <= 0 or bytes_left <= 0 or is_cold(slow_at):
+            if events_left <= 0 or bytes_left <= 0 or timer.is_cold():
                 self._resume_event = revision + b"\x00"
                 return False
         self.last_step_work += KEYS_PER_STEP - events_left

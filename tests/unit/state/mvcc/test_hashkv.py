@@ -60,7 +60,7 @@ def test_a_step_ends_when_it_has_waited_for_the_disk(disk: Disk, monkeypatch) ->
     for key in (b"a", b"b", b"c"):
         disk.put(key)
     warm = disk.hash()
-    monkeypatch.setattr("raftkv.state.mvcc.hashkv.COLD_STEP_S", -1.0)
+    monkeypatch.setattr("raftkv.steps.COLD_STEP_S", -1.0)
     monkeypatch.setattr("raftkv.steps.has_waited_for_disk", lambda: True)
     with disk.read() as txn:
         assert len(list(disk.store.hash_kv(lambda: txn, 0))) == 2

@@ -94,7 +94,7 @@ def test_page_is_bounded_in_keys_and_in_bytes(disk: Disk, monkeypatch: pytest.Mo
 def test_page_ends_when_it_has_waited_for_the_disk(disk: Disk, monkeypatch) -> None:
     for key in (b"a", b"b", b"c"):
         disk.put(key)
-    monkeypatch.setattr(pages_module, "COLD_STEP_S", -1.0)
+    monkeypatch.setattr("raftkv.steps.COLD_STEP_S", -1.0)
     pages = disk.store.pages(RangeQuery(b"a", b"z"))
     with monkeypatch.context() as cold:
         cold.setattr("raftkv.steps.has_waited_for_disk", lambda: True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator
 from typing import Any
 
@@ -44,7 +45,7 @@ def test_step_is_bounded_in_keys(disk: Disk, monkeypatch: pytest.MonkeyPatch) ->
 def test_step_ends_when_it_has_waited_for_the_disk(disk: Disk, monkeypatch, options) -> None:
     fill(disk, 20)
     query = RangeQuery(b"k", b"l", **options)
-    monkeypatch.setattr(scan_module, "COLD_STEP_S", -1.0)
+    monkeypatch.setattr("raftkv.steps.COLD_STEP_S", -1.0)
     with monkeypatch.context() as cold, disk.read() as txn:
         cold.setattr("raftkv.steps.has_waited_for_disk", lambda: True)
         scan = disk.store.scan(txn, query)
@@ -52,6 +53,16 @@ def test_step_ends_when_it_has_waited_for_the_disk(disk: Disk, monkeypatch, opti
     assert steps(disk, query) == 1
     with disk.read() as txn:
         assert scan.result() == disk.store.range(txn, query)
+
+
+@pytest.mark.sources
+def test_a_slow_step_does_not_ask_the_kernel_for_every_key(disk: Disk, monkeypatch) -> None:
+    fill(disk, 100)
+    ticks, asked = itertools.count(), []
+    monkeypatch.setattr("raftkv.steps.perf_counter", lambda: next(ticks) * 0.00031)
+    monkeypatch.setattr("raftkv.steps.has_waited_for_disk", lambda: asked.append(None))
+    assert steps(disk, RangeQuery(b"k", b"l")) == 1
+    assert len(asked) == 10
 
 
 @pytest.mark.sources
