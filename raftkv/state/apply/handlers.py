@@ -99,9 +99,10 @@ class Scope:
         else:
             self.budget.charge(value_bytes // BYTES_PER_KEY)
 
-    def charge_range(self, request: rpc_pb2.RangeRequest) -> None:
+    def charge_range(self, request: rpc_pb2.RangeRequest, *, charges_single_value: bool) -> None:
         key, range_end = request.key, request.range_end
-        with_values = not request.count_only and (not request.keys_only or request.sort_target == request.VALUE)
+        returns_values = not request.keys_only and (charges_single_value or request.limit != 1)
+        with_values = not request.count_only and (returns_values or request.sort_target == request.VALUE)
         if request.revision:  # the newest values say nothing about the size of older ones
             self.budget.charge(VALUE_WORK * (self.store.count_bounds(key, range_end)[1] if range_end else 1))
         self.charge_interval(key, range_end, with_values=with_values)
@@ -237,7 +238,7 @@ class Handlers:
                 yield
             if isinstance(each, rpc_pb2.RangeRequest):
                 if charges_keys or (is_building and each.range_end):
-                    scope.charge_range(each)
+                    scope.charge_range(each, charges_single_value=charges_keys)
                 continue
             if isinstance(each, rpc_pb2.DeleteRangeRequest):
                 self._prepare_delete(scope, each)

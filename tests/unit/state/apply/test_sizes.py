@@ -167,3 +167,22 @@ def test_ranges_without_an_end_count_against_both_limits(member: Machine, limits
     assert run_to_end(size.of_txn(rpc_pb2.TxnRequest(success=[read]))) >= 1000
     with pytest.raises(TooManyRanges):
         run_to_end(size.of_txn(rpc_pb2.TxnRequest(success=[read, read])))
+
+
+@pytest.mark.parametrize(
+    ("options", "count", "is_long"),
+    [
+        ({"sort_target": "CREATE"}, 1, False),
+        ({"sort_target": "CREATE"}, 5, True),
+        ({"sort_target": "CREATE", "limit": 2}, 1, True),
+        ({"sort_target": "VALUE"}, 1, True),
+    ],
+)
+def test_the_owner_of_a_lock_is_charged_for_one_value(member: Machine, options, count, is_long) -> None:
+    apply(member, *BIG_VALUES)
+    owner = {"request_range": {"key": b"p/", "range_end": b"p0", "limit": 1, "sort_order": "ASCEND", **options}}
+    entry = member.entry(txn(rpc_pb2.TxnRequest(success=[owner] * count)))
+    long_entry = member.applier.apply([entry], POLICY).long_entry
+    assert (long_entry is not None) == is_long
+    if long_entry is not None:
+        run_to_end(long_entry)
