@@ -25,7 +25,10 @@ from bench.reference.rows import ROWS, Kind, Plan, Row
 from bench.reference.trial import Binaries
 from bench.revision import commit_of
 
-_PUBLISH = f"make this the reference run: write {report.PUBLISHED}, the tables in the docs, and the chart"
+_PUBLISH = (
+    f"make this the reference run, or add rows that it lacks: write {report.PUBLISHED}, the tables in the docs, and"
+    " the chart"
+)
 
 
 def add_commands(commands: Commands) -> None:
@@ -132,7 +135,7 @@ def _run_reference(arguments: argparse.Namespace) -> int:
         remark=remark,
     )
     if arguments.publish:
-        report.check_publishable(plan, results.names, commit)
+        report.check_publishable(results, REPOSITORY)
     output = arguments.output or REPOSITORY / report.RESULTS / f"{now:%Y%m%d-%H%M%S}-{commit}.json"
     results.save(output)
     print(f"Results go to {output}", file=sys.stderr)

@@ -12,7 +12,7 @@ from bench.harness.subjects import BUILT_IN
 from bench.harness.table import comparison, markdown
 from bench.reference.chart import chart
 from bench.reference.metrics import BREAK_EVEN, advantage, caveats, series_of
-from bench.reference.results import Results
+from bench.reference.results import Results, load
 from bench.reference.rows import Plan
 
 RESULTS: Final = Path("bench/results")
@@ -28,7 +28,7 @@ SUMMARY_ROWS: Final = ("put", "get", "put-one", "update", "failover")
 
 def full_report(results: Results, *, is_brief: bool = False) -> str:
     """`is_brief`: give only the range of the estimated break-even cores."""
-    plan, machine = results.plan, results.machine
+    plan = results.plan
     all_series = [series for row in plan.chosen_rows for series in series_of(results, row)]
     subjects = (
         f"{each.name}: {each.version}{f', `{each.remark}`' if each.remark else ''}" for each in results.subjects
@@ -40,11 +40,8 @@ def full_report(results: Results, *, is_brief: bool = False) -> str:
             f" {plan.objects:,} objects; {plan.rounds} slices of {plan.seconds:g} s for each row and subject."
         ),
         f"{'; '.join(subjects)}; load: {generators}.",
-        (
-            f"{machine.cores} cores of {machine.cpu_model}, {machine.memory_bytes / 2**30:.0f} GiB,"
-            f" Linux {machine.kernel}, {machine.filesystem} (fdatasync: {machine.sync_ms:.2f} ms),"
-            f" Python {machine.python}."
-        ),
+        f"{_machine(results)}.",
+        *results.additions,
         *caveats(results),
     ]
     if is_brief:
@@ -90,10 +87,13 @@ def generated_files(results: Results, repository: Path) -> dict[Path, str]:
 
 
 def publish(results: Results, repository: Path) -> list[Path]:
-    """Makes this the reference run. Returns the files that it wrote. Raises BenchError, OSError."""
-    check_publishable(results.plan, results.names, results.commit)
+    """Makes this the reference run, or adds its rows to that. Returns the files that it wrote. Raises BenchError,
+    OSError."""
+    recorded = check_publishable(results, repository)
     if not results.complete or any(each.error for each in results.measurements):
         raise BenchError("cannot publish a run that is unfinished or has failed measurements")
+    if recorded is not None:
+        results = _extended(recorded, results)
     files = generated_files(results, repository)
     results.save(repository / PUBLISHED)
     for path, text in files.items():
@@ -101,16 +101,48 @@ def publish(results: Results, repository: Path) -> list[Path]:
     return [repository / PUBLISHED, *files]
 
 
-def check_publishable(plan: Plan, subjects: list[str], commit: str) -> None:
-    """Raises BenchError unless this is the reference benchmark, or a longer run of it, on committed sources."""
-    default = Plan()
+def check_publishable(results: Results, repository: Path) -> Results | None:
+    """Raises BenchError unless this is the reference benchmark, or a longer run of it, on committed sources.
+
+    A run of fewer rows may only add those that the reference run lacks, and that run is then returned. It never
+    replaces a row, or the best of several runs could be chosen for each.
+    """
+    plan, commit = results.plan, results.commit
+    default = Plan(rows=plan.rows)
     lengths = {name: getattr(default, name) for name in ("rounds", "seconds", "kills", "restarts")}
     if any(getattr(plan, name) < least for name, least in lengths.items()) or plan._replace(**lengths) != default:
-        raise BenchError("cannot publish a run with fewer rows, shorter rounds or another cluster than the default")
-    if tuple(subjects) != BUILT_IN:
+        raise BenchError("cannot publish a run with shorter rounds or another cluster than the default")
+    if tuple(results.names) != BUILT_IN:
         raise BenchError(f"cannot publish a run of other subjects than {','.join(BUILT_IN)}")
     if not commit or commit.endswith(".dirty"):
         raise BenchError("cannot publish a run of uncommitted sources")
+    recorded = load(repository / PUBLISHED) if (repository / PUBLISHED).exists() else None
+    if plan.rows == Plan().rows or results == recorded:
+        return None
+    if recorded is None or set(plan.rows) & set(recorded.plan.rows) or recorded.plan._replace(rows=plan.rows) != plan:
+        raise BenchError(
+            "cannot publish a run of fewer rows, unless the reference run lacks them and has the same plan"
+        )
+    return recorded
+
+
+def _extended(recorded: Results, added: Results) -> Results:
+    rows = tuple(name for name in Plan().rows if name in recorded.plan.rows + added.plan.rows)
+    origin = f"commit {added.commit}, {added.date}, etcd {added.subjects[0].version}; {_machine(added)}"
+    note = " ".join([f"From a later run: {', '.join(added.plan.rows)} ({origin}).", *added.machine.warnings])
+    return recorded._replace(
+        plan=recorded.plan._replace(rows=rows),
+        measurements=recorded.measurements + added.measurements,
+        additions=(*recorded.additions, note),
+    )
+
+
+def _machine(results: Results) -> str:
+    machine = results.machine
+    return (
+        f"{machine.cores} cores of {machine.cpu_model}, {machine.memory_bytes / 2**30:.0f} GiB,"
+        f" Linux {machine.kernel}, {machine.filesystem} (fdatasync: {machine.sync_ms:.2f} ms), Python {machine.python}"
+    )
 
 
 def _cluster(plan: Plan) -> str:

@@ -43,6 +43,8 @@ class Results(NamedTuple):
     complete: bool = False
     remark: str = ""
     """Shown with the results, such as the rows that this machine could not measure."""
+    additions: tuple[str, ...] = ()
+    """For each later run whose rows were added: which they are, and when and where it took place."""
 
     @property
     def names(self) -> list[str]:
@@ -75,6 +77,7 @@ def load(path: Path) -> Results:
         document["plan"] = Plan(**document["plan"])._replace(rows=tuple(document["plan"]["rows"]))
         document["subjects"] = [Subject(**subject) for subject in document["subjects"]]
         document["measurements"] = [Measurement(**measurement) for measurement in document["measurements"]]
+        document["additions"] = tuple(document.get("additions", ()))
         return Results(**document)
     except (ValueError, KeyError, TypeError) as error:
         raise BenchError(f"{path} does not hold the results of a run: {error!r}") from None

@@ -35,6 +35,7 @@ class Site(NamedTuple):
 
 
 LOOPBACK: Final = Site(is_filled=True)
+EMPTY: Final = Site()
 SINGLE: Final = Site(is_single=True)
 ZONES: Final = Site(round_trip_ms=1, has_slow_disk=True)
 REGIONS: Final = Site(round_trip_ms=10, has_slow_disk=True)
@@ -89,6 +90,8 @@ ROWS: Final = (
     Row("failover", "kill -9 of the leader", Kind.FAILOVER, "failover"),
     # Last on its site, because its leases stay, and the faster subject has more of them.
     Row("lease", "lease grant + put", Kind.CLIENTS, "lease"),
+    Row("lock", "lock + unlock after 10,000 uses", Kind.CLIENTS, "lock", EMPTY),
+    Row("keys-only", "list 10,000 keys without values", Kind.CLIENTS, "keys-only", EMPTY),
     Row("keepalive", "benchmark lease-keepalive, one member", Kind.TOOL, f"lease-keepalive {_TOOL_CLIENTS}", SINGLE),
     Row("get-1ms", "300 gets/s, members 1 ms apart", Kind.FIXED_RATE, "-rate=300 get", ZONES),
     Row("put-1ms", "300 puts/s, members 1 ms apart", Kind.FIXED_RATE, "-rate=300 put", ZONES),

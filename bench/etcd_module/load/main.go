@@ -39,6 +39,7 @@ var (
 	keyFile    = flag.String("key", "", "private key of the certificate")
 	objects    = flag.Int("objects", 30000, "number of objects in the store")
 	keyCount   = flag.Int("keys", 1_000_000, "for load-keys and update-keys: the number of small keys")
+	smallCount = flag.Int("count", 10_000, "for lock: the number of earlier uses; for keys-only: of keys in a list")
 	fillSlices = flag.Int("slices", 1, "for fill: the number of slices that create all objects")
 	clients    = flag.Int("clients", 64, "number of requests in flight")
 	conns      = flag.Int("conns", 1, "for get and put: the number of connections to each member")
@@ -64,6 +65,8 @@ var workloads = map[string]func() func() result{
 	"get":         get,
 	"put":         put,
 	"lease":       lease,
+	"lock":        usedLock,
+	"keys-only":   keysOnly,
 	"failover":    func() func() result { return failover },
 	"first-list":  firstList,
 }

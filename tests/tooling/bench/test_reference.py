@@ -170,11 +170,38 @@ def test_the_summary_has_the_values_of_both_stores_with_their_units() -> None:
     assert "more than 0.25 cores in 2 of" in report.full_report(results)
 
 
-def test_publishing_replaces_only_what_is_between_the_markers(tmp_path: Path) -> None:
+def write_pages(repository: Path) -> None:
     for path in (report.CHART, report.PAGE):
-        (tmp_path / path).parent.mkdir(parents=True)
+        (repository / path).parent.mkdir(parents=True)
     for page in (report.PAGE, report.README):
-        (tmp_path / page).write_text(f"before\n{report.BEGIN}\nstale\n{report.END}\nafter\n")
+        (repository / page).write_text(f"before\n{report.BEGIN}\nstale\n{report.END}\nafter\n")
+
+
+def run_of(*rows: str) -> Results:
+    whole = run_with()
+    return whole._replace(plan=Plan(rows), measurements=[each for each in whole.measurements if each.row in rows])
+
+
+def test_rows_that_the_recorded_run_lacks_are_added_once_with_their_origin(tmp_path: Path) -> None:
+    write_pages(tmp_path)
+    recorded, added = run_of("put", "keepalive"), run_of("lock", "keys-only")._replace(commit="def5678")
+    recorded.save(tmp_path / report.PUBLISHED)
+    report.publish(recorded, tmp_path)
+    with pytest.raises(BenchError, match="same plan"):
+        report.publish(added._replace(plan=added.plan._replace(rounds=20)), tmp_path)
+    report.publish(added, tmp_path)
+    extended, page = load(tmp_path / report.PUBLISHED), (tmp_path / report.PAGE).read_text()
+    assert extended.plan.rows == ("put", "lock", "keys-only", "keepalive")
+    assert extended.measurements == recorded.measurements + added.measurements
+    assert "- Commit abc1234" in page
+    assert "- From a later run: lock, keys-only (commit def5678" in page
+    assert report.generated_files(extended, tmp_path)[tmp_path / report.PAGE] == page
+    with pytest.raises(BenchError, match="lacks them"):
+        report.publish(added, tmp_path)
+
+
+def test_publishing_replaces_only_what_is_between_the_markers(tmp_path: Path) -> None:
+    write_pages(tmp_path)
     report.publish(run_with(), tmp_path)
     for page in (report.PAGE, report.README):
         text = (tmp_path / page).read_text()
@@ -188,6 +215,7 @@ def test_publishing_replaces_only_what_is_between_the_markers(tmp_path: Path) ->
     [
         run_with(Measurement("put", "etcd", 1, {}, "timed out")),
         run_with()._replace(complete=False),
+        run_of("put"),
         run_with()._replace(commit="abc1234.dirty"),
         run_with()._replace(plan=Plan(seconds=0.5)),
         run_with()._replace(plan=Plan(restart_objects=1000)),
@@ -297,6 +325,29 @@ def test_the_generator_rejects_a_corrupt_or_missing_object(tmp_path: Path) -> No
             client.delete(pods.key(7))
             with pytest.raises(LoadError, match="has 29 keys"):
                 operations("pages")
+
+
+@needs_go
+@pytest.mark.slow
+@pytest.mark.timeout(1500)  # the first run builds the generator
+def test_the_generator_uses_an_old_lock_and_verifies_lists_of_keys(tmp_path: Path) -> None:
+    binary, plan = etcd.build_own("load"), Plan(rounds=1, seconds=0.05)
+    with running(raftkv_program(), tmp_path / "cluster", 1) as cluster:
+        server = wait_leader(cluster).server
+        with connect(cluster, server, 30) as client:
+            with go_client(binary, [server], None, plan, "-count=50 lock") as load:
+                before = client.maintenance.status().header.revision
+                uses = load.run_slice()["operations"]
+                assert before > 2 * 50
+                assert client.maintenance.status().header.revision == before + 2 * uses
+                client.put("other", "")
+                with pytest.raises(LoadError, match="the lock was taken at revision"):
+                    load.run_slice()
+            with go_client(binary, [server], None, plan, "-count=50 keys-only") as load:
+                assert load.run_slice()["operations"] > 0
+                client.delete("/bench/names/00000049")  # which every list has
+                with pytest.raises(LoadError, match="has 49 keys"):
+                    load.run_slice()
 
 
 @pytest.mark.nightly
