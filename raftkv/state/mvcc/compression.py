@@ -11,7 +11,7 @@ event is only compressed if that saves enough space.
 from __future__ import annotations
 
 import struct
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import zstandard
 
@@ -58,6 +58,23 @@ CompressedTail: TypeAlias = tuple[bytes, bytes]
 
 def compress_tail(tail: bytes | memoryview) -> bytes:
     return _compress(tail) if len(tail) < DENSE_BYTES else _compress_densely(tail)
+
+
+def compress_tails(tails: list[bytes]) -> list[bytes]:
+    """`compress_tail` of each. Any thread may call it, and it releases the GIL once for many of them."""
+    frames = [b""] * len(tails)
+    for level in (_FAST_LEVEL, _DENSE_LEVEL):
+        compressor: Any = _new_compressor(level)
+        places = [place for place, tail in enumerate(tails) if (len(tail) < DENSE_BYTES) == (level == _FAST_LEVEL)]
+        chosen = [tails[place] for place in places]
+        # A zstandard that is linked to the system's library lacks the call.
+        if chosen and "multi_compress_to_buffer" in zstandard.backend_features:
+            compressed = compressor.multi_compress_to_buffer(chosen)
+        else:
+            compressed = [compressor.compress(tail) for tail in chosen]
+        for number, place in enumerate(places):
+            frames[place] = bytes(compressed[number])
+    return frames
 
 
 def decompress_tail(frame: bytes | memoryview, tail_bytes: int) -> bytes:

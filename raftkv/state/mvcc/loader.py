@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from itertools import islice
 from operator import itemgetter
 from pathlib import Path
@@ -19,7 +20,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from raftkv.state.mvcc.blocks import Blocks
 from raftkv.state.mvcc.codec import delete_event, encode_kv, parse_event, put_head_bytes, wrap_kv
-from raftkv.state.mvcc.compression import MIN_COMPRESSED_BYTES, compress_event
+from raftkv.state.mvcc.compression import MAX_COMPRESSED_BYTES, MIN_COMPRESSED_BYTES, compress_event, compress_tails
 from raftkv.state.mvcc.hashkv import LoadedHash
 from raftkv.state.mvcc.records import LAST_SUB, has_lease, is_live
 from raftkv.state.mvcc.userkeys import FIRST_KEY, put_record
@@ -73,7 +74,12 @@ def load_history(
     hashed = LoadedHash(compacted)
     short, long = _Sorter(store.path, "short"), _Sorter(store.path, "long")
     try:
-        _write_events(store, history, short, long, hashed, compress)
+        batches = _batches_of_events(history, short, long, hashed)
+        if compress:
+            _write_compressed(store, batches)
+        else:
+            for events in batches:
+                store.append(store.tables.events, events)
         live, entries = _write_keys(store, short, hashed, on_leased)
         more_live, more_entries = _write_long_keys(store, long, hashed, on_leased)
     finally:
@@ -99,9 +105,10 @@ def set_revisions(store: NewStore, current: int, compacted: int, finished: int) 
         meta.put(txn, Meta.COMPACT_FINISHED, pack_u64(finished))
 
 
-def _write_events(
-    store: NewStore, history: Iterable[HistoryItem], short: _Sorter, long: _Sorter, hashed: LoadedHash, compress: bool
-) -> None:
+def _batches_of_events(
+    history: Iterable[HistoryItem], short: _Sorter, long: _Sorter, hashed: LoadedHash
+) -> Iterator[list[_Record]]:
+    """Yields (revision, event) in batches, and meanwhile passes each revision to a sorter and to the hash."""
     pack_header = CURRENT_HEADER.pack
     entries: list[_Record] = []
     records: list[_Record] = []
@@ -109,8 +116,6 @@ def _write_events(
     for main, sub, key, create, version, lease, key_value in history:
         if version:
             event = wrap_kv(key_value)
-            if compress and len(event) >= MIN_COMPRESSED_BYTES:
-                event = _compressed(event)
             record = pack_header(main, sub, create, version, lease) + LIVE
             revision = record[:REVISION_BYTES]
             hashed.add_put(revision, key_value)
@@ -126,18 +131,50 @@ def _write_events(
             long.add([(key, record)])
         left_bytes -= len(event) + _ENTRY_BYTES
         if left_bytes <= 0:
-            store.append(store.tables.events, entries)
+            yield entries
             short.add(records)
             entries, records, left_bytes = [], [], _BATCH_BYTES
-    store.append(store.tables.events, entries)
+    yield entries
     short.add(records)
 
 
-def _compressed(event: bytes) -> bytes:
-    state = parse_event(event)
-    if event != encode_kv(*state):
-        return event  # it has a field that is unknown to raftkv
-    return compress_event(event, put_head_bytes(event, state.value, state.lease))
+def _write_compressed(store: NewStore, batches: Iterator[list[_Record]]) -> None:
+    """Writes the events. A thread compresses each batch while the next one is read, since a restore is downtime."""
+    with ThreadPoolExecutor(1, thread_name_prefix="compress") as thread:
+        previous = _Compression([], thread)
+        for events in batches:
+            started = _Compression(events, thread)
+            store.append(store.tables.events, previous.finish())
+            previous = started
+        store.append(store.tables.events, previous.finish())
+
+
+class _Compression:
+    """A batch of events that the thread is compressing."""
+
+    __slots__ = ("_events", "_frames", "_places", "_tails")
+
+    def __init__(self, events: list[_Record], thread: ThreadPoolExecutor) -> None:
+        self._events = events
+        self._places: list[int] = []
+        self._tails: list[bytes] = []
+        for place, (_, event) in enumerate(events):
+            if MIN_COMPRESSED_BYTES <= len(event) <= MAX_COMPRESSED_BYTES:
+                state = parse_event(event)
+                if state.value and event == encode_kv(
+                    *state
+                ):  # otherwise it may have a field that is unknown to raftkv
+                    self._places.append(place)
+                    self._tails.append(event[put_head_bytes(event, state.value, state.lease) :])
+        self._frames: Future[list[bytes]] = thread.submit(compress_tails, self._tails)
+
+    def finish(self) -> list[_Record]:
+        """Waits for the thread. Returns the events in their stored form."""
+        events = self._events
+        for place, tail, frame in zip(self._places, self._tails, self._frames.result(), strict=True):
+            revision, event = events[place]
+            events[place] = (revision, compress_event(event, len(event) - len(tail), (tail, frame)))
+        return events
 
 
 def _write_keys(

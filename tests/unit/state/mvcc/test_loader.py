@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 
 import pytest
+import zstandard
 
-from raftkv.state.mvcc import Store, loader
-from raftkv.state.mvcc.codec import DELETE_TYPE, encode_kv, key_value, parse_event
-from raftkv.state.mvcc.compression import decompress_event
+from raftkv.state.mvcc import Store, compression, loader
+from raftkv.state.mvcc.codec import DELETE_TYPE, encode_kv, key_value, parse_event, put_head_bytes
+from raftkv.state.mvcc.compression import compress_event, decompress_event
 from raftkv.state.mvcc.loader import HistoryItem, load_history, set_revisions
 from raftkv.state.mvcc.userkeys import walk
 from raftkv.steps import run_to_end
@@ -99,3 +101,33 @@ def test_an_unknown_field_of_a_large_value_is_kept(tmp_path: Path) -> None:
     new.finish()
     with SavedStore(tmp_path / "new") as opened:
         assert [key_value(event) for _, event in opened.tables.events.items(opened.txn)] == [raw]
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("features", [zstandard.backend_features, set()])
+def test_a_thread_compresses_values_as_a_put_does(
+    features: set[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sizes = (1, 2_500, 12_000, 9_000, 40_000, 600_000)
+    values = [b" ".join(b"%d" % (number % 77) for number in range(size))[:size] for size in sizes]
+    events = [encode_kv(b"k", 2, 2 + number, 1 + number, value, 0) for number, value in enumerate(values)]
+    stored = [
+        compress_event(event, put_head_bytes(event, value, 0)) for event, value in zip(events, values, strict=True)
+    ]
+    threads = set()
+
+    def compress_tails(tails: list[bytes]) -> list[bytes]:
+        threads.add(threading.current_thread())
+        return compression.compress_tails(tails)
+
+    monkeypatch.setattr(loader, "compress_tails", compress_tails)
+    monkeypatch.setattr(zstandard, "backend_features", features)
+    new = NewStore(tmp_path / "new", 1 << 24)
+    items = [(2 + number, 0, b"k", 2, 1 + number, 0, key_value(event)) for number, event in enumerate(events)]
+    load_history(new, items, {}.__setitem__)
+    set_revisions(new, 1 + len(events), -1, -1)
+    new.finish()
+    with SavedStore(tmp_path / "new") as opened:
+        assert [event for _, event in opened.tables.events.items(opened.txn)] == stored
+    assert threads
+    assert threading.current_thread() not in threads
