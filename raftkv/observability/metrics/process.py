@@ -77,5 +77,5 @@ class Descriptors:
 
 def _count_open() -> int:
     """Runs in a thread."""
-    # One of them belongs to the directory that is being listed.
-    return len(os.listdir("/proc/self/fd")) - 1
+    # Since Linux 6.2 the size is their number. In a listing, one of them belongs to the directory itself.
+    return os.stat("/proc/self/fd").st_size or len(os.listdir("/proc/self/fd")) - 1

@@ -1,5 +1,6 @@
 """GET /metrics does not block other work; file descriptors are counted."""
 
+import os
 import resource
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
@@ -91,6 +92,16 @@ class InlineLoop:
         done: Future[int] = Future()
         done.set_result(job())
         return done
+
+
+@pytest.mark.skipif(not os.stat("/proc/self/fd").st_size, reason="needs Linux 6.2")
+def test_descriptors_are_counted_without_visiting_them(monkeypatch: pytest.MonkeyPatch) -> None:
+    listed = len(os.listdir("/proc/self/fd")) - 1
+    descriptors = Descriptors(InlineLoop())
+    with monkeypatch.context() as patch:
+        patch.delattr(os, "listdir")
+        descriptors.on_tick(0.0)
+    assert descriptors.used == listed
 
 
 def test_descriptors_are_counted_every_ten_seconds_with_one_warning_above_80_percent(
