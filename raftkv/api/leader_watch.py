@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Protocol
 
+from raftkv.api.errors import NO_LEADER, Status
+
 if TYPE_CHECKING:
     from raftkv.rpc.service import Call
 
@@ -25,24 +27,36 @@ class Member(HasLeader, Protocol):
     def is_learner(self) -> bool: ...
 
 
+class Stream(Protocol):
+    def end(self, status: Status) -> None: ...
+
+
 class LeaderWatch:
-    """For one stream. `is_lost` is called at every tick."""
+    """The open streams that require a leader, of all services."""
 
-    __slots__ = ("_election_timeout_s", "_leaderless_since", "_member", "_wanted")
+    __slots__ = ("_election_timeout_s", "_leaderless_since", "_member", "_streams")
 
-    def __init__(self, member: HasLeader, election_timeout_s: float, call: Call) -> None:
+    def __init__(self, member: HasLeader, election_timeout_s: float) -> None:
         self._member = member
         self._election_timeout_s = election_timeout_s
-        self._wanted = call.metadata("hasleader") == "true"
+        self._streams: dict[Stream, None] = {}
         self._leaderless_since: float | None = None
 
-    def is_lost(self, now: float) -> bool:
-        if not self._wanted:
-            return False
+    def enter(self, call: Call, stream: Stream) -> None:
+        """Register a stream, if its call requires a leader. Call `leave` when it is closed."""
+        if call.metadata("hasleader") == "true":
+            self._streams[stream] = None
+
+    def leave(self, stream: Stream) -> None:
+        self._streams.pop(stream, None)
+
+    def on_tick(self, now: float) -> None:
         if self._member.leader_id:
             self._leaderless_since = None
         elif self._leaderless_since is None:
             self._leaderless_since = now
-        else:
-            return now - self._leaderless_since >= ELECTION_TIMEOUTS * self._election_timeout_s
-        return False
+        elif now - self._leaderless_since >= ELECTION_TIMEOUTS * self._election_timeout_s:
+            lost = self._streams
+            self._streams = {}
+            for stream in lost:
+                stream.end(NO_LEADER)

@@ -67,7 +67,7 @@ class Services:
         reads = ReadParts(
             node.store, node.backend, node.linearizable, node.scheduler, node.list_budget, node.slow_requests, node.now
         )
-        watch_leader = partial(LeaderWatch, node, config.election_timeout_ms / 1000)
+        leader_watch = LeaderWatch(node, config.election_timeout_ms / 1000)
         limiter = None
         if config.rate_limit or any(config.rate_limit_overrides.values()):
             limiter = RateLimiter(config.rate_limit, config.rate_limit_overrides, node.now, node.counters.rate_limited)
@@ -76,7 +76,7 @@ class Services:
             context,
             node.hub,
             node.wake_watchers,
-            watch_leader,
+            leader_watch,
             node.progress_interval_s,
             config.max_recv_bytes,
             limiter,
@@ -89,7 +89,7 @@ class Services:
             node.quota,
             node.leader_calls,
             node.scheduler,
-            watch_leader,
+            leader_watch,
             node.new_lease_id,
             node.now,
             node.min_lease_ttl_s,
@@ -98,7 +98,7 @@ class Services:
         health = Health()
         local = LocalClient()
         claims = Claims(local, node.hub, node.wake_watchers, node.loop)
-        election = Election(context, claims, watch_leader)
+        election = Election(context, claims, leader_watch)
         backup = Backup(
             context,
             node.log,
@@ -110,7 +110,7 @@ class Services:
             node.linearizable,
             node.now,
         )
-        for each in (watch, lease, election, backup):
+        for each in (leader_watch, watch, backup):
             node.on_tick(each.on_tick)
         status = Status(
             context,

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from raftkv.observability.limit_hits import HITS, Limit
 from raftkv.rpc.addresses import address_of
+from raftkv.rpc.agenda import Agenda
 from raftkv.rpc.deadlines import TICK_S
 from raftkv.rpc.grpc.server_connection import ServerConnection
 from raftkv.rpc.grpc.server_context import ServerContext
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 HOUSEKEEPING_S: Final = 1.0
-"""Interval between checks of all connections: keepalive, incomplete frames, draining."""
+"""Interval between checks of the connections that are not idle: keepalive, incomplete frames, draining."""
 BACKLOG: Final = 1024
 TCP_KEEPALIVE_S: Final = 30
 """The kernel probes an idle connection this often, as in etcd, and closes it after nine failed probes."""
@@ -67,6 +68,10 @@ class _Connection(Protocol):
     @property
     def has_backlog(self) -> bool:
         """It has stopped before the end of its input, and continues when `receive_data` is called without data."""
+
+    @property
+    def idle_until(self) -> float:
+        """Before this time `on_tick` has nothing to do, unless there is input, output or a `drain`."""
 
     def receive_data(self, data: bytes, now: float) -> None: ...
     def take_parts(self) -> list[bytes | memoryview]: ...
@@ -112,6 +117,7 @@ class Listener:
         """Keeps the tasks of `retire` alive."""
         self._protocols: dict[_ServerProtocol, None] = {}
         """Open connections that are past their TLS handshake, if any. Bounded by Limits.max_connections."""
+        self.agenda: Final[Agenda[_ServerProtocol]] = Agenda()
         self._spares: dict[_ServerProtocol, None] = {}
         """Those of `_protocols` that are beyond the limit, oldest first."""
         self._probe_context = probe_context(self._context, self._request_sweep)
@@ -243,6 +249,7 @@ class Listener:
         self.stats.connections_accepted += 1
         is_spare = len(self._protocols) - len(self._spares) >= self.limits.max_connections
         self._protocols[protocol] = None
+        self.agenda.add(protocol)
         if not is_spare:
             return self._context
         self._count_refused()
@@ -256,6 +263,7 @@ class Listener:
         self._spares.pop(protocol, None)
         if protocol in self._protocols:
             del self._protocols[protocol]
+            self.agenda.discard(protocol)
             self.stats.connections_closed += 1
             self._check_drained()
 
@@ -319,13 +327,15 @@ class Listener:
     def _on_housekeeping(self) -> None:
         self._housekeeping = self._loop.call_later(HOUSEKEEPING_S, self._on_housekeeping)
         now = self._loop.time()
-        for protocol in list(self._protocols):
+        handshakes = self._handshakes
+        if handshakes is not None and handshakes.on_tick(now):
+            self.agenda.wake_all()
+        for protocol in self.agenda.due(now):
             protocol.on_tick(now)
+            is_accepted = handshakes is None or protocol.check_certificate(handshakes, now)
+            if is_accepted and protocol.idle_until > now:
+                self.agenda.rest(protocol, protocol.idle_until)
         self._context.request_budget.on_tick()
-        if self._handshakes is not None:
-            self._handshakes.on_tick(now)
-            for protocol in list(self._protocols):
-                protocol.end_if_rejected(self._handshakes.is_rejected, now)
 
 
 _NONE_IN_FLIGHT: Final = BytesInFlight()
@@ -394,6 +404,7 @@ class _ServerProtocol(asyncio.Protocol):
         self._transport.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
 
     def data_received(self, data: bytes) -> None:
+        self._listener.agenda.wake(self)
         connection = self._connection
         if connection is None:
             self._opening.data += data
@@ -436,6 +447,13 @@ class _ServerProtocol(asyncio.Protocol):
         connection = self._connection
         return connection.last_peer_stream > 0 if isinstance(connection, ServerConnection) else connection is not None
 
+    @property
+    def idle_until(self) -> float:
+        connection = self._connection
+        if connection is None or connection.has_backlog or self._unread or self._is_spare or self._in_flight.size_bytes:
+            return 0.0
+        return connection.idle_until
+
     def on_tick(self, now: float) -> None:
         had_turn, self._had_turn = self._had_turn, False
         if self._is_spare and now - self._accepted_at > self._context.limits.handshake_timeout_s:
@@ -471,19 +489,24 @@ class _ServerProtocol(asyncio.Protocol):
             self.drain(self._loop.time())
 
     def drain(self, now: float) -> None:
+        self._listener.agenda.wake(self)
         if self._connection is not None:
             self._connection.drain(now)
             self._close_if_finished()
         else:
             self._transport.close()
 
-    def end_if_rejected(self, is_rejected: Callable[[asyncio.BaseTransport], bool], now: float) -> None:
-        """Calls in flight get until the next tick, so that a client that has renewed its certificate loses none."""
+    def check_certificate(self, handshakes: Handshakes, now: float) -> bool:
+        """Ends the connection if its client is no longer accepted. Returns whether that is settled in its favour.
+
+        Calls in flight get until the next tick, so that a client that has renewed its certificate loses none.
+        """
         if self._is_rejected:
             self._transport.abort()
-        elif is_rejected(self._transport):
+        elif handshakes.is_rejected(self._transport):
             self._is_rejected = True
             self.drain(now)
+        return not self._is_rejected and not handshakes.needs_recheck(self._transport)
 
     def abort(self) -> None:
         self._transport.abort()
@@ -633,6 +656,7 @@ class _ServerProtocol(asyncio.Protocol):
 
     def flush(self) -> None:
         self._flush_due = False
+        self._listener.agenda.wake(self)
         connection = self._connection
         if connection is None:
             return
@@ -699,6 +723,10 @@ class _LingeringClose:
     @property
     def has_backlog(self) -> bool:
         return False
+
+    @property
+    def idle_until(self) -> float:
+        return 0.0
 
     def receive_data(self, data: bytes, now: float) -> None:
         self._is_silent = False

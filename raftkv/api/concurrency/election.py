@@ -28,11 +28,11 @@ _Op: Final = rpc_pb2.RequestOp
 
 
 class Election:
-    def __init__(self, context: ApiContext, claims: Claims, watch_leader: Callable[[Call], LeaderWatch]) -> None:
+    def __init__(self, context: ApiContext, claims: Claims, leader_watch: LeaderWatch) -> None:
         self._context = context
         self._claims = claims
         self._local = claims.local
-        self._watch_leader = watch_leader
+        self._leader_watch = leader_watch
         self._observers: dict[Observer, None] = {}
 
     def handlers(self) -> Handlers:
@@ -99,18 +99,18 @@ class Election:
     # --- streams ------------------------------------------------------------------------------------------------------
 
     def observe(self, call: Call) -> Observer:
-        observer = Observer(self._context, self._claims, call, self._watch_leader(call), self._observers.pop)
+        observer = Observer(self._context, self._claims, call, self._on_closed)
         self._observers[observer] = None
+        self._leader_watch.enter(call, observer)
         return observer
+
+    def _on_closed(self, observer: Observer) -> None:
+        self._observers.pop(observer, None)
+        self._leader_watch.leave(observer)
 
     def end_streams(self, status: errors.Status = errors.STOPPED) -> None:
         for observer in list(self._observers):
             observer.end(status)
-
-    def on_tick(self, now: float) -> None:
-        """Close the streams that require a Raft leader and have had none for too long."""
-        for observer in list(self._observers):
-            observer.on_tick(now)
 
 
 def check_leader_key(request: election_pb2.ProclaimRequest | election_pb2.ResignRequest) -> Status | None:
@@ -135,21 +135,13 @@ class Observer:
         "_followed",
         "_full",
         "_hub",
-        "_leader_watch",
         "_name",
         "_sent",
         "_switching",
         "_unregister",
     )
 
-    def __init__(
-        self,
-        context: ApiContext,
-        claims: Claims,
-        call: Call,
-        leader_watch: LeaderWatch,
-        unregister: Callable[[Observer, None], object],
-    ) -> None:
+    def __init__(self, context: ApiContext, claims: Claims, call: Call, unregister: Callable[[Observer], None]) -> None:
         self._context = context
         self._claims = claims
         self._hub = claims.hub
@@ -164,7 +156,6 @@ class Observer:
         """The current watcher has done its job, and the next step is scheduled."""
         self._full = False
         self._closed = False
-        self._leader_watch = leader_watch
 
     def on_message(self, message: bytes) -> None:
         request = self._context.parse(self._call, election_pb2.LeaderRequest.FromString, message)
@@ -290,15 +281,11 @@ class Observer:
         self._hub.sink_ready(self)
         self._claims.wake_hub()
 
-    def on_tick(self, now: float) -> None:
-        if self._leader_watch.is_lost(now):
-            self.end(errors.NO_LEADER)
-
     def end(self, status: Status) -> None:
         reject(self._call, status)
 
     def on_closed(self) -> None:
         self._closed = True
         self._call.on_closed()
-        self._unregister(self, None)
+        self._unregister(self)
         self._hub.sink_closed(self)

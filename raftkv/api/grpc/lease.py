@@ -9,7 +9,7 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.api.errors import NO_LEADER, STOPPED, TOO_MANY_REQUESTS, Status, reject, status_of
+from raftkv.api.errors import STOPPED, TOO_MANY_REQUESTS, Status, reject, status_of
 from raftkv.api.long_call import start_unary
 from raftkv.api.per_connection import PerConnection
 from raftkv.api.traffic import OTHERS
@@ -91,7 +91,7 @@ class LeaseService:
         quota: Quota,
         leader_calls: LeaderCalls,
         scheduler: Scheduler,
-        watch_leader: Callable[[Call], LeaderWatch],
+        leader_watch: LeaderWatch,
         new_id: Callable[[], int],
         now: Callable[[], float],
         min_ttl_s: int,
@@ -105,7 +105,7 @@ class LeaseService:
             leader_calls, peer_pb2.ForwardRequest.TIME_TO_LIVE, MAX_TTL_QUERIES, max_waiting
         )
         self._scheduler = scheduler
-        self._watch_leader = watch_leader
+        self._leader_watch = leader_watch
         self._new_id = new_id
         self._now = now
         self._min_ttl_s = min_ttl_s
@@ -134,16 +134,15 @@ class LeaseService:
         self._context.propose_deletion(call, Kind.LEASE_REVOKE, message)
 
     def keep_alive(self, call: Call) -> KeepAliveStream:
-        leader_watch = self._watch_leader(call)
-        stream = KeepAliveStream(
-            self._context, self._renewals, call, leader_watch, self._backlogs.enter(call), self._on_closed
-        )
+        stream = KeepAliveStream(self._context, self._renewals, call, self._backlogs.enter(call), self._on_closed)
         self._streams[stream] = None
+        self._leader_watch.enter(call, stream)
         return stream
 
     def _on_closed(self, stream: KeepAliveStream, call: Call) -> None:
         if stream in self._streams:
             del self._streams[stream]
+            self._leader_watch.leave(stream)
             self._backlogs.leave(call)
 
     def end_streams(self, status: Status = STOPPED) -> None:
@@ -179,11 +178,6 @@ class LeaseService:
             reject(call, status_of(result))
         else:
             call.reply(self._context.header_now() + result)
-
-    def on_tick(self, now: float) -> None:
-        """Close the streams that require a leader and have had none for too long."""
-        for stream in list(self._streams):
-            stream.on_tick(now)
 
     def leases(self, call: Call, _request: rpc_pb2.LeaseLeasesRequest, _message: bytes) -> None:
         start_unary(self._scheduler, call, self._list_leases(call))
@@ -243,7 +237,6 @@ class KeepAliveStream:
         "_full",
         "_half_closed",
         "_in_flight",
-        "_leader_watch",
         "_queued",
         "_renewals",
         "_unregister",
@@ -254,7 +247,6 @@ class KeepAliveStream:
         context: ApiContext,
         renewals: _LeaderQueue,
         call: Call,
-        leader_watch: LeaderWatch,
         backlog: _Backlog,
         unregister: Callable[[KeepAliveStream, Call], None],
     ) -> None:
@@ -273,7 +265,6 @@ class KeepAliveStream:
 
         self._full = False
         """The client is not reading. Further responses wait until `on_writable`, and so do its requests."""
-        self._leader_watch = leader_watch
 
     def on_message(self, message: bytes) -> None:
         request = self._context.parse(self._call, rpc_pb2.LeaseKeepAliveRequest.FromString, message)
@@ -354,10 +345,6 @@ class KeepAliveStream:
     def on_half_close(self) -> None:
         self._half_closed = True
         self._advance()
-
-    def on_tick(self, now: float) -> None:
-        if self._leader_watch.is_lost(now):
-            self.end(NO_LEADER)
 
     def end(self, status: Status) -> None:
         self._drop()

@@ -6,12 +6,13 @@ routes events to watchers and tracks the unsynced ones; each stream is a Sink of
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
-from raftkv.api.errors import COMPACTED, NO_LEADER, STOPPED, TOO_MANY_REQUESTS, USER_EMPTY, Status, reject, status_of
+from raftkv.api.errors import COMPACTED, STOPPED, TOO_MANY_REQUESTS, USER_EMPTY, Status, reject, status_of
 from raftkv.api.forwarded_call import ObservedCall
 from raftkv.api.grpc.watch_limits import WatchUsage, weight
 from raftkv.api.long_call import run_for
@@ -21,6 +22,7 @@ from raftkv.api.traffic import EVENTS, OTHERS
 from raftkv.observability.limit_hits import HITS, Limit
 from raftkv.pb import rpc_pb2
 from raftkv.pb.responses import FRAGMENT, watch_id_field
+from raftkv.rpc.agenda import Agenda
 from raftkv.rpc.codes import GO_NAMES, Code
 from raftkv.rpc.limits import DEFAULT_LIMITS
 from raftkv.state.auth import AuthError
@@ -59,7 +61,7 @@ class WatchService:
         context: ApiContext,
         hub: WatchHub,
         wake_hub: Callable[[], None],
-        watch_leader: Callable[[Call], LeaderWatch],
+        leader_watch: LeaderWatch,
         progress_interval_s: Callable[[], float],
         max_response_bytes: int,
         limiter: Limiter | None = None,
@@ -76,27 +78,35 @@ class WatchService:
         self.max_response_bytes = max_response_bytes
         self.usage = PerConnection(lambda: WatchUsage(max_watchers, max_queued_bytes))
         self.limiter = limiter
-        self._watch_leader = watch_leader
+        self.agenda: Agenda[WatchStream] = Agenda()
+        self._leader_watch = leader_watch
         self._streams: dict[WatchStream, None] = {}
 
     def handlers(self) -> Handlers:
         return {"etcdserverpb.Watch/Watch": self.open}
 
     def open(self, call: Call) -> WatchStream:
-        stream = WatchStream(self, call, self._watch_leader(call), self._streams.pop)
+        stream = WatchStream(self, call, self._on_closed)
         self._streams[stream] = None
+        self._leader_watch.enter(call, stream)
+        self.agenda.add(stream)
         if stream.usage.is_exceeded:
             HITS.add(Limit.WATCHERS)
             stream.end(Status(Code.RESOURCE_EXHAUSTED, stream.usage.reason))
         return stream
+
+    def _on_closed(self, stream: WatchStream) -> None:
+        self._streams.pop(stream, None)
+        self._leader_watch.leave(stream)
+        self.agenda.discard(stream)
 
     def end_streams(self, status: Status = STOPPED) -> None:
         for stream in list(self._streams):
             stream.end(status)
 
     def on_tick(self, now: float) -> None:
-        """Send progress notifications, and close the streams that have lost their leader."""
-        for stream in list(self._streams):
+        """Send progress notifications."""
+        for stream in self.agenda.due(now):
             stream.on_tick(now)
 
 
@@ -116,7 +126,6 @@ class WatchStream:
         "_ids",
         "_is_creating",
         "_is_draining",
-        "_leader_watch",
         "_next_id",
         "_next_progress",
         "_owes_progress",
@@ -130,13 +139,7 @@ class WatchStream:
         "usage",
     )
 
-    def __init__(
-        self,
-        service: WatchService,
-        call: Call,
-        leader_watch: LeaderWatch,
-        unregister: Callable[[WatchStream, None], object],
-    ) -> None:
+    def __init__(self, service: WatchService, call: Call, unregister: Callable[[WatchStream], None]) -> None:
         self._service = service
         self._context = service.context
         self._hub = service.hub
@@ -152,7 +155,6 @@ class WatchStream:
         self._progress: dict[int, bool] = {}
         """Watch ids that want progress notifications -> whether nothing was sent to them since the last one."""
         self._next_progress = 0.0
-        self._leader_watch = leader_watch
         self._is_creating = False
         """A creation waits until its caller is identified, or for the rate limit."""
         self._delay: tuple[Callable[[], object], int] | None = None
@@ -329,6 +331,7 @@ class WatchStream:
             self._fragmented.add(watch_id)
         if create.progress_notify:
             self._progress[watch_id] = True
+            self._service.agenda.wake(self)
         # This response comes before the first event, because the hub delivers only when it is woken.
         self._send(header, rpc_pb2.WatchResponse(watch_id=watch_id, created=True))
         self._service.wake_hub()
@@ -363,7 +366,9 @@ class WatchStream:
         revision = self._hub.synced(self)
         is_due = revision is not None and not self._full
         self._owes_progress = not is_due and bool(self._ids) and (self._is_draining or self._owes_progress)
-        if revision is not None and is_due:
+        if self._owes_progress:
+            self._service.agenda.wake(self)
+        elif revision is not None and is_due:
             self._send(self._context.header(revision), rpc_pb2.WatchResponse(watch_id=NO_WATCH_ID))
 
     def on_half_close(self) -> None:
@@ -376,7 +381,7 @@ class WatchStream:
         self._end_delay()
         self.usage.watchers -= sum(weight(len(message)) for message, _ in self._held or ())
         self._held = None
-        self._unregister(self, None)
+        self._unregister(self)
         self._context.readers.leave(self._reader)
         self.usage.watchers -= 1
         self.usage.paused.pop(self._resume, None)
@@ -544,9 +549,7 @@ class WatchStream:
     # --- time ---------------------------------------------------------------------------------------------------------
 
     def on_tick(self, now: float) -> None:
-        if self._leader_watch.is_lost(now):
-            self.end(NO_LEADER)
-            return
+        """Send the progress notifications that are due, and rest until the next ones."""
         if self._owes_progress:
             self._report_progress(rpc_pb2.WatchRequest())
         if not self._progress:
@@ -556,6 +559,8 @@ class WatchStream:
         elif now >= self._next_progress:
             self._next_progress = now + self._service.progress_interval_s()
             self._for_each(list(self._progress), self._notify_progress)
+        if not self._owes_progress:
+            self._service.agenda.rest(self, self._next_progress or math.inf)
 
     def _notify_progress(self, watch_id: int) -> None:
         if watch_id not in self._progress:  # the id was reused meanwhile

@@ -84,6 +84,14 @@ class ServerConnection(Http2Connection[ServerStream]):
     def is_interrupted(self) -> bool:
         return not self.closing  # while it reads the last response, the client sends WINDOW_UPDATEs
 
+    @property
+    def idle_until(self) -> float:
+        if self.is_waiting or self.peer_gone or self._drain_started_at is not None:
+            return 0.0
+        limits = self.limits
+        pings = limits.keepalive_interval_s > 0 and limits.keepalive_timeout_s > 0
+        return self.last_received_at + limits.keepalive_interval_s if pings else float("inf")
+
     def drain(self, now: float) -> None:
         """Start a graceful shutdown: tell the client to open no more streams, and finish its calls.
 

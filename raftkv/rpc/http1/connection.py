@@ -8,6 +8,7 @@ input; responses are written here.
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
@@ -55,6 +56,7 @@ class Http1Connection:
         "_tls_common_name",
         "_waiting_since",
         "_wake",
+        "_was_busy",
         "closing",
         "draining",
         "has_backlog",
@@ -102,6 +104,8 @@ class Http1Connection:
         """Set once the connection has become a WebSocket."""
         self._paused = False
         self._waiting_since = now
+        self._was_busy = False
+        """At the last tick, which may be long ago."""
         self.closing = False
         self.draining = False
         self.is_interrupted = False
@@ -161,14 +165,19 @@ class Http1Connection:
         if exchange is not None:
             self._guard(exchange.disconnect)
 
+    @property
+    def idle_until(self) -> float:
+        if self.closing or self.draining:
+            return 0.0
+        return math.inf if self._is_busy else self._waiting_since + self._timeout_s
+
     def on_tick(self, now: float) -> None:
-        if self.closing or self._is_busy:
+        was_busy = self._was_busy
+        self._was_busy = self._is_busy
+        if self.closing or self._is_busy or was_busy:
             self._waiting_since = now
-            return
-        has_input = self._reader.has_input
-        timeout_s = self._limits.handshake_timeout_s if has_input else self._limits.idle_http_timeout_s
-        if now - self._waiting_since > timeout_s:
-            if has_input:
+        elif now - self._waiting_since > self._timeout_s:
+            if self._reader.has_input:
                 self._stats.handshake_timeouts += 1
             else:
                 self._stats.http_idle_closes += 1
@@ -196,6 +205,11 @@ class Http1Connection:
     def _is_busy(self) -> bool:
         """The next request has to wait."""
         return self._exchange is not None or (self._is_backed_up and self._reader.has_input)
+
+    @property
+    def _timeout_s(self) -> float:
+        """For the rest of a request, or for the next one."""
+        return self._limits.handshake_timeout_s if self._reader.has_input else self._limits.idle_http_timeout_s
 
     def _must_pause(self) -> bool:
         return self._flow is not None and self._flow.is_exhausted()
@@ -321,6 +335,8 @@ class Http1Connection:
             return
         if self._sends_chunks:
             self._write(b"0\r\n\r\n")
+        else:
+            self._wake()  # without output, the listener would not learn that `idle_until` has changed
         self._next_request()
 
     @property

@@ -297,6 +297,12 @@ class Http2Connection(Generic[S]):
             code = ErrorCode.SETTINGS_TIMEOUT if waiting and self._settings_seen else ErrorCode.ENHANCE_YOUR_CALM
             self.fail(code, "no SETTINGS acknowledgement" if waiting else "frame or header block incomplete")
 
+    @property
+    def is_waiting(self) -> bool:
+        """It waits for something that has a time limit."""
+        owes_input = not self._settings_acked or self._incomplete_since is not None
+        return owes_input or self._keepalive_sent_at is not None or self.closing
+
     def _keep_alive(self, now: float, may_ping: bool) -> None:
         """Ping a peer that has been silent for a while, and disconnect it if it stays silent."""
         interval_s = self.limits.keepalive_interval_s

@@ -10,13 +10,14 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable
+from itertools import zip_longest
 from time import perf_counter
 from typing import Final
 
 from raftkv.rpc.addresses import host_of
 from raftkv.rpc.limits import Limits
 from raftkv.rpc.stats import Stats
-from raftkv.rpc.tls.contexts import Tls
+from raftkv.rpc.tls.contexts import Loaded, Tls
 from raftkv.rpc.tls.layer import TlsLayer
 
 _log = logging.getLogger(__name__)
@@ -49,6 +50,8 @@ class Handshakes:
         self._make_protocol = make_protocol
         self._make_room = make_room
         self._tls: list[Tls] = []
+        self._loaded: list[Loaded] = []
+        """What each of `_tls` used at the last tick."""
         self._in_flight: dict[TlsLayer, None] = {}
         """Bounded by Limits.max_connections, each by Limits.handshake_timeout_s."""
         self._due: deque[TlsLayer] = deque()
@@ -68,13 +71,19 @@ class Handshakes:
             self._tls.append(tls)
         return lambda: TlsLayer(self._loop, self, self._make_protocol(), tls, allow_plaintext=allow_plaintext)
 
-    def on_tick(self, now: float) -> None:
+    def on_tick(self, now: float) -> bool:
+        """Ends the handshakes that take too long. Returns whether the files have changed since the last call."""
         for layer in [each for each in self._in_flight if now - each.started_at > self._limits.handshake_timeout_s]:
             self._stats.handshake_timeouts += 1
             layer.reject(TEXT_TOO_SLOW)
-        for tls in self._tls:
-            tls.current()  # so that changed files with an error are logged before the next client connects
         self._recheck_left_s = RECHECK_BUDGET_S
+        before = self._loaded
+        self._loaded = [tls.current() for tls in self._tls]  # which also logs errors before the next client connects
+        return any(old is not new for old, new in zip_longest(before, self._loaded))
+
+    def needs_recheck(self, transport: asyncio.BaseTransport | TlsLayer) -> bool:
+        """Whether `is_rejected` has yet to decide about an open connection."""
+        return isinstance(transport, TlsLayer) and transport.needs_recheck
 
     def is_rejected(self, transport: asyncio.BaseTransport | TlsLayer) -> bool:
         """Whether the client of an open connection is no longer accepted. Call it after each tick, until it is true."""

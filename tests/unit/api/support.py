@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import tempfile
 from collections.abc import Callable
+from functools import cached_property
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -175,8 +176,9 @@ class FakeNode:
             self.now,
         )
 
-    def watch_leader(self, call: Any) -> LeaderWatch:
-        return LeaderWatch(self, 1.0, call)
+    @cached_property
+    def leader_watch(self) -> LeaderWatch:
+        return LeaderWatch(self, 1.0)
 
     def kv(self, context: Any = None) -> KV:
         context = context or self.context()
@@ -192,7 +194,7 @@ class FakeNode:
             self.quota,
             calls,
             self.scheduler,
-            self.watch_leader,
+            self.leader_watch,
             new_id,
             self.now,
             2,

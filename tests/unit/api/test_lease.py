@@ -189,7 +189,6 @@ def test_result_after_disconnect_is_dropped(client: KeepAlive) -> None:
     client.stream.on_closed()
     client.leader.respond()
     assert client.leader.pending == [], "queued renewals are dropped"
-    client.service.on_tick(0.0)
     client.service.end_streams()
     assert client.call.failure is None
 
@@ -199,11 +198,9 @@ def test_hasleader_stream_fails_after_losing_the_leader(fake_node: FakeNode) -> 
     wanting, other = KeepAlive(fake_node, hasleader="true"), KeepAlive(fake_node)
     fake_node.leader_id = 0
     for now in (0.0, 2.9):
-        wanting.service.on_tick(now)
-        other.service.on_tick(now)
+        fake_node.leader_watch.on_tick(now)
         assert (wanting.call.failure, other.call.failure) == (None, None)
-    wanting.service.on_tick(3.0)
-    other.service.on_tick(99.0)
+    fake_node.leader_watch.on_tick(3.0)
     assert wanting.call.failure == (Code.UNAVAILABLE, "etcdserver: no leader")
     assert other.call.failure is None
 

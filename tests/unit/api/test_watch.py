@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from raftkv.api.grpc.watch import NO_WATCH_ID, WatchService, WatchStream
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.pb.splice import framed
+from raftkv.rpc.agenda import Agenda
 from raftkv.rpc.codes import Code
 from raftkv.state.apply import Kind
 from raftkv.state.mvcc.watch import EventBatch
@@ -29,7 +30,7 @@ class Client:
         self.call: Any = FakeCall(capacity, **metadata)
         self.node = node
         service = WatchService(
-            node.context(), node.hub, node.wake_watchers, node.watch_leader, node.progress_interval_s, LIMIT
+            node.context(), node.hub, node.wake_watchers, node.leader_watch, node.progress_interval_s, LIMIT
         )
         self.service = Served(node, service)
         self.stream: WatchStream = self.service.open(self.call)
@@ -230,6 +231,21 @@ def test_automatic_progress_goes_to_quiet_watchers_that_asked(fake_node: FakeNod
     assert at(130.0) == [(0, 2)]
 
 
+def test_a_tick_visits_only_the_streams_whose_progress_is_due(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    for _ in range(100):
+        client.service.open(FakeCall(hasleader="true"))
+    client.service.on_tick(0.0)
+    client.create(progress_notify=True)
+    client.received()
+    agenda = client.service.agenda
+    due, visits = Agenda.due, []
+    monkeypatch.setattr(Agenda, "due", lambda _, now: visits.append(due(agenda, now)) or visits[-1])
+    for now in range(1, 13):
+        client.service.on_tick(float(now))
+    assert visits == [[client.stream], *[[]] * 9, [client.stream], []]
+    assert len(client.received()) == 1
+
+
 # --- leaders ----------------------------------------------------------------------------------------------------------
 
 
@@ -239,8 +255,7 @@ def test_hasleader_stream_fails_after_three_election_timeouts(fake_node: FakeNod
 
     def tick(now: float, leader_id: int) -> None:
         fake_node.leader_id = leader_id
-        for client in (needing, other):
-            client.service.on_tick(now)
+        fake_node.leader_watch.on_tick(now)
 
     tick(10.0, leader_id=0)
     tick(12.9, leader_id=0)
@@ -251,3 +266,14 @@ def test_hasleader_stream_fails_after_three_election_timeouts(fake_node: FakeNod
     tick(16.2, leader_id=0)
     assert needing.call.failure == (Code.UNAVAILABLE, "etcdserver: no leader")
     assert other.call.failure is None
+
+
+def test_a_closed_stream_is_forgotten(fake_node: FakeNode) -> None:
+    client = Client(fake_node, hasleader="true")
+    client.create(progress_notify=True)
+    client.service.on_tick(0.0)
+    client.stream.on_closed()
+    fake_node.leader_id = 0
+    for now in (0.0, 99.0):
+        fake_node.leader_watch.on_tick(now)
+    assert (client.call.failure, client.service.agenda.due(99.0)) == (None, [])

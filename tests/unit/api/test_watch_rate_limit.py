@@ -22,7 +22,7 @@ class Member:
         self.node = node
         self.limiter = RateLimiter(1, {}, node.now, Counter())
         self.service = WatchService(
-            node.context(), node.hub, node.wake_watchers, node.watch_leader, lambda: 1e9, 1 << 20, self.limiter, 8
+            node.context(), node.hub, node.wake_watchers, node.leader_watch, lambda: 1e9, 1 << 20, self.limiter, 8
         )
 
     def wait(self, seconds: int) -> None:

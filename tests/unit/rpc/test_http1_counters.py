@@ -49,9 +49,10 @@ def test_too_much_pipelined_data(client: Client) -> None:
 
 def test_idle_connection(client: Client) -> None:
     client.connection.receive_data(GET, 100.0)
-    client.connection.on_tick(500.0)
+    client.connection.on_tick(300.0)
     assert not client.connection.closing, "its response is still pending"
     client.held[0].respond(200)
+    client.connection.on_tick(500.0)
     client.connection.on_tick(500.0 + LIMITS.idle_http_timeout_s)
     assert not client.connection.closing
     client.connection.on_tick(500.1 + LIMITS.idle_http_timeout_s)
