@@ -161,9 +161,8 @@ class _Compression:
         for place, (_, event) in enumerate(events):
             if MIN_COMPRESSED_BYTES <= len(event) <= MAX_COMPRESSED_BYTES:
                 state = parse_event(event)
-                if state.value and event == encode_kv(
-                    *state
-                ):  # otherwise it may have a field that is unknown to raftkv
+                # An event that differs may have a field that is unknown to raftkv.
+                if state.value and event == encode_kv(*state):
                     self._places.append(place)
                     self._tails.append(event[put_head_bytes(event, state.value, state.lease) :])
         self._frames: Future[list[bytes]] = thread.submit(compress_tails, self._tails)
