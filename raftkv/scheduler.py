@@ -4,16 +4,18 @@ Each client connection is a *flow*. A flow's work runs immediately, until it has
 iteration, or all flows together ITERATION_SHARE_S. The rest is deferred, and flows with deferred work take turns. Raft
 messages, the WAL and apply belong to no flow, so they wait for one iteration at most.
 
-Long work is a *job*. One step of one job runs per loop iteration, round robin over the flows, so a flow gains nothing
-by starting many. What a job yields says when it continues:
+Long work is a *job*. What others wait for goes first: committed entries, then the events of watchers that are reading,
+then the rest (`Rank`). Each loop iteration runs one step of each rank, so none starves. Those that go first then
+continue, in that order, for as long as requests and the rest took since their last turn. Within a rank the flows take
+turns, so a flow gains nothing by starting many jobs. What a job yields says when it continues:
 
-- nothing: after the other jobs.
+- nothing: after the other jobs of its rank.
 - a `Signal`: the same, once the signal is notified.
 - a number: after that many seconds. Such a job paces itself and does not queue, so load cannot make it fall behind.
 
 Writes could outrun the jobs that they cause, such as watch catch-up and compaction. So while jobs are waiting, applying
 writes may take only APPLY_SHARE of the time. Beyond that the member is *saturated*: its next batch is held, and jobs
-take several steps in each iteration.
+share ITERATION_SHARE_S of each iteration, in the same order.
 
 A job that is cancelled is closed immediately, so its `finally` and `with` blocks release what it holds.
 """
@@ -22,6 +24,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Callable, Generator
+from enum import IntEnum
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
@@ -42,6 +45,21 @@ MAX_OWED_S: Final = 0.2
 """The most time that jobs can claim back, and the longest that a batch is held."""
 
 Argument = TypeVar("Argument")
+
+
+class Rank(IntEnum):
+    """The order of jobs."""
+
+    ENTRY = 0
+    """Applying a committed entry, which all later writes and linearizable reads wait for."""
+    SEND_EVENTS = 1
+    """Sending the output of a connection that has watchers. One whose client does not read has no job."""
+    READ_EVENTS = 2
+    """Reading events from the store, for watchers whose queues have space."""
+    REST = 3
+
+
+_FIRST: Final = tuple(rank for rank in Rank if rank < Rank.REST)
 
 
 class Signal:
@@ -88,10 +106,25 @@ class Task:
 class Flow:
     """The work of one client connection."""
 
-    __slots__ = ("_deferred", "_input", "_is_in_turn", "_iteration", "_spent_s", "_yield_at", "ready", "scheduler")
+    __slots__ = (
+        "_deferred",
+        "_input",
+        "_is_in_turn",
+        "_iteration",
+        "_spent_s",
+        "_yield_at",
+        "rank",
+        "ready",
+        "scheduler",
+        "watch_streams",
+    )
 
-    def __init__(self, scheduler: Scheduler) -> None:
+    def __init__(self, scheduler: Scheduler, rank: Rank = Rank.REST) -> None:
         self.scheduler = scheduler
+        self.rank = rank
+        """Of its jobs."""
+        self.watch_streams = 0
+        """While the connection has any, its output has the rank SEND_EVENTS."""
         self.ready: OrderedDict[Task, None] = OrderedDict()
         """Its jobs that neither wait nor sleep."""
         self._input: Callable[[], None] | None = None
@@ -179,6 +212,7 @@ class Scheduler:
         "_on_failed",
         "_owed_until",
         "_release",
+        "_rest_s",
         "_scheduled",
         "_tasks",
         "_with_ready_jobs",
@@ -195,7 +229,9 @@ class Scheduler:
         self._on_failed = on_failed
         self._tasks: dict[Task, None] = {}
         """At most one for each open request, and a few for background work."""
-        self._with_ready_jobs: OrderedDict[Flow, None] = OrderedDict()
+        self._with_ready_jobs: dict[Rank, OrderedDict[Flow, None]] = {rank: OrderedDict() for rank in Rank}
+        self._rest_s = 0.0
+        """How long the jobs that do not go first took in the last iteration."""
         self._backlogged: OrderedDict[Flow, None] = OrderedDict()
         """Flows with deferred work or input."""
         self._due: list[Task] = []
@@ -218,12 +254,16 @@ class Scheduler:
 
     def __len__(self) -> int:
         """Number of jobs that are queued for a step."""
-        return sum(len(flow.ready) for flow in self._with_ready_jobs)
+        return sum(len(flow.ready) for flows in self._with_ready_jobs.values() for flow in flows)
 
     def add(self, job: Job, flow: Flow | None = None) -> None:
         """Queue the first step. A generator that is closed before it runs no `finally`, so it must not own anything
         yet. Without `flow`, the job is a flow of its own."""
         self.enqueue(self._accept(job, flow))
+
+    def add_first(self, job: Job, rank: Rank) -> None:
+        """Like `add`, for a job that others wait for."""
+        self.add(job, Flow(self, rank))
 
     def start(self, job: Job, flow: Flow | None = None) -> Task:
         """Run the first step now. What that step raises goes to the caller."""
@@ -257,7 +297,7 @@ class Scheduler:
     def enqueue(self, task: Task) -> None:
         if not task.is_done:
             task.flow.ready[task] = None
-            self._with_ready_jobs[task.flow] = None
+            self._with_ready_jobs[task.flow.rank][task.flow] = None
             self.has_jobs = True
             self._schedule()
 
@@ -265,7 +305,7 @@ class Scheduler:
         self._tasks.pop(task, None)
         task.flow.ready.pop(task, None)
         if not task.flow.ready:
-            self._with_ready_jobs.pop(task.flow, None)
+            self._with_ready_jobs[task.flow.rank].pop(task.flow, None)
 
     def add_backlogged(self, flow: Flow) -> None:
         if not self._is_stopped:
@@ -292,12 +332,15 @@ class Scheduler:
     def _on_iteration(self) -> None:
         self._scheduled = False
         self.iteration += 1
+        requests_s = self.spent_s
         self.spent_s = 0.0
         try:
             if self._backlogged:
+                started = perf_counter()
                 self._take_turns()
+                requests_s += perf_counter() - started
             if self.has_jobs:
-                self._run_jobs()
+                self._run_jobs(requests_s)
                 self._end_hold()
         except Exception as failure:
             self._on_failed(failure)
@@ -317,17 +360,29 @@ class Scheduler:
     def _is_saturated(self) -> bool:
         return self._release is not None or (self.has_jobs and self._owed_until - perf_counter() > BURST_S)
 
-    def _run_jobs(self) -> None:
-        if not self._with_ready_jobs and not self._due:
-            self.has_jobs, self._owed_until = False, 0.0
-        elif self._is_saturated():
-            for run, share_s in ((self._run_due, FLOW_SHARE_S), (self._run_step, ITERATION_SHARE_S)):
-                until = perf_counter() + share_s
-                while run() and perf_counter() < until:
-                    pass
-        else:
-            self._run_due()
-            self._run_step()
+    def _run_jobs(self, requests_s: float) -> None:
+        if not any(self._with_ready_jobs.values()) and not self._due:
+            self.has_jobs = False
+            self._owed_until = 0.0
+            self._rest_s = 0.0
+            return
+        is_saturated = self._is_saturated()
+        share_s = ITERATION_SHARE_S if is_saturated else min(requests_s + self._rest_s, ITERATION_SHARE_S)
+        until = perf_counter() + share_s
+        self._run_first(until)
+        started = perf_counter()
+        while self._run_due() and is_saturated and perf_counter() < started + FLOW_SHARE_S:
+            pass
+        while self._run_step(Rank.REST) and is_saturated and perf_counter() < until:
+            pass
+        self._rest_s = perf_counter() - started
+
+    def _run_first(self, until: float) -> None:
+        """Run a step of each rank that goes first, and then of the highest one that has a job, until this time."""
+        for rank in _FIRST:
+            self._run_step(rank)
+        while perf_counter() < until and any(self._run_step(rank) for rank in _FIRST):
+            pass
 
     def _end_hold(self) -> None:
         release = self._release
@@ -344,14 +399,15 @@ class Scheduler:
                 self._advance(task)
         return bool(due)
 
-    def _run_step(self) -> bool:
-        """Run a step of the next queued job. Returns whether there was one."""
-        if not self._with_ready_jobs:
+    def _run_step(self, rank: Rank) -> bool:
+        """Run a step of the next queued job of this rank. Returns whether there was one."""
+        flows = self._with_ready_jobs[rank]
+        if not flows:
             return False
-        flow = self._with_ready_jobs.popitem(last=False)[0]
+        flow = flows.popitem(last=False)[0]
         task = flow.ready.popitem(last=False)[0]
         if flow.ready:
-            self._with_ready_jobs[flow] = None
+            flows[flow] = None
         self._advance(task)
         return True
 

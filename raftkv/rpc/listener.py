@@ -32,7 +32,7 @@ from raftkv.rpc.probes import probe_context
 from raftkv.rpc.service import Routes
 from raftkv.rpc.stats import Stats
 from raftkv.rpc.tls.names import ALPN_HTTP2, common_name_in
-from raftkv.scheduler import Flow, Scheduler
+from raftkv.scheduler import Flow, Rank, Scheduler
 from raftkv.steps import Steps
 
 if TYPE_CHECKING:
@@ -638,10 +638,15 @@ class _ServerProtocol(asyncio.Protocol):
             self._listener.on_output(self)
 
     def _request_step(self) -> None:
-        assert self._listener.scheduler is not None, "steps are only requested with a scheduler"
-        if not self._is_scheduled:
-            self._is_scheduled = True
-            self._listener.scheduler.add(self._send_in_steps(), self._flow)
+        flow = self._flow
+        assert flow is not None, "steps are only requested with a scheduler"
+        if self._is_scheduled:
+            return
+        self._is_scheduled = True
+        if flow.watch_streams:
+            flow.scheduler.add_first(self._send_in_steps(), Rank.SEND_EVENTS)
+        else:
+            flow.scheduler.add(self._send_in_steps(), flow)
 
     def _send_in_steps(self) -> Steps[None]:
         """Each step sends more of what the connection has queued."""

@@ -169,6 +169,8 @@ class WatchStream:
         self._closed = False
         self.usage = service.usage.enter(call)
         self.usage.watchers += 1
+        if call.flow is not None:
+            call.flow.watch_streams += 1
         self._unread_bytes = 0
         """Size of the batch that has filled the queue, which `usage` counts."""
         self._unread_replies = 0
@@ -384,6 +386,8 @@ class WatchStream:
         self._unregister(self)
         self._context.readers.leave(self._reader)
         self.usage.watchers -= 1
+        if self._call.flow is not None:
+            self._call.flow.watch_streams -= 1
         self.usage.paused.pop(self._resume, None)
         self._service.usage.leave(self._call)
         self._on_read()

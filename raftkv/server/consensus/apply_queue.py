@@ -12,6 +12,7 @@ from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
 from raftkv.raft import Entry
+from raftkv.scheduler import Rank
 from raftkv.state.apply import measure_entry
 from raftkv.steps import Steps
 
@@ -84,7 +85,7 @@ class ApplyQueue:
             self._advance()
         if long_entry is not None:
             self._in_long_entry = True
-            self._scheduler.add(self._finish(long_entry))
+            self._scheduler.add_first(self._finish(long_entry), Rank.ENTRY)
         return True
 
     def _charged_share(self, entries: list[Entry]) -> float:

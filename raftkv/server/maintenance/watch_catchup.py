@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from raftkv.scheduler import Rank
+
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
@@ -38,11 +40,9 @@ class WatchCatchUp:
         """A watcher has history to read."""
         if not self._running:
             self._running = True
-            self._scheduler.start(self._catch_up())
+            self._scheduler.add_first(self._catch_up(), Rank.READ_EVENTS)
 
     def _catch_up(self) -> Job:
-        """Takes a step in each iteration, however many lists are waiting for theirs."""
-        yield 0.0
         while self._hub.catch_up(self._backend.read(), EVENTS_PER_STEP):
-            yield 0.0
+            yield None
         self._running = False

@@ -51,7 +51,7 @@ class ManualScheduler(Scheduler):
 
     @property
     def tasks(self) -> list[Task]:
-        return [task for flow in self._with_ready_jobs for task in flow.ready]
+        return [task for flows in self._with_ready_jobs.values() for flow in flows for task in flow.ready]
 
     def step(self, task: Task) -> bool:
         """True if it is queued again."""
@@ -61,7 +61,7 @@ class ManualScheduler(Scheduler):
         return task in task.flow.ready
 
     def run(self, max_steps: int = 1 << 30) -> None:
-        while self._with_ready_jobs and max_steps:
+        while any(self._with_ready_jobs.values()) and max_steps:
             self.step(self.tasks[0])
             max_steps -= 1
 

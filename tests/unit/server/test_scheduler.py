@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.scheduler import APPLY_SHARE, MAX_OWED_S, Job, Scheduler, Signal
+from raftkv.scheduler import APPLY_SHARE, MAX_OWED_S, Job, Rank, Scheduler, Signal
 from tests.support.fakes import FakeLoop
 
 
@@ -211,3 +211,50 @@ def test_paced_job_keeps_its_pace_beside_long_batches(load: Load) -> None:
     load.scheduler.add(load.job(0.008))
     load.write(10.0, 0.05)
     assert load.worked_s > 1.0  # of 2.0 on an idle member; one step for each batch would be 0.4
+
+
+# --- ranks
+
+
+def timed(load: Load, name: str, step_s: float, log: list[str]) -> Job:
+    while True:
+        load.loop.now += step_s
+        log.append(name)
+        yield None
+
+
+def timed_pace(load: Load, log: list[str]) -> Job:
+    for _ in timed(load, "p", 0.002, log):
+        yield 0.0
+
+
+def add_all_ranks(load: Load, rest_s: float) -> list[str]:
+    log: list[str] = []
+    for _ in range(20):
+        load.scheduler.add(timed(load, ".", rest_s, log))
+    for name, rank in (("r", Rank.READ_EVENTS), ("s", Rank.SEND_EVENTS), ("e", Rank.ENTRY)):
+        load.scheduler.add_first(timed(load, name, 0.002, log), rank)
+    return log
+
+
+@pytest.mark.parametrize(
+    ("rest_s", "requests_s", "steps"),
+    [(0.001, 0.0, "esr."), (0.009, 0.0, "esree."), (0.001, 0.008, "esree."), (1.0, 1.0, "esreeeee.")],
+    ids=["a step each", "long steps", "many requests", "at most the share of an iteration"],
+)
+def test_first_ranks_get_as_much_time_as_the_rest(load: Load, rest_s: float, requests_s: float, steps: str) -> None:
+    log = add_all_ranks(load, rest_s)
+    for _ in range(3):
+        log.clear()
+        load.scheduler.charge(requests_s)
+        load.loop.run_once()
+    assert "".join(log) == steps
+
+
+def test_time_of_held_writes_goes_to_the_first_ranks(load: Load) -> None:
+    log = add_all_ranks(load, 0.001)
+    load.scheduler.start(timed_pace(load, log))
+    load.apply(1.0)
+    log.clear()
+    load.loop.run_once()
+    assert "".join(log) == "esreeeeepp."
