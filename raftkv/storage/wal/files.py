@@ -14,16 +14,20 @@ from __future__ import annotations
 import logging
 import os
 import re
+from collections.abc import Callable
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
+from raftkv.storage.wal.deleter import Deleter
 from raftkv.storage.wal.errors import WalCorruptError, is_no_space
 from raftkv.storage.wal.records import MAX_SEGMENT_BYTES
 from raftkv.storage.wal.synced_mark import MARK_NAME
 from raftkv.system.paths import contents, files_with_suffix, sync_directory
-from raftkv.system.sparse import can_be_sparse, reserve_by_length
+from raftkv.system.sparse import can_be_sparse, has_fallocate, reserve_by_length
 
 _log = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 _NAME: Final = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 _NEXT: Final = "next.tmp"
@@ -92,7 +96,18 @@ class SegmentPool:
     Only the WAL thread uses it, except for `failed`, which any thread may read.
     """
 
-    __slots__ = ("_descriptor", "_directory", "_largest_bytes", "_paused", "_spare", "_zeroed", "failed", "next_bytes")
+    __slots__ = (
+        "_deleter",
+        "_descriptor",
+        "_directory",
+        "_is_reserved",
+        "_largest_bytes",
+        "_paused",
+        "_spare",
+        "_zeroed",
+        "failed",
+        "next_bytes",
+    )
 
     def __init__(self, directory: Path, largest_bytes: int) -> None:
         self._directory = directory
@@ -101,7 +116,10 @@ class SegmentPool:
         self.next_bytes = min(FIRST_SEGMENT_BYTES, largest_bytes)
         """Size of the next segment, and of the files prepared for it."""
         self._descriptor: int | None = None
-        """The open file `next.tmp`, with all its blocks reserved, or None."""
+        """The open file `next.tmp`, or None."""
+        self._is_reserved = False
+        """`next.tmp` has all its blocks."""
+        self._deleter = Deleter()
         self._zeroed = 0
         """Bytes of `next.tmp` that were written before. The rest works too, but its syncs are slower."""
         self._spare = False
@@ -115,7 +133,7 @@ class SegmentPool:
     @property
     def has_next(self) -> bool:
         """The disk space for the next segment is reserved."""
-        return self._spare or self._descriptor is not None
+        return self._spare or self._is_reserved
 
     @property
     def has_work(self) -> bool:
@@ -134,17 +152,18 @@ class SegmentPool:
         """
         is_prepared = self._descriptor is not None and self._zeroed == self.next_bytes
         if (self._spare and is_prepared) or path.stat().st_size != self.next_bytes:
-            path.unlink()
+            self._deleter.delete(path)
         elif self._spare:
             self._discard_next()
             os.rename(path, self._directory / _NEXT)
             self._descriptor = open_segment(self._directory / _NEXT)
             self._zeroed = self.next_bytes
+            self._is_reserved = True
         else:
             os.rename(path, self._directory / _SPARE)
             self._spare = True
             self.failed = False
-        self._paused = False  # in both cases there is more space than before
+        self._paused = False  # in both cases there will be more space than before
         # Sync before the next segment is removed, so that a crash leaves no gap in the sequence, and before the spare
         # is written to, so that no file has an old segment's name and a later segment's data.
         sync_directory(self._directory)
@@ -158,23 +177,45 @@ class SegmentPool:
         if self._spare or self._paused:
             return
         try:
-            if self._descriptor is None:
-                self._reserve()
-            elif self._zeroed < self.next_bytes:
-                count = min(ZERO_STEP_BYTES, self.next_bytes - self._zeroed)
-                write_at(self._descriptor, [_ZEROS[:count]], self._zeroed)
-                os.fdatasync(self._descriptor)
-                self._zeroed += count
+            self._with_space(self._prepare_step)
         except OSError as error:
             if not is_no_space(error):
                 raise
-            self._discard_next()  # a copy-on-write file system may have granted a reservation that it cannot honour
             if not self.failed:
                 _log.warning(
                     "not enough disk space to preallocate the next WAL segment",
                     extra={"kv": {"dir": str(self._directory), "size_bytes": self.next_bytes}},
                 )
             self.failed = self._paused = True
+
+    def _prepare_step(self) -> None:
+        if self._descriptor is None:
+            descriptor = self._create_next()
+            # Without fallocate libc would write to every block in one go, while syncs wait. The zeros reserve them too.
+            if has_fallocate(descriptor):
+                self._reserve()
+        elif self._zeroed < self.next_bytes:
+            count = min(ZERO_STEP_BYTES, self.next_bytes - self._zeroed)
+            write_at(self._descriptor, [_ZEROS[:count]], self._zeroed)
+            os.fdatasync(self._descriptor)
+            self._zeroed += count
+            if self._zeroed == self.next_bytes:
+                self._is_reserved = True
+                self.failed = False
+
+    def _with_space(self, allocate: Callable[[], T]) -> T:
+        """Call `allocate`. If the disk is full, call it again once the old segments are deleted. Raises OSError."""
+        while True:
+            try:
+                return allocate()
+            except OSError as error:
+                has_freed = self._deleter.wait()
+                # A partial reservation would keep space that the member needs now. And a copy-on-write file system may
+                # have granted one that it cannot honour.
+                self._discard_next()
+                self._deleter.wait()
+                if not (has_freed and is_no_space(error)):
+                    raise
 
     def retry(self) -> None:
         """Let `prepare_next` retry after the disk was full. `failed` stays set until that attempt succeeds."""
@@ -211,26 +252,24 @@ class SegmentPool:
         return max(size_bytes, min_bytes)
 
     def close(self) -> None:
-        """Close the file that is being prepared. It is deleted when the WAL is opened again."""
+        """Finish deleting, and close the file that is being prepared. That is deleted when the WAL is opened again."""
+        self._deleter.wait()
         if self._descriptor is not None:
-            os.close(self._descriptor)
-            self._descriptor = None
+            os.close(self._take_next())
 
     def _pick(self, size_bytes: int) -> tuple[int, Path]:
         if size_bytes > self._largest_bytes:
             path = self._directory / "large.tmp"
-            return _create_reserved(path, size_bytes), path
+            return self._with_space(lambda: _create_reserved(path, size_bytes)), path
         self._prepare_for(size_bytes)
         if self._spare:
             path = self._directory / _SPARE
             descriptor = open_segment(path)
             self._spare = False
             return descriptor, path
-        if self._descriptor is None:
-            self._reserve()
-        assert self._descriptor is not None
-        descriptor, self._descriptor = self._descriptor, None
-        return descriptor, self._directory / _NEXT
+        if not self._is_reserved:
+            self._with_space(self._reserve)
+        return self._take_next(), self._directory / _NEXT
 
     def _prepare_for(self, size_bytes: int) -> None:
         """Set the size of the next segment, and delete prepared files of another size."""
@@ -238,28 +277,46 @@ class SegmentPool:
             return
         self.next_bytes = size_bytes
         if self._spare:
-            (self._directory / _SPARE).unlink()
+            self._deleter.delete(self._directory / _SPARE)
             self._spare = False
         self._discard_next()
 
     def _discard_next(self) -> None:
         if self._descriptor is not None:
-            self.close()
-            (self._directory / _NEXT).unlink()
+            os.close(self._take_next())
+            self._deleter.delete(self._directory / _NEXT)
+
+    def _create_next(self) -> int:
+        descriptor = open_segment(self._directory / _NEXT, create=True)
+        self._descriptor = descriptor
+        self._zeroed = 0
+        return descriptor
+
+    def _take_next(self) -> int:
+        descriptor = self._descriptor
+        assert descriptor is not None
+        self._descriptor = None
+        self._is_reserved = False
+        return descriptor
 
     def _reserve(self) -> None:
-        self._descriptor = _create_reserved(self._directory / _NEXT, self.next_bytes)
-        self._zeroed = 0
+        _allocate(self._create_next() if self._descriptor is None else self._descriptor, self.next_bytes)
+        self._is_reserved = True
         self.failed = False
 
 
+def _allocate(descriptor: int, size_bytes: int) -> None:
+    """Reserve all disk space of a file, so that no later write to it fails on a full disk."""
+    if can_be_sparse(descriptor) or not reserve_by_length(descriptor, size_bytes):
+        os.posix_fallocate(descriptor, 0, size_bytes)
+    os.fsync(descriptor)
+
+
 def _create_reserved(path: Path, size_bytes: int) -> int:
-    """Create a file with all its disk space reserved, so that no later write to it fails on a full disk."""
+    """Create a file with all its disk space reserved."""
     descriptor = open_segment(path, create=True)
     try:
-        if can_be_sparse(descriptor) or not reserve_by_length(descriptor, size_bytes):
-            os.posix_fallocate(descriptor, 0, size_bytes)
-        os.fsync(descriptor)
+        _allocate(descriptor, size_bytes)
     except OSError:
         # A partial reservation would keep space that the member needs now.
         os.close(descriptor)

@@ -3,8 +3,12 @@
 import os
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+
+from raftkv.storage.wal import deleter
+from tests.unit.storage.wal.support import Deletions
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -21,3 +25,10 @@ def _no_waiting_for_the_disk() -> Iterator[None]:
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
     return tmp_path / "member" / "wal"
+
+
+@pytest.fixture(autouse=True)
+def deletions(monkeypatch: pytest.MonkeyPatch) -> Deletions:
+    found = Deletions()
+    monkeypatch.setattr(deleter, "threading", SimpleNamespace(Thread=found.new_thread))
+    return found

@@ -1,7 +1,9 @@
 """Helpers for the WAL tests: short ways to write entries, and a list that behaves like the log."""
 
 import shutil
+from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 
 from raftkv.raft import Entry, EntryType, HardState
 from raftkv.storage.wal import LogPosition, Wal, WalContents
@@ -9,6 +11,22 @@ from raftkv.storage.wal.synced_mark import MARK_NAME
 
 SEGMENT_BYTES = 4096
 METADATA = b"node 1 of cluster 2"
+
+
+class Deletions:
+    """Replaces the threads that delete files. Each runs at its start or, if `is_slow`, when it is joined."""
+
+    def __init__(self) -> None:
+        self.is_slow: Callable[[], bool] = lambda: False
+
+    def new_thread(self, target: Callable[..., None], args: tuple[object, ...], **_options: object) -> SimpleNamespace:
+        left = [target]
+
+        def run() -> None:
+            if left:
+                left.pop()(*args)
+
+        return SimpleNamespace(start=lambda: self.is_slow() or run(), join=run)
 
 
 def entry(index: int, term: int = 1, data: bytes = b"") -> Entry:

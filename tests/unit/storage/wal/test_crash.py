@@ -20,11 +20,13 @@ from raftkv.storage.wal import (
     files,
     verify,
 )
+from raftkv.storage.wal.deleter import Deleter
 from raftkv.storage.wal.reader import LogReader
 from raftkv.storage.wal.synced_mark import MARK_NAME
 from tests.unit.storage.wal.simulated_disk import SECTOR, PowerCut, SimulatedDisk
 from tests.unit.storage.wal.support import (
     SEGMENT_BYTES,
+    Deletions,
     LogModel,
     abandon,
     copy,
@@ -128,16 +130,20 @@ def _run_until_failure(workload: Workload, wal: Wal) -> None:
         while True:
             workload.work()
     except (PowerCut, WalIoError):
+        wal._pool._deleter = Deleter()  # its threads end with the process
         abandon(wal)
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_every_acknowledged_state_survives(directory: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+def test_every_acknowledged_state_survives(
+    directory: Path, monkeypatch: pytest.MonkeyPatch, deletions: Deletions, seed: int
+) -> None:
     """RF-40, RF-47, RF-73. Several processes use the log one after the other. Each ends with a power failure or a
     failed sync, even while it opens the log."""
     rng = random.Random(seed)
     directory.mkdir(parents=True)
     disk = SimulatedDisk(directory, rng)
+    deletions.is_slow = lambda: rng.random() < 0.5
     if seed % 4 >= 2:
         monkeypatch.setattr(files, "FIRST_SEGMENT_BYTES", SEGMENT_BYTES // 4)
     create(directory).close()
