@@ -3,7 +3,9 @@ write to the WAL, or kill a process that writes to the map."""
 
 from __future__ import annotations
 
+import ctypes
 import errno
+import fcntl
 import os
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,8 +13,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from raftkv.storage.backend.space.extents import blocks_end
 from raftkv.storage.backend.space.reservation import SPARE_BYTES, Reservation
 from raftkv.storage.wal import files
+from raftkv.system import sparse
 from raftkv.system.sparse import can_be_sparse
 
 MIB = 1 << 20
@@ -79,3 +83,28 @@ def test_mapped_file_is_longer_than_its_reservation(fd: int) -> None:
     os.posix_fallocate(fd, 0, 4 * MIB)  # blocks that a failed attempt has left
     reservation.extend(2 * MIB)
     assert os.fstat(fd).st_size >= reservation.reserved_bytes + SPARE_BYTES
+
+
+@pytest.mark.parametrize("is_supported", [True, False])
+def test_store_reserves_ahead_only_with_fallocate(fd: int, monkeypatch: pytest.MonkeyPatch, is_supported: bool) -> None:
+    """libc's substitute writes to each block, on the event loop."""
+
+    def fallocate(*_arguments: object) -> int:
+        ctypes.set_errno(errno.ENOSPC if is_supported else errno.EOPNOTSUPP)
+        return -1
+
+    monkeypatch.setattr(sparse, "_fallocate", fallocate)
+    reservation = Reservation(fd, 8 * MIB, MAP_BYTES, 0, 0)
+    reservation.extend(8 * MIB)
+    assert allocated_bytes(fd) >= reservation.reserved_bytes == (16 if is_supported else 8) * MIB
+
+
+@pytest.mark.parametrize(("length_bytes", "end_bytes"), [(MIB, MIB), (8 * MIB, 0)], ids=["whole", "hole"])
+def test_blocks_of_a_whole_file_count_without_fiemap(
+    fd: int, monkeypatch: pytest.MonkeyPatch, length_bytes: int, end_bytes: int
+) -> None:
+    """Otherwise libc would visit each block of a defragmented or received store, while writes wait."""
+    monkeypatch.setattr(fcntl, "ioctl", failing(errno.EOPNOTSUPP))
+    os.posix_fallocate(fd, 0, MIB)
+    os.ftruncate(fd, length_bytes)
+    assert blocks_end(fd) == end_bytes

@@ -17,7 +17,7 @@ from typing import Final
 
 from raftkv.storage.backend.errors import NoSpaceError
 from raftkv.system.remedies import FULL_ERRNOS
-from raftkv.system.sparse import has_all_blocks, reserve_by_length
+from raftkv.system.sparse import has_all_blocks, has_fallocate, reserve_by_length
 
 _log = logging.getLogger(__name__)
 
@@ -62,7 +62,8 @@ class Reservation:
         (`kept_bytes`). `is_sparse`: the result of `can_be_sparse`."""
         self._fd = fd
         self._is_sparse = is_sparse
-        self._step_bytes = step_bytes
+        # Without fallocate libc writes to every block, on the event loop. So each batch pays only for its own blocks.
+        self._step_bytes = step_bytes if not is_sparse or has_fallocate(fd) else 0
         self._limit_bytes = limit_bytes
         # Not reserved again, because a full XFS fails fallocate even for blocks that the file already has.
         self.reserved_bytes = min(kept_bytes, limit_bytes)
