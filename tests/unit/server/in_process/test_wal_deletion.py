@@ -30,8 +30,7 @@ async def test_writes_do_not_wait_for_a_deletion(make_cluster: MakeCluster, monk
         await member.put(b"key", os.urandom(1000))
     monkeypatch.setattr(Path, "unlink", slow)
     try:
-        member.node.backend.make_durable()
-        wal.release_before(member.node.backend.durable_index + 1)
+        wal.release_before(member.node.applier.index + 1)
         await until(began.is_set)
         await member.put(b"key")
     finally:
