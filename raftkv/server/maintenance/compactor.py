@@ -144,8 +144,8 @@ class Compactor:
         except Exception as failure:
             self._backend.poison(failure)
             raise
-        if self._backend.commit_due or (self._waiting and not compaction.pending):
-            self._backend.commit()  # the response to `compact --physical` says that the deletion is committed
+        if self._backend.commit_due or not compaction.pending:
+            self._backend.commit()  # only then do the freed pages show in `dbSizeInUse`
         took_s = time.perf_counter() - began_s
         self.steps_ms.observe(took_s * 1000)
         return took_s

@@ -192,7 +192,7 @@ def test_long_deletion_commits_periodically(harness: Harness) -> None:
     assert harness.commits == 1
     harness.commit_due = False
     harness.loop.advance(PAUSE_S)
-    assert (harness.done, harness.commits) == (2, 1)
+    assert (harness.done, harness.commits) == (2, 2)
 
 
 def test_callbacks_run_after_commit(harness: Harness) -> None:
