@@ -83,7 +83,6 @@ class Backend:
         "_lock",
         "_map_size_bytes",
         "_open",
-        "_page_size",
         "_partial_txn_id",
         "_path",
         "_pins",
@@ -100,6 +99,7 @@ class Backend:
         "corrupted",
         "failed",
         "is_partially_applied",
+        "page_size",
         "recovered",
         "reject_pins",
         "rewritten_bytes",
@@ -113,7 +113,7 @@ class Backend:
     """A second descriptor of the data file, in addition to LMDB's, for meta pages, free list, fallocate and fdatasync.
     -1: closed."""
     _open: environment.OpenTables
-    _page_size: int
+    page_size: int
     _read: ReadTxn | None
     """The shared read transaction on the newest commit; None until the first read after the commit."""
     _txn_id: int
@@ -250,7 +250,7 @@ class Backend:
             self._fd = -1
             raise
         try:
-            self._page_size = record.metas.newest.page_size
+            self.page_size = record.metas.newest.page_size
             self._read = None
             self._free = (-1, 0)
             reservation = Reservation(
@@ -262,7 +262,7 @@ class Backend:
                 is_sparse=is_sparse,
             )
             self._copy_on_write = CopyOnWrite(self._fd, self._directory)
-            self._space = SpaceTracker(reservation, self._page_size, lambda: self.disk_free_bytes, self._copy_on_write)
+            self._space = SpaceTracker(reservation, self.page_size, lambda: self.disk_free_bytes, self._copy_on_write)
             self._note_commit()
             self._space.reserve_if_possible()
             self._open_tables()
@@ -279,7 +279,7 @@ class Backend:
                 write_checkpoint(self._directory, record)
             self._durability = Durability(self._directory, self._fd, self._claim, record, pin)
             if self._open.is_outdated:
-                self._space.reserve(_NEW_TABLES_PAGES * self._page_size)
+                self._space.reserve(_NEW_TABLES_PAGES * self.page_size)
                 environment.upgrade(self._env)
                 self._open_tables()
                 self._note_commit()
@@ -304,7 +304,7 @@ class Backend:
                 table.reserve = self._reserve_copy
 
     def _reserve_copy(self, size_bytes: int) -> None:
-        self.reserve_more(size_bytes // self._page_size + 1)
+        self.reserve_more(size_bytes // self.page_size + 1)
 
     @property
     def version(self) -> int:
@@ -472,7 +472,7 @@ class Backend:
     def _note_commit(self) -> None:
         info = self._env.info()
         self._txn_id = info["last_txnid"]
-        self.size_bytes = (info["last_pgno"] + 1) * self._page_size
+        self.size_bytes = (info["last_pgno"] + 1) * self.page_size
         self._space.note_end(self.size_bytes)
 
     def read(self) -> ReadTxn:
@@ -542,7 +542,7 @@ class Backend:
 
     def _note(self, value_bytes: int, pages: int) -> None:
         self._space.note(value_bytes, pages)
-        self.rewritten_bytes += pages * self._page_size
+        self.rewritten_bytes += pages * self.page_size
 
     @property
     def disk_free_bytes(self) -> int:
@@ -565,7 +565,7 @@ class Backend:
         """`size_bytes` without the free pages. Counted on demand, at most once per commit."""
         if self._free[0] != self._txn_id:
             self._free = (self._txn_id, count_free_pages(self._fd, self._metas().newest, self._path))
-        return self.size_bytes - self._free[1] * self._page_size
+        return self.size_bytes - self._free[1] * self.page_size
 
     def _metas(self) -> MetaPages:
         metas = read_metas(self._fd, self._path)

@@ -21,7 +21,7 @@ from raftkv.storage.backend.checksums import Mismatch
 from raftkv.storage.backend.errors import REBUILD, BackendError, CorruptionError, NoSpaceError, SchemaError
 from raftkv.storage.backend.handles import Db, ReadTxn, WriteTxn
 from raftkv.storage.backend.header import DIGESTS_KEY, HEADER_TABLE, VERSION_KEY, disk_name, pack_digests, parse_header
-from raftkv.storage.backend.lmdb_file import DATA_NAME
+from raftkv.storage.backend.lmdb_file import DATA_NAME, empty_file
 from raftkv.storage.backend.schema import (
     DUP_TABLES,
     LATER_TABLES,
@@ -39,6 +39,8 @@ _log = logging.getLogger(__name__)
 
 OnCorrupt: TypeAlias = Callable[[CorruptionError], None]
 
+_NEW_PAGE_BYTES: Final = 4096
+"""On every machine. Values of a few kB would share larger pages, and leave holes when they are compacted."""
 _NEW_STORE_BYTES: Final = 1 << 20
 """Space preallocated for a new store, so that the first writes of a new member need no further blocks."""
 _NO_WRITABLE_MAP: Final = FULL_ERRNOS | {errno.EINVAL, errno.ENODEV}
@@ -103,6 +105,19 @@ def open_file(path: Path, map_size_bytes: int, *, readonly: bool = True, readahe
         )
     except lmdb.Error as error:
         raise from_lmdb(error, path) from error
+
+
+def start_file(fd: int, path: Path, page_size: int = _NEW_PAGE_BYTES) -> None:
+    """Makes an empty file a data file for `open_file`. LMDB would give it the kernel's page size, but keeps one that
+    it finds. `path`: for messages. Raises NoSpaceError, OSError."""
+    content = empty_file(page_size)
+    try:
+        os.posix_fallocate(fd, 0, len(content))
+        os.pwrite(fd, content, 0)
+    except OSError as error:
+        if error.errno in FULL_ERRNOS:
+            raise NoSpaceError(f"{path}: the disk is full") from error
+        raise
 
 
 class OpenTables:
@@ -241,6 +256,7 @@ def make_data_file(directory: Path) -> None:
     path = directory / DATA_NAME
     fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
+        start_file(fd, path)
         env = open_file(path, _NEW_STORE_BYTES, readonly=False)
         try:
             # LMDB reports an I/O error if only a part of a write fits.

@@ -1,4 +1,4 @@
-"""The format of an LMDB 0.9 data file, as far as raftkv reads it without LMDB.
+"""The format of an LMDB 0.9 data file, as far as raftkv reads or writes it without LMDB.
 
 Commits write the first two pages alternately. The one with the higher transaction id is the newest snapshot, and every
 other page is reached from it. So a copy of these two *meta pages* is a copy of the snapshot, as long as its pages are
@@ -63,6 +63,8 @@ TREE: Final = Struct("<IHH24xQQ")
 DUPSORT: Final = 0x04
 DUPFIXED: Final = 0x10
 """Flags of a tree. raftkv uses no others, so all keys are in byte order."""
+_FREE_TREE_FLAGS: Final = 0x4008
+"""Integer keys, and LMDB's note that the file was opened by its own name."""
 _FREE_TREE_AT: Final = 40
 _MAIN_TREE_AT: Final = 88
 
@@ -116,6 +118,14 @@ class MetaPages(NamedTuple):
         """The used bytes of the newer page."""
         start = 0 if parse_meta(self.raw) == self.newest else self.newest.page_size
         return self.raw[start : start + _META.size]
+
+
+def empty_file(page_size: int) -> bytes:
+    """Returns a data file without tables, as LMDB creates it on a machine with pages of this size."""
+    free_tree = TREE.pack(page_size, _FREE_TREE_FLAGS, 0, 0, NO_PAGE)
+    meta = struct.pack("<II16x", MAGIC, DATA_VERSION) + free_tree + TREE.pack(*EMPTY) + struct.pack("<QQ", 1, 0)
+    pages = (PAGE_HEADER.pack(number, 0, _META_FLAG, 0, 0) + meta for number in (0, 1))
+    return b"".join(page.ljust(page_size, b"\0") for page in pages)
 
 
 def parse_meta(page: bytes) -> MetaPage | None:

@@ -1,6 +1,7 @@
 """`python -m tests.e2e.platforms.make_stores` writes the archives of stores with large pages. It needs a C compiler.
 
 LMDB takes the page size of a new file from sysconf, so a preloaded library answers as such a kernel would.
+Run it in a checkout of 0.5.0: later releases create stores with 4 KiB pages everywhere.
 """
 
 import os

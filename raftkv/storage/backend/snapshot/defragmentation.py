@@ -26,7 +26,7 @@ import lmdb
 from raftkv.storage.backend.caching import drop_large_folios, prefetch
 from raftkv.storage.backend.durability.datadir import TMP_NAME
 from raftkv.storage.backend.durability.write_back import write_back
-from raftkv.storage.backend.environment import from_lmdb, open_file
+from raftkv.storage.backend.environment import from_lmdb, open_file, start_file
 from raftkv.storage.backend.errors import BackendError, NoSpaceError
 from raftkv.storage.backend.files import remove_large
 from raftkv.storage.backend.handles import ReadTxn
@@ -177,6 +177,8 @@ def _write_round(source: Path, work: _Round, target_fd: int, commit_bytes: int) 
     try:
         if work.old == EMPTY:
             os.ftruncate(target_fd, 0)
+            # With another page size, the same values could take almost twice the space.
+            start_file(target_fd, source.with_name(TMP_NAME), work.page_size)
         # The copy cannot need many more pages than the store has. The map is only address space.
         map_size_bytes = 2 * work.size_bytes + 4 * COMMIT_BYTES
         target = Path(f"/proc/self/fd/{target_fd}")

@@ -14,7 +14,7 @@ from typing import Final
 
 import lmdb
 
-from raftkv.storage.backend.environment import create_tables, from_lmdb, open_file
+from raftkv.storage.backend.environment import create_tables, from_lmdb, open_file, start_file
 from raftkv.storage.backend.errors import BackendError, NoSpaceError
 from raftkv.storage.backend.handles import WriteTxn
 from raftkv.storage.backend.lmdb_file import read_metas
@@ -41,6 +41,7 @@ class NewStore:
         self.path = path
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         try:
+            start_file(self._fd, path)
             self._env = open_file(path, max_bytes + _RESERVED_BYTES, readonly=False)
         except BaseException:
             os.close(self._fd)
