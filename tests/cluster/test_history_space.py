@@ -1,6 +1,7 @@
 """History that outgrows the quota of real members."""
 
 import os
+import re
 from contextlib import suppress
 
 import grpc
@@ -72,6 +73,23 @@ def test_status_warns_early_and_a_setting_revives_the_full_store(new_cluster, re
     wait_until("the alarm is raised", lambda: "no space left" in status())
     assert ON in status()
     restart(cluster, member, *remedy)
+    wait_until("a put is accepted", lambda: update(member))
+
+
+def test_the_command_of_status_revives_a_full_store_whose_retention_is_new(new_cluster):
+    cluster = new_cluster(1, QUOTA).start()
+    [member] = cluster.members
+    with suppress(grpc.RpcError):
+        for _ in range(120):
+            update(member)
+    restart(cluster, member, "--auto-compaction-retention=1h")
+    wait_until(
+        "the alarm is active", lambda: b"no space left" in run_cli(["status", f"--endpoints={member.endpoint}"]).stdout
+    )
+    status = " ".join(run_cli(["status", f"--endpoints={member.endpoint}"]).stdout.decode().split())
+    assert "A new retention may first wait" in status
+    [revision] = re.findall(r"raftkv compact (\d+)", status)
+    assert run_cli(["compact", revision, f"--endpoints={member.endpoint}"]).returncode == 0
     wait_until("a put is accepted", lambda: update(member))
 
 

@@ -58,6 +58,9 @@ SLOW_ROUND_TRIP_S: Final = 0.15
 MANUAL: Final = "docs/operations"
 EXPIRED: Final = "docs/operations/security.md, 'When certificates have expired'"
 _PREVENT_FULL: Final = "Members with --auto-compaction-on-quota compact the oldest history by themselves."
+_COMPACT_NOW: Final = (
+    "If history fills it, this command discards it all at once. A new retention may first wait for its whole period."
+)
 _RENEW: Final = f"Certificates may have expired. If so, no member is lost and renewing them is enough: {EXPIRED}."
 
 
@@ -360,7 +363,8 @@ def _no_space(view: ClusterView, raiser: MemberView | None, name: str, commands:
             return Finding(Level.DOWN, text, remedy, "", name)
         newest = max(each.status.header.revision for each in reports.values())
         text = f"The store on {name} has no space left, {effect}"
-        return Finding(Level.DOWN, text, _free_space(view, commands), commands.client("compact", str(newest)), name)
+        remedy = f"{_COMPACT_NOW} {_free_space(view, commands)}"
+        return Finding(Level.DOWN, text, remedy, commands.client("compact", str(newest)), name)
     disks = [each.name for each in view.members if has_full_disk(each)]
     if disks:
         name = name if name in disks else disks[0]

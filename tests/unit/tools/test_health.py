@@ -180,6 +180,7 @@ def test_a_full_member_that_cannot_defragment_says_why() -> None:
 def test_alarms() -> None:
     full = only(findings(view(healthy(1, dbSizeInUse=999), alarms=(Alarm(1, "NOSPACE"),)), NOW_S, Caller()))
     assert (full.level, full.command) == (Level.DOWN, "raftkv compact 70")
+    assert "A new retention may first wait" in full.remedy
     disk = findings(view(healthy(1, metrics="raftkv_disk_full 1.0\n"), alarms=(Alarm(1, "NOSPACE"),)), NOW_S, Caller())[
         0
     ]
