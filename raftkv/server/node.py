@@ -66,13 +66,13 @@ from raftkv.server.maintenance.defragment import Defragmenter
 from raftkv.server.maintenance.disk_stall import CHECKPOINT_LIMITS, DiskStall
 from raftkv.server.maintenance.free_memory import FreeMemory
 from raftkv.server.maintenance.full_members import FullMembers
-from raftkv.server.maintenance.history_space import NEVER, HistoryForecast, HistoryMeter, QuotaCompactor
+from raftkv.server.maintenance.history_space import NEVER, HistoryForecast, HistoryMeter
 from raftkv.server.maintenance.lease_keeper import LeaseKeeper
 from raftkv.server.maintenance.list_budget import ListBudget
 from raftkv.server.maintenance.loop_lag import LoopLag
 from raftkv.server.maintenance.lost_history import LostHistory
 from raftkv.server.maintenance.quota import Quota
-from raftkv.server.maintenance.quota_defragmenter import QuotaDefragmenter
+from raftkv.server.maintenance.quota_keeper import QuotaKeeper
 from raftkv.server.maintenance.scrubber import Scrubber
 from raftkv.server.maintenance.space_watch import SpaceWatch
 from raftkv.server.maintenance.store_space import StoreSpace
@@ -431,17 +431,17 @@ class Node:
             plan = make_plan(config.auto_compaction, partial(revision_by_age, backend, store))
             self._ticked.subscribe(AutoCompactor(plan, store, lambda: self.is_leader, is_full, self.propose).on_tick)
         self.history = HistoryMeter(self.scheduler, backend, store, config.quota_backend_bytes or sys.maxsize)
-        self.quota_defragmenter = QuotaDefragmenter(backend, store, self.lifecycle, self.defragmenter, self.defragment)
-        self.quota_compactor = QuotaCompactor(
-            self.history, store, self.quota, is_full, self.propose, self.quota_defragmenter.on_counted
+        self.quota_keeper = QuotaKeeper(
+            self.history, self.quota, self.lifecycle, self.defragmenter, self.defragment, self.propose, is_full
         )
-        self.history_forecast = HistoryForecast(self.history, backend, store, config.auto_compaction, clock)
-        self._ticked.subscribe(self._limit_history, self.quota_defragmenter.on_tick)
+        self.quota.has_margin = lambda: self.compacts_on_quota and self.quota_keeper.has_margin()
+        self.history_forecast = HistoryForecast(self.history, config.auto_compaction, clock)
+        self._ticked.subscribe(self._limit_history)
 
     def _limit_history(self, now: float) -> None:
         if self.compacts_on_quota:
             self.history_forecast.full_in_s = NEVER
-            self.quota_compactor.on_tick(now)
+            self.quota_keeper.on_tick(now)
         else:
             self.history_forecast.on_tick(now)
 

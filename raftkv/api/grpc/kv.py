@@ -5,6 +5,7 @@ Only validation and responses are here. The node replicates writes and confirms 
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from raftkv.api.errors import reject, reject_if_corrupt, status_of
@@ -19,7 +20,7 @@ from raftkv.server.maintenance.list_budget import LARGE_BYTES
 from raftkv.state.apply import Kind, ReadOnlyTxn, Response, Result
 from raftkv.state.apply.access import check_range as check_range_access
 from raftkv.state.apply.access import check_txn as check_txn_access
-from raftkv.state.apply.quota import put_cost
+from raftkv.state.apply.quota import put_cost, txn_cost
 from raftkv.state.mvcc import MvccError, RangeQuery
 
 if TYPE_CHECKING:
@@ -92,6 +93,9 @@ class KV:
     # --- writes -------------------------------------------------------------------------------------------------------
 
     def put(self, call: Call, request: rpc_pb2.PutRequest, message: bytes) -> None:
+        if self._quota.delays_writes():
+            self._writes.delay(call, message, partial(self.put, call, request, message))
+            return
         key = request.key
         if key.startswith(ROOT):
             self._puts.note(key, len(message))
@@ -117,6 +121,9 @@ class KV:
             self._context.propose(call, Kind.DELETE_RANGE, message)
 
     def txn(self, call: Call, request: rpc_pb2.TxnRequest, message: bytes) -> None:
+        if self._quota.delays_writes() and txn_cost(request):
+            self._writes.delay(call, message, partial(self.txn, call, request, message))
+            return
         # A Kubernetes API server writes the one key that it compares, so that key identifies the resource.
         compares = request.compare
         if compares and (key := compares[0].key).startswith(ROOT):

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 LONG_TXNS: Final = 2
 """Transactions with very many operations that are checked at a time. Parsed, each may take 100 MB."""
 MAX_WAITING_TXNS: Final = 10_000
+SPACE_RETRY_S: Final = 0.1
 
 
 class Writes:
@@ -60,6 +61,15 @@ class Writes:
     def lacks_space(self, txn: rpc_pb2.TxnRequest, message: bytes) -> bool:
         """Far from the quota, the exact cost does not matter."""
         return max_txn_cost(len(message)) >= self._quota.headroom_bytes and not self._quota.allows(txn_cost(txn))
+
+    def delay(self, call: Call, message: bytes, handle: Callable[[], None]) -> None:
+        """Calls `handle` once the quota no longer delays writes, if the client still waits."""
+        self._start(call, message, self._delayed(handle))
+
+    def _delayed(self, handle: Callable[[], None]) -> Job:
+        while self._quota.delays_writes():
+            yield SPACE_RETRY_S
+        handle()
 
     def propose_with_key(self, call: Call, kind: int, message: bytes, key: bytes, operations: int = 1) -> None:
         """For a write that returns one key at most. Writes in flight may give that key a value like its own."""

@@ -74,7 +74,7 @@ def describe(node: Node) -> dict[str, Any]:
         ],
         "members_of_twin_cluster": [_hex(each) for each in node.split_cluster.witnesses()],
         "recent_sync_p99_s": node.samples.recent_sync_p99_s(),
-        "defragmentation_error": node.quota_defragmenter.obstacle or None,
+        "defragmentation_error": node.quota_keeper.obstacle,
         "supervisor": supervisor(),
         "last_scrub_time_s": round(node.scrubber.last_finished_s, 3) or None,
         "repairs": [each._asdict() for each in node.repairs.recent],

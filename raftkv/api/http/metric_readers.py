@@ -395,7 +395,7 @@ def _own(node: Node, server: Serving) -> dict[str, Reader]:
         "raftkv_history_bytes": lambda: node.history.sizes.total_bytes,
         "raftkv_history_fills_quota_seconds": lambda: node.history_forecast.full_in_s,
         "raftkv_auto_compaction_on_quota": lambda: int(node.compacts_on_quota),
-        "raftkv_quota_compactions_total": lambda: node.quota_compactor.compactions,
+        "raftkv_quota_compactions_total": lambda: node.quota_keeper.compactions,
         "raftkv_disk_full": lambda: int(node.quota.has_full_disk),
         "raftkv_disk_stalled": lambda: int(bool(node.disk_stall.reason)),
         "raftkv_watch_lag_revisions": lambda: node.hub.statistics().backlog_revisions,

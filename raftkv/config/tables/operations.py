@@ -30,7 +30,9 @@ COMPACTION: Final = (
         BOOL,
         "false",
         Group.COMPACTION,
-        "Near the quota, compact the oldest history, even if it is within the retention. raftkv only.",
+        "Near the quota, compact the oldest history, even if it is within the retention, and then defragment. NOSPACE "
+        "comes only if that has not helped; meanwhile the store may exceed the quota by a tenth, at most 128 MiB. "
+        "raftkv only.",
     ),
     Setting(
         "initial-auto-compaction-on-quota",

@@ -90,6 +90,8 @@ class Defragmenter:
         self._halted = False
         self._job: Defragmentation | None = None
         """The copy that is being written."""
+        self.packed_bytes = 0
+        """What the last defragmentation made of the store as it was at its start."""
         self.durations = new_histogram("etcd_disk_backend_defrag_duration_seconds")
 
     @property
@@ -120,10 +122,6 @@ class Defragmenter:
     def halt(self) -> None:
         """The member is stopping, or has failed: whatever is paused stays paused, and the store stays as it is."""
         self._halted = True
-        self.cancel()
-
-    def cancel(self) -> None:
-        """Makes `run` fail, unless only its short rounds are left."""
         if self._job is not None:
             self._job.cancel()
 
@@ -177,6 +175,7 @@ class Defragmenter:
 
     def _swap(self, job: Defragmentation) -> None:
         self._job = None
+        self.packed_bytes = job.packed_bytes
         try:
             self._backend.finish_defragment(job)
         except Exception as failure:

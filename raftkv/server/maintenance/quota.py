@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Final
 from raftkv.storage.backend import NoSpaceError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from raftkv.storage.backend import Backend
 
 AHEAD_BYTES: Final = 64 << 20
@@ -20,7 +22,8 @@ NEAR_BYTES: Final = 64 << 20
 """While the file is further below the quota than this, its free pages need not be counted."""
 DISARM_QUOTA_DIVISOR: Final = 10
 """A tenth of the quota must be free before the alarm is disarmed, or the next writes would raise it again."""
-
+MAX_MARGIN_BYTES: Final = 128 << 20
+"""The margin is a tenth of the quota up to this, which the recommended disk holds both in the store and in its copy."""
 DISARM_FREE_BYTES: Final = 3 * AHEAD_BYTES
 """A full disk counts as full until it has space for two more store reservations and the next WAL segment. With less it
 would fill up again immediately."""
@@ -35,8 +38,10 @@ class Quota:
         "_wal_is_full",
         "disk_is_full",
         "exempt_bytes",
+        "has_margin",
         "headroom_bytes",
         "is_tight",
+        "spares_disk",
     )
 
     def __init__(self, backend: Backend, limit_bytes: int | None) -> None:
@@ -52,7 +57,11 @@ class Quota:
         self.is_tight = True
         """The disk may be too full for a large deletion: count its keys before it is applied."""
         self.exempt_bytes = 0
-        """In use, but not counted: see `QuotaCompactor`."""
+        """In use, but not counted: see `QuotaKeeper`."""
+        self.has_margin: Callable[[], bool] = lambda: False
+        """While it is true, nothing is rejected for the quota: writes use a margin, and beyond that they wait."""
+        self.spares_disk = False
+        """The rest of the disk is for a defragmentation in progress."""
         self.headroom_bytes = 0
         """A request that costs less is certainly within the quota."""
         self.update()
@@ -61,7 +70,18 @@ class Quota:
         """A request that adds nothing is always within the quota."""
         return cost_bytes < self.headroom_bytes or not cost_bytes or self._allows_measured(cost_bytes)
 
+    def delays_writes(self) -> bool:
+        """Whether writes must wait until space is freed, because the margin or the disk is used up."""
+        if self.headroom_bytes or self._limit_bytes is None or not self.has_margin():
+            return False
+        max_bytes = self._limit_bytes + min(self._limit_bytes // DISARM_QUOTA_DIVISOR, MAX_MARGIN_BYTES)
+        if self._used_bytes() + self._backend.open_bytes >= max_bytes:
+            self.measure()
+        return self.spares_disk or self._used_bytes() >= max_bytes
+
     def _allows_measured(self, cost_bytes: int) -> bool:
+        if self.has_margin():
+            return True
         self.measure()
         if cost_bytes < self.headroom_bytes:
             return True
@@ -101,7 +121,7 @@ class Quota:
         """After every commit."""
         if not self.disk_is_full:
             self._reserve()
-        if self.has_full_disk and self._rejects_on_full_disk:
+        if self.spares_disk or (self.has_full_disk and self._rejects_on_full_disk):
             self.headroom_bytes = 0
         elif self._limit_bytes is None:
             self.headroom_bytes = 1 << 62

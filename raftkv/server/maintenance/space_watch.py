@@ -85,7 +85,7 @@ class SpaceWatch:
         has_majority = self._others.has_majority_with_space(is_full=quota.has_full_disk)
         self._others_have_quorum = has_majority and not self._others.is_sole_voter
         quota.reject_on_full_disk(self._lags() or not self._others_have_quorum)
-        if not has_majority or (quota.headroom_bytes == 0 and not was_full):
+        if not has_majority or (quota.headroom_bytes == 0 and not was_full and not quota.has_margin()):
             self.raise_alarm()
         elif self._auto_disarm and not quota.has_full_disk:
             self._disarm_alarms()

@@ -7,11 +7,9 @@ the running sum stays valid across compactions, defragmentations and installed s
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from mmap import PAGESIZE
 from typing import TYPE_CHECKING, Final
 
 from raftkv.state.mvcc.codec import DELETE_TYPE, event_key
-from raftkv.state.mvcc.compression import disk_bytes
 from raftkv.state.mvcc.records import stored_at
 from raftkv.storage.backend.schema import CURRENT_HEADER_BYTES, pack_revision, short_key, unpack_revision
 
@@ -41,8 +39,8 @@ class HistorySizes:
         self._tombstone_bytes = 0
         """Those of the revision that is being counted. Only a compaction of a later one frees them."""
 
-    def count(self, txn: ReadTxn) -> bool:
-        """Counts the next events. Returns whether there are more."""
+    def count(self, txn: ReadTxn, page_size: int) -> bool:
+        """Counts the next events of a store with such pages. Returns whether there are more."""
         self._forget_compacted()
         tables, counting = self._state.tables, unpack_revision(self._position)[0]
         events_left, bytes_left = EVENTS_PER_STEP, BYTES_PER_STEP
@@ -57,9 +55,9 @@ class HistorySizes:
             before = tables.history.around(txn, short_key(key), revision)[0]
             superseded = b"" if before is None else stored_at(txn, tables, before)
             if superseded and superseded[0] != DELETE_TYPE:
-                self._sum += _page_bytes(superseded)
+                self._sum += _page_bytes(len(superseded), page_size)
             if event[0] == DELETE_TYPE:
-                self._tombstone_bytes += _page_bytes(event) + len(key) + CURRENT_HEADER_BYTES
+                self._tombstone_bytes += _page_bytes(len(event), page_size) + len(key) + CURRENT_HEADER_BYTES
             events_left -= 1
             bytes_left -= len(event) + len(superseded)
         if events_left < EVENTS_PER_STEP:
@@ -102,7 +100,7 @@ class HistorySizes:
         return self._revisions[bisect_right(self._sums, self._sums[0] + size_bytes) - 1]
 
 
-def _page_bytes(event: bytes) -> int:
-    """A leaf page holds a whole number of events."""
-    size = disk_bytes(len(event)) + _RECORD_BYTES
-    return PAGESIZE // (PAGESIZE // size) if size < PAGESIZE else size
+def _page_bytes(event_bytes: int, page_size: int) -> int:
+    """Returns what an event takes in the file: its share of a leaf, which holds at least two, or else whole pages."""
+    in_leaf = page_size // (event_bytes + _RECORD_BYTES)
+    return page_size // in_leaf if in_leaf >= 2 else -(-event_bytes // page_size) * page_size + _RECORD_BYTES

@@ -97,7 +97,7 @@ class FakeNode:
         self.cluster_id, self.member_id, self.leader_id = CLUSTER_ID, MEMBER_ID, MEMBER_ID
         self.is_learner = False
         self.config = SimpleNamespace(max_request_bytes=1000, max_txn_ops=4, max_waiting_requests=50_000)
-        self.quota = SimpleNamespace(allows=lambda _cost: True, headroom_bytes=0)
+        self.quota = SimpleNamespace(allows=lambda _cost: True, headroom_bytes=0, delays_writes=lambda: False)
         self.has_space_to_delete = True
         self.space = SimpleNamespace(raise_alarm=self._raise_alarm)
         self.store_space = SimpleNamespace(fits_request=self._has_space_for)

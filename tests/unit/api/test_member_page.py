@@ -71,7 +71,7 @@ def node(**status: Any) -> Any:
         applier=SimpleNamespace(index=120),
         store=SimpleNamespace(current_revision=77),
         linearizable=None,
-        quota_defragmenter=SimpleNamespace(obstacle=""),
+        quota_keeper=SimpleNamespace(obstacle=None),
         backend=SimpleNamespace(size_bytes=8192, in_use_bytes=4096),
         alarms=SimpleNamespace(active=lambda: [(AWAY, CORRUPT)]),
         members=Members([Member(OTHER, ("http://m2:2380",), "m2", ("http://m2:2379",))]),

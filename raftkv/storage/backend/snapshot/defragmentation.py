@@ -71,10 +71,9 @@ class Defragmentation:
     round is either `run`, or `steps` and then `sync`. They raise NoSpaceError if the disk has no space for the copy,
     else OSError or BackendError; the copy must then be abandoned.
 
-    `txn`: the snapshot of the latest round. `done`: the copy equals that snapshot, and is synced.
+    `txn`: the snapshot of the latest round. `done`: the copy equals that snapshot, and is synced. `packed_bytes`:
+    its size after the first round.
     """
-
-    __slots__ = ("_cancelled", "_child", "_directory", "_metas", "_old_txn", "_round", "_verification", "done", "txn")
 
     def __init__(self, directory: Path, txn: ReadTxn, metas: MetaPages, in_use_bytes: int, converts: bool) -> None:
         self._directory = directory
@@ -87,6 +86,7 @@ class Defragmentation:
         """Pins the snapshot that the round starts from."""
         self.txn = txn
         self.done = False
+        self.packed_bytes = 0
 
     def advance(self, txn: ReadTxn, metas: MetaPages) -> None:
         assert self.done, "the previous round is not complete"
@@ -130,6 +130,8 @@ class Defragmentation:
             os.ftruncate(fd, size_bytes := read_metas(fd, self.path).size_bytes)
             write_back(fd, size_bytes)
             os.fsync(fd)
+        if self._round.old == EMPTY:
+            self.packed_bytes = size_bytes
         self.done = True
 
     @contextmanager

@@ -9,14 +9,16 @@ import pytest
 
 from raftkv.api.http.member_page import describe
 from raftkv.pb import rpc_pb2
-from raftkv.server.maintenance import checkpoints, history_space, quota, quota_defragmenter, space_watch
+from raftkv.server.maintenance import checkpoints, quota, quota_keeper, space_watch
 from raftkv.server.maintenance.quota import AHEAD_BYTES
+from raftkv.server.maintenance.quota_keeper import SPARE_BYTES
 from raftkv.state.apply import NOSPACE, Kind
 from raftkv.storage.backend import Backend, Defragmentation
 from tests.support.async_waiting import until
 from tests.unit.server.in_process.support import Api
 
 QUOTA = 2 << 20
+FLAGS = (f"--quota-backend-bytes={QUOTA}", "--auto-compaction-on-quota")
 
 
 class Store:
@@ -35,7 +37,7 @@ class Store:
         self.node.quota.measure()
         return self.node.backend.in_use_bytes / QUOTA
 
-    async def try_write(self, changes):
+    def start_write(self, changes):
         """A value of None deletes its key."""
         txn = rpc_pb2.TxnRequest()
         for key, value in changes.items():
@@ -43,7 +45,13 @@ class Store:
                 txn.success.add(request_delete_range={"key": key})
             else:
                 txn.success.add(request_put={"key": key, "value": value})
-        call = self._api.call("etcdserverpb.KV/Txn", txn)
+        return self._api.call("etcdserverpb.KV/Txn", txn)
+
+    def start_put(self, key):
+        return self._api.call("etcdserverpb.KV/Put", rpc_pb2.PutRequest(key=key))
+
+    async def try_write(self, changes):
+        call = self.start_write(changes)
         await until(lambda: call.replies or call.failure)
         assert call.replies or "space exceeded" in call.failure[1]
         self.rejections += not call.replies
@@ -59,10 +67,19 @@ class Store:
             pass
         await until(lambda: self.node.alarms.active(NOSPACE))
 
-    async def ticks(self, number):
+    async def fill_to(self, share, changes):
+        while self.used < share:
+            assert await self.try_write(changes(next(self.numbers)))
+
+    async def pass_ticks(self, number):
         seen = []
         self.node.on_tick(seen.append)
-        await until(lambda: len(seen) >= number and not self.node.defragmenter.running)
+        await until(lambda: len(seen) >= number)
+
+    async def ticks(self, number):
+        """Also waits for a defragmentation."""
+        await self.pass_ticks(number)
+        await until(lambda: not self.node.defragmenter.running)
 
 
 def set_free_disk(monkeypatch, size_bytes):
@@ -70,13 +87,34 @@ def set_free_disk(monkeypatch, size_bytes):
 
 
 @pytest.fixture
-async def store(make_cluster, monkeypatch):
-    monkeypatch.setattr(history_space, "RECENT_IF_FULL_S", 0.0)
-    monkeypatch.setattr(quota_defragmenter, "RETRY_S", 0.1)
+def recommended_disk(monkeypatch):
+    monkeypatch.setattr(quota_keeper, "RECENT_IF_FULL_S", 0.0)
+    monkeypatch.setattr(quota_keeper, "RETRY_S", 0.1)
     monkeypatch.setattr(space_watch, "INTERVAL_S", 0.05)
     set_free_disk(monkeypatch, QUOTA + (512 << 20))
-    cluster = await make_cluster(f"--quota-backend-bytes={QUOTA}", "--auto-compaction-on-quota", size=1).start()
+
+
+@pytest.fixture
+async def cluster(make_cluster, recommended_disk):
+    return await make_cluster(*FLAGS, size=1).start()
+
+
+@pytest.fixture
+def store(cluster):
     return Store(cluster.members[0])
+
+
+@pytest.fixture
+def may_copy(cluster, monkeypatch):
+    """Each defragmentation waits at its start until this is set."""
+    event, verify = threading.Event(), Defragmentation.verify
+    monkeypatch.setattr(Defragmentation, "verify", lambda job: event.wait(60) and verify(job))
+    yield event
+    event.set()
+
+
+def live_records(number):
+    return {b"%d/%d" % (each, number): bytes(1200) for each in range(3)}
 
 
 def records_between_updates(number):
@@ -103,7 +141,7 @@ async def test_any_mix_of_sizes_updates_and_deletes_continues(store, seed):
             live += [(new_key(), rng.choice(sizes)) for _ in range(batch // 4 + 1)]
             await store.write({key: rng.randbytes(size) for key, size in live[-(batch // 4 + 1) :]})
         await store.node.defragment()  # live data is what remains after that
-    written_bytes = 0
+    written_bytes = store.rejections = 0
     while written_bytes < 1.5 * QUOTA:
         changes = {}
         for at in {int(len(live) * rng.random() ** skew) for _ in range(batch)}:
@@ -114,7 +152,8 @@ async def test_any_mix_of_sizes_updates_and_deletes_continues(store, seed):
             changes[key] = rng.randbytes(size)
         written_bytes += sum(len(key) + len(value or b"") + 60 for key, value in changes.items())
         await store.write(changes)
-    assert store.node.quota_compactor.compactions
+    assert store.node.quota_keeper.compactions
+    assert not store.rejections
     assert all(len(store.member.read_local(key)) == size for key, size in live)
 
 
@@ -122,15 +161,95 @@ async def test_any_mix_of_sizes_updates_and_deletes_continues(store, seed):
 async def test_holes_are_removed_before_any_write_is_rejected(store):
     for number in range(600):
         await store.write(records_between_updates(number))
-        if store.used > 0.9:
-            await store.ticks(2)
-    assert (store.defragmentations, store.rejections) == (1, 0)
+    await until(lambda: store.defragmentations)
+    assert not store.rejections
+
+
+@pytest.mark.slow
+async def test_writes_use_the_margin_and_then_wait_for_the_copy(store, may_copy):
+    await store.fill_to(1, records_between_updates)
+    await until(lambda: store.node.defragmenter.running)
+    await store.fill_to(1.1, records_between_updates)
+    waiting = [store.start_write({b"txn": b"v"}), store.start_put(b"put")]
+    await store.pass_ticks(10)
+    assert not any(call.replies or call.failure for call in waiting)
+    assert await store.try_write({b"record/0": None})
+    assert not store.node.alarms.active()
+    may_copy.set()
+    await until(lambda: all(call.replies for call in waiting))
+    assert store.defragmentations == 1
+
+
+@pytest.mark.slow
+async def test_what_is_written_during_the_copy_does_not_count_as_live_data(store, may_copy):
+    await store.fill_to(0.78, live_records)
+    await store.fill_to(1, records_between_updates)
+    await until(lambda: store.node.defragmenter.running)
+    await store.fill_to(1.09, records_between_updates)
+    may_copy.set()
+    await until(lambda: store.defragmentations)
+    assert store.used > 0.9
+    assert store.node.quota.has_margin()
+
+
+@pytest.mark.slow
+async def test_the_copy_waits_until_compacted_history_is_deleted(store):
+    store.node.compactor.may_delete = lambda _cannot_wait: False
+    await store.fill_to(1.05, records_between_updates)
+    revision = await store.member.put(b"a")
+    await store.member.apply(Kind.COMPACT, rpc_pb2.CompactionRequest(revision=revision))
+    await store.ticks(20)
+    assert not store.defragmentations
+    store.node.compactor.may_delete = lambda _cannot_wait: True
+    await until(lambda: store.used < 0.5)
+    assert not store.node.alarms.active()
+
+
+@pytest.mark.slow
+async def test_a_member_that_restarts_above_its_quota_rejects_nothing(cluster, store):
+    store.node.compactor.may_delete = lambda _cannot_wait: False
+    await store.fill_to(1.05, records_between_updates)
+    await store.member.stop()
+    store = Store(await cluster.restart(store.member))
+    assert await store.try_write({b"key": b"v"})
+    await until(lambda: store.used < 0.5)
+    assert not store.node.alarms.active()
+
+
+@pytest.mark.slow
+async def test_no_member_raises_the_alarm_for_writes_through_another(make_cluster, recommended_disk, caplog):
+    cluster = await make_cluster(*FLAGS).start()
+    stores = [Store(each) for each in cluster.members]
+    for number in range(900):
+        await stores[0].write(records_between_updates(number))
+        if number == 300:
+            await stores[0].node.defragment()  # from now on the sizes differ
+    await until(lambda: all(each.used < 1 for each in stores))
+    assert all(each.defragmentations for each in stores)
+    assert "raising NOSPACE" not in caplog.text
+
+
+@pytest.mark.slow
+async def test_live_data_above_the_quota_ends_in_nospace_after_one_copy(store):
+    await store.fill(live_records)
+    await store.ticks(50)
+    assert store.defragmentations == 1
+    assert 1 <= store.used < 1.12
+    assert not await store.try_write({b"key": b"v"})
+
+
+@pytest.mark.slow
+async def test_without_the_flag_there_is_no_margin(make_cluster, recommended_disk):
+    store = Store((await make_cluster(FLAGS[0], size=1).start()).members[0])
+    await store.fill(records_between_updates)
+    assert store.used < 1.02
+    assert not store.defragmentations
 
 
 async def test_a_store_in_which_compaction_frees_pages_is_not_defragmented(store):
     for number in range(200):
         await store.write({b"%d" % (number % 50): Random(number).randbytes(20_000)})
-    assert store.node.quota_compactor.compactions
+    assert store.node.quota_keeper.compactions
     assert not store.defragmentations
 
 
@@ -145,7 +264,7 @@ async def test_a_store_that_is_nearly_full_only_by_the_estimate_is_not_defragmen
 
 @pytest.mark.slow
 async def test_a_store_full_of_live_data_is_not_defragmented_again_until_enough_is_deleted(store):
-    await store.fill(lambda number: {b"%d/%d" % (each, number): bytes(1200) for each in range(3)})
+    await store.fill(live_records)
     await until(lambda: store.defragmentations)
     await store.ticks(20)
     before = store.defragmentations
@@ -197,6 +316,7 @@ async def test_tombstones_that_fill_the_store_do_not_prevent_the_write_that_free
 async def test_without_disk_space_it_says_so_and_continues_once_there_is_some(store, monkeypatch):
     set_free_disk(monkeypatch, AHEAD_BYTES + QUOTA // 2)
     await store.fill(records_between_updates)
+    assert store.used < 1.02
     assert "of free disk space" in await until(lambda: describe(store.node)["defragmentation_error"])
     assert not store.defragmentations
     set_free_disk(monkeypatch, AHEAD_BYTES + 3 * QUOTA // 2)
@@ -205,18 +325,48 @@ async def test_without_disk_space_it_says_so_and_continues_once_there_is_some(st
 
 
 @pytest.mark.slow
-async def test_a_copy_yields_to_writes_that_could_fill_the_disk_and_runs_under_the_alarm(store, monkeypatch):
-    verify, cancel, cancelled = Defragmentation.verify, Defragmentation.cancel, threading.Event()
-    monkeypatch.setattr(Defragmentation, "verify", lambda job: cancelled.wait(60) and verify(job))
-    monkeypatch.setattr(Defragmentation, "cancel", lambda job: cancel(job) or cancelled.set())
-    set_free_disk(monkeypatch, QUOTA + quota_defragmenter.SPARE_BYTES)
-    while store.used < 0.96:
-        await store.write(records_between_updates(next(store.numbers)))
+async def test_writes_wait_and_are_then_rejected_before_they_fill_the_disk_during_a_copy(store, may_copy, monkeypatch):
+    await store.fill_to(1, records_between_updates)
     await until(lambda: store.node.defragmenter.running)
-    set_free_disk(monkeypatch, 2 * QUOTA + AHEAD_BYTES)
-    while not cancelled.is_set():
-        await store.member.put(b"a")
-        store.node.quota.measure()
-    await until(lambda: describe(store.node)["defragmentation_error"])
-    await store.fill(records_between_updates)
+    set_free_disk(monkeypatch, SPARE_BYTES - 1)
+    await until(store.node.quota.delays_writes)
+    call = store.start_put(b"key")
+    await store.pass_ticks(10)
+    assert not call.replies
+    assert not call.failure
+    set_free_disk(monkeypatch, AHEAD_BYTES)
+    assert "space exceeded" in (await until(lambda: call.failure))[1]
+    may_copy.set()
     await store.write({b"key": b"v"})
+
+
+@pytest.mark.slow
+async def test_a_short_disk_has_no_margin(store, monkeypatch):
+    set_free_disk(monkeypatch, SPARE_BYTES)
+    await store.fill(live_records)
+    assert store.used < 1.02
+
+
+@pytest.mark.slow
+async def test_a_copy_that_fails_ends_in_nospace_and_is_tried_again(store, monkeypatch):
+    def fail(_job):
+        raise OSError("no copy")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Defragmentation, "verify", fail)
+        await store.fill(records_between_updates)
+        assert describe(store.node)["defragmentation_error"] == "no copy"
+    await store.write({b"key": b"v"})
+
+
+async def test_every_member_reports_what_a_compaction_has_freed(make_cluster, monkeypatch):
+    for name in ("INTERVAL_S", "MAX_INTERVAL_S", "APPLIED_S"):
+        monkeypatch.setattr(checkpoints, name, 600)
+    cluster = await make_cluster().start()
+    for number in range(20):
+        revision = await cluster.members[0].put(b"key", Random(number).randbytes(50_000))
+    await cluster.converged()
+    assert all(Store(each).used > 0.4 for each in cluster.members)
+    await cluster.members[0].apply(Kind.COMPACT, rpc_pb2.CompactionRequest(revision=revision))
+    await until(lambda: all(each.node.store.compaction.finished == revision for each in cluster.members))
+    assert all(each.node.backend.in_use_bytes < 300_000 for each in cluster.members)

@@ -3,6 +3,7 @@
 import os
 from contextlib import closing
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -10,18 +11,13 @@ from raftkv.config import AutoCompaction
 from raftkv.pb import rpc_pb2
 from raftkv.server.errors import RequestTimedOut
 from raftkv.server.maintenance.autocompact import revision_by_age
-from raftkv.server.maintenance.history_space import (
-    NEVER,
-    RECENT_S,
-    HistoryForecast,
-    HistoryMeter,
-    QuotaCompactor,
-    Space,
-)
+from raftkv.server.maintenance.history_space import NEVER, HistoryForecast, HistoryMeter
 from raftkv.server.maintenance.quota import Quota
+from raftkv.server.maintenance.quota_keeper import RECENT_S, Facts, QuotaKeeper, Step, next_step
 from raftkv.state.apply import Kind, Response
 from raftkv.state.mvcc import times
 from raftkv.steps import run_to_end
+from raftkv.storage.backend.lmdb_file import empty_file
 from tests.support.salvage import Writer, put
 
 QUOTA = 8 << 20
@@ -39,9 +35,8 @@ class Member(Writer):
         self.now, self.has_alarm, self.error, self.proposed = 1_000_000, False, None, []
         self.meter = HistoryMeter(self, self.backend, self.store, QUOTA)
         self.quota = Quota(self.backend, QUOTA)
-        self.compactor = QuotaCompactor(
-            self.meter, self.store, self.quota, lambda: self.has_alarm, self._propose, lambda *_: None
-        )
+        idle = SimpleNamespace(running=False)
+        self.compactor = QuotaKeeper(self.meter, self.quota, None, idle, None, self._propose, lambda: self.has_alarm)
 
     def _propose(self, _kind, message, finish, context):
         self.proposed.append(rpc_pb2.CompactionRequest.FromString(message).revision)
@@ -74,7 +69,7 @@ class Member(Writer):
             self.compactor.on_tick(self.now)
 
     def full_in_s(self, retention=None):
-        forecast = HistoryForecast(self.meter, self.backend, self.store, retention, lambda: self.now)
+        forecast = HistoryForecast(self.meter, retention, lambda: self.now)
         for second in range(4):
             forecast.on_tick(self.now + second)
         return forecast.full_in_s
@@ -110,20 +105,42 @@ def test_a_steady_writer_never_fills_the_store_and_most_history_stays(member, li
     assert member.compactor.compactions == len(member.proposed) < 100
 
 
+SHORT = {"is_short": True}
+OLD = {**SHORT, "has_old_history": True}
+ALARM = {**SHORT, "has_alarm": True}
+
+
 @pytest.mark.parametrize(
-    ("history", "free", "missing", "to_compact"),
+    ("history", "free", "others", "step"),
     [
-        (0.39, 0.11, 0, 0),
-        (0.42, 0.08, 0, 0.07),
-        (0.009, 0, 0, 0),
-        (0.15, 0, 0.1, 0.11),
-        (0.9, 0, 0.1, 0.27),
-        (0.08, 0, 0.1, 0.11),
-        (0.04, 0, 0.1, 0),
+        pytest.param(39, 11, {}, Step.WAIT, id="history has room"),
+        pytest.param(42, 8, {}, Step.COMPACT, id="history is crowded"),
+        pytest.param(1, 1, {}, Step.WAIT, id="nearly full of live data"),
+        pytest.param(5, 0, {}, Step.BEGIN_SHORTAGE, id="at the quota"),
+        pytest.param(0, 5, {"has_alarm": True}, Step.BEGIN_SHORTAGE, id="an alarm that needs more space"),
+        pytest.param(5, 20, {"has_alarm": True}, Step.WAIT, id="the alarm of another member"),
+        pytest.param(5, 0, OLD, Step.COMPACT, id="compaction comes first"),
+        pytest.param(5, 10, OLD, Step.END_SHORTAGE, id="compaction has helped"),
+        pytest.param(6, 5, SHORT, Step.END_SHORTAGE, id="only new history is in the way"),
+        pytest.param(2, -2, SHORT, Step.DEFRAGMENT, id="compaction has not helped"),
+        pytest.param(0, -2, ALARM, Step.DEFRAGMENT, id="nor has it under an alarm"),
+        pytest.param(0, 5, {**SHORT, "max_holes_bytes": 50}, Step.WAIT, id="writes alone cause no second copy"),
+        pytest.param(6, 1, {**SHORT, "max_holes_bytes": 50}, Step.COMPACT, id="but their history is compacted"),
+        pytest.param(0, 0, {**ALARM, "max_holes_bytes": 10}, Step.WAIT, id="too little was deleted"),
+        pytest.param(0, 0, {**ALARM, "max_holes_bytes": 11}, Step.DEFRAGMENT, id="enough may have been deleted"),
     ],
 )
-def test_how_much_history_is_discarded(history, free, missing, to_compact):
-    assert Space(QUOTA, history, free, missing).to_compact == pytest.approx(to_compact)
+def test_the_next_step_for_a_quota_of_100_bytes(history, free, others, step):
+    assert next_step(Facts(history, free, max(10 - free, 0), **others)) is step
+
+
+@pytest.mark.parametrize("value_bytes", [1000, 3500, 9000])
+def test_the_estimate_is_close_in_a_store_with_large_pages(tmp_path, monkeypatch, value_bytes):
+    monkeypatch.setattr("raftkv.storage.backend.environment.empty_file", lambda _size: empty_file(16384))
+    made = Member(tmp_path)
+    with closing(made.member):
+        assert made.backend.page_size == 16384
+        test_the_estimate_is_close_to_what_a_compaction_frees(made, value_bytes, 20)
 
 
 def test_a_client_that_compacts_in_time_is_left_alone(member):
@@ -143,13 +160,6 @@ def test_a_full_store_gets_enough_space_to_disarm_the_alarm(member, live):
     member.quota.measure()
     assert member.quota.has_enough_headroom
     assert member.used > 65
-
-
-def test_history_stays_if_live_data_fills_the_store(member):
-    member.fill(live=95, history=5)
-    member.has_alarm = True
-    member.tick(100)
-    assert member.proposed == []
 
 
 def test_watchers_get_time_to_read_a_large_delete(member):

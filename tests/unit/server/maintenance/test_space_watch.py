@@ -64,6 +64,9 @@ class Disk:
     def is_dispensable(self, member_id: int) -> bool:
         return member_id in self.reported
 
+    def has_margin(self) -> bool:
+        return False
+
     def measure(self) -> None:
         self.has_enough_headroom = not (self.full or self.log_is_full)
 

@@ -1,0 +1,230 @@
+"""--auto-compaction-on-quota: compacts, then defragments, and allows NOSPACE only if that has not helped.
+
+Usually it is enough to compact the oldest history. But small revisions share their pages with live ones and leave
+holes, so the store may still reach its quota. That begins a *shortage*, in which writes continue in `Quota`'s margin.
+Like an alarm, it ends when a tenth of the quota is free. Each member decides alone, since stores and quotas may differ.
+
+With live data of 80 % of the quota, holes of 15 % and history of 5 %, a tenth is missing. Compacting the 5 % frees no
+page, but the defragmented copy takes 80 %, which ends the shortage. With live data of 93 % it does not. Then there is
+no margin, so NOSPACE comes at the quota, and nothing is copied again unless enough was compacted to end that alarm.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from enum import Enum, auto
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftkv.display import units
+from raftkv.pb import rpc_pb2
+from raftkv.server.errors import NodeError
+from raftkv.server.maintenance.history_space import COUNT_PAUSE_S, HistoryMeter
+from raftkv.server.maintenance.quota import AHEAD_BYTES, Quota
+from raftkv.state.apply import Kind, Response, Result
+from raftkv.state.mvcc import CompactedError
+from raftkv.storage.backend import BackendError, NoSpaceError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from raftkv.server.callbacks import Propose
+    from raftkv.server.lifecycle import Lifecycle
+    from raftkv.server.maintenance.defragment import Defragmenter
+
+_log = logging.getLogger(__name__)
+
+MAX_HISTORY: Final = 0.8
+KEPT_HISTORY: Final = 0.7
+"""Shares of history and free space together. With shares of the quota, much live data would leave no history."""
+RECENT_S: Final = 60.0
+RECENT_IF_FULL_S: Final = 5.0
+"""Watchers and paginated lists, on any member, may still be reading the revisions of this time."""
+RETRY_S: Final = 5.0
+SPARE_BYTES: Final = 4 * AHEAD_BYTES
+"""Disk space beside the copy, for what the WAL and the old file reserve while writes continue."""
+
+
+class Step(Enum):
+    WAIT = auto()
+    COMPACT = auto()
+    BEGIN_SHORTAGE = auto()
+    END_SHORTAGE = auto()
+    DEFRAGMENT = auto()
+
+
+class Facts(NamedTuple):
+    history_bytes: int
+    free_bytes: int
+    missing_bytes: int
+    """What must still be freed to end a shortage or an alarm."""
+    has_alarm: bool = False
+    is_short: bool = False
+    has_old_history: bool = False
+    max_holes_bytes: int | None = None
+    """The most that another defragmentation could free. None until one has failed to end this shortage."""
+
+
+def next_step(facts: Facts) -> Step:
+    """Decides what to do for the store's space."""
+    if facts.is_short:
+        if facts.missing_bytes and facts.has_old_history:
+            return Step.COMPACT
+        if facts.history_bytes >= facts.missing_bytes:  # only what was written meanwhile is in the way, if anything
+            return Step.END_SHORTAGE
+        if facts.max_holes_bytes is None or (facts.has_alarm and facts.max_holes_bytes > facts.missing_bytes):
+            return Step.DEFRAGMENT
+    elif facts.free_bytes <= 0 or (facts.has_alarm and facts.missing_bytes):
+        return Step.BEGIN_SHORTAGE
+    is_crowded = facts.history_bytes > MAX_HISTORY * (facts.history_bytes + facts.free_bytes)
+    return Step.COMPACT if is_crowded else Step.WAIT
+
+
+class _Shortage(NamedTuple):
+    revision: int
+    """Without an alarm, only history up to this one is old. Or a steady writer would put the copy off for ever."""
+    removed: int | None = None
+    """How many revisions compaction had removed before the last defragmentation, if that was not enough."""
+
+
+class QuotaKeeper:
+    def __init__(
+        self,
+        meter: HistoryMeter,
+        quota: Quota,
+        lifecycle: Lifecycle,
+        defragmenter: Defragmenter,
+        defragment: Callable[[], Awaitable[None]],
+        propose: Propose,
+        has_alarm: Callable[[], bool],
+    ) -> None:
+        self._meter = meter
+        self._quota = quota
+        self._lifecycle = lifecycle
+        self._defragmenter = defragmenter
+        self._defragment = defragment
+        self._propose = propose
+        self._has_alarm = has_alarm
+        self._recent: deque[tuple[float, int]] = deque(maxlen=int(RECENT_S) + 2)
+        """The time and the current revision, once a second."""
+        self._shortage: _Shortage | None = None
+        self._is_busy = False
+        self._retry_at_s = 0.0
+        self.obstacle: str | None = None
+        """Why a defragmentation that is due has failed."""
+        self.compactions = 0
+
+    def has_margin(self) -> bool:
+        """Whether something is left to try before NOSPACE, and the disk holds both that and further writes."""
+        has_failed = self.obstacle is not None or (self._shortage is not None and self._shortage.removed is not None)
+        if has_failed or self._has_alarm() or self._quota.has_full_disk:
+            return False
+        backend = self._meter.backend
+        needed_bytes = SPARE_BYTES // 2 if self._defragmenter.running else backend.in_use_bytes + SPARE_BYTES
+        return backend.disk_free_bytes >= needed_bytes
+
+    def on_tick(self, now: float) -> None:
+        meter, store = self._meter, self._meter.store
+        if not self._recent or now >= self._recent[-1][0] + 1:
+            self._recent.append((now, store.current_revision))
+        # The tombstones of the newest revision can be compacted only after another write, so they must not prevent it.
+        is_all_compacted = store.compacted_revision == store.current_revision
+        self._quota.exempt_bytes = meter.sizes.newest_tombstone_bytes if is_all_compacted else 0
+        # The old file cannot reuse pages during a copy. If it filled the disk, there might be no room for another try.
+        is_copying = self._is_busy and self._defragmenter.running
+        self._quota.spares_disk = is_copying and meter.backend.disk_free_bytes < SPARE_BYTES
+        if meter.is_large or self._shortage:
+            meter.update()
+            is_changing = self._is_busy or store.compaction.pending or self._defragmenter.running
+            if not is_changing and now >= self._retry_at_s and self._step(now) is not Step.WAIT:
+                self._quota.measure()  # that takes a commit, so it only confirms what the estimate calls for
+                self._take(self._step(now), now)
+
+    def _facts(self) -> Facts:
+        """Until a commit, too little is free: the open transaction counts high, and what it frees not at all."""
+        meter, sizes, shortage = self._meter, self._meter.sizes, self._shortage
+        free_bytes = meter.free_bytes + self._quota.exempt_bytes
+        missing_bytes = max(self._quota.disarm_bytes + 1 - free_bytes, 0)
+        facts = Facts(sizes.total_bytes, free_bytes, missing_bytes, self._has_alarm())
+        if shortage is None:
+            return facts
+        if shortage.removed is not None:
+            removed = meter.store.compaction.removed - shortage.removed
+            facts = facts._replace(max_holes_bytes=removed * meter.backend.page_size)
+        is_old = facts.has_alarm or sizes.revision_freeing_at_least(1) <= shortage.revision
+        return facts._replace(is_short=True, has_old_history=is_old and sizes.total_bytes > 0)
+
+    def _step(self, now: float) -> Step:
+        step = next_step(self._facts())
+        return Step.WAIT if step is Step.COMPACT and not self._revision(now) else step
+
+    def _take(self, step: Step, now: float) -> None:
+        meter = self._meter
+        self._is_busy = step in (Step.COMPACT, Step.DEFRAGMENT)
+        if step is Step.BEGIN_SHORTAGE:
+            self._shortage = _Shortage(meter.store.current_revision)
+        elif step is Step.END_SHORTAGE:
+            self._shortage = None
+            self.obstacle = None
+        elif step is Step.DEFRAGMENT:
+            self._lifecycle.spawn(self._try_defragmentation())
+        elif step is Step.COMPACT:
+            revision = self._revision(now)
+            fields = {"revision": revision, "history_bytes": meter.sizes.total_bytes, "free_bytes": meter.free_bytes}
+            request = rpc_pb2.CompactionRequest(revision=revision).SerializeToString()
+            self._propose(Kind.COMPACT, request, self._on_compacted, fields)
+
+    def _revision(self, now: float) -> int:
+        """Returns the revision that frees enough, or an older one that spares readers. 0 for none.
+
+        If 500 frees enough, but 300 was current a minute ago and the newer half of the history starts at 400: 400.
+        """
+        sizes, facts = self._meter.sizes, self._facts()
+        excess_bytes = int(facts.history_bytes - KEPT_HISTORY * (facts.history_bytes + facts.free_bytes))
+        wanted_bytes = max(excess_bytes, facts.missing_bytes if facts.has_old_history else 0)
+        recent_s = RECENT_IF_FULL_S if facts.missing_bytes else RECENT_S
+        settled = max((revision for time_s, revision in self._recent if time_s <= now - recent_s), default=0)
+        # If the quota fills within that time, a reader keeps up only by staying in the newer half of the history.
+        older_half = sizes.revision_freeing_at_most(sizes.total_bytes // 2)
+        revision = min(sizes.revision_freeing_at_least(wanted_bytes), max(settled, older_half))
+        frees_anything = revision >= sizes.revision_freeing_at_least(1) > self._meter.store.compacted_revision
+        return revision if frees_anything else 0
+
+    def _on_compacted(self, fields: dict[str, int], result: Result) -> None:
+        self._is_busy = False
+        if isinstance(result, Response):
+            self.compactions += 1
+            _log.info("compacted the oldest history because the store is near its quota", extra={"kv": fields})
+        elif not isinstance(result, CompactedError):  # another member or a client was first
+            self._retry_at_s = self._recent[-1][0] + RETRY_S
+            failure = {"mode": "quota", "error": str(result) or type(result).__name__, "retry_s": RETRY_S}
+            _log.warning("automatic compaction failed", extra={"kv": {**fields, **failure}})
+
+    async def _try_defragmentation(self) -> None:
+        """Defragments, and ends the shortage if live data leaves enough space, whatever is written meanwhile."""
+        meter, backend, store = self._meter, self._meter.backend, self._meter.store
+        while store.compaction.pending or meter.sizes.count(backend.read(), backend.page_size):
+            await asyncio.sleep(COUNT_PAUSE_S)  # or history in the copy would pass for live data
+        started_s = self._recent[-1][0]
+        copied = _Shortage(store.current_revision, store.compaction.removed)
+        # Twice, because the estimate lacks the index, which is as large again for long keys with small values.
+        history_bytes = 2 * meter.sizes.total_bytes + self._quota.exempt_bytes
+        try:
+            if next_step(self._facts()) is not Step.DEFRAGMENT:
+                return
+            if backend.disk_free_bytes < backend.in_use_bytes + AHEAD_BYTES:
+                raise NoSpaceError(f"it needs {units.size(backend.in_use_bytes + AHEAD_BYTES)} of free disk space")
+            _log.info("defragmenting because compaction cannot free enough space")
+            await self._defragment()
+            has_helped = meter.quota_bytes - self._defragmenter.packed_bytes + history_bytes > self._quota.disarm_bytes
+            self._shortage = None if has_helped and not self._has_alarm() else copied
+            self.obstacle = None
+        except (NodeError, BackendError, OSError) as failure:
+            if self.obstacle is None:
+                _log.warning("automatic defragmentation failed", extra={"kv": {"error": str(failure)}})
+            self.obstacle = str(failure) or type(failure).__name__
+            self._retry_at_s = self._recent[-1][0] + max(RETRY_S, self._recent[-1][0] - started_s)
+        finally:
+            self._is_busy = False
+            self._quota.spares_disk = False
