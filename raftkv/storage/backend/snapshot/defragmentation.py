@@ -98,6 +98,8 @@ class Defragmentation:
     def verify(self) -> None:
         """Runs in a worker thread, before the first round. The copy would hide what a corrupt page has lost. Raises
         CorruptionError too."""
+        with self._open() as fd:  # first, because verifying may take longer than a client waits for the reason
+            _allocate(fd, 0, self._round.in_use_bytes)
         path = self._directory / DATA_NAME
         with path.open("rb") as file:
             self._verification = Verification(file.fileno(), self._metas, path)
@@ -253,15 +255,18 @@ class _Copier:
         self._open_bytes = 0
 
     def _reserve(self, more_bytes: int) -> None:
-        """Detects a full disk before LMDB does, which would report an I/O error if a write fits only in part."""
-        end_bytes = (self._env.info()["last_pgno"] + 1) * self._work.page_size
-        try:
-            os.posix_fallocate(self._fd, end_bytes, more_bytes + _SLACK_BYTES)
-        except OSError as error:
-            if error.errno in FULL_ERRNOS:
-                size_bytes = end_bytes + more_bytes + _SLACK_BYTES
-                raise NoSpaceError(f"not enough disk space for a defragmented copy ({size_bytes:,} bytes)") from error
-            raise
+        _allocate(self._fd, (self._env.info()["last_pgno"] + 1) * self._work.page_size, more_bytes)
+
+
+def _allocate(fd: int, end_bytes: int, more_bytes: int) -> None:
+    """Detects a full disk before LMDB does, which would report an I/O error if a write fits only in part."""
+    try:
+        os.posix_fallocate(fd, end_bytes, more_bytes + _SLACK_BYTES)
+    except OSError as error:
+        if error.errno in FULL_ERRNOS:
+            size_bytes = end_bytes + more_bytes + _SLACK_BYTES
+            raise NoSpaceError(f"not enough disk space for a defragmented copy ({size_bytes:,} bytes)") from error
+        raise
 
 
 def _append(copy: ExactCopy, table: Table, records: list[Record]) -> None:

@@ -144,3 +144,17 @@ def test_defragmentation_fails_cleanly_on_a_full_disk(small_disk: Path, stores: 
     backend.abandon_defragment(job)
     assert set(small_disk.iterdir()) == names
     assert len(content(backend)) == 6000
+
+
+def test_a_copy_that_cannot_fit_fails_before_the_store_is_verified(
+    small_disk: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backend = stores.open(small_disk)
+    for number in range(7):
+        fill(backend, {b"%d" % number: bytes(1 << 20)})
+    monkeypatch.delattr(defragmentation, "Verification")
+    job = backend.begin_defragment()
+    with pytest.raises(NoSpaceError, match="not enough disk space for a defragmented copy"):
+        job.verify()
+    backend.abandon_defragment(job)
+    assert not job.path.exists()
