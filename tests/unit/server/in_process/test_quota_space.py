@@ -71,6 +71,13 @@ class Store:
         while self.used < share:
             assert await self.try_write(changes(next(self.numbers)))
 
+    async def fill_until_it_copies(self):
+        """A compaction may take the store below its quota again."""
+        async with asyncio.timeout(60):
+            while not self.node.defragmenter.running:
+                await self.fill_to(1, records_between_updates)
+                await self.pass_ticks(1)
+
     async def pass_ticks(self, number):
         seen = []
         self.node.on_tick(seen.append)
@@ -167,8 +174,7 @@ async def test_holes_are_removed_before_any_write_is_rejected(store):
 
 @pytest.mark.slow
 async def test_writes_use_the_margin_and_then_wait_for_the_copy(store, may_copy):
-    await store.fill_to(1, records_between_updates)
-    await until(lambda: store.node.defragmenter.running)
+    await store.fill_until_it_copies()
     await store.fill_to(1.1, records_between_updates)
     waiting = [store.start_write({b"txn": b"v"}), store.start_put(b"put")]
     await store.pass_ticks(10)
@@ -183,8 +189,7 @@ async def test_writes_use_the_margin_and_then_wait_for_the_copy(store, may_copy)
 @pytest.mark.slow
 async def test_what_is_written_during_the_copy_does_not_count_as_live_data(store, may_copy):
     await store.fill_to(0.78, live_records)
-    await store.fill_to(1, records_between_updates)
-    await until(lambda: store.node.defragmenter.running)
+    await store.fill_until_it_copies()
     await store.fill_to(1.09, records_between_updates)
     may_copy.set()
     await until(lambda: store.defragmentations)
@@ -326,8 +331,7 @@ async def test_without_disk_space_it_says_so_and_continues_once_there_is_some(st
 
 @pytest.mark.slow
 async def test_writes_wait_and_are_then_rejected_before_they_fill_the_disk_during_a_copy(store, may_copy, monkeypatch):
-    await store.fill_to(1, records_between_updates)
-    await until(lambda: store.node.defragmenter.running)
+    await store.fill_until_it_copies()
     set_free_disk(monkeypatch, SPARE_BYTES - 1)
     await until(store.node.quota.delays_writes)
     call = store.start_put(b"key")
