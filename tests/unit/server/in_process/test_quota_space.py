@@ -98,6 +98,9 @@ def recommended_disk(monkeypatch):
     monkeypatch.setattr(quota_keeper, "RECENT_IF_FULL_S", 0.0)
     monkeypatch.setattr(quota_keeper, "RETRY_S", 0.1)
     monkeypatch.setattr(space_watch, "INTERVAL_S", 0.05)
+    # On a busy machine, starting the child processes would take most of the time.
+    monkeypatch.setattr("raftkv.server.maintenance.defragment.SMALL_STORE_BYTES", 64 << 20)
+    monkeypatch.setattr("raftkv.storage.backend.snapshot.verification.SMALL_BYTES", 64 << 20)
     set_free_disk(monkeypatch, QUOTA + (512 << 20))
 
 
@@ -187,10 +190,15 @@ async def test_writes_use_the_margin_and_then_wait_for_the_copy(store, may_copy)
 
 
 @pytest.mark.slow
-async def test_what_is_written_during_the_copy_does_not_count_as_live_data(store, may_copy):
-    await store.fill_to(0.78, live_records)
-    await store.fill_until_it_copies()
-    await store.fill_to(1.09, records_between_updates)
+async def test_pages_that_writes_split_in_the_copy_do_not_count_as_live_data(store, may_copy):
+    rng = Random(0)
+
+    def scattered_keys(_number):
+        return {rng.randbytes(200): b"" for _ in range(10)}
+
+    await store.fill_to(1, scattered_keys)
+    await until(lambda: store.node.defragmenter.running)
+    await store.fill_to(1.05, scattered_keys)
     may_copy.set()
     await until(lambda: store.defragmentations)
     assert store.used > 0.9

@@ -226,3 +226,12 @@ def test_leader_disarms_alarm_of_dispensable_member(one_of_three: Disk) -> None:
     disk.watch.on_tick(300.0)
     [(action, _, _)] = disk.proposed
     assert (action, disk.proposed_for) == (rpc_pb2.AlarmRequest.DEACTIVATE, [4])
+
+
+@pytest.mark.parametrize("has_margin", [False, True])
+def test_a_check_that_finds_the_quota_reached_raises_the_alarm_only_without_a_margin(has_margin: bool) -> None:
+    disk: Any = Disk()
+    disk.has_margin = lambda: has_margin
+    disk.reject_on_full_disk = lambda _rejects: setattr(disk, "headroom_bytes", 0)
+    disk.watch.check()
+    assert bool(disk.proposed) != has_margin
