@@ -16,7 +16,7 @@ checksums, which is stored elsewhere. Events and history entries never change, s
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 import google_crc32c
@@ -35,13 +35,16 @@ _RESIDUE: Final = 0x48674BC7
 """The CRC-32C of any bytes that end with their own CRC in little endian."""
 _pack_crc: Final = struct.Struct("<I").pack
 _unpack_trailer: Final = TRAILER.unpack_from
-
-crc: Final[Callable[[int, bytes], int]] = google_crc32c.extend
-"""(seed, data) -> CRC-32C. Not wrapped in a function, because a write calls it a dozen times."""
+_extend: Final = google_crc32c.extend
 
 
 class Mismatch(Exception):
     """A record is changed, missing or misplaced."""
+
+
+def crc(seed: int, data: bytes) -> int:
+    result: int = _extend(seed, data)
+    return result
 
 
 def salt_of(table: str) -> int:
