@@ -68,6 +68,8 @@ class Facts(NamedTuple):
 
 def next_step(facts: Facts) -> Step:
     """Decides what to do for the store's space."""
+    usable_bytes = facts.history_bytes + facts.free_bytes
+    is_crowded = facts.history_bytes > MAX_HISTORY * usable_bytes
     if facts.is_short:
         if facts.missing_bytes and facts.has_old_history:
             return Step.COMPACT
@@ -77,7 +79,8 @@ def next_step(facts: Facts) -> Step:
             return Step.DEFRAGMENT
     elif facts.free_bytes <= 0 or (facts.has_alarm and facts.missing_bytes):
         return Step.BEGIN_SHORTAGE
-    is_crowded = facts.history_bytes > MAX_HISTORY * (facts.history_bytes + facts.free_bytes)
+    elif is_crowded and 2 * usable_bytes < facts.free_bytes + facts.missing_bytes:
+        return Step.BEGIN_SHORTAGE  # under half of the tenth is left. Or holes would squeeze the history to nothing
     return Step.COMPACT if is_crowded else Step.WAIT
 
 
