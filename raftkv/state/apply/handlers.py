@@ -30,6 +30,7 @@ from raftkv.state.mvcc import times
 from raftkv.state.mvcc.records import BYTES_PER_KEY
 from raftkv.steps import Steps, run_to_end
 from raftkv.storage.backend import NoSpaceError
+from raftkv.storage.backend.schema import KEY_CHUNK
 
 if TYPE_CHECKING:
     from raftkv.raft import Entry
@@ -70,7 +71,7 @@ class Scope:
     """The context in which the requests of one entry are applied. For a long entry, `store` is a fork and `txn` is
     hidden."""
 
-    __slots__ = ("batch_format", "budget", "entry", "responder", "store", "txn", "writer")
+    __slots__ = ("batch_format", "budget", "entry", "has_long_put", "responder", "store", "txn", "writer")
 
     def __init__(
         self,
@@ -89,9 +90,14 @@ class Scope:
         self.writer: Final = writer
         self.responder: Final = responder
         self.budget: Final = budget
+        self.has_long_put = False
+        """A transaction is being charged, and puts a long key. The block of that key will be read completely."""
 
     def charge_interval(self, key: bytes, range_end: bytes, *, with_values: bool) -> None:
-        self.budget.charge_interval(self.store, self.txn, key, range_end, with_values=with_values)
+        with_deleted = self.has_long_put and bool(range_end)
+        self.budget.charge_interval(
+            self.store, self.txn, key, range_end, with_values=with_values, with_deleted=with_deleted
+        )
 
     def charge_compare(self, compare: rpc_pb2.Compare, value_bytes: int) -> None:
         if compare.range_end:
@@ -244,10 +250,13 @@ class Handlers:
                 self._prepare_delete(scope, each)
                 if each.range_end:
                     continue
-            elif each.ignore_value:
-                scope.charge_kept_value(each.key)
+            else:
+                scope.has_long_put = scope.has_long_put or len(each.key) > KEY_CHUNK
+                if each.ignore_value:
+                    scope.charge_kept_value(each.key)
             if charges_keys and each.prev_kv:
                 scope.charge_interval(each.key, b"", with_values=True)
+        scope.has_long_put = False
 
     def _prepare_delete(self, scope: Scope, request: rpc_pb2.DeleteRangeRequest) -> None:
         """The same for the keys of an interval. Running out of disk space in the middle would kill the process."""

@@ -10,6 +10,7 @@ from raftkv.state.mvcc import RangeQuery
 from raftkv.state.mvcc.live_walk import walk_live
 from raftkv.state.mvcc.query import interval
 from raftkv.state.mvcc.records import BYTES_PER_KEY, size_work
+from raftkv.state.mvcc.userkeys import walk
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -51,14 +52,22 @@ class WorkBudget:
         if self.limit is not None and self.used > self.limit:
             raise OverBudget
 
-    def charge_interval(self, store: Store, txn: ReadTxn, key: bytes, range_end: bytes, *, with_values: bool) -> None:
+    def charge_interval(
+        self, store: Store, txn: ReadTxn, key: bytes, range_end: bytes, *, with_values: bool, with_deleted: bool = False
+    ) -> None:
         """Sizes are measured, because an average would hide a few huge keys or values. That reads no more than the
-        budget allows, or than a step if there is no limit. Raises OverBudget."""
+        budget allows, or than a step if there is no limit. Raises OverBudget.
+
+        `with_deleted`: also for the tombstones that a walk would skip now."""
         max_used = self.used + MEASURED_WORK if self.limit is None else self.limit
         start, end = interval(key, range_end)
-        self.charge(store.blocks.walk_work(start, end, max_used - self.used) if range_end else 0)
-        if self.used <= max_used and (with_values or store.tables.current_ext.count(txn)):
+        if with_deleted:
+            self.charge(store.blocks.count_bounds(start, end)[1])
+            records = walk(txn, store.tables, start, end)
+        else:
+            self.charge(store.blocks.walk_work(start, end, max_used - self.used) if range_end else 0)
             records = walk_live(store, txn, start, end, store.current_revision)
+        if self.used <= max_used and (with_values or store.tables.current_ext.count(txn)):
             self.charge(size_work(txn, store.tables, records, max_used - self.used, with_values=with_values))
 
     def check_requests(self, count: int) -> None:

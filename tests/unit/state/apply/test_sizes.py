@@ -124,6 +124,7 @@ def test_split_that_stops_early_keeps_the_counters_right(member: Machine, monkey
 BIG_VALUES = [put(b"p/%d" % number, bytes(1_200_000)) for number in range(10)]
 SMALL_VALUES = [put(b"q/%d" % number) for number in range(500)]
 GETS = [Op(request_range=rpc_pb2.RangeRequest(key=b"p/%d" % number)) for number in range(10)]
+EVERY_P = {"key": b"p/", "range_end": b"p0"}
 PUTS = [Op(request_put=rpc_pb2.PutRequest(key=b"p/%d" % number, prev_kv=True)) for number in range(10)]
 
 
@@ -139,6 +140,14 @@ PUTS = [Op(request_put=rpc_pb2.PutRequest(key=b"p/%d" % number, prev_kv=True)) f
             [*map(put, LONG_KEYS), delete(b"p/", b"p0"), put(b"q")],
             txn(rpc_pb2.TxnRequest(compare=[NEVER_CREATED])),
             id="compare deleted long keys",
+        ),
+        *(
+            pytest.param(
+                [*map(put, LONG_KEYS), delete(b"p/", b"p0")],
+                txn(rpc_pb2.TxnRequest(success=[{"request_put": {"key": b"p" * 500}}, {name: EVERY_P}])),
+                id=f"{name} of deleted long keys, which a put keeps from being skipped",
+            )
+            for name in ("request_range", "request_delete_range")
         ),
         pytest.param([*BIG_VALUES, *SMALL_VALUES], delete(b"p/", b"p0", prev_kv=True), id="previous values of a range"),
         pytest.param(BIG_VALUES, txn(rpc_pb2.TxnRequest(success=PUTS)), id="previous values of puts"),
