@@ -435,6 +435,7 @@ class Node:
             self.history, self.quota, self.lifecycle, self.defragmenter, self.defragment, self.propose, is_full
         )
         self.quota.has_margin = lambda: self.compacts_on_quota and self.quota_keeper.has_margin()
+        self.quota.has_leader = lambda: bool(self.leader_id)
         self.history_forecast = HistoryForecast(self.history, config.auto_compaction, clock)
         self._ticked.subscribe(self._limit_history)
 

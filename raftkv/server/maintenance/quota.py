@@ -38,6 +38,7 @@ class Quota:
         "_wal_is_full",
         "disk_is_full",
         "exempt_bytes",
+        "has_leader",
         "has_margin",
         "headroom_bytes",
         "is_tight",
@@ -60,6 +61,8 @@ class Quota:
         """In use, but not counted: see `QuotaKeeper`."""
         self.has_margin: Callable[[], bool] = lambda: False
         """While it is true, nothing is rejected for the quota: writes use a margin, and beyond that they wait."""
+        self.has_leader: Callable[[], bool] = lambda: True
+        """Without one nothing is compacted. So writes do not wait for that, but time out like all others."""
         self.spares_disk = False
         """The rest of the disk is for a defragmentation in progress."""
         self.headroom_bytes = 0
@@ -72,7 +75,7 @@ class Quota:
 
     def delays_writes(self) -> bool:
         """Whether writes must wait until space is freed, because the margin or the disk is used up."""
-        if self.headroom_bytes or self._limit_bytes is None or not self.has_margin():
+        if self.headroom_bytes or self._limit_bytes is None or not (self.has_margin() and self.has_leader()):
             return False
         max_bytes = self._limit_bytes + min(self._limit_bytes // DISARM_QUOTA_DIVISOR, MAX_MARGIN_BYTES)
         if self._used_bytes() + self._backend.open_bytes >= max_bytes:

@@ -3,6 +3,7 @@
 Usually it is enough to compact the oldest history. But small revisions share their pages with live ones and leave
 holes, so the store may still reach its quota. That begins a *shortage*, in which writes continue in `Quota`'s margin.
 Like an alarm, it ends when a tenth of the quota is free. Each member decides alone, since stores and quotas may differ.
+If holes grow slowly, they are closed before that, while there is still history to keep.
 
 With live data of 80 % of the quota, holes of 15 % and history of 5 %, a tenth is missing. Compacting the 5 % frees no
 page, but the defragmented copy takes 80 %, which ends the shortage. With live data of 93 % it does not. Then there is
@@ -60,6 +61,8 @@ class Facts(NamedTuple):
     missing_bytes: int
     """What must still be freed to end a shortage or an alarm."""
     has_alarm: bool = False
+    has_halved: bool = False
+    """History and free space together are half of what they have been since the last defragmentation."""
     is_short: bool = False
     has_old_history: bool = False
     max_holes_bytes: int | None = None
@@ -68,8 +71,7 @@ class Facts(NamedTuple):
 
 def next_step(facts: Facts) -> Step:
     """Decides what to do for the store's space."""
-    usable_bytes = facts.history_bytes + facts.free_bytes
-    is_crowded = facts.history_bytes > MAX_HISTORY * usable_bytes
+    is_crowded = facts.history_bytes > MAX_HISTORY * (facts.history_bytes + facts.free_bytes)
     if facts.is_short:
         if facts.missing_bytes and facts.has_old_history:
             return Step.COMPACT
@@ -79,8 +81,8 @@ def next_step(facts: Facts) -> Step:
             return Step.DEFRAGMENT
     elif facts.free_bytes <= 0 or (facts.has_alarm and facts.missing_bytes):
         return Step.BEGIN_SHORTAGE
-    elif is_crowded and 2 * usable_bytes < facts.free_bytes + facts.missing_bytes:
-        return Step.BEGIN_SHORTAGE  # under half of the tenth is left. Or holes would squeeze the history to nothing
+    elif facts.has_halved and facts.free_bytes < facts.missing_bytes and facts.history_bytes and not is_crowded:
+        return Step.DEFRAGMENT  # with under a twentieth free. Or holes would squeeze the history to nothing first
     return Step.COMPACT if is_crowded else Step.WAIT
 
 
@@ -89,6 +91,8 @@ class _Shortage(NamedTuple):
     """Without an alarm, only history up to this one is old. Or a steady writer would put the copy off for ever."""
     removed: int | None = None
     """How many revisions compaction had removed before the last defragmentation, if that was not enough."""
+    max_keys: int = 0
+    """With fewer live keys than this it would have been enough, if they are of average size."""
 
 
 class QuotaKeeper:
@@ -113,7 +117,9 @@ class QuotaKeeper:
         """The time and the current revision, once a second."""
         self._shortage: _Shortage | None = None
         self._is_busy = False
-        self._retry_at_s = 0.0
+        self._peak_bytes = meter.quota_bytes
+        """Of history and free space together, since the last defragmentation."""
+        self._retry_at_s: dict[Step, float] = {}
         self.obstacle: str | None = None
         """Why a defragmentation that is due has failed."""
         self.compactions = 0
@@ -137,10 +143,14 @@ class QuotaKeeper:
         # The old file cannot reuse pages during a copy. If it filled the disk, there might be no room for another try.
         is_copying = self._is_busy and self._defragmenter.running
         self._quota.spares_disk = is_copying and meter.backend.disk_free_bytes < SPARE_BYTES
+        if self._shortage and store.live_keys < self._shortage.max_keys:
+            self._shortage = None
+        if self.obstacle and next_step(self._facts()) is Step.WAIT:
+            self.obstacle = None
         if meter.is_large or self._shortage:
             meter.update()
             is_changing = self._is_busy or store.compaction.pending or self._defragmenter.running
-            if not is_changing and now >= self._retry_at_s and self._step(now) is not Step.WAIT:
+            if not is_changing and self._step(now) is not Step.WAIT:
                 self._quota.measure()  # that takes a commit, so it only confirms what the estimate calls for
                 self._take(self._step(now), now)
 
@@ -149,7 +159,10 @@ class QuotaKeeper:
         meter, sizes, shortage = self._meter, self._meter.sizes, self._shortage
         free_bytes = meter.free_bytes + self._quota.exempt_bytes
         missing_bytes = max(self._quota.disarm_bytes + 1 - free_bytes, 0)
-        facts = Facts(sizes.total_bytes, free_bytes, missing_bytes, self._has_alarm())
+        usable_bytes = sizes.total_bytes + free_bytes
+        self._peak_bytes = max(self._peak_bytes, usable_bytes)
+        has_halved = self._peak_bytes > max(2 * usable_bytes, self._quota.disarm_bytes)
+        facts = Facts(sizes.total_bytes, free_bytes, missing_bytes, self._has_alarm(), has_halved)
         if shortage is None:
             return facts
         if shortage.removed is not None:
@@ -160,7 +173,8 @@ class QuotaKeeper:
 
     def _step(self, now: float) -> Step:
         step = next_step(self._facts())
-        return Step.WAIT if step is Step.COMPACT and not self._revision(now) else step
+        must_wait = now < self._retry_at_s.get(step, 0.0) or (step is Step.COMPACT and not self._revision(now))
+        return Step.WAIT if must_wait else step
 
     def _take(self, step: Step, now: float) -> None:
         meter = self._meter
@@ -169,7 +183,6 @@ class QuotaKeeper:
             self._shortage = _Shortage(meter.store.current_revision)
         elif step is Step.END_SHORTAGE:
             self._shortage = None
-            self.obstacle = None
         elif step is Step.DEFRAGMENT:
             self._lifecycle.spawn(self._try_defragmentation())
         elif step is Step.COMPACT:
@@ -200,7 +213,7 @@ class QuotaKeeper:
             self.compactions += 1
             _log.info("compacted the oldest history because the store is near its quota", extra={"kv": fields})
         elif not isinstance(result, CompactedError):  # another member or a client was first
-            self._retry_at_s = self._recent[-1][0] + RETRY_S
+            self._retry_at_s[Step.COMPACT] = self._recent[-1][0] + RETRY_S
             failure = {"mode": "quota", "error": str(result) or type(result).__name__, "retry_s": RETRY_S}
             _log.warning("automatic compaction failed", extra={"kv": {**fields, **failure}})
 
@@ -211,23 +224,29 @@ class QuotaKeeper:
             await asyncio.sleep(COUNT_PAUSE_S)  # or history in the copy would pass for live data
         started_s = self._recent[-1][0]
         copied = _Shortage(store.current_revision, store.compaction.removed)
+        keys = store.live_keys
         # Twice, because the estimate lacks the index, which is as large again for long keys with small values.
         history_bytes = 2 * meter.sizes.total_bytes + self._quota.exempt_bytes
         try:
             if next_step(self._facts()) is not Step.DEFRAGMENT:
                 return
-            if backend.disk_free_bytes < backend.in_use_bytes + AHEAD_BYTES:
-                raise NoSpaceError(f"it needs {units.size(backend.in_use_bytes + AHEAD_BYTES)} of free disk space")
+            needed_bytes = backend.in_use_bytes + (AHEAD_BYTES if self._shortage else SPARE_BYTES)
+            if backend.disk_free_bytes < needed_bytes:
+                raise NoSpaceError(f"it needs {units.size(needed_bytes)} of free disk space")
             _log.info("defragmenting because compaction cannot free enough space")
             await self._defragment()
-            has_helped = meter.quota_bytes - self._defragmenter.packed_bytes + history_bytes > self._quota.disarm_bytes
-            self._shortage = None if has_helped and not self._has_alarm() else copied
+            packed_bytes, max_bytes = self._defragmenter.packed_bytes, meter.quota_bytes - self._quota.disarm_bytes
+            if self._shortage is None or (packed_bytes - history_bytes < max_bytes and not self._has_alarm()):
+                self._shortage = None
+            else:
+                self._shortage = copied._replace(max_keys=keys * max_bytes // max(packed_bytes, max_bytes))
+            self._peak_bytes = 0
             self.obstacle = None
         except (NodeError, BackendError, OSError) as failure:
             if self.obstacle is None:
                 _log.warning("automatic defragmentation failed", extra={"kv": {"error": str(failure)}})
             self.obstacle = str(failure) or type(failure).__name__
-            self._retry_at_s = self._recent[-1][0] + max(RETRY_S, self._recent[-1][0] - started_s)
+            self._retry_at_s[Step.DEFRAGMENT] = self._recent[-1][0] + max(RETRY_S, self._recent[-1][0] - started_s)
         finally:
             self._is_busy = False
             self._quota.spares_disk = False

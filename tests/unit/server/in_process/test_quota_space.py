@@ -176,6 +176,56 @@ async def test_holes_are_removed_before_any_write_is_rejected(store):
 
 
 @pytest.mark.slow
+async def test_slow_holes_are_closed_while_there_is_history_to_keep(store):
+    await store.fill_to(0.7, records_between_updates)
+    while not store.defragmentations:
+        for _ in range(3):
+            await store.write(records_between_updates(next(store.numbers)))
+        await store.ticks(3)
+        assert store.node.history.sizes.total_bytes > 0.05 * QUOTA
+
+
+@pytest.mark.slow
+async def test_an_early_copy_does_not_take_the_disk_space_of_writes(store, monkeypatch):
+    set_free_disk(monkeypatch, AHEAD_BYTES + 2 * QUOTA)
+    await store.fill_to(0.7, records_between_updates)
+    while store.node.quota_keeper.obstacle is None:
+        for _ in range(3):
+            await store.write(records_between_updates(next(store.numbers)))
+        await store.ticks(3)
+    assert (store.defragmentations, store.rejections) == (0, 0)
+
+
+@pytest.mark.slow
+async def test_the_margin_returns_once_enough_keys_are_deleted(store, may_copy):
+    """They leave only holes, and never much history."""
+    await store.fill_to(1, live_records)
+    await until(lambda: store.node.defragmenter.running)
+    for number in range(25):  # so that the next write raises no alarm
+        await store.write({b"0/%d" % number: None, b"1/%d" % number: None})
+    may_copy.set()
+    await until(lambda: not store.node.quota.has_margin())
+    for number in range(200):
+        await store.member.apply(Kind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=b"2/%d" % (2 * number)))
+    await until(store.node.quota.has_margin)
+
+
+@pytest.mark.slow
+async def test_writes_do_not_wait_for_space_without_a_leader(make_cluster, recommended_disk):
+    cluster = await make_cluster(*FLAGS).start()
+    store = Store(cluster.members[0])
+    for member in cluster.members:
+        member.node.compactor.may_delete = lambda _cannot_wait: False
+    await store.fill_to(1.1, records_between_updates)
+    call = store.start_put(b"key")
+    await store.pass_ticks(5)
+    assert not call.replies
+    for member in cluster.members[1:]:
+        await member.stop()
+    assert "space" not in (await until(lambda: call.failure))[1]
+
+
+@pytest.mark.slow
 async def test_writes_use_the_margin_and_then_wait_for_the_copy(store, may_copy):
     await store.fill_until_it_copies()
     await store.fill_to(1.1, records_between_updates)

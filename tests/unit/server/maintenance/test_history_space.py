@@ -96,6 +96,7 @@ def test_the_estimate_is_close_to_what_a_compaction_frees(member, value_bytes, r
 @pytest.mark.parametrize("live", [0, 40, 85])
 def test_a_steady_writer_never_fills_the_store_and_most_history_stays(member, live):
     member.fill(live)
+    member.compactor._peak_bytes = 0  # as after a defragmentation
     used = []
     for _ in range(300):
         member.put(b"hot")
@@ -105,6 +106,7 @@ def test_a_steady_writer_never_fills_the_store_and_most_history_stays(member, li
     assert member.compactor.compactions == len(member.proposed) < 100
 
 
+HALVED = {"has_halved": True}
 SHORT = {"is_short": True}
 OLD = {**SHORT, "has_old_history": True}
 ALARM = {**SHORT, "has_alarm": True}
@@ -116,8 +118,11 @@ ALARM = {**SHORT, "has_alarm": True}
         pytest.param(39, 11, {}, Step.WAIT, id="history has room"),
         pytest.param(42, 8, {}, Step.COMPACT, id="history is crowded"),
         pytest.param(1, 1, {}, Step.WAIT, id="nearly full of live data"),
-        pytest.param(4.5, 1, {}, Step.COMPACT, id="holes have left a twentieth"),
-        pytest.param(4, 0.5, {}, Step.BEGIN_SHORTAGE, id="holes have left less"),
+        pytest.param(12, 4, HALVED, Step.DEFRAGMENT, id="holes squeeze the history"),
+        pytest.param(12, 4, {}, Step.WAIT, id="but not much since the last copy"),
+        pytest.param(18, 6, HALVED, Step.WAIT, id="or a twentieth is free"),
+        pytest.param(18, 4, HALVED, Step.COMPACT, id="or compaction is due"),
+        pytest.param(0, 4, HALVED, Step.WAIT, id="or there is no history"),
         pytest.param(5, 0, {}, Step.BEGIN_SHORTAGE, id="at the quota"),
         pytest.param(0, 5, {"has_alarm": True}, Step.BEGIN_SHORTAGE, id="an alarm that needs more space"),
         pytest.param(5, 20, {"has_alarm": True}, Step.WAIT, id="the alarm of another member"),
