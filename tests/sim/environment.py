@@ -20,7 +20,7 @@ from raftkv.server.transport import link
 from raftkv.state.apply import prefix_quotas
 from raftkv.state.lease import Lessor
 from raftkv.state.membership import checks
-from raftkv.state.mvcc import blocks, pages, scan, writer
+from raftkv.state.mvcc import blocks, loader, pages, scan, writer
 from raftkv.state.mvcc.watch import catchup
 from raftkv.storage.backend import caching
 from raftkv.storage.backend.space import map_size, reservation
@@ -104,6 +104,7 @@ def small_limits(is_ordinary: bool) -> AbstractContextManager[None]:
             (prefix_quotas, "STEP_WORK", 5),
             (checks, "STEADY_S", 0.5),  # otherwise few members could be added during faults
             (blocks, "SPARSE", 2),
+            (loader, "ThreadPoolExecutor", decompression.Inline),
             *((module, "KEYS_PER_STEP", 5) for module in (writer, scan, pages)),
             *decompression.replacements(decompression.Late()),
         ]

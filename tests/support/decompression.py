@@ -22,6 +22,15 @@ class Prompt(ThreadPoolExecutor):
         return future
 
 
+class Inline(ThreadPoolExecutor):
+    """Does each job in the thread that submits it."""
+
+    def submit(self, function, *arguments):
+        future = Future()
+        future.set_result(function(*arguments))
+        return future
+
+
 def replacements(executor, max_jobs=1 << 60):
     """(module, attribute, value) for offering every step to this executor."""
     worker = decompression.Worker()
