@@ -197,17 +197,16 @@ async def test_an_early_copy_does_not_take_the_disk_space_of_writes(store, monke
 
 
 @pytest.mark.slow
-async def test_the_margin_returns_once_enough_keys_are_deleted(store, may_copy):
+async def test_the_margin_returns_once_enough_keys_are_deleted(store):
     """They leave only holes, and never much history."""
     await store.fill_to(1, live_records)
-    await until(lambda: store.node.defragmenter.running)
-    for number in range(25):  # so that the next write raises no alarm
-        await store.write({b"0/%d" % number: None, b"1/%d" % number: None})
-    may_copy.set()
-    await until(lambda: not store.node.quota.has_margin())
-    for number in range(200):
-        await store.member.apply(Kind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=b"2/%d" % (2 * number)))
+    await until(lambda: store.defragmentations and not store.node.quota.has_margin())
+    for number in range(300):
+        revision, _ = await store.member.apply(Kind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=b"2/%d" % number))
+        if number % 10 == 9:
+            await store.member.apply(Kind.COMPACT, rpc_pb2.CompactionRequest(revision=revision))
     await until(store.node.quota.has_margin)
+    assert not store.node.alarms.active()
 
 
 @pytest.mark.slow
