@@ -99,12 +99,8 @@ def test_store_reserves_ahead_only_with_fallocate(fd: int, monkeypatch: pytest.M
     assert allocated_bytes(fd) >= reservation.reserved_bytes == (16 if is_supported else 8) * MIB
 
 
-@pytest.mark.parametrize(("length_bytes", "end_bytes"), [(MIB, MIB), (8 * MIB, 0)], ids=["whole", "hole"])
-def test_blocks_of_a_whole_file_count_without_fiemap(
-    fd: int, monkeypatch: pytest.MonkeyPatch, length_bytes: int, end_bytes: int
-) -> None:
-    """Otherwise libc would visit each block of a defragmented or received store, while writes wait."""
+def test_no_blocks_count_as_reserved_without_fiemap(fd: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Their number says nothing about holes: it includes metadata, and blocks beyond the end."""
     monkeypatch.setattr(fcntl, "ioctl", failing(errno.EOPNOTSUPP))
     os.posix_fallocate(fd, 0, MIB)
-    os.ftruncate(fd, length_bytes)
-    assert blocks_end(fd) == end_bytes
+    assert blocks_end(fd) == 0

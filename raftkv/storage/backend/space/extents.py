@@ -9,11 +9,8 @@ import errno
 import fcntl
 import os
 from collections.abc import Iterator
-from itertools import chain
 from struct import Struct
 from typing import Final, NamedTuple
-
-from raftkv.system.sparse import has_all_blocks
 
 _FIEMAP: Final = 0xC020660B
 _REQUEST: Final = Struct("=QQIIII")
@@ -60,13 +57,9 @@ def has_shared_blocks(fd: int) -> bool:
 
 
 def blocks_end(fd: int) -> int:
-    """The offset up to which the file has all its blocks. Without FIEMAP, its length or else 0."""
-    found = extents(fd)
-    first = next(found, None)
-    if first is None:
-        return os.fstat(fd).st_size if has_all_blocks(fd) else 0
+    """The offset up to which the file has all its blocks. 0 if the file system lacks FIEMAP."""
     end = 0
-    for extent in chain([first], found):
+    for extent in extents(fd):
         if extent.begin > end:
             break
         end = extent.end
