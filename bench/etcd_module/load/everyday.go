@@ -49,7 +49,7 @@ func usedLock() func() result {
 	}))
 }
 
-// keysOnly lists half of its keys without their values. Each list starts one key later, so no cache has its response.
+// keysOnly lists half of its keys without their values. Each list starts one key later, so no two responses are equal.
 func keysOnly() func() result {
 	names := make([]string, 2**smallCount)
 	for number := range names {
