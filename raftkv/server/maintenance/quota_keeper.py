@@ -140,7 +140,7 @@ class QuotaKeeper:
         # The tombstones of the newest revision can be compacted only after another write, so they must not prevent it.
         is_all_compacted = store.compacted_revision == store.current_revision
         self._quota.exempt_bytes = meter.sizes.newest_tombstone_bytes if is_all_compacted else 0
-        # The old file cannot reuse pages during a copy. If it filled the disk, there might be no room for another try.
+        # The old file cannot reuse pages during a copy. If it filled the disk, another try might lack disk space.
         is_copying = self._is_busy and self._defragmenter.running
         self._quota.spares_disk = is_copying and meter.backend.disk_free_bytes < SPARE_BYTES
         if self._shortage and store.live_keys < self._shortage.max_keys:

@@ -115,7 +115,7 @@ ALARM = {**SHORT, "has_alarm": True}
 @pytest.mark.parametrize(
     ("history", "free", "others", "step"),
     [
-        pytest.param(39, 11, {}, Step.WAIT, id="history has room"),
+        pytest.param(39, 11, {}, Step.WAIT, id="history has space"),
         pytest.param(42, 8, {}, Step.COMPACT, id="history is crowded"),
         pytest.param(1, 1, {}, Step.WAIT, id="nearly full of live data"),
         pytest.param(12, 4, HALVED, Step.DEFRAGMENT, id="holes squeeze the history"),
