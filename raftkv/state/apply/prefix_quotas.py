@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from raftkv.pb import quota_pb2, rpc_pb2
 from raftkv.state.apply.errors import QuotaExceeded, QuotaNotFound, TooManyQuotas
-from raftkv.state.mvcc.live_walk import walk_live
+from raftkv.state.mvcc.live_walk import walk_live, walk_overhead
 from raftkv.state.mvcc.prefix_quotas import (
     MAX_QUOTAS,
     PrefixQuota,
@@ -111,6 +111,9 @@ class Tally:
             self._add(key, size_bytes, sign)
             if self._is_step_full(size_bytes, key):
                 yield
+        self._step_work += walk_overhead(start, end)
+        if self._is_step_full(0):
+            yield
 
     def settle(self, *, enforce: bool, has_margins: bool = False) -> None:
         """Update the usage: the request must not be rejected after this. Raises QuotaExceeded, and changes nothing, if

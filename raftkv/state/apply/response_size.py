@@ -16,7 +16,7 @@ from raftkv.state.apply.txn import OPERATIONS_PER_STEP
 from raftkv.state.mvcc import MvccError, RangeQuery
 from raftkv.state.mvcc.codec import parse_event
 from raftkv.state.mvcc.compression import decompress_event, event_bytes
-from raftkv.state.mvcc.live_walk import walk_live
+from raftkv.state.mvcc.live_walk import walk_live, walk_overhead
 from raftkv.state.mvcc.records import BYTES_PER_KEY, is_live, newer_than, older_stored, stored_at
 from raftkv.state.mvcc.userkeys import get_record, key_work
 from raftkv.storage.backend.schema import REVISION_BYTES
@@ -145,7 +145,7 @@ class ResponseSize:
                 break
             self._step_work = 0
             yield
-        if self._is_step_full(1):
+        if self._is_step_full(walk_overhead(query.key, query.end)):
             yield
         return min(total_bytes, query.limit * largest_bytes) if query.limit else total_bytes
 

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 from raftkv.pb import responses, rpc_pb2
 from raftkv.state.lease import LeaseNotFound
 from raftkv.state.mvcc import KeyNotFoundError, KeyState, RangeQuery
+from raftkv.state.mvcc.live_walk import walk_overhead
 from raftkv.state.mvcc.userkeys import key_work
 from raftkv.steps import Steps
 
@@ -222,6 +223,8 @@ def _holds_for_interval(
     with_value = needs_value(compare)
     if charge is not None:
         charge(compare, 0)
+    if step.is_full_after(None, walk_overhead(compare.key, compare.range_end)):
+        yield
     start, any_key, holds = compare.key, False, True
     while holds:
         for state in view.states(start, compare.range_end, with_value=with_value):
@@ -233,8 +236,6 @@ def _holds_for_interval(
             if not holds:
                 return False
         else:
-            if step.is_full_after(None):  # the interval may have been empty
-                yield
             return any_key or _compare_key(compare, None)
         yield
     return False

@@ -140,6 +140,7 @@ class Blocks:
             following = bisect_right(self.starts, keys[begin])
             end = bisect_left(keys, self.starts[following], begin) if following < len(self.starts) else len(keys)
             at = self.add(keys[begin], begin - end, 0)
+            self._changes += end - begin - 1  # one for each key, so that overdue splits keep up with a long delete
             self.changed[at] = revision
             listed = self.live_keys[at]
             if listed is not None and listed is not HAS_LONG_KEYS:
@@ -162,6 +163,11 @@ class Blocks:
 
     def is_sparse(self, at: int) -> bool:
         return self.live[at] * SPARSE <= self.entries[at]
+
+    def can_list(self, at: int) -> bool:
+        """Whether the block is sparse, and small enough to be read in one step. Until its splits have caught up with a
+        large transaction, it may have any number of entries."""
+        return self.is_sparse(at) and self.entries[at] <= MAX_SPLIT_ENTRIES
 
     def list_live_keys(self, txn: ReadTxn, at: int) -> None:
         """Finds the live keys of a sparse block. `txn` must have reached the revision of its last change."""

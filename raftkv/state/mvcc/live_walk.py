@@ -14,7 +14,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from itertools import chain
 
-from raftkv.state.mvcc.blocks import HAS_LONG_KEYS
+from raftkv.state.mvcc.blocks import HAS_LONG_KEYS, TARGET_ENTRIES
 from raftkv.state.mvcc.records import is_live
 from raftkv.state.mvcc.state import StoreState
 from raftkv.state.mvcc.userkeys import walk
@@ -33,6 +33,14 @@ def walk_live(state: StoreState, txn: ReadTxn, start: bytes, end: bytes | None, 
     if end == start + b"\x00":
         return walk(txn, state.tables, start, end)
     return chain.from_iterable(_by_block(state, txn, start, end, revision))
+
+
+def walk_overhead(start: bytes, end: bytes | None) -> int:
+    """The work, in keys, that a step with many walks must count for each, besides the records that it yields.
+
+    Even a short interval may list a whole block, where an entry costs about half as much as a key of the result.
+    """
+    return 1 if end == start + b"\x00" else TARGET_ENTRIES // 2
 
 
 def newest_change(state: StoreState, start: bytes, end: bytes | None, revision: int, record: bytes) -> bytes:
@@ -54,7 +62,7 @@ def _by_block(
             stop = len(keys) if end is None else bisect_left(keys, end)
             yield _look_up(txn, state.tables, keys[bisect_left(keys, start) : stop])
             continue
-        if is_unchanged and keys is None and blocks.is_sparse(at):
+        if is_unchanged and keys is None and blocks.can_list(at):
             blocks.list_live_keys(txn, at)
         block_end = end if at + 1 == last else blocks.starts[at + 1]
         yield walk(txn, state.tables, max(start, blocks.starts[at]), block_end)

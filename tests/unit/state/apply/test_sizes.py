@@ -96,7 +96,7 @@ def test_compare_yields_between_tombstones(member: Machine, monkeypatch: pytest.
         transactions.Snapshot(member.store, member.backend.read()),
         rpc_pb2.TxnRequest(compare=[NEVER_CREATED]),
     )
-    assert count(transactions.choose(view, request)) == 5
+    assert count(transactions.choose(view, request)) == 1 + 5  # the overhead of the walk fills such a small step
     assert run_to_end(transactions.choose(view, request)).succeeded
 
 

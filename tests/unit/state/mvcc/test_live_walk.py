@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import random
+from itertools import pairwise
 
 import pytest
 
 from raftkv.pb import rpc_pb2
+from raftkv.state.apply.prefix_quotas import Tally
 from raftkv.state.apply.response_size import ResponseSize
 from raftkv.state.apply.txn import Snapshot, choose
 from raftkv.state.apply.work import WorkBudget
 from raftkv.state.mvcc import Filters, RangeQuery, blocks, scan
 from raftkv.state.mvcc.children import find_keys, list_children
 from raftkv.state.mvcc.live_walk import walk_live
+from raftkv.state.mvcc.prefix_quotas import PrefixQuota, PrefixQuotas
 from raftkv.state.mvcc.query import ASCEND, CREATE, DESCEND, MOD
 from raftkv.state.mvcc.records import is_live
 from raftkv.state.mvcc.watch.range_index import EVERYTHING
@@ -261,6 +264,67 @@ def test_walks_equal_the_model_despite_writes_compactions_and_restarts(small_blo
             assert disk.keys(start, end, revision=revision, keys_only=chance.random() < 0.5) == expected
             assert disk.range(start, end, revision=revision, count_only=True).count == len(expected)
     assert disk.problems() == []
+
+
+# --- the size of a step
+
+
+def most_reads_in_a_step(steps, reads):
+    reads.clear()
+    totals = [0, *(len(reads) for _ in steps), len(reads)]
+    return max(after - before for before, after in pairwise(totals))
+
+
+def write_unsplit(disk, monkeypatch):
+    """Writes many keys into one block, as when long keys have used up its splits, and returns them."""
+    monkeypatch.setattr(blocks.Blocks, "_split", lambda *_: None)
+    keys = [b"job/%04d" % number for number in range(4 * scan.KEYS_PER_STEP)]
+    write(disk, keys)
+    return keys
+
+
+@pytest.mark.sources
+def test_overdue_splits_keep_up_with_a_delete(disk, monkeypatch):
+    with monkeypatch.context() as patch:
+        write_unsplit(disk, patch)
+    disk.delete(b"job/", b"job0")
+    assert max(disk.store.blocks.entries) <= 2 * blocks.TARGET_ENTRIES
+
+
+@pytest.mark.sources
+def test_a_block_that_awaits_its_split_is_read_in_steps(disk, reads, monkeypatch):
+    keys = write_unsplit(disk, monkeypatch)
+    write(disk, deleted=keys[:-1])
+    assert disk.store.blocks.entries == [len(keys)]
+    with disk.read() as txn:
+        reading = disk.store.scan(txn, RangeQuery(b"job/", b"job0"))
+        assert most_reads_in_a_step(reading.steps(), reads) < 2 * scan.KEYS_PER_STEP
+        assert [kv.key for kv in response(reading.result()).kvs] == keys[-1:]
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("phase", ["compares", "failed compares", "response size", "prefix quota"])
+def test_many_short_intervals_list_their_blocks_in_steps(disk, reads, phase):
+    keys = [b"job/%05d" % number for number in range(40 * blocks.TARGET_ENTRIES)]
+    live = keys[:: blocks.TARGET_ENTRIES]
+    write(disk, keys)
+    write(disk, deleted=set(keys) - set(live))
+    store = disk.store
+    intervals = [{"key": key, "range_end": key + b"z"} for key in live]
+    compares = rpc_pb2.TxnRequest(compare=[{**each, "version": 1} for each in intervals])
+    failing = rpc_pb2.TxnRequest(success=[{"request_txn": {"compare": [each]}} for each in intervals])
+    ranges = rpc_pb2.TxnRequest(success=[{"request_range": each} for each in intervals])
+    deletes = [rpc_pb2.DeleteRangeRequest(**each) for each in intervals]
+    quotas = PrefixQuotas([PrefixQuota(b"job/", 0, 100)])
+    with disk.read() as txn:
+        steps = {
+            "compares": choose(Snapshot(store, txn), compares),
+            "failed compares": choose(Snapshot(store, txn), failing),
+            "response size": ResponseSize(store, lambda: txn, 1 << 20, 1 << 20).of_txn(ranges),
+            "prefix quota": Tally(quotas, store, txn, WorkBudget(None)).count_operations(deletes),
+        }
+        assert most_reads_in_a_step(steps[phase], reads) < 2 * scan.KEYS_PER_STEP
+    assert store.blocks.live_keys == [(key,) for key in live]
 
 
 # --- corruption
