@@ -4,28 +4,39 @@
 
 ARG BASE=python:3.11-slim-bookworm
 
-FROM ${BASE} AS build
+FROM ${BASE} AS pip
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_ROOT_USER_ACTION=ignore
-# For mypyc, which compiles raftkv's request path (docs/internals/contributing.md).
-RUN apt-get update \
- && apt-get install --yes --no-install-recommends gcc libc6-dev \
- && rm -rf /var/lib/apt/lists/*
 WORKDIR /build
-COPY deploy/requirements.lock deploy/requirements-build.lock ./
+
 # Every package is a wheel that is checked against the hashes in a lock file.
-RUN python3 -m venv --without-pip /opt/raftkv \
- && python3 -m pip --python /opt/raftkv/bin/python3 install --no-compile --only-binary :all: --require-hashes -r requirements.lock
-RUN python3 -m venv tools \
- && tools/bin/python -m pip install --no-compile --only-binary :all: --require-hashes -r requirements-build.lock
+FROM pip AS wheel
+COPY deploy/requirements-build.lock ./
+RUN python3 -m venv --without-pip tools \
+ && python3 -m pip --python tools/bin/python install --no-compile --only-binary :all: --require-hashes -r requirements-build.lock
+# 1: mypyc compiles the request path (docs/internals/contributing.md). 0: a faster build, and slower members.
+ARG RAFTKV_COMPILED=1
+RUN case "$RAFTKV_COMPILED" in \
+      0) ;; \
+      1) apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev && rm -rf /var/lib/apt/lists/* ;; \
+      *) echo "RAFTKV_COMPILED is '$RAFTKV_COMPILED': set it to 0 or 1" >&2; exit 2 ;; \
+    esac
 COPY pyproject.toml README.md LICENSE ./
 COPY deploy/package deploy/package
 COPY raftkv raftkv
-# Hash-based bytecode keeps builds reproducible. The checkout's file modes depend on its owner's umask, hence chmod.
-RUN RAFTKV_COMPILED=1 tools/bin/python -m pip wheel --no-deps --no-build-isolation --wheel-dir wheels . \
- && python3 -m pip --python /opt/raftkv/bin/python3 install --no-compile --no-deps --no-index wheels/*.whl \
+RUN python3 -m pip --python tools/bin/python wheel --no-deps --no-build-isolation --wheel-dir wheels .
+
+# BuildKit installs the dependencies while it builds the wheel. Hash-based bytecode keeps builds reproducible.
+FROM pip AS build
+COPY deploy/requirements.lock ./
+RUN python3 -m venv --without-pip /opt/raftkv \
+ && python3 -m pip --python /opt/raftkv/bin/python3 install --no-compile --only-binary :all: --require-hashes -r requirements.lock \
  && python3 -m compileall -q --invalidation-mode unchecked-hash /opt/raftkv/lib
+COPY --from=wheel /build/wheels wheels
 COPY deploy/healthcheck.py deploy/certificates.py /opt/raftkv/share/
-RUN chmod -R u=rwX,go=rX /opt/raftkv
+# The checkout's file modes depend on its owner's umask, hence chmod.
+RUN python3 -m pip --python /opt/raftkv/bin/python3 install --no-compile --no-deps --no-index wheels/*.whl \
+ && python3 -m compileall -q --invalidation-mode unchecked-hash /opt/raftkv/lib/python3*/site-packages/raftkv \
+ && chmod -R u=rwX,go=rX /opt/raftkv/share /opt/raftkv/lib/python3*/site-packages/raftkv*
 
 FROM ${BASE} AS runtime
 LABEL org.opencontainers.image.title="raftkv" \

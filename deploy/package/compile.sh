@@ -50,7 +50,7 @@ build() {
 
 case ${1-} in
 build)
-  is_current || log_message "Compiling raftkv (two to four minutes) ..."
+  is_current || log_message "Compiling raftkv (one to three minutes) ..."
   build
   ;;
 run | serve)

@@ -100,6 +100,18 @@ PURE = (
     "timeout_errors.py",
 )
 
+OPT_LEVEL = "1"
+"""The generated code mostly calls into the interpreter, so -O2 takes half as long again for a few percent of the rate.
+-Og is faster still to build, but costs puts a tenth."""
+UNITS = 32
+"""Translation units for the generated files. Each parses a megabyte of headers, but few would leave cores idle."""
+C_FLAGS = (
+    "-Wno-misleading-indentation",  # this check is slow on long files
+    # With these two, calls within the group and into the interpreter bypass the procedure linkage table.
+    "-fvisibility=hidden",
+    "-fno-plt",
+)
+
 
 class BuildExtensions(build_ext):
     """Compiles as many files at a time as there are cores."""
@@ -117,19 +129,33 @@ class BuildExtensions(build_ext):
     def build_extension(self, ext: Extension) -> None:
         if len(ext.sources) > 1:
             done = count(1)
+            flags = [*ext.extra_compile_args, *C_FLAGS]
 
             def compiled(source: str) -> str:
                 (object_file,) = self.compiler.compile(
-                    [source], self.build_temp, include_dirs=ext.include_dirs, extra_postargs=ext.extra_compile_args
+                    [source], self.build_temp, include_dirs=ext.include_dirs, extra_postargs=flags
                 )
                 report(f"{next(done)} of {total} files compiled")
                 return str(object_file)
 
-            total = len(ext.sources)
+            units = translation_units(ext.sources)
+            total = len(units)
             with ThreadPoolExecutor(self.parallel) as threads:
-                ext.extra_objects = list(threads.map(compiled, ext.sources))
+                ext.extra_objects = list(threads.map(compiled, units))
             ext.sources = []
         super().build_extension(ext)
+
+
+def translation_units(sources: list[str]) -> list[str]:
+    """Writes UNITS files that include the generated ones. Returns them, largest first, and then mypyc's runtime."""
+    generated = [each for each in sources if Path(each).name.startswith("__native")]
+    generated.sort(key=os.path.getsize, reverse=True)
+    units = []
+    for number in range(UNITS):
+        unit = Path(generated[0]).with_name(f"unit{number}.c")
+        unit.write_text("".join(f'#include "{Path(each).name}"\n' for each in generated[number::UNITS]))
+        units.append(str(unit))
+    return units + [each for each in sources if each not in generated]
 
 
 def report(progress: str) -> None:
@@ -148,9 +174,9 @@ def extensions() -> list[Extension]:
     return mypycify(
         [*options, *sources],
         group_name=GROUP,
-        opt_level=os.environ.get("MYPYC_OPT_LEVEL", "2"),
+        opt_level=os.environ.get("MYPYC_OPT_LEVEL", OPT_LEVEL),
         debug_level="0",
-        multi_file=True,  # one file would take three times as long
+        multi_file=True,
         target_dir="build/c",
     )
 

@@ -60,6 +60,17 @@ def put(container, *command):
     wait_until("a put works", lambda: docker("exec", container, *command, "put", "a", "b", check=False) == "OK", 90)
 
 
+def test_it_can_be_built_uncompiled(start):
+    container = start_healthy(start, build("--build-arg=RAFTKV_COMPILED=0"))
+    put(container, "raftkv")
+    assert json.loads(docker("exec", container, "raftkv", "version", "-o", "json"))["compiled"] is False
+
+
+def test_a_build_rejects_other_words_for_compiled():
+    with pytest.raises(AssertionError, match="RAFTKV_COMPILED is 'yes': set it to 0 or 1"):
+        build("--build-arg=RAFTKV_COMPILED=yes", "--quiet=false")
+
+
 def test_it_serves_without_root_and_stops_on_sigterm(image, start):
     container = start_healthy(start, image)
     put(container, "raftkv")
