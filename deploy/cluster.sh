@@ -15,21 +15,25 @@
 #   deploy/cluster.sh delay TIME [MEMBER [MEMBER]]    delay all links, those of a member, or one, by 50ms for example
 #   deploy/cluster.sh heal                  restore all links
 #   deploy/cluster.sh kill|pause MEMBER...
-#   deploy/cluster.sh start|resume [MEMBER...]
-#   deploy/cluster.sh faults                the links that are cut or delayed, and the members that are stopped or paused
+#   deploy/cluster.sh start|resume [MEMBER...]        start also recreates a container that was removed
+#   deploy/cluster.sh faults                the links that are cut or delayed, and the containers that do not run
 #
 # MEMBER is a number, a name, or the word leader: 2, node2, leader.
 # Three and five members are separate clusters, each with its own data.
+# A cluster keeps the Compose files, the RAFTKV_* variables and the size that it was started with, until `down`.
 # Settings for all members go into deploy/members.env, as lines such as ETCD_ELECTION_TIMEOUT=2000; `up` applies them.
 #
-#   COMPOSE_PROJECT_NAME   default: the one of raftkv, raftkv5 and raftkv-tls that is running
+#   COMPOSE_PROJECT_NAME   default: the name in .env, or the one of raftkv, raftkv5 and raftkv-tls that is running
 #   COMPOSE_PROFILES       default `monitoring`. Empty: without Prometheus and Grafana
 #   NO_REGISTRY            if set, their images are not pulled
+#   RAFTKV_COMPILED        0: build the image uncompiled. The build is faster, and the members are slower
 #   COMPOSE, DOCKER        the commands; default `docker compose` and `docker`, or `podman` if there is no `docker`
 set -euo pipefail
 
 # shellcheck source=deploy/project.sh
 . "$(dirname "$0")/project.sh"
+# shellcheck source=deploy/started.sh
+. "$DEPLOY/started.sh"
 
 # shellcheck disable=SC2016
 NETWORKS='{{range $name, $_ := .NetworkSettings.Networks}}{{println $name}}{{end}}'
@@ -37,12 +41,46 @@ A_RATE=instance:etcd_disk_wal_fsync_duration_seconds:p99_rate5m
 
 usage() { sed -n '2,/^set /s/^# \{0,1\}//p' "$0"; }
 misuse() { fail "$1. See $0 --help" 2; }
-address() { docker port "$(container "$1")" "$2"; }
-typed_up() { if has_volume data5; then typed up 5 "$@"; else typed up "$@"; fi; }
-is_image_current() { docker run --rm --pull never --network none raftkv:local cluster faults --help 2>/dev/null | grep toxiproxy >/dev/null; }
+address() { docker port "$(container "$1")" "$2" | sed -n 1p || true; } # an override file may publish several, or none
+is_current() { docker run --rm --pull never --network none "$1" cluster faults --help 2>/dev/null | grep toxiproxy >/dev/null; }
+
+build_image() { # from the sources of this checkout, even if the cluster was started from another one
+  if [ "$(configured node1 context)" -ef "$TOP" ]; then
+    compose_files build node1
+  else
+    compose -f "$DEPLOY/compose.yaml" build node1
+  fi >&2 || fail "the image cannot be built"
+}
+
+name_project() { # [SIZE]: sets PROJECT for `up`, which may create it
+  [ -z "${COMPOSE_PROJECT_NAME:-}" ] || return 0
+  case $1:$PROJECT in
+    3:raftkv5 | 5:raftkv-tls) PROJECT='' ;; # COMPOSE_FILE names a cluster of the other size
+    :) [ "${RAFTKV_PORT_1:-}" ] || PROJECT=$(projects | sed -n 1p) ;; # with its own ports, it may be a second cluster
+  esac
+  : "${PROJECT:=raftkv${1#3}}"
+}
+
+check_ports() {
+  local other
+  other=$(projects | grep -vx "$PROJECT" | head -1 || true)
+  [ -z "$other" ] || [ "${RAFTKV_PORT_1:-}$(members)" ] || [ "$(configured node1 published)" != 2379 ] ||
+    fail "the cluster $other is running. To free its ports: COMPOSE_PROJECT_NAME=$other $0 down"
+}
+
+check_settings() { # a wrong one would stop all members at once
+  local error
+  error=$(compose_files run --rm --no-deps -T --entrypoint raftkv node1 serve --print-config 2>&1 </dev/null >/dev/null) && return
+  # If Compose itself fails, as it does for a member with a fixed address, that says nothing about the settings.
+  if sed -n '/^raftkv/,$p' <<<"$error" | grep . >&2; then
+    fail "the members were not changed. Correct $DEPLOY/${RAFTKV_SETTINGS:-members.env}, or the file that has this setting"
+  fi
+}
+
+wants_monitoring() { ! is_set COMPOSE_PROFILES || compose_files config --services | grep -x prometheus >/dev/null; }
 
 up() {
-  local size=3 build='' word other endpoints='' urls=''
+  local size='' build='' word endpoints='' urls=''
   for word in "$@"; do
     case $word in
       3 | 5) size=$word ;;
@@ -51,39 +89,37 @@ up() {
     esac
   done
   need_compose
-  : "${PROJECT:=raftkv${size#3}}"
+  name_project "$size"
   check_project
-  other=$(projects | grep -vx "$PROJECT" | head -1 || true)
-  [ -z "$other" ] || [ "${RAFTKV_PORT_1:-}" ] ||
-    fail "the cluster $other is running. To free its ports: COMPOSE_PROJECT_NAME=$other $0 down"
-  other=$(data_size)
-  case $size:$other in
-    3:5 | 5:3) fail "$PROJECT has the data of $other members. Run '$(typed up "$other")', or change COMPOSE_PROJECT_NAME" ;;
-    *:0) for word in $(projects_with_data); do echo "cluster: $PROJECT starts empty. $word keeps its own data" >&2; done ;;
-  esac
-  choose_files "$size"
-  if [ "$build" ] || ! is_image_current; then build_image; fi
-  # A wrong setting would otherwise stop all members at once.
-  [ ! -s "$DEPLOY/${RAFTKV_SETTINGS:-members.env}" ] ||
-    compose "${FILES[@]}" run --rm --no-deps -T node1 serve --print-config </dev/null >/dev/null ||
-    fail "the members were not changed. Correct $DEPLOY/${RAFTKV_SETTINGS:-members.env}"
-  COMPOSE_PROFILES='' compose "${FILES[@]}" up -d --wait ||
+  load_project "$size"
+  check_ports
+  report_unread_files
+  if [ -z "$(members -a)$(volumes)" ] && [[ $(configured_data node1) == "${PROJECT}_"* ]]; then
+    echo "cluster: $PROJECT starts empty$(projects_with_data | sed 's/.*/. & keeps its own data/' | tr -d '\n')" >&2
+  fi
+  if [ "$build" ] || { [ "$(configured node1 image)" = raftkv:local ] && ! is_current raftkv:local; }; then build_image; fi
+  check_settings
+  # shellcheck disable=SC2046
+  compose_files up -d --wait $(configured_members) ||
     fail "the members are not ready. See '$(typed faults)' and '$(typed logs)'. If a port is taken, see Compose in docs/operations/troubleshooting.md"
-  if [[ ${COMPOSE_PROFILES-monitoring} == *monitoring* ]]; then
+  if wants_monitoring; then
     urls=$(monitor prometheus 9090 RAFTKV_PROMETHEUS_PORT && monitor grafana 3000 RAFTKV_GRAFANA_PORT)
     # Rates miss whatever happens before the first scrape, and leave out a member until its second.
-    [ -z "$(container prometheus)" ] || (query "sum(up{job='etcd'} and on (instance) $A_RATE) >= $size") >/dev/null 2>&1 ||
+    [ -z "$(container prometheus)" ] ||
+      (query "sum(up{job='etcd'} and on (instance) $A_RATE) >= $(configured_size)") >/dev/null 2>&1 ||
       echo "cluster: Prometheus does not reach all members yet. See: $(typed query up)" >&2
   fi
   for word in $(members); do endpoints+=,$(address "$word" 2379); done
-  printf '\nendpoints   %s\nconsole     http://%s/console\n' "${endpoints#,}" "$(address node1 2379)"
-  printf 'toxiproxy   http://%s\n%s\n' "$(address toxiproxy 8474)" "$urls"
+  printf '\nendpoints   %s\n' "${endpoints#,}"
+  printf 'console     %s://%s/console\n' "$(configured node1 ETCD_ADVERTISE_CLIENT_URLS | cut -d: -f1)" "$(address node1 2379)"
+  if has_toxiproxy; then printf 'toxiproxy   http://%s\n' "$(address toxiproxy 8474)"; fi
+  echo "$urls"
 }
 
 # The cluster is useful without the monitoring, so neither an image that cannot be pulled nor a taken port is a failure.
 monitor() { # SERVICE PORT VARIABLE
-  local image note='' start=(compose "${FILES[@]}" --profile monitoring up -d --no-deps)
-  image=$(sed -n "s/^ *image: \(.*$1:.*\)/\1/p" "$DEPLOY/compose.yaml")
+  local image note='' start=(compose_files --profile monitoring up -d --no-deps)
+  image=$(configured "$1" image)
   if has_foreign_monitoring; then
     printf '%-11s not started: another application in the project %s has its own\n' "$1" "$PROJECT"
     return
@@ -94,7 +130,7 @@ monitor() { # SERVICE PORT VARIABLE
   fi
   # With port 0 Docker picks a free one. If the port was not the cause, the second attempt shows the error.
   if ! "${start[@]}" "$1" >/dev/null 2>&1; then
-    note=" (port ${!3:-$2} is taken; $3 chooses another)"
+    note=" (port $(configured "$1" published) is taken; $3 chooses another)"
     export "$3=0"
   fi
   "${start[@]}" --wait "$1" >&2 || fail "the members are running, but $1 is not. Logs: $(typed logs "$1")"
@@ -110,47 +146,83 @@ has_foreign_monitoring() { # ours is always on the network of the clients
 }
 
 down() {
-  local foreign profiles=''
+  local again directories
   need_compose
-  foreign=$(foreign_parts)
-  if [ -z "$foreign" ] && ! has_foreign_monitoring; then compose down "$@"; return; fi
-  # Another application shares the project. Given our files, Compose removes only what they define.
+  again=$(restart_command)
+  directories=$(inspect_members '{{range .Mounts}}{{if and .RW (eq .Type "bind")}}{{println .Source}}{{end}}{{end}}' | sed /^$/d)
+  if [ -z "$(foreign_parts)" ] && ! has_foreign_monitoring; then compose down "$@"; else down_shared "$@"; fi
+  if ! deletes_data "$@"; then
+    [ -z "$again" ] || printf 'cluster: to start it again with the same files and variables:\n  %s\n' "$again" >&2
+  elif [ "$directories" ]; then
+    printf 'cluster: kept the data in these directories, which are not volumes:\n%s\n' "$(sort -u <<<"$directories")" >&2
+  fi
+}
+
+deletes_data() { [[ " $* " == *" -v "* || " $* " == *" --volumes "* ]] && [[ $* != *--dry-run* ]]; }
+
+# Another application may share the project, and even the files that it was started with. Given only our files,
+# Compose removes only what they define.
+down_shared() {
+  local data kept volume profiles=''
+  data=$(member_data)
   if [ "$(container prometheus)" ] && ! has_foreign_monitoring; then profiles=monitoring; fi
-  choose_files "$(data_size)"
-  COMPOSE_PROFILES=$profiles compose "${FILES[@]}" down "$@"
-  echo "cluster: kept what is not part of the cluster: ${foreign:-the monitoring of the project}" >&2
+  use_our_files "$(data_size "$data")" "$data"
+  COMPOSE_PROFILES=$profiles compose_files down "$@"
+  if deletes_data "$@"; then
+    for volume in $(cluster_volumes); do docker volume rm "$volume" >/dev/null; done
+    kept=$({ services -a; volumes; } | sort -u | xargs)
+  else
+    kept=$(services -a | xargs)
+  fi
+  [ -z "$kept" ] || echo "cluster: kept what is not part of the cluster: $kept" >&2
 }
 
 has_toxiproxy() { [[ $(inspect_members "$NETWORKS") == *"${PROJECT}_links"* ]]; }
+all_services() { if has_toxiproxy; then echo toxiproxy; fi; all_members; }
+
+in_state() { # STATE...: the members, and Toxiproxy, whose containers are in one of them
+  local state filters=()
+  for state in "$@"; do filters+=(--filter "status=$state"); done
+  services "${filters[@]}" | grep -xF "$(all_services)" || true
+}
+stopped() { in_state created exited; }
+removed() { all_services | grep -vxF "$(services -a)" || true; }
+is_running() { [ "$(containers -q --filter status=running --filter "label=$LABEL.service=$1")" ]; }
+
+need_toxiproxy() { has_toxiproxy || fail "the members run without Toxiproxy. To add it: $(typed down) && $(typed_up)"; }
 
 links() { # `raftkv cluster`, in a container of its own, because any member may be down
-  has_toxiproxy || fail "the members run without Toxiproxy. To add it: $(typed_up)"
-  docker run --rm --pull never --network "${PROJECT}_clients" raftkv:local cluster "$@" --toxiproxy=toxiproxy:8474
+  need_toxiproxy
+  is_running toxiproxy || fail "Toxiproxy is not running, so all links are cut. To undo: $(typed heal)"
+  docker run --rm --pull never --network "container:$(container toxiproxy)" "$(image)" cluster "$@" --toxiproxy=toxiproxy:8474
 }
 
 heal() {
-  if ! links heal; then
+  need_toxiproxy
+  [ "$(container toxiproxy)" ] || start toxiproxy
+  if ! { is_running toxiproxy && links heal; }; then
     echo "cluster: restarting Toxiproxy" >&2
     docker restart -t 1 "$(container toxiproxy)" >/dev/null
     links heal
   fi
-  member_faults
+  container_faults
 }
 
-member_faults() {
-  local names
-  names=$(members --filter status=exited | xargs)
-  [ -z "$names" ] || echo "stopped: $names. To undo: $(typed start)"
-  names=$(members --filter status=paused | xargs)
-  [ -z "$names" ] || echo "paused: $names. To undo: $(typed resume)"
+list_fault() { [ -z "$2" ] || echo "$1: $(xargs <<<"$2"). $3"; } # STATE NAMES ADVICE
+
+container_faults() {
+  list_fault removed "$(removed)" "To undo: $(typed start)"
+  list_fault stopped "$(stopped)" "To undo: $(typed start)"
+  list_fault paused "$(in_state paused)" "To undo: $(typed resume)"
+  list_fault restarting "$(in_state restarting)" "To see why: $(typed logs)"
 }
 
 faults() { # prints nothing if there are none
   local found
-  member_faults
-  has_toxiproxy || return 0
+  container_faults
+  has_toxiproxy && is_running toxiproxy || return 0
   if ! found=$(links faults 2>&1); then
-    is_image_current || fail "the image is too old to list the faults of links. Run: $(typed_up --build)"
+    is_current "$(image)" || fail "the image is too old to list the faults of links. Run: $(typed_up --build)"
     fail "$found"
   fi
   [[ $found == "no link "* ]] || echo "$found. To undo: $(typed heal)"
@@ -168,7 +240,7 @@ logs() {
   for word in "$@"; do
     case $word in
       -* | toxiproxy | prometheus | grafana) ;;
-      *) word=$(member_named "$word") || exit ;;
+      *) word=$(members_named "$word") || exit; need_containers "$word" ;;
     esac
     words+=("$word")
   done
@@ -215,24 +287,45 @@ client() { # PROGRAM ARGUMENT...: runs it in the first running member
   docker exec $flags "$(container "$first")" "${words[@]}"
 }
 
-member_named() {
-  local name=node${1#node}
-  if [ "$1" = leader ]; then name=$(links leader) || exit; fi
-  [ "$(container "$name")" ] || fail "there is no member '$1'. Choose one of $(members -a | xargs), or leader" 2
-  echo "$name"
+members_named() { # WORD...
+  local word name
+  for word in "$@"; do
+    name=node${word#node}
+    if [ "$word" = leader ]; then name=$(links leader) || exit; fi
+    all_members | grep -xF "$name" >/dev/null ||
+      fail "there is no member '$word'. Choose one of $(all_members | xargs), or leader" 2
+    echo "$name"
+  done
 }
 
-control() { # DOCKER_COMMAND PAST_TENSE MEMBER...
-  local word name names=''
-  for word in "${@:3}"; do
-    name=$(member_named "$word") || exit
-    names+=" $name"
+need_containers() { # SERVICE...
+  local name
+  for name in "$@"; do
+    [ "$(container "$name")" ] || fail "the container of $name was removed. To create it again: $(typed start "$name")"
   done
-  [ "$names" ] || echo "no member needs to be $2"
-  for name in $names; do
+}
+
+control() { # DOCKER_COMMAND PAST_TENSE SERVICE...
+  local name
+  (($# > 2)) || { echo "no member needs to be $2"; return; }
+  need_containers "${@:3}"
+  for name in "${@:3}"; do
     docker "$1" "$(container "$name")" >/dev/null
     echo "$name $2"
   done
+}
+
+start() { # SERVICE...
+  local name missing=''
+  for name in "$@"; do [ "$(container "$name")" ] || missing+=" $name"; done
+  if [ "$missing" ]; then
+    need_compose
+    load_project
+    # With their dependencies, which also replace lost certificates.
+    # shellcheck disable=SC2086
+    compose_files up -d --no-recreate $missing >&2 || fail "Compose cannot create$missing. See '$(typed faults)'"
+  fi
+  control start started "$@"
 }
 
 COMMAND=${1:-}
@@ -242,11 +335,13 @@ case $COMMAND in
   kill | pause) (($# > 1)) || misuse "$COMMAND needs a member" ;;
   query) (($# == 2)) || misuse "query needs one PromQL expression" ;;
   heal | faults) (($# == 1)) || misuse "$COMMAND takes no arguments" ;;
-  up | down | status | logs | leader | etcdctl | isolate | split | cut | delay | start | resume) ;;
+  start | resume) [[ " $* " != *" leader "* ]] || misuse "the leader is always running. To $COMMAND the former one, name no member" ;;
+  up | down | status | logs | leader | etcdctl | isolate | split | cut | delay) ;;
   *) misuse "unknown command '$COMMAND'" ;;
 esac
 shift
 need_docker
+read_project_name
 if [ "$COMMAND" = up ]; then up "$@"; exit; fi
 find_project "$COMMAND" "$@"
 [ -z "$PROJECT" ] || check_project
@@ -255,17 +350,18 @@ if [ "$COMMAND" = down ]; then
   exit
 fi
 [ "$PROJECT" ] && [ "$(members -a)" ] || fail "there is no cluster. Start one: $(typed_up)"
+case $COMMAND in kill | pause | start | resume) NAMES=$(members_named "$@") ;; esac
 
 CODE=0
-# shellcheck disable=SC2068
+# shellcheck disable=SC2086
 case $COMMAND in
   logs | query | heal) "$COMMAND" "$@" ;;
   status) client raftkv status "$@" || CODE=$?; report_faults; exit $CODE ;;
   etcdctl) client etcdctl "$@" || { CODE=$?; report_faults; exit $CODE; } ;;
   faults) FOUND=$(faults) || { echo "$FOUND"; exit 1; }; echo "${FOUND:-no faults}" ;;
-  kill) control kill killed "$@" ;;
-  pause) control pause paused "$@" ;;
-  start) control start started ${@:-$(members --filter status=exited)} ;;
-  resume) control unpause resumed ${@:-$(members --filter status=paused)} ;;
+  kill) control kill killed $NAMES ;;
+  pause) control pause paused $NAMES ;;
+  start) start ${NAMES:-$(stopped; removed)} ;;
+  resume) control unpause resumed ${NAMES:-$(in_state paused)} ;;
   *) links "$COMMAND" "$@" ;;
 esac

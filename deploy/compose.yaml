@@ -15,7 +15,31 @@
 # proxy. toxiproxy/links.3.json has the proxies, one for each ordered pair of members.
 name: raftkv
 
+# Compose records the files that a project was started with, but not the variables. With these labels, cluster.sh and
+# restore.sh can create a container as it was, from any shell.
+x-variables: &variables
+  raftkv.variable.RAFTKV_PORT_1: ${RAFTKV_PORT_1:-}
+  raftkv.variable.RAFTKV_PORT_2: ${RAFTKV_PORT_2:-}
+  raftkv.variable.RAFTKV_PORT_3: ${RAFTKV_PORT_3:-}
+  raftkv.variable.RAFTKV_PORT_4: ${RAFTKV_PORT_4:-}
+  raftkv.variable.RAFTKV_PORT_5: ${RAFTKV_PORT_5:-}
+  raftkv.variable.RAFTKV_ADDRESS_1: ${RAFTKV_ADDRESS_1:-}
+  raftkv.variable.RAFTKV_ADDRESS_2: ${RAFTKV_ADDRESS_2:-}
+  raftkv.variable.RAFTKV_ADDRESS_3: ${RAFTKV_ADDRESS_3:-}
+  raftkv.variable.RAFTKV_ADDRESS_4: ${RAFTKV_ADDRESS_4:-}
+  raftkv.variable.RAFTKV_ADDRESS_5: ${RAFTKV_ADDRESS_5:-}
+  raftkv.variable.RAFTKV_TOXIPROXY_PORT: ${RAFTKV_TOXIPROXY_PORT:-}
+  raftkv.variable.RAFTKV_SETTINGS: ${RAFTKV_SETTINGS:-}
+  raftkv.variable.RAFTKV_REPLACE_LOST_MEMBER: ${RAFTKV_REPLACE_LOST_MEMBER:-}
+
+# By default Docker lets a container's log grow until the disk is full.
+x-logging: &logging
+  driver: json-file
+  options: {max-size: 20m, max-file: "5"}
+
 x-node: &node
+  labels: *variables
+  logging: *logging
   # This image is in no registry. Only node1 builds it: Compose labels an image with the service that it was built for, so
   # three builds would be three different images, and each `up --build` would replace all members at once.
   image: raftkv:local
@@ -71,7 +95,9 @@ services:
     build:
       context: ..
       dockerfile: deploy/Dockerfile
-      args: {BASE: "${RAFTKV_BASE:-python:3.11-slim-bookworm}"}
+      args:
+        BASE: ${RAFTKV_BASE:-python:3.11-slim-bookworm}
+        RAFTKV_COMPILED: "${RAFTKV_COMPILED:-1}"
     environment:
       <<: *cluster
       ETCD_NAME: node1
@@ -112,6 +138,8 @@ services:
   toxiproxy:
     <<: *reads-checkout
     image: ghcr.io/shopify/toxiproxy:2.12.0
+    labels: *variables
+    logging: *logging
     command: ["-host=0.0.0.0", "-config=/etc/toxiproxy/links.json"]
     # With the level `debug` every health check would write a line.
     environment: {LOG_LEVEL: info}
@@ -134,6 +162,8 @@ services:
   prometheus:
     <<: *reads-checkout
     image: prom/prometheus:v3.13.5
+    labels: {raftkv.variable.RAFTKV_PROMETHEUS_PORT: "${RAFTKV_PROMETHEUS_PORT:-}"}
+    logging: *logging
     profiles: [monitoring]
     command: ["--config.file=/etc/prometheus/prometheus.yaml", "--storage.tsdb.path=/prometheus", "--storage.tsdb.retention.time=7d"]
     restart: unless-stopped
@@ -154,6 +184,8 @@ services:
   grafana:
     <<: *reads-checkout
     image: grafana/grafana:12.1.1
+    labels: {raftkv.variable.RAFTKV_GRAFANA_PORT: "${RAFTKV_GRAFANA_PORT:-}"}
+    logging: *logging
     profiles: [monitoring]
     restart: unless-stopped
     # Everyone on this machine can view the dashboards. To change something, sign in as admin.

@@ -3,6 +3,9 @@
 # shellcheck shell=bash
 
 DEPLOY=$(dirname "$0")
+TOP=$(CDPATH='' cd "$DEPLOY/.." && pwd)
+TOP_FILES=("$TOP/.env" "$TOP"/{docker-,}compose.override.{yaml,yml}) # Compose reads these without being told
+PEER_URL='https?://node[0-9]+\.peer\.internal'
 LABEL=com.docker.compose
 PROJECT=${COMPOSE_PROJECT_NAME:-}
 DEFAULT_NAMES='raftkv(5|-tls)?'
@@ -15,6 +18,13 @@ docker() { env ${DOCKER:-docker} "$@"; }
 compose() { ${COMPOSE:-docker compose} -p "$PROJECT" "$@"; }
 # A command for the user to type, which acts on the same project.
 typed() { echo "${COMPOSE_PROJECT_NAME:+COMPOSE_PROJECT_NAME=$PROJECT }$DEPLOY/cluster.sh $*"; }
+typed_up() { # for a cluster that is down, a plain `up` means the project raftkv
+  case $PROJECT in
+    raftkv5) typed up 5 "$@" ;;
+    raftkv-tls) COMPOSE_PROJECT_NAME=$PROJECT typed up "$@" ;;
+    *) typed up "$@" ;;
+  esac
+}
 
 need_docker() {
   local error code=0 otherwise="On Linux, 'make cluster' needs no Docker"
@@ -46,12 +56,49 @@ inspect_members() { # TEMPLATE: its output for each member
   # shellcheck disable=SC2086
   [ -z "$ids" ] || docker inspect -f "$1" $ids
 }
-volumes() { docker volume ls -q --filter "label=$LABEL.project=$PROJECT" | sed "s/^${PROJECT}_//" | sort; }
+volume_names() { docker volume ls -q --filter "label=$LABEL.project=$PROJECT" | sort; }
+volumes() { volume_names | sed "s/^${PROJECT}_//"; }
 has_volume() { volumes | grep -x "$1" >/dev/null; }
-data_size() { volumes | grep -cxE 'data[1-5]' || true; }
+
+# The image of the members, which also runs our commands.
+image() { inspect_members '{{.Config.Image}}' | sed -n 1p | grep . || echo raftkv:local; }
+need_image() {
+  docker image inspect "$(image)" >/dev/null 2>&1 || compose -f "$DEPLOY/compose.yaml" build node1 >&2 ||
+    fail "the image cannot be built"
+}
+
+# `identity` has the peer URLs of the other members. Earlier releases and a restore write them only into the store.
+# shellcheck disable=SC2016
+READ_DATA='cd /volumes
+for volume in *; do
+  store=$volume/member/snap/data.mdb identity=$volume/member/identity
+  if [ -e "$identity" ] || [ -e "$store" ]; then
+    echo "$volume" $({ grep -saoE "$0" "$identity" || grep -saoE "$0" "$store"; } | sort -u)
+  fi
+done'
+
+member_data() { # a line for each volume that has a member's data: its name, and the peer URLs in that data
+  local volume mounts=()
+  for volume in $(volume_names); do mounts+=(-v "$volume:/volumes/$volume:ro"); done
+  [ "${mounts[0]:-}" ] || return 0
+  need_image
+  docker run --rm --pull never --network none --user 0 "${mounts[@]}" --entrypoint sh "$(image)" -c "$READ_DATA" "$PEER_URL" ||
+    fail "the volumes of $PROJECT cannot be read, so nothing was changed"
+}
+cluster_volumes() { member_data | awk 'NF > 1 { print $1 }'; } # not those of a member with other peers
 
 projects() { docker ps "$@" --format "{{.Label \"$LABEL.project\"}}" | grep -xE "$DEFAULT_NAMES" | sort -u || true; }
-projects_with_data() { docker volume ls -q | sed -n 's/_data1$//p' | grep -xE "$DEFAULT_NAMES" | sort || true; }
+projects_with_data() { docker volume ls --format "{{.Label \"$LABEL.project\"}}" | grep -xE "$DEFAULT_NAMES" | sort -u || true; }
+
+read_project_name() { # sets PROJECT if .env, an override file or COMPOSE_FILE renames the project of this checkout
+  local config
+  [ -z "$PROJECT" ] && [ "${COMPOSE_FILE:-}$(ls -d "${TOP_FILES[@]}" 2>/dev/null)" ] || return 0
+  need_compose
+  config=$(cd "$TOP" && ${COMPOSE:-docker compose} config) ||
+    fail "Compose rejects the files of this checkout. Correct them, or name the cluster with COMPOSE_PROJECT_NAME"
+  if [[ $config =~ $PEER_URL ]]; then PROJECT=$(project_name <<<"$config" | sed /^raftkv$/d); fi
+}
+project_name() { sed -n 's/^name: //p' | tr -d "\"'"; }
 
 find_project() { # ARGUMENT...: the running one, or else one that is stopped, or else one that has left its data
   local name choices=''
@@ -61,14 +108,6 @@ find_project() { # ARGUMENT...: the running one, or else one that is stopped, or
   fail "there are several clusters. Choose one:$choices"
 }
 
-choose_files() { # SIZE: sets FILES to the flags of Compose for a cluster of that size, with TLS if the project has it
-  FILES=(-f "$DEPLOY/compose.yaml")
-  if [ "$1" = 5 ]; then FILES=(-f "$DEPLOY/compose.5.yaml"); fi
-  if has_volume tls1; then FILES+=(-f "$DEPLOY/compose.tls.yaml"); fi
-}
-
-build_image() { compose -f "$DEPLOY/compose.yaml" build node1 >&2 || fail "the image cannot be built"; }
-
 # Whether the project has members or their data. Names do not prove that: many applications have a node1 or a data1.
 is_cluster() {
   local settings
@@ -76,10 +115,13 @@ is_cluster() {
   if [ "$settings" ]; then grep -F //node1.peer.internal: <<<"$settings" >/dev/null; return; fi
   # What a failed `up`, a removal by hand or a `down` without the profile has left.
   if { [[ $PROJECT =~ ^$DEFAULT_NAMES$ ]] || has_our_prometheus; } && [ -z "$(foreign_parts)" ]; then return 0; fi
+  [ "$(cluster_volumes)" ] || has_our_volume
+}
+
+has_our_volume() { # one that our image has created, even if its data is missing or corrupt
   has_volume data1 || return 1
-  docker image inspect raftkv:local >/dev/null 2>&1 || build_image
   # shellcheck disable=SC2016
-  docker run --rm --pull never --network none -v "${PROJECT}_data1:/data:ro" --entrypoint sh raftkv:local \
+  docker run --rm --pull never --network none -v "${PROJECT}_data1:/data:ro" --entrypoint sh "$(image)" \
     -c '[ -O /data ] && { [ -d /data/member ] || ! ls /data | grep -qvE "^(before-|restored)"; }'
 }
 
@@ -89,10 +131,12 @@ has_our_prometheus() {
   [ "$id" ] && docker inspect -f '{{.Mounts}}' "$id" | grep -F deploy/prometheus/targets/members. >/dev/null
 }
 
-# The containers and volumes that none of our files defines.
+# The containers and volumes that none of our files defines, except volumes to which the user has moved the data.
 foreign_parts() {
-  { services -a; volumes; } |
-    grep -vxE 'node[0-9]+|toxiproxy|prometheus|grafana|certificates|data[1-5]|tls[1-3]|tls-client|authority' | xargs || true
+  local parts
+  parts=$({ services -a; volumes; } |
+    grep -vxE 'node[0-9]+|toxiproxy|prometheus|grafana|certificates|data[1-5]|tls[1-3]|tls-client|authority') || return 0
+  comm -23 <(sort <<<"$parts") <(cluster_volumes | sed "s/^${PROJECT}_//" | sort) | xargs
 }
 
 check_project() { # fails unless the project is a cluster, or does not exist yet

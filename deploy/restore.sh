@@ -16,42 +16,51 @@ if [ $# = 0 ] || [[ $1 == -* ]]; then
 fi
 # shellcheck source=deploy/project.sh
 . "$(dirname "$0")/project.sh"
+# shellcheck source=deploy/started.sh
+. "$DEPLOY/started.sh"
 BACKUP=$1
 shift
+ONLY_A_NAME='^(-p|--project-name)[ =]?[^ ]+$'
 STAMP=$(date -u +%Y%m%dT%H%M%SZ)
 
-choose_started_files() { # those that the members were started with, if they still exist
-  local id file files
-  choose_files "$(data_size)"
-  id=$(container node1)
-  [ "$id" ] || return 0
-  IFS=, read -ra files <<<"$(docker inspect -f "{{index .Config.Labels \"$LABEL.project.config_files\"}}" "$id")"
-  [ "${files[0]:-}" ] || return 0
-  for file in "${files[@]}"; do [ -r "$file" ] || return 0; done
-  FILES=()
-  for file in "${files[@]}"; do FILES+=(-f "$file"); done
-}
-
-choose_project() { # FLAG...: sets PROJECT and FILES
+choose_project() { # FLAG...: sets PROJECT, and reads its files
   local running
   if [ $# = 0 ]; then
+    read_project_name
     find_project "$BACKUP"
     : "${PROJECT:=raftkv}"
     check_project
-    choose_started_files
+    load_project
     return
   fi
-  FILES=("$@")
-  PROJECT=$(${COMPOSE:-docker compose} "$@" config | sed -n 's/^name: //p' | tr -d "\"'") || fail "Compose rejects the flags"
+  FLAGS=("$@")
+  PROJECT=$(${COMPOSE:-docker compose} "$@" config | project_name) || fail "Compose rejects the flags"
   check_project
   running=$(projects | head -1)
   # A project that is named only by its file is probably not the one meant while another one runs.
   [ -z "$running" ] || [ "$(members)${COMPOSE_PROJECT_NAME:-}" ] || [[ " $*" == *" -p"* || " $*" == *" --project-name"* ]] ||
     fail "these flags select $PROJECT, but $running is running. Omit them to restore $running, or add -p $PROJECT"
+  if [[ $* =~ $ONLY_A_NAME ]]; then
+    FLAGS=()
+    load_project
+  else
+    load_given_files
+  fi
+}
+
+load_given_files() {
+  local data size
+  [ -z "$(members -a)" ] || use_started_variables
+  read_config
+  data=$(member_data)
+  size=$(data_size "$data")
+  [ -z "$size" ] || [ "$size" = "$(configured_size)" ] ||
+    fail "$PROJECT has the data of $size members, but the files define another number. Omit the -f flags"
+  check_data_stays
 }
 
 in_volume() { # MEMBER SCRIPT: with the member's settings, in its data directory; $0 is STAMP
-  compose "${FILES[@]}" run --rm --no-deps -T --entrypoint sh "$1" -c "$2" "$STAMP"
+  compose_files run --rm --no-deps -T --entrypoint sh "$1" -c "$2" "$STAMP"
 }
 
 # The backup comes through a pipe, because the user in the container may not be able to read the file.
@@ -78,10 +87,8 @@ rm -r restored'
 need_docker
 need_compose
 choose_project "$@"
-MEMBERS=$(compose "${FILES[@]}" config --services | grep -E '^node[0-9]+$' | sort) || fail "the files define no members"
-case $(grep -c . <<<"$MEMBERS"):$(data_size) in
-  3:5 | 5:3) fail "$PROJECT has the data of $(data_size) members, but the files define another number. Omit the -f flags" ;;
-esac
+MEMBERS=$(configured_members)
+[ "$MEMBERS" ] || fail "the files define no members"
 for member in $MEMBERS; do
   in_volume "$member" "$PREPARE" <"$BACKUP" || {
     for prepared in $MEMBERS; do in_volume "$prepared" "$CLEAN" </dev/null || true; done
@@ -91,7 +98,7 @@ for member in $MEMBERS; do
   echo "$member: new data is ready"
 done
 # shellcheck disable=SC2086
-compose "${FILES[@]}" stop $MEMBERS
+compose_files stop $MEMBERS
 for member in $MEMBERS; do
   in_volume "$member" "$SWAP" </dev/null || {
     echo "restore: $member cannot switch to its new data, and the cluster is stopped. Run this command again." >&2
@@ -99,6 +106,6 @@ for member in $MEMBERS; do
   }
 done
 # shellcheck disable=SC2086
-compose "${FILES[@]}" up -d --wait $MEMBERS ||
+compose_files up -d --wait $MEMBERS ||
   fail "the members have the restored data, but are not ready. See '$(typed faults)' and '$(typed logs)'"
 echo "All members of $PROJECT serve the restored data. The old data is in before-$STAMP in each volume."

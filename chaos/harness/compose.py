@@ -180,13 +180,17 @@ def _running_project() -> tuple[str, dict[str, str]]:
         raise CannotRunError(f"{' and '.join(projects)} are running. Choose one with COMPOSE_PROJECT_NAME")
     rows = [row for row in rows if row[0] in projects and re.fullmatch(r"node\d+|toxiproxy", row[1])]
     services = {service: id_ for _, service, _, id_ in rows}
-    if "node1" not in services:
+    members = sorted(services.keys() - {"toxiproxy"})
+    if not members:
         raise CannotRunError("no Compose cluster is running. Start one: deploy/cluster.sh up")
     if idle := [f"{service} is {state}" for _, service, state, _ in rows if state != "running"]:
         raise CannotRunError(f"{', '.join(idle)}. First run deploy/cluster.sh up, or deploy/cluster.sh resume")
-    first = _inspect(services["node1"])
-    if "toxiproxy" not in services or f"{projects[0]}_links1" not in first["NetworkSettings"]["Networks"]:
-        raise CannotRunError("the members run without Toxiproxy. To add it: deploy/cluster.sh up")
+    first = _inspect(services[members[0]])
+    if not any(each.startswith(f"{projects[0]}_links") for each in first["NetworkSettings"]["Networks"]):
+        raise CannotRunError("the members run without Toxiproxy. To add it: deploy/cluster.sh down, and then up")
+    started = {"toxiproxy", *re.findall(r"//(node\d+)\.peer\.internal", " ".join(first["Config"]["Env"]))}
+    if removed := sorted(started - services.keys()):
+        raise CannotRunError(f"there is no container of {', '.join(removed)}. First run deploy/cluster.sh start")
     if any(each.startswith("ETCD_CERT_FILE=") for each in first["Config"]["Env"]):
         raise CannotRunError("--compose needs a cluster without TLS. A run without --compose tests TLS")
     return projects[0], services

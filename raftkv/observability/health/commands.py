@@ -84,7 +84,8 @@ class Commands:
     def control(self, action: str, *members: str) -> str:
         """`action`: a verb of the supervisor, such as start or stop."""
         if self.kind == COMPOSE:
-            return self._compose(action, *members)
+            # `docker compose start` fails for a container that was removed.
+            return self._script(action, *members) if action == "start" else self._compose(action, *members)
         if self.kind == LOCAL:
             return self._cluster(action, *members)
         return f"systemctl {action} {self._name}" if self.kind == SYSTEMD else ""
@@ -144,9 +145,9 @@ class Commands:
         """With the project's name, Compose finds existing containers from any directory, without its files."""
         return shlex.join(("docker", "compose", "-p", self._name, *words))
 
-    def _script(self, subcommand: str) -> str:
+    def _script(self, *words: str) -> str:
         project = "" if self._name in _COMPOSE_PROJECTS else f"COMPOSE_PROJECT_NAME={self._name} "
-        return f"{project}deploy/cluster.sh {subcommand}"
+        return f"{project}deploy/cluster.sh {shlex.join(words)}"
 
     def _in_new_container(self, *words: str) -> str:
         return self._compose("-f", "FILE", "run", "--rm", "--no-deps", *words)

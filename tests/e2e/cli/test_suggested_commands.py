@@ -75,7 +75,8 @@ def check_raftkv(*argv: str) -> None:
 
 
 def check(line: str, supervisor: str | None) -> None:
-    if re.fullmatch("COMPOSE_PROJECT_NAME=blue deploy/cluster.sh (heal|faults)", line) and supervisor == "compose:blue":
+    if re.fullmatch(r"COMPOSE_PROJECT_NAME=blue deploy/cluster.sh (heal|faults|start( n\d)*)", line):
+        assert supervisor == "compose:blue"
         return
     program, *words = shlex.split(line.removeprefix("RAFTKV_CLUSTER_STATE=existing "))
     if program == "raftkv":
@@ -135,7 +136,7 @@ def test_advice_from_a_compose_container_runs_on_the_host(monkeypatch: pytest.Mo
     monkeypatch.setenv("RAFTKV_SUPERVISOR", "compose:blue")
     monkeypatch.setenv("ETCD_NAME", "node1")
     assert "`docker compose -p blue exec node1 raftkv status`" in remedy("context deadline exceeded")
-    assert "`docker compose -p blue start`" in remedy("connection refused")
+    assert "`COMPOSE_PROJECT_NAME=blue deploy/cluster.sh start`" in remedy("connection refused")
 
 
 @pytest.mark.parametrize("text", ["systemd:a; reboot", "systemd:--all", "compose:", "runit:x", "cluster\n", 7, None])

@@ -164,6 +164,19 @@ def test_services_have_health_checks_and_restart(tree: Tree) -> None:
         assert service["healthcheck"]["test"][0] == "CMD", name
 
 
+def test_logs_are_rotated(tree: Tree) -> None:
+    for name, service in long_running(tree).items():
+        assert set(service["logging"]["options"]) == {"max-size", "max-file"}, name
+
+
+def test_containers_record_the_variables_that_they_were_started_with(tree: Tree) -> None:
+    used = {name for file in DEPLOY.glob("compose*.yaml") for name in re.findall(r"\${(RAFTKV_\w+)", file.read_text())}
+    recorded = {label.rpartition(".")[2] for service in long_running(tree).values() for label in service["labels"]}
+    for_the_image = {"RAFTKV_BASE", "RAFTKV_COMPILED"}
+    for_the_first_start = {"RAFTKV_CLUSTER_STATE", "RAFTKV_GRAFANA_PASSWORD"}
+    assert used - recorded == for_the_image | for_the_first_start
+
+
 def test_members_are_locked_down(tree: Tree) -> None:
     for member, service in members(tree).items():
         assert service["read_only"] is True

@@ -12,45 +12,62 @@ from tests.e2e.deploy.compose_support import DEPLOY, project
 from tests.support.processes import clean_environment
 
 pytestmark = pytest.mark.slow
+UP = "up -d --wait node1 node2 node3"
 DOCKER = r"""#!/bin/sh
-project=. service=. state=. all=
+project=. service=. state= all=
 for word; do
   case $word in
     label=*.project=*) project="^${word##*=}$" ;;
     label=*.service=*) service="^${word##*=}$" ;;
-    status=*) state=${word#*=} all=1 ;;
+    status=*) state=${state:+$state|}${word#*=} all=1 ;;
     -a | -aq) all=1 ;;
   esac
 done
 [ "$all" ] || state='running|paused'
 rows() { awk -v p="$project" -v s="$service" -v t="$state" '$1 ~ p && $2 ~ s && $3 ~ t { print '"$1"' }' containers; }
 publish() { ! grep -x "$2" taken && echo "$2" | sed 's/^0$/49152/' >"$1.port"; }
+peers() { seq -s , -f "$(cat "$1.scheme")://node%g.peer.internal:2380" "$(cat "$1.size")"; }
+case $* in *--no-recreate*) echo "$3 $word running" >>containers ;; esac
 case $* in
   'compose version') ;;
   ps*' -q'* | ps*-aq*) rows '$1 "/" $2' ;;
   ps*'project"}}') rows '$1' ;;
+  ps*config_files*) rows '$2' | sed "s|$| $(cat files)|" ;;
+  ps*working_dir*) rows '$2, "deploy"' ;;
+  ps*environment_file*) ;;
   ps*.ID*) rows '$2, $1 "/" $2' ;;
   ps*) rows '$2' ;;
+  volume*--format*) cut -d' ' -f1 volumes ;;
+  'volume rm'*) echo "$*" >>changes ;;
   volume*) awk -v p="$project" '$1 ~ p { print $1 "_" $2 }' volumes ;;
   inspect*Env*' shop/'*) echo '[A=b]' ;;
-  inspect*Env*) echo '[ETCD_INITIAL_CLUSTER=node1=http://node1.peer.internal:2381]' ;;
+  inspect*Env*) peers "${word%/*}" ;;
+  inspect*println??value*) cat labels ;;
+  'inspect '[a-z]*) echo "\"${2%/*}_data${2#*/node}\"" ;;
   inspect*PortBindings*) printf '%s\n' 'node1 2379' 'node2 22379' 'node3 32379' ;;
   inspect*Networks*blue/grafana) echo default ;;
   inspect*Networks*) printf '%s\n' "${word%/*}_clients" "${word%/*}_links1" ;;
+  run*/volumes/*) for word; do case $word in *:ro) grep -s "^${word%%:*} " data ;; esac; done; true ;;
   run*shop_data1*) exit 1 ;;
   run*--help) echo toxiproxy ;;
   run*faults*) echo 'cut: node1-node2' ;;
-  inspect*Mounts*' blue/'*) echo '[{bind /src/deploy/prometheus/targets/members.3.yaml}]' ;;
+  inspect*'{{.Mounts}} blue/'*) echo '[{bind /src/deploy/prometheus/targets/members.3.yaml}]' ;;
   port*/prometheus*) echo "127.0.0.1:$(cat prometheus.port)" ;;
   port*/grafana*) echo "127.0.0.1:$(cat grafana.port)" ;;
   compose*--no-deps*prometheus) publish prometheus "${RAFTKV_PROMETHEUS_PORT:-9090}" ;;
   compose*--no-deps*grafana) publish grafana "${RAFTKV_GRAFANA_PORT:-3000}" ;;
   exec*promtool*) echo '{} => 3' ;;
-  compose*--print-config) exit 2 ;;
-  compose*--services) seq -f node%g "$(case $* in *.5.yaml*) echo 5 ;; *) echo 3 ;; esac)" ;;
+  compose*--print-config) [ ! -s deploy/members.env ] || { echo 'raftkv: wrong setting' >&2; exit 2; } ;;
+  compose*--services) [ -z "$COMPOSE_PROFILES" ] || echo prometheus ;;
+  compose*'monitoring config')
+    numbers=$(case $* in *.5.yaml*) seq 5 ;; *) seq 3 ;; esac)
+    printf 'services:\n  grafana:\n    published: "3000"\n  prometheus:\n    published: "9090"\n'
+    for n in $numbers; do printf '  node%s:\n    source: data%s\n    target: /var/lib/raftkv\n' $n $n; done
+    echo volumes:
+    for n in $numbers; do printf '  data%s:\n    name: %s\n' $n "$3_${VOLUME:-data}$n"; done ;;
   'compose -p blue'*config) echo 'name: blue' ;;
   compose*config) echo "name: ${COMPOSE_PROJECT_NAME:-raftkv}" ;;
-  compose* | exec* | kill*) echo "$*" >>changes ;;
+  compose* | exec* | kill*) echo "${RAFTKV_PORT_3:+RAFTKV_PORT_3=$RAFTKV_PORT_3 }$*" >>changes ;;
 esac
 """
 
@@ -58,12 +75,12 @@ esac
 class Host:
     def __init__(self, directory):
         self.directory = directory
-        for name in ("containers", "volumes", "changes", "taken", "backup.db"):
+        for name in ("containers", "volumes", "changes", "taken", "files", "labels", "backup.db"):
             (directory / name).touch()
         (directory / "docker").write_text(DOCKER)
         (directory / "docker").chmod(0o755)
         (directory / "deploy").mkdir()
-        for name in ("cluster.sh", "restore.sh", "project.sh", "compose.yaml"):
+        for name in ("cluster.sh", "restore.sh", "project.sh", "started.sh", "compose.yaml", "compose.5.yaml"):
             (directory / "deploy" / name).symlink_to(DEPLOY / name)
 
     def add(self, name, services="", volumes="", state="running"):
@@ -72,9 +89,19 @@ class Host:
         with (self.directory / "volumes").open("a") as file:
             file.writelines(f"{name} {each}\n" for each in volumes.split())
 
-    def add_cluster(self, name, size=3, is_down=False):
-        members = " ".join(f"node{number}" for number in range(1, size + 1))
-        self.add(name, "" if is_down else members, members.replace("node", "data"))
+    def add_cluster(self, name, size=3, is_down=False, lost=(), volume="data", scheme="http"):
+        """`lost`: the numbers of the members that have neither a container nor a volume."""
+        numbers = range(1, size + 1)
+        peers = " ".join(f"{scheme}://node{number}.peer.internal" for number in numbers)
+        (self.directory / f"{name}.size").write_text(str(size))
+        (self.directory / f"{name}.scheme").write_text(scheme)
+        for number in sorted(set(numbers) - set(lost)):
+            self.add(name, "" if is_down else f"node{number}", f"{volume}{number}")
+            with (self.directory / "data").open("a") as file:
+                print(f"{name}_{volume}{number}", peers, file=file)
+        if not is_down:
+            self.add(name, "toxiproxy")
+            (self.directory / "files").write_text("deploy/compose.5.yaml" if size == 5 else "deploy/compose.yaml")
 
     def run(self, line, name="", code=0, **variables):
         own = {"DOCKER": "./docker", "COMPOSE": "", "COMPOSE_PROJECT_NAME": name, "COMPOSE_PROFILES": ""}
@@ -123,9 +150,10 @@ def test_a_cluster_with_any_name_can_be_deleted(host, is_down):
 @pytest.mark.parametrize("service", ["database", "grafana"])
 def test_down_in_a_shared_project_is_limited_to_our_files(host, service):
     host.add_cluster("blue")
-    host.add("blue", service)
+    host.add("blue", service, service)
     host.run("cluster.sh down -v", "blue")
-    assert host.changes == ["compose -p blue -f deploy/compose.yaml down -v"]
+    deletions = [f"volume rm blue_data{number}" for number in (1, 2, 3)]  # this Compose has deleted none
+    assert host.changes == ["compose -p blue -f deploy/compose.yaml down -v", *deletions]
 
 
 def test_monitoring_that_compose_down_has_left_can_be_deleted(host):
@@ -194,14 +222,75 @@ def test_restore_goes_to_the_running_cluster(host):
     assert "data of 5 members" in host.run("restore.sh backup.db -f deploy/compose.yaml", "raftkv5", code=1)
     assert host.changes == []
     assert "node5: new data is ready" in host.run("restore.sh backup.db")
-    assert {each.split(" -f ")[0] for each in host.changes if each.startswith("compose")} == {"compose -p raftkv5"}
+    assert {each.split()[2] for each in host.changes if each.startswith("compose -p")} == {"raftkv5"}
 
 
-def test_up_keeps_tls(host):
-    host.add_cluster("raftkv-tls", is_down=True)
-    host.add("raftkv-tls", volumes="tls1")
-    host.run("cluster.sh up", "raftkv-tls")
-    assert host.changes == ["compose -p raftkv-tls -f deploy/compose.yaml -f deploy/compose.tls.yaml up -d --wait"]
+def test_up_keeps_tls_although_the_certificates_are_lost(host):
+    host.add_cluster("blue", is_down=True, scheme="https")
+    host.run("cluster.sh up", "blue")
+    assert host.changes == [f"compose -p blue -f deploy/compose.yaml -f deploy/compose.tls.yaml {UP}"]
+
+
+@pytest.mark.parametrize("lost", [(2, 3), (4, 5), (1, 5)])
+@pytest.mark.parametrize("is_down", [False, True])
+def test_five_members_stay_five_when_two_are_lost(host, lost, is_down):
+    host.add_cluster("blue", 5, is_down, lost)
+    assert "blue has the data of 5 members" in host.run("cluster.sh up 3", "blue", code=1)
+    host.run("cluster.sh up", "blue")
+    (change,) = host.changes
+    assert change.endswith(f"-f deploy/compose.5.yaml {UP} node4 node5")
+
+
+@pytest.mark.parametrize("is_down", [False, True])
+def test_three_members_stay_three_when_one_is_lost(host, is_down):
+    host.add_cluster("blue", 3, is_down, lost=[1])
+    assert "blue has the data of 3 members" in host.run("cluster.sh up 5", "blue", code=1)
+    assert host.changes == []
+
+
+def test_up_without_a_size_takes_the_running_cluster(host):
+    host.add_cluster("raftkv5", 5)
+    host.run("cluster.sh up")
+    assert host.changes == [f"compose -p raftkv5 --project-directory deploy -f deploy/compose.5.yaml {UP} node4 node5"]
+
+
+@pytest.mark.parametrize("line", ["cluster.sh up", "cluster.sh start", "restore.sh backup.db"])
+def test_the_files_and_variables_of_the_start_are_used_or_nothing_changes(host, line):
+    host.add_cluster("raftkv", lost=[3])
+    (host.directory / "files").write_text("deploy/compose.yaml,my ssd.yaml")
+    (host.directory / "labels").write_text("raftkv.variable.RAFTKV_PORT_3=4003\n")
+    assert "started with my ssd.yaml, which cannot be read" in host.run(line, code=1)
+    (host.directory / "my ssd.yaml").touch()
+    assert "put the data of node1 into raftkv_ssd1" in host.run(line, code=1, VOLUME="ssd")
+    assert host.changes == []
+    host.run(line)
+    as_started = (
+        "RAFTKV_PORT_3=4003 compose -p raftkv --project-directory deploy -f deploy/compose.yaml -f my ssd.yaml "
+    )
+    assert {each[: len(as_started)] for each in host.changes if "compose -p" in each} == {as_started}
+
+
+def test_a_variable_that_is_set_now_replaces_that_of_the_start(host):
+    host.add_cluster("raftkv")
+    (host.directory / "labels").write_text("raftkv.variable.RAFTKV_PORT_3=4003\n")
+    host.run("cluster.sh up", RAFTKV_PORT_3="5003")
+    (host.directory / "deploy/.env").write_bytes(b"\xef\xbb\xbfexport RAFTKV_PORT_3=5003\r\n")
+    host.run("cluster.sh up")
+    assert [each.split()[0] for each in host.changes] == ["RAFTKV_PORT_3=5003", "compose"]
+
+
+@pytest.mark.parametrize("line", ["cluster.sh up", "restore.sh backup.db"])
+def test_data_that_the_files_do_not_use_is_not_left_behind(host, line):
+    host.add_cluster("raftkv", is_down=True, volume="ssd")
+    assert "volume rm raftkv_ssd1 raftkv_ssd2 raftkv_ssd3" in host.run(line, code=1)
+    assert host.changes == []
+    host.run(line, VOLUME="ssd")
+
+
+@pytest.mark.parametrize("command", ["start", "resume"])
+def test_the_leader_is_not_reported_as_started(host, command):
+    host.add_cluster("raftkv")
+    assert "name no member" in host.run(f"cluster.sh {command} leader", code=2)
 
 
 def test_a_wrong_setting_restarts_no_member(host):
@@ -228,12 +317,15 @@ def test_endpoints_of_the_host_are_translated(host, given, passed):
 
 @pytest.mark.parametrize("command", ["faults", "status"])
 def test_each_fault_is_listed_with_the_command_that_undoes_it(host, command):
-    host.add("raftkv", "node1")
+    host.add_cluster("raftkv", 5, lost=[2, 3, 4, 5])
+    host.add("raftkv", "node4", state="restarting")
     host.add("raftkv", "node2", state="paused")
     host.add("raftkv", "node3", state="exited")
-    assert host.run(f"cluster.sh {command}").splitlines()[-3:] == [
+    assert host.run(f"cluster.sh {command}").splitlines()[-5:] == [
+        "removed: node5. To undo: deploy/cluster.sh start",
         "stopped: node3. To undo: deploy/cluster.sh start",
         "paused: node2. To undo: deploy/cluster.sh resume",
+        "restarting: node4. To see why: deploy/cluster.sh logs",
         "cut: node1-node2. To undo: deploy/cluster.sh heal",
     ]
 

@@ -19,10 +19,11 @@ from tests.support.processes import RAFTKV, Server, clean_environment
 MEMBERS = ("node1", "node2", "node3")
 COMPOSE = """\
 #!/bin/sh
-while [ "$1" = -f ] || [ "$1" = -p ]; do shift 2; done
+cd "$(dirname "$0")"
+while [ "$1" = -f ] || [ "$1" = -p ] || [ "$1" = --profile ] || [ "$1" = --env-file ]; do shift 2; done
 [ "$1" = version ] || echo "$1" >>calls
 case $1 in
-  config) printf 'name: raftkv\\ntoxiproxy\\nnode2\\nnode1\\nnode3\\n' ;;
+  config) printf 'name: raftkv\\nservices:\\n  node1:\\n  node2:\\n  node3:\\n  toxiproxy:\\n' ;;
   run)
     while [ "$1" != --entrypoint ]; do shift; done
     program=$2 ETCD_NAME=$3

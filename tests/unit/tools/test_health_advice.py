@@ -70,7 +70,7 @@ def test_between_machines_the_next_command_changes_nothing(fault: str) -> None:
 @pytest.mark.parametrize("outage", [Outage.TIMED_OUT, Outage.STARTING, Outage.REPAIRING])
 @pytest.mark.parametrize(
     ("supervisor", "start"),
-    [("cluster", "raftkv cluster start n2 --dir=DIR"), ("compose:raftkv", "docker compose -p raftkv start n2")],
+    [("cluster", "raftkv cluster start n2 --dir=DIR"), ("compose:raftkv", "deploy/cluster.sh start n2")],
 )
 def test_only_the_stopped_member_is_to_be_started(supervisor: str, start: str, outage: Outage) -> None:
     found = advice(view(healthy(1, cannot_reach=[2, 3], leader=0), down(2), silent(3, outage), leader=0), supervisor)

@@ -1,0 +1,231 @@
+# Sourced after project.sh: finds the files, variables and size that a cluster was started with.
+# Its containers record all three. After `down` only its data is left, which names the members but not the files.
+# shellcheck shell=bash
+
+FLAGS=()  # of Compose, which choose the files
+WORKDIR=. # where Compose runs, and so where it looks for files if there are no flags
+CONFIG='' # the files as Compose has merged them
+
+compose_files() { (cd "$WORKDIR" && compose ${FLAGS[@]+"${FLAGS[@]}"} "$@"); }
+
+# --- what the containers record ---------------------------------------------------------------------------------------
+
+# Compose recreates only the containers that change, so the newest one has the latest files. Docker lists it first.
+started_with() { # LABEL
+  containers -a --format "{{.Label \"$LABEL.service\"}} {{.Label \"$LABEL.project.$1\"}}" |
+    sed -nE 's/^(node[0-9]+|toxiproxy) //p' | sed -n 1p
+}
+
+all_members() { # including those whose containers were removed
+  { members -a; inspect_members '{{.Config.Env}}' | grep -oE "$PEER_URL" | grep -oE 'node[0-9]+' || true; } | sort -u
+}
+
+started_variables() { # lines of NAME=VALUE, from the labels that compose.yaml sets
+  # shellcheck disable=SC2016,SC2046
+  docker inspect -f '{{range $name, $value := .Config.Labels}}{{$name}}={{println $value}}{{end}}' $(containers -aq) |
+    sed -nE 's/^raftkv\.variable\.(RAFTKV_[A-Z0-9_]+=)/\1/p' | awk -F= '!seen[$1]++'
+}
+
+use_started_files() {
+  local file directory env_files
+  directory=$(started_with working_dir)
+  env_files=$(started_with environment_file)
+  FLAGS=(--project-directory "$directory")
+  while read -r file; do FLAGS+=(-f "$file"); done < <(started_with config_files | tr , '\n')
+  if [ "$env_files" ]; then
+    while read -r file; do FLAGS+=(--env-file "$file"); done < <(tr , '\n' <<<"$env_files")
+  elif [ "${COMPOSE_FILE:-}" ] || assigns COMPOSE_FILE "$TOP/.env"; then
+    add_env_files "$directory/.env" "$TOP/.env" # unlike -f, COMPOSE_FILE makes Compose read both
+  fi
+}
+
+use_started_variables() { # except those that the user sets now
+  local variable
+  while read -r variable; do
+    [ -z "${variable#*=}" ] || is_set "${variable%%=*}" || export "${variable?}"
+  done < <(started_variables)
+}
+
+# --- what the data records --------------------------------------------------------------------------------------------
+
+# A volume that exists is evidence, but one that is missing proves nothing.
+data_size() { # DATA, from member_data. Prints nothing if the size is unknown
+  local named
+  named=$1$(inspect_members '{{.Config.Env}}')
+  if [[ $named == *//node5.peer.* ]] || has_volume data5; then
+    echo 5
+  elif [[ $named =~ $PEER_URL ]]; then
+    echo 3
+  fi
+}
+
+data_has_tls() { [[ $1 == *https://* ]] || has_volume 'tls[1-3]'; }
+
+# --- files for a cluster that has no containers -----------------------------------------------------------------------
+
+use_our_files() { # SIZE DATA
+  WORKDIR=.
+  FLAGS=(-f "$DEPLOY/compose.yaml")
+  if [ "$1" = 5 ]; then FLAGS=(-f "$DEPLOY/compose.5.yaml"); fi
+  if data_has_tls "$2"; then FLAGS+=(-f "$DEPLOY/compose.tls.yaml"); fi
+}
+
+use_new_files() { # SIZE DATA: those of a plain `docker compose` at the top of the checkout, if they fit
+  WORKDIR=$TOP
+  if [ -e "$TOP/compose.yaml" ]; then
+    read_config
+    if config_fits "$@"; then return 0; fi
+  fi
+  use_our_files "$@"
+  add_env_files "$TOP/deploy/.env" "$TOP/.env"
+  read_config
+}
+
+config_fits() { # SIZE DATA
+  [[ $CONFIG =~ $PEER_URL ]] && { [ -z "$1" ] || [ "$1" = "$(configured_size)" ]; } && config_fits_tls "$2"
+}
+
+config_fits_tls() { # DATA
+  if [[ $CONFIG == *https://node1.peer.* ]]; then [[ $1 != *http://* ]]; else ! data_has_tls "$1"; fi
+}
+
+# --- variables --------------------------------------------------------------------------------------------------------
+
+add_env_files() { # FILE...: those that exist
+  local file
+  for file in "$@"; do [ ! -f "$file" ] || FLAGS+=(--env-file "$file"); done
+}
+
+flag_values() { printf '%s\n' ${FLAGS[@]+"${FLAGS[@]}"} | awk -v flag="$1" 'previous == flag; { previous = $0 }'; }
+
+env_files() { # those that Compose reads
+  echo "$TOP/deploy/.env"
+  flag_values --env-file | grep . || echo "$(flag_values --project-directory | grep . || echo "$WORKDIR")/.env"
+}
+
+assigns() { grep -sqE "^[^#A-Z]*$1 *[=:]" "$2"; } # NAME FILE
+
+is_set() { # NAME: whether the environment or a file sets it
+  local file
+  [ -z "${!1+set}" ] || return 0
+  while read -r file; do
+    if assigns "$1" "$file"; then return 0; fi
+  done < <(env_files)
+  return 1
+}
+
+# --- the merged files -------------------------------------------------------------------------------------------------
+
+read_config() {
+  CONFIG=$(compose_files --profile monitoring config) || fail "Compose rejects the files of $PROJECT, so nothing was changed"
+}
+
+section() { # PART NAME, such as services node1
+  awk -v part="$1:" -v name="$2:" '/^[^ ]/ { top = $1 } /^(  )?[^ ]/ { entry = $1 } top == part && entry == name' <<<"$CONFIG"
+}
+value_of() { sed -n "s/^ *$1: //p" | sed -nE "1s/^([\"'](.*)[\"']|([^\"'].*))\$/\2\3/p"; }
+configured() { section services "$1" | value_of "$2"; }
+configured_members() { awk -F '[ :]+' '/^[^ ]/ { top = $1 } top == "services" && /^  node[0-9]+:/ { print $2 }' <<<"$CONFIG"; }
+configured_size() { if [ "$(section services node5)" ]; then echo 5; else echo 3; fi; }
+
+configured_data() { # MEMBER: the volume, or the path on the host, that has its data directory
+  local directory source volume
+  directory=$(configured "$1" ETCD_DATA_DIR)
+  source=$(section services "$1" | awk -v directory="${directory:-/var/lib/raftkv}/" '
+    $1 == "-" { source = "" }
+    $1 == "source:" { source = $0 }
+    $1 == "target:" && index(directory, $2 "/") == 1 { found = source }
+    END { print found }' | value_of source)
+  volume=$(section volumes "$source" | value_of name)
+  echo "${volume:-$source}"
+}
+
+# --- choosing and checking --------------------------------------------------------------------------------------------
+
+unknown() { # REASON
+  fail "$1, so nothing was changed. Start it with its own files and variables, and then repeat this command:
+  $(typed_compose -f FILE ... up -d --wait)${2:+
+$2}"
+}
+
+check_files_exist() {
+  local file
+  while read -r file; do
+    [ -r "$file" ] || unknown "$PROJECT was started with $file, which cannot be read" \
+      "Or use the files of this checkout: $(typed down) && $(typed_up)"
+  done < <(flag_values -f; flag_values --env-file)
+}
+
+# A file may have been edited since the start, or may depend on a variable that this shell lacks.
+check_data_stays() {
+  local member source
+  for member in $(members -a); do
+    source=$(configured_data "$member")
+    # Not only .Mounts, where Docker Desktop has the path inside its virtual machine.
+    [ -z "$source" ] || docker inspect "$(container "$member")" | grep -F -e "\"$source\"" -e "\"$source:" >/dev/null ||
+      unknown "the files of $PROJECT now put the data of $member into $source, where it is not"
+  done
+}
+
+check_data_is_used() { # DATA
+  local member used unused
+  used=$(for member in $(configured_members); do configured_data "$member"; done)
+  unused=$(cut -d' ' -f1 <<<"$1" | grep -vxF "$used" | xargs || true)
+  [ -z "$unused" ] || unknown "$PROJECT has data in volumes that the files of this checkout do not use" \
+    "If that data is obsolete, delete it instead: ${DOCKER:-docker} volume rm $unused"
+}
+
+check_size() { # WANTED ACTUAL: either may be empty
+  [ -z "$1" ] || [ -z "$2" ] || [ "$1" = "$2" ] ||
+    fail "$PROJECT has the data of $2 members. Run '$(typed up "$2")', or change COMPOSE_PROJECT_NAME"
+}
+
+load_project() { # [SIZE]: sets FLAGS, CONFIG and the variables. Fails rather than leave a member without its data
+  local data size
+  if [ "$(started_with config_files)" ]; then
+    use_started_files
+    check_files_exist
+    use_started_variables
+    read_config
+    check_size "${1:-}" "$(configured_size)"
+    check_data_stays
+    [ "$(members -a)" ] || { data=$(member_data); check_data_is_used "$data"; }
+    return
+  fi
+  data=$(member_data)
+  size=$(data_size "$data")
+  check_size "${1:-}" "$size"
+  [ "${1:-$size}" ] || [ -z "$data" ] || unknown "the data of $PROJECT does not say how many members it has"
+  use_new_files "${1:-$size}" "$data"
+  check_data_is_used "$data"
+}
+
+# --- messages ---------------------------------------------------------------------------------------------------------
+
+typed_compose() { echo "${COMPOSE:-${DOCKER:-docker} compose} -p $PROJECT$(printf ' %q' "$@")"; }
+
+# After `down`, nothing records a start with the user's own files or variables.
+restart_command() { # prints nothing if `up` does the same
+  local variable variables=''
+  [ "$(started_with config_files)" ] || return 0
+  use_started_files
+  while read -r variable; do
+    case $variable in
+      *= | *_PORT=0) ;; # the default, or a port that `up` has left to Docker
+      *) variables+="${variable%%=*}=$(printf %q "${variable#*=}") " ;;
+    esac
+  done < <(started_variables)
+  if [ "$variables" ] || flag_values -f | grep -vE '/compose(\.5|\.tls)?\.yaml$' >/dev/null; then
+    echo "$variables$(typed_compose "${FLAGS[@]}" up -d --wait)"
+  fi
+}
+
+report_unread_files() {
+  local file each
+  [ "$(flag_values -f)" ] || return 0
+  for file in "${TOP_FILES[@]}"; do
+    [ -f "$file" ] || continue
+    while read -r each; do [ ! "$each" -ef "$file" ] || continue 2; done < <(flag_values -f; env_files)
+    echo "cluster: ${file##*/} is not among the files of $PROJECT, and is not applied. See docs/operations/containers.md" >&2
+  done
+}

@@ -1,0 +1,80 @@
+"""A copy of the checkout, in which tests type the commands of Compose and of deploy/cluster.sh."""
+
+import json
+import os
+import subprocess
+import urllib.request
+
+from raftkv.client import Client, EtcdError
+from tests.e2e.deploy.compose_support import DEPLOY
+from tests.support.processes import clean_environment, free_port
+from tests.support.waiting import wait_until
+
+PATIENCE_S = 90
+DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+def copy_sources(directory):
+    """Copies them so that other users cannot read them, and builds the image if there is none."""
+    sources = ("compose.yaml", "deploy", "raftkv", "pyproject.toml", "README.md", "LICENSE")
+    subprocess.run(("cp", "-r", *sources, directory), cwd=DEPLOY.parent, umask=0o027, check=True)
+    if os.getuid() == 0:
+        subprocess.run(("chown", "-R", "1000:1000", directory), check=True)
+    subprocess.run("docker image inspect raftkv:local >/dev/null || docker compose build", shell=True, cwd=directory)
+
+
+class Checkout:
+    """Has its own project and ports, so that a developer's cluster is left alone."""
+
+    def __init__(self, directory, size):
+        self.directory, self.size = directory, size
+        self.compose = "docker compose" if size == 3 else "docker compose -f deploy/compose.5.yaml"
+        self.started = ""
+        self.ports = [free_port() for _ in range(size)]
+        self.environment = clean_environment() | {
+            "RAFTKV_SETTINGS": "none",
+            "COMPOSE_PROJECT_NAME": f"raftkv-faults-{os.getpid()}",
+            **{f"RAFTKV_PORT_{number}": str(port) for number, port in enumerate(self.ports, 1)},
+            **{f"RAFTKV_{name}_PORT": str(free_port()) for name in ("TOXIPROXY", "PROMETHEUS", "GRAFANA")},
+        }
+
+    def run(self, line):
+        streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        return subprocess.run(("bash", "-c", line), cwd=self.directory, env=self.environment, text=True, **streams)
+
+    def output(self, line, code=0):
+        done = self.run(line)
+        assert done.returncode == code, f"{line}\n{done.stdout}"
+        return done.stdout.strip()
+
+    def cluster(self, words, code=0):
+        return self.output(f"deploy/cluster.sh {words}", code)
+
+    def members(self):
+        """The ids of their running containers."""
+        listed = self.run('docker ps --filter "name=^$COMPOSE_PROJECT_NAME-node" --quiet')
+        return set(listed.stdout.split())
+
+    def client(self, number):
+        return Client(f"127.0.0.1:{self.ports[number - 1]}", timeout=2)
+
+    def serves(self, number):
+        try:
+            with self.client(number) as client:
+                client.get("any")
+        except EtcdError:
+            return False
+        return True
+
+    def wait_serving(self, *numbers):
+        wait_until("they serve", lambda: all(map(self.serves, numbers or range(1, self.size + 1))), PATIENCE_S)
+
+    def toxics(self):
+        url = f"http://127.0.0.1:{self.environment['RAFTKV_TOXIPROXY_PORT']}/proxies"
+        with DIRECT.open(url) as response:
+            return [toxic for proxy in json.load(response).values() for toxic in proxy["toxics"]]
+
+    def keys(self):
+        self.wait_serving()
+        with self.client(1) as client:
+            return [kv.key for kv in client.with_timeout(PATIENCE_S).range(prefix="")]
