@@ -82,6 +82,7 @@ def start(args: ParsedArgs) -> None:
         cluster = _create(args)
     else:
         _reject_different_layout(cluster, args)
+    _reject_former_leader(cluster, args.positional, State.DEAD, "start")
     _start_members(cluster, _named(cluster, args.positional) or cluster.members, args["join"], args["direct"])
 
 
@@ -255,6 +256,7 @@ def pause(args: ParsedArgs) -> None:
 def resume(args: ParsedArgs) -> None:
     cluster = _open(args)
     with locked(cluster.directory):
+        _reject_former_leader(cluster, args.positional, State.PAUSED, "resume")
         for member in _named(cluster, args.positional):
             was_paused = member.process.state is State.PAUSED
             _send(member, signal.SIGCONT, State.RUNNING)
@@ -387,6 +389,16 @@ def _no_cluster(args: ParsedArgs) -> StartError:
         f"there is no cluster in {args['dir']}",
         f"Create one: {typed(args['dir'], 'start')}; or pass its directory with --dir",
     )
+
+
+def _reject_former_leader(cluster: LocalCluster, names: Sequence[str], state: State, verb: str) -> None:
+    """Raises StartError if `leader` is meant for a member in this state. The word would select its successor."""
+    meant = [each.name for each in cluster.members if each.process.state is state]
+    if "leader" in names and meant:
+        raise StartError(
+            f"`{verb} leader` would do nothing, because a {state.value} member is not the leader",
+            f"Name the member: {typed(cluster.directory, verb, *meant)}",
+        )
 
 
 def _named(cluster: LocalCluster, names: Sequence[str]) -> list[LocalMember]:

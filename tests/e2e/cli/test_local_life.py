@@ -106,6 +106,7 @@ def test_failover_on_a_laptop(shell: Shell) -> None:
     assert shell.member(first)["state"] == "dead"
     second = wait_until("the others have a leader", lambda: shell.status()["leader"])
     assert second != first
+    assert f"cluster start {first}\n" in shell.cluster("start", "leader", code=1)
     assert f"{first}  pid" in shell.cluster("start", first)
     wait_until("it has caught up", lambda: shell.member(first)["lag"] == 0)
 
@@ -113,6 +114,7 @@ def test_failover_on_a_laptop(shell: Shell) -> None:
     assert shell.member(second)["state"] == "paused"
     third = wait_until("the others have a leader", lambda: shell.status()["leader"])
     assert third != second
+    assert f"cluster resume {second}\n" in shell.cluster("resume", "leader", code=1)
     shell.cluster("resume", second)
     wait_until("it follows", lambda: shell.member(second)["role"] == "follower")
     wait_until("it reports its round-trip time to the leader", lambda: shell.member(second)["rtt_s"] is not None)
