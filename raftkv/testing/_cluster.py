@@ -16,16 +16,18 @@ from raftkv.client._starting import not_waiting_for_start
 from raftkv.system.launcher.command import initial_cluster
 from raftkv.system.launcher.process import START_TIMEOUT_S
 from raftkv.testing._block import Block
+from raftkv.testing._leftovers import clear_store, needs_new_store
 from raftkv.testing._link import Link
 from raftkv.testing._member import Member, MemberFailed, MemberLike, peer_url, resolve
 from raftkv.testing._proxy import Proxy, Route, delay_seconds
-from raftkv.testing._sandbox import Sandbox, TlsChoice, clear_store, enable_auth
+from raftkv.testing._sandbox import Sandbox, TlsChoice, enable_auth
 
 if TYPE_CHECKING:
     from raftkv.client import AsyncClient, Client
 
 _STATUS_TIMEOUT_S: Final = 1.0
 _POLL_S: Final = 0.05
+_SAME_SIDE: Final = "all members are on the same side; those that are not named form the other one"
 
 Side = MemberLike | Iterable[MemberLike]
 """One side of a partition: a member, several, or their names in one string, such as "m1,m2"."""
@@ -49,6 +51,10 @@ class Cluster(Block):
         self._sandbox = Sandbox(tls, auth)
         self._owner: Final = os.getpid()
         self._has_store = False
+        self._last_leader: Member | None = None
+        """The latest member that `leader` has found."""
+        self._paused_leaders: set[Member] = set()
+        """The members that were `_last_leader` when `pause` was last called for them."""
         names = [f"m{number}" for number in range(1, size + 1)]
         initial = initial_cluster({name: peer_url(name) for name in names})
         self.members: Final = tuple(
@@ -122,18 +128,12 @@ class Cluster(Block):
     def reset(self) -> None:
         """Leave all members running and connected, with empty stores. Revisions may continue from where they were."""
         self._proxy.heal(discards=True)
-        with suppress(EtcdError, MemberFailed):
-            for member in self.members:
-                if member.state == "paused":
-                    member.resume()
+        self._paused_leaders.clear()
+        with suppress(EtcdError, MemberFailed, TimeoutError):
+            self.resume()
             self.start()
             self.wait_for_leader()
-            with self.client() as client:
-                is_empty = clear_store(client, self._sandbox.has_auth, len(self.members))
-            for member in self.members:
-                with member.client() as client:
-                    client.get("any")  # a linearizable read waits until this member has applied the deletion
-            if is_empty:
+            if self._clear_stores():
                 return
         for member in self.members:
             member.kill()
@@ -150,6 +150,18 @@ class Cluster(Block):
             self._proxy.close()
             self._sandbox.delete()
 
+    def _clear_stores(self) -> bool:
+        """Deletes all keys and leases. Returns False if the test has changed more than those."""
+        # A member that was cut off may still have writes of the test to propose. Its own deletion comes after them.
+        for member in self.members:
+            with member.client() as client:
+                clear_store(client)
+        for member in self.members:
+            with member.client() as client:
+                client.get("any")  # a linearizable read waits until this member has applied the last deletion
+        with self.client() as client:
+            return not needs_new_store(client, self._sandbox.has_auth, self.members)
+
     def _start(self, members: Iterable[Member]) -> None:
         """Spawns all before waiting, because none of them serves without a quorum."""
         stopped = [member for member in members if member.state == "stopped"]
@@ -161,29 +173,58 @@ class Cluster(Block):
     # --- failures
 
     def kill(self, *members: MemberLike) -> None:
-        """Simulate crashes with SIGKILL. The members' data is kept."""
-        for member in self._resolve(members):
+        """Simulate crashes with SIGKILL. The members' data is kept. Defaults to all members that are not stopped."""
+        for member in self._resolve(members) or self._alive():
             member.kill()
 
     def pause(self, *members: MemberLike) -> None:
-        """Simulate hung machines with SIGSTOP. Connections stay open, but the members do not respond."""
-        for member in self._resolve(members):
+        """Simulate hung machines with SIGSTOP. Connections stay open, but the members do not respond.
+
+        Defaults to all members that are not stopped.
+        """
+        for member in self._resolve(members) or self._alive():
+            if member.state == "paused":
+                continue
             member.pause()
+            if member is self._last_leader:
+                self._paused_leaders.add(member)
+            else:
+                self._paused_leaders.discard(member)
 
     def resume(self, *members: MemberLike) -> None:
-        """Undo `pause`."""
-        for member in self._resolve(members):
+        """Undo `pause`. Defaults to all paused members. "leader" is the one that was paused, not its successor."""
+        for member in resolve(members, self.members, self._paused_leader) or self._paused():
             member.resume()
 
     def restart(self, *members: MemberLike) -> None:
         """Stop the members if they are running, then start them with their data. Defaults to all members."""
-        chosen = self._resolve(members) if members else self.members
+        chosen = list(dict.fromkeys(self._resolve(members))) or self.members
         for member in chosen:
             member.stop()
         self._start(chosen)
 
     def _resolve(self, members: Iterable[MemberLike]) -> list[Member]:
         return resolve(members, self.members, self.wait_for_leader)
+
+    def _alive(self) -> list[Member]:
+        """The running and paused members. Raises MemberFailed if there are none."""
+        alive = [member for member in self.members if member.state != "stopped"]
+        if not alive:
+            raise MemberFailed("no member is running, so the fault would have no effect; call start() first")
+        return alive
+
+    def _paused(self) -> list[Member]:
+        return [member for member in self.members if member.state == "paused"]
+
+    def _paused_leader(self) -> Member:
+        """The member that was paused while it led. Raises ValueError unless there is exactly one."""
+        leaders = self._paused_leaders.intersection(self._paused())
+        if len(leaders) != 1:
+            paused = ", ".join(member.name for member in self._paused()) or "none"
+            raise ValueError(
+                f'cannot tell which paused member is "leader" (paused: {paused}); name it, or call resume() for all'
+            )
+        return leaders.pop()
 
     # --- network faults. They add up until `heal`, and clients still reach every member.
 
@@ -198,7 +239,7 @@ class Cluster(Block):
         """
         routes = self._between(sides)
         if not routes:
-            raise ValueError("all members are on the same side; those that are not named form the other one")
+            raise ValueError(_SAME_SIDE)
         self._proxy.change(routes, is_cut=True)
 
     def cut(self, one: MemberLike, other: MemberLike) -> None:
@@ -211,11 +252,15 @@ class Cluster(Block):
         `time` applies each way, and is in seconds or such as "50ms". 0 removes the delay.
         """
         delay_s = delay_seconds(time)
+        if delay_s and not self._routes:
+            raise ValueError("a single member has no links to peers; to delay a program, use link().delay()")
         self._proxy.change(self._links_of(members), delay_s=delay_s)
 
     def partition(self, *sides: Side) -> None:
         """Like `split`, but restore all other links between members, so it replaces the previous partition."""
         routes = self._between(sides)
+        if not routes and not any(route.is_cut for route in self._routes.values()):
+            raise ValueError(_SAME_SIDE)  # it would neither start a partition nor end one
         self._proxy.change(routes, is_cut=True)
         self._proxy.change(set(self._routes.values()) - routes, is_cut=False)
 
@@ -265,6 +310,7 @@ class Cluster(Block):
                 continue
             if status.leader == status.header.member_id and status.raft_term > highest_term:
                 leader, highest_term = member, status.raft_term
+        self._last_leader = leader or self._last_leader
         return leader
 
     def wait_for_leader(self, timeout: float = START_TIMEOUT_S) -> Member:

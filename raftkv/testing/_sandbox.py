@@ -5,12 +5,10 @@ from __future__ import annotations
 import secrets
 import shutil
 import tempfile
-from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal
 
-from raftkv.client import NotFound
 from raftkv.errors import require_linux
 from raftkv.system.launcher.ports import HOST
 from raftkv.testing._reaper import reaper
@@ -87,17 +85,3 @@ def enable_auth(client: Client) -> None:
     client.auth.add_user(ROOT, PASSWORD)
     client.auth.grant_role(ROOT, ROOT)
     client.auth.enable()
-
-
-def clear_store(client: Client, has_auth: bool, members: int) -> bool:
-    """Deletes all keys and leases. Returns False if the test changed more than that, so a new store is needed."""
-    if len(client.members.list()) != members or client.maintenance.alarms():
-        return False
-    users = (ROOT,) if has_auth else ()
-    if (client.auth.is_enabled(), client.auth.users(), client.auth.roles()) != (has_auth, users, ()):
-        return False
-    client.delete(prefix="")
-    for lease in client.leases.list():
-        with suppress(NotFound):  # it has expired in the meantime
-            client.leases.revoke(lease)
-    return True

@@ -11,10 +11,11 @@ from typing import Final, Self
 
 from raftkv.client import EtcdError
 from raftkv.testing._block import Block
+from raftkv.testing._leftovers import clear_store, needs_new_store
 from raftkv.testing._link import Link
 from raftkv.testing._member import Member, peer_url, resolve
 from raftkv.testing._proxy import Proxy
-from raftkv.testing._sandbox import Sandbox, TlsChoice, clear_store, enable_auth
+from raftkv.testing._sandbox import Sandbox, TlsChoice, enable_auth
 
 _NAME: Final = "default"
 
@@ -63,14 +64,18 @@ class Server(Member, Block):
         self._proxy.heal()
 
     def reset(self) -> None:
-        """Leave the member running with an empty store, and its links healed. This takes milliseconds, unless the test
-        has stopped the member or changed users. Revisions may continue from where they were."""
+        """Leave the member running with an empty store, and its links without faults or counts.
+
+        This takes milliseconds, and revisions continue from where they were. If the test has stopped the member, or
+        changed more than keys and leases, the member starts again with a new store.
+        """
         self._proxy.heal(discards=True)
         if self.state == "paused":
             self.resume()
         if self.state == "running":
             with suppress(EtcdError), self.client() as client:
-                if clear_store(client, self._sandbox.has_auth, 1):
+                if not needs_new_store(client, self._sandbox.has_auth, [self]):
+                    clear_store(client)
                     return
         self.kill()
         shutil.rmtree(self.data_dir, ignore_errors=True)

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 import pytest
 
 from raftkv.client import Client
-from raftkv.testing._sandbox import clear_store
+from raftkv.testing._leftovers import clear_store
 from tests.e2e.migrate.support import RunImport
 from tests.support.cli import run_cli
 from tests.support.processes import RAFTKV, Server
@@ -42,7 +42,9 @@ def run_import() -> Iterator[RunImport]:
 
 def _emptied(server: Server) -> Iterator[Client]:
     with Client(server.endpoint, timeout=60) as client:
-        assert clear_store(client, has_auth=False, members=1)
+        assert not client.auth.is_enabled()
+        assert not client.maintenance.alarms()
+        clear_store(client)
         yield client
         for user in client.auth.users():
             client.auth.delete_user(user)

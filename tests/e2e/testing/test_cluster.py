@@ -2,13 +2,14 @@
 
 import asyncio
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
 
 from raftkv.client import EtcdError
-from raftkv.testing import Cluster
+from raftkv.testing import Cluster, MemberFailed
 from raftkv.tools.devcluster.faults import between, links_of
 from tests.support.waiting import wait_until
 
@@ -45,6 +46,48 @@ def test_a_paused_leader_no_longer_counts(cluster):
     assert cluster.wait_for_leader() is not leader
     cluster.resume(leader)
     assert leader.state == "running"
+
+
+def states(cluster):
+    return [member.state for member in cluster]
+
+
+def test_faults_without_arguments_act_on_all_members(cluster):
+    cluster.kill(1)
+    cluster.pause()
+    assert states(cluster) == ["stopped", "paused", "paused"]
+    cluster.resume()
+    assert states(cluster) == ["stopped", "running", "running"]
+    cluster.pause(2)
+    cluster.kill()
+    assert states(cluster) == ["stopped"] * 3
+    for fault in (cluster.kill, cluster.pause):
+        with pytest.raises(MemberFailed, match="no member is running"):
+            fault()
+
+
+def test_resuming_the_leader_means_the_one_that_was_paused(cluster):
+    cluster.pause("leader")
+    successor = cluster.wait_for_leader()
+    follower = next(each for each in cluster if each.state == "running" and each is not successor)
+    cluster.pause(follower)
+    cluster.resume("leader")
+    assert [each for each in cluster if each.state == "paused"] == [follower]
+    with pytest.raises(ValueError, match=f"paused: {follower.name}"):
+        cluster.resume("leader")
+
+
+def test_a_single_member_has_no_network_faults():
+    with closing(Cluster(1)) as cluster:
+        for fault in (cluster.isolate, cluster.split, cluster.partition, cluster.delay):
+            with pytest.raises(ValueError, match=r"same side|no links to peers"):
+                fault(1)
+
+
+def test_a_partition_without_sides_ends_the_previous_one(cluster):
+    cluster.partition(1)
+    cluster.partition()
+    assert cut_links(cluster) == set()
 
 
 def test_a_partitioned_leader_cannot_write(cluster):
@@ -143,6 +186,8 @@ def test_a_write_waits_for_a_delayed_round_trip(cluster):
         ("isolate", (1, 4), "there is no member 4"),
         ("isolate", (None,), "there is no member None"),
         ("split", ("1,2,3",), "all members are on the same side"),
+        ("partition", (), "all members are on the same side"),
+        ("partition", ("1,2,3",), "all members are on the same side"),
         ("cut", (1, "m1"), "two different members"),
         ("delay", (0.1, 1, 2, 3), "two different members"),
         ("delay", ("50",), "the unit is missing"),
@@ -185,6 +230,18 @@ def test_reset_repairs_and_empties(cluster):
         for member in cluster.members:
             with member.client() as own:
                 assert own.get("greeting", serializable=True) is None
+
+
+def test_reset_leaves_no_write_that_was_held_between_members(cluster):
+    leader = cluster.wait_for_leader()
+    with leader.client(timeout=60) as client, ThreadPoolExecutor() as pool:
+        client.get("any")
+        cluster.isolate(leader)
+        pool.submit(client.put, "late", "v")
+        cluster.wait_for_leader()
+        cluster.reset()
+    with cluster.client(timeout=60) as client:
+        assert client.get("late") is None
 
 
 def test_reset_brings_a_removed_member_back(cluster):

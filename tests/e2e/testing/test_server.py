@@ -10,7 +10,9 @@ import pytest
 
 from raftkv.client import EtcdError
 from raftkv.client._sync.leases import Leases
+from raftkv.pb import rpc_pb2
 from raftkv.testing import Cluster, MemberFailed, Server
+from tests.support.cli import run_cli
 from tests.support.waiting import wait_until
 
 
@@ -129,6 +131,50 @@ def test_reset_recovers_from_any_state(server, change):
         server.reset()
         assert client.get("greeting") is None
         assert client.auth.users() == ()
+
+
+@pytest.mark.parametrize(
+    ("change", "question"),
+    [
+        ("quota set jobs/ --keys=1", "quota list"),
+        ("role add reader", "role list"),
+        ("member update {id:x} --peer-urls=unix://moved.sock", "member list"),
+        ("member add other --learner --peer-urls=unix://other.sock", "member list"),
+        ("compaction {revision}", "get greeting --rev=1"),
+    ],
+)
+def test_reset_undoes_more_than_keys(server, change, question):
+    def output(line):
+        done = run_cli([*line.split(), f"--endpoints={server.endpoint}", "--command-timeout=60s"])
+        return done.returncode, done.stdout
+
+    server.reset()
+    with server.client() as client:
+        client.put("greeting", "hello")
+        header = client.maintenance.status().header
+    before = output(question)
+    output(change.format(id=header.member_id, revision=header.revision))
+    assert output(question) != before
+    server.reset()
+    assert output(question) == before
+
+
+def test_reset_removes_an_alarm(server):
+    server.reset()
+    with server.client() as client:
+        request = rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=client.members.list()[0].id, alarm="NOSPACE")
+        assert client.call("etcdserverpb.Maintenance/Alarm", request, rpc_pb2.AlarmResponse).alarms
+        server.reset()
+        assert client.maintenance.alarms() == ()
+
+
+def test_reset_restores_the_password_of_root():
+    with Server(tls="mutual", auth=True) as server:
+        with server.client() as client:
+            client.auth.change_password("root", "another")
+        server.reset()
+        with server.client() as client:
+            assert client.auth.users() == ("root",)
 
 
 def test_failed_start_reports_the_log():
