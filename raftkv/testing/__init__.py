@@ -18,15 +18,17 @@ from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from raftkv.testing._cluster import Cluster
+    from raftkv.testing._faults import LinkCounts
     from raftkv.testing._link import Link
     from raftkv.testing._member import Member, MemberFailed
     from raftkv.testing._server import Server
 
-__all__ = ["Cluster", "Link", "Member", "MemberFailed", "Server"]
+__all__ = ["Cluster", "Link", "LinkCounts", "Member", "MemberFailed", "Server"]
 
 _MODULES: Final = {
     "Cluster": "_cluster",
     "Link": "_link",
+    "LinkCounts": "_faults",
     "Member": "_member",
     "MemberFailed": "_member",
     "Server": "_server",

@@ -16,10 +16,11 @@ from raftkv.client._starting import not_waiting_for_start
 from raftkv.system.launcher.command import initial_cluster
 from raftkv.system.launcher.process import START_TIMEOUT_S
 from raftkv.testing._block import Block
+from raftkv.testing._faults import delay_seconds
 from raftkv.testing._leftovers import clear_store, needs_new_store
 from raftkv.testing._link import Link
 from raftkv.testing._member import Member, MemberFailed, MemberLike, peer_url, resolve
-from raftkv.testing._proxy import Proxy, Route, delay_seconds
+from raftkv.testing._proxy import Proxy, Route
 from raftkv.testing._sandbox import Sandbox, TlsChoice, enable_auth
 
 if TYPE_CHECKING:
@@ -127,7 +128,7 @@ class Cluster(Block):
 
     def reset(self) -> None:
         """Leave all members running and connected, with empty stores. Revisions may continue from where they were."""
-        self._proxy.heal(discards=True)
+        self._proxy.reset()
         self._paused_leaders.clear()
         with suppress(EtcdError, MemberFailed, TimeoutError):
             self.resume()

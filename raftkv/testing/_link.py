@@ -6,8 +6,9 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from raftkv.system.launcher.ports import HOST
+from raftkv.testing._faults import LinkCounts, delay_seconds
 from raftkv.testing._member import Member, MemberLike
-from raftkv.testing._proxy import Proxy, Route, delay_seconds
+from raftkv.testing._proxy import Proxy, Route
 from raftkv.testing._sandbox import Sandbox
 
 if TYPE_CHECKING:
@@ -81,9 +82,17 @@ class Link:
         """Let writes apply without a response.
 
         A connection works until it has sent a call that can change keys. From then on it receives nothing, and `heal`
-        closes it. So a program can still connect, log in and read before it writes.
+        closes it. So a program can still connect, log in and read before it writes, also with a read-only transaction.
         """
         self._proxy.change(self._routes_to(members), drops_responses=True)
+
+    @property
+    def counts(self) -> LinkCounts:
+        """What the faults have hit so far. `heal` and `close` keep the counts, and the members' `reset` clears them.
+
+        >>> assert link.counts.dropped_responses == 1
+        """
+        return self._proxy.counts(self._routes.values())
 
     def heal(self) -> None:
         """Remove all faults of this link."""

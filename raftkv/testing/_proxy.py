@@ -1,7 +1,7 @@
 """Controls the proxy that carries the links of a server or a cluster.
 
 The proxy is a separate process (`_proxy_process`), so links work while the tests are busy. After each change it gets
-all routes as one line of JSON, and acknowledges them once they are in effect.
+all routes as one line of JSON, and responds with the counts of the programs' routes once they are in effect.
 """
 
 from __future__ import annotations
@@ -11,17 +11,15 @@ import subprocess
 import threading
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import Any, Final
+from dataclasses import dataclass, field
+from typing import Any
 
-from raftkv.config.durations import parse_seconds
 from raftkv.system.launcher.command import RUN_MODULE
 from raftkv.system.launcher.ports import HeldPort
+from raftkv.testing._faults import LinkCounts, total
 from raftkv.testing._member import member_environment
 from raftkv.testing._reaper import DIRECTORY_FLAG
 from raftkv.testing._sandbox import Sandbox
-
-MAX_DELAY_S: Final = 60
 
 
 @dataclass(eq=False)
@@ -33,8 +31,8 @@ class Route:
     is_cut: bool = False
     delay_s: float = 0.0
     drops_responses: bool = False
-    generation: int = 0
-    """Raising it closes the route's connections."""
+    counts: LinkCounts = field(default_factory=LinkCounts)
+    """As of the last response of the process."""
 
     @property
     def has_fault(self) -> bool:
@@ -80,6 +78,7 @@ class Proxy:
         with self._lock:
             removed = [each for each in (self._ports if routes is None else routes) if each in self._ports]
             if removed:
+                self._send()  # for their final counts
                 self._routes = [each for each in self._routes if each not in removed]
                 self._send()
             for route in removed:
@@ -95,21 +94,37 @@ class Proxy:
                 vars(route).update(faults)
             self._send()
 
-    def heal(self, routes: Iterable[Route] | None = None, *, discards: bool = False) -> None:
-        """Remove the faults of these routes, or of all. With `discards`, what programs have sent is not delivered."""
+    def heal(self, routes: Iterable[Route] | None = None) -> None:
+        """Remove the faults of these routes, or of all."""
         with self._lock:
             chosen = self._routes if routes is None else routes
             faulty = [each for each in chosen if each.has_fault and each in self._routes]
             for route in faulty:
                 route.heal()
-                if discards and route in self._ports:
-                    route.generation += 1
             if faulty:
                 self._send()
+
+    def reset(self) -> None:
+        """Remove all faults, discard the programs' data that they hold back, and set the counts to zero."""
+        with self._lock:
+            for route in self._routes:
+                route.heal()
+            if self._routes:
+                self._send(resets=True)
+
+    def counts(self, routes: Iterable[Route]) -> LinkCounts:
+        """Add up the current counts of these routes. A removed one keeps its last counts."""
+        with self._lock:
+            if self._ports:
+                self._send()
+            return total(route.counts for route in routes)
 
     def close(self) -> None:
         with self._lock:
             self._is_closed = True
+            if self._ports:
+                with suppress(RuntimeError):
+                    self._send()  # for their final counts
             if self._process is not None:
                 with suppress(BrokenPipeError), self._process:  # closes its pipes, and waits for it
                     self._process.kill()
@@ -117,16 +132,21 @@ class Proxy:
                 port.release()
             self._process, self._routes, self._ports = None, [], {}
 
-    def _send(self) -> None:
+    def _send(self, *, resets: bool = False) -> None:
         if self._process is None:
             self._process = self._spawn()
         assert self._process.stdin is not None
         assert self._process.stdout is not None
+        request = {"routes": [vars(each) for each in self._routes], "resets": resets}
         with suppress(BrokenPipeError):
-            self._process.stdin.write(json.dumps([vars(each) for each in self._routes]).encode() + b"\n")
+            self._process.stdin.write(json.dumps(request).encode() + b"\n")
             self._process.stdin.flush()
-        if not self._process.stdout.readline():
+        response = self._process.stdout.readline()
+        if not response:
             raise RuntimeError(f"the proxy process of the links exited with code {self._process.wait()}")
+        counts = json.loads(response)
+        for route in self._ports:
+            route.counts = LinkCounts(*counts.get(str(route.listen), route.counts))
 
     def _spawn(self) -> subprocess.Popen[bytes]:
         directory = self._sandbox.directory
@@ -140,11 +160,3 @@ class Proxy:
             env=member_environment(),
             start_new_session=True,
         )
-
-
-def delay_seconds(time: float | str) -> float:
-    """Converts a delay such as 0.05 or "50ms" to seconds. Raises ValueError."""
-    seconds = parse_seconds(time) if isinstance(time, str) else time
-    if not isinstance(seconds, int | float) or not 0 <= seconds <= MAX_DELAY_S:
-        raise ValueError(f'the delay is {time!r}; it must be 0 to {MAX_DELAY_S} seconds, such as 0.05 or "50ms"')
-    return float(seconds)

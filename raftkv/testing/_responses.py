@@ -1,4 +1,4 @@
-"""Drops the responses to a program's writes, in the proxy process.
+"""Drops the responses to a program's writes.
 
 Dropping all bytes from the member would not do: a new connection could not finish its handshakes or log in, and a
 program could not read before it writes, so no write would be sent. A connection therefore works until a write has
@@ -10,41 +10,35 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from contextlib import closing, suppress
-from typing import Final
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from typing import TYPE_CHECKING, Final
 
+from raftkv.config.urls import Url
 from raftkv.rpc.http2.frames import Http2Error
-from raftkv.system.launcher.ports import HOST
 from raftkv.testing._writes import WriteDetector
 
+if TYPE_CHECKING:
+    from raftkv.testing._proxy_tls import ProxyTls
+
 _CHUNK_BYTES: Final = 1 << 18
-_PROTOCOLS: Final = ("h2", "http/1.1")
+_TLS_HANDSHAKE: Final = b"\x16"
+"""The first byte of a TLS connection."""
 
 Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
-
-
-class ProxyTls:
-    """Presents the members' certificate to programs, and the clients' certificate to members."""
-
-    def __init__(self, ca: str, server: list[str], client: list[str], is_mutual: bool) -> None:
-        """`server` and `client` are the paths of a certificate and its key."""
-        self.to_program: Final = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=ca)
-        self.to_program.load_cert_chain(server[0], server[1])
-        self.to_program.set_alpn_protocols(_PROTOCOLS)
-        if is_mutual:
-            self.to_program.verify_mode = ssl.CERT_REQUIRED
-        self.to_member: Final = {protocol: ssl.create_default_context(cafile=ca) for protocol in (*_PROTOCOLS, None)}
-        """By the protocol that the program has negotiated."""
-        for protocol, context in self.to_member.items():
-            context.load_cert_chain(client[0], client[1])
-            context.set_alpn_protocols([protocol] if protocol else [])
 
 
 class ResponseDropper:
     """The last stage of a route to one member's client port."""
 
-    def __init__(self, port: int, tls: ProxyTls | None) -> None:
-        self._port, self._tls = port, tls
+    def __init__(self, target: Url, tls: ProxyTls | None, warn: Callable[[str], None]) -> None:
+        self._target = target
+        self._tls = tls if target.is_tls else None
+        self._warn = warn
+        self.sees_writes: Final = tls is not None or not target.is_tls
+        """False if TLS passes through, for lack of a certificate. Then no response can be dropped."""
+        self.dropped = 0
+        """The number of writes that get no response."""
         self._is_dropping = False
         self._muted: set[asyncio.StreamWriter] = set()
         """The connections to programs that get no more data."""
@@ -56,47 +50,81 @@ class ResponseDropper:
             for program in self._muted:
                 program.transport.abort()  # with bytes missing, the connection cannot continue
 
-    async def connect(self) -> Stream:
-        """Open a connection to the member. Raises OSError before any handshake if the member is down."""
-        member = await asyncio.to_thread(socket.create_connection, (HOST, self._port))
+    async def connect(self, on_response: Callable[[], None]) -> Stream:
+        """Open a connection to the member. Raises OSError before any handshake if the member is down.
+
+        `on_response` is called whenever data of the member is passed on.
+        """
+        try:
+            if self._target.is_unix:
+                from_member, member = await asyncio.open_unix_connection(self._target.path)
+            else:
+                from_member, member = await asyncio.open_connection(self._target.host, self._target.port)
+        except OSError as failure:
+            self._warn(f"cannot connect to {self._target}: {failure}. Check that the member is running")
+            raise
         outer, inner = socket.socketpair()
-        relay = asyncio.create_task(self._relay(inner, member))
+        relay = asyncio.create_task(self._relay(inner, from_member, member, on_response))
         self._relays.add(relay)
         relay.add_done_callback(self._relays.discard)
         return await asyncio.open_connection(sock=outer)
 
-    async def _relay(self, program_socket: socket.socket, member_socket: socket.socket) -> None:
-        try:
+    async def _relay(
+        self,
+        program_socket: socket.socket,
+        from_member: asyncio.StreamReader,
+        member: asyncio.StreamWriter,
+        on_response: Callable[[], None],
+    ) -> None:
+        with closing(member), self._until_disconnected("a program"):
             from_program, program = await _accept(program_socket, self._tls.to_program if self._tls else None)
-        except OSError:
-            member_socket.close()
-            return
-        with closing(program), suppress(OSError):
-            session = program.get_extra_info("ssl_object")
-            context = self._tls.to_member[session.selected_alpn_protocol()] if self._tls else None
-            from_member, member = await asyncio.open_connection(
-                sock=member_socket, ssl=context, server_hostname=HOST if context else None
-            )
-            await asyncio.gather(self._requests(from_program, member, program), self._responses(from_member, program))
-        self._muted.discard(program)
+            with closing(program), self._until_disconnected(self._target):
+                if self._tls:
+                    context = self._tls.to_member[program.get_extra_info("ssl_object").selected_alpn_protocol()]
+                    await member.start_tls(context, server_hostname=self._target.host or "localhost")
+                await asyncio.gather(
+                    self._requests(from_program, member, program), self._responses(from_member, program, on_response)
+                )
+            self._muted.discard(program)
 
     async def _requests(
         self, source: asyncio.StreamReader, member: asyncio.StreamWriter, program: asyncio.StreamWriter
     ) -> None:
-        writes = WriteDetector()
+        detector = WriteDetector()
         with closing(member), suppress(OSError, Http2Error):
-            while data := await source.read(_CHUNK_BYTES):
-                if writes.completes_write(data) and self._is_dropping:
+            data = await source.read(_CHUNK_BYTES)
+            if data.startswith(_TLS_HANDSHAKE) and not self._target.is_tls:
+                # If this worked, its writes would go unnoticed and keep their responses.
+                self._warn(f"rejected a TLS connection to {self._target}. If the member uses TLS, write https://")
+                return
+            while data:
+                writes = detector.count_writes(data) if self.sees_writes else 0
+                if writes and self._is_dropping:
                     self._muted.add(program)
+                    self.dropped += writes
                 member.write(data)
                 await member.drain()
+                data = await source.read(_CHUNK_BYTES)
 
-    async def _responses(self, source: asyncio.StreamReader, program: asyncio.StreamWriter) -> None:
-        with closing(program), suppress(OSError):
+    async def _responses(
+        self, source: asyncio.StreamReader, program: asyncio.StreamWriter, on_response: Callable[[], None]
+    ) -> None:
+        with closing(program), self._until_disconnected(self._target):
             while data := await source.read(_CHUNK_BYTES):
                 if program not in self._muted:
+                    on_response()
                     program.write(data)
                     await program.drain()
+
+    @contextmanager
+    def _until_disconnected(self, peer: Url | str) -> Iterator[None]:
+        """Suppresses the errors of a connection, but warns if a certificate is the cause."""
+        try:
+            yield
+        except OSError as failure:
+            reason = getattr(failure, "reason", None) or ""
+            if "CERTIFICATE" in reason or "UNKNOWN_CA" in reason:
+                self._warn(f"TLS with {peer} failed: {failure}. Check the certificates of both sides")
 
 
 async def _accept(connection: socket.socket, context: ssl.SSLContext | None) -> Stream:

@@ -69,7 +69,7 @@ class Server(Member, Block):
         This takes milliseconds, and revisions continue from where they were. If the test has stopped the member, or
         changed more than keys and leases, the member starts again with a new store.
         """
-        self._proxy.heal(discards=True)
+        self._proxy.reset()
         if self.state == "paused":
             self.resume()
         if self.state == "running":

@@ -1,8 +1,14 @@
 """Which bytes of a program `raftkv.testing` takes for a write."""
 
+import gzip
+import struct
+
 import hpack
 import pytest
+from google.protobuf.json_format import MessageToJson
+from wsproto.frame_protocol import FrameProtocol
 
+from raftkv.pb.rpc_pb2 import TxnRequest
 from raftkv.rpc.http2 import frames
 from raftkv.testing._writes import WriteDetector
 
@@ -18,6 +24,7 @@ PATHS = {
     "/v3/kv/lease/revoke": True,
     "/v3/lock/lock": True,
     "//v3/kv/put": True,
+    "/v3//kv/put?bytes=utf-8": True,
     "http://127.0.0.1:2379/v3/kv/put": True,
     "/etcdserverpb.KV/Range": False,
     "/etcdserverpb.Auth/Authenticate": False,
@@ -26,37 +33,92 @@ PATHS = {
     "/v3electionpb.Election/Leader": False,
     "/v3/kv/range": False,
 }
+GET = {"request_range": {"key": b"request_put"}}
+PUT = {"request_put": {"key": b"k"}}
+TRANSACTIONS = {
+    "empty": ({}, False),
+    "compare": ({"compare": [{"key": b"k", "version": 1}]}, False),
+    "ranges": ({"success": [GET], "failure": [GET]}, False),
+    "nested range": ({"success": [{"request_txn": {"failure": [GET]}}]}, False),
+    "put": ({"success": [GET, PUT]}, True),
+    "delete otherwise": ({"success": [GET], "failure": [{"request_delete_range": {"key": b"k"}}]}, True),
+    "nested put": ({"failure": [{"request_txn": {"success": [{"request_txn": {"success": [PUT]}}]}}]}, True),
+}
 
 
-def detections(data, size):
-    """The offsets at which the parts end that complete a write."""
-    detector = WriteDetector()
-    ends = range(size, len(data) + size, size)
-    return [min(end, len(data)) for end in ends if detector.completes_write(data[end - size : end])]
-
-
-@pytest.mark.parametrize("size", [1, 1000])
-@pytest.mark.parametrize(("path", "is_write"), PATHS.items())
-def test_an_http2_write_is_complete_with_its_last_frame(path, is_write, size):
+def http2(path, body, flags=frames.END_STREAM):
     block = hpack.Encoder().encode([(":method", "POST"), (":path", path)])
-    data = (
+    return (
         frames.PREFACE
         + frames.settings({})
         + frames.header_frames(1, block, end_stream=False, max_frame_bytes=8)
-        + frames.frame(frames.DATA, 0, 1, b"first")
-        + frames.frame(frames.DATA, frames.END_STREAM, 1, b"last")
+        + frames.frame(frames.DATA, frames.PADDED, 1, b"\x02" + body[:1] + b"\0\0")
+        + frames.frame(frames.DATA, flags, 1, body[1:])
     )
-    assert detections(data, size) == [len(data)] * is_write
 
 
-@pytest.mark.parametrize(("path", "is_write"), PATHS.items())
-def test_each_http1_write_counts_once(path, is_write):
-    request = f"POST {path} HTTP/1.1\r\nContent-Length: 2\r\n\r\n{{}}".encode()
-    assert len(detections(request * 2, 1)) == 2 * is_write
+def grpc(message, is_compressed=False):
+    return struct.pack(">BI", is_compressed, len(message)) + message
 
 
-@pytest.mark.parametrize(("method", "header"), [("POST", "Expect: 100-continue"), ("GET", "Upgrade: websocket")])
-def test_a_write_that_waits_for_an_interim_response_gets_it(method, header):
+def http1(path, body):
+    head = f"POST {path} HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: {len(body)}\r\n\r\n"
+    return head.encode() + body
+
+
+def chunked(path, body):
+    head = f"POST {path} HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
+    return head.encode() + b"".join(b"1\r\n%c\r\n" % byte for byte in body) + b"0\r\n\r\n"
+
+
+def websocket(path, body):
+    head = (
+        f"GET {path} HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
+        "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: a\r\n\r\n"
+    )
+    return head.encode() + FrameProtocol(client=True, extensions=[]).send_data(body.decode())
+
+
+def check(data, is_write):
+    """A write counts once, with its last byte, whether it arrives whole or in parts."""
+    assert WriteDetector().count_writes(data) == is_write
     detector = WriteDetector()
-    assert not detector.completes_write(f"{method} /v3/kv/put HTTP/1.1\r\n{header}\r\n\r\n".encode())
-    assert detector.completes_write(b"{}")
+    assert [detector.count_writes(bytes([byte])) for byte in data] == [0] * (len(data) - 1) + [is_write]
+
+
+@pytest.mark.parametrize("encode", [http2, http1])
+@pytest.mark.parametrize(("path", "is_write"), PATHS.items())
+def test_the_path_decides_if_the_request_cannot_be_decoded(path, is_write, encode):
+    check(encode(path, grpc(b"\xff")), is_write)
+
+
+@pytest.mark.parametrize("name", TRANSACTIONS)
+def test_a_grpc_transaction_is_a_write_if_it_can_change_keys(name):
+    fields, is_write = TRANSACTIONS[name]
+    message = TxnRequest(**fields).SerializeToString()
+    for body in (grpc(message), grpc(gzip.compress(message), is_compressed=True)):
+        check(http2("/etcdserverpb.KV/Txn", body), is_write)
+
+
+@pytest.mark.parametrize("encode", [http2, http1, chunked, websocket])
+@pytest.mark.parametrize("name", TRANSACTIONS)
+def test_a_json_transaction_is_a_write_if_it_can_change_keys(name, encode):
+    fields, is_write = TRANSACTIONS[name]
+    for has_underscores in (False, True):
+        body = MessageToJson(TxnRequest(**fields), preserving_proto_field_name=has_underscores)
+        check(encode("/v3/kv/txn", body.encode()), is_write)
+
+
+def test_a_null_operation_or_a_key_of_that_name_is_no_write():
+    body = b'{"success": [{"request_put": null, "request_range": {"key": "request_put"}}]}'
+    check(http1("/v3/kv/txn?bytes=utf-8", body), is_write=False)
+
+
+def test_a_grpc_write_counts_before_its_stream_ends():
+    detector = WriteDetector()
+    assert detector.count_writes(http2("/etcdserverpb.KV/Put", grpc(b""), flags=0)) == 1
+    assert detector.count_writes(frames.frame(frames.DATA, frames.END_STREAM, 1, b"")) == 0
+
+
+def test_each_write_counts_until_a_malformed_request():
+    assert WriteDetector().count_writes(http1("/v3/kv/put", b"{}") * 2 + b"nonsense\r\n") == 2

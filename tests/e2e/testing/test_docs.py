@@ -1,19 +1,15 @@
 """The examples of docs/guide/testing.md work, and its tests find the mistakes that they are written for."""
 
-import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from tests.e2e.testing.support import blocks
+
 PAGE = (Path(__file__).parents[3] / "docs" / "guide" / "testing.md").read_text()
 REFERENCE, MISTAKES = PAGE.split("## Three mistakes")
-
-
-def blocks(language, text):
-    return re.findall(rf"^```{language}\n(.*?)^```", text, re.DOTALL | re.MULTILINE)
-
 
 SCRIPTS = [each for each in blocks("python", REFERENCE) if "raftkv.testing" in each]
 TESTS, CONFTEST = (each for each in blocks("python", REFERENCE) if each not in SCRIPTS)

@@ -8,20 +8,18 @@ import ssl
 import subprocess
 import time
 from base64 import b64encode
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing
 
 import grpc
 import pytest
 
-from raftkv.client import Client, EtcdError, OutcomeUnknown
+from raftkv.client import Client, EtcdError, Key, Op, OutcomeUnknown
 from raftkv.pb import rpc_pb2
-from raftkv.testing import Cluster, Server
+from raftkv.testing import Cluster, LinkCounts, Server
+from tests.e2e.testing.support import PATIENCE_S, unanswered
 from tests.support.etcd_tools import distro_program
 from tests.support.processes import clean_environment
 from tests.support.waiting import stays_true, wait_until
-
-PATIENCE_S = 60
 
 
 @pytest.fixture(scope="module", params=[{}, {"tls": True}, {"tls": "mutual", "auth": True}], ids=str)
@@ -53,20 +51,6 @@ def shared_cluster():
 def cluster(shared_cluster):
     shared_cluster.reset()
     return shared_cluster
-
-
-@contextmanager
-def unanswered(link, direct, write):
-    """Runs a write of the key `k` that must be applied without a response. Yields its future, after the heal."""
-    link.drop_responses()
-    with ThreadPoolExecutor() as pool:
-        outcome = pool.submit(write)
-        try:
-            wait_until("the write is applied", lambda: direct.get("k") or outcome.done(), PATIENCE_S)
-            stays_true("it gets no response", lambda: not outcome.done(), 0.2)
-        finally:
-            link.heal()
-        yield outcome
 
 
 def test_a_cut_affects_only_its_own_link(server, direct):
@@ -105,6 +89,68 @@ def test_a_write_is_applied_without_a_response(server, direct, is_connected, siz
         client.put("k", "answered again")
 
 
+def test_a_read_only_transaction_keeps_its_response(server, direct):
+    link = server.link()
+    with link.client(timeout=PATIENCE_S) as client:
+
+        def read_and_write():
+            client.txn().when(Key("k").version == 0).then(Op.get("k")).commit()
+            client.txn().then(Op.put("k", "v")).commit()
+
+        with unanswered(link, direct, read_and_write) as outcome:
+            assert isinstance(outcome.exception(), OutcomeUnknown)
+    assert direct.get("k").text == "v"
+    assert link.counts == LinkCounts(dropped_responses=1)
+
+
+def test_a_connection_counts_once_and_only_if_its_data_is_hit():
+    with Server() as server, ExitStack() as opened:
+        link = server.link()
+        connection = opened.enter_context(closing(http.client.HTTPConnection(link.endpoints[0])))
+
+        def call():
+            connection.request("GET", "/version")
+            connection.getresponse().read()
+
+        call()
+        for _ in ("a new link", "after a reset"):
+            link.cut()
+            link.drop_responses()
+            link.heal()
+            assert link.counts == LinkCounts()
+            link.delay("1ms")
+            call()
+            call()
+            link.cut()
+            connection.request("GET", "/version")
+            wait_until("the cut is counted", lambda: link.counts.cut_connections)
+            link.heal()
+            connection.getresponse().read()
+            assert link.counts == LinkCounts(cut_connections=1, delayed_connections=1)
+            server.reset()
+        link.delay("1ms")
+        call()
+    assert link.counts == LinkCounts(delayed_connections=1)
+
+
+def test_a_held_event_counts_only_for_its_own_link(server, direct):
+    link, other = server.link(), server.link()
+    with link.client(timeout=PATIENCE_S) as client, client.watch("k") as events:
+        link.cut()
+        direct.put("k", "v")
+        wait_until("the cut is counted", lambda: link.counts.cut_connections)
+        link.heal()
+        assert next(events).text == "v"
+    assert other.counts == LinkCounts()
+
+
+def test_a_closed_link_keeps_its_counts(server):
+    with server.link() as link, link.client(timeout=PATIENCE_S) as client:
+        link.delay("1ms")
+        client.get("k")
+    assert link.counts.delayed_connections > 0
+
+
 def test_etcdctl_gets_no_response(server, direct, tmp_path):
     link = server.link()
     flags = {"ca": "cacert", "cert": "cert", "key": "key", "user": "user", "password": "password"}
@@ -137,7 +183,7 @@ def test_a_gateway_client_gets_no_response():
         with closing(http.client.HTTPSConnection(link.endpoints[0], context=context)) as connection:
 
             def read_and_write():
-                for call in ("range", "put"):
+                for call in ("range", "txn", "put"):
                     connection.request("POST", f"/v3/kv/{call}", json.dumps({"key": b64encode(b"k").decode()}))
                     connection.getresponse().read()
 

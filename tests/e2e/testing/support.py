@@ -1,0 +1,81 @@
+"""Helpers for the tests of links and of their guides."""
+
+import http.client
+import json
+import re
+import subprocess
+import sys
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+from tests.support.processes import clean_environment
+from tests.support.waiting import stays_true, wait_until
+
+PATIENCE_S = 60
+
+
+class ServedLink:
+    def __init__(self, status, stderr_path):
+        self.control = status["control"]
+        self.endpoints = status["endpoints"]
+        self.stderr = stderr_path.read_text
+
+    def request(self, line, **options):
+        """Sends a request such as "POST /cut". Returns the status code and the JSON."""
+        with closing(http.client.HTTPConnection(self.control.removeprefix("http://"))) as connection:
+            connection.request(*line.split(), **options)
+            response = connection.getresponse()
+            return response.status, json.load(response)
+
+    def post(self, path):
+        code, body = self.request(f"POST {path}")
+        assert code == 200, body
+        return body
+
+    def status(self):
+        return self.request("GET /status")[1]
+
+    def drop_responses(self):
+        self.post("/drop-responses")
+
+    def heal(self):
+        self.post("/heal")
+
+
+@contextmanager
+def served_link(*arguments, raftkv=(sys.executable, "-m", "raftkv")):
+    """Yields a link on free ports, and checks that SIGTERM stops it cleanly."""
+    command = [*raftkv, "link", "serve", "--address=127.0.0.1:0", "-o", "json", *arguments]
+    with (
+        tempfile.NamedTemporaryFile() as stderr,
+        subprocess.Popen(command, stdout=subprocess.PIPE, stderr=stderr, env=clean_environment()) as process,
+    ):
+        stderr_path = Path(stderr.name)
+        try:
+            line = process.stdout.readline()
+            assert line, stderr_path.read_text()
+            yield ServedLink(json.loads(line), stderr_path)
+        finally:
+            process.terminate()
+        assert process.wait() == 0
+        assert [line for line in stderr_path.read_text().splitlines() if not line.startswith("raftkv: ")] == []
+
+
+@contextmanager
+def unanswered(link, direct, write):
+    """Runs a write of the key `k` that must be applied without a response. Yields its future, after the heal."""
+    link.drop_responses()
+    with ThreadPoolExecutor() as pool:
+        outcome = pool.submit(write)
+        try:
+            wait_until("the write is applied", lambda: direct.get("k") or outcome.done(), PATIENCE_S)
+            stays_true("it gets no response", lambda: not outcome.done(), 0.2)
+        finally:
+            link.heal()
+        yield outcome
+
+
+def blocks(language, text):
+    return re.findall(rf"^```{language}\n(.*?)^```", text, re.DOTALL | re.MULTILINE)
