@@ -13,7 +13,7 @@ from raftkv.cli.framework.command import Program
 RAFTKV: Final = Program(
     "raftkv is a Raft-replicated key-value store that speaks etcd's v3 API",
     {
-        "Run members": (local.SERVE, local.CLUSTER, local.DOCTOR),
+        "Run members": (local.SERVE, local.CLUSTER, local.LINK, local.DOCTOR),
         "Read and write keys": (keys.GET, keys.PUT, keys.DEL, keys.TXN, keys.WATCH),
         "Work with history": (keys.HISTORY, keys.DIFF, keys.UNDELETE, keys.COMPACTION, keys.COMPACT),
         "Coordinate clients": (keys.LEASE, keys.LOCK, keys.ELECT),

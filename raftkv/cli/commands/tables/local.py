@@ -7,7 +7,7 @@ from typing import Final
 
 from raftkv.cli.framework.command import OUTPUT, Command, Group
 from raftkv.cli.framework.connection import GLOBAL_FLAGS, TLS_FLAGS
-from raftkv.cli.framework.flags import DIRECTORY, NUMBER, TEXT, Flag, Kind, choice_flag, ignored
+from raftkv.cli.framework.flags import DIRECTORY, LIST, NUMBER, TEXT, Flag, Kind, choice_flag, ignored
 from raftkv.config.durations import parse_seconds
 
 SERVE_SYNTAX: Final = (
@@ -118,6 +118,74 @@ CLUSTER: Final = Group(
         "raftkv cluster delay 50ms 2     # the round trips of m2 take 100 ms longer",
         "raftkv cluster heal",
         "raftkv cluster stop             # the next start continues with the same data",
+    ),
+)
+
+# --- link -------------------------------------------------------------------------------------------------------------
+
+_LINK_ADDRESS: Final = "127.0.0.1:2470"
+
+
+def _link_command(name: str, usage: str, summary: str, *flags: Flag, details: str = "") -> Command:
+    address = Flag(
+        "address", f"control address of the link ({_LINK_ADDRESS})", TEXT, default=_LINK_ADDRESS, metavar="HOST:PORT"
+    )
+    if "MEMBER" in usage:
+        details += "\n\nMEMBER is the number of an endpoint of `link serve`, counted from 1. The default is all."
+    run = f"link:{name.replace('-', '_')}"
+    return Command(name, usage, summary, run, (address, OUTPUT, *flags), details, is_admin=True)
+
+
+LINK: Final = Group(
+    "link",
+    "Cut a program off, delay it or drop its responses, to test it",
+    (
+        _link_command(
+            "serve",
+            "ENDPOINT...",
+            "Forward a port to each member until Ctrl-C, and print these endpoints",
+            Flag("host-whitelist", "more host names that control requests may use", LIST, metavar="NAME,..."),
+            Flag("cert-file", "server certificate to present to programs", TEXT, metavar="FILE"),
+            Flag("key-file", "private key of the server certificate", TEXT, metavar="FILE"),
+            Flag("cacert", "CA certificates to verify the members with (the system's)", TEXT, metavar="FILE"),
+            Flag(
+                "cert", "client certificate for the members; programs then need one of --cacert", TEXT, metavar="FILE"
+            ),
+            Flag("key", "private key of the client certificate", TEXT, metavar="FILE"),
+            details="""Each ENDPOINT is the client URL of a member of raftkv or etcd. The link's own endpoints take the
+ports after that of --address; with port 0, all take free ports. Anyone who reaches --address can control the link.
+
+TLS to an https:// endpoint passes through unchanged. Only drop-responses needs the TLS flags, to decrypt it.""",
+        ),
+        _link_command(
+            "cut",
+            "[MEMBER...]",
+            "Hold back all traffic",
+            details="It is delivered after `link heal`, as with TCP after an outage.",
+        ),
+        _link_command(
+            "delay",
+            "TIME [MEMBER...]",
+            "Delay all traffic in each direction",
+            details="TIME is at most a minute, such as 50ms. 0 removes the delay.",
+        ),
+        _link_command(
+            "drop-responses",
+            "[MEMBER...]",
+            "Let writes apply without a response",
+            details="A connection works until it has sent a call that can change keys. From then on it receives "
+            "nothing, and `link heal` closes it.",
+        ),
+        _link_command("heal", "", "Remove all faults, and deliver what they have held back"),
+        _link_command("reset", "", "Remove all faults, discard what they have held back, and clear the counts"),
+        _link_command("status", "", "Show the endpoints, their faults, and what the faults have hit"),
+    ),
+    "A link is a proxy between one program and the members. Its faults add up until they are healed. Tests can also "
+    "control it over HTTP: see docs/guide/link.md.",
+    (
+        "raftkv link serve 127.0.0.1:2379   # give your program the endpoint 127.0.0.1:2471",
+        "raftkv link drop-responses         # in a second terminal",
+        "raftkv link heal",
     ),
 )
 
