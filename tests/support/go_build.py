@@ -16,11 +16,12 @@ _MODULE_FILE_ERRORS: Final = ("checksum mismatch", "SECURITY ERROR", "missing go
 """Errors of `go mod download` that mean that go.mod or go.sum is wrong. They fail the test instead of skipping."""
 
 
-def build(name: str, sources: Path, package: str, program: Path, lock: Path) -> Path:
+def build(name: str, sources: Path, package: str, program: Path, lock: Path, *, is_test: bool = False) -> Path:
     """Build `package` of the module in `sources` into `program`, and return that path.
 
     `name` is used in messages, such as "the Go client". `lock` is a file shared by all test processes, so that only the
     first one has to fill Go's cache. Skips the test if the tools are missing, and fails it on a compile error.
+    With `is_test`, the program runs the package's tests.
     """
     if shutil.which("go") is None:
         pytest.skip(f"{name} needs Go, which is not installed")
@@ -31,7 +32,8 @@ def build(name: str, sources: Path, package: str, program: Path, lock: Path) -> 
             text = fetched.stderr.strip()
             assert not any(error in text for error in _MODULE_FILE_ERRORS), text
             pytest.skip(f"the modules of {name} are unavailable (module proxy or cache): {text.splitlines()[-1]}")
-        built = _go(sources, "build", "-o", str(program), package)
+        command = ("test", "-c", "-vet=off") if is_test else ("build",)
+        built = _go(sources, *command, "-o", str(program), package)
     assert built.returncode == 0, f"{name} does not build\n{built.stderr}"
     return program
 
