@@ -54,18 +54,19 @@ build_image() { # from the sources of this checkout, even if the cluster was sta
 
 name_project() { # [SIZE]: sets PROJECT for `up`, which may create it
   [ -z "${COMPOSE_PROJECT_NAME:-}" ] || return 0
-  case $1:$PROJECT in
-    3:raftkv5 | 5:raftkv-tls) PROJECT='' ;; # COMPOSE_FILE names a cluster of the other size
-    :) [ "${RAFTKV_PORT_1:-}" ] || PROJECT=$(projects | sed -n 1p) ;; # with its own ports, it may be a second cluster
-  esac
+  # COMPOSE_FILE may name a cluster of the other size.
+  if [[ $1 = 3 && $PROJECT = raftkv5 || $1 = 5 && $PROJECT = raftkv-tls ]]; then PROJECT=''; fi
+  # With its own ports, it may be meant as a second cluster beside the running one.
+  if [ -z "$1$PROJECT${RAFTKV_PORT_1:-}" ]; then PROJECT=$(projects | sed -n 1p); fi
   : "${PROJECT:=raftkv${1#3}}"
 }
 
 check_ports() {
   local other
-  other=$(projects | grep -vx "$PROJECT" | head -1 || true)
-  [ -z "$other" ] || [ "${RAFTKV_PORT_1:-}$(members)" ] || [ "$(configured node1 published)" != 2379 ] ||
-    fail "the cluster $other is running. To free its ports: COMPOSE_PROJECT_NAME=$other $0 down"
+  for other in $(projects); do
+    [ "$other" = "$PROJECT" ] || [[ $(PROJECT=$other address node1 2379 2>/dev/null) != *":$(configured node1 published)" ]] ||
+      fail "the cluster $other is running. To free its ports: COMPOSE_PROJECT_NAME=$other $0 down"
+  done
 }
 
 check_settings() { # a wrong one would stop all members at once
@@ -146,16 +147,24 @@ has_foreign_monitoring() { # ours is always on the network of the clients
 }
 
 down() {
-  local again directories
+  local again='' mounts elsewhere
   need_compose
-  again=$(restart_command)
-  directories=$(inspect_members '{{range .Mounts}}{{if and .RW (eq .Type "bind")}}{{println .Source}}{{end}}{{end}}' | sed /^$/d)
+  if is_started; then again=$(restart_command); fi
+  mounts=$(started_mounts)
+  elsewhere=$(data_elsewhere)
   if [ -z "$(foreign_parts)" ] && ! has_foreign_monitoring; then compose down "$@"; else down_shared "$@"; fi
-  if ! deletes_data "$@"; then
-    [ -z "$again" ] || printf 'cluster: to start it again with the same files and variables:\n  %s\n' "$again" >&2
-  elif [ "$directories" ]; then
-    printf 'cluster: kept the data in these directories, which are not volumes:\n%s\n' "$(sort -u <<<"$directories")" >&2
+  if [ "$(marked mounts)" ] && { [ "$mounts" ] || deletes_data "$@"; }; then docker volume rm "$(marker)" >/dev/null; fi
+  if deletes_data "$@"; then
+    [ -z "$elsewhere" ] || printf 'cluster: kept the data that is not in volumes of the project:\n%s\n' "$elsewhere" >&2
+    return
   fi
+  [ -z "$elsewhere" ] || docker volume create --label "raftkv.mounts=$mounts" --label "raftkv.start=$again" "$(marker)" >/dev/null
+  [ -z "$again" ] || printf 'cluster: to start it again as it was:\n  %s\n' "$again" >&2
+}
+
+data_elsewhere() { # the directories of the host and the external volumes that members write to
+  comm -23 <(inspect_members '{{range .Mounts}}{{if .RW}}{{println (or .Name .Source)}}{{end}}{{end}}' | sort -u) <(volume_names) |
+    grep . | grep -vxE '[0-9a-f]{64}' || true # not anonymous volumes
 }
 
 deletes_data() { [[ " $* " == *" -v "* || " $* " == *" --volumes "* ]] && [[ $* != *--dry-run* ]]; }
@@ -189,7 +198,7 @@ stopped() { in_state created exited; }
 removed() { all_services | grep -vxF "$(services -a)" || true; }
 is_running() { [ "$(containers -q --filter status=running --filter "label=$LABEL.service=$1")" ]; }
 
-need_toxiproxy() { has_toxiproxy || fail "the members run without Toxiproxy. To add it: $(typed down) && $(typed_up)"; }
+need_toxiproxy() { has_toxiproxy || fail "the members run without Toxiproxy. To add it, run '$(typed down)', and start them without compose.direct.yaml"; }
 
 links() { # `raftkv cluster`, in a container of its own, because any member may be down
   need_toxiproxy
@@ -349,7 +358,7 @@ if [ "$COMMAND" = down ]; then
   if [ "$PROJECT" ]; then down "$@"; else echo "there is no cluster"; fi
   exit
 fi
-[ "$PROJECT" ] && [ "$(members -a)" ] || fail "there is no cluster. Start one: $(typed_up)"
+[ "$PROJECT" ] && [ "$(members -a)" ] || fail "there is no cluster${PROJECT:+ $PROJECT}. Start one: $(typed_up)"
 case $COMMAND in kill | pause | start | resume) NAMES=$(members_named "$@") ;; esac
 
 CODE=0

@@ -11,6 +11,7 @@ PROJECT=${COMPOSE_PROJECT_NAME:-}
 DEFAULT_NAMES='raftkv(5|-tls)?'
 [ "${DOCKER:-}" ] || type -P docker >/dev/null || ! type -P podman >/dev/null || DOCKER=podman
 unset COMPOSE_REMOVE_ORPHANS # they may be another application's containers
+if [ "${COMPOSE_FILE:-}" ] && ! (cd "$TOP" && [ -e "${COMPOSE_FILE%%:*}" ]); then unset COMPOSE_FILE; fi # another application's
 
 fail() { echo "$(basename "$0" .sh): $1" >&2; exit "${2:-1}"; }
 # Not `command`: if that fails, bash 3.2 exits under `set -e`, even in a condition.
@@ -82,17 +83,22 @@ member_data() { # a line for each volume that has a member's data: its name, and
   for volume in $(volume_names); do mounts+=(-v "$volume:/volumes/$volume:ro"); done
   [ "${mounts[0]:-}" ] || return 0
   need_image
-  docker run --rm --pull never --network none --user 0 "${mounts[@]}" --entrypoint sh "$(image)" -c "$READ_DATA" "$PEER_URL" ||
-    fail "the volumes of $PROJECT cannot be read, so nothing was changed"
+  docker run --rm --pull never --network none --user 0 "${mounts[@]}" --entrypoint sh "$(image)" -c "$READ_DATA" "$PEER_URL" |
+    awk 'NF > 1 || /_data[1-5]$/' || fail "the volumes of $PROJECT cannot be read, so nothing was changed"
 }
-cluster_volumes() { member_data | awk 'NF > 1 { print $1 }'; } # not those of a member with other peers
+cluster_volumes() { member_data | awk 'NF > 1 { print $1 }'; }
+
+# If the data is not in the project's volumes, `down` leaves an empty volume whose labels say where it is.
+marker() { echo "${PROJECT}_data-is-elsewhere"; }
+marked() { docker volume inspect -f "{{index .Labels \"raftkv.$1\"}}" "$(marker)" 2>/dev/null || true; }
 
 projects() { docker ps "$@" --format "{{.Label \"$LABEL.project\"}}" | grep -xE "$DEFAULT_NAMES" | sort -u || true; }
 projects_with_data() { docker volume ls --format "{{.Label \"$LABEL.project\"}}" | grep -xE "$DEFAULT_NAMES" | sort -u || true; }
 
 read_project_name() { # sets PROJECT if .env, an override file or COMPOSE_FILE renames the project of this checkout
   local config
-  [ -z "$PROJECT" ] && [ "${COMPOSE_FILE:-}$(ls -d "${TOP_FILES[@]}" 2>/dev/null)" ] || return 0
+  [ -z "$PROJECT" ] || return 0
+  [ "${COMPOSE_FILE:-}$(grep -shE '^name:|^[^#]*COMPOSE_(PROJECT_NAME|FILE) *[=:]' "${TOP_FILES[@]}")" ] || return 0
   need_compose
   config=$(cd "$TOP" && ${COMPOSE:-docker compose} config) ||
     fail "Compose rejects the files of this checkout. Correct them, or name the cluster with COMPOSE_PROJECT_NAME"
@@ -115,7 +121,7 @@ is_cluster() {
   if [ "$settings" ]; then grep -F //node1.peer.internal: <<<"$settings" >/dev/null; return; fi
   # What a failed `up`, a removal by hand or a `down` without the profile has left.
   if { [[ $PROJECT =~ ^$DEFAULT_NAMES$ ]] || has_our_prometheus; } && [ -z "$(foreign_parts)" ]; then return 0; fi
-  [ "$(cluster_volumes)" ] || has_our_volume
+  [ "$(marked mounts)$(cluster_volumes)" ] || has_our_volume
 }
 
 has_our_volume() { # one that our image has created, even if its data is missing or corrupt

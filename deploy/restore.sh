@@ -40,6 +40,7 @@ choose_project() { # FLAG...: sets PROJECT, and reads its files
   # A project that is named only by its file is probably not the one meant while another one runs.
   [ -z "$running" ] || [ "$(members)${COMPOSE_PROJECT_NAME:-}" ] || [[ " $*" == *" -p"* || " $*" == *" --project-name"* ]] ||
     fail "these flags select $PROJECT, but $running is running. Omit them to restore $running, or add -p $PROJECT"
+  COMPOSE_PROJECT_NAME=$PROJECT # for the commands that messages suggest
   if [[ $* =~ $ONLY_A_NAME ]]; then
     FLAGS=()
     load_project
@@ -56,7 +57,8 @@ load_given_files() {
   size=$(data_size "$data")
   [ -z "$size" ] || [ "$size" = "$(configured_size)" ] ||
     fail "$PROJECT has the data of $size members, but the files define another number. Omit the -f flags"
-  check_data_stays
+  # Without containers, only the user knows which data is meant, and has said so.
+  check_data_stays "$(started_mounts)"
 }
 
 in_volume() { # MEMBER SCRIPT: with the member's settings, in its data directory; $0 is STAMP

@@ -2,6 +2,7 @@
 # Its containers record all three. After `down` only its data is left, which names the members but not the files.
 # shellcheck shell=bash
 
+DEFAULT_DATA_DIR=/var/lib/raftkv
 FLAGS=()  # of Compose, which choose the files
 WORKDIR=. # where Compose runs, and so where it looks for files if there are no flags
 CONFIG='' # the files as Compose has merged them
@@ -12,9 +13,17 @@ compose_files() { (cd "$WORKDIR" && compose ${FLAGS[@]+"${FLAGS[@]}"} "$@"); }
 
 # Compose recreates only the containers that change, so the newest one has the latest files. Docker lists it first.
 started_with() { # LABEL
-  containers -a --format "{{.Label \"$LABEL.service\"}} {{.Label \"$LABEL.project.$1\"}}" |
-    sed -nE 's/^(node[0-9]+|toxiproxy) //p' | sed -n 1p
+  containers -a --format "{{.Label \"$LABEL.service\"}} {{.Networks}} {{.Label \"$LABEL.project.$1\"}}" |
+    sed -nE "s/^((node[0-9]+|toxiproxy) [^ ]*|(prometheus|grafana) ${PROJECT}_clients) //p" | sed -n 1p
 }
+
+# Monitoring alone does not count: `docker compose down` leaves it behind.
+is_started() { [ "$(members -a)$(container toxiproxy)" ] && [ "$(started_with config_files)" ]; }
+
+# Under Docker Desktop, .Mounts has paths inside its virtual machine, and the other two have those of the host.
+MOUNTS='{{json .Mounts}} {{json .HostConfig.Binds}} {{json .Config.Labels}}'
+DATA_DIR='{{range .Config.Env}}{{if eq (index (split . "=") 0) "ETCD_DATA_DIR"}}{{index (split . "=") 1}}{{end}}{{end}}'
+started_mounts() { inspect_members "{{index .Config.Labels \"$LABEL.service\"}}|$DATA_DIR|$MOUNTS"; }
 
 all_members() { # including those whose containers were removed
   { members -a; inspect_members '{{.Config.Env}}' | grep -oE "$PEER_URL" | grep -oE 'node[0-9]+' || true; } | sort -u
@@ -42,7 +51,10 @@ use_started_files() {
 use_started_variables() { # except those that the user sets now
   local variable
   while read -r variable; do
-    [ -z "${variable#*=}" ] || is_set "${variable%%=*}" || export "${variable?}"
+    if [ "${variable#*=}" ] && ! is_set "${variable%%=*}"; then
+      echo "keeping $variable, which $PROJECT was started with" >&2
+      export "${variable?}"
+    fi
   done < <(started_variables)
 }
 
@@ -59,7 +71,7 @@ data_size() { # DATA, from member_data. Prints nothing if the size is unknown
   fi
 }
 
-data_has_tls() { [[ $1 == *https://* ]] || has_volume 'tls[1-3]'; }
+data_has_tls() { [[ $1 == *https://* ]] || has_volume 'tls[1-3]' || [[ -z $1 && $PROJECT = raftkv-tls ]]; }
 
 # --- files for a cluster that has no containers -----------------------------------------------------------------------
 
@@ -117,7 +129,7 @@ is_set() { # NAME: whether the environment or a file sets it
 # --- the merged files -------------------------------------------------------------------------------------------------
 
 read_config() {
-  CONFIG=$(compose_files --profile monitoring config) || fail "Compose rejects the files of $PROJECT, so nothing was changed"
+  CONFIG=$(compose_files --profile monitoring config) || unknown "Compose rejects the files of $PROJECT"
 }
 
 section() { # PART NAME, such as services node1
@@ -131,7 +143,7 @@ configured_size() { if [ "$(section services node5)" ]; then echo 5; else echo 3
 configured_data() { # MEMBER: the volume, or the path on the host, that has its data directory
   local directory source volume
   directory=$(configured "$1" ETCD_DATA_DIR)
-  source=$(section services "$1" | awk -v directory="${directory:-/var/lib/raftkv}/" '
+  source=$(section services "$1" | awk -v directory="${directory:-$DEFAULT_DATA_DIR}/" '
     $1 == "-" { source = "" }
     $1 == "source:" { source = $0 }
     $1 == "target:" && index(directory, $2 "/") == 1 { found = source }
@@ -142,28 +154,48 @@ configured_data() { # MEMBER: the volume, or the path on the host, that has its 
 
 # --- choosing and checking --------------------------------------------------------------------------------------------
 
-unknown() { # REASON
+unknown() { # REASON [ANOTHER_WAY_OUT]
+  local start=''
+  is_started || start=$(marked start)
   fail "$1, so nothing was changed. Start it with its own files and variables, and then repeat this command:
-  $(typed_compose -f FILE ... up -d --wait)${2:+
+  ${start:-$(typed_compose -f FILE ... up -d --wait --force-recreate)}${2:+
 $2}"
 }
 
+missing_file() { { flag_values -f; flag_values --env-file; } | while read -r file; do [ -r "$file" ] || echo "$file"; done | sed -n 1p; }
+
 check_files_exist() {
-  local file
-  while read -r file; do
-    [ -r "$file" ] || unknown "$PROJECT was started with $file, which cannot be read" \
-      "Or use the files of this checkout: $(typed down) && $(typed_up)"
-  done < <(flag_values -f; flag_values --env-file)
+  [ -z "$(missing_file)" ] || unknown "$PROJECT was started with $(missing_file), which cannot be read" \
+    "Or use the files of this checkout: $(typed down) && $(typed_up)"
 }
 
 # A file may have been edited since the start, or may depend on a variable that this shell lacks.
-check_data_stays() {
-  local member source
-  for member in $(members -a); do
+check_data_stays() { # MOUNTS [ANOTHER_WAY_OUT], from started_mounts
+  local member directory mounts source new_directory
+  while IFS='|' read -r member directory mounts; do
+    [ "$(section services "$member")" ] || continue
     source=$(configured_data "$member")
-    # Not only .Mounts, where Docker Desktop has the path inside its virtual machine.
-    [ -z "$source" ] || docker inspect "$(container "$member")" | grep -F -e "\"$source\"" -e "\"$source:" >/dev/null ||
-      unknown "the files of $PROJECT now put the data of $member into $source, where it is not"
+    new_directory=$(configured "$member" ETCD_DATA_DIR)
+    [ "${directory:=$DEFAULT_DATA_DIR}" = "${new_directory:=$DEFAULT_DATA_DIR}" ] ||
+      unknown "the data of $member is in $directory, but ETCD_DATA_DIR is now $new_directory" "${2:-}"
+    if [ "$source" ]; then
+      [[ $mounts == *"\"$source"[\":]* ]]
+    else
+      [[ $mounts != *":$directory:"* ]]
+    fi || unknown "the files of $PROJECT now put the data of $member into ${source:-no volume}, where it is not" "${2:-}"
+  done <<<"$1"
+}
+
+# Only a volume that Compose names is separate for each project.
+check_data_is_own() {
+  local member source owner
+  [ "$WORKDIR" = "$TOP" ] || return 0
+  for member in $(configured_members); do
+    source=$(configured_data "$member")
+    [[ $source && $source != "${PROJECT}_"* ]] || continue
+    owner=$(cd "$TOP" && unset COMPOSE_PROJECT_NAME && ${COMPOSE:-docker compose} config | project_name)
+    [ "$owner" = "$PROJECT" ] || unknown "with the files of this checkout, $PROJECT would share $source with $owner" \
+      "For a separate cluster, FILE is $DEPLOY/compose.yaml"
   done
 }
 
@@ -171,7 +203,7 @@ check_data_is_used() { # DATA
   local member used unused
   used=$(for member in $(configured_members); do configured_data "$member"; done)
   unused=$(cut -d' ' -f1 <<<"$1" | grep -vxF "$used" | xargs || true)
-  [ -z "$unused" ] || unknown "$PROJECT has data in volumes that the files of this checkout do not use" \
+  [ -z "$unused" ] || unknown "$PROJECT has data in volumes that its files do not use now" \
     "If that data is obsolete, delete it instead: ${DOCKER:-docker} volume rm $unused"
 }
 
@@ -180,34 +212,51 @@ check_size() { # WANTED ACTUAL: either may be empty
     fail "$PROJECT has the data of $2 members. Run '$(typed up "$2")', or change COMPOSE_PROJECT_NAME"
 }
 
-load_project() { # [SIZE]: sets FLAGS, CONFIG and the variables. Fails rather than leave a member without its data
-  local data size
-  if [ "$(started_with config_files)" ]; then
+check_data() { # DATA: fails unless the files give each member the data that it has
+  local mounts
+  if [ "$(members -a)" ]; then
+    mounts=$(started_mounts)
+    check_data_stays "$mounts"
+  elif [ "$(marked mounts)" ]; then
+    check_data_stays "$(marked mounts)" "If that data is obsolete, forget it instead: ${DOCKER:-docker} volume rm $(marker)"
+  else
+    check_data_is_used "$1"
+    check_data_is_own
+  fi
+}
+
+load_project() { # [SIZE]: sets FLAGS, CONFIG and the variables
+  local data='' size
+  [ "$(members -a)" ] || data=$(member_data)
+  size=$(data_size "$data")
+  check_size "${1:-}" "$size"
+  if is_started; then
     use_started_files
     check_files_exist
     use_started_variables
     read_config
     check_size "${1:-}" "$(configured_size)"
-    check_data_stays
-    [ "$(members -a)" ] || { data=$(member_data); check_data_is_used "$data"; }
-    return
+  else
+    [ "${1:-$size}" ] || [ -z "$data" ] || unknown "the data of $PROJECT does not say how many members it has"
+    use_new_files "${1:-$size}" "$data"
   fi
-  data=$(member_data)
-  size=$(data_size "$data")
-  check_size "${1:-}" "$size"
-  [ "${1:-$size}" ] || [ -z "$data" ] || unknown "the data of $PROJECT does not say how many members it has"
-  use_new_files "${1:-$size}" "$data"
-  check_data_is_used "$data"
+  check_data "$data"
 }
 
 # --- messages ---------------------------------------------------------------------------------------------------------
 
 typed_compose() { echo "${COMPOSE:-${DOCKER:-docker} compose} -p $PROJECT$(printf ' %q' "$@")"; }
 
-# After `down`, nothing records a start with the user's own files or variables.
-restart_command() { # prints nothing if `up` does the same
+has_only_our_files() { # those that `up` finds by itself
+  local file each
+  while read -r file; do
+    for each in "$TOP"/{compose.yaml,.env} "$DEPLOY"/{compose{,.5,.tls}.yaml,.env}; do [ ! "$file" -ef "$each" ] || continue 2; done
+    return 1
+  done < <(flag_values -f; flag_values --env-file)
+}
+
+restart_command() { # the one that undoes `down`. Prints nothing if a file is gone
   local variable variables=''
-  [ "$(started_with config_files)" ] || return 0
   use_started_files
   while read -r variable; do
     case $variable in
@@ -215,7 +264,9 @@ restart_command() { # prints nothing if `up` does the same
       *) variables+="${variable%%=*}=$(printf %q "${variable#*=}") " ;;
     esac
   done < <(started_variables)
-  if [ "$variables" ] || flag_values -f | grep -vE '/compose(\.5|\.tls)?\.yaml$' >/dev/null; then
+  if has_only_our_files; then
+    echo "$variables$(typed_up)"
+  elif [ -z "$(missing_file)" ]; then
     echo "$variables$(typed_compose "${FLAGS[@]}" up -d --wait)"
   fi
 }

@@ -32,18 +32,19 @@ case $* in
   'compose version') ;;
   ps*' -q'* | ps*-aq*) rows '$1 "/" $2' ;;
   ps*'project"}}') rows '$1' ;;
-  ps*config_files*) rows '$2' | sed "s|$| $(cat files)|" ;;
-  ps*working_dir*) rows '$2, "deploy"' ;;
+  ps*config_files*) rows '$2' | sed "s|$| network $(cat files)|" ;;
+  ps*working_dir*) rows '$2, "network deploy"' ;;
   ps*environment_file*) ;;
   ps*.ID*) rows '$2, $1 "/" $2' ;;
   ps*) rows '$2' ;;
+  'volume inspect'*) exit 1 ;;
+  inspect*Binds*) for word; do case $word in */node?) echo "${word#*/}||\"${word%/*}_data${word#*/node}\"" ;; esac; done ;;
   volume*--format*) cut -d' ' -f1 volumes ;;
   'volume rm'*) echo "$*" >>changes ;;
   volume*) awk -v p="$project" '$1 ~ p { print $1 "_" $2 }' volumes ;;
   inspect*Env*' shop/'*) echo '[A=b]' ;;
   inspect*Env*) peers "${word%/*}" ;;
   inspect*println??value*) cat labels ;;
-  'inspect '[a-z]*) echo "\"${2%/*}_data${2#*/node}\"" ;;
   inspect*PortBindings*) printf '%s\n' 'node1 2379' 'node2 22379' 'node3 32379' ;;
   inspect*Networks*blue/grafana) echo default ;;
   inspect*Networks*) printf '%s\n' "${word%/*}_clients" "${word%/*}_links1" ;;
@@ -246,6 +247,33 @@ def test_three_members_stay_three_when_one_is_lost(host, is_down):
     host.add_cluster("blue", 3, is_down, lost=[1])
     assert "blue has the data of 3 members" in host.run("cluster.sh up 5", "blue", code=1)
     assert host.changes == []
+
+
+@pytest.mark.parametrize(
+    ("name", "size", "again"), [("raftkv5", 5, "deploy/cluster.sh up 5"), ("raftkv", 3, "deploy/cluster.sh up")]
+)
+def test_down_says_how_to_start_again(host, name, size, again):
+    host.add_cluster(name, size)
+    assert host.run("cluster.sh down").endswith(f"\n  {again}\n")
+    (host.directory / "shop").mkdir()
+    (host.directory / "shop/compose.yaml").touch()
+    (host.directory / "files").write_text("shop/compose.yaml")
+    assert host.run("cluster.sh down").endswith(" -f shop/compose.yaml up -d --wait\n")
+
+
+def test_files_that_do_not_name_the_project_are_not_needed_for_faults(host):
+    host.add_cluster("raftkv")
+    (host.directory / "compose.override.yaml").write_text("services: {node5: {}}")
+    assert host.run("cluster.sh kill 1", COMPOSE="false", COMPOSE_FILE="shop.yaml") == "node1 killed\n"
+
+
+def test_a_member_of_another_cluster_does_not_stop_up(host):
+    host.add_cluster("raftkv", is_down=True)
+    host.add("raftkv", volumes="solo")
+    with (host.directory / "data").open("a") as file:
+        print("raftkv_solo", file=file)
+    host.run("cluster.sh up")
+    assert host.changes == [f"compose -p raftkv -f deploy/compose.yaml {UP}"]
 
 
 def test_up_without_a_size_takes_the_running_cluster(host):

@@ -4,6 +4,7 @@ The scripts run in a shell that has none of these variables. test_compose_projec
 """
 
 import re
+import secrets
 import shlex
 import subprocess
 import sys
@@ -36,7 +37,7 @@ class Started(Checkout):
         super().__init__(directory, 5 if kind == "five" else 3)
         copy_sources(directory)
         self.kind = kind
-        self.project = self.environment["COMPOSE_PROJECT_NAME"] = f"{self.environment['COMPOSE_PROJECT_NAME']}-{kind}"
+        self.project = self.environment["COMPOSE_PROJECT_NAME"] = f"raftkv-{kind}-{secrets.token_hex(4)}"
         names = [name for name in self.environment if re.match("RAFTKV_(PORT|TOXIPROXY|SETTINGS)", name)]
         if kind == "override":
             names.append("COMPOSE_PROJECT_NAME")
@@ -178,10 +179,44 @@ def test_what_cannot_be_known_changes_nothing(tmp_path):
         assert started.listed("ps") == before
 
         again = started.cluster("down -t 5").splitlines()[-1]
-        assert "has data in volumes that the files of this checkout do not use" in started.cluster("up", code=1)
+        assert again in started.cluster("up", code=1)
+        started.remove("", "data-is-elsewhere")  # as after `docker compose down`
+        assert "has data in volumes that its files do not use now" in started.cluster("up", code=1)
         assert started.listed("ps -a") == ""
         started.output(f"{with_data} {again}")
         started.check_whole()
     finally:
         said = started.delete()
-    assert said.endswith(f"which are not volumes:\n{data}")
+    assert said.endswith(f"not in volumes of the project:\n{data}")
+
+
+def test_data_in_directories_belongs_to_the_project_of_the_checkout(tmp_path):
+    skip_without_docker()
+    started = Started(tmp_path, "override")
+    override = tmp_path / "compose.override.yaml"
+    override.write_text(OVERRIDE.replace('"ssd', '"./ssd'))
+    started.output("mkdir -m 777 ssd1 ssd2 ssd3 && touch b.db")
+    try:
+        started.cluster("up")
+        started.eventually("etcdctl put greeting hello", "OK")
+        drill = f"{started.project}-drill"
+        for line in (f"deploy/restore.sh b.db -p {drill}", f"COMPOSE_PROJECT_NAME={drill} deploy/cluster.sh up"):
+            assert f"{drill} would share {tmp_path}/ssd1 with {started.project}" in started.output(line, code=1)
+        (tmp_path / "deploy/moved.env").write_text("ETCD_DATA_DIR=/var/lib/raftkv/data")
+        assert "ETCD_DATA_DIR is now" in started.output("RAFTKV_SETTINGS=moved.env deploy/cluster.sh up", code=1)
+
+        started.cluster("down -t 5")
+        away = override.rename(tmp_path / "away")
+        assert "where it is not" in started.cluster("up", code=1)
+        away.rename(override)
+        started.cluster("up")
+        started.check_whole()
+
+        (tmp_path / "more.yaml").write_text("services: {prometheus: {environment: {TZ: UTC}}}")
+        started.output("docker compose -f compose.yaml -f compose.override.yaml -f more.yaml up -d prometheus")
+        before = started.listed("ps").split()
+        started.output("COMPOSE_PROFILES=monitoring deploy/cluster.sh up")
+        assert set(before) <= set(started.listed("ps").split())
+    finally:
+        started.delete()
+    assert started.project not in started.output("docker volume ls")
