@@ -28,7 +28,6 @@ if TYPE_CHECKING:
 
 _STATUS_TIMEOUT_S: Final = 1.0
 _POLL_S: Final = 0.05
-_SAME_SIDE: Final = "all members are on the same side; those that are not named form the other one"
 
 Side = MemberLike | Iterable[MemberLike]
 """One side of a partition: a member, several, or their names in one string, such as "m1,m2"."""
@@ -240,7 +239,7 @@ class Cluster(Block):
         """
         routes = self._between(sides)
         if not routes:
-            raise ValueError(_SAME_SIDE)
+            raise ValueError("all members are on the same side; those that are not named form the other one")
         self._proxy.change(routes, is_cut=True)
 
     def cut(self, one: MemberLike, other: MemberLike) -> None:
@@ -260,8 +259,6 @@ class Cluster(Block):
     def partition(self, *sides: Side) -> None:
         """Like `split`, but restore all other links between members, so it replaces the previous partition."""
         routes = self._between(sides)
-        if not routes and not any(route.is_cut for route in self._routes.values()):
-            raise ValueError(_SAME_SIDE)  # it would neither start a partition nor end one
         self._proxy.change(routes, is_cut=True)
         self._proxy.change(set(self._routes.values()) - routes, is_cut=False)
 

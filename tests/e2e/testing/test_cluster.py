@@ -79,15 +79,17 @@ def test_resuming_the_leader_means_the_one_that_was_paused(cluster):
 
 def test_a_single_member_has_no_network_faults():
     with closing(Cluster(1)) as cluster:
-        for fault in (cluster.isolate, cluster.split, cluster.partition, cluster.delay):
+        for fault in (cluster.isolate, cluster.split, cluster.delay):
             with pytest.raises(ValueError, match=r"same side|no links to peers"):
                 fault(1)
 
 
-def test_a_partition_without_sides_ends_the_previous_one(cluster):
+@pytest.mark.parametrize("sides", [(), ("1,2,3",)])
+def test_a_partition_with_one_side_connects_all_members(cluster, sides):
     cluster.partition(1)
-    cluster.partition()
-    assert cut_links(cluster) == set()
+    for _ in ("partitioned", "connected"):
+        cluster.partition(*sides)
+        assert cut_links(cluster) == set()
 
 
 def test_a_partitioned_leader_cannot_write(cluster):
@@ -186,8 +188,6 @@ def test_a_write_waits_for_a_delayed_round_trip(cluster):
         ("isolate", (1, 4), "there is no member 4"),
         ("isolate", (None,), "there is no member None"),
         ("split", ("1,2,3",), "all members are on the same side"),
-        ("partition", (), "all members are on the same side"),
-        ("partition", ("1,2,3",), "all members are on the same side"),
         ("cut", (1, "m1"), "two different members"),
         ("delay", (0.1, 1, 2, 3), "two different members"),
         ("delay", ("50",), "the unit is missing"),
