@@ -151,7 +151,7 @@ class Cluster(Block):
             self._sandbox.delete()
 
     def _clear_stores(self) -> bool:
-        """Deletes all keys and leases. Returns False if the test has changed more than those."""
+        """Deletes all keys, leases and quotas. Returns False if that is not enough."""
         # A member that was cut off may still have writes of the test to propose. Its own deletion comes after them.
         for member in self.members:
             with member.client() as client:

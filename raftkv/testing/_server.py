@@ -67,7 +67,7 @@ class Server(Member, Block):
         """Leave the member running with an empty store, and its links without faults or counts.
 
         This takes milliseconds, and revisions continue from where they were. If the test has stopped the member, or
-        changed more than keys and leases, the member starts again with a new store.
+        changed the membership, authentication or alarms, the member starts again with a new store.
         """
         self._proxy.reset()
         if self.state == "paused":

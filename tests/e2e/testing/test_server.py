@@ -10,7 +10,7 @@ import pytest
 
 from raftkv.client import EtcdError
 from raftkv.client._sync.leases import Leases
-from raftkv.pb import rpc_pb2
+from raftkv.pb import quota_pb2, rpc_pb2
 from raftkv.testing import Cluster, MemberFailed, Server
 from tests.support.cli import run_cli
 from tests.support.waiting import wait_until
@@ -140,7 +140,6 @@ def test_reset_recovers_from_any_state(server, change):
         ("role add reader", "role list"),
         ("member update {id:x} --peer-urls=unix://moved.sock", "member list"),
         ("member add other --learner --peer-urls=unix://other.sock", "member list"),
-        ("compaction {revision}", "get greeting --rev=1"),
     ],
 )
 def test_reset_undoes_more_than_keys(server, change, question):
@@ -150,13 +149,24 @@ def test_reset_undoes_more_than_keys(server, change, question):
 
     server.reset()
     with server.client() as client:
-        client.put("greeting", "hello")
         header = client.maintenance.status().header
     before = output(question)
-    output(change.format(id=header.member_id, revision=header.revision))
+    output(change.format(id=header.member_id))
     assert output(question) != before
     server.reset()
     assert output(question) == before
+
+
+def test_a_client_outlives_the_reset_after_a_compaction_and_a_quota():
+    with Server(auth=True) as server, server.client(timeout=60) as client:
+        client.put("greeting", "hello")
+        revision = client.maintenance.status().header.revision
+        client.compact(revision)
+        quota = quota_pb2.QuotaSetRequest(prefix=b"jobs/", max_keys=1)
+        client.call("raftkvpb.Quota/Set", quota, quota_pb2.QuotaSetResponse)
+        server.reset()
+        client.put("greeting", "again")
+        assert client.get("greeting").mod_revision > revision
 
 
 def test_reset_removes_an_alarm(server):
