@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 _STATUS_TIMEOUT_S: Final = 1.0
 _POLL_S: Final = 0.05
+_RECOVERY_TIMEOUT_S: Final = 20.0
+"""How long `reset` waits for a leader. There will be none if a test has added too many members."""
 
 Side = MemberLike | Iterable[MemberLike]
 """One side of a partition: a member, several, or their names in one string, such as "m1,m2"."""
@@ -131,8 +133,9 @@ class Cluster(Block):
         self._paused_leaders.clear()
         with suppress(EtcdError, MemberFailed, TimeoutError):
             self.resume()
-            self.start()
-            self.wait_for_leader()
+            self._start(self.members, _RECOVERY_TIMEOUT_S)
+            self.start()  # enables authentication if that was the first start
+            self.wait_for_leader(_RECOVERY_TIMEOUT_S)
             if self._clear_stores():
                 return
         for member in self.members:
@@ -162,13 +165,13 @@ class Cluster(Block):
         with self.client() as client:
             return not needs_new_store(client, self._sandbox.has_auth, self.members)
 
-    def _start(self, members: Iterable[Member]) -> None:
+    def _start(self, members: Iterable[Member], timeout: float = START_TIMEOUT_S) -> None:
         """Spawns all before waiting, because none of them serves without a quorum."""
         stopped = [member for member in members if member.state == "stopped"]
         for member in stopped:
             member.spawn()
         for member in stopped:
-            member.wait_serving()
+            member.wait_serving(timeout)
 
     # --- failures
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Self
 
 from raftkv.system.launcher.command import SERVE, SETTING_PREFIXES, MemberConfig, clean_environment
 from raftkv.system.launcher.ports import HOST, HeldPort
-from raftkv.system.launcher.process import Process
+from raftkv.system.launcher.process import START_TIMEOUT_S, Process
 from raftkv.system.paths import exists
 
 if TYPE_CHECKING:
@@ -149,7 +149,7 @@ class Member:
         address = self._notifications.getsockname()[1:].decode("ascii")
         self._process.spawn(self._command, member_environment() | {"NOTIFY_SOCKET": f"@{address}"})
 
-    def wait_serving(self) -> None:
+    def wait_serving(self, timeout: float = START_TIMEOUT_S) -> None:
         """Wait until the member serves clients or, without a quorum, until it reports that it waits for a leader."""
         notifications = self._notifications
         assert notifications is not None, "call spawn first"
@@ -162,7 +162,7 @@ class Member:
             return _SERVING in message or (_READY in message and not self._finds_leader())
 
         try:
-            self._process.wait_ready(is_ready, poll_s=0)
+            self._process.wait_ready(is_ready, timeout, poll_s=0)
         except MemberFailed:
             self.kill()
             raise

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftkv.client import EtcdError
+from raftkv.system.launcher.process import START_TIMEOUT_S
 from raftkv.testing import Cluster, MemberFailed
 from raftkv.tools.devcluster.faults import between, links_of
 from tests.support.waiting import wait_until
@@ -252,6 +253,22 @@ def test_reset_brings_a_removed_member_back(cluster):
     cluster.reset()
     with cluster.client() as client:
         assert len(client.members.list()) == len(cluster)
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_reset_does_not_wait_long_for_a_lost_quorum(monkeypatch, is_killed):
+    monkeypatch.setattr("raftkv.testing._cluster._RECOVERY_TIMEOUT_S", 0.5)
+    with Cluster(1) as cluster:
+        with cluster.client(timeout=60) as client:
+            client.members.add("unix://absent.sock")
+        wait_until("the leader steps down", lambda: cluster.leader is None)
+        if is_killed:
+            cluster.kill()
+        started = time.monotonic()
+        cluster.reset()
+        assert time.monotonic() - started < START_TIMEOUT_S
+        with cluster.client(timeout=60) as client:
+            assert len(client.members.list()) == 1
 
 
 def test_wrong_names_are_rejected(cluster):
