@@ -13,6 +13,7 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final
+from urllib.parse import unquote
 
 from google.protobuf.message import DecodeError
 
@@ -146,7 +147,7 @@ class _Stream:
 
 
 def _write_path(target: str) -> _Path | None:
-    return _WRITE_PATH.search(re.sub("//+", "/", target.partition("?")[0]))
+    return _WRITE_PATH.search(re.sub("//+", "/", unquote(target.partition("?")[0])))
 
 
 def _write_path_in(headers: list[Header]) -> _Path | None:

@@ -24,6 +24,7 @@ PATHS = {
     "/v3/kv/lease/revoke": True,
     "/v3/lock/lock": True,
     "//v3/kv/put": True,
+    "/v3/kv%2Fput": True,
     "/v3//kv/put?bytes=utf-8": True,
     "http://127.0.0.1:2379/v3/kv/put": True,
     "/etcdserverpb.KV/Range": False,
