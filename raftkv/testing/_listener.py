@@ -76,7 +76,7 @@ class Listener:
 
     def reset(self) -> None:
         """Heals without delivering what the faults hold back, and sets the counts to zero."""
-        if self.is_cut or self.delay_s or self.drops_responses:
+        if self.is_cut or self.delay_s or self.drops_responses or self._link.waiting:
             self._close_connections()
         self.heal()
         self._dropper.dropped = 0

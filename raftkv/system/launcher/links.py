@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
-from contextlib import closing, suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing, contextmanager, suppress
 
 _CHUNK_BYTES = 1 << 18
 _MAX_DELAYED_CHUNKS = 256
@@ -25,6 +25,8 @@ class Link:
         self._connected = asyncio.Event()
         self._connected.set()
         self._delay_s = 0.0
+        self.waiting = 0
+        """How many transfers are polling for the end of a fault. They notice it up to `_POLL_S` late."""
 
     def configure(self, is_cut: bool, delay_s: float = 0.0) -> None:
         (self._connected.clear if is_cut else self._connected.set)()
@@ -36,7 +38,7 @@ class Link:
             # Reading on notices a dialer that gives up, whose sockets would pile up during a long partition.
             first = b""
             while not self._connected.is_set() and len(first) < _CHUNK_BYTES:
-                with suppress(TimeoutError):
+                with self._polling(), suppress(TimeoutError):
                     async with asyncio.timeout(_POLL_S):
                         first += await reader.read(_CHUNK_BYTES)
                 if reader.at_eof():
@@ -64,7 +66,8 @@ class Link:
             while True:
                 read_s, data = await chunks.get()
                 while (left_s := read_s + self._delay_s - time.monotonic()) > 0:
-                    await asyncio.sleep(min(left_s, _POLL_S))
+                    with self._polling():
+                        await asyncio.sleep(min(left_s, _POLL_S))
                 await self._connected.wait()
                 if not data or writer.is_closing():
                     break
@@ -72,3 +75,11 @@ class Link:
         finally:
             reading.cancel()
             writer.close()
+
+    @contextmanager
+    def _polling(self) -> Iterator[None]:
+        self.waiting += 1
+        try:
+            yield
+        finally:
+            self.waiting -= 1
