@@ -2,8 +2,8 @@
 
 import asyncio
 import time
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from http.client import HTTPConnection
 from types import SimpleNamespace
 
 import pytest
@@ -235,12 +235,13 @@ def test_reset_repairs_and_empties(cluster):
 
 def test_reset_leaves_no_write_that_was_held_between_members(cluster):
     leader = cluster.wait_for_leader()
-    with leader.client(timeout=60) as client, ThreadPoolExecutor() as pool:
-        client.get("any")
+    # Not a Client, which would repeat a rejected write, perhaps after the reset.
+    with closing(HTTPConnection(leader.endpoint)) as connection:
         cluster.isolate(leader)
-        pool.submit(client.put, "late", "v")
+        connection.request("POST", "/v3/kv/put?bytes=utf-8", '{"key": "late"}')
         cluster.wait_for_leader()
         cluster.reset()
+        connection.getresponse().read()
     with cluster.client(timeout=60) as client:
         assert client.get("late") is None
 

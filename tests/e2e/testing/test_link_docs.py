@@ -58,12 +58,14 @@ def go_test(link, tmp_path, tmp_path_factory):
     return run
 
 
+@pytest.mark.timeout(600)  # it may wait for another Go build, and compile with an empty cache
 def test_the_go_test_fails_on_the_mistake(go_test):
     done = go_test(without="+")
     assert done.returncode == 1, done.stderr
     assert done.stdout.endswith(GO_OUTPUT.partition("...\n")[2])
 
 
+@pytest.mark.timeout(600)  # it may wait for another Go build, and compile with an empty cache
 def test_the_go_test_passes_with_the_fix(go_test):
     done = go_test(without="-")
     assert (done.returncode, done.stdout) == (0, "PASS\n"), done.stderr
