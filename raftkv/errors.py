@@ -41,3 +41,9 @@ def require_linux(what: str) -> None:
             "`deploy/cluster.sh up` starts a cluster with Docker Compose, and its image has every command. "
             "See docs/operations/setup.md#platforms",
         )
+
+
+def require_64_bits() -> None:
+    """Raises StartError on a 32-bit Python, whose address space is too small for the map of a store."""
+    if sys.maxsize < 1 << 32:
+        raise StartError("this Python is 32-bit, so a member cannot map its store into memory: use a 64-bit Python")

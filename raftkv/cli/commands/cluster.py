@@ -17,7 +17,7 @@ from raftkv.cli.devcluster import table
 from raftkv.cli.devcluster.changes import ChangeLog
 from raftkv.cli.output.stdio import write_stdout
 from raftkv.config.durations import parse_duration
-from raftkv.errors import StartError, UsageError
+from raftkv.errors import StartError, UsageError, require_64_bits
 from raftkv.system.launcher.process import tail
 from raftkv.system.remedies import remedy_for
 from raftkv.tools.devcluster import launcher, proxies
@@ -73,6 +73,7 @@ def _say(line: str) -> None:
 
 @_subcommand
 def start(args: ParsedArgs) -> None:
+    require_64_bits()
     if args["join"] and not args.positional:
         raise UsageError("--join needs a member", f"For example: {typed(args['dir'], 'start', 'm3', '--join')}")
     cluster = LocalCluster.load(args["dir"])

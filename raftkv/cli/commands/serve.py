@@ -26,7 +26,7 @@ from raftkv.config.flags import read_flags
 from raftkv.config.inputs import Inputs
 from raftkv.config.loader import build_config, gather_inputs
 from raftkv.config.model import Config
-from raftkv.errors import StartError
+from raftkv.errors import StartError, require_64_bits
 from raftkv.observability.logging import setup
 from raftkv.system.compiled import IS_COMPILED
 from raftkv.system.member_paths import MemberPaths
@@ -50,6 +50,7 @@ def run(argv: Sequence[str], command: Command = SERVE, defaults: Sequence[str] =
         line.inputs.problems.raise_any()
         write_stdout(command_help(command, command.name) if line.help else version.as_text())
         return EXIT_OK
+    require_64_bits()
     inputs = gather_inputs(line, os.environ, defaults)
     config = build_config(inputs)
     if line.print_config:

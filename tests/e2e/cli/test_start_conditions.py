@@ -10,6 +10,7 @@ import pytest
 
 import raftkv
 from raftkv.system.launcher.command import RUN_MODULE
+from raftkv.system.launcher.ports import free_port
 from tests.support.cli import run_cli
 from tests.support.processes import RAFTKV, Program, Server
 
@@ -57,6 +58,35 @@ def test_without_the_crc32c_extension_a_client_runs_but_no_member(member: Server
     assert b"google-crc32c is installed without its C extension" in rejected.stderr
     assert not (tmp_path / "data").exists()
     assert run_cli(["put", "k", "v", f"--endpoints={member.endpoint}"], environ=environ).returncode == 0
+
+
+@pytest.fixture
+def python_32_bit(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+    """The variables with which Python reports that it is a 32-bit build."""
+    directory = tmp_path_factory.mktemp("site")
+    (directory / "sitecustomize.py").write_text("import sys\nsys.maxsize = 2**31 - 1")
+    return {"PYTHONPATH": str(directory)}
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "serve --log-outputs=member.log --listen-client-urls={url} --advertise-client-urls={url}",
+        "cluster start --base-port={port}",
+    ],
+)
+def test_a_32_bit_python_starts_no_member(python_32_bit: dict[str, str], tmp_path: Path, line: str) -> None:
+    port = free_port()
+    argv = line.format(port=port, url=f"http://127.0.0.1:{port}").split()
+    rejected = run_cli(argv, cwd=tmp_path, environ=python_32_bit)
+    assert rejected.returncode == 1
+    (message,) = rejected.stderr.splitlines()
+    assert b"use a 64-bit Python" in message
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_32_bit_python_runs_a_client(python_32_bit: dict[str, str], member: Server) -> None:
+    assert run_cli(["put", "k", "v", f"--endpoints={member.endpoint}"], environ=python_32_bit).returncode == 0
 
 
 def test_a_root_password_is_warned_of_until_the_advice_is_followed(tmp_path: Path) -> None:
