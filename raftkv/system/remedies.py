@@ -12,12 +12,17 @@ from typing import Final
 
 FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 """Errors that the kernel returns when a file cannot get more blocks."""
+CANNOT_MAP: Final = "the file system cannot map files into memory"
+"""The `strerror` of an OSError from such a volume. Its errno, EINVAL or ENODEV, means other things elsewhere."""
 
 _MEMORY: Final = "Raise `ulimit -v`, or the memory limit of the service or container. The data is not corrupt"
 _FORBIDDEN: Final = (
     "Run raftkv as the owner of the data, or give this user read and write access. The data is not corrupt"
 )
 _FULL: Final = "Free space on the disk, or raise the disk quota or `ulimit -f`. The data is not corrupt"
+_OTHER_VOLUME: Final = (
+    "Use a local disk instead of a shared folder, or mount a 9p folder with `-o cache=mmap`. The data is not corrupt"
+)
 
 _REMEDIES: Final[Mapping[int, str]] = {
     errno.ENOMEM: _MEMORY,
@@ -36,6 +41,8 @@ def remedy_for(failure: BaseException | None) -> str:
     while failure is not None:
         if isinstance(failure, MemoryError):
             return _MEMORY
+        if isinstance(failure, OSError) and failure.strerror == CANNOT_MAP:
+            return _OTHER_VOLUME
         if isinstance(failure, OSError) and (remedy := _REMEDIES.get(failure.errno or 0)):
             return remedy
         failure = failure.__cause__

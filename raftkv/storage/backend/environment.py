@@ -33,7 +33,7 @@ from raftkv.storage.backend.schema import (
     unpack_consistent_index,
 )
 from raftkv.storage.backend.table import CORRUPTION, Events, History, Table
-from raftkv.system.remedies import FULL_ERRNOS
+from raftkv.system.remedies import CANNOT_MAP, FULL_ERRNOS
 
 _log = logging.getLogger(__name__)
 
@@ -43,8 +43,10 @@ _NEW_PAGE_BYTES: Final = 4096
 """On every machine. Values of a few kB would share larger pages, and leave holes when they are compacted."""
 _NEW_STORE_BYTES: Final = 1 << 20
 """Space preallocated for a new store, so that the first writes of a new member need no further blocks."""
-_NO_WRITABLE_MAP: Final = FULL_ERRNOS | {errno.EINVAL, errno.ENODEV}
-"""From ftruncate if the file may not be that long, and from mmap on some shared folders."""
+_NO_MAP: Final = frozenset({errno.EINVAL, errno.ENODEV})
+"""From mmap on some shared folders. By default, 9p rejects even a read-only map of a file that is open for writing."""
+_NO_WRITABLE_MAP: Final = FULL_ERRNOS | _NO_MAP
+"""Also those from ftruncate, if the file may not be as long as the map."""
 
 
 def open_environment(
@@ -80,7 +82,7 @@ def open_environment(
         _log.info("writing the store with system calls", extra={"kv": {"path": str(path), "reason": reason}})
         return open_with(writemap=False)
     except lmdb.Error as error:
-        raise from_lmdb(error, path) from error
+        raise _open_failure(error, path) from error
 
 
 def open_file(path: Path, map_size_bytes: int, *, readonly: bool = True, readahead: bool = True) -> lmdb.Environment:
@@ -104,7 +106,14 @@ def open_file(path: Path, map_size_bytes: int, *, readonly: bool = True, readahe
             lib_version=0,
         )
     except lmdb.Error as error:
-        raise from_lmdb(error, path) from error
+        raise _open_failure(error, path) from error
+
+
+def _open_failure(error: lmdb.Error, path: Path) -> Exception:
+    """The exception to raise for an error of `lmdb.open`, which maps the file."""
+    if error.code in _NO_MAP:
+        return OSError(error.code, CANNOT_MAP, str(path))
+    return from_lmdb(error, path)
 
 
 def start_file(fd: int, path: Path, page_size: int = _NEW_PAGE_BYTES) -> None:

@@ -9,12 +9,14 @@ from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 
+import lmdb
 import pytest
 
 from raftkv.storage.backend import Backend, CorruptionError, LimitError, NoSpaceError
 from raftkv.storage.backend.snapshot.saved_store import check_saved
 from raftkv.storage.backend.space import reservation
 from raftkv.storage.backend.space.map_size import DEFAULT_BYTES, MAX_BYTES, choose_map_size
+from raftkv.system.remedies import CANNOT_MAP, remedy_for
 from tests.unit.storage.backend.support import Stores, checkpoint, content, fill, in_child
 
 GIB = 1 << 30
@@ -68,6 +70,30 @@ def test_quota_beyond_the_address_space_limit_is_rejected(tmp_path: Path) -> Non
 
 def test_the_map_is_writable_on_an_ordinary_volume(tmp_path: Path, stores: Stores) -> None:
     assert stores.open(tmp_path)._env.flags()["writemap"]
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+@pytest.mark.parametrize(("code", "is_volume"), [(errno.EINVAL, True), (errno.ENODEV, True), (errno.ENOMEM, False)])
+def test_the_volume_is_blamed_only_if_it_cannot_map_files(
+    tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch, is_new: bool, code: int, is_volume: bool
+) -> None:
+    def fail(*_: object, **_named: object) -> None:
+        error = lmdb.Error(os.strerror(code))
+        error.code = code
+        raise error
+
+    if not is_new:
+        stores.close(stores.open(tmp_path))
+    monkeypatch.setattr(lmdb, "open", fail)
+    with pytest.raises(OSError) as raised:
+        Backend.open(tmp_path)
+    assert (CANNOT_MAP in str(raised.value)) == is_volume
+    assert ("cache=mmap" in remedy_for(raised.value)) == is_volume
+
+
+@pytest.mark.parametrize("code", [errno.EINVAL, errno.ENODEV])
+def test_the_errors_of_mmap_have_no_remedy_if_another_call_returns_them(code: int) -> None:
+    assert remedy_for(OSError(code, os.strerror(code))) == ""
 
 
 def test_under_a_file_size_limit_the_store_grows_up_to_it(tmp_path: Path) -> None:
