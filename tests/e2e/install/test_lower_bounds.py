@@ -31,7 +31,9 @@ TESTS = (
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(sys.version_info >= (3, 12), reason="not applicable: some have wheels only for the oldest Python")
 def test_the_lower_bounds_work(tmp_path: Path) -> None:
-    wanted = map(Requirement, tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"])
+    listed = map(Requirement, tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"])
+    # A requirement for this platform replaces the general one before it.
+    wanted = {each.name: each for each in listed if each.marker is None or each.marker.evaluate()}.values()
     oldest = [f"{each.name}=={bound.version}" for each in wanted for bound in each.specifier if bound.operator == ">="]
     target = tmp_path / "oldest"
     install = ("pip", "install", "--quiet", "--only-binary=:all:", f"--target={target}", *oldest)
