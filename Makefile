@@ -85,7 +85,7 @@ test-all: linux setup ## Run all tests, the nightly ones too (some need Go, Dock
 
 coverage: linux setup ## Show the branches that no test takes, child processes included (much faster on Python 3.14)
 	@rm -rf build/coverage; mkdir -p build/coverage
-	@RAFTKV_SOURCES="$(CURDIR)/raftkv" $(BIN)/coverage run -m pytest --timeout=1800 -m "not nightly and not docker" $(PYTEST); status=$$?; \
+	@RAFTKV_SOURCES="$(CURDIR)/raftkv" $(BIN)/coverage run -m pytest --timeout=1800 -m "not nightly and not docker and not arm64" $(PYTEST); status=$$?; \
 	 $(BIN)/coverage combine -q && $(BIN)/coverage json -q -o build/coverage/report.json && \
 	 $(BIN)/coverage report --show-missing --skip-covered > build/coverage/missing.txt && \
 	 $(BIN)/python -m tests.tooling.branch_coverage build/coverage/report.json || exit 1; \

@@ -1,23 +1,29 @@
 #!/bin/sh
-# Installs an emulated arm64 Python with raftkv's dependencies in DIR. `DIR/bin/python-arm64 -m raftkv serve` then runs
-# a member, and `DIR/bin/python-arm64 -m pytest --real-exec tests/unit/storage` the tests.
-# Run it from the top of a checkout. It needs .venv, Debian's qemu-user, and micromamba.
+# Installs Debian's arm64 Python, with the packages of the images, in DIR/root. arm64/build.sh makes a machine of it.
+# With Debian's qemu-user it also runs without one: `DIR/bin/python-arm64 -m raftkv serve` starts a member of this
+# checkout, and `DIR/bin/python-arm64 -m pytest --real-exec tests/unit/storage` runs those tests.
+# Run it as root, from the top of a checkout. It needs .venv and Debian's mmdebstrap.
 set -eu
-root=$(realpath -m "${1:?usage: tests/e2e/platforms/arm64.sh DIR}")
+dir=$(realpath -m "${1:?usage: tests/e2e/platforms/arm64.sh DIR}")
+root=$dir/root
 
-CONDA_OVERRIDE_GLIBC=2.28 micromamba create -y -q -p "$root" --platform linux-aarch64 -c conda-forge --no-pyc \
-  python=3.11 sysroot_linux-aarch64=2.28
-grep -oE '^[a-z][^ ]*==[^ ]+' deploy/requirements.lock >"$root/requirements.txt"
-# shellcheck disable=SC2046  # one word for each tag
-.venv/bin/python -m pip install -q --target "$root/site" --only-binary :all: --python-version 3.11 \
-  --platform manylinux2014_aarch64 $(seq -f '--platform=manylinux_2_%g_aarch64' 17 28) \
-  -r "$root/requirements.txt" pytest pytest-asyncio pytest-timeout pytest-xdist hypothesis grpcio
+install_wheels() {
+  # shellcheck disable=SC2046  # one word for each tag
+  .venv/bin/python -m pip install -q --no-compile --only-binary :all: --python-version 3.11 \
+    --platform manylinux2014_aarch64 $(seq -f '--platform=manylinux_2_%g_aarch64' 17 36) "$@"
+}
+
+mkdir -p "$dir/bin"
+mmdebstrap --variant=extract --arch=arm64 --include=python3,libpython3-dev,libstdc++6,busybox-static bookworm "$root"
+install_wheels --target "$root/site" --require-hashes -r deploy/requirements.lock
+install_wheels --target "$dir/pytest" -c deploy/requirements-dev.lock \
+  pytest pytest-asyncio pytest-timeout pytest-xdist hypothesis
 
 # -0 makes this script sys.executable, so child processes are emulated too.
-cat >"$root/bin/python-arm64" <<END
+cat >"$dir/bin/python-arm64" <<END
 #!/bin/sh
 ulimit -v 8000000 # qemu cannot map the 64 GiB that a store asks for by default
-PYTHONPATH='$PWD:$root/site' exec qemu-aarch64 -L '$root/aarch64-conda-linux-gnu/sysroot' \\
-  -0 '$root/bin/python-arm64' '$root/bin/python3.11' "\$@"
+PYTHONHOME='$root/usr' PYTHONPATH='$PWD:$root/site:$dir/pytest' exec qemu-aarch64 -L '$root' \\
+  -0 '$dir/bin/python-arm64' '$root/usr/bin/python3.11' "\$@"
 END
-chmod +x "$root/bin/python-arm64"
+chmod +x "$dir/bin/python-arm64"
