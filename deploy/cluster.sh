@@ -159,7 +159,7 @@ down() {
     return
   fi
   [ -z "$elsewhere" ] || docker volume create --label "raftkv.mounts=$mounts" --label "raftkv.start=$again" "$(marker)" >/dev/null
-  [ -z "$again" ] || printf 'cluster: to start it again as it was:\n  %s\n' "$again" >&2
+  [ -z "$again" ] || printf 'cluster: to start it again with the same files:\n  %s\n' "$again" >&2
 }
 
 data_elsewhere() { # the directories of the host and the external volumes that members write to

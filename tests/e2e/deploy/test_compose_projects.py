@@ -38,7 +38,8 @@ case $* in
   ps*.ID*) rows '$2, $1 "/" $2' ;;
   ps*) rows '$2' ;;
   'volume inspect'*) exit 1 ;;
-  inspect*Binds*) for word; do case $word in */node?) echo "${word#*/}||\"${word%/*}_data${word#*/node}\"" ;; esac; done ;;
+  inspect*Binds*)
+    for word; do case $word in */node?) echo "${word#*/}||\"${word%/*}_data${word#*/node}\"" ;; esac; done ;;
   volume*--format*) cut -d' ' -f1 volumes ;;
   'volume rm'*) echo "$*" >>changes ;;
   volume*) awk -v p="$project" '$1 ~ p { print $1 "_" $2 }' volumes ;;
@@ -81,7 +82,15 @@ class Host:
         (directory / "docker").write_text(DOCKER)
         (directory / "docker").chmod(0o755)
         (directory / "deploy").mkdir()
-        for name in ("cluster.sh", "restore.sh", "project.sh", "started.sh", "compose.yaml", "compose.5.yaml"):
+        for name in (
+            "cluster.sh",
+            "restore.sh",
+            "project.sh",
+            "started.sh",
+            "config.sh",
+            "compose.yaml",
+            "compose.5.yaml",
+        ):
             (directory / "deploy" / name).symlink_to(DEPLOY / name)
 
     def add(self, name, services="", volumes="", state="running"):
