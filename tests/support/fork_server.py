@@ -42,19 +42,21 @@ def _become(tests, descriptors, *, command, numbers, cwd, environ, umask, new_se
     """Takes on the state that an exec would have left."""
     from raftkv.cli.drop_in import _set_process_title
 
-    if new_session:
-        os.setsid()
-    os.chdir(cwd)
-    os.umask(umask)
-    os.environ.clear()
-    os.environ.update(environ)
-    sys.orig_argv = command
-    _set_process_title(command)  # the reaper finds members by it
-    signal.signal(signal.SIGINT, signal.default_int_handler)
-    if "coverage" in sys.modules:
-        signal.signal(SAVE_AND_DIE, _save_and_die)
-    with tests:
-        tests.send(b"%d" % os.getpid())
+    try:
+        if new_session:
+            os.setsid()
+        os.chdir(cwd)
+        os.umask(umask)
+        os.environ.clear()
+        os.environ.update(environ)
+        sys.orig_argv = command
+        _set_process_title(command)  # the reaper finds members by it
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        if "coverage" in sys.modules:
+            signal.signal(SAVE_AND_DIE, _save_and_die)
+    finally:  # or the tests would wait for ever, for example if another thread has just deleted `cwd`
+        with tests:
+            tests.send(b"%d" % os.getpid())
     moved = [fcntl.fcntl(each, fcntl.F_DUPFD, max(numbers) + 1) for each in descriptors]
     for each in descriptors:
         os.close(each)

@@ -38,3 +38,9 @@ def test_it_is_a_child_with_its_own_command_line(way, request):
 def test_another_locale_needs_an_exec():
     with subprocess.Popen([*RAFTKV, "version"], env=os.environ | {"LC_ALL": "none"}) as process:
         assert not hasattr(process, "is_forked")
+
+
+def test_a_command_fails_if_its_directory_is_deleted_while_it_starts(tmp_path, monkeypatch):
+    monkeypatch.setattr(os.path, "isdir", lambda _path: True)
+    with pytest.raises((subprocess.CalledProcessError, FileNotFoundError)):
+        subprocess.run([*RAFTKV, "version"], cwd=tmp_path / "deleted", check=True)
