@@ -10,8 +10,7 @@ import resource
 import sys
 from collections import Counter
 from collections.abc import Callable
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from raftkv.config.urls import Url
 from raftkv.system.launcher.links import Link
@@ -102,22 +101,12 @@ class Listener:
                     self._hits[fault] += 1
 
         def on_accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            relay = asyncio.create_task(self._link.relay(partial(self._dropper.connect, on_data), reader, writer))
+            relay = asyncio.create_task(self._link.relay(self._dropper.connect, reader, writer, on_data))
             self._relays[relay] = hit_by
             relay.add_done_callback(self._relays.pop)
             relay.add_done_callback(lambda _relay: writer.close())  # it may be cancelled before it has started
 
-        return asyncio.StreamReaderProtocol(_NotifyingReader(on_data), on_accepted)
-
-
-class _NotifyingReader(asyncio.StreamReader):
-    def __init__(self, on_data: Callable[[], None]) -> None:
-        super().__init__()
-        self._on_data = on_data
-
-    def feed_data(self, data: Any) -> None:
-        self._on_data()
-        super().feed_data(data)
+        return asyncio.StreamReaderProtocol(asyncio.StreamReader(), on_accepted)
 
 
 def raise_file_limit() -> None:

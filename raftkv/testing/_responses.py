@@ -50,11 +50,8 @@ class ResponseDropper:
             for program in self._muted:
                 program.transport.abort()  # with bytes missing, the connection cannot continue
 
-    async def connect(self, on_response: Callable[[], None]) -> Stream:
-        """Open a connection to the member. Raises OSError before any handshake if the member is down.
-
-        `on_response` is called whenever data of the member is passed on.
-        """
+    async def connect(self) -> Stream:
+        """Open a connection to the member. Raises OSError before any handshake if the member is down."""
         try:
             if self._target.is_unix:
                 from_member, member = await asyncio.open_unix_connection(self._target.path)
@@ -64,7 +61,7 @@ class ResponseDropper:
             self._warn(f"cannot connect to {self._target}: {failure}. Check that the member is running")
             raise
         outer, inner = socket.socketpair()
-        relay = asyncio.create_task(self._relay(inner, from_member, member, on_response))
+        relay = asyncio.create_task(self._relay(inner, from_member, member))
         self._relays.add(relay)
         relay.add_done_callback(self._relays.discard)
         return await asyncio.open_connection(sock=outer)
@@ -74,7 +71,6 @@ class ResponseDropper:
         program_socket: socket.socket,
         from_member: asyncio.StreamReader,
         member: asyncio.StreamWriter,
-        on_response: Callable[[], None],
     ) -> None:
         with closing(member), self._until_disconnected("a program"):
             from_program, program = await _accept(program_socket, self._tls.to_program if self._tls else None)
@@ -83,7 +79,7 @@ class ResponseDropper:
                     context = self._tls.to_member[program.get_extra_info("ssl_object").selected_alpn_protocol()]
                     await member.start_tls(context, server_hostname=self._target.host or "localhost")
                 await asyncio.gather(
-                    self._requests(from_program, member, program), self._responses(from_member, program, on_response)
+                    self._requests(from_program, member, program), self._responses(from_member, program)
                 )
             self._muted.discard(program)
 
@@ -106,13 +102,10 @@ class ResponseDropper:
                 await member.drain()
                 data = await source.read(_CHUNK_BYTES)
 
-    async def _responses(
-        self, source: asyncio.StreamReader, program: asyncio.StreamWriter, on_response: Callable[[], None]
-    ) -> None:
+    async def _responses(self, source: asyncio.StreamReader, program: asyncio.StreamWriter) -> None:
         with closing(program), self._until_disconnected(self._target):
             while data := await source.read(_CHUNK_BYTES):
                 if program not in self._muted:
-                    on_response()
                     program.write(data)
                     await program.drain()
 

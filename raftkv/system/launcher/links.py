@@ -32,8 +32,17 @@ class Link:
         (self._connected.clear if is_cut else self._connected.set)()
         self._delay_s = delay_s
 
-    async def relay(self, connect: Connect, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Forwards an accepted connection until it is closed. Cancelling closes it, and discards what is held back."""
+    async def relay(
+        self,
+        connect: Connect,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        on_data: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Forwards an accepted connection until it is closed. Cancelling closes it, and discards what is held back.
+
+        `on_data` is called wherever data passes a point at which a fault would hold it back.
+        """
         with closing(writer), suppress(OSError):  # either end is gone
             # Reading on notices a dialer that gives up, whose sockets would pile up during a long partition.
             first = b""
@@ -41,21 +50,28 @@ class Link:
                 with self._polling(), suppress(TimeoutError):
                     async with asyncio.timeout(_POLL_S):
                         first += await reader.read(_CHUNK_BYTES)
+                if first:
+                    on_data()
                 if reader.at_eof():
                     return
             await self._connected.wait()
             peer_reader, peer_writer = await connect()
             with closing(peer_writer):
                 peer_writer.write(first)
-                await asyncio.gather(self._forward(reader, peer_writer), self._forward(peer_reader, writer))
+                await asyncio.gather(
+                    self._forward(reader, peer_writer, on_data), self._forward(peer_reader, writer, on_data)
+                )
 
-    async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _forward(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, on_data: Callable[[], None]
+    ) -> None:
         """Reads ahead, so that the delays of consecutive chunks overlap as they do on a long wire."""
         chunks: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(_MAX_DELAYED_CHUNKS)
 
         async def read() -> None:
             with suppress(OSError):
                 while data := await reader.read(_CHUNK_BYTES):
+                    on_data()
                     await self._connected.wait()
                     await chunks.put((time.monotonic(), data))
                     await writer.drain()
@@ -68,6 +84,8 @@ class Link:
                 while (left_s := read_s + self._delay_s - time.monotonic()) > 0:
                     with self._polling():
                         await asyncio.sleep(min(left_s, _POLL_S))
+                if data:
+                    on_data()  # a cut may have begun since it was read
                 await self._connected.wait()
                 if not data or writer.is_closing():
                     break

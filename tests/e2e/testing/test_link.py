@@ -4,6 +4,7 @@ import http.client
 import json
 import os
 import resource
+import socket
 import ssl
 import subprocess
 import time
@@ -142,6 +143,18 @@ def test_a_held_event_counts_only_for_its_own_link(server, direct):
         link.heal()
         assert next(events).text == "v"
     assert other.counts == LinkCounts()
+
+
+def test_a_cut_counts_data_that_was_already_on_its_way(server):
+    link = server.link()
+    link.delay(60)
+    host, port = link.endpoints[0].split(":")
+    with socket.create_connection((host, int(port))) as connection:
+        connection.sendall(b"G")
+        wait_until("the link has the data", lambda: link.counts.delayed_connections)
+        link.cut()
+        link.delay(0)
+        wait_until("the cut is counted", lambda: link.counts.cut_connections)
 
 
 def test_a_closed_link_keeps_its_counts(server):
