@@ -76,7 +76,7 @@ def _example(text: str) -> str:
     host, _, port = text.rpartition(":")
     if not port.isdigit():
         return ""
-    if ":" in host and _is_ip(host):
+    if ":" in host and is_ip(host):
         text = f"[{host}]:{port}"
     return f"; write http://{text}, or https:// for TLS" if _HOST_PORT.match(text) else ""
 
@@ -87,9 +87,9 @@ def _host_and_port(text: str, rest: str) -> tuple[str, int]:
             raise ValueError(f"URL {text!r} must not contain {what}")
     if rest.count(":") > 1 and not rest.startswith("["):
         host, _, port = rest.rpartition(":")
-        if _is_ip(host):
+        if is_ip(host):
             raise ValueError(f"URL {text!r} has an IPv6 address without brackets; write [{host}]:{port}")
-        if _is_ip(rest):
+        if is_ip(rest):
             raise ValueError(f"URL {text!r} has an IPv6 address without brackets and a port; write [{rest}]:port")
     match = _HOST_PORT.match(rest)
     if match is None or not match["port"]:
@@ -97,7 +97,7 @@ def _host_and_port(text: str, rest: str) -> tuple[str, int]:
     port = match["port"]
     if not (port.isascii() and port.isdigit() and int(port) <= 65535):
         raise ValueError(f"URL {text!r} has port {port!r}, which is not a number from 0 to 65535")
-    if match["v6"] is not None and not _is_ip(match["v6"]):
+    if match["v6"] is not None and not is_ip(match["v6"]):
         raise ValueError(f"URL {text!r} has {match['v6']!r} in brackets, which is not an IPv6 address")
     host = match["v6"] if match["v6"] is not None else match["host"]
     if host == "*":
@@ -107,7 +107,7 @@ def _host_and_port(text: str, rest: str) -> tuple[str, int]:
     return host, int(port)
 
 
-def _is_ip(host: str) -> bool:
+def is_ip(host: str) -> bool:
     try:
         ipaddress.ip_address(host)
     except ValueError:
@@ -130,11 +130,11 @@ def join_urls(urls: Iterable[Url]) -> str:
 
 def listen_problem(url: Url) -> str | None:
     """Why the server cannot listen on this URL, or None. As in etcd, host names other than localhost are rejected."""
-    if url.is_unix or url.host == "localhost" or _is_ip(url.host):
+    if url.is_unix or url.host == "localhost" or is_ip(url.host):
         return None
     return f"URL {str(url)!r} has host {url.host!r}, but a listen URL needs an IP address or localhost"
 
 
 def is_wildcard(url: Url) -> bool:
     """Whether the host means all interfaces. Others cannot connect to such an address."""
-    return not url.is_unix and _is_ip(url.host) and ipaddress.ip_address(url.host).is_unspecified
+    return not url.is_unix and is_ip(url.host) and ipaddress.ip_address(url.host).is_unspecified

@@ -42,8 +42,7 @@ class Listener:
 
     async def listen(self, address: str, port: int, *, reuse_port: bool = False) -> None:
         """Starts to accept connections at an IP address. Raises OSError."""
-        loop = asyncio.get_running_loop()
-        self._server = await loop.create_server(self._new_connection, address, port, reuse_port=reuse_port)
+        self._server = await asyncio.start_server(self._accept, address, port, reuse_port=reuse_port)
 
     @property
     def port(self) -> int:
@@ -91,7 +90,7 @@ class Listener:
         for relay in self._relays:
             relay.cancel()
 
-    def _new_connection(self) -> asyncio.StreamReaderProtocol:
+    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         hit_by: set[str] = set()
 
         def on_data() -> None:
@@ -100,13 +99,10 @@ class Listener:
                     hit_by.add(fault)
                     self._hits[fault] += 1
 
-        def on_accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            relay = asyncio.create_task(self._link.relay(self._dropper.connect, reader, writer, on_data))
-            self._relays[relay] = hit_by
-            relay.add_done_callback(self._relays.pop)
-            relay.add_done_callback(lambda _relay: writer.close())  # it may be cancelled before it has started
-
-        return asyncio.StreamReaderProtocol(asyncio.StreamReader(), on_accepted)
+        relay = asyncio.create_task(self._link.relay(self._dropper.connect, reader, writer, on_data))
+        self._relays[relay] = hit_by
+        relay.add_done_callback(self._relays.pop)
+        relay.add_done_callback(lambda _relay: writer.close())  # it may be cancelled before it has started
 
 
 def raise_file_limit() -> None:

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 from urllib.parse import parse_qs, urlsplit
 
-from raftkv.config.urls import Url
+from raftkv.config.urls import Url, is_ip
 from raftkv.rpc.http1.requests import Request, RequestError
 from raftkv.testing._faults import MAX_DELAY_S, delay_seconds, total
 from raftkv.testing._listener import Listener
@@ -76,7 +75,7 @@ class Control:
         except ValueError:
             raise RequestError(400, "the Host header is not of the form host:port") from None
         # A page whose own name resolves to this machine (DNS rebinding) could otherwise read the status.
-        if host not in self._host_names and not _is_ip_address(host):
+        if host not in self._host_names and not is_ip(host):
             raise RequestError(
                 403, f"the host {host!r} is not allowed; use an IP address, or add it to --host-whitelist"
             )
@@ -126,11 +125,3 @@ def _require_visible_writes(listeners: Iterable[Listener]) -> None:
                 f"cannot drop the responses of {listener.target}, because TLS hides which calls are writes; "
                 "start the link with --cert-file, --key-file and --cacert, so that it can decrypt them",
             )
-
-
-def _is_ip_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
