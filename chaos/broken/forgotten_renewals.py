@@ -9,7 +9,8 @@ from __future__ import annotations
 import sys
 
 from chaos.broken._launch import launch
-from raftkv.state.lease.expiry import ExpiryClock, Lease
+from raftkv.state.lease.deadlines import Lease
+from raftkv.state.lease.expiry import ExpiryClock
 
 
 def renew_nothing(_clock: ExpiryClock, lease: Lease, now_s: float) -> bool:

@@ -8,13 +8,14 @@ from __future__ import annotations
 import sys
 
 from chaos.broken._launch import launch
-from raftkv.state.lease.expiry import ExpiryClock, Lease
+from raftkv.state.lease.deadlines import Lease
+from raftkv.state.lease.expiry import ExpiryClock
 
 LASTS_S = 1.5
 
 
-def start_briefly(clock: ExpiryClock, lease: Lease, now_s: float, deadline_s: float) -> None:
-    _start(clock, lease, now_s, min(deadline_s, now_s + LASTS_S))
+def start_briefly(clock: ExpiryClock, lease: Lease, deadline_s: float, stored_s: int) -> None:
+    _start(clock, lease, deadline_s - stored_s + LASTS_S, stored_s)
 
 
 _start = ExpiryClock._start

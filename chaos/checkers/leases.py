@@ -2,7 +2,7 @@
 
 An acknowledged renewal guarantees the key for the TTL from the time of the *request*. The member renews the lease a
 little later, so this is the minimum. The maximum is counted from the last renewal that may have taken effect, or from
-the last leader change, because a new leader resets every lease to its full TTL.
+the last leader change, because a new leader may reset a lease to its full TTL.
 """
 
 from __future__ import annotations

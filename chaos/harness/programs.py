@@ -18,6 +18,7 @@ from raftkv.system.launcher.command import SETTING_PREFIXES, clean_environment
 
 REPOSITORY: Final = Path(__file__).resolve().parents[2]
 _RESTORE: Final = (sys.executable, "-m", "raftkv", "snapshot", "restore")
+_SETTINGS: Final = ("--snapshot-catchup-entries=100", "--feature-gates=LeaseCheckpoint=true")
 _VERSION_TIMEOUT_S: Final = 120.0
 
 
@@ -28,7 +29,7 @@ class Program(NamedTuple):
     version: str
     command: tuple[str, ...]
     settings: tuple[str, ...] = ()
-    """Program-specific flags that make a follower need a snapshot after a short absence."""
+    """Program-specific flags. They make a follower need a snapshot after a short absence."""
     restore: tuple[str, ...] = ()
     """The command that creates a member's data directory, given a snapshot file and etcd's flags."""
 
@@ -75,7 +76,7 @@ def program_of(subject: str, etcd: Path | None = None) -> Program:
         raise CannotRunError(f"unknown subject {subject!r}; choose from: {', '.join(subjects())}")
     output = json.loads(_output_of((sys.executable, "-m", "raftkv", "version", "-o", "json")))
     serve = ("serve", "--rpc-server=grpcio") if subject == "grpcio" else ("serve",)
-    return Program(subject, output["raftkv"], (*command, *serve), ("--snapshot-catchup-entries=100",), _RESTORE)
+    return Program(subject, output["raftkv"], (*command, *serve), _SETTINGS, _RESTORE)
 
 
 def _packaged_etcd() -> Path:

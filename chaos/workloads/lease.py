@@ -12,6 +12,7 @@ import json
 import math
 import random
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import ClassVar, Final
 
@@ -25,10 +26,14 @@ from raftkv.client import AsyncClient, EtcdError, NotFound
 RENEWALS: Final = (5, 11)
 BETWEEN_S: Final = (0.3, 1.4)
 EXPIRY_TIMEOUT_S: Final = 30.0
-"""How long to wait for all leases to expire. Each new leader resets their TTL."""
+"""How long to wait for all leases to expire. Each new leader may reset their TTL."""
 SLACK_S: Final = 4.0
 """How much longer than its TTL a lease may last under one leader: the time to notice that it has expired, to revoke it,
 and to observe that."""
+LATE_SHARE: Final = (0.45, 0.95)
+"""The share of the TTL after which a late holder renews. The first checkpoint is due at half."""
+TERM_SHARE: Final = 0.85
+"""The share of the TTL for which each member leads at the end: too short for a whole TTL, but long enough for half."""
 _NO_LEASE: Final = "requested lease not found"
 
 
@@ -75,16 +80,20 @@ class Lease(Workload):
             return False
         record.put_s = put.returned_s
         self._records.append(record)
+        await self._hold(name, client, rng, lease.id, record)
+        return True
+
+    async def _hold(self, name: str, client: AsyncClient, rng: random.Random, lease: int, record: LeaseRecord) -> None:
+        """Renews the lease for a while, and reads its key."""
         for _ in range(rng.randint(*RENEWALS)):
             reader = rng.choice(self.world.members())
             await asyncio.sleep(rng.uniform(*BETWEEN_S))
-            if self.world.stopping.is_set() or not await self._renew(client, lease.id, record):
+            if self.world.stopping.is_set() or not await self._renew(client, lease, record):
                 break
             await self._read_key(reader, name, record)
         # The lease is no longer renewed, but the key must still exist for a while.
         await asyncio.sleep(rng.uniform(*BETWEEN_S))
         await self._read_key(rng.choice(self.world.members()), name, record)
-        return True
 
     async def _renew(self, client: AsyncClient, lease: int, record: LeaseRecord) -> bool:
         record.asked_s = asked_s = self.world.clock()
@@ -117,8 +126,11 @@ class Lease(Workload):
                     existing = [kv.key.decode() for kv in found]
                     if found.header.raft_term != term:
                         term, self._stable_since_s = found.header.raft_term, self.world.clock()
-                    for key in records.keys() & existing:
-                        records[key].reads.append((called_s, self.world.clock(), True, alive[0]))
+                    for key in list(records):
+                        exists = key in existing
+                        records[key].reads.append((called_s, self.world.clock(), exists, alive[0]))
+                        if not exists:
+                            del records[key]
                     self._left = existing
                 except EtcdError as error:
                     self._left = [f"unknown, because the list could not be read: {error}"]
@@ -149,3 +161,52 @@ class ShortLease(Lease):
     description: ClassVar[str] = "as lease, with a TTL shorter than a pause; not a default, because etcd fails it"
     by_default: ClassVar[bool] = False
     ttl_s: ClassVar[int] = 3
+
+
+class LateLease(Lease):
+    """Tests the feature gate LeaseCheckpoint. Holders renew so late that the leader has saved the remaining time, and
+    must still get the whole TTL. At the end no leader stays for a TTL, and the leases must still expire."""
+
+    name: ClassVar[str] = "late-lease"
+    description: ClassVar[str] = "as lease, with late renewals and ever new leaders; not a default, etcd fails it"
+    by_default: ClassVar[bool] = False
+    clients_per_member: ClassVar[int] = 4
+    ttl_s: ClassVar[int] = 12
+
+    async def _hold(self, name: str, client: AsyncClient, rng: random.Random, lease: int, record: LeaseRecord) -> None:
+        for _ in range(rng.randint(1, 2)):
+            await self._read_for(self.ttl_s * rng.uniform(*LATE_SHARE), name, rng, record)
+            if not await self._renew(client, lease, record):
+                return
+        await self._read_for(self.ttl_s, name, rng, record)
+
+    async def _read_for(self, duration_s: float, name: str, rng: random.Random, record: LeaseRecord) -> None:
+        until_s = self.world.clock() + duration_s
+        while self.world.clock() < until_s and not self.world.stopping.is_set():
+            await self._read_key(rng.choice(self.world.members()), name, record)
+            await asyncio.sleep(min(rng.uniform(*BETWEEN_S), until_s - self.world.clock()))
+
+    async def finish(self, alive: Sequence[str]) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            changing = tasks.create_task(self._change_leaders(alive))
+            await super().finish(alive)
+            changing.cancel()
+
+    async def _change_leaders(self, alive: Sequence[str]) -> None:
+        while True:
+            with suppress(EtcdError):
+                await self._move_leader(alive)
+            until_s = self.world.fair_clock() + TERM_SHARE * self.ttl_s
+            while (left_s := until_s - self.world.fair_clock()) > 0:
+                await asyncio.sleep(max(left_s, RETRY_INTERVAL_S))
+
+    async def _move_leader(self, alive: Sequence[str]) -> None:
+        names: dict[int, str] = {}
+        for member in alive:
+            async with self.world.connect(member, TIMEOUT_S) as client:
+                status = await client.maintenance.status()
+            names[status.header.member_id] = member
+        leader = names.pop(status.leader, None)
+        if leader is not None and names:
+            async with self.world.connect(leader, TIMEOUT_S) as client:
+                await client.maintenance.move_leader(min(names))

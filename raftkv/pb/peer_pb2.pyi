@@ -196,7 +196,7 @@ Global___AlarmOrigin: _TypeAlias = AlarmOrigin  # noqa: Y015
 
 @_typing.final
 class LeaseCheckpoints(_message.Message):
-    """The remaining TTLs of long leases according to the leader of `term`, for the next leader to resume from; 0: the full TTL."""
+    """The remaining TTLs of leases according to the leader of `term`, for the next leader to resume from; 0: the full TTL."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -272,6 +272,7 @@ class Node:
             self.lessor,
             self.propose,
             lambda: self.rawnode.term,
+            self.loop.time,
             config.election_timeout_ms / 1000,
             LATE_TICKS * config.heartbeat_interval_ms / 1000,
             self.store_space.fits_request,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from functools import partial, partialmethod
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
@@ -18,7 +18,6 @@ from raftkv.server.consensus import apply_queue
 from raftkv.server.maintenance import checkpoints, disk_stall, free_memory, scrubber, watch_catchup
 from raftkv.server.transport import link
 from raftkv.state.apply import prefix_quotas
-from raftkv.state.lease import Lessor
 from raftkv.state.membership import checks
 from raftkv.state.mvcc import blocks, loader, pages, scan, writer
 from raftkv.state.mvcc.watch import catchup
@@ -94,7 +93,6 @@ def small_limits(is_ordinary: bool) -> AbstractContextManager[None]:
             (free_memory, "INTERVAL_S", inf),
             (watch_catchup, "EVENTS_PER_STEP", 5),
             (catchup, "LONG_REVISION", 10),
-            (Lessor, "__init__", partialmethod(Lessor.__init__, checkpoint_interval_s=1.0)),
             (apply_queue, "MAX_WORK", 20),
             (scheduler, "FLOW_SHARE_S", 1e-6),
             (scheduler, "ITERATION_SHARE_S", 5e-6),

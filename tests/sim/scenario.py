@@ -46,8 +46,9 @@ INDEPENDENT_OPERATIONS: Final = {
 """More operations, each with the label of its own random stream, so that adding one changes no other seed."""
 REPLACED: Final = 0.6
 """The fraction of the seeds with "lose_disk" in which members replace themselves instead: "lose_volumes"."""
+LEASE_CHECKPOINTS: Final = "--feature-gates=LeaseCheckpoint=true"
 SETTINGS: Final = {
-    "--feature-gates=LeaseCheckpoint=true": 0.2,
+    LEASE_CHECKPOINTS: 0.2,
     "--pre-vote=false": 0.1,
     "--value-compression=none": 0.1,
     "--snapshot-catchup-entries=5": 0.4,  # a member then needs a snapshot after a brief outage
@@ -98,6 +99,9 @@ SWAPPED: Final = 0.1
 ORDINARY: Final = 0.04
 """The fraction of seeds that play `ordinary_use`."""
 ORDINARY_S: Final = 16.0
+LATE_LEASES: Final = 0.05
+"""The fraction of seeds that test lease checkpoints. They are long, because half a TTL passes before the first."""
+LATE_LEASES_S: Final = 30.0
 RESIZED: Final = 0.05
 """The fraction of seeds in which the operator does nothing but one of RESIZINGS."""
 RESIZINGS: Final = ("shrink", "change_concurrently")
@@ -175,12 +179,13 @@ class Scenario:
 
 def draw(seed: int, focus: Focus | None = None, bug: str = "") -> Scenario:
     focus = focus or Focus()
-    wanted = f"{focus.faults} {focus.operations}".split()
+    wanted = f"{focus.faults} {focus.operations} {focus.workloads}".split()
     for stream, share, kinds, draw_special in (
         ("elections", DRILLS, faults.DRILL_FAULTS, _draw_drill),
         ("load", LOAD_DRILLS, faults.LOAD_FAULTS, _draw_load_drill),
         ("resized", RESIZED, RESIZINGS, _draw_resizing),
         ("ordinary", ORDINARY, faults.ORDINARY_FAULTS, _draw_ordinary),
+        ("late leases", LATE_LEASES, ("late-lease",), _draw_late_leases),
     ):
         chosen = [name for name in wanted if name in kinds]
         if chosen or (focus == Focus() and not bug and Random(f"{seed} {stream}").random() < share):
@@ -350,6 +355,22 @@ def _draw_ordinary(seed: int, _kinds: Sequence[str], bug: str) -> Scenario:
     settings = ("--snapshot-catchup-entries=5000",)  # the default
     return Scenario(
         seed, plan, (), (), members=len(names), settings=settings, until_s=ORDINARY_S, bug=bug, is_ordinary=True
+    )
+
+
+def _draw_late_leases(seed: int, workloads: Sequence[str], bug: str) -> Scenario:
+    rng = Random(f"{seed} lease checkpoints")
+    names = [name_of(number + 1) for number in range(rng.choice((3, 3, 3, 5)))]
+    plan = faults.draw(rng, names, LATE_LEASES_S, rng.choice(((), ("depose",))))
+    return Scenario(
+        seed,
+        tuple(each for each in plan if each.name not in _LOSING_DATA),
+        tuple(workloads),
+        (),
+        members=len(names),
+        settings=(LEASE_CHECKPOINTS, f"--snapshot-catchup-entries={rng.choice((5, 5000))}"),
+        until_s=LATE_LEASES_S,
+        bug=bug,
     )
 
 

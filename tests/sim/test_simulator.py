@@ -63,9 +63,11 @@ RARE_BUGS = {
 
 
 def kinds_of(seed: int) -> set[str]:
-    """The faults and operations that a seed draws, including the recovery at its end."""
+    """The faults, operations and workloads that a seed draws, including the recovery at its end."""
     scenario = draw(seed)
-    return {*(each.name for each in scenario.faults), *scenario.operations, scenario.recovery} - {""}
+    return {*(each.name for each in scenario.faults), *scenario.operations, *scenario.workloads, scenario.recovery} - {
+        ""
+    }
 
 
 def choose_seeds() -> list[int]:

@@ -20,8 +20,8 @@ GATES: Final = (
     FeatureGate(
         "LeaseCheckpoint",
         False,
-        "Save the remaining TTL of leases, but only every 300 s. A new leader resumes from the last saved value, "
-        "so a lease of up to 300 s still gets its full TTL.",
+        "Save the remaining TTL of leases that are not being renewed, so that a new leader does not give them their "
+        "full TTL again.",
         alias="experimental-enable-lease-checkpoint",
     ),
     FeatureGate(

@@ -57,6 +57,8 @@ Respond: TypeAlias = Callable[[Any, "bytes | Exception"], None]
 """respond(context, body) or respond(context, error)."""
 Handler: TypeAlias = Callable[[bytes, Respond, Any, float], None]
 """handler(body, respond, context, until_s): `until_s` is the deadline (loop time)."""
+_Pending: TypeAlias = "tuple[bytes, Respond, Any, float]"
+"""The arguments of a handler."""
 Status: TypeAlias = "tuple[Code, str]"
 
 
@@ -100,7 +102,7 @@ class LeaderCalls:
             Method.TIME_TO_LIVE: partial(self._when_applied, self._time_to_live),
             Method.DISK_FULL: self._note_full_disk,
         }
-        self._lagging: deque[tuple[int, float, Handler, tuple[bytes, Respond, Any, float]]] = deque()
+        self._lagging: deque[tuple[int, float, Handler, _Pending]] = deque()
         """(index that must be applied, deadline, handler, its arguments); bounded by the open requests."""
         self._cancellable: dict[asyncio.Timeout, int] = {}
         """Timeout of a forwarded call -> the leader that it was sent to. Only for idempotent calls."""
@@ -184,6 +186,13 @@ class LeaderCalls:
         else:
             call.reply(peer_pb2.ForwardResponse(body=result).SerializeToString())
 
+    def _retry_at_new_leader(self, method: Method.Method.ValueType, pending: _Pending) -> None:
+        _, respond, context, _ = pending
+        if respond == self._respond_to_peer:
+            respond(context, NotLeader())  # the member that forwarded the call retries
+        else:
+            self._lifecycle.spawn(self._forward(method, *pending))
+
     def _when_applied(self, handler: Handler, body: bytes, respond: Respond, context: Any, until_s: float) -> None:
         """Call the handler once everything committed is applied. A follower may have told its client that a lease is
         granted before this leader has applied it; then the lease must be found here."""
@@ -227,10 +236,8 @@ class LeaderCalls:
         member_id = rpc_pb2.MemberPromoteRequest.FromString(body).ID
 
         def finish(_context: None, result: Result) -> None:
-            if isinstance(result, NotLeader) and respond != self._respond_to_peer:
-                # This member lost leadership while the learner caught up. If another member forwarded the call,
-                # that member retries.
-                self._lifecycle.spawn(self._forward(Method.PROMOTE, body, respond, context, until_s))
+            if isinstance(result, NotLeader):  # another member took over while the learner caught up
+                self._retry_at_new_leader(Method.PROMOTE, (body, respond, context, until_s))
             else:
                 respond(context, result.body if isinstance(result, Response) else result)
 
@@ -244,26 +251,38 @@ class LeaderCalls:
         else:
             self._when_applied(self._renew, body, respond, context, until_s)
 
-    def _renew(self, body: bytes, respond: Respond, context: Any, _until_s: float) -> None:
+    def _renew(self, body: bytes, respond: Respond, context: Any, until_s: float) -> None:
         """Confirm leadership first: another member may already be the leader, and would not know of the renewal. Local
         clocks cannot detect that: after a virtual machine was paused, they continue as if nothing had happened."""
         self._leases.begin_renewal(self._clock())
-        self._confirm_leadership(self._end_renewal, (body, respond, context))
+        self._confirm_leadership(self._end_renewal, (body, respond, context, until_s))
 
-    def _end_renewal(self, pending: tuple[bytes, Respond, Any], error: Exception | None) -> None:
+    def _end_renewal(self, pending: _Pending, error: Exception | None) -> None:
         self._keep_alive_confirmed(pending, error)
         self._leases.end_renewal(self._clock())
 
-    def _keep_alive_confirmed(self, pending: tuple[bytes, Respond, Any], error: Exception | None) -> None:
-        body, respond, context = pending
+    def _keep_alive_confirmed(self, pending: _Pending, error: Exception | None) -> None:
+        body, respond, context, _ = pending
         if error is not None or not self._leases.primary:
             respond(context, NotPrimaryLessor())
             return
-        response = rpc_pb2.LeaseKeepAliveResponse(ID=rpc_pb2.LeaseKeepAliveRequest.FromString(body).ID)
+        lease_id = rpc_pb2.LeaseKeepAliveRequest.FromString(body).ID
         try:
-            self._leases.renew(response.ID, self._clock(), _respond_to_renewal, (response, respond, context))
-        except (LeaseNotFound, LeaseExpired):
-            respond(context, response.SerializeToString())  # TTL 0: unknown, revoked, or about to be revoked
+            self._leases.renew(lease_id, self._clock(), self._on_renewed, (lease_id, pending))
+        except (LeaseNotFound, LeaseExpired) as gone:
+            self._on_renewed((lease_id, pending), gone)
+
+    def _on_renewed(self, renewal: tuple[int, _Pending], result: int | Exception) -> None:
+        lease_id, pending = renewal
+        _, respond, context, _ = pending
+        if isinstance(result, int):
+            respond(context, rpc_pb2.LeaseKeepAliveResponse(ID=lease_id, TTL=result).SerializeToString())
+        elif isinstance(result, LeaseNotFound | LeaseExpired):
+            respond(context, rpc_pb2.LeaseKeepAliveResponse(ID=lease_id, TTL=0).SerializeToString())
+        elif isinstance(result, LeaseError):  # another member took over while the lease's checkpoint was being reset
+            self._retry_at_new_leader(Method.KEEP_ALIVE, pending)
+        else:
+            respond(context, result)
 
     def _time_to_live(self, body: bytes, respond: Respond, context: Any, _until_s: float) -> None:
         """Confirms leadership first, for the same reason."""
@@ -325,17 +344,6 @@ class LeaderCalls:
         finally:
             pin.close()
         respond(context, b"".join(parts))
-
-
-def _respond_to_renewal(pending: tuple[rpc_pb2.LeaseKeepAliveResponse, Respond, Any], result: int | Exception) -> None:
-    response, respond, context = pending
-    if isinstance(result, LeaseError):  # the checkpoint reset was rejected because the term has changed
-        respond(context, NotPrimaryLessor())
-    elif isinstance(result, Exception):
-        respond(context, result)
-    else:
-        response.TTL = result
-        respond(context, response.SerializeToString())
 
 
 def _is_retryable(method: int, failure: PeerCallError) -> bool:

@@ -1,4 +1,4 @@
-"""As leader, revokes leases that have expired, and saves remaining TTLs for the next leader.
+"""As leader, renews leases and revokes those that have expired.
 
 An expired lease is revoked through the log, as a client would do it; no member drops a lease by its own clock. This
 part limits how many are revoked at a time; the lessor knows the deadlines.
@@ -9,15 +9,18 @@ from __future__ import annotations
 import math
 import secrets
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from raftkv.pb import peer_pb2
 from raftkv.server.callbacks import Context
+from raftkv.server.maintenance.lease_checkpoints import LeaseCheckpoints
 from raftkv.state.apply import Kind, Response, Result
+from raftkv.state.lease import LeaseError
+from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
-    from raftkv.server.callbacks import Finish, Propose
+    from raftkv.server.callbacks import Propose
     from raftkv.state.lease import Lessor
 
 SCAN_INTERVAL_S: Final = 0.5
@@ -33,6 +36,7 @@ class LeaseKeeper:
     __slots__ = (
         "_arrivals_s",
         "_checkpoints",
+        "_clock",
         "_extend_s",
         "_has_space_for",
         "_in_flight",
@@ -42,8 +46,8 @@ class LeaseKeeper:
         "_leader_term",
         "_lessor",
         "_propose",
-        "_saves",
-        "_saving",
+        "_resets_s",
+        "_saves_checkpoints",
         "_suspended_s",
         "_term",
         "expired",
@@ -54,6 +58,7 @@ class LeaseKeeper:
         lessor: Lessor,
         propose: Propose,
         term: Callable[[], int],
+        clock: Callable[[], float],
         election_timeout_s: float,
         late_s: float,
         has_space_for: Callable[[int, bytes], bool],
@@ -62,7 +67,8 @@ class LeaseKeeper:
     ) -> None:
         """`term`: the current term. `late_s`: ticks further apart than this mean that the process was suspended.
         `has_space_for`: see `StoreSpace.fits_request`. `checkpoints`: the feature gate LeaseCheckpoint."""
-        self._checkpoints = checkpoints
+        self._saves_checkpoints = checkpoints
+        self._clock = clock
         self._has_space_for = has_space_for
         self._lessor = lessor
         self._propose = propose
@@ -79,10 +85,10 @@ class LeaseKeeper:
         that waited for a quorum. inf: all were read."""
         self._arrivals_s: deque[float] = deque()
         """Of the renewals that wait for a quorum to confirm this leader, oldest first."""
+        self._resets_s: deque[float] = deque()
+        """Since when renewals wait for their checkpoints to be reset, oldest first."""
         self._in_flight = 0
-        self._saves = 0
-        self._saving: dict[int, int] = {}
-        """Leases whose checkpoints are in flight -> number of the last save."""
+        self._checkpoints = self._new_checkpoints()
         self.expired = 0
         """etcd_debugging_server_lease_expired_total"""
 
@@ -93,10 +99,13 @@ class LeaseKeeper:
 
     def promote(self, now: float) -> None:
         self._leader_term = self._term()
-        self._saving.clear()  # what an earlier term has proposed is rejected in this one
+        self._checkpoints = self._new_checkpoints()
         self._last_tick_s = now
         self._suspended_s = math.inf
-        self._lessor.promote(now, self._extend_s)
+        self._lessor.promote(now, self._extend_s, checkpoints=self._saves_checkpoints)
+
+    def _new_checkpoints(self) -> LeaseCheckpoints:
+        return LeaseCheckpoints(self._lessor, self._propose, self._leader_term, self._clock, self._has_space_for)
 
     def demote(self) -> None:
         self._lessor.demote()
@@ -115,10 +124,7 @@ class LeaseKeeper:
             if self._has_space_for(Kind.LEASE_EXPIRE, message):  # otherwise the lessor returns it again later
                 self._in_flight += 1
                 self._propose(Kind.LEASE_EXPIRE, message, self._on_revoked, None)
-        if self._checkpoints:
-            due = self._lessor.due_checkpoints(now)
-            if due:
-                self._checkpoint(due)
+        self._checkpoints.save_due(min(now, self._heard_s))
 
     def _note_suspension(self, since_s: float, now: float) -> None:
         """After a suspension, handle the renewals that wait before the next scan. Not twice in a row: otherwise a
@@ -130,7 +136,11 @@ class LeaseKeeper:
     @property
     def _heard_s(self) -> float:
         """All renewals that arrived before this time have been handled, so only earlier deadlines have passed."""
-        return min(self._suspended_s, self._arrivals_s[0]) if self._arrivals_s else self._suspended_s
+        heard_s = self._suspended_s
+        for waiting_s in (self._arrivals_s, self._resets_s):
+            if waiting_s:
+                heard_s = min(heard_s, waiting_s[0])
+        return heard_s
 
     def begin_renewal(self, now: float) -> None:
         """A renewal has arrived. No lease that is alive now expires before the matching `end_renewal`."""
@@ -150,46 +160,30 @@ class LeaseKeeper:
         """Raises like `Lessor.renew`. Calls `finish(context, ttl_s)`, possibly synchronously, once every later leader
         will also grant the full TTL; or with an error if that is not certain.
 
-        A remaining TTL that was checkpointed, or is being checkpointed, predates the renewal, so it is reset.
+        A remaining TTL that was checkpointed, or is being checkpointed, predates the renewal, so it is reset. That
+        also holds without the feature gate, which the last leader may have had.
         """
         self._note_suspension(self._last_tick_s, now)
         ttl_s = self._lessor.renew(lease_id, now, self._heard_s)
-        if lease_id in self._saving or self._lessor.has_checkpoint(lease_id):
-            renewal = (lease_id, self._saving.get(lease_id), finish, context, ttl_s)
-            self._save([(lease_id, 0)], self._on_reset, renewal)
+        if lease_id in self._checkpoints:
+            self._resets_s.append(now)
+            self._checkpoints.reset(lease_id, self._on_reset, (lease_id, now, finish, context))
         else:
             finish(context, ttl_s)
 
-    def _on_reset(self, renewal: tuple[int, int | None, Renewed[Context], Context, int], result: Result) -> None:
-        lease_id, number, finish, context, ttl_s = renewal
-        if isinstance(result, Exception):
-            finish(context, result)
-            return
-        self._forget_save((lease_id,), number)
-        finish(context, ttl_s)
-
-    def _checkpoint(self, leases: Sequence[tuple[int, int]]) -> None:
-        """Checkpoint remaining TTLs. If this is lost, the next leader gives these leases more time."""
-        self._saves += 1
-        ids = [lease_id for lease_id, _ in leases]
-        self._saving.update(dict.fromkeys(ids, self._saves))
-        self._save(leases, self._on_saved, (ids, self._saves))
-
-    def _on_saved(self, save: tuple[Sequence[int], int], result: Result) -> None:
-        if not isinstance(result, Exception):  # else it may still be applied
-            self._forget_save(*save)
-
-    def _forget_save(self, lease_ids: Sequence[int], number: int | None) -> None:
-        for lease_id in lease_ids:
-            if self._saving.get(lease_id) == number:
-                self._saving.pop(lease_id, None)
-
-    def _save(self, leases: Iterable[tuple[int, int]], finish: Finish[Context], context: Context) -> None:
-        """(lease id, seconds)."""
-        message = peer_pb2.LeaseCheckpoints(term=self._leader_term)
-        for lease_id, remaining_s in leases:
-            message.leases.add(ID=lease_id, remaining_s=remaining_s)
-        self._propose(Kind.LEASE_CHECKPOINT, message.SerializeToString(), finish, context)
+    def _on_reset(self, renewal: tuple[int, float, Renewed[Context], Context], result: Result) -> None:
+        """Restart the timer once more. The write may have taken seconds, in which the holder waited instead of
+        renewing, and etcd's clients count the TTL from the response."""
+        lease_id, since_s, finish, context = renewal
+        now = self._clock()
+        outcome: int | Exception
+        try:
+            outcome = self._lessor.restart_timer(lease_id, now, self._heard_s)
+        except LeaseError as error:
+            outcome = detached(error)
+        self._resets_s.remove(since_s)
+        self._note_suspension(since_s, now)
+        finish(context, result if isinstance(result, Exception) else outcome)
 
     def _on_revoked(self, _context: None, result: Result) -> None:
         self._in_flight -= 1

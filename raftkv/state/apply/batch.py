@@ -66,7 +66,7 @@ class Kind(IntEnum):
     CLUSTER_VERSION = 9
     """ASCII, such as 3.6.0"""
     LEASE_CHECKPOINT = 25
-    """raftkvpb.LeaseCheckpoints: the remaining time of long leases, as counted by the leader"""
+    """raftkvpb.LeaseCheckpoints: the remaining time of leases, as counted by the leader"""
     LEASE_EXPIRE = 11
     """raftkvpb.LeaseExpiry: the leader revokes an expired lease"""
     MEMBER_UPDATE = 10

@@ -1,7 +1,8 @@
 """When leases expire, as counted by the leader.
 
 Deadlines are seconds of a monotonic clock that the caller reads and passes in. They are not replicated: a new leader
-restarts the countdown, and other members do not count. An expired lease still exists until a log entry revokes it.
+restarts the countdown, from a checkpoint if there is one, and other members do not count. An expired lease still exists
+until a log entry revokes it.
 """
 
 from __future__ import annotations
@@ -9,9 +10,11 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Iterable
-from heapq import heapify, heappop, heappush
 from itertools import islice
 from typing import Final
+
+from raftkv.state.lease.checkpoints import CheckpointSchedule
+from raftkv.state.lease.deadlines import DeadlineHeap, Lease
 
 REVOKE_RATE: Final = 1000
 """After a change of leader, at most this many leases expire per second. The others get more time."""
@@ -20,89 +23,18 @@ LEASES_PER_STEP: Final = 5000
 shortest TTL first, so none expires late."""
 REVOKE_RETRY_S: Final = 7.0
 """An expired lease that still exists after this time is reported again, because its revoke was lost."""
-_STALE_SLACK: Final = 64
-"""The heap may always have this many stale entries before it is rebuilt."""
-
-
-class Lease:
-    """A lease as it is stored, and its deadline on the leader."""
-
-    __slots__ = ("expires_at_s", "id", "remaining_s", "ttl_s")
-
-    def __init__(self, lease_id: int, ttl_s: int, remaining_s: int = 0) -> None:
-        self.id = lease_id
-        self.ttl_s = ttl_s
-        """Granted TTL."""
-        self.remaining_s = remaining_s
-        """Remaining time at the last checkpoint. The next leader starts from it. 0: the whole TTL."""
-        self.expires_at_s = math.inf
-        """Deadline on the leader's clock. inf: not counted, or not yet."""
-
-
-class DeadlineHeap:
-    """Leases ordered by the time at which each must be checked.
-
-    Each lease has exactly one valid entry. A renewal does not change the heap: when the old time comes, the entry is
-    found to be too early and is moved. So a renewal takes constant time. A removed lease leaves a stale entry. The heap
-    is rebuilt before stale entries are the majority, so they take constant time too.
-    """
-
-    __slots__ = ("_entries", "_heap", "_serial")
-
-    def __init__(self) -> None:
-        self._heap: list[tuple[float, int, Lease]] = []
-        """(time, serial, lease). The serial keeps entries of equal time in order, and shows which entry is valid."""
-        self._entries: dict[int, int] = {}
-        """lease id -> serial of its valid entry."""
-        self._serial = 0
-
-    def push(self, time_s: float, lease: Lease) -> None:
-        """Add a lease, or replace its entry."""
-        self._serial += 1
-        self._entries[lease.id] = self._serial
-        heappush(self._heap, (time_s, self._serial, lease))
-        self._drop_stale()
-
-    def discard(self, lease: Lease) -> None:
-        if self._entries.pop(lease.id, None) is not None:
-            self._drop_stale()
-
-    def first(self) -> tuple[float, Lease] | None:
-        """The earliest valid entry. It stays in the heap."""
-        heap, entries = self._heap, self._entries
-        while heap:
-            time_s, serial, lease = heap[0]
-            if entries.get(lease.id) == serial:
-                return time_s, lease
-            heappop(heap)
-        return None
-
-    def _drop_stale(self) -> None:
-        if len(self._heap) > 2 * len(self._entries) + _STALE_SLACK:
-            self._heap = [entry for entry in self._heap if self._entries.get(entry[2].id) == entry[1]]
-            heapify(self._heap)
 
 
 class ExpiryClock:
     """Deadlines of all leases while this member leads."""
 
-    __slots__ = (
-        "_began_s",
-        "_checkpoint_interval_s",
-        "_checkpoints",
-        "_deadlines",
-        "_extend_s",
-        "_fresh",
-        "_inherited",
-        "_spread",
-    )
+    __slots__ = ("_began_s", "_deadlines", "_extend_s", "_fresh", "_inherited", "_spread", "checkpoints")
 
-    def __init__(self, leases: Iterable[Lease], now_s: float, extend_s: float, checkpoint_interval_s: float) -> None:
+    def __init__(self, leases: Iterable[Lease], now_s: float, extend_s: float, checkpoints: CheckpointSchedule) -> None:
         """Give every lease a new deadline: its remaining time or its whole TTL, plus `extend_s` (one election timeout),
         because leases could not be renewed during the election."""
         self._deadlines = DeadlineHeap()
-        self._checkpoints = DeadlineHeap()
-        self._checkpoint_interval_s = checkpoint_interval_s
+        self.checkpoints: Final = checkpoints
         self._fresh: dict[int, Lease] = {}
         """Granted since the last call that passed in the time."""
         self._began_s = now_s
@@ -123,12 +55,12 @@ class ExpiryClock:
         lease.expires_at_s = 0.0  # so that its timer is not started later
         self._fresh.pop(lease.id, None)
         self._deadlines.discard(lease)
-        self._checkpoints.discard(lease)
+        self.checkpoints.discard(lease)
 
     def start_fresh(self, now_s: float) -> None:
         """Start the timers of leases granted since the last call."""
         for lease in self._fresh.values():
-            self._start(lease, now_s, now_s + lease.ttl_s)
+            self._start(lease, now_s + lease.ttl_s, lease.ttl_s)
         self._fresh.clear()
 
     def deadline_s(self, lease: Lease) -> float:
@@ -147,20 +79,15 @@ class ExpiryClock:
                 if len(spread) == spread.maxlen:
                     deadline_s = max(deadline_s, spread[0] + 1.0)
                 spread.append(deadline_s)
-                self._start(lease, self._began_s, deadline_s)
+                self._start(lease, deadline_s, lease.remaining_s or lease.ttl_s)
 
     def renew(self, lease: Lease, now_s: float) -> bool:
         """Set the deadline to now + granted TTL. Returns False if the lease has already expired."""
         if lease.expires_at_s <= now_s:
             return False
         deadline_s = now_s + lease.ttl_s
-        if lease.expires_at_s == math.inf:
-            self._start(lease, now_s, deadline_s)
-        elif deadline_s < lease.expires_at_s:
-            # The deadline moves earlier: the first one of a new leader had extra time. Without a new heap entry, the
-            # lease would expire too late.
-            self._deadlines.push(deadline_s, lease)
-        lease.expires_at_s = deadline_s
+        lease.longest_gap_s = max(lease.longest_gap_s, deadline_s - lease.expires_at_s)
+        self._start(lease, deadline_s, lease.ttl_s)
         return True
 
     def expired(self, now_s: float, limit: int) -> list[int]:
@@ -184,25 +111,13 @@ class ExpiryClock:
             self._deadlines.push(lease.expires_at_s, lease)
         return None
 
-    def due_checkpoints(self, now_s: float, limit: int) -> list[tuple[int, int]]:
-        """(id, remaining_s) of long leases whose last checkpoint is a checkpoint interval ago."""
-        due: list[tuple[int, int]] = []
-        while len(due) < limit:
-            first = self._checkpoints.first()
-            if first is None or first[0] > now_s:
-                break
-            lease = first[1]
-            self._checkpoints.push(now_s + self._checkpoint_interval_s, lease)
-            remaining_s = math.ceil(lease.expires_at_s - now_s)
-            if 0 < remaining_s < lease.ttl_s:
-                due.append((lease.id, remaining_s))
-        return due
-
-    def _start(self, lease: Lease, now_s: float, deadline_s: float) -> None:
+    def _start(self, lease: Lease, deadline_s: float, stored_s: int) -> None:
+        """Set the timers of a lease. `stored_s`: the time that the next leader would give it."""
+        # A later deadline needs no new heap entry. An earlier one does: the first of a new leader had extra time.
+        if deadline_s < lease.expires_at_s:
+            self._deadlines.push(deadline_s, lease)
         lease.expires_at_s = deadline_s
-        self._deadlines.push(deadline_s, lease)
-        if lease.ttl_s > self._checkpoint_interval_s:
-            self._checkpoints.push(now_s + self._checkpoint_interval_s, lease)
+        self.checkpoints.plan(lease, stored_s)
 
     def _due(self, now_s: float) -> Lease | None:
         """The lease with the earliest entry, if that time has come."""

@@ -16,6 +16,8 @@ from heapq import merge
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
+from raftkv.state.lease.checkpoints import CheckpointSchedule
+from raftkv.state.lease.deadlines import Lease
 from raftkv.state.lease.errors import (
     LeaseExists,
     LeaseExpired,
@@ -23,7 +25,7 @@ from raftkv.state.lease.errors import (
     LeaseTTLTooLarge,
     NotPrimaryLessor,
 )
-from raftkv.state.lease.expiry import ExpiryClock, Lease
+from raftkv.state.lease.expiry import ExpiryClock
 from raftkv.state.lease.ttl import MAX_TTL_S
 from raftkv.steps import Steps
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
@@ -51,23 +53,13 @@ LISTED_KEYS: Final = 2000
 """Keys that are listed in one step: a few milliseconds."""
 EXPIRED_LIMIT: Final = 500
 """Maximum leases that one `expired` call returns."""
-CHECKPOINT_INTERVAL_S: Final = 300.0
-CHECKPOINT_LIMIT: Final = 1000
-"""Maximum checkpoints in one log entry."""
 
 
 class Lessor:
     """Counters are plain integers; the metrics read them."""
 
-    def __init__(
-        self,
-        tables: Tables,
-        granted_ttls: Histogram | None = None,
-        *,
-        checkpoint_interval_s: float = CHECKPOINT_INTERVAL_S,
-    ) -> None:
+    def __init__(self, tables: Tables, granted_ttls: Histogram | None = None) -> None:
         self._tables = tables
-        self._checkpoint_interval_s = checkpoint_interval_s
         self._leases: dict[int, Lease] = {}
         self._clock: ExpiryClock | None = None
         """Set on the leader only."""
@@ -249,31 +241,36 @@ class Lessor:
     def is_primary(self) -> bool:
         return self._clock is not None
 
-    def promote(self, now_s: float, extend_s: float) -> None:
+    def promote(self, now_s: float, extend_s: float, *, checkpoints: bool = False) -> None:
         """This member leads and has applied the first entry of its term: start counting. extend_s: an election
-        timeout."""
+        timeout. checkpoints: the feature gate LeaseCheckpoint."""
         self.demote()  # stops the timers that an earlier call has started
-        self._clock = ExpiryClock(self._leases.values(), now_s, extend_s, self._checkpoint_interval_s)
+        self._clock = ExpiryClock(self._leases.values(), now_s, extend_s, CheckpointSchedule(is_enabled=checkpoints))
 
     def demote(self) -> None:
         """This member no longer leads: stop counting."""
         self._clock = None
         for lease in self._leases.values():
-            lease.expires_at_s = math.inf
+            lease.stop_timers()
 
     def renew(self, lease_id: int, now_s: float, heard_s: float = math.inf) -> int:
-        """Restart the lease's timer and return its TTL. If `has_checkpoint`, the caller must first propose a checkpoint
-        of 0. `heard_s`: a lease that expired after this time may still be renewed.
+        """Restart the lease's timer and return its TTL. If `has_checkpoint`, the caller must apply a checkpoint of 0
+        before it responds. `heard_s`: a lease that expired after this time may still be renewed.
 
         Raises NotPrimaryLessor, LeaseNotFound (the response is then TTL 0) or LeaseExpired.
         """
+        ttl_s = self.restart_timer(lease_id, now_s, heard_s)
+        self.renewed += 1
+        return ttl_s
+
+    def restart_timer(self, lease_id: int, now_s: float, heard_s: float) -> int:
+        """Like `renew`, for a renewal that is already counted."""
         clock = self._started_clock(now_s)
         lease = self._lease(lease_id)
         if heard_s < lease.expires_at_s <= now_s:
             lease.expires_at_s = math.inf
         if not clock.renew(lease, now_s):
             raise LeaseExpired(f"lease {lease_id:x} has expired and is about to be revoked")
-        self.renewed += 1
         return lease.ttl_s
 
     def has_checkpoint(self, lease_id: int) -> bool:
@@ -303,12 +300,20 @@ class Lessor:
             return None
         return self._started_clock(now_s).next_check_s()
 
-    def due_checkpoints(self, now_s: float, limit: int = CHECKPOINT_LIMIT) -> list[tuple[int, int]]:
-        """(lease id, remaining_s) of checkpoints to propose, for leases longer than the interval. Empty on members that
-        do not lead."""
-        if self._clock is None:
-            return []
-        return self._started_clock(now_s).due_checkpoints(now_s, limit)
+    def has_due_checkpoints(self, now_s: float) -> bool:
+        return self._clock is not None and self._clock.checkpoints.has_due(now_s)
+
+    def due_checkpoints(self, as_of_s: float, limit: int) -> list[tuple[int, int]]:
+        """(lease id, remaining_s) of the checkpoints that were due at that time, unless the lease was renewed since.
+        Each is returned once. Empty on members that do not lead."""
+        return [] if self._clock is None else self._clock.checkpoints.take_due(as_of_s, limit)
+
+    def is_checkpoint_too_short(self, lease_id: int, now_s: float) -> bool:
+        """Whether this member leads, and the next leader would give the lease less time than it has left."""
+        lease = self._leases.get(lease_id)
+        if lease is None or self._clock is None:
+            return False
+        return 0 < lease.remaining_s < self._started_clock(now_s).deadline_s(lease) - now_s
 
     def _started_clock(self, now_s: float) -> ExpiryClock:
         clock = self._clock

@@ -7,6 +7,7 @@ from typing import Any
 
 from raftkv.server import node
 from raftkv.server.cluster.leader_calls import LeaderCalls
+from raftkv.server.maintenance.lease_checkpoints import LeaseCheckpoints
 from raftkv.server.maintenance.lease_keeper import LeaseKeeper
 from raftkv.state.apply import handlers
 from raftkv.state.lease.expiry import ExpiryClock
@@ -22,8 +23,8 @@ def renewal_forgotten() -> Iterator[Replacement]:
 def short_lease_after_election() -> Iterator[Replacement]:
     init = ExpiryClock.__init__
 
-    def begin_late(clock: ExpiryClock, leases: Any, now_s: float, extend_s: float, interval_s: float) -> None:
-        init(clock, leases, now_s - 1.5 - extend_s, extend_s, interval_s)
+    def begin_late(clock: ExpiryClock, leases: Any, now_s: float, extend_s: float, checkpoints: Any) -> None:
+        init(clock, leases, now_s - 1.5 - extend_s, extend_s, checkpoints)
 
     yield ExpiryClock, "__init__", begin_late
 
@@ -45,8 +46,8 @@ def expiry_of_old_leader() -> Iterator[Replacement]:
 
 @bug("a leader renews leases without confirming its leadership", workloads="short-lease", faults="suspend_leader")
 def renewal_by_old_leader() -> Iterator[Replacement]:
-    def renew(calls: LeaderCalls, body: bytes, response: Any, context: Any, _until_s: float) -> None:
-        calls._keep_alive_confirmed((body, response, context), None)
+    def renew(calls: LeaderCalls, body: bytes, response: Any, context: Any, until_s: float) -> None:
+        calls._keep_alive_confirmed((body, response, context, until_s), None)
 
     yield LeaderCalls, "_keep_alive", renew
 
@@ -59,3 +60,13 @@ def renewal_by_old_leader() -> Iterator[Replacement]:
 def expiry_during_renewal() -> Iterator[Replacement]:
     yield LeaseKeeper, "begin_renewal", lambda _keeper, _now: None
     yield LeaseKeeper, "end_renewal", lambda _keeper, _now: None
+
+
+@bug("a renewal leaves the lease's checkpoint in place", workloads="late-lease", symptom="had guaranteed it")
+def checkpoint_kept_after_renewal() -> Iterator[Replacement]:
+    yield LeaseCheckpoints, "__contains__", lambda _checkpoints, _lease_id: False
+
+
+@bug("each new leader gives a dead holder's lease its whole TTL", workloads="late-lease", symptom="still exists")
+def lease_never_checkpointed() -> Iterator[Replacement]:
+    yield LeaseCheckpoints, "save_due", lambda _checkpoints, _heard_s: None

@@ -364,12 +364,20 @@ async def test_non_leader_rejects_forwarded_calls(follower: Harness) -> None:
     assert follower.node.renewed == []
 
 
+async def test_leader_deposed_during_checkpoint_reset_asks_its_successor(leader: Harness) -> None:
+    """L-24, L-54. An error would end the client's keep-alive stream."""
+    node = leader.node
+    node.renewal = lease.NotPrimaryLessor()
+    leader.call()
+    node.primary, node.lead = False, LEADER
+    node.links[LEADER] = FakeLink(node, b"renewed")
+    assert await leader.result() == b"renewed"
+
+
 async def test_leader_deposed_during_checkpoint_reset_reports_not_leader(leader: Harness) -> None:
     """L-24, L-54."""
     leader.node.renewal = lease.NotPrimaryLessor()
     assert leader.forwarded(KEEP_ALIVE, ALIVE).status == (Code.FAILED_PRECONDITION, TEXT_NOT_LEADER)
-    leader.call(KEEP_ALIVE)
-    assert isinstance(await leader.result(), NotPrimaryLessor)
 
 
 async def test_unknown_method_is_rejected(leader: Harness) -> None:

@@ -25,12 +25,11 @@ class Lessor:
 
     def __init__(self) -> None:
         self.out: list[int] = []
-        self.due: list[tuple[int, int]] = []
         self.left_s: dict[int, int] = {}
         self.calls: list[tuple[Any, ...]] = []
         self.is_primary = False
 
-    def promote(self, now: float, extend_s: float) -> None:
+    def promote(self, now: float, extend_s: float, *, checkpoints: bool) -> None:
         self.is_primary = True
         self.calls.append(("promote", now, extend_s))
 
@@ -43,9 +42,8 @@ class Lessor:
         found, self.out = self.out[:limit], self.out[limit:]
         return found
 
-    def due_checkpoints(self, _now: float) -> list[tuple[int, int]]:
-        due, self.due = self.due, []
-        return due
+    def has_due_checkpoints(self, _now: float) -> bool:
+        return False
 
     def renew(self, lease_id: int, _now: float, suspended_s: float) -> int:
         self.calls.append(("renew", suspended_s))
@@ -58,9 +56,8 @@ class Lessor:
 
 
 class Leader:
-    def __init__(self, *, checkpoints: bool = False) -> None:
+    def __init__(self) -> None:
         self.lessor = Lessor()
-        self.checkpoints: list[list[tuple[int, int]]] = []
         self.proposed: list[int] = []
         self.terms: list[int] = []
         """The term of each proposal."""
@@ -72,19 +69,13 @@ class Leader:
             lessor,
             self._propose,
             lambda: self.term,
+            pytest.fail,
             EXTEND_S,
             LATE_S,
             lambda _kind, _message: self.has_space,
-            checkpoints=checkpoints,
         )
 
     def _propose(self, kind: int, message: bytes, finish: Any, context: Any) -> None:
-        if kind == Kind.LEASE_CHECKPOINT:
-            request = peer_pb2.LeaseCheckpoints.FromString(message)
-            self.terms.append(request.term)
-            self.checkpoints.append([(lease.ID, lease.remaining_s) for lease in request.leases])
-            self.waiting.append((finish, context))
-            return
         assert kind == Kind.LEASE_EXPIRE
         expiry = peer_pb2.LeaseExpiry.FromString(message)
         self.terms.append(expiry.term)
@@ -121,16 +112,13 @@ def test_only_primary_revokes(leader: Leader) -> None:
     assert leader.proposed == [1]
 
 
-def test_deposed_leader_proposes_with_its_own_term() -> None:
+def test_deposed_leader_proposes_with_its_own_term(leader: Leader) -> None:
     """L-52. The new leader's message and a tick can arrive in one loop iteration. With the new term, the proposal would
     revoke leases that the new leader has renewed."""
-    leader = Leader(checkpoints=True)
-    leader.keeper.promote(100.0)
-    leader.lessor.out, leader.lessor.due, leader.lessor.left_s = [1], [(7, 250)], {7: 0}
+    leader.lessor.out = [1]
     leader.term += 1
     leader.keeper.on_tick(100.0)
-    renew(leader, 7)
-    assert leader.terms == [3, 3, 3]
+    assert leader.terms == [3]
 
 
 def test_expiry_waits_for_disk_space(leader: Leader) -> None:
@@ -194,60 +182,6 @@ def test_leader_that_is_always_late_still_expires_leases(leader: Leader) -> None
     assert leader.proposed == [1]
 
 
-# --- checkpoints (L-54) -----------------------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize("on", [True, False], ids=["gate on", "gate off"])
-def test_remaining_ttls_are_checkpointed_in_one_request(on: bool) -> None:
-    leader = Leader(checkpoints=on)
-    leader.keeper.promote(100.0)
-    leader.lessor.due = [(7, 250), (8, 260)]
-    leader.keeper.on_tick(101.0)
-    leader.keeper.on_tick(102.0)
-    assert leader.checkpoints == ([[(7, 250), (8, 260)]] if on else [])
-
-
-def renew(leader: Leader, lease_id: int) -> list[Any]:
-    """Returns a list that receives the result, possibly later."""
-    results: list[Any] = []
-    leader.keeper.renew(lease_id, 100.0, lambda _context, result: results.append(result), None)
-    return results
-
-
-def test_renewal_resets_checkpoint_before_responding(leader: Leader) -> None:
-    """Also with the gate off: it may have been on under the previous leader."""
-    leader.lessor.left_s = {7: 250, 8: 0}
-    first, second = renew(leader, 7), renew(leader, 8)
-    assert (first, second) == ([], [600])
-    assert leader.checkpoints == [[(7, 0)]]
-    leader.complete(1, Response(7))
-    assert first == [600]
-
-
-def test_renewal_fails_if_checkpoint_reset_fails(leader: Leader) -> None:
-    leader.lessor.left_s = {7: 250}
-    results = renew(leader, 7)
-    leader.complete(1, RequestTimedOut())
-    assert [type(each) for each in results] == [RequestTimedOut]
-
-
-@pytest.mark.parametrize("outcome", [Response(7), RequestTimedOut()], ids=["saved", "unknown"])
-def test_renewal_resets_checkpoint_in_flight(outcome: Any) -> None:
-    leader = Leader(checkpoints=True)
-    leader.keeper.promote(100.0)
-    leader.lessor.left_s = {7: 0}
-    leader.lessor.due = [(7, 250)]
-    leader.keeper.on_tick(100.0)
-    early = renew(leader, 7)
-    assert (leader.checkpoints, early) == ([[(7, 250)], [(7, 0)]], [])
-    leader.complete(1, outcome)
-    late = renew(leader, 7)
-    assert late == ([600] if isinstance(outcome, Response) else [])
-    leader.complete(1, Response(7))
-    assert early == [600]
-    assert renew(leader, 7) == [600]
-
-
 def test_new_id_is_neither_zero_nor_in_use(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Lessor, "__contains__", lambda _lessor, lease_id: lease_id == 7, raising=False)
     monkeypatch.setattr("secrets.randbits", Mock(side_effect=[0, 7, 8]))
@@ -263,7 +197,7 @@ def test_renewals_that_arrive_in_time_keep_their_leases_while_the_followers_paus
     def propose(_kind: int, message: bytes, *_: Any) -> None:
         revoked.append(peer_pb2.LeaseExpiry.FromString(message).ID)
 
-    keeper = LeaseKeeper(lessor, propose, lambda: 1, EXTEND_S, 0.3, lambda *_: True)
+    keeper = LeaseKeeper(lessor, propose, lambda: 1, pytest.fail, EXTEND_S, 0.3, lambda *_: True)
     ticks = iter(range(1, 1000))
 
     def tick_until(end_s: float) -> None:

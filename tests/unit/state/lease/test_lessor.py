@@ -18,6 +18,7 @@ from raftkv.state.lease import (
     LeaseTTLTooLarge,
     Lessor,
     NotPrimaryLessor,
+    deadlines,
     expiry,
     granted_ttl_s,
     min_ttl_s,
@@ -162,7 +163,7 @@ def test_only_the_leader_counts_time(disk: Disk, lessor: Lessor) -> None:
     lessor.grant(disk.txn, 7, 5)
     assert lessor.expired(1e9) == []
     assert lessor.next_deadline_s(1e9) is None
-    assert lessor.due_checkpoints(1e9) == []
+    assert lessor.due_checkpoints(1e9, 1) == []
     with pytest.raises(NotPrimaryLessor):
         lessor.renew(7, 0.0)
     with pytest.raises(NotPrimaryLessor):
@@ -224,7 +225,7 @@ def test_renewal_does_not_change_the_heap(disk: Disk, lessor: Lessor, monkeypatc
     lessor.grant(disk.txn, 7, 10)
     assert lessor.next_deadline_s(0.0) == 10.0
     pushes: list[float] = []
-    monkeypatch.setattr(expiry, "heappush", lambda heap, entry: pushes.append(entry[0]) or heap.append(entry))
+    monkeypatch.setattr(deadlines, "heappush", lambda heap, entry: pushes.append(entry[0]) or heap.append(entry))
     for tenth in range(100):
         assert lessor.renew(7, tenth / 10) == 10
     assert pushes == []
@@ -234,14 +235,14 @@ def test_renewal_does_not_change_the_heap(disk: Disk, lessor: Lessor, monkeypatc
 
 
 def test_stale_heap_entries_are_removed(disk: Disk, lessor: Lessor) -> None:
-    lessor.promote(0.0, 1.0)
+    lessor.promote(0.0, 1.0, checkpoints=True)
     for lease_id in range(1, 2000):
         lessor.grant(disk.txn, lease_id, 10**9)
         assert lessor.expired(0.0) == []
         revoke_lease(lessor, disk.txn, lease_id)
     assert lessor._clock is not None
     assert len(lessor._clock._deadlines._heap) < 200
-    assert len(lessor._clock._checkpoints._heap) < 200
+    assert len(lessor._clock.checkpoints._heap._heap) < 200
 
 
 def test_new_leader_starts_many_lease_timers_in_steps(
@@ -251,7 +252,7 @@ def test_new_leader_starts_many_lease_timers_in_steps(
     monkeypatch.setattr(expiry, "LEASES_PER_STEP", 1)
     for lease_id, ttl_s in ((1, 400), (2, 20), (3, 30), (4, 40), (5, 10)):
         lessor.grant(disk.txn, lease_id, ttl_s)
-    lessor.promote(0.0, 1.0)
+    lessor.promote(0.0, 1.0, checkpoints=True)
     assert lessor._clock is not None
     assert len(lessor._clock._deadlines._heap) == 1
     assert list(run_to_end(lessor.ids(0.0))) == [5, 2, 3, 4, 1]
@@ -263,7 +264,7 @@ def test_new_leader_starts_many_lease_timers_in_steps(
         assert lessor.expired(expires_s - 0.1) == []
         assert lessor.expired(expires_s) == [lease_id]
         revoke_lease(lessor, disk.txn, lease_id)
-    assert lessor.due_checkpoints(305.0) == [(1, 100)]
+    assert lessor.due_checkpoints(305.0, 10) == [(1, 100)]
 
 
 @given(st.lists(st.integers(1, 6), max_size=60), st.integers(1, 5))
@@ -273,7 +274,7 @@ def test_expiries_after_a_change_of_leader_are_spread_over_time(ttls: list[int],
         patch.setattr(expiry, "REVOKE_RATE", rate)
         leases = [expiry.Lease(number, ttl_s) for number, ttl_s in enumerate(ttls, start=1)]
         patch.setattr(expiry, "LEASES_PER_STEP", 7)
-        clock = expiry.ExpiryClock(leases, 100.0, 1.0, 300.0)
+        clock = expiry.ExpiryClock(leases, 100.0, 1.0, expiry.CheckpointSchedule(is_enabled=False))
         for _ in range(10):
             assert clock.expired(100.0, 1) == []
         deadlines = sorted(lease.expires_at_s for lease in leases)
@@ -290,27 +291,65 @@ def test_expiries_after_a_change_of_leader_are_spread_over_time(ttls: list[int],
 # --- checkpoints --------------------------------------------------------------------------------------------
 
 
-def test_long_leases_are_checkpointed_every_interval(disk: Disk, lessor: Lessor) -> None:
+def checkpoints_of(disk: Disk, lessor: Lessor, ttl_s: int, renewals_s: range = range(0)) -> list[tuple[int, int]]:
+    """(time, remaining_s) of all checkpoints of a lease that is granted at time 0."""
+    lessor.promote(0.0, 1.0, checkpoints=True)
+    lessor.grant(disk.txn, 1, ttl_s)
+    found, now_s = [], 0
+    while not lessor.expired(float(now_s)):
+        found += [(now_s, remaining_s) for _, remaining_s in lessor.due_checkpoints(float(now_s), 10)]
+        if now_s in renewals_s:
+            lessor.renew(1, float(now_s))
+        now_s += 1
+    return found
+
+
+@pytest.mark.parametrize(
+    ("ttl_s", "expected"),
+    [
+        (5, []),
+        (6, [(3, 5)]),
+        (20, [(10, 10), (15, 5)]),
+        (60, [(30, 30), (45, 15), (53, 7), (57, 5)]),
+        (920, [(300, 620), (600, 320), (760, 160), (840, 80), (880, 40), (900, 20), (910, 10), (915, 5)]),
+    ],
+)
+def test_checkpoint_is_due_when_half_of_the_stored_time_has_passed(disk: Disk, lessor: Lessor, ttl_s, expected) -> None:
     """L-54."""
-    lessor.promote(0.0, 1.0)
-    lessor.grant(disk.txn, 1, 300)
-    lessor.grant(disk.txn, 2, 1000)
-    lessor.grant(disk.txn, 3, 2000)
-    assert lessor.due_checkpoints(0.0) == []
-    assert lessor.due_checkpoints(299.9) == []
-    assert lessor.due_checkpoints(300.0, limit=1) == [(2, 700)]
-    assert lessor.due_checkpoints(300.5) == [(3, 1700)]
-    assert lessor.due_checkpoints(300.5) == []
-    lessor.renew(2, 599.5)
-    assert lessor.due_checkpoints(601.0) == [(2, 999), (3, 1399)]
+    assert checkpoints_of(disk, lessor, ttl_s) == expected
+
+
+@pytest.mark.parametrize("ttl_s", [6, 15, 60, 600, 897])
+def test_lease_that_is_renewed_at_a_third_gets_no_checkpoint(disk: Disk, lessor: Lessor, ttl_s: int) -> None:
+    renewals_s = range(0, 3 * ttl_s, ttl_s // 3)
+    first_s, _ = checkpoints_of(disk, lessor, ttl_s, renewals_s)[0]
+    assert first_s > renewals_s[-1]
+
+
+@pytest.mark.parametrize(("ttl_s", "gap_s"), [(60, 30), (60, 40), (60, 59), (3600, 1200)])
+def test_holder_that_renews_rarely_is_taken_for_dead_only_once(disk: Disk, lessor: Lessor, ttl_s, gap_s) -> None:
+    found = checkpoints_of(disk, lessor, ttl_s, range(0, 5 * gap_s, gap_s))
+    assert found[0][0] <= gap_s
+    assert not [at_s for at_s, _ in found if gap_s < at_s <= 5 * gap_s]
+
+
+def test_new_leader_halves_the_checkpoint_that_it_inherits(disk: Disk, lessor: Lessor) -> None:
+    lessor.promote(0.0, 1.0, checkpoints=True)
+    lessor.grant(disk.txn, 1, 60)
+    lessor.expired(0.0)
+    lessor.renew(1, 59.0)  # what this term has learned of the holder is forgotten in the next
+    lessor.checkpoint(disk.txn, 1, 30)
+    lessor.promote(100.0, 1.0, checkpoints=True)
+    assert not lessor.has_due_checkpoints(115.9)
+    assert lessor.due_checkpoints(116.0, 10) == [(1, 15)]
 
 
 def test_revoked_lease_is_not_checkpointed(disk: Disk, lessor: Lessor) -> None:
-    lessor.promote(0.0, 1.0)
     lessor.grant(disk.txn, 2, 1000)
-    assert lessor.due_checkpoints(0.0) == []
+    lessor.promote(0.0, 1.0, checkpoints=True)
+    assert lessor.has_due_checkpoints(400.0)
     revoke_lease(lessor, disk.txn, 2)
-    assert lessor.due_checkpoints(400.0) == []
+    assert lessor.due_checkpoints(400.0, 10) == []
 
 
 def test_keys_are_counted_up_to_a_limit(disk: Disk, lessor: Lessor) -> None:
