@@ -212,6 +212,28 @@ def test_feature_gates_have_etcds_defaults() -> None:
     }
 
 
+@pytest.mark.parametrize(
+    ("flag", "is_on"),
+    [
+        ("--feature-gates=CompactHashCheck=true", True),
+        ("--feature-gates=LeaseCheckpointPersist=true", True),
+        ("--experimental-enable-lease-checkpoint", True),
+        ("--experimental-enable-lease-checkpoint=false", False),
+        ("--feature-gates=LeaseCheckpoint=false", False),
+        ("--feature-gates=AllAlpha=false", False),
+    ],
+)
+def test_default_gates_yield_to_those_of_the_user(flag: str, is_on: bool) -> None:
+    config = load([flag], {"ETCD_DEFAULT_FEATURE_GATES": "LeaseCheckpoint=true"})
+    assert config.feature_gates["LeaseCheckpoint"] == is_on
+    assert ("LeaseCheckpoint=true" in config.shared.get("feature-gates", "")) == is_on
+
+
+def test_invalid_default_gate_names_its_flag() -> None:
+    with pytest.raises(ConfigError, match="--default-feature-gates: unknown feature 'Zzz'"):
+        load(["--default-feature-gates=Zzz=true"], {})
+
+
 def test_all_gates_of_a_stage() -> None:
     """F-50: a gate that is listed explicitly keeps its own value."""
     gates = load(["--feature-gates=AllAlpha=true,CompactHashCheck=false,AllBeta=false"], {}).feature_gates
