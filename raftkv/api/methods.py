@@ -222,7 +222,10 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         "raftkvpb.Inspect/Watchers": inspect_row(inspect_pb2.WatchersRequest),
         "raftkvpb.Inspect/Requests": inspect_row(inspect_pb2.RequestsRequest),
         "raftkvpb.Inspect/Authors": inspect_row(inspect_pb2.AuthorsRequest),
-        "raftkvpb.Inspect/Children": inspect_row(inspect_pb2.ChildrenRequest, Access.IDENTITY),
+        # Clients send `hasleader` with a linearizable request, to move on at once. The console never sends it.
+        "raftkvpb.Inspect/Children": inspect_row(inspect_pb2.ChildrenRequest, Access.IDENTITY)._replace(
+            wants_leader=True
+        ),
         "raftkvpb.Inspect/Find": inspect_row(inspect_pb2.FindRequest, Access.IDENTITY),
         "raftkvpb.Inspect/Changes": inspect_row(inspect_pb2.ChangesRequest, Access.IDENTITY),
         "raftkvpb.Inspect/Value": inspect_row(inspect_pb2.ValueRequest, Access.IDENTITY),

@@ -981,6 +981,7 @@ class ChildrenRequest(_message.Message):
     LIMIT_FIELD_NUMBER: _builtins.int
     MEASURE_FIELD_NUMBER: _builtins.int
     LARGEST_FIRST_FIELD_NUMBER: _builtins.int
+    LINEARIZABLE_FIELD_NUMBER: _builtins.int
     prefix: _builtins.bytes
     """It need not end with a slash."""
     start: _builtins.bytes
@@ -993,6 +994,8 @@ class ChildrenRequest(_message.Message):
     """Measure all children, and return those with the most `stored_bytes`, even if their keys are deleted. There is only
     one page, and `start` is ignored.
     """
+    linearizable: _builtins.bool
+    """First wait until this member has applied all acknowledged writes, as Range does. 0.5.0 and older ignore it."""
     def __init__(
         self,
         *,
@@ -1001,10 +1004,11 @@ class ChildrenRequest(_message.Message):
         limit: _builtins.int = ...,
         measure: _builtins.bool = ...,
         largest_first: _builtins.bool = ...,
+        linearizable: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["largest_first", b"largest_first", "limit", b"limit", "measure", b"measure", "prefix", b"prefix", "start", b"start"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["largest_first", b"largest_first", "limit", b"limit", "linearizable", b"linearizable", "measure", b"measure", "prefix", b"prefix", "start", b"start"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,8 +1,9 @@
-"""Lists of keys, for the console: Inspect.Children and Find. Callers see only the keys that they may read."""
+"""Lists of keys, for the console and `ls`: Inspect.Children and Find. Callers see only the keys that they may read."""
 
 from __future__ import annotations
 
 from contextlib import closing
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
@@ -50,7 +51,9 @@ class Listing:
             return [EVERYTHING]
         return granted.read.intervals()
 
-    def _when_allowed(self, call: Call, keys: Interval, job: Callable[[list[Interval]], Job]) -> None:
+    def _when_allowed(
+        self, call: Call, keys: Interval, job: Callable[[list[Interval]], Job], *, linearizable: bool = False
+    ) -> None:
         """Runs `job` with all that the caller may read, if that includes any of `keys`."""
 
         def check(identity: Identity) -> None:
@@ -60,11 +63,12 @@ class Listing:
         def start(call: Call) -> None:
             start_inspection(self._scheduler, call, job(self._readable(self._context.identity(call))))
 
-        self._context.authorise(call, check, start, call)
+        authorise = self._context.authorise_up_to_date if linearizable else self._context.authorise
+        authorise(call, check, start, call)
 
     def children(self, call: Call, request: inspect_pb2.ChildrenRequest, _message: bytes) -> None:
         keys = request.prefix or FIRST_KEY, prefix_end(request.prefix)
-        self._when_allowed(call, keys, lambda readable: self._children(call, request, keys, readable))
+        self._when_allowed(call, keys, partial(self._children, call, request, keys), linearizable=request.linearizable)
 
     def _children(
         self, call: Call, request: inspect_pb2.ChildrenRequest, keys: Interval, readable: list[Interval]

@@ -13,10 +13,12 @@ from raftkv.api.inspect.listing import Listing
 from raftkv.pb import inspect_pb2 as pb
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
+from raftkv.server.errors import NoLeader
 from raftkv.state.apply import Kind
 from raftkv.state.auth.permissions import KeyRanges
 from raftkv.state.mvcc import children, usage
 from raftkv.steps import run_to_end
+from tests.support.call_count import calls_during
 from tests.support.fakes import FakeCall
 from tests.unit.api.support import FakeNode, raw
 
@@ -79,6 +81,25 @@ def test_children_come_in_pages(fake_node: FakeNode, measure: bool) -> None:
         start = page.next
     assert found == [*(b"%d/" % number for number in range(10)), b"a"]
     assert not start
+
+
+def test_only_a_linearizable_list_needs_a_leader(fake_node: FakeNode) -> None:
+    fake_node.put(b"k")
+    assert children_of(fake_node, linearizable=True).children
+    fake_node.read_error = NoLeader()
+    assert send(fake_node, pb.ChildrenRequest(linearizable=True)).failure == (Code.UNAVAILABLE, "etcdserver: no leader")
+    assert children_of(fake_node).children
+
+
+@pytest.mark.sources
+def test_work_does_not_grow_with_the_keys_below_the_children(fake_node: FakeNode) -> None:
+    def work_with(keys: int) -> int:
+        for folder in range(5):
+            fake_node.put(*(b"%d/%d" % (folder, number) for number in range(keys)))
+        return calls_during(lambda: children_of(fake_node))
+
+    few = work_with(500)
+    assert work_with(5000) < 2 * few
 
 
 def test_largest_come_from_all_children(fake_node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
