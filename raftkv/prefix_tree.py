@@ -36,6 +36,12 @@ def prefix_of(key: bytes, begin: int, depth: int) -> bytes:
     return key[:at]
 
 
+def folder_of(key: bytes, prefix: bytes) -> bytes:
+    """The prefix directly below `prefix` that contains `key`; empty if the key itself is directly below it."""
+    # As in `prefix_of`, a slash does not end an empty part.
+    return key[: key.find(b"/", len(prefix) + (prefix[-1:] in (b"", b"/"))) + 1]
+
+
 class PrefixTree:
     """Keeps the `limit` heaviest prefixes below `root`. If there are more, it also drops those that are small.
 

@@ -40,6 +40,7 @@ from raftkv.client._sync.watch import Watch
 from raftkv.client._txn import Compare, Key, Op
 from raftkv.client._values import (
     Alarm,
+    Child,
     DeleteResult,
     Event,
     HashKV,
@@ -78,6 +79,7 @@ __all__ = [
     "AsyncTxn",
     "AsyncWatch",
     "Cache",
+    "Child",
     "Client",
     "ClusterRestored",
     "Code",

@@ -39,6 +39,16 @@ def after_prefix(prefix: bytes) -> bytes:
     return kept[:-1] + bytes((kept[-1] + 1,)) if kept else TO_THE_END
 
 
+def is_before(key: bytes, end: bytes) -> bool:
+    """Whether `key` comes before the end of a range."""
+    return end == TO_THE_END or key < end
+
+
+def earlier_end(one: bytes, other: bytes) -> bytes:
+    """The earlier of the ends of two ranges."""
+    return one if one != TO_THE_END and is_before(one, other) else other
+
+
 def interval(
     key: Data | None, prefix: Data | None, start: Data | None, end: Data | None, *, everything: bool = False
 ) -> tuple[bytes, bytes]:

@@ -93,6 +93,8 @@ QUOTA_LIST: Final = Method(b"/raftkvpb.Quota/List", quota_pb2.QuotaListResponse,
 SETTINGS: Final = Method(
     b"/raftkvpb.Inspect/Settings", inspect_pb2.SettingsResponse, repeatable=True, needs_leader=False
 )
+CHILDREN: Final = Method(b"/raftkvpb.Inspect/Children", inspect_pb2.ChildrenResponse, repeatable=True)
+LOCAL_CHILDREN: Final = Method(CHILDREN.path, inspect_pb2.ChildrenResponse, repeatable=True, needs_leader=False)
 USAGE: Final = Method(b"/raftkvpb.Inspect/Usage", inspect_pb2.UsageResponse, repeatable=True, needs_leader=False)
 WATCHERS: Final = Method(
     b"/raftkvpb.Inspect/Watchers", inspect_pb2.WatchersResponse, repeatable=True, needs_leader=False

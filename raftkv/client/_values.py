@@ -42,6 +42,16 @@ class KeyValue(NamedTuple):
         return self.value.decode()
 
 
+class Child(NamedTuple):
+    """A key or a prefix directly below the prefix that was listed."""
+
+    name: bytes
+    """In full, so that it can be passed to `get` or `children`. A prefix ends with a slash, but so may a key."""
+    is_prefix: bool
+    keys: int
+    """The number of keys with this prefix, at any depth; 1 for a key."""
+
+
 class PutResult(NamedTuple):
     """The result of a put."""
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 from raftkv.client._aio.auth import AsyncAuth
 from raftkv.client._aio.cache import AsyncCache
 from raftkv.client._aio.calls import AsyncCalls, AsyncCluster, Credentials
+from raftkv.client._aio.children import AsyncChildren
 from raftkv.client._aio.election import AsyncElection
 from raftkv.client._aio.lease import AsyncLease
 from raftkv.client._aio.leases import AsyncLeases
@@ -26,6 +27,7 @@ from raftkv.client._interval import Data, LeaseLike, encoded, interval
 from raftkv.client._methods import COMPACT, DELETE, LOCAL_RANGE, PUT, RANGE, REVISION_AT, TIME_OF, Method
 from raftkv.client._requests import SortBy, delete_request, get_request, put_request, range_request
 from raftkv.client._values import (
+    Child,
     DeleteResult,
     KeyValue,
     PutResult,
@@ -338,6 +340,22 @@ class AsyncClient:
         ):
             for kv in page:
                 yield kv
+
+    async def children(self, prefix: Data = "", *, serializable: bool = False) -> AsyncIterator[Child]:
+        """Iterate over the keys and prefixes directly below `prefix`, in key order. Raises PermissionDenied if the user
+        may read nothing there.
+
+        >>> async for child in client.children("jobs/"):
+        ...     print(child.name, child.is_prefix, child.keys)
+
+        Keys are grouped up to the next slash after `prefix`, so "jobs" yields `jobs/` itself. Names and counts cover
+        only the keys that the user may read. `serializable`: as in `get`.
+
+        Unlike `scan` it is not a snapshot: a child that exists throughout appears exactly once, but writes during the
+        iteration may or may not show.
+        """
+        async for child in AsyncChildren(self._calls, encoded(prefix), serializable):
+            yield child
 
     def txn(self) -> AsyncTxn:
         """Start building a transaction.

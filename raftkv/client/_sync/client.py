@@ -16,6 +16,7 @@ from raftkv.client._requests import SortBy, delete_request, get_request, put_req
 from raftkv.client._sync.auth import Auth
 from raftkv.client._sync.cache import Cache
 from raftkv.client._sync.calls import Calls, Cluster, Credentials
+from raftkv.client._sync.children import Children
 from raftkv.client._sync.election import Election
 from raftkv.client._sync.lease import Lease
 from raftkv.client._sync.leases import Leases
@@ -27,6 +28,7 @@ from raftkv.client._sync.transaction import Transaction, transact
 from raftkv.client._sync.txn import Txn
 from raftkv.client._sync.watch import Watch
 from raftkv.client._values import (
+    Child,
     DeleteResult,
     KeyValue,
     PutResult,
@@ -339,6 +341,22 @@ class Client:
         ):
             for kv in page:
                 yield kv
+
+    def children(self, prefix: Data = "", *, serializable: bool = False) -> Iterator[Child]:
+        """Iterate over the keys and prefixes directly below `prefix`, in key order. Raises PermissionDenied if the user
+        may read nothing there.
+
+        >>> for child in client.children("jobs/"):
+        ...     print(child.name, child.is_prefix, child.keys)
+
+        Keys are grouped up to the next slash after `prefix`, so "jobs" yields `jobs/` itself. Names and counts cover
+        only the keys that the user may read. `serializable`: as in `get`.
+
+        Unlike `scan` it is not a snapshot: a child that exists throughout appears exactly once, but writes during the
+        iteration may or may not show.
+        """
+        for child in Children(self._calls, encoded(prefix), serializable):
+            yield child
 
     def txn(self) -> Txn:
         """Start building a transaction.

@@ -11,6 +11,7 @@ from heapq import heappush, heappushpop
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from raftkv.prefix_tree import folder_of
 from raftkv.state.mvcc.compression import event_bytes
 from raftkv.state.mvcc.live_walk import walk_live
 from raftkv.state.mvcc.query import RangeQuery
@@ -69,12 +70,6 @@ def has_entries(store: Store, read: Callable[[], ReadTxn], prefix: bytes) -> boo
     return next(iter(walk(read(), store.tables, prefix, prefix_end(prefix))), None) is not None
 
 
-def _folder_of(key: bytes, prefix: bytes) -> bytes:
-    """The prefix directly below `prefix` that contains `key`; empty if the key itself is directly below it."""
-    # As in `prefix_of`, a slash does not end an empty part.
-    return key[: key.find(b"/", len(prefix) + (prefix[-1:] in (b"", b"/"))) + 1]
-
-
 # --- by name ----------------------------------------------------------------------------------------------------------
 
 
@@ -109,7 +104,7 @@ def list_children(
                 position = key + b"\0"
                 break
         if live is not None:
-            if folder := _folder_of(live[0], prefix):
+            if folder := folder_of(live[0], prefix):
                 child, work = yield from _count(store, read, folder, readable)
             else:
                 child, work = _key(store, read(), *live)
@@ -196,7 +191,7 @@ def _measured(
         if not (folder and key.startswith(folder)):
             if folder:
                 yield Child(folder, True, keys, size_bytes, 0, stored_bytes)
-            folder, keys, size_bytes, stored_bytes = _folder_of(key, prefix), 0, 0, 0
+            folder, keys, size_bytes, stored_bytes = folder_of(key, prefix), 0, 0, 0
         keys += newest_bytes > 0
         size_bytes += newest_bytes
         stored_bytes += all_bytes
