@@ -4,19 +4,18 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Mapping
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.framework.connection import connect, endpoints_of, login_of, with_environment
 from raftkv.cli.output.native_json import hex_id
-from raftkv.client._interval import TO_THE_END, after_prefix
 
 if TYPE_CHECKING:
     from raftkv.cli.framework.flags import ParsedArgs
     from raftkv.client import Client
 
 TIMEOUT_S: Final = 1.0
-MAX_KEYS: Final = 100
-KEYS_PER_PAGE: Final = 200
+MAX_KEYS: Final = 200
 
 Found = Iterable[tuple[str, str]]
 
@@ -32,21 +31,8 @@ def stored(kind: str, typed: str, args: ParsedArgs) -> Found:
 
 def _keys(client: Client, typed: str) -> Found:
     """Completes up to the next slash, as for paths, so that a store with a million keys can be browsed."""
-    prefix = os.fsencode(typed)
-    found: dict[bytes, None] = {}
-    start, end = prefix or TO_THE_END, after_prefix(prefix)
-    while len(found) < MAX_KEYS:
-        page = client.range(start=start, end=end, limit=KEYS_PER_PAGE, keys_only=True, serializable=True)
-        for kv in page:
-            slash = kv.key.find(b"/", len(prefix))
-            found[kv.key if slash < 0 else kv.key[: slash + 1]] = None
-        if not page.more:
-            break
-        last = next(reversed(found))
-        start = after_prefix(last) if last.endswith(b"/") else page[-1].key + b"\0"
-        if start in (TO_THE_END, end):
-            break
-    return [(key.decode(errors="surrogateescape"), "") for key in found]
+    children = client.children(os.fsencode(typed), serializable=True)
+    return [(child.name.decode(errors="surrogateescape"), "") for child in islice(children, MAX_KEYS)]
 
 
 def _leases(client: Client, _typed: str) -> Found:
