@@ -21,7 +21,8 @@ _SYNONYMS: Final[Mapping[str, Mapping[str, str]]] = {
     "": {
         "del": _DELETE,
         "get": "show read cat fetch range",
-        "get --prefix --keys-only PREFIX": f"{_LIST} keys scan find search",
+        "get --prefix --keys-only PREFIX": "all keys scan find search",
+        "ls": "list dir tree children",
         "put": f"{_CREATE} {_UPDATE} write insert store",
         "txn": "transaction cas",
         "watch": "tail follow subscribe",

@@ -70,6 +70,7 @@ def test_commands_and_flags(member: Server, words: tuple[str, ...], found: list[
 def test_keys_complete_one_path_segment_at_a_time(member: Server) -> None:
     assert completed(member, "get", "") == ["greeting", "host:2379/", "jobs/", "with space"]
     assert completed(member, "get", "jobs/") == ["jobs/a/", "jobs/b"]
+    assert completed(member, "ls", "jobs/") == ["jobs/a/", "jobs/b"]
     assert completed(member, "watch", "--prefix", "jobs/a/") == ["jobs/a/1", "jobs/a/2"]
     assert completed(member, "put", "gr") == ["greeting"]
     assert completed(member, "put", "greeting", "gr") == []

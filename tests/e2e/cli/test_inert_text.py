@@ -118,6 +118,8 @@ COMMANDS: Final = (
     ("get", KEY, "-o", "json"),
     ("history", KEY),
     ("diff", KEY),
+    ("ls", "k/"),
+    ("ls", "k/", "-o", "json"),
     ("du", "--depth=2"),
     ("watchers",),
     ("lease", "timetolive", "LEASE", "--keys"),

@@ -21,7 +21,8 @@ def hint_for(line: str) -> str:
     ("line", "meant"),
     [
         *((word, "del") for word in ("delete", "DELETE", "delet", "deleet", "elete", "rm", "remove", "unset", "dle")),
-        *((word, "`get --prefix --keys-only PREFIX`") for word in ("ls", "list", "keys")),
+        *((word, "`get --prefix --keys-only PREFIX`") for word in ("scan", "keys")),
+        *((word, "ls") for word in ("list", "dir")),
         ("set k v", "put"),
         ("gte k", "get"),
         ("undelte", "undelete"),

@@ -14,7 +14,7 @@ RAFTKV: Final = Program(
     "raftkv is a Raft-replicated key-value store that speaks etcd's v3 API",
     {
         "Run members": (local.SERVE, local.CLUSTER, local.LINK, local.DOCTOR),
-        "Read and write keys": (keys.GET, keys.PUT, keys.DEL, keys.TXN, keys.WATCH),
+        "Read and write keys": (keys.GET, keys.LS, keys.PUT, keys.DEL, keys.TXN, keys.WATCH),
         "Work with history": (keys.HISTORY, keys.DIFF, keys.UNDELETE, keys.COMPACTION, keys.COMPACT),
         "Coordinate clients": (keys.LEASE, keys.LOCK, keys.ELECT),
         "Monitor a cluster": (cluster.STATUS, cluster.ENDPOINT, cluster.TOP, cluster.DU, cluster.WATCHERS),

@@ -15,6 +15,9 @@ LOCK_TTL_S: Final = 10
 _PREFIX: Final = Flag("prefix", "all keys that start with KEY")
 _FROM_KEY: Final = Flag("from-key", "KEY and all keys after it")
 _SHOW_SECRETS: Final = Flag("show-secrets", "show the values of Kubernetes Secrets")
+_CONSISTENCY: Final = Flag(
+    "consistency", "l: linearizable; s: serializable, faster but may be stale", TEXT, "", "l", ("l", "s")
+)
 _INTERVAL: Final = "With END, it applies to the range from KEY up to, but not including, END."
 
 GET: Final = Command(
@@ -35,7 +38,7 @@ GET: Final = Command(
         Flag("print-value-only", "print only the values"),
         Flag("order", "sort order", TEXT, choices=("ASCEND", "DESCEND")),
         Flag("sort-by", "field to sort by", TEXT, choices=("KEY", "VERSION", "CREATE", "MODIFY", "VALUE")),
-        Flag("consistency", "l: linearizable; s: serializable, faster but may be stale", TEXT, "", "l", ("l", "s")),
+        _CONSISTENCY,
         Flag("min-mod-rev", "only keys modified at this revision or later", NUMBER),
         Flag("max-mod-rev", "only keys modified at this revision or earlier", NUMBER),
         Flag("min-create-rev", "only keys created at this revision or later", NUMBER),
@@ -47,6 +50,19 @@ GET: Final = Command(
     _INTERVAL,
     ("raftkv get greeting", "raftkv get --prefix jobs/ --limit 10", "raftkv get greeting --at '10 minutes ago'"),
     takes=("key",),
+)
+LS: Final = Command(
+    "ls",
+    "[PREFIX]",
+    "List the keys and prefixes directly below a prefix",
+    "ls:ls",
+    (Flag("limit", "maximum number of keys and prefixes; 0: all (1000; in a pipe or JSON: all)", NUMBER), _CONSISTENCY),
+    "Keys are grouped up to the next slash after PREFIX, so end PREFIX with a slash to look inside it. Only keys that "
+    "you may read are listed and counted. In a pipe the columns are: key or prefix, number of keys, name.",
+    ("raftkv ls", "raftkv ls /registry/", "raftkv ls jobs/ -o json"),
+    SIMPLE_ONLY,
+    ("key", ""),
+    is_extension=True,
 )
 PUT: Final = Command(
     "put",
