@@ -1,6 +1,7 @@
 """Rolling upgrades from earlier releases lose no acknowledged write, and clients keep working."""
 
 import subprocess
+import time
 from collections.abc import Callable
 
 import grpc
@@ -274,4 +275,26 @@ def test_upgraded_member_is_rolled_back_without_loss(new_cluster: NewCluster, re
     assert done.returncode == 0, done.stderr
     cluster.restart(member)
     _check_has(member, written)
+    cluster.wait_same_hash()
+
+
+def test_lease_checkpoints_hold_during_a_rolling_upgrade(new_cluster: NewCluster, releases: Releases) -> None:
+    """An old leader, which need not have the gate, resumes from a new one's checkpoints, and resets them on renewal."""
+    cluster, ttl_s = new_cluster(3, program=releases("0.5.0")).start(), 40
+    new, old = cluster.followers()
+    with_gate = Program(RAFTKV.kind, (*RAFTKV.command, "--feature-gates=LeaseCheckpoint=true"))
+    _upgrade(cluster, new, with_gate)
+    cluster.let_lead(new)
+    dead, late = new.client.grant(ttl_s), new.client.grant(ttl_s)
+    wait_until("half of the TTL has passed", lambda: ttl_s / 2 - 3 > new.client.time_to_live(late).TTL, ttl_s)
+    new.client.put(b"after the checkpoints")
+    cluster.let_lead(old)
+    assert 0.75 * ttl_s > old.client.time_to_live(late).TTL
+    renewed_s = time.monotonic()
+    assert ttl_s == old.client.keep_alive(late).TTL
+    for member in cluster.others(new):
+        _upgrade(cluster, member, with_gate)
+    cluster.let_lead(new)
+    assert ttl_s - 1 - (time.monotonic() - renewed_s) <= new.client.time_to_live(late).TTL
+    assert 0.75 * ttl_s > new.client.time_to_live(dead).TTL
     cluster.wait_same_hash()

@@ -231,6 +231,7 @@ def test_a_member_is_started_with_ordinary_flags(made: LocalCluster) -> None:
     assert command[:5] == [sys.executable, "-P", "-m", "raftkv", "serve"]
     config = load(command[5:], {})
     assert config.name == "m2"
+    assert config.feature_gates["LeaseCheckpoint"]
     assert config.data_dir == Path("raftkv.cluster/m2").absolute()
     assert sorted(config.initial_cluster) == ["m1", "m2", "m3"]
     assert config.initial_cluster_token == made.token != LocalCluster.plan(Path("x"), 3, 4000).token

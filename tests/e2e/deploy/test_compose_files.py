@@ -72,6 +72,7 @@ def test_settings_are_valid_and_consistent(tree: Tree, name: str) -> None:
     configs = {member: settings_of(service) for member, service in members(tree).items()}
     for member, config in configs.items():
         assert config.name == member
+        assert config.feature_gates["LeaseCheckpoint"]
         assert set(config.initial_cluster) == set(configs)
         verify_bootstrap(config, resolver=lambda host: frozenset((host,)))
         (published,) = members(tree)[member]["ports"]

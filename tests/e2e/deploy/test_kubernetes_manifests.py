@@ -133,6 +133,7 @@ def test_a_member_joins_by_the_config_map_alone(settings_file: str) -> None:
     assert joining.initial_cluster["raftkv-3"] == joining.initial_advertise_peer_urls
     assert joining.learner_auto_promote
     assert joining.replace_lost_member
+    assert joining.feature_gates["LeaseCheckpoint"]
 
 
 @pytest.mark.parametrize("settings_file", SETTINGS)
