@@ -32,6 +32,8 @@ from raftkv.server.cluster.leader_calls import LeaderCalls
 from raftkv.server.cluster.leader_changes import LeaderChanges
 from raftkv.server.cluster.leader_priority import LeaderPriority
 from raftkv.server.cluster.leadership import Leadership
+from raftkv.server.cluster.lease_checkpoints import LeaseCheckpoints
+from raftkv.server.cluster.lease_keeper import LeaseKeeper
 from raftkv.server.cluster.lost_votes import record_lost_vote
 from raftkv.server.cluster.peer_manager import PeerManager
 from raftkv.server.cluster.promotions import Promotions
@@ -67,7 +69,6 @@ from raftkv.server.maintenance.disk_stall import CHECKPOINT_LIMITS, DiskStall
 from raftkv.server.maintenance.free_memory import FreeMemory
 from raftkv.server.maintenance.full_members import FullMembers
 from raftkv.server.maintenance.history_space import NEVER, HistoryForecast, HistoryMeter
-from raftkv.server.maintenance.lease_keeper import LeaseKeeper
 from raftkv.server.maintenance.list_budget import ListBudget
 from raftkv.server.maintenance.loop_lag import LoopLag
 from raftkv.server.maintenance.lost_history import LostHistory
@@ -268,6 +269,14 @@ class Node:
         )
         converter = Converter(backend, self.applier.versions, partial(self.defragment, converts=True), self.lifecycle)
         self._ticked.subscribe(converter.on_tick, self.scrubber.on_tick)
+        self._lease_checkpoints = LeaseCheckpoints(
+            self.raft,
+            self.lessor,
+            self.log_writer,
+            self.store_space,
+            timeout_s=config.request_timeout_s,
+            is_enabled=config.feature_gates["LeaseCheckpoint"],
+        )
         self.lease_keeper = LeaseKeeper(
             self.lessor,
             self.propose,
@@ -276,10 +285,10 @@ class Node:
             config.election_timeout_ms / 1000,
             LATE_TICKS * config.heartbeat_interval_ms / 1000,
             self.store_space.fits_request,
-            checkpoints=config.feature_gates["LeaseCheckpoint"],
+            self._lease_checkpoints,
         )
         self.new_lease_id = self.lease_keeper.new_id
-        self._apply_stage.applied.subscribe(lambda _index: self.compactor.wake())
+        self._apply_stage.applied.subscribe(lambda _index: self.compactor.wake(), self._lease_checkpoints.on_applied)
         free_memory = FreeMemory(self.loop.time(), self.store.range_cache)
         self._ticked.subscribe(self.lease_keeper.on_tick, self.checkpoints.on_tick, free_memory.on_tick)
 
@@ -478,6 +487,7 @@ class Node:
         batcher = Batcher(raft, log, self.apply_queue, links, self._time_marks.before_own, self.scheduler)
         self._ready_loop = ReadyLoop(raft, batcher, log, links, self.apply_queue, self.installer.install)
         self._ready_loop.leader_changed.subscribe(self._leader_changes.on_soft_state, self.leader_calls.on_soft_state)
+        self._ready_loop.ran.subscribe(self._lease_checkpoints.advance)
         self._ticked.subscribe(batcher.on_tick)
 
     def _make_peer_service(self, tls: Tls | None) -> None:
@@ -693,6 +703,7 @@ class Node:
         self.reconfiguration.fail_all(Stopped())
         self.promotions.fail_all(Stopped())
         self.leadership.fail_all()
+        self._lease_checkpoints.fail_all(Stopped())
         self.leader_calls.fail_all(Stopped())
         self.authenticator.fail_all(Stopped())
 

@@ -104,6 +104,19 @@ def test_late_renewal_holds_for_the_whole_ttl_after_a_power_failure(play) -> Non
     play(story)
 
 
+def test_late_renewal_does_not_wait_for_a_leader_that_applies_nothing(play) -> None:
+    """As during a long delete or the end of a defragmentation. The stream's other leases would wait behind it."""
+
+    async def story(held: Held) -> None:
+        await asyncio.sleep(TTL_S - 3)
+        held.leader.node.apply_queue.pause()
+        assert await held.client.with_timeout(1.0).leases.keep_alive(LEASE) == TTL_S
+        held.world.after(0.0, held.nemesis.kill_leader)
+        assert await held.lasts_s() > TTL_S
+
+    play(story)
+
+
 def test_holder_has_time_to_reconnect_to_a_new_leader(play) -> None:
     async def story(held: Held) -> None:
         await asyncio.sleep(TTL_S - 1)

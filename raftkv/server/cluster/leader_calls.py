@@ -39,9 +39,9 @@ if TYPE_CHECKING:
     from raftkv.raft import SoftState
     from raftkv.rpc.service import Call
     from raftkv.scheduler import Scheduler
+    from raftkv.server.cluster.lease_keeper import LeaseKeeper
     from raftkv.server.cluster.promotions import Promotions
     from raftkv.server.consensus.raft_node import RaftNode
-    from raftkv.server.maintenance.lease_keeper import LeaseKeeper
     from raftkv.server.transport import Links
     from raftkv.state.apply import Applier
     from raftkv.state.lease import Lessor

@@ -11,11 +11,11 @@ from raftkv.server.errors import LeaderChanged
 if TYPE_CHECKING:
     from raftkv.raft import SoftState
     from raftkv.server.cluster.leadership import Leadership
+    from raftkv.server.cluster.lease_keeper import LeaseKeeper
     from raftkv.server.cluster.reconfiguration import Reconfiguration
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.consensus.timeout_errors import TimeoutErrors
     from raftkv.server.counters import Counters
-    from raftkv.server.maintenance.lease_keeper import LeaseKeeper
     from raftkv.state.apply import Applier
 
 _log = logging.getLogger(__name__)

@@ -56,6 +56,8 @@ class ReadyLoop:
         self._stopped = False
         self.leader_changed: Final[Hook[[SoftState]]] = Hook()
         """Also emitted if only the role of this member has changed."""
+        self.ran: Final[Hook[[]]] = Hook()
+        """After each run, so also after each commit and each tick."""
         raft.woken.subscribe(self._run)
         log.saved.subscribe(self._on_saved)
 
@@ -72,6 +74,7 @@ class ReadyLoop:
             if self._apply_queue.apply_next():
                 # Deferred until the responses are sent and the sockets are read, so that the next batch is larger.
                 self._raft.loop.call_soon(self._raft.wake)
+            self.ran.emit()
         except Exception as failure:
             self._raft.lifecycle.fail(failure)
 

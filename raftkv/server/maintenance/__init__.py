@@ -1,1 +1,1 @@
-"""Background work: checkpoints, compaction, lease expiry, disk space, and the memory budget for large responses."""
+"""Background work: checkpoints, compaction, disk space, and the memory budget for large responses."""

@@ -254,7 +254,7 @@ class Lessor:
             lease.stop_timers()
 
     def renew(self, lease_id: int, now_s: float, heard_s: float = math.inf) -> int:
-        """Restart the lease's timer and return its TTL. If `has_checkpoint`, the caller must apply a checkpoint of 0
+        """Restart the lease's timer and return its TTL. If `has_checkpoint`, the caller must commit a checkpoint of 0
         before it responds. `heard_s`: a lease that expired after this time may still be renewed.
 
         Raises NotPrimaryLessor, LeaseNotFound (the response is then TTL 0) or LeaseExpired.

@@ -7,8 +7,8 @@ from typing import Any
 
 from raftkv.server import node
 from raftkv.server.cluster.leader_calls import LeaderCalls
-from raftkv.server.maintenance.lease_checkpoints import LeaseCheckpoints
-from raftkv.server.maintenance.lease_keeper import LeaseKeeper
+from raftkv.server.cluster.lease_checkpoints import LeaseCheckpoints
+from raftkv.server.cluster.lease_keeper import LeaseKeeper
 from raftkv.state.apply import handlers
 from raftkv.state.lease.expiry import ExpiryClock
 from tests.sim.bugs import Replacement, bug

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import math
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
 from raftkv.pb import peer_pb2
+from raftkv.server.cluster.lease_keeper import MAX_IN_FLIGHT, SCAN_INTERVAL_S, LeaseKeeper
 from raftkv.server.errors import RequestTimedOut
-from raftkv.server.maintenance.lease_keeper import MAX_IN_FLIGHT, SCAN_INTERVAL_S, LeaseKeeper
 from raftkv.state.apply import Kind, Response
 from raftkv.state.lease import LeaseExpired
 from raftkv.state.lease import Lessor as RealLessor
@@ -42,17 +42,15 @@ class Lessor:
         found, self.out = self.out[:limit], self.out[limit:]
         return found
 
-    def has_due_checkpoints(self, _now: float) -> bool:
-        return False
-
     def renew(self, lease_id: int, _now: float, suspended_s: float) -> int:
         self.calls.append(("renew", suspended_s))
         if lease_id not in self.left_s:
             raise LeaseExpired
         return 600
 
-    def has_checkpoint(self, lease_id: int) -> bool:
-        return self.left_s[lease_id] > 0
+
+def no_checkpoints() -> Any:
+    return MagicMock(is_enabled=False, waiting_since_s=math.inf)
 
 
 class Leader:
@@ -73,6 +71,7 @@ class Leader:
             EXTEND_S,
             LATE_S,
             lambda _kind, _message: self.has_space,
+            no_checkpoints(),
         )
 
     def _propose(self, kind: int, message: bytes, finish: Any, context: Any) -> None:
@@ -197,7 +196,7 @@ def test_renewals_that_arrive_in_time_keep_their_leases_while_the_followers_paus
     def propose(_kind: int, message: bytes, *_: Any) -> None:
         revoked.append(peer_pb2.LeaseExpiry.FromString(message).ID)
 
-    keeper = LeaseKeeper(lessor, propose, lambda: 1, pytest.fail, EXTEND_S, 0.3, lambda *_: True)
+    keeper = LeaseKeeper(lessor, propose, lambda: 1, pytest.fail, EXTEND_S, 0.3, lambda *_: True, no_checkpoints())
     ticks = iter(range(1, 1000))
 
     def tick_until(end_s: float) -> None:

@@ -10,17 +10,18 @@ import math
 import secrets
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from raftkv.pb import peer_pb2
 from raftkv.server.callbacks import Context
-from raftkv.server.maintenance.lease_checkpoints import LeaseCheckpoints
 from raftkv.state.apply import Kind, Response, Result
 from raftkv.state.lease import LeaseError
 from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
     from raftkv.server.callbacks import Propose
+    from raftkv.server.cluster.lease_checkpoints import LeaseCheckpoints
     from raftkv.state.lease import Lessor
 
 SCAN_INTERVAL_S: Final = 0.5
@@ -46,8 +47,6 @@ class LeaseKeeper:
         "_leader_term",
         "_lessor",
         "_propose",
-        "_resets_s",
-        "_saves_checkpoints",
         "_suspended_s",
         "_term",
         "expired",
@@ -62,12 +61,11 @@ class LeaseKeeper:
         election_timeout_s: float,
         late_s: float,
         has_space_for: Callable[[int, bytes], bool],
-        *,
-        checkpoints: bool = False,
+        checkpoints: LeaseCheckpoints,
     ) -> None:
         """`term`: the current term. `late_s`: ticks further apart than this mean that the process was suspended.
-        `has_space_for`: see `StoreSpace.fits_request`. `checkpoints`: the feature gate LeaseCheckpoint."""
-        self._saves_checkpoints = checkpoints
+        `has_space_for`: see `StoreSpace.fits_request`."""
+        self._checkpoints = checkpoints
         self._clock = clock
         self._has_space_for = has_space_for
         self._lessor = lessor
@@ -85,10 +83,7 @@ class LeaseKeeper:
         that waited for a quorum. inf: all were read."""
         self._arrivals_s: deque[float] = deque()
         """Of the renewals that wait for a quorum to confirm this leader, oldest first."""
-        self._resets_s: deque[float] = deque()
-        """Since when renewals wait for their checkpoints to be reset, oldest first."""
         self._in_flight = 0
-        self._checkpoints = self._new_checkpoints()
         self.expired = 0
         """etcd_debugging_server_lease_expired_total"""
 
@@ -99,13 +94,10 @@ class LeaseKeeper:
 
     def promote(self, now: float) -> None:
         self._leader_term = self._term()
-        self._checkpoints = self._new_checkpoints()
+        self._checkpoints.begin_term(self._leader_term)
         self._last_tick_s = now
         self._suspended_s = math.inf
-        self._lessor.promote(now, self._extend_s, checkpoints=self._saves_checkpoints)
-
-    def _new_checkpoints(self) -> LeaseCheckpoints:
-        return LeaseCheckpoints(self._lessor, self._propose, self._leader_term, self._clock, self._has_space_for)
+        self._lessor.promote(now, self._extend_s, checkpoints=self._checkpoints.is_enabled)
 
     def demote(self) -> None:
         self._lessor.demote()
@@ -136,11 +128,8 @@ class LeaseKeeper:
     @property
     def _heard_s(self) -> float:
         """All renewals that arrived before this time have been handled, so only earlier deadlines have passed."""
-        heard_s = self._suspended_s
-        for waiting_s in (self._arrivals_s, self._resets_s):
-            if waiting_s:
-                heard_s = min(heard_s, waiting_s[0])
-        return heard_s
+        arrival_s = self._arrivals_s[0] if self._arrivals_s else math.inf
+        return min(self._suspended_s, arrival_s, self._checkpoints.waiting_since_s)
 
     def begin_renewal(self, now: float) -> None:
         """A renewal has arrived. No lease that is alive now expires before the matching `end_renewal`."""
@@ -160,30 +149,28 @@ class LeaseKeeper:
         """Raises like `Lessor.renew`. Calls `finish(context, ttl_s)`, possibly synchronously, once every later leader
         will also grant the full TTL; or with an error if that is not certain.
 
-        A remaining TTL that was checkpointed, or is being checkpointed, predates the renewal, so it is reset. That
-        also holds without the feature gate, which the last leader may have had.
+        A remaining TTL that was checkpointed, or is being checkpointed, predates the renewal, so it is reset.
         """
         self._note_suspension(self._last_tick_s, now)
         ttl_s = self._lessor.renew(lease_id, now, self._heard_s)
         if lease_id in self._checkpoints:
-            self._resets_s.append(now)
-            self._checkpoints.reset(lease_id, self._on_reset, (lease_id, now, finish, context))
+            self._checkpoints.reset(lease_id, now, partial(self._on_reset, lease_id, now, partial(finish, context)))
         else:
             finish(context, ttl_s)
 
-    def _on_reset(self, renewal: tuple[int, float, Renewed[Context], Context], result: Result) -> None:
-        """Restart the timer once more. The write may have taken seconds, in which the holder waited instead of
+    def _on_reset(
+        self, lease_id: int, since_s: float, finish: Callable[[int | Exception], None], error: Exception | None
+    ) -> None:
+        """Restart the timer once more. The commit may have taken seconds, in which the holder waited instead of
         renewing, and etcd's clients count the TTL from the response."""
-        lease_id, since_s, finish, context = renewal
         now = self._clock()
-        outcome: int | Exception
-        try:
-            outcome = self._lessor.restart_timer(lease_id, now, self._heard_s)
-        except LeaseError as error:
-            outcome = detached(error)
-        self._resets_s.remove(since_s)
         self._note_suspension(since_s, now)
-        finish(context, result if isinstance(result, Exception) else outcome)
+        try:
+            ttl_s = self._lessor.restart_timer(lease_id, now, min(since_s, self._heard_s))
+        except LeaseError as failure:
+            finish(error or detached(failure))
+        else:
+            finish(error or ttl_s)
 
     def _on_revoked(self, _context: None, result: Result) -> None:
         self._in_flight -= 1

@@ -1,83 +1,110 @@
 """Lease checkpoints and renewals in each order in which the log can bring them together (L-54)."""
 
 from collections import deque
+from types import SimpleNamespace
 
 import pytest
 
 from raftkv.pb import peer_pb2
+from raftkv.raft import Entry, EntryType, ProposalDropped
+from raftkv.server.cluster.lease_checkpoints import LEASES_PER_ENTRY, LeaseCheckpoints
+from raftkv.server.cluster.lease_keeper import SCAN_INTERVAL_S, LeaseKeeper
 from raftkv.server.errors import RequestTimedOut
-from raftkv.server.maintenance.lease_checkpoints import LEASES_PER_ROUND
-from raftkv.server.maintenance.lease_keeper import SCAN_INTERVAL_S, LeaseKeeper
 from raftkv.state.apply import Kind, Response
+from raftkv.state.apply.batch import requests_in
 from raftkv.state.lease import LeaseNotFound, Lessor, NotPrimaryLessor
 from raftkv.storage.backend import Backend
 
 LEASE = 7
 TTL_S = 20
 TERM = 3
+TIMEOUT_S = 35.0
+
+
+class Core:
+    """A leader's log, as `RawNode` shows it."""
+
+    def __init__(self) -> None:
+        self.is_leader = True
+        self.is_transferring = False
+        self.term = TERM
+        self.last_index = self.committed = 0
+        self.unapplied = deque()
+
+    def propose(self, payloads) -> None:
+        if self.is_transferring:
+            raise ProposalDropped("leadership transfer in progress")
+        [(_, message)] = requests_in([Entry(0, 0, EntryType.NORMAL, data) for data in payloads])
+        self.append(message, lambda _context, _result: None, None)
+
+    def append(self, message, finish, context) -> None:
+        self.last_index += 1
+        leases = {each.ID: each.remaining_s for each in peer_pb2.LeaseCheckpoints.FromString(message).leases}
+        self.unapplied.append((self.last_index, leases, finish, context))
 
 
 class Leader:
-    """A real keeper and lessor with one lease, granted at time 0. The test decides when proposals are applied."""
+    """A real keeper and lessor with one lease, granted at time 0. The test decides when entries are applied."""
 
     def __init__(self, backend: Backend, has_gate: bool) -> None:
         self.txn = backend.begin_write()
         self.lessor = Lessor(backend.tables)
+        self.core = Core()
         self.now = 0.0
-        self.term = TERM
-        self.has_space = True
-        self.proposed = deque()
         self.expired = []
+        self.disk = SimpleNamespace(has_space_for=lambda *_: True, fits_request=lambda *_: True)
+        raft = SimpleNamespace(core=self.core, loop=self, propose=self._propose, wake=lambda: None)
+        self.checkpoints = LeaseCheckpoints(
+            raft, self.lessor, self.disk, self.disk, timeout_s=TIMEOUT_S, is_enabled=has_gate
+        )
         self.keeper = LeaseKeeper(
-            self.lessor,
-            self._propose,
-            lambda: self.term,
-            lambda: self.now,
-            election_timeout_s=1.0,
-            late_s=1.0,
-            has_space_for=lambda *_: self.has_space,
-            checkpoints=has_gate,
+            self.lessor, self._propose, lambda: TERM, self.time, 1.0, 1.0, lambda *_: True, self.checkpoints
         )
         self.keeper.promote(0.0)
         self.lessor.grant(self.txn, LEASE, TTL_S)
         self.lessor.expired(0.0)
 
+    def time(self) -> float:
+        return self.now
+
     def _propose(self, kind, message, finish, context) -> None:
         if kind == Kind.LEASE_EXPIRE:
             self.expired.append(peer_pb2.LeaseExpiry.FromString(message).ID)
-            return
-        request = peer_pb2.LeaseCheckpoints.FromString(message)
-        assert request.term == TERM
-        self.proposed.append(({each.ID: each.remaining_s for each in request.leases}, finish, context))
+        else:
+            self.core.append(message, finish, context)
 
     def tick_until(self, end_s: float) -> None:
         while self.now < end_s:
             self.now += SCAN_INTERVAL_S
             self.keeper.on_tick(self.now)
+            self.checkpoints.advance()
+
+    def commit(self, index: int) -> None:
+        self.core.committed = max(index, self.core.committed)
+        self.checkpoints.advance()
 
     def apply(self) -> dict[int, int]:
-        """Apply the oldest proposal, and return its checkpoints."""
-        leases, finish, context = self.proposed.popleft()
+        """Commit and apply the oldest entry, and return its checkpoints."""
+        index, leases, finish, context = self.core.unapplied.popleft()
         for lease_id, remaining_s in leases.items():
             if lease_id in self.lessor:
                 self.lessor.checkpoint(self.txn, lease_id, remaining_s)
         finish(context, Response(1))
+        self.checkpoints.on_applied(index)
+        self.commit(index)
         return leases
 
     def apply_all(self) -> list[dict[int, int]]:
         applied = []
-        while self.proposed:
+        while self.core.unapplied:
             applied.append(self.apply())
         return applied
-
-    def time_out(self) -> None:
-        _, finish, context = self.proposed.popleft()
-        finish(context, RequestTimedOut())
 
     def renew(self) -> list:
         """Returns a list that receives the result, possibly later."""
         results = []
         self.keeper.renew(LEASE, self.now, list.append, results)
+        self.checkpoints.advance()
         return results
 
     def revoke(self) -> None:
@@ -105,15 +132,16 @@ def test_round_saves_the_time_that_remained_when_it_began(leader: Leader) -> Non
 
 
 def test_leader_that_cannot_commit_saves_nothing_and_renews_at_once(leader: Leader) -> None:
-    leader.time_out()
+    *_, finish, context = leader.core.unapplied.popleft()
+    finish(context, RequestTimedOut())
     leader.tick_until(19.0)
     assert leader.renew() == [TTL_S]
     assert leader.apply_all() == [{}]
 
 
-def test_nothing_is_saved_without_disk_space(leader: Leader) -> None:
-    """In the log it would block all later entries."""
-    leader.has_space = False
+@pytest.mark.parametrize("check", ["has_space_for", "fits_request"], ids=["WAL", "store"])
+def test_nothing_is_saved_without_disk_space(leader: Leader, check: str) -> None:
+    setattr(leader.disk, check, lambda *_: False)
     assert leader.apply_all() == [{}]
     assert leader.renew() == [TTL_S]
 
@@ -128,24 +156,31 @@ def test_leader_without_the_gate_saves_nothing_but_resets_what_it_inherits(backe
     assert results == [TTL_S]
 
 
-def test_renewal_waits_for_a_checkpoint_in_flight_to_be_reset(leader: Leader) -> None:
-    leader.term += 1  # a deposed leader may not know it yet, and must propose with its own term
+def test_renewal_waits_until_its_reset_is_committed_but_not_until_it_is_applied(leader: Leader) -> None:
     leader.apply()
     results = leader.renew()
-    assert leader.apply() == {LEASE: 10}
+    leader.commit(leader.core.last_index - 1)
     assert not results
-    assert leader.apply() == {LEASE: 0}
-    assert results == leader.renew() == [TTL_S]
+    leader.commit(leader.core.last_index)
+    assert results == [TTL_S]
+    assert leader.apply_all()[:2] == [{LEASE: 10}, {LEASE: 0}]
+    assert leader.renew() == [TTL_S]
     assert leader.lessor.renewed == 2
 
 
-def test_checkpoint_that_timed_out_counts_until_the_next_round(leader: Leader) -> None:
-    leader.apply()
-    leader.time_out()
-    assert not leader.renew()
+def test_reset_waits_for_a_transfer_that_fails(leader: Leader) -> None:
+    leader.apply_all()
+    leader.core.is_transferring = True
+    results = leader.renew()
+    leader.core.is_transferring = False
     leader.tick_until(11.0)
-    assert leader.apply_all() == [{LEASE: 0}, {}]
-    assert leader.renew() == [TTL_S]
+    assert leader.apply_all() == [{LEASE: 0}]
+    assert results == [TTL_S]
+
+
+def test_deposed_leader_saves_nothing(leader: Leader) -> None:
+    leader.core.is_leader = False
+    assert leader.apply_all() == [{}]
 
 
 def test_ttl_counts_from_the_response_to_a_renewal_that_had_to_wait(leader: Leader) -> None:
@@ -163,9 +198,9 @@ def test_ttl_counts_from_the_response_to_a_renewal_that_had_to_wait(leader: Lead
 @pytest.mark.parametrize(
     ("interfere", "error"),
     [
-        (Leader.time_out, RequestTimedOut),
+        (lambda leader: leader.tick_until(leader.now + TIMEOUT_S + 1), RequestTimedOut),
         (Leader.revoke, LeaseNotFound),
-        (lambda leader: leader.keeper.demote(), NotPrimaryLessor),
+        (lambda leader: setattr(leader.core, "term", TERM + 1), NotPrimaryLessor),
     ],
 )
 def test_renewal_is_acknowledged_only_if_it_holds_after_the_reset(leader: Leader, interfere, error) -> None:
@@ -185,9 +220,9 @@ def test_id_that_is_granted_again_does_not_keep_the_checkpoint_of_its_predecesso
 
 def test_many_checkpoints_are_spread_over_rounds(backend: Backend) -> None:
     leader = Leader(backend, has_gate=True)
-    for lease_id in range(100, 100 + LEASES_PER_ROUND):
+    for lease_id in range(100, 100 + LEASES_PER_ENTRY):
         leader.lessor.grant(leader.txn, lease_id, TTL_S)
     leader.lessor.expired(0.0)
-    for now, count in ((10.0, LEASES_PER_ROUND), (10.5, 1)):
+    for now, count in ((10.0, LEASES_PER_ENTRY), (10.5, 1)):
         leader.tick_until(now)
         assert [len(each) for each in leader.apply_all()] == [0, count]

@@ -1,0 +1,171 @@
+"""As leader, writes the remaining time of leases to the log, and resets it when they are renewed after all.
+
+A round of checkpoints begins with an empty one, which takes the route of any write. Once that is applied, the leader
+knows that it had a quorum when the round began, and saves what was due then. So time without a working leader is never
+saved.
+
+A renewal waits for its reset, and must not wait for a long delete, a defragmentation or a queue of writes. So resets go
+straight into the log, and count once they are committed: every later leader applies them before it starts any timer.
+Checkpoints go the same way, or a reset could overtake them.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from dataclasses import dataclass
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from raftkv.pb import peer_pb2
+from raftkv.raft import ProposalDropped
+from raftkv.server.consensus.log_writer import FRAME_BYTES
+from raftkv.server.consensus.time_marks import NO_PROPOSER
+from raftkv.server.errors import RequestTimedOut
+from raftkv.state.apply import Kind, encode_batch
+from raftkv.state.lease import NotPrimaryLessor
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from raftkv.server.consensus.log_writer import LogWriter
+    from raftkv.server.consensus.raft_node import RaftNode
+    from raftkv.server.maintenance.store_space import StoreSpace
+    from raftkv.state.apply import Result
+    from raftkv.state.lease import Lessor
+
+LEASES_PER_ENTRY: Final = 500
+"""With two rounds a second, leases are saved as fast as they can expire."""
+
+
+@dataclass(slots=True)
+class _Reset:
+    lease_id: int
+    since_s: float
+    finish: Callable[[Exception | None], None]
+    index: int | None = None
+    """Of its entry, once that is in the log."""
+
+
+class LeaseCheckpoints:
+    def __init__(
+        self, raft: RaftNode, lessor: Lessor, log: LogWriter, space: StoreSpace, *, timeout_s: float, is_enabled: bool
+    ) -> None:
+        """`timeout_s`: for a reset. `is_enabled`: the feature gate. Without it, the checkpoints of an earlier leader
+        are still reset."""
+        self._raft = raft
+        self._core = raft.core
+        self._lessor = lessor
+        self._log = log
+        self._space = space
+        self._timeout_s = timeout_s
+        self.is_enabled: Final = is_enabled
+        self._term = 0
+        self._is_confirming = False
+        self._unapplied: set[int] = set()
+        """Leases whose checkpoints are in the entry at `_saved_index`, until that is applied."""
+        self._saved_index = 0
+        self._resets: deque[_Reset] = deque()
+        """Oldest first."""
+
+    def begin_term(self, term: int) -> None:
+        """This member leads, and has applied all that remains of earlier terms."""
+        self.fail_all(NotPrimaryLessor())
+        self._term = term
+        self._unapplied.clear()
+
+    def __contains__(self, lease_id: int) -> bool:
+        """Whether the next leader might give this lease less than its TTL. Raises LeaseNotFound."""
+        return lease_id in self._unapplied or self._lessor.has_checkpoint(lease_id)
+
+    # --- saving -------------------------------------------------------------------------------------------------------
+
+    def save_due(self, heard_s: float) -> None:
+        """Begin a round if one is needed. `heard_s`: all renewals that arrived before this time have been handled."""
+        if not self._is_confirming and not self._unapplied and self._lessor.has_due_checkpoints(heard_s):
+            self._is_confirming = True
+            self._raft.propose(Kind.LEASE_CHECKPOINT, self._encode(()), self._on_confirmed, heard_s)
+
+    def _on_confirmed(self, heard_s: float, result: Result) -> None:
+        """Save what was due. If that fails, the next leader only gives these leases more time."""
+        self._is_confirming = False
+        if isinstance(result, Exception):
+            return
+        due = self._lessor.due_checkpoints(heard_s, LEASES_PER_ENTRY)
+        message = self._encode(due)
+        if not due or not self._space.fits_request(Kind.LEASE_CHECKPOINT, message):
+            return
+        index = self._append(message)
+        if index is not None:
+            self._saved_index = index
+            self._unapplied = {lease_id for lease_id, _ in due}
+
+    def on_applied(self, index: int) -> None:
+        """End the round, and reset what it got wrong: a checkpoint names only an id, which may have been revoked and
+        granted again just before it in the log."""
+        if not self._unapplied or index < self._saved_index:
+            return
+        now = self._raft.loop.time()
+        for lease_id in self._unapplied:
+            if self._lessor.is_checkpoint_too_short(lease_id, now):
+                self.reset(lease_id, now, lambda _error: None)
+        self._unapplied.clear()
+
+    # --- resetting ----------------------------------------------------------------------------------------------------
+
+    def reset(self, lease_id: int, now: float, finish: Callable[[Exception | None], None]) -> None:
+        """Call `finish(None)` once every later leader will give the lease its whole TTL, or `finish(error)`."""
+        self._resets.append(_Reset(lease_id, now, finish))
+        self._raft.wake()
+
+    @property
+    def waiting_since_s(self) -> float:
+        """When the oldest reset began that has not finished; inf if there is none."""
+        return self._resets[0].since_s if self._resets else math.inf
+
+    def advance(self) -> None:
+        """Finish the resets that are committed or too old, and append the next ones. Call it after the Ready loop."""
+        resets = self._resets
+        if not resets:
+            return
+        if not self._leads:  # the commit index may now stand for another leader's entries
+            self.fail_all(NotPrimaryLessor())
+            return
+        while resets and resets[0].index is not None and resets[0].index <= self._core.committed:
+            resets.popleft().finish(None)
+        while self._raft.loop.time() - self.waiting_since_s > self._timeout_s:
+            resets.popleft().finish(RequestTimedOut())
+        if resets and resets[0].index is None:
+            batch = list(islice(resets, LEASES_PER_ENTRY))
+            index = self._append(self._encode((each.lease_id, 0) for each in batch))
+            for each in batch:
+                each.index = index
+
+    def fail_all(self, error: Exception) -> None:
+        failed, self._resets = self._resets, deque()
+        for each in failed:
+            each.finish(error)
+
+    # --- the log ------------------------------------------------------------------------------------------------------
+
+    @property
+    def _leads(self) -> bool:
+        return self._core.is_leader and self._core.term == self._term
+
+    def _encode(self, leases: Iterable[tuple[int, int]]) -> bytes:
+        message = peer_pb2.LeaseCheckpoints(term=self._term)
+        for lease_id, remaining_s in leases:
+            message.leases.add(ID=lease_id, remaining_s=remaining_s)
+        return message.SerializeToString()
+
+    def _append(self, message: bytes) -> int | None:
+        """Append an entry to this leader's log, and return its index. None if that is not possible now."""
+        data = encode_batch(NO_PROPOSER, 0, [(Kind.LEASE_CHECKPOINT, message)])
+        if not self._leads or not self._log.has_space_for(len(data) + FRAME_BYTES):
+            return None
+        try:
+            self._core.propose([data])
+        except ProposalDropped:
+            return None
+        self._raft.wake()
+        return self._core.last_index
