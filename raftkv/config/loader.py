@@ -26,6 +26,7 @@ from raftkv.config.environment import file_named, read_environ
 from raftkv.config.flags import FlagLine, read_flags
 from raftkv.config.inputs import Given, Inputs, Notice
 from raftkv.config.model import AuditConfig, Config, Discovery, LogConfig, TlsFiles
+from raftkv.config.passwords import RootPasswordFile
 from raftkv.config.problems import Problems
 from raftkv.config.settings import MIB, SECOND_NS, env_name
 from raftkv.config.shared import shared_of
@@ -293,6 +294,7 @@ def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) ->
         return float(take(name) / SECOND_NS)
 
     name = take("name")
+    password_file = take("initial-root-password-file")
     data_dir = Path(take("data-dir") or f"{name}.etcd")
     wal_dir = take("wal-dir")
     rotation = take("log-rotation")
@@ -374,6 +376,7 @@ def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) ->
         auth_token=take("auth-token"),
         auth_token_ttl_s=take("auth-token-ttl"),
         bcrypt_cost=take("bcrypt-cost"),
+        initial_root_password_file=RootPasswordFile(password_file) if password_file else None,
         log=LogConfig(
             level=take("log-level"),
             format=take("log-format"),

@@ -663,6 +663,9 @@ class Node:
             retry_s=config.heartbeat_interval_ms / 1000,
             repeat_s=config.election_timeout_ms / 1000,
         )
+        password_file = config.initial_root_password_file
+        if password_file is not None:
+            await publisher.add_initial_root(lambda: self.authenticator.hash(password_file.read()))
         await publisher.publish()
 
     async def transfer_leadership(self) -> None:

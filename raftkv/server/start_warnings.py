@@ -1,10 +1,10 @@
-"""Warns of two mistakes in containers that a member serves with, and that would otherwise show too late."""
+"""Warns of mistakes that a member serves with, and that would otherwise show too late."""
 
 from __future__ import annotations
 
 import logging
 import os
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from raftkv.storage.backend.space.volume import is_container_layer, mount_of
 
@@ -13,13 +13,21 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
+_ENABLE_AUTH: Final = "raftkv user add root && raftkv user grant-role root root && raftkv auth enable"
+
 
 def warn_at_start(config: Config, *, is_auth_enabled: bool) -> None:
     """Logs what applies. Call it once the member has caught up, so that it knows whether authentication is on."""
+    if config.initial_root_password_file is not None and not is_auth_enabled:
+        advice = (
+            "the cluster first started without this flag, or authentication was disabled later. To require a password, "
+            f"run raftkv auth enable, or if there is no user root: {_ENABLE_AUTH}"
+        )
+        _log.warning("--initial-root-password-file is set, but authentication is off", extra={"kv": {"advice": advice}})
     if os.environ.get("ETCD_ROOT_PASSWORD") and not is_auth_enabled:
         advice = (
-            "only the scripts of Bitnami's image read this variable. To require a password, run: "
-            "raftkv user add root && raftkv user grant-role root root && raftkv auth enable"
+            "only the scripts of Bitnami's image read this variable. For a new cluster, use "
+            f"--initial-root-password-file. To require a password in this one, run: {_ENABLE_AUTH}"
         )
         _log.warning("ETCD_ROOT_PASSWORD is set, but authentication is off", extra={"kv": {"advice": advice}})
     for flag, directory in (("--data-dir", config.data_dir), ("--wal-dir", config.wal_dir)):

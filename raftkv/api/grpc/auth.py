@@ -11,9 +11,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from raftkv.api.errors import for_login, reject, status_of
+from raftkv.config.passwords import MAX_PASSWORD_BYTES
 from raftkv.pb import rpc_pb2
 from raftkv.server.errors import NodeError
-from raftkv.server.security.authenticator import MAX_PASSWORD_BYTES
 from raftkv.state.apply import Kind
 from raftkv.state.auth import AuthError, Identity, RoleNotFound, UserNotFound
 

@@ -103,6 +103,8 @@ def _check_before_start(config: Config) -> None:
     """Raises StartError."""
     if not config.has_data() and not exists(MemberPaths(config.data_dir).identity):  # a lost WAL can be repaired
         verify_bootstrap(config)
+        if config.initial_root_password_file is not None and config.initial_cluster_state == "new":
+            config.initial_root_password_file.read()
     if config.rpc_server == "grpcio" and importlib.util.find_spec("grpc") is None:
         raise StartError("--rpc-server=grpcio needs the grpcio library", "Install it with: pip install grpcio")
     _require_fast_checksums()

@@ -19,6 +19,7 @@ from raftkv.cli.framework.stdin import read_hidden, read_prompted
 from raftkv.cli.output.stdio import write_stderr
 from raftkv.config.env_files import client_value, client_warnings
 from raftkv.config.nearest import nearest
+from raftkv.config.passwords import read_password
 from raftkv.errors import StartError, UsageError
 
 if TYPE_CHECKING:
@@ -168,9 +169,8 @@ def login_of(args: ParsedArgs) -> Login:
 def read_password_file(file: str) -> str:
     """The first line of the file. Raises ArgumentError."""
     try:
-        with open(file, encoding="utf-8-sig") as opened:
-            return opened.readline().removesuffix("\n")
-    except (OSError, ValueError) as failure:
+        return read_password(file)
+    except ValueError as failure:
         raise ArgumentError(f"cannot read the password from {file}: {failure}", code=EXIT_BAD_ARGUMENTS) from None
 
 

@@ -182,6 +182,14 @@ SECURITY: Final = (
 
 AUTH: Final = (
     Setting(
+        "initial-root-password-file",
+        STRING,
+        "",
+        Group.AUTH,
+        "File whose first line is root's password. A new cluster adds the user root and enables authentication before "
+        "it serves clients. An existing cluster is not changed. Set it on all members. raftkv only.",
+    ),
+    Setting(
         "auth-token",
         STRING,
         "simple",

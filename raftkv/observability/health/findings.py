@@ -28,6 +28,7 @@ from raftkv.observability.health.readings import (
     has_stalled_disk,
     history_fills_quota_s,
     is_etcd,
+    is_open_despite_root_password,
     is_stopped,
     is_up,
     latest_sync_p99_s,
@@ -72,6 +73,7 @@ class Level(IntEnum):
     ATTENTION = 1
     """The cluster works, but an operator must act."""
     HEALTHY = 2
+    """Worth knowing, but it may be intended."""
 
 
 class Finding(NamedTuple):
@@ -102,6 +104,7 @@ def findings(view: ClusterView, now_s: float, caller: Caller) -> list[Finding]:
         *_unused_endpoints(view),
         *_versions(view),
         *_settings(view),
+        *_authentication_off(view),
     ]
     return sorted((_completed(each, commands) for each in found), key=lambda each: each.level)
 
@@ -650,6 +653,17 @@ def _settings(view: ClusterView) -> Iterator[Finding]:
             "Give all members the same setting, and restart those that change, one at a time.",
             "",
             next(iter(drift.members.values()))[0],
+        )
+
+
+def _authentication_off(view: ClusterView) -> Iterator[Finding]:
+    names = [each.name for each in view.members if is_open_despite_root_password(each)]
+    if names:
+        yield Finding(
+            Level.HEALTHY,
+            f"Authentication is off, although --initial-root-password-file is set on {', '.join(names)}.",
+            "The cluster first started without this flag, or authentication was disabled later. Remove the flag, or "
+            f"enable authentication: {MANUAL}/security.md, 'Users and permissions'.",
         )
 
 

@@ -71,6 +71,11 @@ def not_serving(member: MemberView) -> NotServing | None:
     return why_not_serving(member.pages.member) if member.pages is not None else None
 
 
+def is_open_despite_root_password(member: MemberView) -> bool:
+    """Whether the member has --initial-root-password-file, and authentication is off."""
+    return _field(member, "is_open_despite_root_password") is True
+
+
 def twin_members(member: MemberView) -> list[str]:
     """The ids of running members of another cluster with the same id, which knows this member with other data."""
     found = _field(member, "members_of_twin_cluster")

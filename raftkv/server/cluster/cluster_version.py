@@ -40,6 +40,8 @@ class ClusterVersion:
         self._last_check_s = 0.0
 
     def on_tick(self, now: float) -> None:
+        if not self._applier.versions.protocol:
+            return  # the first version opens the cluster to clients, and `Publisher` decides when
         if now - self._last_check_s < CHECK_EVERY_S:
             return
         self._last_check_s = now

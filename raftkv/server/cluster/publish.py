@@ -2,14 +2,19 @@
 
 The member proposes its record until it is applied. Two rejections are final and stop the member: it was removed, or its
 data directory is not the one it joined with.
+
+No member serves a new cluster until its first cluster version is applied. The leader proposes that after a quorum has
+published, and a member with --initial-root-password-file publishes after root was added. So if a majority has that
+flag, authentication is enabled earlier in the log, whoever leads or crashes.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
+from raftkv.pb import rpc_pb2
 from raftkv.server.callbacks import settle
 from raftkv.server.cluster.cluster_version import due_version
 from raftkv.server.cluster.peer_manager import data_directory_mismatch, removed
@@ -52,16 +57,40 @@ class Publisher:
         self._retry_s = retry_s
         self._repeat_s = repeat_s
 
+    async def add_initial_root(self, hash_password: Callable[[], Awaitable[bytes]]) -> None:
+        """Adds root and enables authentication if the cluster is new. Call it before `publish`. Raises like that, and
+        like `hash_password`."""
+        if not self._applier.is_new_cluster():
+            return
+        # Every cluster looks new to a member that has not caught up, so first pass a read through the log. An existing
+        # cluster must not need the password, and may have members of a release that stops at INITIAL_ROOT.
+        await self._apply(Kind.ALARM, rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.GET).SerializeToString())
+        if self._applier.is_new_cluster():
+            await self._apply(Kind.INITIAL_ROOT, await hash_password())
+
     async def publish(self) -> None:
         """Returns when this member may serve clients. The leader of a new cluster also decides the cluster version.
         If the member stops first, raises the reason."""
         await self._apply(Kind.PUBLISH, self._own.SerializeToString())
+        published_s = asyncio.get_running_loop().time()
         while not self._applier.cluster_version:
-            if self._rawnode.lead == self._own.ID:
+            if self._rawnode.lead == self._own.ID and not self._awaits_founders(published_s):
                 first = due_version("", self._cluster_versions()) or PROTOCOL_VERSION
                 await self._apply(Kind.CLUSTER_VERSION, first.encode("ascii"))
             else:
                 await self._pause()
+
+    def _awaits_founders(self, since_s: float) -> bool:
+        """Whether the leader of a new cluster waits for more members to publish, since they may bring a root password.
+        It waits for a quorum, and up to `repeat_s` for the other connected members."""
+        if not self._applier.is_new_cluster():
+            return False
+        voters = [each for each in self._members if not each.is_learner]
+        published = sum(bool(each.name) for each in voters)
+        if published <= len(voters) // 2:
+            return True
+        connected = 1 + sum(version is not None for version in self._cluster_versions())
+        return published < connected and asyncio.get_running_loop().time() - since_s < self._repeat_s
 
     async def _apply(self, kind: int, message: bytes) -> None:
         """Propose until it is applied, or the member has stopped."""

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, T
 
 import bcrypt
 
+from raftkv.config.passwords import MAX_PASSWORD_BYTES
 from raftkv.fair_queue import Caller, FairQueue, Ticket
 from raftkv.observability.limit_hits import HITS, Limit
 from raftkv.pb import peer_pb2, rpc_pb2
@@ -51,8 +52,6 @@ THREADS: Final = 2
 """Passwords that are checked at a time, so that calls with a token are not delayed."""
 MAX_REMEMBERED: Final = 50_000
 """Passwords that were right, about 150 bytes each."""
-MAX_PASSWORD_BYTES: Final = 72
-"""bcrypt ignores the rest."""
 MAX_CLIENT_HASH_COST: Final = 16
 """The highest cost of a hash supplied by a client: about four seconds' work. A cost of 31 would occupy a thread for
 days, and nothing can stop the thread, not even process exit."""

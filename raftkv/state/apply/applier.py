@@ -118,6 +118,10 @@ class Applier:
     def cluster_version(self) -> str:
         return self.versions.cluster
 
+    def is_new_cluster(self) -> bool:
+        """Whether the cluster had served no client as of the last applied entry."""
+        return self._handlers.is_new_cluster(self._store)
+
     def load(self) -> None:
         """Read the whole state from the backend, after opening it and after a snapshot has replaced the store. In the
         second case, `StateMachines.rebind` must be called first.

@@ -101,6 +101,9 @@ class Kind(IntEnum):
     """raftkvpb.QuotaSetRequest"""
     QUOTA_REMOVE = 27
     """raftkvpb.QuotaRemoveRequest"""
+    INITIAL_ROOT = 28
+    """The bcrypt hash of root's password. Adds root and enables authentication if the cluster is new, and otherwise
+    does nothing. Releases up to 0.5.0 stop at it, instead of serving without authentication"""
 
 
 AUTH_CHANGES: Final = frozenset(

@@ -130,7 +130,7 @@ class KeyCounter:
             return len(peer_pb2.LeaseCheckpoints.FromString(message).leases)
         if kind in QUOTA_CHANGES:
             return _with_new_pages(0, MAX_LIMITS_BYTES)
-        return KEYS_PER_AUTH_CHANGE if kind in AUTH_CHANGES else 0
+        return KEYS_PER_AUTH_CHANGE if kind in AUTH_CHANGES or kind == Kind.INITIAL_ROOT else 0
 
     def _of_delete(self, request: rpc_pb2.DeleteRangeRequest) -> int:
         return self._keys_between(request.key, request.range_end) if request.range_end else 1

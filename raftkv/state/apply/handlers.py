@@ -147,6 +147,7 @@ class Handlers:
             Kind.CLUSTER_VERSION: self._set_cluster_version,
             Kind.MEMBER_UPDATE: self._update_member,
             Kind.AUTHENTICATE: self._authenticate,
+            Kind.INITIAL_ROOT: self._add_initial_root,
             Kind.QUOTA_REMOVE: self._remove_quota,
         }
         for kind, change in CHANGES.items():
@@ -392,6 +393,17 @@ class Handlers:
 
     def _change_auth(self, change: AuthChange, scope: Scope, message: bytes) -> Response:
         change(self._auth, scope.txn, message)
+        return Response(scope.writer.end())
+
+    def is_new_cluster(self, store: Store) -> bool:
+        """Whether no client was served yet. Members serve only once there is a cluster version, and snapshots keep it.
+        Data that was converted from etcd has none, so the state must also be unwritten."""
+        is_unwritten = store.current_revision == 1 and len(self._lessor) == 0 and self._auth.is_unused
+        return is_unwritten and not self._versions.protocol
+
+    def _add_initial_root(self, scope: Scope, hashed_password: bytes) -> Response:
+        if self.is_new_cluster(scope.store):
+            self._auth.enable_with_root(scope.txn, hashed_password)
         return Response(scope.writer.end())
 
     def _authenticate(self, scope: Scope, message: bytes) -> Response:

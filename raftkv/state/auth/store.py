@@ -122,6 +122,18 @@ class AuthStore:
         self.enabled = True
         self._revoked(None)
 
+    @property
+    def is_unused(self) -> bool:
+        """There has never been a user or a role."""
+        return self.revision == FIRST_REVISION and not self._users and not self._roles
+
+    def enable_with_root(self, txn: WriteTxn, hashed_password: bytes) -> None:
+        """Adds the user root with the role root, and enables authentication. Requires `is_unused`."""
+        self.role_add(txn, ROOT)
+        self.user_add(txn, ROOT, hashed_password, no_password=False)
+        self.user_grant_role(txn, ROOT, ROOT)
+        self.enable(txn)
+
     def disable(self, txn: WriteTxn) -> None:
         """Also removes all tokens. Does nothing if it is already disabled."""
         if not self.enabled:

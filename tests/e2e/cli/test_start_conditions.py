@@ -95,6 +95,7 @@ def test_a_root_password_is_warned_of_until_the_advice_is_followed(tmp_path: Pat
         assert server.terminate() == 0
         log = server.log_text()
         assert "hunter2" not in log
+        assert "--initial-root-password-file" in log
         advice = log.partition(NO_AUTH)[2].partition("run: ")[2].partition('"')[0]
         server.start()
         for command in advice.split(" && "):

@@ -160,6 +160,7 @@ SECURITY = (
     text("auth-token", "simple", "jwt,sign-method=RS256,pub-key=p"),
     number("auth-token-ttl", 300),
     number("bcrypt-cost", 10),
+    text("initial-root-password-file"),
 )
 
 OPERATIONS = (

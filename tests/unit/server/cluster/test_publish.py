@@ -27,7 +27,7 @@ class FakeNode:
     def __init__(self, *responses: Any) -> None:
         self.core = self.lifecycle = self
         self.lead = ME
-        self.applier = SimpleNamespace(cluster_version="")
+        self.applier = SimpleNamespace(cluster_version="", is_new_cluster=lambda: False)
         self.was_removed = False
         self.known = SimpleNamespace(client_urls=())
         self.members = SimpleNamespace(was_removed=lambda _id: self.was_removed, get=lambda _id: self.known)

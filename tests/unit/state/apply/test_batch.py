@@ -89,4 +89,5 @@ def test_numbers_of_kinds_never_change() -> None:
         "ROLE_REVOKE_PERMISSION": 24,
         "QUOTA_SET": 26,
         "QUOTA_REMOVE": 27,
+        "INITIAL_ROOT": 28,
     }

@@ -1,0 +1,45 @@
+"""The file of --initial-root-password-file."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from raftkv.config.passwords import RootPasswordFile
+from raftkv.errors import ConfigError
+
+
+@pytest.mark.parametrize("text", ["{}", "{}\n", "\ufeff{}\r\n", "{}\r", "{}\nsecond line\n"])
+def test_the_first_line_is_the_password(tmp_path: Path, text: str) -> None:
+    file = tmp_path / "password"
+    file.write_bytes(text.format(' "pä:ss" ').encode())
+    assert RootPasswordFile(str(file)).read() == ' "pä:ss" '
+
+
+@pytest.mark.parametrize(
+    ("content", "reason"),
+    [
+        (b"", "is empty"),
+        (b" \r\nsecret", "is empty"),
+        ("secret".encode("utf-16"), "not UTF-8"),
+        ("secret".encode("utf-16-le"), "not UTF-8"),
+        (b"secret\xe4", "not UTF-8"),
+        (b"secret" * 12 + b"!", "longer than 72 bytes"),
+    ],
+)
+def test_an_unusable_file_is_explained_and_not_quoted(tmp_path: Path, content: bytes, reason: str) -> None:
+    file = tmp_path / "password"
+    file.write_bytes(content)
+    with pytest.raises(ConfigError, match=reason) as raised:
+        RootPasswordFile(str(file)).read()
+    assert "secret" not in str(raised.value)
+
+
+def test_a_pipe_is_read_once() -> None:
+    reading, writing = os.pipe()
+    os.write(writing, b"secret\n")
+    os.close(writing)
+    file = RootPasswordFile(f"/dev/fd/{reading}")
+    assert [file.read(), file.read()] == ["secret", "secret"]
+    assert "secret" not in repr(file)
+    os.close(reading)

@@ -1,0 +1,41 @@
+"""INITIAL_ROOT changes only a new cluster, wherever it is in the log."""
+
+import pytest
+
+from raftkv.state.apply import Kind, Response
+from raftkv.state.auth import ROOT
+from raftkv.version import PROTOCOL_VERSION
+from tests.unit.state.apply.auth_requests import add_user, as_user, change_password, delete_role, delete_user, disable
+from tests.unit.state.apply.support import Machine, Request, delete, grant, put
+
+FIRST = (Kind.INITIAL_ROOT, b"first hash")
+LATE = (Kind.INITIAL_ROOT, b"late hash")
+EARLIER = {
+    "a cluster version": [(Kind.CLUSTER_VERSION, PROTOCOL_VERSION.encode())],
+    "a deleted key": [put(b"k"), delete(b"k")],
+    "a lease": [grant(1)],
+    "a user": [add_user(ROOT)],
+    "another password": [FIRST],
+    "a changed password": [FIRST, as_user(ROOT, change_password(ROOT))],
+    "auth disable": [FIRST, as_user(ROOT, disable())],
+    "a deleted root": [FIRST, as_user(ROOT, disable()), delete_user(ROOT), delete_role(ROOT)],
+}
+
+
+def auth_state(machine: Machine) -> tuple[bool, int, bytes | None]:
+    auth = machine.applier.machines.auth
+    user = auth.user(ROOT)
+    return auth.enabled, auth.revision, None if user is None else user.password
+
+
+def test_the_first_password_wins(machine: Machine) -> None:
+    machine.apply(FIRST, LATE)
+    assert auth_state(machine) == (True, 4, b"first hash")
+
+
+@pytest.mark.parametrize("earlier", EARLIER.values(), ids=EARLIER)
+def test_a_late_request_changes_nothing(machine: Machine, earlier: list[Request]) -> None:
+    assert all(isinstance(each, Response) for each in machine.apply(*earlier))
+    before = auth_state(machine)
+    machine.apply(LATE)
+    assert auth_state(machine) == before
