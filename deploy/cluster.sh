@@ -27,6 +27,7 @@
 #   COMPOSE_PROFILES       default `monitoring`. Empty: without Prometheus and Grafana
 #   NO_REGISTRY            if set, their images are not pulled
 #   RAFTKV_COMPILED        0: build the image uncompiled. The build is faster, and the members are slower
+#   RAFTKV_ROOT_PASSWORD_FILE   absolute path of a file with root's password: a new cluster then requires a login
 #   COMPOSE, DOCKER        the commands; default `docker compose` and `docker`, or `podman` if there is no `docker`
 set -euo pipefail
 
@@ -74,6 +75,8 @@ check_settings() { # a wrong one would stop all members at once
   error=$(compose_files run --rm --no-deps -T --entrypoint raftkv node1 serve --print-config 2>&1 </dev/null >/dev/null) && return
   # If Compose itself fails, as it does for a member with a fixed address, that says nothing about the settings.
   if sed -n '/^raftkv/,$p' <<<"$error" | grep . >&2; then
+    [[ $error != *--initial-root-password-file* ]] ||
+      fail "the members were not changed. RAFTKV_ROOT_PASSWORD_FILE must be the absolute path of such a file. Give it mode 644, and keep it in a private directory"
     fail "the members were not changed. Correct $DEPLOY/${RAFTKV_SETTINGS:-members.env}, or the file that has this setting"
   fi
 }
@@ -296,6 +299,22 @@ client() { # PROGRAM ARGUMENT...: runs it in the first running member
   docker exec $flags "$(container "$first")" "${words[@]}"
 }
 
+# Runs in a member, so that the password is on no command line.
+STATUS_AS_ROOT='import os, sys
+from contextlib import suppress
+from raftkv.config.passwords import read_password
+with suppress(KeyError, ValueError):
+    os.environ.setdefault("ETCDCTL_USER", "root:" + read_password(os.environ["ETCD_INITIAL_ROOT_PASSWORD_FILE"]))
+os.execvp("raftkv", ["raftkv", "status", *sys.argv[1:]])'
+
+status() { # FLAG...: logs in with the file of RAFTKV_ROOT_PASSWORD_FILE, unless the flags name a user
+  if [[ " $*" != *" --user"* && $(inspect_members '{{.Config.Env}}') == *ETCD_INITIAL_ROOT_PASSWORD_FILE=/* ]]; then
+    client python3 -c "$STATUS_AS_ROOT" "$@"
+  else
+    client raftkv status "$@"
+  fi
+}
+
 members_named() { # WORD...
   local word name
   for word in "$@"; do
@@ -365,7 +384,7 @@ CODE=0
 # shellcheck disable=SC2086
 case $COMMAND in
   logs | query | heal) "$COMMAND" "$@" ;;
-  status) client raftkv status "$@" || CODE=$?; report_faults; exit $CODE ;;
+  status) status "$@" || CODE=$?; report_faults; exit $CODE ;;
   etcdctl) client etcdctl "$@" || { CODE=$?; report_faults; exit $CODE; } ;;
   faults) FOUND=$(faults) || { echo "$FOUND"; exit 1; }; echo "${FOUND:-no faults}" ;;
   kill) control kill killed $NAMES ;;

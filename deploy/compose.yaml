@@ -31,6 +31,11 @@ x-variables: &variables
   raftkv.variable.RAFTKV_TOXIPROXY_PORT: ${RAFTKV_TOXIPROXY_PORT:-}
   raftkv.variable.RAFTKV_SETTINGS: ${RAFTKV_SETTINGS:-}
   raftkv.variable.RAFTKV_REPLACE_LOST_MEMBER: ${RAFTKV_REPLACE_LOST_MEMBER:-}
+  raftkv.variable.RAFTKV_ROOT_PASSWORD_FILE: ${RAFTKV_ROOT_PASSWORD_FILE:-}
+
+# With this variable, a new cluster requires a login from its start. It is the absolute path of a file with root's
+# password, which the members' user (10001) must be able to read.
+x-root-password: &root-password "${RAFTKV_ROOT_PASSWORD_FILE:-/dev/null}:/run/raftkv/root-password:ro"
 
 # By default Docker lets a container's log grow until the disk is full.
 x-logging: &logging
@@ -50,8 +55,13 @@ x-node: &node
   # starting.
   init: true
   stop_grace_period: 30s
-  # Your own settings, as lines such as ETCD_ELECTION_TIMEOUT=2000. Those under `environment` take precedence.
-  env_file: [{path: "${RAFTKV_SETTINGS:-members.env}", required: false}]
+  env_file:
+    # Your own settings, as lines such as ETCD_ELECTION_TIMEOUT=2000. Those under `environment` take precedence.
+    - {path: "${RAFTKV_SETTINGS:-members.env}", required: false}
+    # Without the variable this names no file. Under `environment`, its empty value would override your own setting.
+    - {path: "root-password.${RAFTKV_ROOT_PASSWORD_FILE:+env}", required: false}
+  # If the password's file was deleted, Docker mounts a directory instead, which fails on the former mount point.
+  tmpfs: [/run/raftkv]
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
@@ -105,7 +115,7 @@ services:
       ETCD_NAME: node1
       ETCD_ADVERTISE_CLIENT_URLS: http://${RAFTKV_ADDRESS_1:-127.0.0.1:${RAFTKV_PORT_1:-2379}}
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://node1.peer.internal:2381
-    volumes: ["data1:/var/lib/raftkv"]
+    volumes: ["data1:/var/lib/raftkv", *root-password]
     ports: ["127.0.0.1:${RAFTKV_PORT_1:-2379}:2379"]
     networks:
       clients:
@@ -118,7 +128,7 @@ services:
       ETCD_NAME: node2
       ETCD_ADVERTISE_CLIENT_URLS: http://${RAFTKV_ADDRESS_2:-127.0.0.1:${RAFTKV_PORT_2:-22379}}
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://node2.peer.internal:2382
-    volumes: ["data2:/var/lib/raftkv"]
+    volumes: ["data2:/var/lib/raftkv", *root-password]
     ports: ["127.0.0.1:${RAFTKV_PORT_2:-22379}:2379"]
     networks:
       clients:
@@ -131,7 +141,7 @@ services:
       ETCD_NAME: node3
       ETCD_ADVERTISE_CLIENT_URLS: http://${RAFTKV_ADDRESS_3:-127.0.0.1:${RAFTKV_PORT_3:-32379}}
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://node3.peer.internal:2383
-    volumes: ["data3:/var/lib/raftkv"]
+    volumes: ["data3:/var/lib/raftkv", *root-password]
     ports: ["127.0.0.1:${RAFTKV_PORT_3:-32379}:2379"]
     networks:
       clients:

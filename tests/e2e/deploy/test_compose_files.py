@@ -211,7 +211,7 @@ def test_mounts_exist_and_volumes_and_networks_are_used(tree: Tree) -> None:
     for source in mounts:
         if source.startswith("."):
             assert (DEPLOY / source).exists(), source
-    assert {source for source in mounts if not source.startswith(".")} == set(tree["volumes"])
+    assert {source for source in mounts if not source.startswith((".", "/dev/null"))} == set(tree["volumes"])
     networks = {network for service in tree["services"].values() for network in service.get("networks", ())}
     assert networks == set(tree["networks"])
 
