@@ -119,7 +119,14 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/raftkv}
             - {name: tls, mountPath: /etc/raftkv/tls, readOnly: true}
+            - {name: root, mountPath: /etc/raftkv/root, readOnly: true}
       volumes:
+        # For ETCD_INITIAL_ROOT_PASSWORD_FILE (docs/operations/statefulset.md). Only a new cluster needs it.
+        - name: root
+          secret:
+            secretName: raftkv-root
+            optional: true
+            defaultMode: 0440
         - name: tls
           secret:
             secretName: raftkv-tls

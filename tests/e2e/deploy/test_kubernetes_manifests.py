@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import stat
 import subprocess
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -15,6 +16,7 @@ from raftkv.cli.framework.connection import GLOBAL_FLAGS
 from raftkv.config import load
 from raftkv.config.inputs import SPELLINGS
 from raftkv.config.model import Config
+from raftkv.config.passwords import RootPasswordFile
 from raftkv.config.settings import env_name
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
@@ -154,6 +156,21 @@ def test_members_listen_on_the_container_ports(settings_file: str) -> None:
     assert {name: [url.port for url in urls] for name, urls in listening.items()} == {
         name: [port] for name, port in named_ports().items()
     }
+
+
+@pytest.mark.parametrize("settings_file", SETTINGS)
+def test_the_documented_root_password_reaches_the_members(settings_file: str) -> None:
+    manual = (DEPLOY.parent / "docs/operations/statefulset.md").read_text()
+    commands = re.search(r"secret generic (\S+) --from-file=(\S+)\n.* patch configmap raftkv -p '(.*)'", manual)
+    assert commands is not None
+    secret, key, patch = commands.groups()
+    (volume,) = (each for each in pod()["spec"]["volumes"] if each["secret"]["secretName"] == secret)
+    (mount,) = (each for each in container()["volumeMounts"] if each["name"] == volume["name"])
+    patched = config("raftkv-0", settings_file, **yaml.safe_load(patch)["data"])
+    assert patched.initial_root_password_file == RootPasswordFile(f"{mount['mountPath']}/{key}")
+    assert volume["secret"]["defaultMode"] & stat.S_IRGRP, "the member reads it through fsGroup"
+    assert volume["secret"]["optional"]
+    assert config("raftkv-0", settings_file).initial_root_password_file is None
 
 
 def test_tls_is_all_that_differs() -> None:

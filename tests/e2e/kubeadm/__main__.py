@@ -20,6 +20,7 @@ SCENARIOS = {
     "swap": control_plane.swap,
     "statefulset": statefulset.plain,
     "statefulset-tls": statefulset.tls,
+    "statefulset-root": statefulset.root_password,
 }
 
 

@@ -41,6 +41,27 @@ def tls(cluster):
     _life_cycle(cluster, "settings-tls.yaml")
 
 
+def root_password(cluster):
+    """The StatefulSet with a root password: bootstrap, and a lost volume after the Secret was deleted."""
+    _set_up(cluster)
+    first = cluster.nodes[0]
+    first.run(f"echo secret >{_DIRECTORY}/password")
+    _follow(cluster, "Settings without TLS")
+    _follow(cluster, "A root password")
+    as_root = "-- raftkv --user root:secret"
+    bootstrap = documented("docs/operations/statefulset.md", "Bootstrap").replace("-- raftkv", as_root)
+    first.run(f"cd {_DIRECTORY}\n{bootstrap}")
+    cluster.kubectl(f"exec raftkv-0 {as_root} put greeting hello")
+    passed("bootstrap")
+
+    cluster.kubectl("delete secret raftkv-root")
+    _follow(cluster, "A lost volume")
+    for number in range(3):
+        assert "hello" in cluster.kubectl(f"exec raftkv-{number} {as_root} get greeting")
+        assert "user name is empty" in cluster.kubectl(f"exec raftkv-{number} -- raftkv get greeting 2>&1 || true")
+    passed("a lost volume")
+
+
 def _life_cycle(cluster, settings):
     _follow(cluster, "Bootstrap")
     cluster.kubectl("exec raftkv-0 -- sh -c 'raftkv put greeting hello --endpoints=$SCHEME://raftkv.default.svc:2379'")
