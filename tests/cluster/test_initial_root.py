@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.beyond_etcd("etcd has no --initial-r
 PASSWORD: Final = "correct hörse"
 NO_USER: Final = "user name is empty"
 IS_OFF: Final = "--initial-root-password-file is set, but authentication is off"
-RELEASE_WITHOUT_FLAG: Final = "0.4.0"
+RELEASE_WITHOUT_FLAG: Final = "0.5.0"
 
 
 @pytest.fixture
