@@ -4,9 +4,9 @@ A round of checkpoints begins with an empty one, which takes the route of any wr
 knows that it had a quorum when the round began, and saves what was due then. So time without a working leader is never
 saved.
 
-A renewal waits for its reset, and must not wait for a long delete, a defragmentation or a queue of writes. So resets go
-straight into the log, and count once they are committed: every later leader applies them before it starts any timer.
-Checkpoints go the same way, or a reset could overtake them.
+A renewal waits for its reset, and must not wait for a long delete or a defragmentation. So resets go straight into the
+log, and count once they are committed: every later leader applies them before it starts any timer. Checkpoints go the
+same way, or a reset could overtake them.
 """
 
 from __future__ import annotations
