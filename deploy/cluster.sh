@@ -76,7 +76,7 @@ check_settings() { # a wrong one would stop all members at once
   # If Compose itself fails, as it does for a member with a fixed address, that says nothing about the settings.
   if sed -n '/^raftkv/,$p' <<<"$error" | grep . >&2; then
     [[ $error != *--initial-root-password-file* ]] ||
-      fail "the members were not changed. RAFTKV_ROOT_PASSWORD_FILE must be the absolute path of such a file. Give it mode 644, and keep it in a private directory"
+      fail "the members were not changed. RAFTKV_ROOT_PASSWORD_FILE must be the absolute path of such a file. Give it mode 644, and keep it in a private directory. If it was missing, Docker has put a directory there: remove it with rmdir"
     fail "the members were not changed. Correct $DEPLOY/${RAFTKV_SETTINGS:-members.env}, or the file that has this setting"
   fi
 }

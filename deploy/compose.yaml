@@ -3,6 +3,7 @@
 # The same with Prometheus and Grafana:
 #   docker compose --profile monitoring up
 # The compose.yaml at the top of the checkout includes this file, so `-f deploy/compose.yaml` is the same cluster.
+# Variables in deploy/.env apply to both; with -f, Compose does not read the .env at the top.
 # deploy/cluster.sh runs these commands, and cuts and delays the links.
 # Clients: 127.0.0.1:2379, :22379 and :32379. Toxiproxy's API :8474, Prometheus :9090, Grafana :3000. All on this machine
 # only; change them with RAFTKV_PORT_1 and the other variables below. See also docs/operations/containers.md.
@@ -35,7 +36,7 @@ x-variables: &variables
 
 # With this variable, a new cluster requires a login from its start. It is the absolute path of a file with root's
 # password, which the members' user (10001) must be able to read.
-x-root-password: &root-password "${RAFTKV_ROOT_PASSWORD_FILE:-/dev/null}:/run/raftkv/root-password:ro"
+x-root-password: &root-password "${RAFTKV_ROOT_PASSWORD_FILE:-/dev/null}:/run/raftkv-root/password:ro"
 
 # By default Docker lets a container's log grow until the disk is full.
 x-logging: &logging
@@ -61,7 +62,7 @@ x-node: &node
     # Without the variable this names no file. Under `environment`, its empty value would override your own setting.
     - {path: "root-password.${RAFTKV_ROOT_PASSWORD_FILE:+env}", required: false}
   # If the password's file was deleted, Docker mounts a directory instead, which fails on the former mount point.
-  tmpfs: [/run/raftkv]
+  tmpfs: [/run/raftkv-root]
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
@@ -90,6 +91,8 @@ x-cluster: &cluster
   ETCD_DEFAULT_FEATURE_GATES: LeaseCheckpoint=true
   # For `docker compose exec node1 raftkv ...`: the advertised client URLs lead to the members only on the host.
   RAFTKV_MEMBER_URL: http://{name}:2379
+  # So that a member warns if an override of `env_file` has dropped the password.
+  RAFTKV_ROOT_PASSWORD_FILE: "${RAFTKV_ROOT_PASSWORD_FILE:-}"
   # So that `raftkv status` suggests Compose commands.
   RAFTKV_SUPERVISOR: compose:${COMPOSE_PROJECT_NAME:-raftkv}
 

@@ -66,6 +66,7 @@ def load(argv: Sequence[str], environ: Mapping[str, str], *, unsupported: Unsupp
 def gather_inputs(line: FlagLine, environ: Mapping[str, str], defaults: Sequence[str] = ()) -> Inputs:
     """The first half of `load`: merges all sources. `defaults`: flags with the lowest precedence."""
     inputs = _pick_source(line.inputs, environ)
+    _check_root_password_is_kept(line.inputs, environ, inputs)
     _add_defaults(inputs, environ.get(DEFAULTS_VARIABLE, "").split(), f"environment variable {DEFAULTS_VARIABLE}")
     _add_defaults(inputs, defaults, "default for this program name")
     return inputs
@@ -133,6 +134,23 @@ def _pick_source(flags: Inputs, environ: Mapping[str, str]) -> Inputs:
         fields = {"config_file": path.value, "ignored": ignored}
         inputs.notices.append(Notice("using configuration file; flags and environment variables are ignored", fields))
     return inputs
+
+
+def _check_root_password_is_kept(flags: Inputs, environ: Mapping[str, str], inputs: Inputs) -> None:
+    """Raises ConfigError if that setting was given but would not apply. The cluster would start open, and correcting
+    the setting afterwards would not close it."""
+    name = "initial-root-password-file"
+    kept = inputs.values.get(name)
+    if kept is not None and kept.value:
+        return
+    if name not in flags.values and not file_named(environ.get(env_name(name), "")):
+        return
+    if inputs is flags:
+        raise ConfigError(f"--{name} is empty", "Name the file with root's password, or leave the flag out.")
+    raise ConfigError(
+        f"--{name} would be ignored, like all flags and environment variables beside --config-file",
+        f"Set {name} in the configuration file.",
+    )
 
 
 def _add_defaults(inputs: Inputs, flags: Sequence[str], origin: str) -> None:

@@ -14,22 +14,19 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 _ENABLE_AUTH: Final = "raftkv user add root && raftkv user grant-role root root && raftkv auth enable"
+_PASSWORD_VARIABLES: Final = (
+    "ETCD_ROOT_PASSWORD",
+    "ETCD_ROOT_PASSWORD_FILE",
+    "ETCD_INITIAL_ROOT_PASSWORD",
+    "RAFTKV_ROOT_PASSWORD_FILE",
+)
+"""Those of Bitnami's scripts, a likely guess, and that of our Compose files. Who sets one expects a login."""
 
 
 def warn_at_start(config: Config, *, is_auth_enabled: bool) -> None:
     """Logs what applies. Call it once the member has caught up, so that it knows whether authentication is on."""
-    if config.initial_root_password_file is not None and not is_auth_enabled:
-        advice = (
-            "the cluster first started without this flag, or authentication was disabled later. To require a password, "
-            f"run raftkv auth enable, or if there is no user root: {_ENABLE_AUTH}"
-        )
-        _log.warning("--initial-root-password-file is set, but authentication is off", extra={"kv": {"advice": advice}})
-    if os.environ.get("ETCD_ROOT_PASSWORD") and not is_auth_enabled:
-        advice = (
-            "only the scripts of Bitnami's image read this variable. For a new cluster, use "
-            f"--initial-root-password-file. To require a password in this one, run: {_ENABLE_AUTH}"
-        )
-        _log.warning("ETCD_ROOT_PASSWORD is set, but authentication is off", extra={"kv": {"advice": advice}})
+    if not is_auth_enabled:
+        _warn_of_unused_password(config)
     for flag, directory in (("--data-dir", config.data_dir), ("--wal-dir", config.wal_dir)):
         if is_container_layer(mount_of(place := directory.resolve())):
             advice = f"mount a volume at this directory, or set {flag} to a directory on a volume"
@@ -38,3 +35,20 @@ def warn_at_start(config: Config, *, is_auth_enabled: bool) -> None:
                 extra={"kv": {"directory": str(place), "advice": advice}},
             )
             break  # the WAL is usually inside the data directory
+
+
+def _warn_of_unused_password(config: Config) -> None:
+    if config.initial_root_password_file is not None:
+        settings = ["--initial-root-password-file"]
+        advice = (
+            "the cluster first started without this flag, or authentication was disabled later. To require a password, "
+            f"run raftkv auth enable, or if there is no user root: {_ENABLE_AUTH}"
+        )
+    else:
+        settings = [name for name in _PASSWORD_VARIABLES if os.environ.get(name)]
+        advice = (
+            "a member does not read this variable. For a new cluster, use --initial-root-password-file. "
+            f"To require a password in this one, run: {_ENABLE_AUTH}"
+        )
+    for setting in settings:
+        _log.warning("%s is set, but authentication is off", setting, extra={"kv": {"advice": advice}})

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.config import load
 from raftkv.config.passwords import RootPasswordFile
 from raftkv.errors import ConfigError
 
@@ -43,3 +44,21 @@ def test_a_pipe_is_read_once() -> None:
     assert [file.read(), file.read()] == ["secret", "secret"]
     assert "secret" not in repr(file)
     os.close(reading)
+
+
+def test_an_empty_flag_does_not_start_an_open_cluster() -> None:
+    with pytest.raises(ConfigError, match="--initial-root-password-file is empty"):
+        load(["--initial-root-password-file="], {})
+
+
+@pytest.mark.parametrize(
+    ("flags", "environ"), [(["--initial-root-password-file=pw"], {}), ([], {"ETCD_INITIAL_ROOT_PASSWORD_FILE": "pw"})]
+)
+def test_a_configuration_file_does_not_drop_the_setting(tmp_path: Path, flags, environ) -> None:
+    file = tmp_path / "member.yaml"
+    file.write_text("name: default\n")
+    argv = [f"--config-file={file}", *flags]
+    with pytest.raises(ConfigError, match="would be ignored"):
+        load(argv, environ)
+    file.write_text("initial-root-password-file: other\n")
+    assert load(argv, environ).initial_root_password_file == RootPasswordFile("other")

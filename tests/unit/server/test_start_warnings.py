@@ -35,9 +35,15 @@ def test_data_on_the_layer_of_a_container(caplog: pytest.LogCaptureFixture, flag
     assert [word for each in advice(caplog, *flags.split()) for word in each.split() if word[:2] == "--"] == named
 
 
+@pytest.mark.parametrize("variable", ["ETCD_ROOT_PASSWORD", "RAFTKV_ROOT_PASSWORD_FILE"])
 @pytest.mark.parametrize(("password", "is_enabled", "count"), [("x", False, 1), ("x", True, 0), ("", False, 0)])
 def test_a_root_password_without_authentication(
-    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, password: str, is_enabled: bool, count: int
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+    variable: str,
+    password: str,
+    is_enabled: bool,
+    count: int,
 ) -> None:
-    monkeypatch.setenv("ETCD_ROOT_PASSWORD", password)
+    monkeypatch.setenv(variable, password)
     assert len(advice(caplog, "--data-dir=/volume/data", is_auth_enabled=is_enabled)) == count
