@@ -558,7 +558,9 @@ def _serve(
     method = connection.routes.get(path) or Method(path.decode(), MethodKind.UNARY, _unimplemented)
     call = ServerCall(connection, client, method, metadata, timeout_s)
     connection.calls[client] = call
-    if method.kind is MethodKind.UNARY:
+    if method.handler is _unimplemented:
+        call.handle(method.handler, call, b"")  # a real server does not wait for a message either
+    elif method.kind is MethodKind.UNARY:
         if message is not None:  # a hedged read is opened as a stream, and sends it later
             _on_message(connection, client, message)
     else:
