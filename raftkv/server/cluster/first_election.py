@@ -24,12 +24,14 @@ class FirstElection:
         election_ticks: int,
         *,
         enabled: bool,
+        pre_vote: bool,
     ) -> None:
         """`enabled`: --initial-election-tick-advance."""
         self._rawnode = rawnode
         self._is_only_member = is_only_member
         self._started_s = started_s
-        self._election_ticks = election_ticks
+        self._ticks_to_skip = election_ticks - 2
+        self._pre_vote = pre_vote
         self._enabled = enabled
         self._fast_forwarded = False
 
@@ -43,9 +45,12 @@ class FirstElection:
         if not self._fast_forwarded:
             self._fast_forwarded = True
             if self._enabled and self._rawnode.lead == NOBODY and not self._is_only_member():
-                for _ in range(self._election_ticks - 2):
+                for _ in range(self._ticks_to_skip):
                     self._rawnode.tick()
 
     def on_tick(self, now: float) -> None:
+        if not self._pre_vote and self._ticks_to_skip > 0:
+            # A campaign would depose the leader, so its heartbeat keeps both ticks, however late the connection is.
+            self._ticks_to_skip -= 1
         if not self._fast_forwarded and now - self._started_s >= FIRST_LINK_S:
             self.on_peer_connected()

@@ -79,6 +79,7 @@ class PeerManager:
             loop.time(),
             config.election_ticks,
             enabled=config.initial_election_tick_advance,
+            pre_vote=config.pre_vote,
         )
         self.own_removal = OwnRemoval(
             raft.member_id,
