@@ -26,8 +26,8 @@ from raftkv.config.environment import file_named, read_environ
 from raftkv.config.flags import FlagLine, read_flags
 from raftkv.config.inputs import Given, Inputs, Notice
 from raftkv.config.model import AuditConfig, Config, Discovery, LogConfig, TlsFiles
-from raftkv.config.passwords import RootPasswordFile
 from raftkv.config.problems import Problems
+from raftkv.config.root_password import RootPasswordFile
 from raftkv.config.settings import MIB, SECOND_NS, env_name
 from raftkv.config.shared import shared_of
 from raftkv.config.tables import FEATURE_GATES, SETTINGS

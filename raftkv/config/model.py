@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftkv.config.inputs import Notice
-from raftkv.config.passwords import RootPasswordFile
+from raftkv.config.root_password import RootPasswordFile
 from raftkv.config.urls import Url
 from raftkv.errors import StartError
 from raftkv.system.remedies import remedy_for

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from chaos.workloads import WORKLOADS
 from raftkv.server.conditions import Conditions
 from raftkv.system.compiled import IS_COMPILED
 from tests.sim import bugs, page, regressions
@@ -315,7 +316,7 @@ def test_chosen_seeds_draw_every_kind_of_fault_and_operation() -> None:
     faults = methods - {"corrupt_all", "silence_connections"}  # only scripts and planted bugs have these
     operations = {*OPERATIONS, *INDEPENDENT_OPERATIONS, *RESIZINGS, *RECOVERIES, "lose_volumes"}
     runs = Counter(kind for seed in choose_seeds() for kind in kinds_of(seed))
-    assert set(runs) == faults | operations
+    assert set(runs) == faults | operations | set(WORKLOADS)
     assert min(runs.values()) >= RUNS_PER_KIND
 
 

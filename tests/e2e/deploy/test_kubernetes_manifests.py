@@ -16,7 +16,7 @@ from raftkv.cli.framework.connection import GLOBAL_FLAGS
 from raftkv.config import load
 from raftkv.config.inputs import SPELLINGS
 from raftkv.config.model import Config
-from raftkv.config.passwords import RootPasswordFile
+from raftkv.config.root_password import RootPasswordFile
 from raftkv.config.settings import env_name
 
 DEPLOY = Path(__file__).parents[3] / "deploy"

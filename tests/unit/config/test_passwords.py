@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.config import load
-from raftkv.config.passwords import RootPasswordFile
+from raftkv.config.root_password import RootPasswordFile
 from raftkv.errors import ConfigError
 
 
