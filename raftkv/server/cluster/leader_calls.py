@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 
 RETRY_S: Final = 0.05
 APPLY_WAIT_S: Final = 1.0
-"""How long a lease request waits for the leader to apply all committed entries."""
+"""How long a request waits for the leader to apply all committed entries."""
 
 Method = peer_pb2.ForwardRequest
 Respond: TypeAlias = Callable[[Any, "bytes | Exception"], None]
@@ -233,6 +233,13 @@ class LeaderCalls:
         respond(context, b"")
 
     def _promote(self, body: bytes, respond: Respond, context: Any, until_s: float) -> None:
+        """Promote a learner. A follower may have acknowledged its addition before this leader has applied that."""
+        if rpc_pb2.MemberPromoteRequest.FromString(body).ID in self._applier.conf_state.learners:
+            self._start_promotion(body, respond, context, until_s)
+        else:
+            self._when_applied(self._start_promotion, body, respond, context, until_s)
+
+    def _start_promotion(self, body: bytes, respond: Respond, context: Any, until_s: float) -> None:
         member_id = rpc_pb2.MemberPromoteRequest.FromString(body).ID
 
         def finish(_context: None, result: Result) -> None:

@@ -118,7 +118,7 @@ class FakeNode:
         self.promotion: Any = Response(0, b"members")
         self.promote_until_s = 0.0
         self.committed = 5
-        self.applier = SimpleNamespace(index=5)
+        self.applier = SimpleNamespace(index=5, conf_state=SimpleNamespace(learners=()))
         self.pins = 0
 
     def now(self) -> float:
@@ -565,6 +565,16 @@ async def test_unknown_lease_waits_until_leader_has_applied_committed_entries() 
     assert harness.node.renewed == []
     harness.calls.on_applied(7)
     assert harness.node.renewed == [7]
+
+
+@pytest.mark.parametrize("learners", [(), (9,)], ids=["unknown", "known"])
+async def test_promotion_waits_until_leader_has_applied_the_addition(leader: Harness, learners: tuple) -> None:
+    leader.node.committed = 6
+    leader.node.applier.conf_state.learners = learners
+    leader.call(PROMOTE, rpc_pb2.MemberPromoteRequest(ID=9).SerializeToString())
+    assert bool(leader.responses) == bool(learners)
+    leader.calls.on_applied(6)
+    assert await leader.result() == b"members"
 
 
 async def test_known_lease_is_renewed_while_leader_lags() -> None:
