@@ -20,7 +20,7 @@ _PASSWORD_VARIABLES: Final = (
     "ETCD_INITIAL_ROOT_PASSWORD",
     "RAFTKV_ROOT_PASSWORD_FILE",
 )
-"""Those of Bitnami's scripts, a likely guess, and that of our Compose files. Who sets one expects a login."""
+"""Members do not read these variables, but a user who sets one expects the cluster to require a login."""
 
 
 def warn_at_start(config: Config, *, is_auth_enabled: bool) -> None:
