@@ -16,10 +16,10 @@ _RESPONSES: Final = rpc_pb2.TxnResponse.RESPONSES_FIELD_NUMBER
 
 def operations_of(request: rpc_pb2.TxnRequest, response: Sequence[bytes]) -> list[tuple[Any, int]]:
     """Each Range, Put and DeleteRange that ran, with the size of its ResponseOp. `response`: its parts, in order."""
-    return list(_operations(request, _Reader(response), sum(map(len, response))))
+    return list(_operations(request, PartReader(response), sum(map(len, response))))
 
 
-def _operations(request: rpc_pb2.TxnRequest, reader: _Reader, end: int) -> Iterator[tuple[Any, int]]:
+def _operations(request: rpc_pb2.TxnRequest, reader: PartReader, end: int) -> Iterator[tuple[Any, int]]:
     branch = iter(request.failure)
     while reader.at < end:
         field, value = reader.varint() >> 3, reader.varint()
@@ -38,7 +38,7 @@ def _operations(request: rpc_pb2.TxnRequest, reader: _Reader, end: int) -> Itera
         reader.at = after
 
 
-class _Reader:
+class PartReader:
     """Reads forwards through a message that is in parts."""
 
     __slots__ = ("_part", "_part_at", "_parts", "at")

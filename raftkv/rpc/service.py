@@ -87,7 +87,11 @@ class Call(Protocol):
 
     def reply_in_parts(self, parts: list[bytes], release: Release) -> None:
         """Like `reply`, for a large message in parts, each of which is freed as soon as it is sent. The call takes
-        ownership of the list and empties it. Each part must hold whole protobuf fields, in field number order."""
+        ownership of the list and empties it.
+
+        Fields must be in field number order. A part holds whole fields, or else only the beginning of one field with a
+        message, which ends with a later part. The same rules hold inside that message.
+        """
 
     def fail(self, code: Code, text: str) -> None:
         """Fail the call with an error."""

@@ -14,13 +14,9 @@ from json.encoder import encode_basestring_ascii
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
-from google.protobuf.empty_pb2 import Empty
-from google.protobuf.message import DecodeError, Message
-from google.protobuf.unknown_fields import UnknownFieldSet
-
 from raftkv.api.gateway.byte_strings import NotTextError
 from raftkv.api.gateway.forms import CHUNK_BYTES, TEXT
-from raftkv.pb import rpc_pb2
+from raftkv.api.gateway.parsing import parse, parse_parts
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import TEXT_DEADLINE, MethodKind, Release, StreamReceiver, UnaryWaiter
 from raftkv.scheduler import Signal
@@ -420,9 +416,9 @@ class GatewayCall:
     def _convert_step(self) -> None:
         message = self._unconverted[0]
         if len(message) <= CHUNK_BYTES:
-            text = self._form.to_json(self._parse(message))
+            text = self._form.to_json(parse(self._response, message))
         else:
-            self._chunks = self._chunks or self._form.chunks(self._parse(message))
+            self._chunks = self._chunks or self._form.chunks(parse(self._response, message))
             text, more = _next_chunks(self._chunks)
             self._texts.append(text)
             if more:
@@ -462,14 +458,6 @@ class GatewayCall:
         except Exception as error:
             self.fail(*self._status_of(error))
 
-    def _parse(self, message: bytes) -> Any:
-        try:
-            return self._response.FromString(message)
-        except DecodeError:
-            if self._response is not rpc_pb2.TxnResponse:
-                raise
-            return _parse_deep_txn(message)
-
     def _status_of(self, error: Exception) -> tuple[Code, str]:
         """Why a response cannot be written as JSON."""
         if isinstance(error, NotTextError):
@@ -479,7 +467,7 @@ class GatewayCall:
 
     def _write_whole(self, message: bytes) -> Steps[None]:
         """At the end the text is in memory twice, because the response needs a Content-Length."""
-        chunks = self._form.chunks(self._parse(message))
+        chunks = self._form.chunks(parse(self._response, message))
         texts, more = [], True
         while more:
             yield
@@ -492,15 +480,15 @@ class GatewayCall:
     ) -> Job:
         """Each part becomes JSON only when the client has read the previous one."""
 
-        def messages() -> Iterator[Message]:
+        def consume() -> Iterator[bytes]:
             while parts:
-                yield self._parse(parts[0])
+                yield parts[0]
                 release(len(parts.popleft()))
 
-        chunks = self._form.chunks_of_parts(messages())
+        chunks = self._form.chunks_of_parts(parse_parts(self._response, consume()))
         if self._form is TEXT:
             # Raise NotTextError before the response starts: later it could only be truncated.
-            checking = ("" for part in parts for _ in self._form.chunks(self._parse(part)))
+            checking = ("" for _ in self._form.chunks_of_parts(parse_parts(self._response, iter(parts))))
             chunks = chain(checking, chunks)
         try:
             more = is_writable = True
@@ -573,18 +561,3 @@ def _next_chunks(chunks: Iterator[str]) -> tuple[str, bool]:
             return "".join(taken), False
         taken += some
     return "".join(taken), True
-
-
-def _parse_deep_txn(message: bytes) -> rpc_pb2.TxnResponse:
-    """A response is one level deeper than its request, which may be as deep as the parser allows. So its fields are
-    parsed one by one."""
-    response = rpc_pb2.TxnResponse()
-    fields: Any = UnknownFieldSet(Empty.FromString(message))  # its stub lacks iteration
-    for field in fields:
-        if field.field_number == response.HEADER_FIELD_NUMBER:
-            response.header.MergeFromString(field.data)
-        elif field.field_number == response.SUCCEEDED_FIELD_NUMBER:
-            response.succeeded = bool(field.data)
-        else:
-            response.responses.add().MergeFromString(field.data)
-    return response

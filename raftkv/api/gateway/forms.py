@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from decimal import Decimal
 from json.encoder import encode_basestring_ascii
 from math import isfinite
@@ -191,6 +191,20 @@ _NEVER_TEXT: Final = "blob"
 """The field with the bytes of a snapshot. They stay base64 in every form."""
 
 
+class SplitField(NamedTuple):
+    """A message in a field of another one, if it spans several parts."""
+
+    field: FieldDescriptor
+    parts: Iterable[Message | SplitField]
+
+
+def _fields_of(part: Message | SplitField) -> tuple[Any, Sequence[tuple[Any, Any]]]:
+    """Returns the type of the message that `part` belongs to, and the part's fields with their values."""
+    if isinstance(part, SplitField):
+        return part.field.containing_type, [(part.field, [part] if part.field.is_repeated else part)]
+    return part.DESCRIPTOR, part.ListFields()
+
+
 class Form:
     """A JSON representation of messages. Forms differ only in how they encode bytes."""
 
@@ -300,13 +314,14 @@ class Form:
         """The same JSON in chunks of about CHUNK_BYTES, for large messages. A single value is never split."""
         return self.chunks_of_parts((message,))
 
-    def chunks_of_parts(self, parts: Iterable[Message]) -> Iterator[str]:
+    def chunks_of_parts(self, parts: Iterable[Message | SplitField]) -> Iterator[str]:
         """The same for a message that comes in parts. Fields must come in order, and only a repeated field may continue
         in the next part."""
         before, array = "{", 0
         for part in parts:
-            table = self._outputs.get(part.DESCRIPTOR.full_name) or self._make_outputs(part.DESCRIPTOR)
-            for field, value in part.ListFields():
+            descriptor, fields = _fields_of(part)
+            table = self._outputs.get(descriptor.full_name) or self._make_outputs(descriptor)
+            for field, value in fields:
                 name, write, is_repeated = table[field.number]
                 if field.number != array:
                     if array:
@@ -326,6 +341,9 @@ class Form:
         yield "{}" if before == "{" else "}"
 
     def _value_chunks(self, write: Writer, value: Any) -> Iterator[str]:
+        if isinstance(value, SplitField):
+            yield from self.chunks_of_parts(value.parts)
+            return
         if write is not self._write_message or value.ByteSize() <= CHUNK_BYTES:
             yield write(value)
             return

@@ -30,7 +30,7 @@ SCANS_PER_STEP: Final = 8
 
 
 class ReadOnlyTxn:
-    """Used like a RangeScan: run `steps()`, then call `pieces()`. It reads the state in which it was created."""
+    """Used like a RangeScan: run `steps()`, then call `chunks()`. It reads the state in which it was created."""
 
     __slots__ = (
         "_branches",

@@ -12,6 +12,7 @@ from raftkv.api.gateway.call import GatewayCall, UnaryResponder
 from raftkv.api.gateway.forms import BASE64
 from raftkv.api.gateway.paths import BINDINGS, Binding, in_text
 from raftkv.pb import rpc_pb2
+from raftkv.pb.responses import SUCCEEDED, range_op_head
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.service import Method, MethodKind
 from raftkv.rpc.stats import Stats
@@ -106,6 +107,21 @@ def test_encoding_pauses_for_a_slow_client(harness: Harness) -> None:
     harness.exchange.on_writable()
     harness.run()
     assert (harness.outlet.ended, harness.released_bytes) == (True, SIZE)
+
+
+def test_range_inside_a_txn_is_released_as_the_client_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = Harness(monkeypatch, BINDINGS["/v3/kv/txn"])
+    parts = [HEADER, SUCCEEDED, range_op_head(7, SIZE - len(HEADER)), *PARTS[1:], range_op_head(7, 0), b""]
+    whole = b"".join(parts)
+    harness.outlet.capacity = 4000
+    harness.call.reply_in_parts(parts, harness.release)
+    harness.run()
+    assert len(part(0)) < harness.released_bytes < 2 * len(part(0))
+    harness.outlet.capacity = 1 << 30
+    harness.exchange.on_writable()
+    harness.run()
+    assert harness.outlet.body.decode() == BASE64.to_json(rpc_pb2.TxnResponse.FromString(whole))
+    assert harness.released_bytes == len(whole)
 
 
 @pytest.mark.parametrize("steps", [0, 1, 5, 20])

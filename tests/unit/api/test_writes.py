@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from raftkv.api import errors
-from raftkv.api.gateway.call import _parse_deep_txn
+from raftkv.api.gateway.parsing import parse
 from raftkv.api.grpc.kv import KV
 from raftkv.api.services import _may_wait
 from raftkv.pb.rpc_pb2 import (
@@ -216,4 +216,4 @@ def test_gateway_parses_the_response_of_the_deepest_txn(node):
         operation = nested(operation)
     call = node.send("txn", TxnRequest(success=[operation]))
     node.commit()
-    assert _parse_deep_txn(call.replies[0]).SerializeToString() == call.replies[0]
+    assert parse(TxnResponse, call.replies[0]).SerializeToString() == call.replies[0]
