@@ -19,24 +19,40 @@ if __name__ == "__main__":
     with open(sys.argv[1], "r+b") as file:
         counters = memoryview(mmap.mmap(file.fileno(), 16)).cast("Q")
     calls = iteration_start = 0
-    is_armed = False
+    marker = None
+    """The callback that ends the iteration."""
+    has_scheduler_run = False
 
     def end_iteration() -> None:
-        global iteration_start, is_armed
+        global iteration_start, marker, has_scheduler_run
         counters[0], counters[1] = calls, max(counters[1], calls - iteration_start)
-        iteration_start, is_armed = calls, False
+        iteration_start = calls
+        marker = None
+        has_scheduler_run = False
 
-    def count(_frame: object, event: str, _argument: object) -> None:
-        global calls, is_armed
+    def note_scheduler_run() -> None:
+        """The scheduler runs once per iteration. Its next run may be queued before the marker."""
+        global has_scheduler_run
+        if has_scheduler_run and marker is not None:
+            marker.cancel()
+            end_iteration()
+        has_scheduler_run = True
+
+    def count(frame, event: str, _argument: object) -> None:
+        global calls, marker
+        if event == "call" and frame.f_code is scheduler_run:
+            note_scheduler_run()
         if event == "call" or event == "c_call":
             calls += 1
-            if not is_armed and calls - iteration_start > _MIN_CALLS and (loop := asyncio._get_running_loop()):
-                is_armed = True
-                loop.call_later(0, end_iteration)
+            if marker is None and calls - iteration_start > _MIN_CALLS and (loop := asyncio._get_running_loop()):
+                marker = loop.call_later(0, end_iteration)
 
     time.perf_counter = lambda: calls * CALL_S  # before raftkv imports it
     from raftkv import daemon
     from raftkv.cli.main import run
+    from raftkv.scheduler import Scheduler
+
+    scheduler_run = Scheduler._on_iteration.__code__
 
     class ListedPages(daemon.Pages):
         def __init__(self, *arguments) -> None:
