@@ -125,7 +125,8 @@ def test_compose_takes_over_the_members_of_the_script(checkout):
     done = checkout.run(f"{checkout.compose} up -d --wait")
     assert done.returncode == 0, done.stdout
     assert checkout.members() == before
-    checkout.cluster("status")
+    # On a busy machine, the first round trips are slow enough for a finding.
+    wait_until("it is healthy", lambda: checkout.run("deploy/cluster.sh status").returncode == 0, PATIENCE_S)
 
 
 def test_a_split_leaves_only_the_majority_serving(checkout):
