@@ -36,18 +36,25 @@ class HeldPort:
         self._socket.close()
 
 
-def free_port() -> int:
+def free_port(count: int = 1) -> int:
     """A free port for a server that does not set SO_REUSEPORT. Raises OSError if none is found.
 
-    Until this process exits, no other caller of this function gets the same port, in any process.
+    Until this process exits, no other caller of this function gets the same port, in any process. With `count`, it is
+    the first of that many such ports in a row.
     """
     for _ in range(_ATTEMPTS):
         port = random.SystemRandom().choice(_PORTS)
-        if port not in _allocated and _lock(port):
-            _allocated.add(port)
-            if not is_in_use(port):
-                return port
+        if all(_reserve(each) for each in range(port, port + count)):
+            return port
     raise OSError(f"no free port found on {HOST}")
+
+
+def _reserve(port: int) -> bool:
+    """Keeps other callers from the port. False if one of them has it, or if it is in use."""
+    if port in _allocated or not _lock(port):
+        return False
+    _allocated.add(port)
+    return not is_in_use(port)
 
 
 def is_in_use(port: int) -> bool:

@@ -5,7 +5,6 @@ import os
 import shlex
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -79,24 +78,11 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
             os.kill(pid, signal.SIGKILL)
 
 
-def free_ports() -> int:
-    """The first of six in a row."""
-    for _ in range(100):
-        first = free_port()
-        try:
-            for port in range(first, first + PORTS):
-                socket.create_server(("127.0.0.1", port)).close()
-        except OSError:
-            continue
-        return int(first)
-    raise OSError("no six free ports in a row")
-
-
 @pytest.mark.slow
 def test_failover_on_a_laptop(shell: Shell) -> None:
     for name in ("secrets", "json"):  # of the user's project: neither a member nor a proxy may import them
         (shell.directory / f"{name}.py").write_text("raise SystemExit('imported from the working directory')")
-    output = shell.cluster("start", "--base-port", str(free_ports()))
+    output = shell.cluster("start", "--base-port", str(free_port(PORTS)))
     assert output.count("clients http://127.0.0.1:") == 3
     assert "3 of 3 members serving." in output
     assert "cluster kill leader" in output
@@ -136,7 +122,7 @@ def test_failover_on_a_laptop(shell: Shell) -> None:
 
 
 def test_a_member_without_data_rejoins_or_shows_why_it_cannot(shell: Shell) -> None:
-    shell.cluster("start", "--base-port", str(free_ports()))
+    shell.cluster("start", "--base-port", str(free_port(PORTS)))
     old_id, data = shell.member("m1")["id"], shell.directory / "raftkv.cluster" / "m1" / "member"
     shell.cluster("kill", "1")
     shutil.rmtree(data)
@@ -154,7 +140,7 @@ def test_a_member_without_data_rejoins_or_shows_why_it_cannot(shell: Shell) -> N
 
 @pytest.mark.slow
 def test_the_suggested_commands_repair_a_local_cluster(shell: Shell) -> None:
-    port = free_ports()
+    port = free_port(PORTS)
     shell.cluster("start", "--base-port", str(port))
     run_line = shell.run_line
     shell.cluster("kill", "m2", "m3")
@@ -176,7 +162,7 @@ def test_the_suggested_commands_repair_a_local_cluster(shell: Shell) -> None:
 
 @pytest.mark.slow
 def test_the_suggested_commands_find_a_partition_and_a_pause(shell: Shell) -> None:
-    port = free_ports()
+    port = free_port(PORTS)
     shell.cluster("start", "--base-port", str(port))
     status = f"raftkv status --endpoints=127.0.0.1:{port} -o json"
 
@@ -192,7 +178,7 @@ def test_the_suggested_commands_find_a_partition_and_a_pause(shell: Shell) -> No
 
 @pytest.mark.slow
 def test_network_faults_in_a_cluster_that_was_created_without_proxies(shell: Shell) -> None:
-    shell.cluster("start", "--direct", "--base-port", str(free_ports()))
+    shell.cluster("start", "--direct", "--base-port", str(free_port(PORTS)))
     assert "cluster restart m1 m2 m3" in shell.cluster("isolate", "1", code=1)
     shell.cluster("restart", "m1", "m2", "m3")
 

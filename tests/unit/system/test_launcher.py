@@ -43,3 +43,10 @@ def test_free_port_skips_ports_that_are_in_use(monkeypatch: pytest.MonkeyPatch) 
         monkeypatch.setattr(ports, "_PORTS", [listener.getsockname()[1]])
         with pytest.raises(OSError, match="no free port"):
             ports.free_port()
+
+
+def test_free_port_reserves_all_ports_of_a_row(monkeypatch: pytest.MonkeyPatch) -> None:
+    first = ports.free_port(3)
+    monkeypatch.setattr(ports, "_PORTS", range(first, first + 3))
+    with pytest.raises(OSError, match="no free port"):
+        ports.free_port()
