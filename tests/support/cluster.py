@@ -112,15 +112,6 @@ class Member(Server):
     def wait_converted(self) -> None:
         wait_until(f"{self.name} has format {SCHEMA_VERSION}", lambda: self.store_format() == SCHEMA_VERSION, START_S)
 
-    def pause(self) -> None:
-        """Send SIGSTOP and wait until the process is stopped."""
-        self._process.check_running()
-        self._process.pause()
-
-    def resume(self) -> None:
-        self._process.check_running()
-        self._process.resume()
-
     def wipe(self) -> None:
         """Delete the data directory of a stopped member. It will get a new id."""
         assert not self.is_running()

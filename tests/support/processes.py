@@ -124,6 +124,15 @@ class Server:
         self._process.check_running()
         self._process.send_signal(number)
 
+    def pause(self) -> None:
+        """Send SIGSTOP and wait until the process is stopped."""
+        self._process.check_running()
+        self._process.pause()
+
+    def resume(self) -> None:
+        self._process.check_running()
+        self._process.resume()
+
     def kill9(self) -> None:
         self.send_signal(signal.SIGKILL)
         self.wait_exit()

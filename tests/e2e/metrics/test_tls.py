@@ -40,7 +40,9 @@ def test_certificate_expiry(secured: tuple[SecureServer, int]) -> None:
     assert expiry(port) == old.not_valid_after_utc.timestamp()
     ca = x509.load_pem_x509_certificate(server.authority.ca.read_bytes())
     assert expiry(port, "ca") == ca.not_valid_after_utc.timestamp()
+    server.pause()  # a reload between the two files would find that they do not match
     server.authority.server(valid=timedelta(days=400))
+    server.resume()
     new = x509.load_pem_x509_certificate(server.pair.cert.read_bytes())
     assert new.not_valid_after_utc > old.not_valid_after_utc
     wait_until("the certificate is reloaded", lambda: expiry(port) == new.not_valid_after_utc.timestamp())
