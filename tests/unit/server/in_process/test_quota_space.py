@@ -219,8 +219,9 @@ async def test_writes_do_not_wait_for_space_without_a_leader(make_cluster, recom
     call = store.start_put(b"key")
     await store.pass_ticks(5)
     assert not call.replies
+    # Both at once: if only the leader left, the other two could elect a new one and commit the write.
     for member in cluster.members[1:]:
-        await member.stop()
+        member.partition()
     assert "space" not in (await until(lambda: call.failure))[1]
 
 
