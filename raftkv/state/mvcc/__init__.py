@@ -5,7 +5,7 @@ Read in this order:
     store.py          the public operations; built on state.py, the in-memory state
     writer.py         a put and a delete: the hot path (long_writer.py for entries with very many changes)
     query.py, scan.py a range, in small steps (sort.py sorts it, pages.py streams it, range_cache.py caches it)
-    chunk.py          one step of a range; decompression.py decompresses it on another core
+    chunk.py          one step of a range; chunk_reader.py fills it, decompression.py decompresses it on another core
     compaction.py     removes old revisions; hashkv.py hashes all,
                       usage.py counts space usage by prefix
     records.py        one key at one revision: how the tables relate

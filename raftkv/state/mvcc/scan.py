@@ -17,22 +17,18 @@ from typing import Final, NamedTuple
 
 from raftkv.pb.responses import range_tail
 from raftkv.state.mvcc.chunk import Chunk
-from raftkv.state.mvcc.codec import encode_kv, key_of, live_change, parse_event
-from raftkv.state.mvcc.compression import event_bytes
+from raftkv.state.mvcc.chunk_reader import ChunkReader
+from raftkv.state.mvcc.codec import encode_kv, live_change, parse_event
 from raftkv.state.mvcc.decompression import join
-from raftkv.state.mvcc.live_walk import newest_change, walk_live
+from raftkv.state.mvcc.live_walk import walk_live
 from raftkv.state.mvcc.query import KEY, RangeQuery
-from raftkv.state.mvcc.range_cache import Run
 from raftkv.state.mvcc.records import (
     HEADER_BYTES,
     encoded_kv_at,
     event_at,
-    key_only_kv,
     newer_than,
-    older_key_only_kv,
     older_kv,
     older_stored,
-    stored_at,
 )
 from raftkv.state.mvcc.sort import Backwards, Ordering, SortedRuns
 from raftkv.state.mvcc.state import StoreState
@@ -247,11 +243,12 @@ class RangeScan:
 
     def _collect_plain(self) -> Steps[None]:
         """Collects KeyValues in key order. Each step's are decompressed while the next one's are read."""
+        reader = ChunkReader(self._state, self.query, self._revision, looks_ahead=True)
         previous: Chunk | None = None  # of the step before, if the thread has taken it
         is_last = False
         while not is_last:
             chunk = Chunk(self._state.range_cache, self._changes, keys_only=self.query.keys_only)
-            is_last = self._fill(chunk)
+            is_last = self._fill(reader, chunk)
             self.held_bytes += chunk.size_bytes
             # A short read gains nothing from another step.
             is_short = is_last and previous is None
@@ -272,87 +269,16 @@ class RangeScan:
     def _finish(self, chunk: Chunk) -> None:
         self._joined.extend(map(join, chunk.finish_parts()))
 
-    def _fill(self, chunk: Chunk) -> bool:
-        """Finds the KeyValues of one step, in the cache or else in the tables. Returns whether they are the last."""
-        query, cache = self.query, self._state.range_cache
-        newer = newer_than(self._revision)
-        # A compaction that has overtaken this scan may have removed tombstones, which `newest` of a run then lacks.
-        runs_before = newer if self._revision >= self._state.compacted_revision else b""
-        keys_left, bytes_left = KEYS_PER_STEP, BYTES_PER_STEP
-        while keys_left > 0 and bytes_left > 0:
-            size_bytes = chunk.size_bytes
-            run, border = cache.find(self._resume, keys_only=query.keys_only)
-            if run is not None and run.newest < runs_before:
-                end = run.end
-                key = self._take(chunk, run)
-                bytes_left -= (chunk.size_bytes - size_bytes) // CACHE_SPEEDUP
-            else:
-                if border is None or (query.end is not None and query.end < border):
-                    border = query.end
-                key, end, keys_left = self._read_up_to(chunk, border, newer, keys_left, bytes_left)
-                bytes_left -= chunk.size_bytes - size_bytes
-            self.last_step_work = KEYS_PER_STEP - keys_left
-            if key is not None:
-                return self._stop_early(key, query.fetch)
-            if end is None or (query.end is not None and end >= query.end):
-                return self._reached_end(self._joined_count)
-            self._resume = end
-        return False
-
-    def _take(self, chunk: Chunk, run: Run) -> bytes | None:
-        """Takes the query's part of a cached run. Returns the last key if the query has enough then."""
-        query, begin, end = self.query, run.skip(self._resume), len(run.ends)
-        if query.end is not None and (run.end is None or query.end < run.end):
-            end = run.skip(query.end)
-        is_enough = 0 < query.fetch <= self._joined_count + end - begin
-        if is_enough:
-            end = begin + query.fetch - self._joined_count
-        self._joined_count += end - begin
-        wanted_end = end - 1 if is_enough else end  # the one beyond the limit only shows that there are more
-        if wanted_end > begin:
-            chunk.add_cached(run.slice(begin, wanted_end))
-        return key_of(run.encoded_kv(end - 1)) if is_enough else None
-
-    def _read_up_to(
-        self, chunk: Chunk, end: bytes | None, newer: bytes, keys_left: int, bytes_left: int
-    ) -> tuple[bytes | None, bytes | None, int]:
-        """Reads from the tables until the interval or the step ends, or the query has enough.
-
-        Returns (the last key if the query has enough, else None; the end of the part that was read; `keys_left`).
-        """
-        txn, tables, start = self.txn, self._state.tables, self._resume
-        fetch, max_bytes = self.query.fetch, chunk.size_bytes + bytes_left
-        keys_only = self.query.keys_only
-        newest, last, is_enough = b"", None, False
-        timer = StepTimer()
-        for key, record in walk_live(self._state, txn, start, end, self._revision):
-            if record > newest:
-                newest = record
-            if record >= newer:
-                stored = older_stored(txn, tables, key, record, self._revision)
-                if stored and keys_only:
-                    max_bytes -= event_bytes(stored)  # reading it has cost time too
-                    stored = older_key_only_kv(stored)
-            elif len(record) == HEADER_BYTES:
-                stored = None
-            elif keys_only:
-                stored = key_only_kv(key, record)
-            else:
-                stored = stored_at(txn, tables, record[:REVISION_BYTES])
-            if stored:
-                chunk.add_stored(stored)
-                self._joined_count += 1
-                is_enough = self._joined_count == fetch
-            keys_left -= 1 + len(key) // KEY_CHUNK  # as `key_work`
-            if chunk.size_bytes >= max_bytes or timer.is_cold():
-                keys_left = 0
-            if is_enough or keys_left <= 0:
-                last = key
-                break
-        end = end if last is None else last + b"\x00"
-        newest = newest_change(self._state, start, end, self._revision, newest)
-        chunk.end_part((start, end, newest) if newest < newer else None, omit_last=is_enough)
-        return (last if is_enough else None), end, keys_left
+    def _fill(self, reader: ChunkReader, chunk: Chunk) -> bool:
+        """Finds the KeyValues of one step. Returns whether they are the last."""
+        self.last_step_work = reader.fill(self.txn, chunk, KEYS_PER_STEP, BYTES_PER_STEP, CACHE_SPEEDUP)
+        self._joined_count = reader.found
+        self._resume = reader.resume
+        if reader.last_key is not None:
+            self._stop_early(reader.last_key, reader.found)
+        elif reader.is_done:
+            self._reached_end(reader.found)
+        return reader.is_done
 
     def _join(self) -> None:
         """Joins the KeyValues of this step, which are in their final order. One chunk takes less memory."""

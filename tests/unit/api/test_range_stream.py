@@ -14,7 +14,7 @@ from raftkv.server.consensus.reads import _is_abandoned
 from raftkv.server.errors import NoLeader
 from raftkv.state.apply import Kind
 from raftkv.state.auth import Identity
-from raftkv.state.mvcc import pages, scan
+from raftkv.state.mvcc import chunk_reader, pages, scan
 from raftkv.storage.backend import SchemaError
 from raftkv.storage.backend.backend import MAX_PINS
 from tests.support import decompression
@@ -233,6 +233,6 @@ def test_an_unreadable_record_is_passed_on_as_corruption(fake_node: FakeNode, mo
     def fail(*_args: object) -> bytes:
         raise SchemaError("events: cannot decompress 9 bytes")
 
-    monkeypatch.setattr(pages, "stored_at", fail)
+    monkeypatch.setattr(chunk_reader, "stored_at", fail)
     with pytest.raises(SchemaError):
         start_stream(fake_node)

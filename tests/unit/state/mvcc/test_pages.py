@@ -7,7 +7,7 @@ import random
 import pytest
 
 from raftkv.pb import rpc_pb2
-from raftkv.state.mvcc import CompactedError, FutureRevisionError, RangePages, RangeQuery
+from raftkv.state.mvcc import CompactedError, FutureRevisionError, RangePages, RangeQuery, chunk_reader
 from raftkv.state.mvcc import pages as pages_module
 from tests.unit.state.mvcc.support import Disk
 
@@ -120,7 +120,7 @@ def test_second_reader_uses_the_cache(disk: Disk, monkeypatch: pytest.MonkeyPatc
         disk.put(b"k%02d" % number)
     query = RangeQuery(b"k", b"l")
     first = chunk(disk, disk.store.pages(query))
-    monkeypatch.setattr(pages_module, "stored_at", None)
+    monkeypatch.setattr(chunk_reader, "stored_at", None)
     assert chunk(disk, disk.store.pages(query)) == first
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.state.mvcc import Filters, RangeQuery, blocks, pages, range_cache
+from raftkv.state.mvcc import Filters, RangeQuery, blocks, chunk_reader, pages, range_cache
 from raftkv.state.mvcc import scan as scan_module
 from raftkv.state.mvcc.query import DESCEND, VALUE
 from tests.unit.state.mvcc.support import Disk, response
@@ -121,6 +121,7 @@ def test_tombstones_between_cached_keys_count_as_work(disk: Disk, monkeypatch: p
     walk_live = scan_module.walk_live
     for module in (scan_module, pages):
         monkeypatch.setattr(module, "KEYS_PER_STEP", 10)
+    for module in (scan_module, chunk_reader):
         monkeypatch.setattr(module, "walk_live", walk)
     fill(disk, 300)
     for number in range(0, 300, 15):
