@@ -23,6 +23,8 @@ RUN case "$RAFTKV_COMPILED" in \
 COPY pyproject.toml README.md LICENSE ./
 COPY deploy/package deploy/package
 COPY raftkv raftkv
+# For tests: 0 compiles sooner, to slower code.
+ARG MYPYC_OPT_LEVEL=
 RUN python3 -m pip --python tools/bin/python wheel --no-deps --no-build-isolation --wheel-dir wheels .
 
 # BuildKit installs the dependencies while it builds the wheel. Hash-based bytecode keeps builds reproducible.

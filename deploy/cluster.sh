@@ -101,7 +101,7 @@ up() {
   if [ -z "$(members -a)$(volumes)" ] && [[ $(configured_data node1) == "${PROJECT}_"* ]]; then
     echo "cluster: $PROJECT starts empty$(projects_with_data | sed 's/.*/. & keeps its own data/' | tr -d '\n')" >&2
   fi
-  if [ "$build" ] || { [ "$(configured node1 image)" = raftkv:local ] && ! is_current raftkv:local; }; then build_image; fi
+  if [ "$build" ] || { [ "$(configured node1 image)" = "$LOCAL_IMAGE" ] && ! is_current "$LOCAL_IMAGE"; }; then build_image; fi
   check_settings
   # shellcheck disable=SC2046
   compose_files up -d --wait $(configured_members) ||

@@ -31,7 +31,7 @@ x-certificates: &certificates
 
 services:
   certificates:
-    image: raftkv:local
+    image: raftkv:local${MYPYC_OPT_LEVEL:-}
     pull_policy: never
     entrypoint: [python3, /opt/raftkv/share/certificates.py, /certificates, --owner=10001]
     # node1.peer.internal is the name that the others use. In their networks it leads to Toxiproxy, so connections come from

@@ -48,7 +48,7 @@ x-node: &node
   logging: *logging
   # This image is in no registry. Only node1 builds it: Compose labels an image with the service that it was built for, so
   # three builds would be three different images, and each `up --build` would replace all members at once.
-  image: raftkv:local
+  image: raftkv:local${MYPYC_OPT_LEVEL:-} # so that the unoptimized build of a CI run has another tag
   pull_policy: never
   # A member that was removed from the cluster exits with code 0, and Docker would start it again: stop or delete it.
   restart: unless-stopped
@@ -113,6 +113,7 @@ services:
       args:
         BASE: ${RAFTKV_BASE:-python:3.11-slim-bookworm}
         RAFTKV_COMPILED: "${RAFTKV_COMPILED:-1}"
+        MYPYC_OPT_LEVEL: "${MYPYC_OPT_LEVEL:-}"
     environment:
       <<: *cluster
       ETCD_NAME: node1

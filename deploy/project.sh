@@ -7,6 +7,7 @@ TOP=$(CDPATH='' cd "$DEPLOY/.." && pwd)
 TOP_FILES=("$TOP/.env" "$TOP"/{docker-,}compose.override.{yaml,yml}) # Compose reads these without being told
 PEER_URL='https?://node[0-9]+\.peer\.internal'
 LABEL=com.docker.compose
+LOCAL_IMAGE=raftkv:local${MYPYC_OPT_LEVEL:-} # as in compose.yaml
 PROJECT=${COMPOSE_PROJECT_NAME:-}
 DEFAULT_NAMES='raftkv(5|-tls)?'
 [ "${DOCKER:-}" ] || type -P docker >/dev/null || ! type -P podman >/dev/null || DOCKER=podman
@@ -62,7 +63,7 @@ volumes() { volume_names | sed "s/^${PROJECT}_//"; }
 has_volume() { volumes | grep -x "$1" >/dev/null; }
 
 # The image of the members, which also runs our commands.
-image() { inspect_members '{{.Config.Image}}' | sed -n 1p | grep . || echo raftkv:local; }
+image() { inspect_members '{{.Config.Image}}' | sed -n 1p | grep . || echo "$LOCAL_IMAGE"; }
 need_image() {
   docker image inspect "$(image)" >/dev/null 2>&1 || compose -f "$DEPLOY/compose.yaml" build node1 >&2 ||
     fail "the image cannot be built"

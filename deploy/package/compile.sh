@@ -12,7 +12,13 @@ log=build/compile.log
 
 log_message() { echo "$*" >&2; }
 
-sum() { find raftkv deploy/package -name '*.py' -type f | LC_ALL=C sort | xargs sha256sum | sha256sum; }
+# With the level, so that neither `make run` nor a benchmark gets the unoptimized build of a CI run.
+sum() {
+  {
+    printf %s "${MYPYC_OPT_LEVEL-}"
+    find raftkv deploy/package -name '*.py' -type f | LC_ALL=C sort | xargs sha256sum
+  } | sha256sum
+}
 
 is_current() { [ "$(cat "$compiled/sources" 2>/dev/null)" = "$(sum)" ]; }
 
@@ -60,7 +66,7 @@ run | serve)
     # PYTHONSAFEPATH keeps the sources in the current directory from shadowing the compiled modules.
     export PYTHONSAFEPATH=1 PYTHONPATH="$compiled:$root${PYTHONPATH:+:$PYTHONPATH}"
   elif [ -e "$compiled" ]; then
-    log_message "The sources have changed since they were compiled, so raftkv runs uncompiled: \`make compiled\` compiles them again"
+    log_message "The sources have changed since they were compiled, or MYPYC_OPT_LEVEL has, so raftkv runs uncompiled: \`make compiled\` compiles them again"
   elif [ "$mode" = serve ] && can_compile; then
     log_message "Compiling raftkv in the background (a few minutes): it is faster from the next start on"
     (setsid nice deploy/package/compile.sh build >/dev/null 2>&1 </dev/null &)

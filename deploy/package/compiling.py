@@ -174,7 +174,7 @@ def extensions() -> list[Extension]:
     return mypycify(
         [*options, *sources],
         group_name=GROUP,
-        opt_level=os.environ.get("MYPYC_OPT_LEVEL", OPT_LEVEL),
+        opt_level=os.environ.get("MYPYC_OPT_LEVEL") or OPT_LEVEL,
         debug_level="0",
         multi_file=True,
         target_dir="build/c",

@@ -23,7 +23,8 @@ def docker(*words, check=True):
 def build(*flags):
     skip_without_docker()
     base = [f"--build-arg=BASE={name}"] if (name := os.environ.get("RAFTKV_BASE")) else []
-    return docker("build", "--quiet", "-f", DEPLOY / "Dockerfile", *base, *flags, DEPLOY.parent)
+    level = f"--build-arg=MYPYC_OPT_LEVEL={os.environ.get('MYPYC_OPT_LEVEL', '')}"
+    return docker("build", "--quiet", "-f", DEPLOY / "Dockerfile", level, *base, *flags, DEPLOY.parent)
 
 
 @pytest.fixture(scope="module")

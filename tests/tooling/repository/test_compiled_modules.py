@@ -38,8 +38,9 @@ def checkout(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def imported(checkout: Path) -> tuple[str, str]:
+def imported(checkout: Path, level: str = "") -> tuple[str, str]:
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
+    environment["MYPYC_OPT_LEVEL"] = level
     done = subprocess.run(
         [checkout / "deploy/package/compile.sh", "run", "python3", "-c", "import raftkv"],
         env=environment, cwd=checkout, capture_output=True, text=True, check=True,
@@ -56,3 +57,7 @@ def test_sources_run_after_a_change(checkout: Path) -> None:
     program, stderr = imported(checkout)
     assert program == "source"
     assert "make compiled" in stderr
+
+
+def test_modules_of_another_optimization_level_do_not_run(checkout: Path) -> None:
+    assert imported(checkout, level="0")[0] == "source"
