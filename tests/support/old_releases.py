@@ -1,14 +1,14 @@
-"""Earlier releases, extracted from the repository's history. The table in upgrading.md names their commits."""
+"""Earlier releases, extracted from the repository's history."""
 
 from __future__ import annotations
 
 import io
 import os
-import re
 import shutil
 import subprocess
 import sys
 import tarfile
+import tomllib
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
@@ -25,13 +25,8 @@ FORMAT_1: Final = "0.1.0"
 FORMAT_2: Final = "0.1.0.dev"
 """Came after 0.1.0, despite its version. It is the last release whose state hash covers responses."""
 _ROOT: Final = Path(__file__).parents[2]
-_TABLE: Final = _ROOT / "docs/operations/upgrading.md"
-_ROW: Final = re.compile(r"^\| (\d[\w.]*)[^|]*\|[^|]+\| (?:([0-9a-f]{12})|this release) \|", re.MULTILINE)
-
-
-def commits() -> dict[str, str]:
-    """Returns the commit of each version, oldest first. It is empty for the version that this checkout becomes."""
-    return dict(_ROW.findall(_TABLE.read_text()))
+COMMITS: Final = tomllib.loads((_ROOT / "tests/e2e/releases/commits.toml").read_text())
+"""Version -> commit, oldest first."""
 
 
 def _sources(commit: str) -> bytes:
@@ -51,7 +46,7 @@ def _sources(commit: str) -> bytes:
 
 def extract_release(version: str, directory: Path) -> Program:
     """Extract a release into `directory`, to be run by this interpreter."""
-    archive = _sources(commits()[version])
+    archive = _sources(COMMITS[version])
     with tarfile.open(fileobj=io.BytesIO(archive)) as sources:
         extract(sources, directory)
     # PYTHONSAFEPATH: in the directory of the repository, `python -m raftkv` would run the sources there.

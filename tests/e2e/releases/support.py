@@ -11,7 +11,7 @@ from raftkv.client import Client
 from raftkv.pb import quota_pb2
 from raftkv.version import RAFTKV_VERSION
 from tests.support.cluster import Member
-from tests.support.old_releases import commits
+from tests.support.old_releases import COMMITS
 from tests.support.processes import RAFTKV, Program
 
 HERE: Final = Path(__file__).parent
@@ -22,7 +22,7 @@ NAME: Final = "n1"
 
 def unreleased_version() -> str:
     """The version that names new archives. They may be written again until it has a commit."""
-    if commits().get(RAFTKV_VERSION):
+    if RAFTKV_VERSION in COMMITS:
         raise SystemExit(f"{RAFTKV_VERSION} is released, so its data must not change. Set raftkv/version.py first.")
     return RAFTKV_VERSION
 

@@ -1,4 +1,4 @@
-"""The table of releases is right, and a test fails, and does not skip, where the history lacks its release."""
+"""The list of releases is right, and a test fails, and does not skip, where the history lacks its release."""
 
 import shutil
 import subprocess
@@ -7,18 +7,18 @@ from pathlib import Path
 import pytest
 
 from raftkv.version import RAFTKV_VERSION
+from tests.e2e.releases.support import ARCHIVES
 from tests.support import old_releases
 
 
-def test_table_has_a_commit_for_each_earlier_release_and_ends_with_this_one() -> None:
-    commits = old_releases.commits()
-    *earlier, last = commits
-    assert earlier[:4] == [old_releases.FORMAT_1, old_releases.FORMAT_2, "0.2.0", "0.3.0"]
-    assert all(commits[version] for version in earlier)
-    assert last == RAFTKV_VERSION
+def test_each_earlier_release_with_stored_data_has_a_commit() -> None:
+    stored = {path.name.removesuffix(".tar.xz").rpartition("-")[2] for path in ARCHIVES}
+    versions = {name for name in stored if "." in name}  # the oldest archives are named by commit
+    assert "0.3.0" in versions
+    assert versions <= {*old_releases.COMMITS, RAFTKV_VERSION}
 
 
-@pytest.mark.parametrize("version", [version for version, commit in old_releases.commits().items() if commit][2:])
+@pytest.mark.parametrize("version", list(old_releases.COMMITS)[2:])
 def test_commit_reports_its_version(version: str, releases: old_releases.Releases) -> None:
     """The first two releases took their version from the installed package."""
     printed = subprocess.check_output([*releases(version).command[:-1], "version"], text=True)
