@@ -17,7 +17,8 @@ from tests.sim.simulation import Outcome
 
 ROOT: Final = Path(__file__).parents[2]
 DIRECTORY: Final = ROOT / "build" / "sim"
-_SOURCES: Final = ("raftkv", "chaos", "tests/sim")
+_SOURCES: Final = ("raftkv", "chaos", "tests/sim", "tests/support")
+_LOCK: Final = ROOT / "deploy/requirements-dev.lock"
 _NEVER_RUN: Final = ("raftkv/cli/", "raftkv/tools/backup/", "raftkv/testing/")
 """Packages that no run imports."""
 _REPORTING: Final = tuple(f"tests/sim/{name}.py" for name in ("__main__", "page", "record", "runner", "shrinker"))
@@ -81,8 +82,8 @@ def _read(line: str) -> Run | None:
 
 
 def _digest() -> str:
-    """Any change to raftkv or the simulator changes what a seed does. Comments and docstrings are ignored."""
-    digest = sha256()
+    """Hashes what decides the result of a seed: the code, without comments and docstrings, and its dependencies."""
+    digest = sha256(_LOCK.read_bytes())
     for path in sorted(each for name in _SOURCES for each in (ROOT / name).rglob("*.py")):
         name = path.relative_to(ROOT).as_posix()
         if not path.name.startswith("test_") and not name.startswith(_NEVER_RUN + _REPORTING):

@@ -17,6 +17,7 @@ from chaos.workloads import WORKLOADS
 from raftkv.server.conditions import Conditions
 from raftkv.system.compiled import IS_COMPILED
 from tests.sim import bugs, page, regressions
+from tests.sim.__main__ import main
 from tests.sim.disk import Disk
 from tests.sim.faults import Fault, Nemesis
 from tests.sim.machine import Machine
@@ -362,6 +363,18 @@ def test_the_page_gets_the_totals_of_a_search(tmp_path: Path) -> None:
     page.write_seeds(path, first, "make sim")
     assert "**4 seeds, 4.0 simulated hours, none failed.**" in path.read_text()
     assert "33 client calls were checked. Seeds 1..3, 7..7." in path.read_text()
+
+
+def test_a_resumed_search_fails_for_a_seed_that_failed_before(tmp_path, monkeypatch, capsys):
+    path = tmp_path / "page.md"
+    path.write_text(f"{page.SEEDS}\n<!-- recorded: end -->\n{page.BUGS}\n<!-- recorded: end -->\n")
+    record = Record(tmp_path / "record.jsonl")
+    record.add(Outcome(draw(2), "it broke"))
+    monkeypatch.setattr(Record, "for_current_sources", lambda: record)
+    monkeypatch.setattr("signal.signal", lambda *_: None)
+    monkeypatch.setattr("sys.argv", ["sim", "--seeds=2", "--jobs=1", f"--write={path}"])
+    assert main() == 1
+    assert "seed 2: it broke" in capsys.readouterr().out
 
 
 def test_interrupted_search_resumes(tmp_path: Path) -> None:
