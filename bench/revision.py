@@ -4,15 +4,23 @@ from __future__ import annotations
 
 import subprocess
 from pathlib import Path
+from typing import Final
 
 from raftkv.version import RAFTKV_VERSION
 
+_SOURCES: Final = (":/", ":/!*.md", ":/!docs/images", ":/!bench/results")
+"""Everything but the files that results are written to, so that one record does not make the next one dirty."""
+
 
 def commit_of(directory: Path) -> str:
-    """Such as f3c2af7 or f3c2af7.dirty. Empty outside a git checkout."""
-    command = ("git", "-C", str(directory), "describe", "--always", "--dirty=.dirty", "--exclude=*")
+    """Returns f3c2af7, say, or f3c2af7.dirty if the sources have changed since. Empty outside a git checkout."""
+
+    def git(*words: str) -> str:
+        return subprocess.check_output(("git", "-C", directory, *words), text=True, stderr=subprocess.DEVNULL).strip()
+
     try:
-        return subprocess.check_output(command, text=True, stderr=subprocess.DEVNULL).strip()
+        commit = git("rev-parse", "--short", "HEAD")
+        return f"{commit}.dirty" if git("diff", "--name-only", "HEAD", "--", *_SOURCES) else commit
     except (OSError, subprocess.CalledProcessError):
         return ""
 

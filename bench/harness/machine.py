@@ -28,6 +28,12 @@ class Machine(NamedTuple):
     load_average: float
     """Load average of the minute before the first measurement."""
 
+    def __str__(self) -> str:
+        return (
+            f"{self.cores} cores of {self.cpu_model}, {self.memory_bytes / 2**30:.0f} GiB,"
+            f" Linux {self.kernel}, {self.filesystem} (fdatasync: {self.sync_ms:.2f} ms), Python {self.python}"
+        )
+
     @property
     def warnings(self) -> list[str]:
         found = []

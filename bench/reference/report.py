@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.harness.errors import BenchError
+from bench.harness.publishing import PAGE, between_markers, check_committed
 from bench.harness.subjects import BUILT_IN
 from bench.harness.table import comparison, markdown
 from bench.reference.chart import chart
@@ -17,11 +18,8 @@ from bench.reference.rows import Plan
 
 RESULTS: Final = Path("bench/results")
 PUBLISHED: Final = RESULTS / "reference.json"
-PAGE: Final = Path("docs/reference/benchmarks.md")
 README: Final = Path("README.md")
 CHART: Final = Path("docs/images/benchmark.svg")
-BEGIN: Final = "<!-- bench:begin -->"
-END: Final = "<!-- bench:end -->"
 SUMMARY_ROWS: Final = ("put", "get", "put-one", "update", "failover")
 """Fixed, so that a run's results do not choose them. Each subject's worst of all metrics is added."""
 
@@ -40,7 +38,7 @@ def full_report(results: Results, *, is_brief: bool = False) -> str:
             f" {plan.objects:,} objects; {plan.rounds} slices of {plan.seconds:g} s for each row and subject."
         ),
         f"{'; '.join(subjects)}; load: {generators}.",
-        f"{_machine(results)}.",
+        f"{results.machine}.",
         *results.additions,
         *caveats(results),
     ]
@@ -80,8 +78,8 @@ def generated_files(results: Results, repository: Path) -> dict[Path, str]:
     image = os.path.relpath(CHART, PAGE.parent)
     page = f"![How many times better than etcd each row is]({image})\n\n{full_report(results, is_brief=True)}"
     return {
-        repository / PAGE: _between_markers(repository / PAGE, page),
-        repository / README: _between_markers(repository / README, summary(results)),
+        repository / PAGE: between_markers(repository / PAGE, "bench", page),
+        repository / README: between_markers(repository / README, "bench", summary(results)),
         repository / CHART: chart(results),
     }
 
@@ -107,15 +105,14 @@ def check_publishable(results: Results, repository: Path) -> Results | None:
     A run of fewer rows may only add those that the reference run lacks, and that run is then returned. It never
     replaces a row, or the best of several runs could be chosen for each.
     """
-    plan, commit = results.plan, results.commit
+    plan = results.plan
     default = Plan(rows=plan.rows)
     lengths = {name: getattr(default, name) for name in ("rounds", "seconds", "kills", "restarts")}
     if any(getattr(plan, name) < least for name, least in lengths.items()) or plan._replace(**lengths) != default:
         raise BenchError("cannot publish a run with shorter rounds or another cluster than the default")
     if tuple(results.names) != BUILT_IN:
         raise BenchError(f"cannot publish a run of other subjects than {','.join(BUILT_IN)}")
-    if not commit or commit.endswith(".dirty"):
-        raise BenchError("cannot publish a run of uncommitted sources")
+    check_committed(results.commit)
     recorded = load(repository / PUBLISHED) if (repository / PUBLISHED).exists() else None
     if plan.rows == Plan().rows or results == recorded:
         return None
@@ -128,7 +125,7 @@ def check_publishable(results: Results, repository: Path) -> Results | None:
 
 def _extended(recorded: Results, added: Results) -> Results:
     rows = tuple(name for name in Plan().rows if name in recorded.plan.rows + added.plan.rows)
-    origin = f"commit {added.commit}, {added.date}, etcd {added.subjects[0].version}; {_machine(added)}"
+    origin = f"commit {added.commit}, {added.date}, etcd {added.subjects[0].version}; {added.machine}"
     note = " ".join([f"From a later run: {', '.join(added.plan.rows)} ({origin}).", *added.machine.warnings])
     return recorded._replace(
         plan=recorded.plan._replace(rows=rows),
@@ -137,22 +134,6 @@ def _extended(recorded: Results, added: Results) -> Results:
     )
 
 
-def _machine(results: Results) -> str:
-    machine = results.machine
-    return (
-        f"{machine.cores} cores of {machine.cpu_model}, {machine.memory_bytes / 2**30:.0f} GiB,"
-        f" Linux {machine.kernel}, {machine.filesystem} (fdatasync: {machine.sync_ms:.2f} ms), Python {machine.python}"
-    )
-
-
 def _cluster(plan: Plan) -> str:
     members = {1: "One member", 3: "Three members"}.get(plan.members, f"{plan.members} members")
     return f"{members} {'with' if plan.tls else 'without'} TLS"
-
-
-def _between_markers(path: Path, text: str) -> str:
-    head, begin, rest = path.read_text().partition(BEGIN)
-    _, end, tail = rest.partition(END)
-    if not (begin and end):
-        raise BenchError(f"{path} lacks the markers {BEGIN} and {END}")
-    return f"{head}{BEGIN}\n{text}\n{END}{tail}"

@@ -16,7 +16,7 @@ from time import perf_counter
 from typing import Final, NamedTuple
 
 from bench import pods
-from bench.harness import subjects
+from bench.harness import publishing, subjects
 from bench.harness.arguments import Commands, positive, positive_int
 from bench.harness.disk import check_free, scratch
 from bench.harness.errors import LoadError
@@ -79,7 +79,7 @@ def add_commands(commands: Commands) -> None:
     parser.add_argument("--size-gb", type=positive, default=10.0, metavar="GB", help="default %(default)g")
     parser.add_argument("--small-keys", type=positive_int, metavar="N", help="that many of 100 bytes instead")
     subjects.add_options(parser)
-    parser.set_defaults(run=_run)
+    publishing.set_scenario(parser, "large", _run)
 
 
 def _run(arguments: argparse.Namespace) -> int:

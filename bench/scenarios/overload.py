@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 import uvloop
 
-from bench.harness import procfs, subjects
+from bench.harness import procfs, publishing, subjects
 from bench.harness.arguments import Commands, positive, positive_int
 from bench.harness.disk import scratch
 from bench.harness.progress import progress
@@ -77,7 +77,7 @@ def add_commands(commands: Commands) -> None:
     add("--timeout-s", type=positive, default=300.0, metavar="S", help="for all lists; default %(default)s")
     add("--max-memory-mb", type=positive_int, default=12_000, metavar="MB", help="kill above it; default %(default)s")
     subjects.add_options(parser)
-    parser.set_defaults(run=_run)
+    publishing.set_scenario(parser, "overload", _run)
 
 
 def _run(arguments: argparse.Namespace) -> int:

@@ -10,7 +10,7 @@ from typing import Final
 
 import uvloop
 
-from bench.harness import subjects
+from bench.harness import publishing, subjects
 from bench.harness.arguments import Commands, positive, positive_int
 from bench.harness.disk import scratch
 from bench.harness.errors import BenchError
@@ -73,7 +73,7 @@ def add_commands(commands: Commands) -> None:
     add("--rounds", type=positive_int, default=1, metavar="N", help="default %(default)s")
     add("--seconds", type=positive, default=60.0, metavar="S", help="of warm-up, then measured; default %(default)g")
     subjects.add_options(parser)
-    parser.set_defaults(run=_run)
+    publishing.set_scenario(parser, "registry", _run)
 
 
 def node_counts(text: str) -> list[int]:

@@ -174,7 +174,7 @@ def write_pages(repository: Path) -> None:
     for path in (report.CHART, report.PAGE):
         (repository / path).parent.mkdir(parents=True)
     for page in (report.PAGE, report.README):
-        (repository / page).write_text(f"before\n{report.BEGIN}\nstale\n{report.END}\nafter\n")
+        (repository / page).write_text("before\n<!-- bench:begin -->\nstale\n<!-- bench:end -->\nafter\n")
 
 
 def run_of(*rows: str) -> Results:

@@ -7,8 +7,12 @@ import pytest
 
 from bench import etcd, pods
 from bench.cli import main
+from bench.harness import publishing
 from bench.harness.servers import REPOSITORY, Cluster, Program
 from bench.kubernetes import programs
+from bench.revision import commit_of
+from bench.scenarios import large
+from tests.tooling.support import commit_all
 
 
 @pytest.mark.slow
@@ -27,6 +31,37 @@ def test_scenario_prints_its_table(
     output = capsys.readouterr()
     assert row in output.out, output.err
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.fixture
+def page(tmp_path, monkeypatch):
+    """In a new repository with one source file. The scenario `large` only prints a line."""
+    page = tmp_path / publishing.PAGE
+    page.parent.mkdir(parents=True)
+    page.write_text("before\n<!-- large:begin -->\nstale\n<!-- large:end -->\nafter\n")
+    (tmp_path / "source.py").touch()
+    commit_all(tmp_path)
+    monkeypatch.setattr(publishing, "REPOSITORY", tmp_path)
+    monkeypatch.setattr(large, "_run", lambda arguments: print(f"a table of {arguments.size_gb:g} GB") or 0)
+    return page
+
+
+def test_a_scenario_is_published_with_its_origin_although_a_page_has_changed(page, tmp_path):
+    for size in (1, 2):
+        assert main(["large", f"--size-gb={size}", "--publish", f"--data-root={tmp_path}"]) == 0
+    text = page.read_text()
+    assert text.startswith(
+        'before\n<!-- large:begin -->\na table of 2 GB\n\nOne run of `make bench BENCH="large --size'
+    )
+    assert f"commit {commit_of(tmp_path)}." in text
+    assert text.endswith("\n<!-- large:end -->\nafter\n")
+
+
+def test_a_scenario_of_changed_sources_is_not_published(page, tmp_path, capsys):
+    (tmp_path / "source.py").write_text("changed")
+    assert main(["large", "--publish"]) == 1
+    assert capsys.readouterr() == ("", "bench: cannot publish a run of uncommitted sources\n")
+    assert "stale" in page.read_text()
 
 
 def test_members_start_with_the_flags_of_published_runs(tmp_path: Path) -> None:
