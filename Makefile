@@ -23,7 +23,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 
-.PHONY: help linux setup run cluster cluster-stop test test-all coverage compiled compatibility lint format proto client lock bench kubernetes kubeadm chaos sim differential upstream release-check release-data dist images test-images smoke docs clean
+.PHONY: help linux setup run cluster cluster-stop test test-all coverage compiled compatibility lint format proto client lock bench kubernetes kubeadm chaos sim differential upstream records release-check release-data dist images test-images smoke docs clean
 
 # Prints each "##@ heading" and each "target: ## text", in the order of this file.
 help:
@@ -141,7 +141,11 @@ compatibility: linux setup ## Test every rule of the etcd API; write docs/refere
 
 ##@ Package and release
 
-release-check:  ## Run every stage of .ci/run strictly, as a release requires: hours (needs root on Debian, and Go)
+records: linux  ## Renew the manual's figures on a quiet machine: three hours, and it resumes (needs root on Debian, and Go)
+	@.ci/run --records
+	@$(MAKE) --no-print-directory docs
+
+release-check: linux ## Run all checks of a release, and allow no skip: three hours, and it resumes (needs the same)
 	@.ci/run --strict
 
 release-data: linux setup ## Store the data and the surface of this release, for the tests of later ones (tests/e2e/releases)
