@@ -124,7 +124,7 @@ def _other_names(setting: Setting) -> str:
 
 
 def _unsupported(setting: Setting) -> str:
-    return " **Not supported yet**: setting it is an error." if setting.status() is Status.UNSUPPORTED else ""
+    return " **Not supported**: setting it is an error." if setting.status() is Status.UNSUPPORTED else ""
 
 
 def _rows_without_effect() -> Iterator[str]:

@@ -35,7 +35,7 @@ def _flag(setting: Setting) -> Flag:
     if status is Status.NO_EFFECT:
         sentences.append(f"No effect: {setting.why_no_effect()}.")
     elif status is Status.UNSUPPORTED and setting.needs is not None:
-        sentences.append(f"Not supported yet: {setting.needs.value}.")
+        sentences.append(f"Not supported: {setting.needs.value}.")
     if default := setting.default_note or setting.default:
         sentences.append(f"Default: {default}")
     text = " ".join((*sentences, f"[{setting.env}]"))

@@ -315,8 +315,8 @@ REQUESTS: Final = (
         "268435456",
         Group.REQUESTS,
         "Memory budget for all large responses in flight. When it is exhausted, further large responses wait. A "
-        "Range that exceeds the budget is served alone; a Txn or prev_kv response may use half of it. 0 means no "
-        "limit. raftkv only.",
+        "Range that exceeds the budget is served alone. Data that a Txn returns repeatedly is limited to half of "
+        "the budget, or 32 MiB if that is more. 0 means no limit. raftkv only.",
         minimum=0,
     ),
     Setting(
@@ -439,7 +439,7 @@ REQUESTS: Final = (
         Group.CLUSTER,
         "Read timeout on peer connections. Values below 5s are raised to 5s.",
         minimum=0,
-        no_effect="a connection to an unresponsive peer is always closed after 3 s",
+        no_effect="the timeout for an unresponsive peer is fixed",
     ),
     Setting(
         "raft-write-timeout",
@@ -448,6 +448,6 @@ REQUESTS: Final = (
         Group.CLUSTER,
         "Write timeout on peer connections. Values below 5s are raised to 5s.",
         minimum=0,
-        no_effect="a connection to an unresponsive peer is always closed after 3 s",
+        no_effect="the timeout for an unresponsive peer is fixed",
     ),
 )
