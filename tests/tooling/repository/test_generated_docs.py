@@ -5,8 +5,20 @@ from pathlib import Path
 import pytest
 
 from docs.generate import PAGES
+from docs.generate.wrapping import wrap
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_generated_page_is_current(page: Path) -> None:
     assert page.read_text() == PAGES[page](), "run: make docs"
+
+
+def test_a_long_list_item_continues_below_its_text() -> None:
+    full_line = "  - ".ljust(120, "x")
+    assert wrap(f"{full_line} more\n") == f"{full_line}\n    more\n"
+
+
+@pytest.mark.parametrize("template", ["| {} |\n", "```text\n{}\n```\n"])
+def test_tables_and_code_are_not_wrapped(template: str) -> None:
+    page = template.format("word " * 40)
+    assert wrap(page) == page
