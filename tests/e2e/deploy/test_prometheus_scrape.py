@@ -19,6 +19,7 @@ from tests.e2e.deploy.prometheus_support import JOB, Prometheus, alerts, dashboa
 from tests.support.backup_service import Backup
 from tests.support.cluster import Cluster, Member
 from tests.support.grpc_calls import Calls, connect
+from tests.support.manual import blocks, section
 from tests.support.processes import RAFTKV
 from tests.support.waiting import wait_until
 
@@ -194,9 +195,8 @@ def test_every_recording_rule_returns_data(prometheus: Prometheus) -> None:
 
 
 def test_queries_in_the_manual_return_data(prometheus: Prometheus) -> None:
-    manual = Path(__file__).parents[3] / "docs" / "operations" / "health.md"
-    blocks = re.findall(r"```promql\n(.*?)```", manual.read_text(), re.DOTALL)
-    queries = [query for block in blocks for query in re.split(r"\n(?=\S)", block)]  # continued lines are indented
+    shown = blocks("promql", section("docs/operations/health.md"))
+    queries = [query for block in shown for query in re.split(r"\n(?=\S)", block)]  # continued lines are indented
     assert queries
     check_all(prometheus, {query: query for query in queries})
 

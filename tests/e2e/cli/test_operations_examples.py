@@ -1,0 +1,86 @@
+"""The examples of docs/operations that need one member at most, run as they are printed."""
+
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from raftkv.system.launcher.ports import free_port
+from tests.support.cli import raftkv_script
+from tests.support.manual import Example, blocks, examples, section
+from tests.support.processes import RAFTKV, Server, clean_environment
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+SECURITY = "docs/operations/security.md"
+ENCRYPTION = "docs/operations/encryption.md"
+
+
+@contextmanager
+def serving(server: Server) -> Iterator[Server]:
+    try:
+        yield server.start()
+    finally:
+        server.stop()
+
+
+def output_of(example: Example, directory: Path, server: Server | None = None) -> str:
+    """Runs the command in a shell. `server` takes the place of the default endpoint."""
+    raftkv_script(directory)
+    environ = clean_environment()
+    environ["PATH"] = f"{directory}:{environ['PATH']}"
+    environ["ETCDCTL_COMMAND_TIMEOUT"] = "60s"
+    if server is not None:
+        environ["ETCDCTL_ENDPOINTS"] = server.endpoint
+    argv = ("bash", "-c", example.command)
+    done = subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, cwd=directory, env=environ)
+    return done.stdout
+
+
+def check(shown: list[Example], directory: Path, server: Server | None = None) -> None:
+    for example in shown:
+        printed = output_of(example, directory, server)
+        assert example.shows(printed), f"$ {example.command}\n{printed}"
+
+
+def test_certificates_are_created_and_kept_until_they_are_due(tmp_path: Path) -> None:
+    check(examples(section(SECURITY, "TLS")), tmp_path)
+    check(examples(section(SECURITY, "Renewing certificates")), tmp_path)
+
+
+def test_users_are_added_and_a_certificate_resets_the_root_password(tmp_path: Path) -> None:
+    text = section(SECURITY, "A forgotten root password").replace(":2378", f":{free_port()}")
+    issue, reset = examples(text)
+    [flags] = blocks("text", text)
+    check([issue], tmp_path)
+    port = free_port()
+    server = Server(RAFTKV, tmp_path, flags.replace("127.0.0.1:2379,", f"127.0.0.1:{port},").split())
+    server.endpoint = f"127.0.0.1:{port}"
+    with serving(server):
+        check(examples(section(SECURITY, "Users and permissions")), tmp_path, server)
+        check([reset], tmp_path)
+        check([Example("raftkv --user root:new-secret put key value", "OK")], tmp_path, server)
+
+
+def test_a_write_appears_in_the_audit_log(tmp_path: Path) -> None:
+    put, tail = examples(section(SECURITY, "Audit log"))
+    with serving(Server(RAFTKV, tmp_path, ["--audit-log=audit.log"])) as server:
+        check([put], tmp_path, server)
+        wait_until("the log has the documented line", lambda: tail.shows(output_of(tail, tmp_path)))
+
+
+def test_an_encrypted_snapshot_is_saved_and_restored(member: Server, tmp_path: Path) -> None:
+    pytest.importorskip("pyrage")
+    if shutil.which("age") is None:
+        pytest.skip("the tool age is not installed: apt-get install age")
+    check(examples(section(ENCRYPTION, "Create a key")), tmp_path)
+    check(examples(section(ENCRYPTION, "Save and restore")), tmp_path, member)
+
+
+def test_print_config_shows_where_settings_come_from(tmp_path: Path) -> None:
+    _, print_config = examples(section("docs/operations/troubleshooting.md", "A member does not start"))
+    check([print_config], tmp_path)
