@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import os
 import pty
+import re
 import select
 import struct
 import subprocess
@@ -18,6 +19,11 @@ class Seen(NamedTuple):
     text: str
     """Includes escape sequences."""
     code: int
+
+    @property
+    def plain(self) -> str:
+        """The text without escape sequences."""
+        return re.sub(r"\x1b\[[\d;?]*[A-Za-z]", "", self.text)
 
 
 class Terminal:

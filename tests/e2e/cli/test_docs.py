@@ -1,42 +1,69 @@
-"""The examples of docs/guide/cli.md, run verbatim against a new member."""
+"""The commands of cli.md, gateway.md and "Look into /registry/" in docs/guide print what those pages show."""
 
-from __future__ import annotations
-
-import re
+import base64
+import shutil
 import subprocess
-from collections.abc import Iterator, Mapping
+import tomllib
 from pathlib import Path
-from typing import Final
 
+import pytest
+
+from raftkv.testing import Server
 from tests.support.cli import raftkv_script
-from tests.support.processes import RAFTKV, Server, clean_environment
+from tests.support.manual import examples, section
+from tests.support.processes import clean_environment
+from tests.support.terminal import on_terminal
 
-PAGE: Final = Path(__file__).parents[3] / "docs" / "guide" / "cli.md"
-
-
-def examples() -> Iterator[tuple[str, str]]:
-    """Yields each command and its output."""
-    for block in re.findall(r"```console\n(.*?)```", PAGE.read_text(), re.DOTALL):
-        for example in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
-            command, _, output = example.partition("\n")
-            yield command, output
+OBJECTS = Path(__file__).with_name("kubernetes_objects.toml")
+KUBEADM_FILES = {"ca": "etcd/ca.crt", "cert": "apiserver-etcd-client.crt", "key": "apiserver-etcd-client.key"}
+DATE_AND_TIME = r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d [+-]\d\d:\d\d"
+ERASE_LINE = "\x1b[2K"
 
 
-def _run(command: str, environ: Mapping[str, str]) -> str:
-    argv = ("bash", "-c", command)
-    return subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=environ).stdout
-
-
-def test_examples(tmp_path: Path) -> None:
+@pytest.fixture
+def environ(tmp_path):
+    """The variables of a shell that finds `raftkv`."""
     raftkv_script(tmp_path)
-    server = Server(RAFTKV, tmp_path / "member")
-    server.start()
-    environ = clean_environment()
-    environ |= {"PATH": f"{tmp_path}:{environ['PATH']}", "ETCDCTL_ENDPOINTS": server.endpoint}
-    try:
-        shown = list(examples())
-        for command, output in shown:
-            assert _run(command, environ) == output, command
-    finally:
-        server.stop()
-    assert len(shown) > 5
+    variables = clean_environment()
+    return variables | {"PATH": f"{tmp_path}:{variables['PATH']}", "no_proxy": "*"}
+
+
+def test_command_line(environ):
+    page = "docs/guide/cli.md"
+    # That cluster takes the default ports. test_local_life.py tests its commands.
+    text = section(page).replace(section(page, "A local cluster"), "")
+    with Server() as server:
+        environ["ETCDCTL_ENDPOINTS"] = server.endpoint
+        for example in examples(text.replace("127.0.0.1:2379", server.endpoint)):
+            argv = ("bash", "-c", example.command)
+            printed = subprocess.check_output(argv, stderr=subprocess.STDOUT, text=True, env=environ)
+            assert example.shows(printed, DATE_AND_TIME), printed
+
+
+@pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
+def test_gateway(environ):
+    with Server() as server:
+        for example in examples(section("docs/guide/gateway.md").replace("localhost:2379", server.endpoint)):
+            argv = ("bash", "-c", f"exec {example.command}")
+            with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True, env=environ) as curl:
+                printed = curl.stdout.readline()
+                curl.terminate()  # a watch never ends
+            assert example.shows(printed, r'"time":"\d+"'), printed
+
+
+def test_look_into_registry(environ, tmp_path):
+    with Server(tls="mutual") as server, server.client(timeout=60) as client:
+        for key, value in tomllib.loads(OBJECTS.read_text()).items():
+            client.put(key, base64.b64decode(value))
+        (tmp_path / "etcd").mkdir()
+        for option, name in KUBEADM_FILES.items():
+            shutil.copy(server.client_options[option], tmp_path / name)
+        text = section("docs/guide/kubernetes.md", "Look into /registry/")
+        text = text.replace("127.0.0.1:2379", server.endpoint).replace("/etc/kubernetes/pki", str(tmp_path))
+
+        export, *steps = examples(text)
+        for example in steps:
+            seen = on_terminal(("bash", "-c", f"{export.command}\n{example.command}"), environ=environ)
+            assert seen.code == 0, seen.plain
+            after_spinner = seen._replace(text=seen.text.rpartition(ERASE_LINE)[2])
+            assert example.shows(after_spinner.plain), seen.plain

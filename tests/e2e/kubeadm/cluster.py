@@ -6,7 +6,8 @@ import time
 
 import yaml
 
-from tests.e2e.kubeadm.supplies import CONTROL_PLANE, ROOT
+from tests.e2e.kubeadm.supplies import CONTROL_PLANE
+from tests.support.manual import section
 
 REGISTRY = "registry.example"
 """Never contacted: all images are imported from archives."""
@@ -63,11 +64,7 @@ def image_settings(etcd_image):
 
 def documented(page, heading):
     """The commands that a page shows under a heading, as one script."""
-    section = re.search(
-        rf"^#+ {re.escape(heading)}\n(.*?)(?=^##|\Z)", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL
-    )
-    assert section, f"{page} has no heading {heading!r}"
-    commands = re.findall(r"^[$#] (.*)", section[1], re.MULTILINE)
+    commands = re.findall(r"^[$#] (.*)", section(page, heading), re.MULTILINE)
     assert commands, f"{page} has no commands under {heading!r}"
     # One at a time: `set -e` would overlook a failure on the left of &&.
     return "\n".join(f"{{ {command}; }} || exit" for command in commands)
