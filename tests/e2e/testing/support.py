@@ -2,7 +2,7 @@
 
 import http.client
 import json
-import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -10,6 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
 
+from tests.e2e.other_clients.go_program import MODULE
+from tests.support import go_build
 from tests.support.processes import clean_environment
 from tests.support.waiting import stays_true, wait_until
 
@@ -77,5 +79,10 @@ def unanswered(link, direct, write):
         yield outcome
 
 
-def blocks(language, text):
-    return re.findall(rf"^```{language}\n(.*?)^```", text, re.DOTALL | re.MULTILINE)
+def build_go_example(program, tmp_path_factory, *, is_test=False):
+    """Builds `program` from the Go files in its directory, and returns its path."""
+    # With the module of the Go client's tests, both share their downloads and compiled packages.
+    for file in (MODULE, MODULE.with_suffix(".sum")):
+        shutil.copy(file, program.parent)
+    lock = tmp_path_factory.getbasetemp().parent / "go-client.lock"
+    return go_build.build("the guide's Go example", program.parent, ".", program, lock, is_test=is_test)

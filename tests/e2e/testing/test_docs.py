@@ -2,17 +2,17 @@
 
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-from tests.e2e.testing.support import blocks
+from tests.e2e.testing.support import build_go_example
+from tests.support.manual import blocks, examples, section
 
-PAGE = (Path(__file__).parents[3] / "docs" / "guide" / "testing.md").read_text()
-REFERENCE, MISTAKES = PAGE.split("## Three mistakes")
+PAGE = "docs/guide/testing.md"
+MISTAKES = section(PAGE, "Three mistakes, and the tests that find them")
 
-SCRIPTS = [each for each in blocks("python", REFERENCE) if "raftkv.testing" in each]
-TESTS, CONFTEST = (each for each in blocks("python", REFERENCE) if each not in SCRIPTS)
+SCRIPTS = [each for each in blocks("python", section(PAGE)) if "raftkv.testing" in each]
+TESTS, CONFTEST = blocks("python", section(PAGE, "With pytest"))
 IMPORTS, *MISTAKE_TESTS = blocks("python", MISTAKES)
 APPLICATIONS = dict(
     zip(("lock", "write", "watch"), zip(blocks("diff", MISTAKES), MISTAKE_TESTS, strict=True), strict=True)
@@ -30,6 +30,21 @@ def test_fixtures(tmp_path):
     (tmp_path / "conftest.py").write_text(CONFTEST)
     (tmp_path / "test_greeting.py").write_text(TESTS)
     run("-m", "pytest", "-p", "no:cacheprovider", cwd=tmp_path)
+
+
+@pytest.mark.timeout(600)  # it may wait for another Go build, and compile with an empty cache
+def test_a_go_program_under_a_partition(tmp_path, tmp_path_factory):
+    text = section(PAGE, "Test a Go or Java program")
+    (program,) = blocks("go", text)
+    (test,) = blocks("python", text)
+    (tmp_path / "main.go").write_text(program)
+    (tmp_path / "test_stock.py").write_text(test)
+    # The page's `go mod tidy` would fetch whichever client is the newest.
+    build_go_example(tmp_path / "stock", tmp_path_factory)
+
+    example = examples(text)[-1]
+    printed = run("-m", *example.command.split(), cwd=tmp_path)
+    assert example.shows(printed), printed
 
 
 @pytest.mark.parametrize("mistake", APPLICATIONS)
