@@ -10,10 +10,11 @@ from typing import Final
 from raftkv.client import Client, Op
 from tests.e2e.migrate.support import content
 from tests.support.cli import raftkv_script
+from tests.support.manual import blocks, examples, section
 from tests.support.processes import clean_environment
 from tests.support.terminal import on_terminal
 
-PAGE: Final = Path(__file__).parents[3] / "docs" / "guide" / "migration.md"
+PAGE: Final = "docs/guide/migration.md"
 
 
 def _comparable(text: str) -> str:
@@ -34,19 +35,19 @@ def test_examples(source: Client, target: Client, tmp_path: Path) -> None:
         "10.0.0.1:2379": source.endpoints[0].removeprefix("http://"),
         "10.0.1.1:2379": target.endpoints[0].removeprefix("http://"),
     }
-    section = PAGE.read_text().partition("\n## While it runs")[2].partition("\n## ")[0]
-    copied, compared, scripted = re.findall(r"```console\n(.*?)```", section, re.DOTALL)
+    steps = section(PAGE, "While it runs")
+    compared = blocks("console", steps)[-1]
 
-    command, _, output = copied.removeprefix("$ ").partition("\n")
+    [(command, output)] = examples(steps)
     seen = on_terminal(("bash", "-c", _here(command, addresses)), "\n", columns=300, environ=environ)
     assert seen.code == 0, seen.text
-    shown = _comparable(re.sub(r"\x1b\[[\d;?]*[A-Za-z]", "", seen.text))
+    shown = _comparable(seen.plain)
     for line in (output + compared).splitlines():
         assert _comparable(_here(line, addresses)) in shown, line
     assert content(target) == content(source)
 
     target.delete(prefix="")
-    command, _, output = scripted.removeprefix("$ ").partition("\n")
+    [(command, output)] = examples(section(PAGE, "In scripts"))
     done = subprocess.run(
         ("bash", "-c", _here(command, addresses)), stdout=subprocess.PIPE, text=True, env=environ, check=True
     )
