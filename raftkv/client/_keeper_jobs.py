@@ -24,6 +24,8 @@ RENEWALS: Final = 3
 WATCH_DELAY_S: Final = 0.05
 """A lock that is released sooner needs no watch."""
 PROBE_INTERVAL_S: Final = 3.0
+"""How often the member that watches a lock's key is probed. A frozen one would never report the key's deletion, so the
+watch leaves it after this long plus MAX_SILENCE_S for each silent member."""
 
 
 class Job:

@@ -1,18 +1,9 @@
-"""The examples in the docs, and what a client holds in this process and on the server."""
+"""What a client holds in this process and on the server."""
 
 import os
-import re
 import threading
 import urllib.request
 from pathlib import Path
-
-ROOT = Path(__file__).parents[3]
-GUIDE = ROOT / "docs" / "guide" / "client.md"
-RECIPES = ROOT / "docs" / "guide" / "client-recipes.md"
-
-
-def examples(page: Path) -> list[str]:
-    return re.findall(r"^```python\n(.*?)^```", page.read_text(), re.DOTALL | re.MULTILINE)
 
 
 def connections_to(endpoint: str) -> set[str]:

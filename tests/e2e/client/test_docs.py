@@ -8,7 +8,10 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client
-from tests.e2e.client.support import GUIDE, RECIPES, ROOT, examples
+from tests.support.manual import ROOT, blocks, section
+
+GUIDE = "docs/guide/client.md"
+RECIPES = "docs/guide/client-recipes.md"
 
 PRECISE_TYPES = """
 from typing import assert_type
@@ -38,9 +41,9 @@ def test_every_example_prints_the_output_in_its_comments(
     client: Client, endpoint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     names = {"client": client}
-    for example in examples(GUIDE):
+    for example in blocks("python", section(GUIDE)):
         source = example.replace("127.0.0.1:2379", endpoint)
-        exec(compile(source, str(GUIDE), "exec"), names)
+        exec(compile(source, GUIDE, "exec"), names)
         expected = re.findall(r"^ *print\(.*\)  # (.*)$", example, re.MULTILINE)
         assert capsys.readouterr().out.splitlines() == expected, example
     names["client"].close()  # the first example created its own
@@ -48,7 +51,8 @@ def test_every_example_prints_the_output_in_its_comments(
 
 def test_examples_pass_mypy_strict(tmp_path: Path) -> None:
     pages = {"guide": GUIDE, "recipes": RECIPES}
-    sources = {name: "\n".join(examples(page)) for name, page in pages.items()} | {"precise": PRECISE_TYPES}
+    sources = {name: "\n".join(blocks("python", section(page))) for name, page in pages.items()}
+    sources["precise"] = PRECISE_TYPES
     for name, source in sources.items():
         (tmp_path / f"{name}.py").write_text(source)
     command = [sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", *map(str, tmp_path.glob("*.py"))]

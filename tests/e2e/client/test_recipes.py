@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from raftkv.client import Client, Leadership, NotFound, Op
-from tests.e2e.client.support import RECIPES, examples
 from tests.support.cluster import Cluster
+from tests.support.manual import blocks, section
 from tests.support.waiting import wait_until
 
 
@@ -27,7 +27,8 @@ def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 @pytest.fixture(scope="module")
 def recipes() -> SimpleNamespace:
     names: dict[str, Any] = {}
-    exec(compile("\n".join(examples(RECIPES)), str(RECIPES), "exec"), names)
+    page = "docs/guide/client-recipes.md"
+    exec(compile("\n".join(blocks("python", section(page))), page, "exec"), names)
     return SimpleNamespace(**names)
 
 

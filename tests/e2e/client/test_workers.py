@@ -17,7 +17,7 @@ import pytest
 
 from raftkv.client import Client
 from raftkv.rpc.http2.frames import settings
-from tests.e2e.client.support import ROOT
+from tests.support.manual import ROOT
 from tests.support.waiting import wait_until
 
 APP = "tests.e2e.client.worker_app"
