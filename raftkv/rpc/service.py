@@ -147,7 +147,7 @@ StreamHandler = Callable[[Call], StreamReceiver]
 
 Admit = Callable[[Callable[[str], str | None]], tuple[Code, str] | None]
 """admit(metadata): why a call with this metadata (`Call.metadata`) is rejected, or None. It must depend on nothing
-else, because the result is cached with the request head."""
+else, because the result is cached with the request head. Only UNAVAILABLE is decided again for each connection."""
 
 
 class Method(NamedTuple):

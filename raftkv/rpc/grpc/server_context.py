@@ -95,7 +95,9 @@ class ServerContext:
         head = self._heads.get(rest)
         if head is None:
             head = self._build(rest)
-            if sum(len(name) + len(value) for name, value, _ in rest) <= MAX_CACHED_HEAD_BYTES:
+            # The reason may change, such as what a starting member waits for.
+            is_unavailable = head.rejection is not None and head.rejection[0] is Code.UNAVAILABLE
+            if not is_unavailable and sum(len(name) + len(value) for name, value, _ in rest) <= MAX_CACHED_HEAD_BYTES:
                 if len(self._heads) >= MAX_CACHED_HEADS:
                     self._heads.clear()
                 self._heads[rest] = head

@@ -64,3 +64,14 @@ def test_calls_with_the_same_head_are_checked_once() -> None:
         peer.call(4 * number + 3, b"x", "/test.Gate/Unary", (b"grpc-timeout", b"%dm" % (number + 500)))
     assert gate.checks == 2
     assert gate.admitted == ["/test.Gate/Unary"] * 5
+
+
+async def test_a_new_connection_learns_the_current_reason_why_a_method_is_unavailable() -> None:
+    reasons = ["db2 and db3 are missing", "db3 is missing"]
+    upcoming = iter(reasons)
+    method = Gate().routes()[b"/test.Gate/Unary"]._replace(admit=lambda _: (Code.UNAVAILABLE, next(upcoming)))
+    async with listening({b"/test.Gate/Unary": method}, "native") as server:
+        for reason in reasons:
+            own_connection = [("grpc.use_local_subchannel_pool", 1)]
+            async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}", own_connection) as channel:
+                assert await channel.unary_unary(method.path)(b"").details() == reason
