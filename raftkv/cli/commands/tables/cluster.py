@@ -57,7 +57,7 @@ MEMBER: Final = Group(
                 Flag("wait", "how long to wait for it (1h)", DURATION, default=3600.0),
                 Flag("yes", "replace a running member without confirmation", short="y"),
             ),
-            "LOST is the name or the id of the member. It is removed, and the new one was added as a learner. The "
+            "LOST is the name or the id of the member. It is removed, and the new one is added as a learner. The "
             "command prints how to start it, waits until it has caught up, and promotes it. If it is interrupted, run "
             "it again to resume. It rejects a replacement that would lose quorum.",
             ("raftkv member replace n3 http://10.0.0.4:2380",),
