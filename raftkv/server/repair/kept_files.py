@@ -23,7 +23,7 @@ _log = logging.getLogger(__name__)
 
 KEPT_NAME: Final = "corrupt"
 MAX_KEPT_BYTES: Final = 8 << 30
-"""For each of the two directories."""
+"""For each of the two directories. The files are only evidence, so they must not take much of the disk."""
 SPARE_BYTES: Final = 256 << 20
 """Files are kept only if this much disk space stays free, plus their own size for a later snapshot or
 defragmentation."""

@@ -58,7 +58,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 SMALL_STORE_BYTES: Final = 32 << 20
-"""A store up to this size is verified at every start."""
+"""A store up to this size is verified at every start. A larger one would delay the start for too long."""
 MAX_REPAIRS_PER_START: Final = 3
 """If the files are corrupt again and again before the member has even started, the disk is broken."""
 RETRY_S: Final = (0.1, 5.0)
