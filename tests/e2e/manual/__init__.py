@@ -1,0 +1,1 @@
+"""The how-tos of the manual, run as they are printed."""
