@@ -1,6 +1,5 @@
 """The runbook for conflicting histories keeps the writes that only the outvoted member has."""
 
-import re
 import shlex
 import shutil
 from pathlib import Path
@@ -11,19 +10,18 @@ from raftkv.pb import rpc_pb2
 from raftkv.server.repair.conflict import CONFLICT
 from tests.cluster.conftest import NewCluster
 from tests.support.cli import run_cli
+from tests.support.manual import Example, examples, section
 from tests.support.processes import START_S
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-PAGE = Path(__file__).parents[2] / "docs" / "operations" / "recovery.md"
 
-
-def _runbook(places: dict[str, str]) -> list[list[str]]:
-    section = PAGE.read_text().partition("## Never restore an old copy")[2].partition("\n## ")[0]
-    for example, actual in places.items():
-        section = section.replace(example, actual)
-    return [shlex.split(each) for each in re.findall(r"^\$ raftkv (.*)", section, re.MULTILINE)]
+def _runbook(places: dict[str, str]) -> list[Example]:
+    text = section("docs/operations/recovery.md", "Never restore an old copy of a data directory")
+    for shown, actual in places.items():
+        text = text.replace(shown, actual)
+    return examples(text)
 
 
 def test_runbook_saves_the_writes_of_the_outvoted_member(new_cluster: NewCluster, tmp_path: Path) -> None:
@@ -53,9 +51,10 @@ def test_runbook_saves_the_writes_of_the_outvoted_member(new_cluster: NewCluster
     wait_until("the alarm is raised", lambda: (keeper.id, rpc_pb2.CORRUPT) in away.client.alarms())
 
     places = {"/var/lib/raftkv": str(keeper.data_dir), "db2.example:2379": away.endpoint}
-    for command in _runbook(places | {"http://db2.example:2380": away.peer_url}):
-        done = run_cli(command, cwd=tmp_path)
+    for example in _runbook(places | {"http://db2.example:2380": away.peer_url}):
+        done = run_cli(shlex.split(example.command)[1:], cwd=tmp_path)
         assert done.returncode == 0, done.stderr
+        assert example.shows(done.stdout.decode()), done.stdout
     cluster.restart(keeper)
     wait_until("a write is acknowledged", lambda: keeper.client.put(b"afterwards"))
     cluster.wait_same_hash()
