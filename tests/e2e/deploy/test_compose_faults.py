@@ -18,6 +18,7 @@ from chaos.checkers.verdict import Result
 from tests.e2e.deploy.checkout import DIRECT, PATIENCE_S, Checkout, copy_sources
 from tests.e2e.deploy.compose_support import DEPLOY, skip_without_docker
 from tests.support.etcd_tools import distro_program
+from tests.support.manual import examples, section
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(1200)]
@@ -25,13 +26,9 @@ CHAOS = (sys.executable, "-m", "chaos", "--compose", "--seed=1", "--output=json"
 
 
 def first_screen():
-    return (DEPLOY.parent / "README.md").read_text().partition("Every member serves")[0].partition("\n## ")[0]
-
-
-def readme_commands():
-    """Each command of the first screen, with the output that is shown for it."""
-    steps = [step.splitlines() for block in first_screen().split("```")[1::2] for step in block.split("\n$ ")[1:]]
-    return [(command.partition("#")[0].strip(), output) for command, *output in steps]
+    text, marker, _ = section("README.md").partition("<!-- first screen: end -->")
+    assert marker
+    return text
 
 
 def behind_a_proxy(directory):
@@ -97,12 +94,15 @@ def test_the_readme_works_as_typed(fresh_checkout, has_etcdctl, tmp_path):
     assert f"type `{etcdctl}` in its place" in first_screen()
     if has_etcdctl:
         etcdctl = shutil.which("etcdctl") or str(distro_program("etcdctl", tmp_path))
-    *steps, (run, _), (test, _) = readme_commands()
-    assert (run, test) == ("make run", "make test")
+    assert "`deploy/cluster.sh up 5`" in first_screen()
+    run, test, *steps = examples(first_screen())
+    assert run.command.startswith("make run ")
+    assert test.command.startswith("make test ")
     if checkout.members():
         checkout.cluster("down -v -t 1")
     checkout.started, members = "", set()
-    for command, shown in steps:
+    for command, output in steps:
+        shown = output.splitlines()
         done = checkout.run(as_typed(checkout, command, etcdctl))
         print(f"$ {command}\n{done.stdout}")
         assert (done.returncode != 0) == any(line.startswith("Error") for line in shown), command
@@ -129,14 +129,13 @@ def test_compose_takes_over_the_members_of_the_script(checkout):
     wait_until("it is healthy", lambda: checkout.run("deploy/cluster.sh status").returncode == 0, PATIENCE_S)
 
 
+@pytest.mark.parametrize("fresh_checkout", [3], ids=["three"], indirect=True)
 def test_a_split_leaves_only_the_majority_serving(checkout):
-    minority, links = ("1", 2) if checkout.size == 3 else ("1,node2", 6)
-    assert checkout.cluster(f"split {minority}").count("-") == links
+    """test_compose_manual.py splits five members."""
+    assert checkout.cluster("split 2,node3") == "cut: node1-node2, node1-node3"
     checkout.wait_serving(3)
     assert not checkout.serves(1)
-    wait_until(
-        "it names the new leader", lambda: re.match("node[2-5]", checkout.run("deploy/cluster.sh leader").stdout)
-    )
+    wait_until("it names the new leader", lambda: re.match("node[23]", checkout.run("deploy/cluster.sh leader").stdout))
     checkout.cluster("heal")
     checkout.wait_serving()
 
