@@ -8,7 +8,6 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import SimpleNamespace
@@ -135,22 +134,23 @@ def test_an_interval_is_not_shared_among_the_endpoints(run: Run, member: Server)
 
 def test_interrupt_stops_top_before_the_interval_is_over() -> None:
     has_ended = threading.Event()
+    has_returned = threading.Event()
 
     def call(name: str, _request: object, response: Any, **_: object) -> Any:
         if name.endswith("MemberList"):
             return rpc_pb2.MemberListResponse(members=[rpc_pb2.Member(ID=1)])
         has_ended.wait(0.3)  # until the main thread waits for the response
         os.kill(os.getpid(), signal.SIGINT)
-        has_ended.wait(10)
+        has_ended.wait(60)
+        has_returned.set()
         return response()
 
     client = SimpleNamespace(call=call, with_timeout=lambda _: client)
     flags = {"interval": 10.0, "depth": 2, "limit": 10, "count": 0}
     out = Output(Format.SIMPLE, is_hex=False)
-    began = time.monotonic()
     top(SimpleNamespace(client=client, out=out, flag=flags.get, no_arguments=lambda: None))  # type: ignore[arg-type]
+    assert not has_returned.is_set()
     has_ended.set()
-    assert time.monotonic() - began < 9
 
 
 @pytest.mark.parametrize("failure", [OutcomeUnknown("the connection was lost"), ValueError("unexpected")])
