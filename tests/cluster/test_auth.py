@@ -203,7 +203,7 @@ def test_old_password_is_rejected_on_every_member(shared: AuthCluster) -> None:
 
 @pytest.mark.beyond_etcd("3.5.1 lacks these checks")
 def test_follower_checks_permissions_before_forwarding(shared: AuthCluster) -> None:
-    """L-28, L-33, AU-73, contract section 6.8: the leader does not learn who the user is."""
+    """L-28, L-33, AU-73, MT-60: the leader does not learn who the user is."""
     follower, leader = shared.followers()[0], shared.leader()
     root = shared.client(leader, shared.token(leader, "root", "secret"))
     mine, foreign = root.grant(1000), root.grant(1000)

@@ -1,4 +1,4 @@
-"""etcdctl prints the same output and exit codes for three raftkv members as for three etcd members (section 12.8)."""
+"""etcdctl prints the same output and exit codes for three members of raftkv and of etcd (contract section 12.8)."""
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -55,7 +55,7 @@ def rejected(status: tuple[grpc.StatusCode, str]) -> Iterator[None]:
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """End of the interval of all keys with this prefix (contract section 2.2)."""
+    """End of the interval of all keys with this prefix."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes([kept[-1] + 1]) if kept else b"\x00"
 

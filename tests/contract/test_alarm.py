@@ -76,7 +76,7 @@ def test_alarms_are_activated_listed_and_deactivated(client: Client, alarmed: Ca
 
 
 def test_status_lists_alarms(client: Client, alarmed: Callable[[int], int]) -> None:
-    """Section 6.1."""
+    """MT-05."""
     own = alarmed(_NOSPACE_ALARM)
     assert list(client.status().errors) == [f"memberID:{own} alarm:NOSPACE"]
     client.alarm(_ACTIVATE, 0, _CORRUPT_ALARM)

@@ -467,7 +467,7 @@ FOR_ROOT = {
 @pytest.mark.beyond_etcd(LATER)
 @pytest.mark.parametrize("method", FOR_ROOT)
 def test_method_requires_root(guarded: Guarded, method: str) -> None:
-    """CMP-10, AL-14, MT-26, MT-33, MT-45, CL-50."""
+    """CMP-10, AL-14, MT-26, MT-33, MT-45, MT-60, CL-50."""
     call, response = FOR_ROOT[method]
     user = guarded.new_user((BOTH, b"\0", b"\0"))
     with rejected(DENIED):
@@ -491,7 +491,7 @@ def test_method_requires_root(guarded: Guarded, method: str) -> None:
     ],
 )
 def test_method_requires_only_a_valid_user(guarded: Guarded, call: Callable[[Client], Any]) -> None:
-    """Contract section 6.8, CL-12, MT-02, AL-14."""
+    """MT-61, CL-12, MT-02, AL-14."""
     call(guarded.new_user())
     with rejected(USER_EMPTY):
         call(guarded.anonymous)

@@ -1,4 +1,4 @@
-"""The code and text of every error in the contract's table (section 9) that a client can trigger (ER-01).
+"""The code and text of every error in tests/support/error_rows.py that a client can trigger (ER-01).
 
 Each row of `tests.support.error_rows` has one function here, whose last call must fail.
 """
@@ -363,7 +363,7 @@ CODES_OF_ETCD: Final = {
 def test_error_has_etcds_code_and_text(
     members: Members, subject_program: Program, request: pytest.FixtureRequest, name: str
 ) -> None:
-    """Section 9, ER-01."""
+    """ER-01."""
     row = BY_NAME[name]
     if name == "ErrGRPCInvalidClientAPIVersion" and "grpcio" in request.node.name:
         pytest.skip("not applicable: grpcio's server reads bytes that are not UTF-8 as Latin-1 and so hides them")

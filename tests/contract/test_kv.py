@@ -118,7 +118,7 @@ _KEYS = (b"a", b"b", b"c", b"c\x00", b"d")
     ],
 )
 def test_intervals(client: Client, prefix: bytes, start: bytes, end: bytes, inside: list[bytes]) -> None:
-    """Section 2.2; DEL-01, TXN-33: reads, deletes and compares cover the same keys."""
+    """KV-22, DEL-01, TXN-33: reads, deletes and compares cover the same keys."""
     for key in _KEYS:
         client.put(prefix + key)
     wanted = [prefix + key for key in inside]
@@ -132,7 +132,7 @@ def test_intervals(client: Client, prefix: bytes, start: bytes, end: bytes, insi
 
 
 def test_open_ended_intervals(client: Client) -> None:
-    """Section 2.2: a single zero byte as end means no end."""
+    """KV-23: a single zero byte as end means no end."""
     client.put(b"low")
     high = [b"\xff\xfe", b"\xff\xff", b"\xff\xff\x00", b"\xff\xff\xff"]
     for key in high:

@@ -52,7 +52,7 @@ def move_leader(client: Client, target: int) -> rpc_pb2.MoveLeaderResponse:
 
 
 def test_the_indices_of_status(client: Client, prefix: bytes) -> None:
-    """Section 6.1, MT-01."""
+    """MT-01, MT-03."""
     before = client.status()
     assert re.fullmatch(r"\d+\.\d+\.\d+", before.version)
     assert before.raftTerm == before.header.raft_term
@@ -78,7 +78,7 @@ def _wait_for_free_pages(client: Client) -> None:
 
 @pytest.mark.beyond_etcd("dbSizeQuota is new in 3.6")
 def test_negative_quota_disables_the_quota(start_server: StartServer, connected: Connected) -> None:
-    """Section 6.1, AL-20."""
+    """MT-04, AL-20."""
     client = connected(start_server("--quota-backend-bytes=-1"))
     client.put(b"k", bytes(1 << 20))
     assert (client.status().dbSizeQuota, client.alarms()) == (-1, [])
@@ -86,7 +86,7 @@ def test_negative_quota_disables_the_quota(start_server: StartServer, connected:
 
 @pytest.mark.beyond_etcd("storageVersion and downgradeInfo are new in 3.6")
 def test_the_versions_of_status(client: Client) -> None:
-    """Section 6.1."""
+    """MT-04."""
     wait_until("the storage version is known", lambda: client.status().storageVersion == "3.7.0")
     status = client.status()
     assert status.dbSizeQuota == 2 << 30

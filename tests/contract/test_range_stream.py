@@ -1,4 +1,4 @@
-"""KV.RangeStream of etcd 3.7 (contract sections 1.1 and 16, K8-25): a Range in chunks."""
+"""KV.RangeStream of etcd 3.7 (RNG-23, K8-25): a Range in chunks."""
 
 from collections.abc import Iterator
 from typing import Any

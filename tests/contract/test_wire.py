@@ -187,7 +187,7 @@ def test_unknown_fields_are_ignored(client: Client, prefix: bytes) -> None:
 
 
 def test_fields_in_any_order_and_twice(client: Client, prefix: bytes) -> None:
-    """Section 15: if a scalar field is repeated, the last value wins."""
+    """WS-05: if a scalar field is repeated, the last value wins."""
     first = rpc_pb2.PutRequest(value=b"1", key=b"wrong").SerializeToString()
     client.raw("/etcdserverpb.KV/Put", first + rpc_pb2.PutRequest(key=prefix, value=b"2").SerializeToString())
     assert client.only(prefix).value == b"2"

@@ -1,4 +1,4 @@
-"""Every row of the contract's error table (section 9), and how the tests trigger it.
+"""The table of etcd's errors (ER-01), and how the tests trigger each.
 
 tests/contract/test_errors.py triggers the errors that a client can cause. tests/unit/api/test_errors.py sends the
 others through raftkv's own table, and checks that no row is missing.

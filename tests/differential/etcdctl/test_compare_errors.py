@@ -1,4 +1,4 @@
-"""Requests that must be rejected: message, status code and exit code, compared with the real etcd (section 9)."""
+"""Requests that must be rejected: message, status code and exit code, compared with etcd (contract section 9)."""
 
 import pytest
 

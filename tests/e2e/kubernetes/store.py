@@ -1,4 +1,4 @@
-"""The calls that kube-apiserver makes to its store, in exactly its form (contract section 14.1).
+"""The calls that kube-apiserver makes to its store, in exactly its form (K8-27, K8-28).
 
 Each response is checked for being well formed. `replay` checks whether it is also correct.
 """

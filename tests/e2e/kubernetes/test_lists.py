@@ -31,7 +31,7 @@ def _after(page: Page) -> bytes:
 
 
 def test_optimistic_transaction_responses(store: KubeStore, resource: bytes) -> None:
-    """K8-03, K8-08, K8-09, K8-26: each form once. Failed ones change nothing."""
+    """K8-03, K8-08, K8-09, K8-26, K8-28: each form once. Failed ones change nothing."""
     key = resource + b"pod"
     created = store.create(key, b"1")
     assert store.create(key, b"again") == TxnResult(False, created.revision, store.get(key).kvs[0])
@@ -62,7 +62,7 @@ def test_put_with_a_missing_lease_is_rejected(store: KubeStore, resource: bytes)
 
 @pytest.mark.parametrize("doubles", [False, True], ids=["fixed", "K8-05: doubling"])
 def test_all_pages_are_at_the_revision_of_the_first(store: KubeStore, resource: bytes, doubles: bool) -> None:
-    """K8-04, RNG-07: despite writes between pages. The count starts at the page's start key."""
+    """K8-04, K8-27, RNG-07: despite writes between pages. The count starts at the page's start key."""
     resource += b"%d/" % doubles
     _fill(store, resource, 40)
     limit = 3
@@ -83,7 +83,7 @@ def test_all_pages_are_at_the_revision_of_the_first(store: KubeStore, resource: 
 
 
 def test_counts(store: KubeStore, resource: bytes) -> None:
-    """RNG-07, RNG-08: of a resource, of one namespace, of nothing."""
+    """K8-27, RNG-07, RNG-08: of a resource, of one namespace, of nothing."""
     for number in range(30):
         store.create(resource + (b"a/" if number % 3 else b"b/") + b"%02d" % number, b"v")
     assert [store.count(resource + sub).total for sub in (b"", b"a/", b"b/", b"c/")] == [30, 20, 10, 0]

@@ -493,7 +493,7 @@ FOR_USERS = {
 
 @pytest.mark.parametrize("path", FOR_ROOT)
 def test_method_requires_root(guarded: Guarded, path: str) -> None:
-    """Contract section 6.8, AU-36, AU-37, CMP-10: other callers are rejected before any work starts."""
+    """MT-60, AU-36, AU-37, CMP-10: other callers are rejected before any work starts."""
     spawned: list[Any] = []
     guarded.node.spawn = spawned.append
     assert guarded.call(path, FOR_ROOT[path]).failure == EMPTY
@@ -507,7 +507,7 @@ def test_method_requires_root(guarded: Guarded, path: str) -> None:
 
 @pytest.mark.parametrize("path", FOR_USERS)
 def test_method_requires_a_valid_identity(guarded: Guarded, path: str) -> None:
-    """Contract section 6.8, CL-12, MT-02: the signed token of a deleted user is outdated."""
+    """MT-61, CL-12, MT-02: the signed token of a deleted user is outdated."""
     assert guarded.call(path, FOR_USERS[path]).failure == EMPTY
     assert guarded.call(path, FOR_USERS[path], "unknown").failure == INVALID
     guarded.tokens.fixed["gone"] = Identity("gone", guarded.node.auth.revision - 1)
@@ -515,7 +515,7 @@ def test_method_requires_a_valid_identity(guarded: Guarded, path: str) -> None:
 
 
 def test_stream_is_authorised_when_its_request_arrives(guarded: Guarded, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Contract section 6.8, AU-13: auth may have been enabled or disabled since it was opened."""
+    """MT-60, AU-13: auth may have been enabled or disabled since it was opened."""
     copied: list[Any] = []
     monkeypatch.setattr("raftkv.api.grpc.etcd_snapshot.EtcdSnapshotStream.on_message", lambda *_: copied.append(1))
     for user, failure in ((None, EMPTY), ("bob", DENIED), ("unknown", INVALID)):

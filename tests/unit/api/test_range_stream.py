@@ -65,7 +65,7 @@ def start_stream(node: FakeNode, capacity: int | None = None, **fields: Any) -> 
 
 
 def test_chunks_are_of_one_revision_and_header_comes_last(fake_node: FakeNode) -> None:
-    """Section 16, G-13: concurrent writes are not visible."""
+    """RNG-23, G-13: concurrent writes are not visible."""
     call = start_stream(fake_node)
     fake_node.put(b"k5", b"k99", value=b"later")
     fake_node.run_steps()

@@ -17,7 +17,7 @@ FROM_CLIENT_LIBRARY = {
 }
 NOT_LISTED = {
     "etcd_debugging_mvcc_range_total",  # gone in 3.6
-    "process_network_receive_bytes_total",  # not in the contract
+    "process_network_receive_bytes_total",  # not in the list of etcd's metrics
     "process_network_transmit_bytes_total",
 }
 
