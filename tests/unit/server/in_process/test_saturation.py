@@ -11,13 +11,16 @@ from raftkv.server.maintenance import watch_catchup
 from tests.unit.server.in_process.support import Api, InProcessCluster, InProcessMember
 
 HISTORY = 5000
+BATCH = 100
+"""On a busy machine, the last of thousands of concurrent writes would time out."""
 
 
 @pytest.fixture
 async def member(cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch) -> InProcessMember:
     """A follower with history, which watchers read one event at a time."""
     member = (await cluster.followers())[0]
-    await asyncio.gather(*(member.put(b"key") for _ in range(HISTORY)))
+    for _ in range(HISTORY // BATCH):
+        await asyncio.gather(*(member.put(b"key") for _ in range(BATCH)))
     monkeypatch.setattr(watch_catchup, "EVENTS_PER_STEP", 1)
     monkeypatch.setattr(apply_queue, "perf_counter", count().__next__)  # each batch seems to take a second
     return member
