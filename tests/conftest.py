@@ -36,6 +36,9 @@ if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
 
 register_profiles()
 
+# At the default of Python 3.11, which is 700, the collector takes 3 % of the time of the tests.
+gc.set_threshold(5000)
+
 
 def subject_kind() -> str:
     kind = os.environ.get("RAFTKV_TEST_SUBJECT", "raftkv")
