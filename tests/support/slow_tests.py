@@ -19,9 +19,26 @@ from typing import Final
 import pytest
 
 LIMIT_S: Final = 5.0
-SLOW_FOLDERS: Final = ("tests/e2e/", "tests/differential/")
-FAST_FILES: Final = ("tests/e2e/cli/test_client_commands.py", "tests/e2e/client/test_kv.py")
-"""Exceptions, so that `make test` also runs the command line and the Python client."""
+SLOW_FOLDERS: Final = (
+    "tests/differential/",
+    "tests/e2e/",
+    "tests/unit/server/in_process/",
+    # not about the product
+    "tests/tooling/bench/",
+    "tests/tooling/chaos/",
+    "tests/tooling/rules/",
+)
+QUICK_TESTS: Final = (
+    "tests/e2e/cli/test_client_commands.py",
+    "tests/e2e/client/test_kv.py",
+    "tests/unit/server/in_process/test_membership.py::test_lagging_member_gets_snapshot",
+    "tests/unit/server/in_process/test_membership.py::test_learner_is_promoted_when_caught_up",
+    "tests/unit/server/in_process/test_membership.py::test_removed_member_stops_and_others_continue",
+    "tests/unit/server/in_process/test_membership.py::test_single_node_cluster_grows_to_three",
+    "tests/unit/server/in_process/test_order.py",
+    "tests/unit/server/in_process/test_replication.py",
+)
+"""Exceptions, so that `make test` also runs the command line, the Python client and the main paths of a cluster."""
 SLOW_FIXTURES: Final = frozenset(
     {
         # start three members or more
@@ -44,7 +61,7 @@ RELEASE_FIXTURES: Final = frozenset({"releases"})
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Saves importing the files whose tests would all be deselected."""
     name = os.path.relpath(collection_path, config.rootpath)
-    is_slow = f"{name}/".startswith(SLOW_FOLDERS) and not any(each.startswith(name) for each in FAST_FILES)
+    is_slow = f"{name}/".startswith(SLOW_FOLDERS) and not any(each.startswith(name) for each in QUICK_TESTS)
     return True if is_slow and config.getoption("markexpr") == "not slow" else None
 
 
@@ -52,7 +69,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     quick_seeds: dict[str, set[object]] = {}
     for item in items:
-        is_in_slow_folder = item.nodeid.startswith(SLOW_FOLDERS) and not item.nodeid.startswith(FAST_FILES)
+        is_in_slow_folder = item.nodeid.startswith(SLOW_FOLDERS) and not item.nodeid.startswith(QUICK_TESTS)
         fixtures = getattr(item, "fixturenames", ())
         is_upgrade = item.nodeid.startswith(RELEASE_FOLDER) or not RELEASE_FIXTURES.isdisjoint(fixtures)
         if is_upgrade:

@@ -41,6 +41,13 @@ def test_every_slow_fixture_exists(request: pytest.FixtureRequest) -> None:
     assert not missing
 
 
+@pytest.mark.parametrize("test", slow_tests.QUICK_TESTS)
+def test_every_quick_test_exists(request: pytest.FixtureRequest, test: str) -> None:
+    """One that was renamed would drop out of `make test`."""
+    file, _, function = test.partition("::")
+    assert f"def {function}" in (request.config.rootpath / file).read_text()
+
+
 def test_only_the_first_seeds_of_each_test_are_quick() -> None:
     def is_slow(test: str, **parameters: object) -> bool:
         item = SimpleNamespace(nodeid=f"{test}[x]", callspec=SimpleNamespace(params=parameters))
