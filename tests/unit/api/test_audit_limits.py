@@ -125,6 +125,7 @@ def test_flood_of_rejections_is_summarised_and_writes_are_not(monkeypatch: pytes
     assert (len(full) + eve["rejected"], bob["rejected"], others["rejected"]) == (500, 1, 2)
 
 
+@pytest.mark.slow
 async def test_the_queue_is_bounded_and_files_are_kept(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     config = load([f"--audit-log={tmp_path / 'log'}"], {}).audit
     assert config is not None

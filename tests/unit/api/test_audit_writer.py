@@ -214,6 +214,7 @@ def test_lines_lost_to_a_full_disk_are_counted() -> None:
 ROTATION = LogRotation(1 << 20, 0, 0, local_time=False, compress=False)
 
 
+@pytest.mark.slow
 async def test_failed_start_of_writer_is_retried(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(recorder, "RESTART_S", 0.01)
     start, failed = recorder.subprocess.Popen, []
@@ -236,6 +237,7 @@ async def test_failed_start_of_writer_is_retried(monkeypatch: pytest.MonkeyPatch
     assert len((tmp_path / "log").read_text().splitlines()) == 1
 
 
+@pytest.mark.slow
 async def test_records_beyond_queue_limit_are_dropped_and_counted(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -255,6 +257,7 @@ async def test_records_beyond_queue_limit_are_dropped_and_counted(
     assert (len(lines), lines[-1]["lost"]) == (1001, 4000)
 
 
+@pytest.mark.slow
 async def test_large_rotated_files_are_kept_and_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     rotated = tmp_path / "log-2025-01-01T00-00-00.000"
     with rotated.open("wb") as file:

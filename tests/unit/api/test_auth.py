@@ -288,6 +288,7 @@ def test_auth_enabled_during_a_read_applies_to_it(guarded: Guarded) -> None:
     assert unknown.failure == EMPTY
 
 
+@pytest.mark.slow
 def test_long_range_fails_if_permissions_change_during_it(guarded: Guarded) -> None:
     """AU-49."""
     guarded.disable_auth()

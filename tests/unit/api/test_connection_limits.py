@@ -108,6 +108,7 @@ def test_the_watcher_limit_spans_the_streams_of_a_connection(fake_node: FakeNode
     assert (other.create(b"b"), fake_node.hub.statistics().watchers) == ("", 3)
 
 
+@pytest.mark.slow
 def test_the_default_limit_admits_what_earlier_releases_were_used_for(fake_node: FakeNode, flow: Flow) -> None:
     stream = Stream(limited(fake_node, load([], {}).max_watchers_per_connection), flow)
     assert not any(stream.create(b"device/%d/" % number, b"device/%d0" % number) for number in range(20_100))

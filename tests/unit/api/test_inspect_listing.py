@@ -91,6 +91,7 @@ def test_only_a_linearizable_list_needs_a_leader(fake_node: FakeNode) -> None:
     assert children_of(fake_node).children
 
 
+@pytest.mark.slow
 @pytest.mark.sources
 def test_work_does_not_grow_with_the_keys_below_the_children(fake_node: FakeNode) -> None:
     def work_with(keys: int) -> int:

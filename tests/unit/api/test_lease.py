@@ -149,6 +149,7 @@ def test_queued_keep_alives_are_bounded(fake_node: FakeNode) -> None:
     assert client.leader.pending == [], "queued renewals are dropped"
 
 
+@pytest.mark.slow
 def test_client_may_renew_all_its_leases_in_a_burst(client: KeepAlive) -> None:
     """L-29: etcd's Go client does so after reconnecting. If rejected, it would retry the same way until the leases
     expired. Synchronous results must not recurse."""

@@ -61,6 +61,7 @@ async def test_flood_closes_its_connection_while_others_are_served(server: Serve
     channel.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FLOODS)
 def test_flood_is_stopped_before_it_costs_much_cpu(name: str) -> None:
     """Even if it arrives in one read: bytes beyond the limit are not parsed."""

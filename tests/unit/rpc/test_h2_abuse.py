@@ -113,6 +113,7 @@ def test_timeouts_on_a_slow_server_are_not_a_flood() -> None:
     assert peer.goaway_code() is None
 
 
+@pytest.mark.slow
 def test_messages_after_their_rejection_are_not_a_flood() -> None:
     """A client may send the heads of many calls first. Its messages then cross our responses."""
     peer = Peer()
@@ -262,6 +263,7 @@ def test_unread_control_frames_are_bounded() -> None:
     assert peer.stats.floods == 1
 
 
+@pytest.mark.slow
 def test_lim_01_many_concurrent_large_requests() -> None:
     """Interleaved frame by frame, as Go clients send them."""
     peer = Peer()
@@ -440,6 +442,7 @@ def test_g_41_zero_disables_keepalive(limits: Limits) -> None:
     assert not peer.connection.closing
 
 
+@pytest.mark.slow
 def test_a_client_may_ping_with_every_reply() -> None:
     """grpc-go measures the bandwidth that way: thousands of pings per second under load."""
     peer = Peer()

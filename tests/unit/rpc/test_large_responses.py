@@ -3,6 +3,8 @@
 import asyncio
 import random
 
+import pytest
+
 from raftkv.rpc.channel import CHANNEL_LIMITS, Channel
 from raftkv.rpc.grpc.protocol import PREFIX_BYTES
 from raftkv.rpc.listener import Listener
@@ -18,6 +20,7 @@ WIDE_WINDOWS = CHANNEL_LIMITS._replace(recv_window_bytes=16 << 20)
 """Like those of a Go client that reads fast."""
 
 
+@pytest.mark.slow
 async def test_concurrent_large_responses_arrive_intact():
     failures, released = [], []
 

@@ -40,6 +40,7 @@ def limits() -> Limits:
     return Limits(drain_timeout_s=3600.0, handshake_timeout_s=3600.0)
 
 
+@pytest.mark.slow
 async def test_slow_client_gets_its_whole_response_during_shutdown(server: Server) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", server.port, limit=1)
     writer.write(OPENING + REQUEST)

@@ -60,6 +60,7 @@ async def test_only_probes_are_served(port: FullPort) -> None:
     assert port.server.stats.connections_refused == HITS.counts[Limit.CONNECTIONS] - before == len(paths)
 
 
+@pytest.mark.slow
 async def test_neither_idle_nor_served_connections_keep_a_probe_out(port: FullPort) -> None:
     for _ in range(2 * SPARE_CONNECTIONS):
         await port.open(None)
@@ -75,6 +76,7 @@ async def test_a_free_place_serves_everything_again(port: FullPort) -> None:
     assert await port.get("/other") == 200
 
 
+@pytest.mark.slow
 async def test_grpc_client_gets_no_settings(port: FullPort) -> None:
     """With them it would send calls here, rather than to other members."""
     reader, writer = await port.open(port.context("h2"))

@@ -94,6 +94,7 @@ def test_an_open_connection_ends_only_with_its_own_ca(name, tmp_path):
         assert (chain_rejection(loaded, [each.der for each in case.chain], [ca("removed").der]) is None) is is_kept
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", [SERVER, CLIENT])
 def test_pinned_certificates_change_no_other_verdict(role, tmp_path):
     root = ca("root")

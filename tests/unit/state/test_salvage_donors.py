@@ -57,6 +57,7 @@ def test_a_key_of_a_complete_donor_is_confirmed(tmp_path: Path) -> None:
     assert not losses.has_live_data
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("result", "source"),
     [

@@ -426,6 +426,7 @@ async def _run_and_die(where: str, ours: Path, peers: Path) -> None:
         assert process.returncode == 99, errors.decode()
 
 
+@pytest.mark.slow
 @pytest.mark.crash
 @pytest.mark.parametrize(("where", "new"), [(FINISH, False), (INSTALL, False), (SWAP, True)])
 async def test_crash_with_the_log_kept(where: str, new: bool, directories: tuple[Path, Path]) -> None:
@@ -480,6 +481,7 @@ async def test_a_lost_wal_is_not_replaced_without_a_quorum_of_peers(directories:
     assert leftovers(ours) == []
 
 
+@pytest.mark.slow
 @pytest.mark.crash
 async def test_an_interrupted_installation_does_not_overwrite_the_next(directories: tuple[Path, Path]) -> None:
     """A pending snapshot is installed first. Otherwise the next start would overwrite the newer one with it."""

@@ -119,6 +119,7 @@ def test_everything_else_stays(directory: Path, snapshot: Path) -> None:
     assert len(decode_conf_state(new[Meta.CONF_STATE]).voters) == 1
 
 
+@pytest.mark.slow
 def test_members_restored_from_different_snapshots_have_different_hashes(directory: Path, snapshot: Path) -> None:
     """RF-73: two snapshot files were mixed up. The first append shows it."""
     settings = config(directory / "source", "m2", NAMES)
@@ -217,6 +218,7 @@ def test_restore_succeeds_if_root_may_not_chown(
     assert settings.wal_dir.is_dir()
 
 
+@pytest.mark.slow
 def test_a_directory_with_data_is_left_alone(directory: Path, snapshot: Path) -> None:
     """CT-22; and a second restore into the same place."""
     settings = config(directory / "m1")
@@ -242,6 +244,7 @@ def test_a_wal_dir_with_files_is_left_alone(directory: Path, snapshot: Path) -> 
     assert not (directory / "m1").exists()
 
 
+@pytest.mark.slow
 def test_a_failure_leaves_an_existing_wal_dir_as_it_was(
     directory: Path, snapshot: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -266,6 +269,7 @@ def test_a_name_that_is_not_in_the_cluster(directory: Path, snapshot: Path) -> N
     assert not (directory / "m1").exists()
 
 
+@pytest.mark.slow
 def test_without_a_checksum(directory: Path, snapshot: Path) -> None:
     """CT-22: a plain copy needs --skip-hash-check; the data file of a stopped member is one."""
     plain = directory / "source" / "member" / "snap" / "data.mdb"
@@ -293,6 +297,7 @@ def _cut_in_the_middle(content: bytearray) -> None:
     del content[8192:12288]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("corrupt", "text"),
     [
@@ -318,6 +323,7 @@ def test_a_corrupt_file_leaves_nothing(
     assert list((directory / "m2").iterdir()) == []
 
 
+@pytest.mark.slow
 def test_the_check_can_be_skipped(directory: Path, snapshot: Path) -> None:
     content = bytearray(snapshot.read_bytes())
     _flip_checksum(content)
@@ -370,6 +376,7 @@ def test_a_failure_to_create_the_wal_leaves_nothing(
     assert not wal_dir.exists()
 
 
+@pytest.mark.slow
 def test_a_power_cut_soon_after_a_restore_shows_no_commit_of_the_old_log(directory: Path) -> None:
     """Where a page of a new commit is lost, the disk still has what its free page held in the snapshot."""
     settings, rng = config(directory / "source"), random.Random(0)
@@ -456,6 +463,7 @@ def test_a_crash_leaves_nothing_that_starts(where: str, directory: Path, snapsho
     assert restore(settings, snapshot).revision == REVISION
 
 
+@pytest.mark.slow
 @pytest.mark.crash
 def test_a_crash_after_the_last_step_leaves_a_complete_member(directory: Path, snapshot: Path) -> None:
     """Once the WAL exists, the restore is complete."""

@@ -160,6 +160,7 @@ def check_case(rng: Random, life: Life, work: Path) -> None:
     shutil.rmtree(work)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("seed", "cases"),
     [

@@ -56,6 +56,7 @@ def test_entries_that_are_only_in_the_wal_are_included(data_dir: Path) -> None:
         assert value.value == b"v99"
 
 
+@pytest.mark.slow
 def test_an_interrupted_save_leaves_no_half_applied_entry(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Ctrl-C may arrive at any time. The store must not keep what the next start applies again."""
     live(config(data_dir), requests(100), applied=60)

@@ -227,6 +227,7 @@ def test_removed_member_cannot_force_new_cluster(tmp_path: Path) -> None:
     close(again)
 
 
+@pytest.mark.slow
 def test_full_disk_rejects_force_and_changes_nothing(tmp_path: Path) -> None:
     with small_file_system(tmp_path, 32) as disk:
         before = create_minority(disk / "data")

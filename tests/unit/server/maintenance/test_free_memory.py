@@ -31,6 +31,7 @@ print(before, own_mb())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(free_memory._trim is None, reason="this C library has no malloc_trim")
 def test_heap_holes_are_returned_to_the_system():
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True)

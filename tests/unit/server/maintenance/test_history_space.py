@@ -82,6 +82,7 @@ def member(tmp_path):
         yield made
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("value_bytes", "rounds"), [(10, 200), (1000, 20), (2500, 10), (9000, 5)])
 def test_the_estimate_is_close_to_what_a_compaction_frees(member, value_bytes, rounds):
     for _ in range(rounds):
@@ -93,6 +94,7 @@ def test_the_estimate_is_close_to_what_a_compaction_frees(member, value_bytes, r
     assert member.meter.sizes.total_bytes == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("live", [0, 40, 85])
 def test_a_steady_writer_never_fills_the_store_and_most_history_stays(member, live):
     member.fill(live)
@@ -141,6 +143,7 @@ def test_the_next_step_for_a_quota_of_100_bytes(history, free, others, step):
     assert next_step(Facts(history, free, max(10 - free, 0), **others)) is step
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value_bytes", [1000, 3500, 9000])
 def test_the_estimate_is_close_in_a_store_with_large_pages(tmp_path, monkeypatch, value_bytes):
     monkeypatch.setattr("raftkv.storage.backend.environment.empty_file", lambda _size: empty_file(16384))
@@ -150,6 +153,7 @@ def test_the_estimate_is_close_in_a_store_with_large_pages(tmp_path, monkeypatch
         test_the_estimate_is_close_to_what_a_compaction_frees(made, value_bytes, 20)
 
 
+@pytest.mark.slow
 def test_a_client_that_compacts_in_time_is_left_alone(member):
     member.fill(live=82)
     for _ in range(5):
@@ -169,6 +173,7 @@ def test_a_full_store_gets_enough_space_to_disarm_the_alarm(member, live):
     assert member.used > 65
 
 
+@pytest.mark.slow
 def test_watchers_get_time_to_read_a_large_delete(member):
     member.fill(live=85)
     member.tick(100)
@@ -179,6 +184,7 @@ def test_watchers_get_time_to_read_a_large_delete(member):
     assert member.proposed == [member.store.current_revision]
 
 
+@pytest.mark.slow
 def test_a_failed_compaction_is_retried_after_a_pause(member):
     member.fill(live=0, history=90)
     member.error = RequestTimedOut()
@@ -199,6 +205,7 @@ def test_the_warning_has_the_size_the_time_left_and_the_setting(member, caplog):
     assert (warning.kv["history"][:2], warning.kv["full_in"]) == ("4.", "3 days")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("retention", "warns"),
     [
@@ -213,6 +220,7 @@ def test_a_retention_prevents_the_warning_only_if_it_fits(member, retention, war
     assert (member.full_in_s(AutoCompaction(**retention)) != NEVER) == warns
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("every_s", "warns"), [(5, False), (1400, False), (DAY, True)])
 def test_a_client_that_has_compacted_recently_prevents_the_warning(member, every_s, warns):
     member.fill(live=30)
@@ -221,6 +229,7 @@ def test_a_client_that_has_compacted_recently_prevents_the_warning(member, every
     assert (member.full_in_s() != NEVER) == warns
 
 
+@pytest.mark.slow
 def test_live_data_causes_no_warning_about_history(member):
     member.fill(live=70, history=5, every_s=DAY)
     assert member.full_in_s() == NEVER
@@ -248,6 +257,7 @@ def test_a_clock_that_was_once_wrong_expires_no_fresh_history(member, seed):
         assert written_s[revision_by_age(member.backend, member.store, HOUR)] <= now_s - HOUR
 
 
+@pytest.mark.slow
 def test_a_nearly_full_store_warns_despite_a_recent_compaction(member):
     member.fill(live=5)
     member.compact(2)
@@ -255,6 +265,7 @@ def test_a_nearly_full_store_warns_despite_a_recent_compaction(member):
     assert member.full_in_s() == pytest.approx(10, abs=3)
 
 
+@pytest.mark.slow
 def test_history_without_timestamps_is_not_taken_for_recent_growth(member):
     while member.used < 60:
         member.write(put(b"hot", os.urandom(PERCENT // 2)))

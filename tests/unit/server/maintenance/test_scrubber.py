@@ -115,6 +115,7 @@ def test_pass_slows_down_while_clients_are_busy(backend: Backend) -> None:
         assert harness.loop.delays == [pytest.approx(slowdown * STEP_BYTES / (1 << 20), rel=0.01)]
 
 
+@pytest.mark.slow
 def test_pass_ends_although_clients_write_faster_than_it_reads_while_they_are_busy(backend: Backend) -> None:
     bytes_per_s = 1 << 10
     harness, written = Harness(backend, bytes_per_s=bytes_per_s), 0

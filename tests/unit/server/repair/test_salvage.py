@@ -138,6 +138,7 @@ async def check_any_corruption(original: Original, work: Path, seed: int) -> Non
     assert found.revision > right.revision
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [*range(15), *(pytest.param(each, marks=pytest.mark.nightly) for each in range(15, 200))]
 )
@@ -146,6 +147,7 @@ async def test_any_corruption_costs_only_what_it_has_hit(original: Original, tmp
     shutil.rmtree(tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(each, marks=pytest.mark.nightly) for each in range(3, 30))])
 def test_corrupt_copies_complete_each_other(original: Original, tmp_path: Path, seed: int) -> None:
     rng, copies = Random(seed), [tmp_path / name for name in "abc"]
@@ -192,6 +194,7 @@ async def test_a_leaf_without_its_first_sector_keeps_its_records(writer: Writer,
     assert await started(data_dir) == (right, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", [Random(1).randbytes(9000), Random(1).randbytes(3000) * 9], ids=["plain", "zstd"])
 def test_a_large_value_outlives_its_leaf(writer: Writer, tmp_path: Path, value: bytes) -> None:
     writer.write(put(b"large", value), put(b"d", b"NEW-D"))
@@ -315,6 +318,7 @@ async def test_the_wal_of_a_copy_that_has_run_is_rejected(writer: Writer, tmp_pa
         await Startup(settings(tmp_path / "live", f"--wal-dir={wal_file(copy).parent}")).open()
 
 
+@pytest.mark.slow
 def test_a_lossy_result_is_not_taken_for_a_snapshot_of_its_cluster(writer: Writer, tmp_path: Path) -> None:
     writer.crash(data_dir := tmp_path / "data")
     flip(store_file(data_dir), b"NEW-A")
@@ -340,6 +344,7 @@ def test_a_result_without_authentication_is_not_taken_for_a_snapshot(writer: Wri
         salvaged(tmp_path, data_dir, tmp_path / "open.db")
 
 
+@pytest.mark.slow
 def test_a_result_does_not_supply_its_placeholders(writer: Writer, tmp_path: Path) -> None:
     """The empty value would pass for that of the lost revision."""
     own = peer_pb2.MemberRecord(ID=writer.member.member_id, data_id=writer.member.data_id)
@@ -352,6 +357,7 @@ def test_a_result_does_not_supply_its_placeholders(writer: Writer, tmp_path: Pat
         salvaged(again, data_dir, tmp_path / "salvaged.db")
 
 
+@pytest.mark.slow
 def test_an_outdated_page_of_another_source_does_not_supply_a_lost_value(writer: Writer, tmp_path: Path) -> None:
     def index_page(data: bytes, revision: int) -> slice:
         start = data.index(b"the-key" + CURRENT_HEADER.pack(revision, 0, 7, revision - 6, 0)) // 4096 * 4096
@@ -372,6 +378,7 @@ def test_an_outdated_page_of_another_source_does_not_supply_a_lost_value(writer:
     assert (values(found).get(b"the-key"), report.losses.keys) == (None, [b"the-key"])
 
 
+@pytest.mark.slow
 def test_quotas_count_the_keys_of_the_result(writer: Writer, tmp_path: Path) -> None:
     backend, store = writer.member.backend, writer.member.store
     writer.write((Kind.CLUSTER_VERSION, PROTOCOL_VERSION.encode()))
@@ -385,6 +392,7 @@ def test_quotas_count_the_keys_of_the_result(writer: Writer, tmp_path: Path) -> 
         assert [(each.used_keys, each.used_bytes) for each in member.store.all_quotas] == [(0, 0)]
 
 
+@pytest.mark.slow
 def test_the_checkpoint_file_replaces_a_lost_position(writer: Writer, tmp_path: Path) -> None:
     writer.write(put_if(rpc_pb2.Compare(key=b"d", target="MOD", mod_revision=0), b"d", b"NEW-D"))
     writer.checkpoint()
@@ -394,6 +402,7 @@ def test_the_checkpoint_file_replaces_a_lost_position(writer: Writer, tmp_path: 
     assert (found.keys, report.losses.keys) == (right.keys, [])
 
 
+@pytest.mark.slow
 def test_a_wrecked_store_costs_no_key_of_an_older_snapshot(writer: Writer, tmp_path: Path) -> None:
     writer.write((Kind.USER_ADD, rpc_pb2.AuthUserAddRequest(name="somebody").SerializeToString()))
     writer.member.close()
@@ -409,6 +418,7 @@ def test_a_wrecked_store_costs_no_key_of_an_older_snapshot(writer: Writer, tmp_p
     assert report.losses.unconfirmed_keys == (b"a", b"b", b"c")
 
 
+@pytest.mark.slow
 def test_an_older_snapshot_does_not_bring_back_a_revoked_lease_or_its_keys(writer: Writer, tmp_path: Path) -> None:
     for lease, key in ((7, b"held"), (8, b"released")):
         grant = rpc_pb2.LeaseGrantRequest(ID=lease, TTL=600)
@@ -427,6 +437,7 @@ def test_an_older_snapshot_does_not_bring_back_a_revoked_lease_or_its_keys(write
         assert 8 not in member.applier.machines.lessor
 
 
+@pytest.mark.slow
 def test_an_older_snapshot_without_a_position_does_not_replace_a_newer_one(writer: Writer, tmp_path: Path) -> None:
     own = peer_pb2.MemberRecord(ID=writer.member.member_id, data_id=writer.member.data_id)
     writer.write((Kind.PUBLISH, own.SerializeToString()))
@@ -444,12 +455,14 @@ def test_an_older_snapshot_without_a_position_does_not_replace_a_newer_one(write
     assert values(salvaged(tmp_path, old, new)[0])[b"f"] == b"NEW-f"
 
 
+@pytest.mark.slow
 def test_a_store_that_has_diverged_is_not_called_whole(writer: Writer, tmp_path: Path) -> None:
     writer.crash(data_dir := tmp_path / "data")
     write_marker(data_dir, Corrupt("its hash differs", Cause.DIVERGED))
     assert "had diverged" in salvaged(tmp_path, data_dir)[1].losses.problems[0]
 
 
+@pytest.mark.slow
 def test_a_snapshot_with_a_corrupt_meta_page_is_not_called_whole(writer: Writer, tmp_path: Path) -> None:
     writer.member.close()
     save_offline(writer.data_dir, None, path := tmp_path / "old.db")
@@ -457,6 +470,7 @@ def test_a_snapshot_with_a_corrupt_meta_page_is_not_called_whole(writer: Writer,
     assert "its last writes may be lost" in salvaged(tmp_path, path)[1].losses.problems[-1]
 
 
+@pytest.mark.slow
 def test_a_write_that_depends_on_a_lost_value_is_not_guessed(writer: Writer, tmp_path: Path) -> None:
     writer.write(put_if(rpc_pb2.Compare(key=b"a", target="VALUE", value=b"NEW-A"), b"b", b"NEWEST-B"))
     writer.write(put(b"d", b"NEW-D"))
@@ -473,6 +487,7 @@ async def test_a_corrupt_entry_before_the_checkpoint_costs_nothing(writer: Write
     assert await started(data_dir) == (right, 0)
 
 
+@pytest.mark.slow
 async def test_a_crash_while_the_wal_is_replaced_costs_nothing(
     writer: Writer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -486,6 +501,7 @@ async def test_a_crash_while_the_wal_is_replaced_costs_nothing(
     assert await started(data_dir) == (right, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_last", [False, True])
 async def test_the_keys_of_a_corrupt_entry_are_named(writer: Writer, tmp_path: Path, is_last: bool) -> None:
     writer.write(put(b"a", b"NEWEST-A"))
@@ -501,6 +517,7 @@ async def test_the_keys_of_a_corrupt_entry_are_named(writer: Writer, tmp_path: P
     assert found.revision > right.revision + 1_000_000
 
 
+@pytest.mark.slow
 async def test_a_missing_wal_is_never_taken_for_an_empty_one(writer: Writer, tmp_path: Path) -> None:
     right = writer.crash(data_dir := tmp_path / "data")
     wal_file(data_dir).unlink()
@@ -519,6 +536,7 @@ async def test_either_copy_of_the_meta_pages_is_enough(writer: Writer, tmp_path:
     assert await started(data_dir) == (right, 0)
 
 
+@pytest.mark.slow
 def test_a_key_outlives_its_lost_lease(writer: Writer, tmp_path: Path) -> None:
     writer.write((Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=5, TTL=0x7E57ED).SerializeToString()))
     writer.write(put(b"d", b"NEW-D", lease=5))
@@ -532,6 +550,7 @@ def test_a_key_outlives_its_lost_lease(writer: Writer, tmp_path: Path) -> None:
         assert member.machines.lessor.keys(member.backend.read(), 5) == [b"d"]
 
 
+@pytest.mark.slow
 def test_a_lost_member_record_costs_no_key(writer: Writer, tmp_path: Path) -> None:
     writer.write(put_if(rpc_pb2.Compare(key=b"a", target="MOD", mod_revision=4), b"a", b"NEWEST-A"))
     right = writer.crash(data_dir := tmp_path / "data")

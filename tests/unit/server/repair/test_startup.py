@@ -248,6 +248,7 @@ async def test_bad_store_is_kept_if_there_is_space(
     assert kept.items() <= before.items()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("obstacle", ["", "not enough disk space", "is corrupt too", "did not verify its store"])
 async def test_bad_store_makes_space_only_if_the_cluster_works_and_the_source_is_intact(
     three: Three, monkeypatch: pytest.MonkeyPatch, obstacle: str
@@ -414,6 +415,7 @@ class Killed(BaseException):
     pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("owner", "step"), [(rebuild, "install"), (kept_files, "retire_wal"), (Wal, "create"), (rebuild, "clear_marker")]
 )
@@ -612,6 +614,7 @@ DIVERGED: Final[dict[str, Callable[[Path], object]]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("marker", DIVERGED)
 async def test_a_store_that_may_have_diverged_is_not_salvaged(unaided: Three, marker: str) -> None:
     DIVERGED[marker](unaided.config.data_dir)
@@ -621,12 +624,14 @@ async def test_a_store_that_may_have_diverged_is_not_salvaged(unaided: Three, ma
     assert (unaided.repaired, unaided.contents()) == ([], before)
 
 
+@pytest.mark.slow
 async def test_damage_that_was_recorded_on_a_full_disk_is_salvaged(unaided: Three) -> None:
     write_marker(unaided.config.data_dir, Corrupt(""))
     await unaided.start()
     assert unaided.repaired == ["store"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_restored", [False, True])
 async def test_a_peer_gives_records_only_within_one_history(
     three: Three, monkeypatch: pytest.MonkeyPatch, is_restored: bool

@@ -33,6 +33,7 @@ def swap(machine: Machine, job: Defragmentation) -> None:
         each.rebind(machine.backend.tables)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_rounds_during_long_entries_lose_nothing(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     monkeypatch.setattr(quota_tests, "KEYS", quota_tests.KEYS + LONG_KEYS)

@@ -79,6 +79,7 @@ def forks(count=500):
         yield rng, common, ours, theirs, any(a != b for a, b in zip(ours, theirs, strict=False))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("before", RELEASES)
 def test_lineages_conflict_exactly_if_their_logs_do(before):
     """Whichever release has applied the common part."""
@@ -103,6 +104,7 @@ def test_records_of_0_3_0_prove_different_terms():
     assert own.conflict(other) == other.conflict(own) == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("max_terms", [3, module.MAX_TERMS])
 def test_no_mix_of_releases_and_restores_causes_a_conflict(max_terms, monkeypatch):
     monkeypatch.setattr(module, "MAX_TERMS", max_terms)

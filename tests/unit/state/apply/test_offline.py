@@ -52,6 +52,7 @@ def check_same(machine: Machine, member: Machine, log: list[Entry]) -> None:
     assert machine.content() == member.content()
 
 
+@pytest.mark.slow
 def test_compacted_revisions_do_not_pile_up(pair: list[Machine]) -> None:
     machine, log = pair[0], churn(20)
     replay(machine, log)

@@ -278,6 +278,7 @@ def test_an_object_can_be_deleted_above_the_byte_quota(machine: Machine) -> None
     assert apply(machine, put(b"a/2"), delete(b"a/1"), batch_format=QUOTA_MARGINS) == [QuotaExceeded, Response]
 
 
+@pytest.mark.slow
 def test_the_margins_are_bounded_and_the_last_is_for_marks(machine: Machine) -> None:
     apply(machine, put(b"a/1"), set_quota(b"a/", max_bytes=LIMIT))
     for added_bytes, ceiling in ((20_000, LIMIT), (16_000, 2 * LIMIT), (256, 4 * LIMIT)):

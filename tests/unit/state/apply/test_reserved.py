@@ -15,6 +15,7 @@ from raftkv.state.mvcc.blocks import Blocks
 from tests.unit.state.apply.support import Machine, Request, delete, grant, put, raw, revoke, txn
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key_bytes", [8, 300], ids=["short keys", "long keys"])
 def test_writes_stay_within_the_reserved_space(machine: Machine, key_bytes: int) -> None:
     """A page outside of it may kill the process. Many requests share one transaction, and all that they add is new."""
@@ -60,6 +61,7 @@ def test_space_is_reserved_for_a_value_that_a_put_keeps(machine: Machine, reques
     assert machine.backend.size_bytes <= machine.backend._space.reserved_bytes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key_bytes", [8, 100, 300])
 def test_delete_fits_in_the_estimated_space(machine: Machine, monkeypatch: pytest.MonkeyPatch, key_bytes: int) -> None:
     """The disk grants the estimate and not one block more. If that were too little, the member would have to stop."""

@@ -52,6 +52,7 @@ def count(steps: Iterator[Any]) -> int:
     return sum(1 for _ in steps)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options", [{}, {"count_only": True}, {"revision": 1}, {"filters": Filters(100, 0, 0, 0)}, {"keys_only": True}]
 )
@@ -60,6 +61,7 @@ def test_range_yields_after_each_long_key(long_keys: Machine, options: dict[str,
     assert count(reading.steps()) >= len(LONG_KEYS)
 
 
+@pytest.mark.slow
 def test_other_reads_yield_after_each_long_key(long_keys: Machine) -> None:
     store, read = long_keys.store, long_keys.backend.read
     assert count(list_children(store, read, b"p/", b"", 10)) >= len(LONG_KEYS)
@@ -100,6 +102,7 @@ def test_compare_yields_between_tombstones(member: Machine, monkeypatch: pytest.
     assert run_to_end(transactions.choose(view, request)).succeeded
 
 
+@pytest.mark.slow
 def test_compaction_removes_one_long_key_per_step(member: Machine) -> None:
     apply(member, *map(put, LONG_KEYS[:2]), delete(b"p/", b"p0"), put(b"k"))
     apply(member, compact(member.store.current_revision))
@@ -178,6 +181,7 @@ def test_ranges_without_an_end_count_against_both_limits(member: Machine, limits
         run_to_end(size.of_txn(rpc_pb2.TxnRequest(success=[read, read])))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "count", "is_long"),
     [

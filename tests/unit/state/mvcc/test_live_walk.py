@@ -95,6 +95,7 @@ CALLS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.sources
 @pytest.mark.parametrize("call", CALLS)
 def test_a_repeated_call_reads_only_the_live_keys(used, reads, call):
@@ -107,6 +108,7 @@ def test_a_repeated_call_reads_only_the_live_keys(used, reads, call):
     assert 0 < reads.count("current") <= len(HOLDERS) + 1  # a sorted range looks up its result again
 
 
+@pytest.mark.slow
 @pytest.mark.sources
 @pytest.mark.parametrize("call", CALLS)
 def test_the_first_call_after_a_start_reads_no_block_of_deleted_keys(used, reads, call):
@@ -283,6 +285,7 @@ def write_unsplit(disk, monkeypatch):
     return keys
 
 
+@pytest.mark.slow
 @pytest.mark.sources
 def test_overdue_splits_keep_up_with_a_delete(disk, monkeypatch):
     with monkeypatch.context() as patch:
@@ -302,6 +305,7 @@ def test_a_block_that_awaits_its_split_is_read_in_steps(disk, reads, monkeypatch
         assert [kv.key for kv in response(reading.result()).kvs] == keys[-1:]
 
 
+@pytest.mark.slow
 @pytest.mark.sources
 @pytest.mark.parametrize("phase", ["compares", "failed compares", "response size", "prefix quota"])
 def test_many_short_intervals_list_their_blocks_in_steps(disk, reads, phase):
@@ -347,6 +351,7 @@ def walk_all(disk):
         return [key for key, record in records if is_live(record)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_listed", [False, True])
 @pytest.mark.parametrize("damage", ["changed", "missing", "reverted"])
 def test_a_corrupt_live_key_is_noticed(used, is_listed, damage):

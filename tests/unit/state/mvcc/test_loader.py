@@ -103,6 +103,7 @@ def test_an_unknown_field_of_a_large_value_is_kept(tmp_path: Path) -> None:
         assert [key_value(event) for _, event in opened.tables.events.items(opened.txn)] == [raw]
 
 
+@pytest.mark.slow
 @pytest.mark.sources
 @pytest.mark.parametrize("features", [zstandard.backend_features, set()])
 def test_a_thread_compresses_values_as_a_put_does(

@@ -41,6 +41,7 @@ def test_walk_yields_the_interval_in_order(keys: list[bytes], start: bytes, end:
         disk.close()
 
 
+@pytest.mark.slow
 def test_the_longest_key_a_request_can_carry(disk: Disk) -> None:
     """LIM-08: only the request size limits the length of a key."""
     longest = b"k" * 1_500_000

@@ -111,6 +111,7 @@ class Replica:
         return {table.name: list(table.items(txn)) for table in self.backend.tables if table.name != "blocks"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("origin", ["format 1", "format 2", "format 2, partly converted from 1"])
 def test_converted_store_equals_one_that_always_had_checksums(
     tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch, origin: str

@@ -208,6 +208,7 @@ def scrub_pages(backend, *, with_checkpoints):
     return steps
 
 
+@pytest.mark.slow
 @pytest.mark.sources
 @pytest.mark.parametrize("with_checkpoints", [False, True])
 @pytest.mark.parametrize("kind", [BRANCH_PAGE, LEAF_PAGE, LEAF_PAGE | FIXED_PAGE, OVERFLOW_PAGE])
@@ -246,6 +247,7 @@ def fragmented(tmp_path):
     backend.close()
 
 
+@pytest.mark.slow
 @pytest.mark.sources
 def test_a_checkpoint_makes_a_scrub_neither_skip_nor_repeat_pages(fragmented):
     assert scrub_pages(fragmented, with_checkpoints=True) == scrub_pages(fragmented, with_checkpoints=False) > 600
@@ -298,6 +300,7 @@ def test_an_intact_store_passes_every_check(original, tmp_path):
     assert not lmdb.verify.verify(str(directory))
 
 
+@pytest.mark.slow
 def test_a_scrub_follows_the_writes_between_its_steps(tmp_path):
     backend, store = open_store(tmp_path)
     rng = random.Random(2)

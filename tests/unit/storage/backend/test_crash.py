@@ -252,6 +252,7 @@ def test_full_disk_rejects_writes_and_keeps_existing_data(small_disk: Path) -> N
     assert int(done.stdout) > 3000
 
 
+@pytest.mark.slow
 def test_full_disk_causes_sigbus_without_a_reservation(small_disk: Path) -> None:
     """The danger is real: this is why `reserve` exists."""
     assert _fill_the_disk(small_disk, "careless").returncode == -signal.SIGBUS
@@ -263,6 +264,7 @@ def _leave_free(disk: Path, left_bytes: int) -> None:
     (disk / "others").write_bytes(bytes(counts.f_bavail * counts.f_frsize - left_bytes))
 
 
+@pytest.mark.slow
 def test_opening_a_new_store_fails_cleanly_on_a_full_disk(small_disk: Path) -> None:
     """At whichever step the disk fills up."""
     for pages in range(0, 40, 2):

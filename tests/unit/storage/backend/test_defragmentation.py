@@ -39,6 +39,7 @@ def defragment(backend: Backend) -> None:
     backend.finish_defragment(job)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "counts",
     [
@@ -73,6 +74,7 @@ def test_every_shape_of_entry_is_copied(tmp_path: Path, stores: Stores) -> None:
     assert everything(backend) == before
 
 
+@pytest.mark.slow
 def test_pages_are_filled_completely(tmp_path: Path, stores: Stores) -> None:
     """Keys inserted out of order leave pages half empty."""
     backend = stores.open(tmp_path, map_size_bytes=128 << 20)
@@ -85,6 +87,7 @@ def test_pages_are_filled_completely(tmp_path: Path, stores: Stores) -> None:
     assert stat["leaf_pages"] <= 20_000 / ((4096 - 16) // entry_bytes) + 1
 
 
+@pytest.mark.slow
 def test_a_large_store_is_copied_in_several_transactions(tmp_path: Path, stores: Stores) -> None:
     """This limits the memory. The transactions free only a few pages."""
     backend = stores.open(tmp_path, map_size_bytes=256 << 20)
@@ -97,6 +100,7 @@ def test_a_large_store_is_copied_in_several_transactions(tmp_path: Path, stores:
     assert backend.size_bytes - backend.in_use_bytes < 64 * 4096
 
 
+@pytest.mark.slow
 def test_killed_defragmentation_leaves_no_files(
     tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -91,6 +91,7 @@ def test_child_process_catches_up(tmp_path: Path, stores: Stores) -> None:
     assert everything(backend) == before
 
 
+@pytest.mark.slow
 def test_work_depends_on_the_changes_not_on_the_store(tmp_path: Path, stores: Stores) -> None:
     """Also for one more revision of a key that has many."""
     backend = stores.open(tmp_path)

@@ -51,6 +51,7 @@ def test_files_are_readable_only_by_their_owner(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir() if path.stat().st_mode & 0o077] == []
 
 
+@pytest.mark.slow
 def test_the_file_grows_with_its_content(tmp_path: Path) -> None:
     backend = Backend.open(tmp_path)
     quota = Quota(backend, 2 << 30)
@@ -230,6 +231,7 @@ def test_rewriting_takes_blocks_if_they_are_copied_or_shared(
     assert [takes_blocks() for _ in times] == expected
 
 
+@pytest.mark.slow
 def test_copy_on_write_file_system_needs_space_for_rewrites(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     backend = Backend.open(tmp_path)
     fill(backend, {b"%d" % n: bytes(MIB) for n in range(100)})

@@ -362,6 +362,7 @@ class FailAt:
         return counted
 
 
+@pytest.mark.slow
 def test_an_error_at_any_step_closes_the_backend_and_the_next_start_finishes(
     tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -397,6 +398,7 @@ def test_an_error_at_any_step_closes_the_backend_and_the_next_start_finishes(
     assert content(transfer.backend) == NEW
 
 
+@pytest.mark.slow
 def test_a_failed_defragmentation_closes_the_backend_too(
     tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch
 ) -> None:

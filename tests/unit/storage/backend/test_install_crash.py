@@ -237,6 +237,7 @@ def recover_without_an_old_store(member: Path, stores: Stores) -> str:
     return "new" if recorded else "old"
 
 
+@pytest.mark.slow
 def test_a_power_cut_at_each_step_of_rebuilding_from_nothing(
     tmp_path: Path, stores: Stores, data: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -64,6 +64,7 @@ def test_missing_or_empty_store_gives_zero(tmp_path: Path, stores: Stores) -> No
     assert last_applied(tmp_path / "new") == 0
 
 
+@pytest.mark.slow
 def test_later_commits_of_the_snapshot_sender_are_ignored(tmp_path: Path, stores: Stores) -> None:
     """The free pages of a snapshot may hold its later commits. After a power cut one of them can reappear in place of
     one of our pages."""
@@ -112,6 +113,7 @@ def _pages_with_an_index(path: Path) -> int:
     return sum(page[10] == 0x02 and Meta.CONSISTENT_INDEX in page for page in pages)
 
 
+@pytest.mark.slow
 def test_forgetting_old_commits_touches_only_free_pages(tmp_path: Path, stores: Stores) -> None:
     """Here the list of free pages is so long that it has pages of its own."""
     backend = stores.open(tmp_path, map_size_bytes=32 << 20)

@@ -96,6 +96,7 @@ def test_the_errors_of_mmap_have_no_remedy_if_another_call_returns_them(code: in
     assert remedy_for(OSError(code, os.strerror(code))) == ""
 
 
+@pytest.mark.slow
 def test_under_a_file_size_limit_the_store_grows_up_to_it(tmp_path: Path) -> None:
     """The limit is far below the quota, as on a small volume without sparse files."""
 
@@ -187,6 +188,7 @@ def test_too_many_open_files_is_not_reported_as_corruption(tmp_path: Path, store
     assert in_child(work) == 0
 
 
+@pytest.mark.slow
 def test_out_of_memory_in_the_reader_is_not_reported_as_corruption(tmp_path: Path, stores: Stores) -> None:
     backend = stores.open(tmp_path, map_size_bytes=256 << 20)
     fill(backend, {b"larger than the limit": bytes(70 << 20)})

@@ -283,6 +283,7 @@ except NoSpaceError:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("left_bytes", [0, 4096, 8192])
 def test_full_disk_in_finish_is_an_error_not_a_signal(
     small_disk: Path, tmp_path: Path, stores: Stores, left_bytes: int

@@ -133,6 +133,7 @@ def test_pins_and_snapshots_may_be_closed_after_the_store(tmp_path: Path, stores
     copy.close()
 
 
+@pytest.mark.slow
 def test_sizes_add_up(tmp_path: Path, stores: Stores) -> None:
     """PY-31: every page is in a tree, on the free list, or one of the two meta pages."""
     backend = stores.open(tmp_path)
