@@ -140,6 +140,16 @@ def running(tls: ssl.SSLContext | None = None) -> Iterator[Bucket]:
         yield bucket
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _one_system_ca(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Each target loads the system's CAs several times, which would take most of the time of these tests."""
+    authority = Authority(tmp_path_factory.mktemp("system"), "system")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("SSL_CERT_FILE", str(authority.ca))
+        patch.setenv("SSL_CERT_DIR", str(authority.directory))
+        yield
+
+
 @pytest.fixture(autouse=True)
 def _only_loopback(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Iterator[None]:
     """A request for any other host goes to a closed port. And no test may see a panic."""
