@@ -157,7 +157,9 @@ class Pipe:
     def read(self, size: int) -> bytes:
         got = b""
         while len(got) < size:
-            got += os.read(self.reader, size - len(got))
+            chunk = os.read(self.reader, size - len(got))
+            assert chunk, "the pipe was closed"
+            got += chunk
         return got
 
 
@@ -194,10 +196,11 @@ def test_unread_pipe_does_not_block_later_output(monkeypatch: pytest.MonkeyPatch
     pipe = Pipe(blocking=True)
     handler = BackgroundHandler(lambda: StreamOutput(pipe.stream), Formatter())
     emit(handler, "x" * 5000)
+    pipe.read(1)  # waits until the thread is in its write, which the rest of the line still blocks
     handler.close()
     pipe.stream.write("y" * 10_000)
     pipe.stream.flush()
-    pipe.read(5001)  # unblocks the thread
+    pipe.read(5000)  # unblocks the thread
 
 
 def test_closed_pipe_only_drops_lines() -> None:
