@@ -128,7 +128,7 @@ client: setup   ## Generate the blocking client raftkv/client/_sync from raftkv/
 lock:           ## Regenerate deploy/*.lock from pyproject.toml (needs Python 3.11; UPGRADE=1: the newest versions)
 	@PYTHON=$(PYTHON) deploy/lock.sh $(if $(filter 1,$(UPGRADE)),--upgrade)
 
-docs: setup     ## Generate the reference pages (configuration, metrics, client API) and the dashboard
+docs: setup     ## Generate the reference pages (configuration, metrics, client API), the README's figures and the dashboard
 	@$(BIN)/python -m docs.generate
 	@$(BIN)/python deploy/grafana/make_dashboard.py > deploy/grafana/dashboards/raftkv.json
 

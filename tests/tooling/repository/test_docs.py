@@ -13,6 +13,8 @@ PAGES: Final = [page for pattern in ("*.md", "docs/**/*.md", "[a-z]*/README.md")
 _FILE: Final = re.compile(r"`((?:[\w.-]+/)+[\w-]+\.(?:py|sh|yaml|toml))`")
 _LINK: Final = re.compile(r"\]\(([^)#\s]*)(?:#([^)\s]*))?\)")
 _HEADING: Final = re.compile(r"^#+ (.+)$", re.MULTILINE)
+_NOT_PROSE: Final = re.compile(r"(?s:```.*?```|<!--[^>]*begin.*?end -->)|^ *(\||<!--|!\[).*", re.MULTILINE)
+"""Code, records, tables, comments and images."""
 
 
 def _anchor(heading: str) -> str:
@@ -41,18 +43,10 @@ def test_links_lead_somewhere(page: Path) -> None:
     assert lost == []
 
 
-@pytest.mark.parametrize(
-    ("page", "pattern"),
-    [
-        ("reference/compatibility.md", r"(\d+ of the \d+) test functions"),
-        ("internals/reliability.md", r"(\d+ of \d+ rules) passed"),
-        ("internals/reliability.md", r"([\d,]+ faults and operations)"),
-        ("internals/reliability.md", r"(\d+ of \d+) planted bugs"),
-    ],
-)
-def test_the_readme_repeats_the_recorded_figures(page: str, pattern: str) -> None:
-    [figure] = re.findall(pattern, (ROOT / "docs" / page).read_text())
-    assert figure in (ROOT / "README.md").read_text()
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_prose_is_wrapped(page: Path) -> None:
+    lines = _NOT_PROSE.sub("", page.read_text()).splitlines()
+    assert [line for line in lines if len(line) > 120] == []
 
 
 def test_troubleshooting_quotes_messages_that_exist() -> None:

@@ -1,4 +1,4 @@
-"""The generated pages of docs/reference match the source code."""
+"""The generated pages match their sources."""
 
 from pathlib import Path
 
