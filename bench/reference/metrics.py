@@ -37,7 +37,7 @@ _P99: Final = Metric("p99", " ms", lambda values: values["p99_ms"])
 _CPU: Final = Metric("CPU per operation", " µs", lambda values: values["cpu_s"] / values["operations"] * 1e6)
 _OVERALL_P99: Final = Metric("p99 of all slices", " ms", lambda values: values["p99_so_far_ms"], is_cumulative=True)
 _WRITTEN: Final = Metric(
-    "bytes written per operation", " kB", lambda values: values["written_bytes"] / values["operations"] / 1e3
+    "disk writes per operation", " kB", lambda values: values["written_bytes"] / values["operations"] / 1e3
 )
 _METRICS: Final = {
     "update-list": (_RATE, _PAGES, _P99, _CPU),

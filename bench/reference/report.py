@@ -63,12 +63,16 @@ def summary(results: Results) -> str:
             shown.append(series)
     lines = [["", f"etcd {results.subjects[0].version}", *(f"raftkv, {name}" for name in ours)]]
     for series in shown:
-        worst_of = " and ".join(subject for subject in ours if worst[subject] is series)
-        label = f"{series.workload}: {series.metric}{f' (**worst result** of {worst_of})' if worst_of else ''}"
+        label = f"{series.workload}: {series.metric}"
+        worst_of = [subject for subject in ours if worst[subject] is series]
+        if len(worst_of) == len(ours):
+            label += " (raftkv's **worst result**)"
+        elif worst_of:
+            label += f" (**worst result** of {' and '.join(worst_of)})"
         lines.append([label, *map(series.value, (etcd, *ours))])
     method = (
-        f"{_cluster(plan)} share {results.machine.cores} cores with the load, and take turns with etcd's"
-        f" ([method, noise and all results]({PAGE}), commit {results.commit})."
+        f"{_cluster(plan)} share {results.machine.cores} cores with the load, and take turns with etcd's\n"
+        f"([method, noise and all results]({PAGE}), commit {results.commit})."
     )
     return "\n".join([markdown(lines, labels=1), "", method, *filter(None, [results.remark])])
 

@@ -66,9 +66,7 @@ DISK: Final = Row("disk", "disk after the fill", Kind.DISK)
 """Only then do all subjects hold the same data: later, the faster one has written more."""
 AGE: Final = Row("age", "overwrite random objects", Kind.FILL, "age", compacts=True)
 """Not reported. It precedes all other rows of a filled store."""
-LOAD_KEYS: Final = Row(
-    "load-keys", "many keys: load in transactions of 100", Kind.FILL, "-clients=8 load-keys", MANY_KEYS
-)
+LOAD_KEYS: Final = Row("load-keys", "load many small keys, 100 at a time", Kind.FILL, "-clients=8 load-keys", MANY_KEYS)
 ROWS: Final = (
     FILL,
     DISK,
@@ -98,9 +96,23 @@ ROWS: Final = (
     Row("get-10ms", "300 gets/s, members 10 ms apart", Kind.FIXED_RATE, "-rate=300 get", REGIONS),
     Row("put-10ms", "300 puts/s, members 10 ms apart", Kind.FIXED_RATE, "-rate=300 put", REGIONS),
     LOAD_KEYS,
-    Row("keys-steady", "many keys: 1,000 updates/s", Kind.FIXED_RATE, "-rate=1000 update-keys", MANY_KEYS, length=30),
-    Row("keys-busy", "many keys: updates, 200 clients", Kind.CLIENTS, "-clients=200 update-keys", MANY_KEYS, length=15),
-    Row("aged-steady", "aged objects: 200 updates/s", Kind.FIXED_RATE, "-rate=200 put-objects", AGED, length=30),
+    Row(
+        "keys-steady",
+        "update many small keys, 1,000/s",
+        Kind.FIXED_RATE,
+        "-rate=1000 update-keys",
+        MANY_KEYS,
+        length=30,
+    ),
+    Row(
+        "keys-busy",
+        "update many small keys, 200 clients",
+        Kind.CLIENTS,
+        "-clients=200 update-keys",
+        MANY_KEYS,
+        length=15,
+    ),
+    Row("aged-steady", "update aged objects, 200/s", Kind.FIXED_RATE, "-rate=200 put-objects", AGED, length=30),
     Row("restart", "first list after a restart", Kind.RESTART, "first-list", LARGE),
 )
 """In the order in which they run."""
