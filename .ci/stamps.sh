@@ -23,6 +23,7 @@ inputs() {
   chaos | grpcio) files "${PROGRAMS[@]}" .ci ;;
   sim) with_tests_of tests/sim ;;
   cluster) with_tests_of "${CLUSTER_FOLDERS[@]}" ;;
+  upgrade) with_tests_of "${UPGRADE_FOLDERS[@]}" ;;
   compiled) with_tests_of "${CLUSTER_FOLDERS[@]}" tests/sim ;;
   smoke | compose) with_tests_of tests/e2e/deploy ;;
   arm64) with_tests_of tests/e2e/platforms ;;

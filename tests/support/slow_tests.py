@@ -6,7 +6,7 @@ another with a later `seed`. It is nightly if it has that mark or uses one of NI
 At the end of every run there is a list of the other tests that took longer than LIMIT_S. It is only a list, because a
 busy machine makes every test slow.
 
-Tests that need an earlier release are slow too, and get the mark `upgrade`.
+Tests that need an earlier release are slow too. In UPGRADE_FOLDERS they get the mark `upgrade`.
 """
 
 from __future__ import annotations
@@ -55,6 +55,8 @@ SLOW_FIXTURES: Final = frozenset(
 NIGHTLY_FIXTURES: Final = frozenset({"grpcurl", "porcupine"})
 QUICK_SEEDS: Final = 2
 RELEASE_FOLDER: Final = "tests/e2e/releases/"
+UPGRADE_FOLDERS: Final = ("tests/cluster/", RELEASE_FOLDER)
+"""The stage `upgrade` of .ci/run collects only these."""
 RELEASE_FIXTURES: Final = frozenset({"releases"})
 
 
@@ -72,7 +74,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         is_in_slow_folder = item.nodeid.startswith(SLOW_FOLDERS) and not item.nodeid.startswith(QUICK_TESTS)
         fixtures = getattr(item, "fixturenames", ())
         is_upgrade = item.nodeid.startswith(RELEASE_FOLDER) or not RELEASE_FIXTURES.isdisjoint(fixtures)
-        if is_upgrade:
+        if is_upgrade and item.nodeid.startswith(UPGRADE_FOLDERS):
             item.add_marker("upgrade")
         if not NIGHTLY_FIXTURES.isdisjoint(fixtures):
             item.add_marker("nightly")

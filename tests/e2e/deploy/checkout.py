@@ -20,7 +20,8 @@ def copy_sources(directory):
     subprocess.run(("cp", "-r", *sources, directory), cwd=DEPLOY.parent, umask=0o027, check=True)
     if os.getuid() == 0:
         subprocess.run(("chown", "-R", "1000:1000", directory), check=True)
-    subprocess.run("docker image inspect raftkv:local >/dev/null || docker compose build", shell=True, cwd=directory)
+    build = "docker image inspect raftkv:local$MYPYC_OPT_LEVEL >/dev/null || docker compose build"
+    subprocess.run(build, shell=True, cwd=directory)
 
 
 class Checkout:

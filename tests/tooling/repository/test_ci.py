@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests.support.slow_tests import UPGRADE_FOLDERS
 from tests.tooling.support import commit_all
 
 pytestmark = pytest.mark.slow
@@ -163,6 +164,11 @@ def test_a_comparison_passes_if_it_is_recorded_whoever_was_worse(ci):
     assert ci("--records", "availability", make=f"echo x >>{PAGE}; exit 1")[0] == 0
 
 
+def test_the_upgrade_stage_collects_every_folder_with_its_mark(ci, tmp_path):
+    ci("upgrade", make='echo "$*" >command')
+    assert {folder.rstrip("/") for folder in UPGRADE_FOLDERS} <= set((tmp_path / "command").read_text().split())
+
+
 def test_only_a_strict_run_optimizes(ci, monkeypatch):
     monkeypatch.delenv("MYPYC_OPT_LEVEL", raising=False)
     assert ci("test", make='[ "$MYPYC_OPT_LEVEL" = 0 ]')[0] == 0
@@ -171,8 +177,8 @@ def test_only_a_strict_run_optimizes(ci, monkeypatch):
 
 def test_no_stage_imports_a_test_module_that_its_stamp_leaves_out():
     stamps = (ROOT / ".ci/stamps.sh").read_text()
-    folders = {"tests/cluster", "tests/contract", "tests/unit", *re.findall(r"tests/[\w/]+", stamps)}
-    for folder in folders:
+    named_lists = re.findall(r"_FOLDERS=\(.*?\)", (ROOT / ".ci/run").read_text())
+    for folder in set(re.findall(r"tests/[\w/]+", "".join([stamps, *named_lists]))):
         for file in (ROOT / folder).rglob("*.py"):
             for package in re.findall(r"from (tests[\w.]*)(?:\.| import )test_", file.read_text()):
                 assert package.replace(".", "/").startswith(folder), file
