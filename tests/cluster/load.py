@@ -72,7 +72,7 @@ class Load:
         acknowledged = self._history.acknowledged
         with self._progress:
             while (count := len(acknowledged)) < total:
-                if not self._progress.wait_for(lambda count=count: len(acknowledged) > count, timeout_s):  # type: ignore[misc]
+                if not self._progress.wait_for(lambda count=count: len(acknowledged) > count, timeout_s):
                     raise TimeoutError(f"only {count} of {total} puts were acknowledged")
 
     def _put_until_stopped(self, prefix: bytes) -> None:

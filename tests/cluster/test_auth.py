@@ -138,13 +138,13 @@ def test_permission_change_applies_on_every_member(shared: AuthCluster) -> None:
         txn = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"x"))])
         root.permit("keys", BOTH, b"x")
         if number % 2:
-            _retry_old_revision(lambda one=one: one.put(b"x"))  # type: ignore[misc]
+            _retry_old_revision(lambda one=one: one.put(b"x"))
         one.range(b"x")
         other.txn(txn)
         root.forbid("keys", b"x")
         if number % 2:
             with rejected(DENIED):
-                _retry_old_revision(lambda other=other: other.put(b"x"))  # type: ignore[misc]
+                _retry_old_revision(lambda other=other: other.put(b"x"))
         with rejected(DENIED):
             one.range(b"x")
         with rejected(DENIED):

@@ -52,7 +52,7 @@ def _members(member: Member) -> set[tuple[str, str]]:
 def _check_one_cluster(cluster: Cluster) -> None:
     wanted = {(each.name, each.peer_url) for each in cluster.members}
     for member in cluster.members:
-        wait_until("all have published their names", lambda member=member: _members(member) == wanted)  # type: ignore[misc]
+        wait_until("all have published their names", lambda member=member: _members(member) == wanted)
     revision = cluster.members[0].client.put(b"k", b"v").header.revision
     assert cluster.members[2].client.range(b"k").kvs[0].mod_revision == revision
     cluster.wait_same_hash()
@@ -112,7 +112,7 @@ def test_discovery_over_tls_with_auth(new_cluster: NewCluster, tmp_path: Path) -
         ):
             outsider.once = (flag,)
             outsider.spawn()
-            wait_until("it logs the reason", lambda text=text: text in outsider.log_text())  # type: ignore[misc]
+            wait_until("it logs the reason", lambda text=text: text in outsider.log_text())
             outsider.end()
         for member in cluster.members:
             member.once = ("--discovery-user=finder:secret",)

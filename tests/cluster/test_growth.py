@@ -76,7 +76,7 @@ def test_every_member_is_replaced_under_load(failover_cluster: Cluster) -> None:
             new = cluster.new_member(f"n{number}")
             cluster.admit(new, wait_until("its replacement is added", partial(_add, cluster, new.peer_url)))
             assert _start_joined(new).id != old_id
-            wait_until("it serves as a voter", lambda new=new: new.client.put(b"through the new member"))  # type: ignore[misc]
+            wait_until("it serves as a voter", lambda new=new: new.client.put(b"through the new member"))
             if number + 1 < len(first):
                 load.wait_more(_WRITES)
         load.stop()

@@ -84,7 +84,7 @@ def test_every_kind_of_write_works_through_a_follower(shared_cluster: Cluster) -
     for member in cluster.members:
         hashed = wait_until(
             f"{member.name} has compacted",
-            lambda member=member: _hash_compacted_at(member, put + 1),  # type: ignore[misc]
+            lambda member=member: _hash_compacted_at(member, put + 1),
         )
         assert hashed.header.revision == put + 2
     cluster.wait_same_hash()

@@ -36,7 +36,7 @@ def _renewed(member: Member, lease: int) -> int:
 
 def _wait_gone(cluster: Cluster, lease: int) -> None:
     for member in cluster.serving():
-        wait_until(f"{member.name} has no lease {lease:x}", lambda member=member: lease not in member.client.leases())  # type: ignore[misc]
+        wait_until(f"{member.name} has no lease {lease:x}", lambda member=member: lease not in member.client.leases())
 
 
 # --- forwarding by followers ------------------------------------------------------------------------------------------
@@ -56,7 +56,7 @@ def test_lease_is_known_to_every_member(shared_cluster: Cluster) -> None:
         assert (reported.ID, reported.grantedTTL, sorted(reported.keys)) == (lease, _LONG_S, [b"a", b"b"])
         assert _LONG_S - 60 < reported.TTL <= _LONG_S
         assert reported.header.member_id == member.id
-        wait_until("it lists the lease", lambda member=member: lease in member.client.leases())  # type: ignore[misc]
+        wait_until("it lists the lease", lambda member=member: lease in member.client.leases())
         assert member.client.keep_alive(12345).TTL == 0, "an unknown lease is not an error (L-21)"
         unknown = member.client.time_to_live(12345)
         assert (unknown.TTL, unknown.grantedTTL) == (-1, 0)

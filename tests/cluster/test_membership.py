@@ -140,7 +140,7 @@ def test_member_add_rejections(cluster: Cluster) -> None:
                 client.add_member(*urls)
         taken = cluster.followers()[1].peer_url
         with rejected(PEER_URL_EXISTS):
-            when_healthy(lambda client=client, taken=taken: client.add_member(taken))  # type: ignore[misc]
+            when_healthy(lambda client=client, taken=taken: client.add_member(taken))
         with rejected(PEER_URL_EXISTS):
             client.add_member(_free_url(), taken, learner=True)
     assert cluster.wait_same_members() == members

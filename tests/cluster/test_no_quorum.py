@@ -176,7 +176,7 @@ def test_calls_that_need_no_quorum_keep_working(new_cluster: Callable[..., Clust
     with strict, strict_lease, lenient, lenient_lease:
         for stream in (strict_lease, lenient_lease):
             stream.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
-            stream.wait("a keepalive succeeds", lambda stream=stream: stream.responses)  # type: ignore[misc]
+            stream.wait("a keepalive succeeds", lambda stream=stream: stream.responses)
         alone_since = time.monotonic()
         _kill_peers(cluster, survivor)
         _wait_leaderless(survivor)

@@ -108,7 +108,7 @@ def test_watches_get_every_event_once_across_leader_changes(failover_cluster: Cl
         for watch in watches:
             wait_until(
                 "the watch has all events", lambda watch=watch: marker in [event.revision for event in watch.events()]
-            )  # type: ignore[misc]
+            )
         for watch in watches:
             _check_once_and_in_order(watch, load, marker)
             if watch.member not in restarted:

@@ -176,7 +176,7 @@ class Client:
 
     def alarm(self, action: int = 0, member_id: int = 0, alarm: int = 0) -> rpc_pb2.AlarmResponse:
         request = rpc_pb2.AlarmRequest(memberID=member_id)
-        request.action, request.alarm = action, alarm  # type: ignore[assignment]  # plain enum numbers
+        request.action, request.alarm = action, alarm
         return self._is(rpc_pb2.AlarmResponse, self.calls.Maintenance.Alarm, request)
 
     def alarms(self) -> list[tuple[int, int]]:

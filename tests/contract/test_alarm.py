@@ -120,7 +120,7 @@ def test_no_space_rejects_nested_puts(client: Client, prefix: bytes, alarmed: Ca
     nested = txn_op([], [], [txn_op([], [put_op(prefix)])])
     for branches in ({"success": [delete_op(prefix + b"x"), nested]}, {"failure": [nested]}):
         with rejected(NO_SPACE):
-            client.txn(**branches)  # type: ignore[arg-type]
+            client.txn(**branches)
 
 
 @pytest.mark.beyond_etcd("3.5.1 returns UNKNOWN")

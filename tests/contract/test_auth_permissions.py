@@ -86,7 +86,7 @@ def test_range_is_allowed_only_if_grants_cover_all_of_it(
     end = range_end if range_end in (b"", b"\0") else prefix + range_end
     for serializable in (False, True):
         _expect(
-            lambda serializable=serializable: user.range(prefix + key, end, serializable=serializable),  # type: ignore[misc]
+            lambda serializable=serializable: user.range(prefix + key, end, serializable=serializable),
             None if allowed else DENIED,
         )
 

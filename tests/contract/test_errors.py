@@ -141,7 +141,7 @@ def token_of(client: Client, name: str) -> str:
 
 def _sort_option(members: Members) -> None:
     request = rpc_pb2.RangeRequest(key=b"k")
-    request.sort_order = 3  # type: ignore[assignment]  # no such order
+    request.sort_order = 3  # no such order
     members.client.calls.KV.Range(request, timeout=TIMEOUT_S)
 
 
@@ -388,7 +388,7 @@ class Unmapped(NamedTuple):
 
 def _unknown_action(members: Members) -> None:
     request = rpc_pb2.DowngradeRequest(version="3.5")
-    request.action = 7  # type: ignore[assignment]  # no such action
+    request.action = 7  # no such action
     members.client.calls.Maintenance.Downgrade(request, timeout=TIMEOUT_S)
 
 

@@ -36,7 +36,7 @@ def defragment(client: Client) -> rpc_pb2.DefragmentResponse:
 
 def downgrade(client: Client, action: int, version: str = "") -> rpc_pb2.DowngradeResponse:
     request = rpc_pb2.DowngradeRequest(version=version)
-    request.action = action  # type: ignore[assignment]  # a plain number
+    request.action = action
     response = client.calls.Maintenance.Downgrade(request, timeout=TIMEOUT_S)
     assert isinstance(response, rpc_pb2.DowngradeResponse)
     return response

@@ -81,7 +81,7 @@ def test_129_operations_are_rejected(client: Client, prefix: bytes, place: str) 
         "failure": {"failure": [range_op(prefix)] * 129},
     }
     with rejected(TOO_MANY_OPS):
-        client.txn(**lists[place])  # type: ignore[arg-type]
+        client.txn(**lists[place])
     assert client.range(prefix, prefix_end(prefix)).count == 0
 
 
@@ -188,10 +188,10 @@ def test_keys_written_twice(client: Client, prefix: bytes, ops: _Ops, fits: bool
     ops = [_below(prefix, op) for op in ops]
     for branches in ({"success": ops}, {"failure": ops}):
         if fits:
-            client.txn(**branches)  # type: ignore[arg-type]
+            client.txn(**branches)
         else:
             with rejected(DUPLICATE_KEY):
-                client.txn(**branches)  # type: ignore[arg-type]
+                client.txn(**branches)
 
 
 def _below(prefix: bytes, op: rpc_pb2.RequestOp) -> rpc_pb2.RequestOp:
@@ -273,9 +273,9 @@ def test_numbers_compare(client: Client, prefix: bytes, field: str, result: int)
     held = getattr(client.only(prefix), field)
     target = {"create_revision": "CREATE", "mod_revision": "MOD"}.get(field, field.upper())
     for given, holds in zip((held + 1, held, held - 1), _RESULTS[result], strict=True):
-        compare = _Compare(key=prefix, target=target, result=result, **{field: given})  # type: ignore[arg-type]
+        compare = _Compare(key=prefix, target=target, result=result, **{field: given})
         assert client.holds(compare) is holds
-    negative = _Compare(key=prefix, target=target, result=result, **{field: -1})  # type: ignore[arg-type]
+    negative = _Compare(key=prefix, target=target, result=result, **{field: -1})
     assert client.holds(negative) is _RESULTS[result][2]
     client.revoke(lease)
 
@@ -285,7 +285,7 @@ def test_values_compare_as_bytes(client: Client, prefix: bytes, result: int) -> 
     """TXN-34."""
     client.put(prefix, b"\x80")
     for given, holds in zip((b"\x80\x00", b"\x80", b"\x7f\xff"), _RESULTS[result], strict=True):
-        compare = _Compare(key=prefix, target=_Compare.VALUE, result=result, value=given)  # type: ignore[arg-type]
+        compare = _Compare(key=prefix, target=_Compare.VALUE, result=result, value=given)
         assert client.holds(compare) is holds
 
 
@@ -295,14 +295,14 @@ def test_a_missing_key(client: Client, prefix: bytes, result: int, range_end: by
     """TXN-31, TXN-32: zero for all numbers; no operator holds for its value."""
     end = prefix + range_end if range_end else b""
     for target in ("VERSION", "CREATE", "MOD", "LEASE"):
-        compare = _Compare(key=prefix, range_end=end, target=target, result=result)  # type: ignore[arg-type]
+        compare = _Compare(key=prefix, range_end=end, target=target, result=result)
         assert client.holds(compare) is _RESULTS[result][1]
     for value in (b"", b"x"):
         compare = _Compare(
             key=prefix,
             range_end=end,
             target=_Compare.VALUE,
-            result=result,  # type: ignore[arg-type]
+            result=result,
             value=value,
         )
         assert not client.holds(compare)

@@ -411,7 +411,7 @@ def test_reading_and_then_watching_leaves_no_gap(client: Client, prefix: bytes) 
     try:
         for _ in range(5):
             enough = len(written) + 20
-            wait_until("more is written", lambda enough=enough: len(written) > enough)  # type: ignore[misc]
+            wait_until("more is written", lambda enough=enough: len(written) > enough)
             read = client.range(prefix, prefix_end(prefix)).header.revision
             with client.watch() as stream:
                 stream.create(prefix, prefix_end(prefix), start_revision=read + 1)

@@ -16,7 +16,7 @@ def _value() -> None:
     def faulty(self: Writer, key: bytes, value: bytes, lease: int = 0) -> Any:
         return put(self, key, value or b"?", lease)
 
-    Writer.put = faulty  # type: ignore[method-assign]
+    Writer.put = faulty
 
 
 def _text() -> None:
@@ -38,7 +38,7 @@ def _event() -> None:
     def faulty(self: WatchStream, watcher: Any, batch: Any) -> Any:
         return deliver(self, watcher, batch) and deliver(self, watcher, batch)
 
-    WatchStream.deliver = faulty  # type: ignore[method-assign]
+    WatchStream.deliver = faulty
 
 
 if __name__ == "__main__":

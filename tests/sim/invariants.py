@@ -62,7 +62,7 @@ class Invariants:
     def forget(self) -> None:
         """Start over for a new cluster with its own log."""
         for known in (self._leaders, self._states, self._terms, self._seen, self._logs):
-            known.clear()  # type: ignore[attr-defined]
+            known.clear()
         self.newest = 0
 
     @property

@@ -132,19 +132,19 @@ class Loop(asyncio.AbstractEventLoop):
 
     # --- what asyncio and raftkv call ---------------------------------------------------------------------------------
 
-    def call_soon(self, callback: Callable[..., object], *args: Any, context: Any = None) -> Handle:  # type: ignore[override]
+    def call_soon(self, callback: Callable[..., object], *args: Any, context: Any = None) -> Handle:
         handle = Handle(callback, args)
         self._ready.append(handle)
         if self._waits:
             self._wake_at(self._world.now_s)
         return handle
 
-    call_soon_threadsafe = call_soon  # type: ignore[assignment]
+    call_soon_threadsafe = call_soon
 
-    def call_later(self, delay: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Handle:  # type: ignore[override]
+    def call_later(self, delay: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Handle:
         return self.call_at(self.time() + delay, callback, *args)
 
-    def call_at(self, when: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Handle:  # type: ignore[override]
+    def call_at(self, when: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Handle:
         handle = Handle(callback, args, when)
         self._count += 1
         heappush(self._timers, (when, self._count, handle))
@@ -155,14 +155,14 @@ class Loop(asyncio.AbstractEventLoop):
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
 
-    def create_task(self, coro: Coroutine[Any, Any, Any], **_named: Any) -> asyncio.Task[Any]:  # type: ignore[override]
+    def create_task(self, coro: Coroutine[Any, Any, Any], **_named: Any) -> asyncio.Task[Any]:
         self._task_count += 1
         task = Task(coro, self, self._task_count)
         self.tasks[task] = None
         task.add_done_callback(self.tasks.pop)
         return task
 
-    def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
+    def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
         """Always uses a new thread. raftkv never submits more jobs to an executor than it has threads."""
         future = self.create_future()
 

@@ -148,7 +148,7 @@ class Monitors:
 
             linearizable(confirmed, context)
 
-        node.linearizable = checked  # type: ignore[method-assign]
+        node.linearizable = checked
 
     def watch_stalls(self, node: Node, process: Process) -> None:
         """A member whose WAL cannot be synced for long must say so, and must not leave watchers waiting."""

@@ -86,9 +86,9 @@ class Process:
             self.world.kill(thread)
         self.world.process = self
         for task in self.loop.tasks:
-            task._log_destroy_pending = False  # type: ignore[attr-defined]
+            task._log_destroy_pending = False
             try:
-                task.get_coro().close()  # type: ignore[union-attr]
+                task.get_coro().close()
             except BaseException:  # its `finally` block tried to await, or to change a file
                 continue
         self.world.process = None

@@ -41,7 +41,7 @@ def read_layout(path: Path, metas: MetaPages) -> Layout | None:
         read.extend(range(number, number + (offset + size - 1) // metas.newest.page_size + 1))
         return read_bytes(number, offset, size)
 
-    walk._read = note_pages  # type: ignore[method-assign]
+    walk._read = note_pages
     tables = {}
     try:
         with replaced([(pages, "_check_order", lambda *_: None)]):

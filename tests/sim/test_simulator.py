@@ -378,7 +378,7 @@ def test_a_resumed_search_fails_for_a_seed_that_failed_before(tmp_path, monkeypa
 
 
 def test_interrupted_search_resumes(tmp_path: Path) -> None:
-    def pretend(scenarios):  # type: ignore[no-untyped-def]
+    def pretend(scenarios):
         for scenario in scenarios:
             yield Outcome(scenario, "it broke" if scenario.seed == 2 else "", simulated_s=10, calls=5)
 

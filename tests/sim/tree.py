@@ -28,7 +28,7 @@ class Tree:
 
     def _directory_of(self, path: object) -> str | None:
         """None if the directory is unknown, as for a path that is relative to a descriptor."""
-        above = os.path.dirname(os.fspath(path))  # type: ignore[call-overload]
+        above = os.path.dirname(os.fspath(path))
         if above == self._root:
             return ""
         return above[len(self._root) + 1 :] if above.startswith(f"{self._root}/") else None

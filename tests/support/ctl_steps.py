@@ -372,5 +372,5 @@ def message_text(message: Message) -> str:
     copy = type(message)()
     copy.CopyFrom(message)
     if "header" in copy.DESCRIPTOR.fields_by_name and copy.HasField("header"):
-        copy.header.raft_term = 0  # type: ignore[attr-defined]
+        copy.header.raft_term = 0
     return text_format.MessageToString(copy)

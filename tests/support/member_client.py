@@ -221,7 +221,7 @@ class MemberClient:
     def _change_alarm(
         self, request: rpc_pb2.AlarmRequest, member_id: int, alarm: int, timeout_s: float
     ) -> rpc_pb2.AlarmResponse:
-        request.memberID, request.alarm = member_id, alarm  # type: ignore[assignment]  # a plain enum number
+        request.memberID, request.alarm = member_id, alarm
         return _call(rpc_pb2.AlarmResponse, self.calls.Maintenance.Alarm, request, timeout_s)
 
 

@@ -18,7 +18,7 @@ class Endless(io.RawIOBase):
     def readable(self) -> bool:
         return True
 
-    def readinto(self, buffer: bytearray) -> int:  # type: ignore[override]
+    def readinto(self, buffer: bytearray) -> int:
         self.given += len(buffer)
         assert self.given < 10 << 20, "it never stops reading"
         buffer[:] = bytes(len(buffer))

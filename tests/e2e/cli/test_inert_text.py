@@ -173,7 +173,7 @@ def test_member_names(tmp_path: Path) -> None:
     name = "n\x9b8mz\x1b[8m\u202e[/bold]"
     server = processes.Server(processes.RAFTKV, tmp_path)
     command = [*server.command(), f"--name={name}", f"--initial-cluster={name}={server.peer_url}"]
-    server.command = lambda extra_flags=(): command  # type: ignore[method-assign]
+    server.command = lambda extra_flags=(): command
     try:
         server.start()
         for words in (["member", "list"], ["member", "list", "-w", "table"], ["status"]):

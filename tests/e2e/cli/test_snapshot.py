@@ -241,7 +241,7 @@ def test_a_password_file_wins_over_the_variables(tmp_path: Path, monkeypatch: py
     monkeypatch.setattr("raftkv.client.AsyncClient", dict)
     (tmp_path / "password").write_text("new\n")
     arguments = parse("backup", "run", "b", f"--password-file={tmp_path / 'password'}")
-    client = dict(backup._client(arguments))  # type: ignore[call-overload]
+    client = dict(backup._client(arguments))
     assert (client["user"], client["password"]) == ("root", "new")
 
 

@@ -148,7 +148,7 @@ def test_interrupt_stops_top_before_the_interval_is_over() -> None:
     client = SimpleNamespace(call=call, with_timeout=lambda _: client)
     flags = {"interval": 10.0, "depth": 2, "limit": 10, "count": 0}
     out = Output(Format.SIMPLE, is_hex=False)
-    top(SimpleNamespace(client=client, out=out, flag=flags.get, no_arguments=lambda: None))  # type: ignore[arg-type]
+    top(SimpleNamespace(client=client, out=out, flag=flags.get, no_arguments=lambda: None))
     assert not has_returned.is_set()
     has_ended.set()
 

@@ -99,7 +99,7 @@ def main(directory: Path) -> None:
             take("value", url_of(SETTINGS), "Download")
             take("traffic", "#/traffic", "Writes/s")
             browser.go(url_of(DEPLOYMENT))
-            revision = client.get(DEPLOYMENT).mod_revision  # type: ignore[union-attr]  # it was just written
+            revision = client.get(DEPLOYMENT).mod_revision
             browser.click(f"{revision:,}")
             browser.wait_for("replicas: 5")
             browser.driver.save_screenshot(str(directory / "console-key.png"))

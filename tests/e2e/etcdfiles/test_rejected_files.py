@@ -31,7 +31,7 @@ from tests.support.permissions import UNPRIVILEGED
 def rejected(path: Path, tmp_path: Path, text: str, **options: object) -> None:
     target = tmp_path / "new"
     with pytest.raises((StartError, BackendError), match=text):
-        restore(settings(target), path, **options)  # type: ignore[arg-type]
+        restore(settings(target), path, **options)
     assert not target.exists()
 
 

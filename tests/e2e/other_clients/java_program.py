@@ -46,7 +46,7 @@ def build(directory: Path, lock: Path) -> list[str]:
     if missing:
         pytest.skip(f"the Java client needs a JDK and Maven: {', '.join(missing)} not installed")
     version = _run(["javac", "-version"], directory, 30)
-    release = int(re.search(r"\d+", version.stdout + version.stderr)[0])  # type: ignore[index]
+    release = int(re.search(r"\d+", version.stdout + version.stderr)[0])
     if release < MIN_JAVA:
         pytest.skip(f"the Java client needs Java {MIN_JAVA} or newer, this is {release}")
     shutil.copyfile(_pom(), directory / "pom.xml")

@@ -40,7 +40,7 @@ def heartbeats_ignored() -> Iterator[Replacement]:
             on_link_down(peer_id)
             failover.on_disconnected(peer_id)
 
-        owner.on_link_down = suspect  # type: ignore[method-assign]
+        owner.on_link_down = suspect
 
     yield Failover, "__init__", init_with_outgoing
     yield PeerService, "hears_from", lambda _service, _member_id: False

@@ -106,7 +106,7 @@ PAST = (
 )
 
 
-def truth(events: Sequence[Event] = EVENTS, writes=WRITES, past=PAST) -> Result:  # type: ignore[no-untyped-def]
+def truth(events: Sequence[Event] = EVENTS, writes=WRITES, past=PAST) -> Result:
     return watches.check_truth("test", [one_by_one(events)], writes, past).result
 
 

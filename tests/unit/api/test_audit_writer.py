@@ -153,7 +153,7 @@ def test_snapshot_is_recorded_even_if_client_disconnects_early() -> None:
     method = Method("/etcdserverpb.Maintenance/Snapshot", MethodKind.SERVER_STREAM, send_some)
     [wrapped] = audited({b"": method}, method_rows(128), sink).values()
     call: Any = SimpleNamespace(identity=None, peer="", tls_common_name=None, send=lambda _: True)
-    wrapped.handler(call)  # type: ignore[call-arg]  # of a stream
+    wrapped.handler(call)
     assert [record[1] for record in records] == ["etcdserverpb.Maintenance/Snapshot"]
 
 

@@ -25,7 +25,7 @@ def known_version(fake_node: FakeNode) -> None:
 def downgrade(node: FakeNode, action: int, version: str = "") -> Any:
     call: Any = FakeCall()
     request = rpc_pb2.DowngradeRequest(version=version)
-    request.action = action  # type: ignore[assignment]
+    request.action = action
     Downgrade(node.context(), node.applier, node.linearizable).downgrade(call, request, b"")
     return call
 

@@ -131,7 +131,7 @@ def test_gateway_specific_timeout_formats(harness: Harness, timeout: str, delays
 def test_large_response_is_encoded_in_steps(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     """Other work runs in between."""
     monkeypatch.setattr(gateway_call, "STEP_S", 0.0)
-    monkeypatch.setitem(BINDINGS, "/v3/kv/put", BINDINGS["/v3/kv/put"]._replace(response=rpc_pb2.RangeResponse))  # type: ignore[arg-type]  # a dict
+    monkeypatch.setitem(BINDINGS, "/v3/kv/put", BINDINGS["/v3/kv/put"]._replace(response=rpc_pb2.RangeResponse))
     request, call = harness.put()
     kvs = [kv_pb2.KeyValue(key=b"%d" % number, value=bytes(100)) for number in range(2000)]
     call.reply(rpc_pb2.RangeResponse(kvs=kvs, count=2000).SerializeToString())

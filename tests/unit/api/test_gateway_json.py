@@ -31,7 +31,7 @@ def read(text: str, message: Message) -> Any:
 
 
 def range_of(text: str) -> rpc_pb2.RangeRequest:
-    return read(text, rpc_pb2.RangeRequest())  # type: ignore[no-any-return]  # the message passed in
+    return read(text, rpc_pb2.RangeRequest())
 
 
 # --- any message --------------------------------------------------------------------------------------------------

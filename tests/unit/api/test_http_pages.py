@@ -69,7 +69,7 @@ def fetch(
         responses.append(Response(status, dict(fields), body))
 
     exchange = HttpExchange(method, target, list(headers.items()), b"", "", None, respond)
-    pages = Pages(node, guard, health_pages(node).pages())  # type: ignore[arg-type]  # what the pages use of a Node
+    pages = Pages(node, guard, health_pages(node).pages())  # what the pages use of a Node
     (pages.handle_probe if probe else pages.handle)(exchange)
     return responses
 

@@ -18,13 +18,13 @@ OWN, OTHER = 7, 9
 def test_relayed_search_gets_the_full_timeout(fake_node: FakeNode) -> None:
     waits_s: list[float] = []
     link = SimpleNamespace(up=True, call=lambda *arguments: waits_s.append(arguments[-1]))
-    relay = Relay(OWN, SimpleNamespace(get={OTHER: link}.get))  # type: ignore[arg-type]  # all that it uses
+    relay = Relay(OWN, SimpleNamespace(get={OTHER: link}.get))  # all that it uses
     members = [SimpleNamespace(id=OWN, name="a"), SimpleNamespace(id=OTHER, name="b")]
-    authors = Authors(fake_node.context(), OWN, members, relay, None, lambda _: None)  # type: ignore[arg-type]
+    authors = Authors(fake_node.context(), OWN, members, relay, None, lambda _: None)
 
     for member_id in (OTHER, 0):
         request = inspect_pb2.AuthorsRequest(key=b"k", revisions=[5], member_id=member_id)
-        authors.authors(FakeCall(), request, request.SerializeToString())  # type: ignore[arg-type]
+        authors.authors(FakeCall(), request, request.SerializeToString())
 
     assert waits_s == [TIMEOUT_S, TIMEOUT_S]
 
@@ -41,7 +41,7 @@ def test_earliest_call_with_a_revision_is_its_author(fake_node: FakeNode) -> Non
     links: Any = {8: link("12:00:01"), 9: link("12:00:02")}
     relay = Relay(OWN, links)
     members = [SimpleNamespace(id=member_id, name="") for member_id in (OWN, 8, 9)]
-    authors = Authors(fake_node.context(), OWN, members, relay, None, lambda _: None)  # type: ignore[arg-type]
+    authors = Authors(fake_node.context(), OWN, members, relay, None, lambda _: None)
     call: Any = FakeCall()
     authors.authors(call, inspect_pb2.AuthorsRequest(key=b"k", revisions=[5]), b"")
     merged = inspect_pb2.AuthorsResponse.FromString(call.replies[0])

@@ -65,12 +65,12 @@ def link() -> FakeLink:
 @pytest.fixture
 def check(fake_node: FakeNode, link: FakeLink) -> ClusterCheck:
     members = [Member(OWN, ("http://a:1",), "a"), Member(OTHER, ("http://b:1",), "b")]
-    relay = Relay(OWN, SimpleNamespace(get={OTHER: link}.get))  # type: ignore[arg-type]  # all that it uses
+    relay = Relay(OWN, SimpleNamespace(get={OTHER: link}.get))  # all that it uses
     return ClusterCheck(
         fake_node.context(),
         OWN,
         8,
-        members,  # type: ignore[arg-type]  # it only iterates over them
+        members,  # it only iterates over them
         relay,
         lambda call, _request, _message: call.reply(raw(status_of(OWN))),
         dict,
@@ -183,7 +183,7 @@ def test_internal_error_fails_only_the_waiting_calls(
 @pytest.mark.parametrize(("seconds", "wait_s"), [(2.0, TIMEOUT_S + 2), (nan, TIMEOUT_S), (inf, TIMEOUT_S)])
 def test_non_finite_duration_is_left_to_the_peer(link: FakeLink, seconds: float, wait_s: float) -> None:
     """The peer rejects it. Here it would break the timer."""
-    relay = Relay(OWN, SimpleNamespace(get={OTHER: link}.get))  # type: ignore[arg-type]  # all that it uses
+    relay = Relay(OWN, SimpleNamespace(get={OTHER: link}.get))  # all that it uses
     handle = relay.relayed("Requests", lambda *_: pytest.fail("this is for the other member"))
     request = inspect_pb2.RequestsRequest(member_id=OTHER, seconds=seconds)
     call: Any = FakeCall()

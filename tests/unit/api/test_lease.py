@@ -43,7 +43,7 @@ class KeepAlive:
     def __init__(self, node: FakeNode, **metadata: str) -> None:
         self.node = node
         self.leader = SlowLeader()
-        node.leader_calls = self.leader  # type: ignore[attr-defined]
+        node.leader_calls = self.leader
         self.service = Served(node, node.leases())
         self.call = FakeCall(None, **metadata)
         call: Any = self.call
@@ -128,7 +128,7 @@ def test_order_is_kept_when_slow_and_synchronous_results_mix(client: KeepAlive) 
 def test_half_closed_stream_finishes_exactly_once(client: KeepAlive) -> None:
     """L-23."""
     ended: list[int] = []
-    client.call.finish = lambda: ended.append(len(client.call.sent))  # type: ignore[method-assign]
+    client.call.finish = lambda: ended.append(len(client.call.sent))
     client.renew(1, 2, 3)
     client.stream.on_half_close()
     client.leader.is_synchronous = True

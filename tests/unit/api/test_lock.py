@@ -94,7 +94,7 @@ def test_concurrent_claims_do_not_each_read_the_queue(services: Services, again:
     def noting(method: Method) -> Method:
         def noted(call: object, message: bytes) -> None:
             reads.append(message)
-            method.handler(call, message)  # type: ignore[call-arg, arg-type]
+            method.handler(call, message)
 
         return method._replace(handler=noted)
 
@@ -226,7 +226,7 @@ def test_already_cancelled_call_proposes_nothing(services: Services) -> None:
     """Admission may have delayed the call."""
     call: WaitingCall = WaitingCall()
     call.cancel()
-    services.lock_service.lock(call, lock_pb2.LockRequest(name=b"n", lease=services.lease()).SerializeToString())  # type: ignore[arg-type]
+    services.lock_service.lock(call, lock_pb2.LockRequest(name=b"n", lease=services.lease()).SerializeToString())
     services.settle()
     assert not services.node.proposed
 
@@ -388,8 +388,8 @@ def test_inner_calls_use_the_callers_token(services: Services) -> None:
 
     def noting(method: Method) -> Method:
         def gated(call: object, message: bytes) -> None:
-            seen.append((method.path.rpartition("/")[2], call.metadata("token"), call.metadata("hasleader")))  # type: ignore[attr-defined]
-            method.handler(call, message)  # type: ignore[call-arg, arg-type]
+            seen.append((method.path.rpartition("/")[2], call.metadata("token"), call.metadata("hasleader")))
+            method.handler(call, message)
 
         return method._replace(handler=gated)
 
@@ -407,7 +407,7 @@ def test_cleanup_works_with_an_expired_token(monkeypatch: pytest.MonkeyPatch) ->
     """LK-07: the call has waited longer than its token lives. The lease may be kept alive, and the lock with it."""
     services = Services()
     node = services.node
-    node.authenticator = tokens = Tokens(node)  # type: ignore[attr-defined]
+    node.authenticator = tokens = Tokens(node)
     lease, waiting_lease = services.lease(), services.lease()
     node.apply((Kind.USER_ADD, raw(rpc_pb2.AuthUserAddRequest(name="root", hashedPassword="cm9vdA=="))))
     node.apply((Kind.USER_GRANT_ROLE, raw(rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))))

@@ -198,7 +198,7 @@ def test_user_replaced_while_auth_is_disabled_stays_deleted(member: Member) -> N
 def test_observer_follows_the_next_leader_without_a_valid_token(member: Member) -> None:
     member.apply(put(b"a/0"), SECRET)
     call = member.observe(token="alice")
-    member.tokens.fixed["alice"] = member.tokens._result("expired")  # type: ignore[assignment]
+    member.tokens.fixed["alice"] = member.tokens._result("expired")
     member.apply(NEW_PASSWORD, delete(b"a/0"))
     member.settle()
     assert (call.failure, _has_secret(call)) == (None, True)
@@ -248,7 +248,7 @@ def test_audit_log_sees_the_key_of_the_denied_watcher(member: Member) -> None:
     member.grant(READ, b"x")
     fake: Any = FakeCall(token="alice")
     call = ObservedCall(fake)
-    receiver: Any = member.routes[b"/etcdserverpb.Watch/Watch"].handler(call)  # type: ignore[call-arg]
+    receiver: Any = member.routes[b"/etcdserverpb.Watch/Watch"].handler(call)
     for key in (b"a", b"x"):
         receiver.on_message(raw(_create(key)))
     seen: list[bytes] = []

@@ -147,8 +147,8 @@ BAD_OPS = [
     (read(b""), errors.EMPTY_KEY),
     (Op(request_put=rpc_pb2.PutRequest(key=b"k", value=b"v", ignore_value=True)), errors.VALUE_PROVIDED),
     (Op(request_put=rpc_pb2.PutRequest(key=b"k", lease=1, ignore_lease=True)), errors.LEASE_PROVIDED),
-    (Op(request_range=rpc_pb2.RangeRequest(key=b"k", sort_order=3)), errors.INVALID_SORT_OPTION),  # type: ignore[arg-type]
-    (Op(request_range=rpc_pb2.RangeRequest(key=b"k", sort_target=5)), errors.INVALID_SORT_OPTION),  # type: ignore[arg-type]
+    (Op(request_range=rpc_pb2.RangeRequest(key=b"k", sort_order=3)), errors.INVALID_SORT_OPTION),
+    (Op(request_range=rpc_pb2.RangeRequest(key=b"k", sort_target=5)), errors.INVALID_SORT_OPTION),
     (Op(request_txn=Txn(compare=[rpc_pb2.Compare()])), errors.EMPTY_KEY),
 ]
 

@@ -180,7 +180,7 @@ def test_discovery_replaces_the_default_cluster() -> None:
     assert (config.discovery.user, config.discovery.password) == ("u", "p:q")
     assert config.discovery.dial_timeout_s == 3
     config = load([*REGISTRY, "--discovery-insecure-transport=false"], {})
-    assert [url.scheme for url in config.discovery.endpoints] == ["https", "https"]  # type: ignore[union-attr]
+    assert [url.scheme for url in config.discovery.endpoints] == ["https", "https"]
 
 
 REGISTRY = ("--discovery-token=t", "--discovery-endpoints=h:1,https://g:2")

@@ -48,7 +48,7 @@ def test_buckets_are_cumulative() -> None:
     counted = Histogram(exponential(0.001, 2, 3))
     for value in (0.0005, 0.001, 0.003, 0.004, 1.0):
         counted.observe(value)
-    family = histogram("x_seconds", "X.", counted.bounds, ("To",))  # type: ignore[arg-type]
+    family = histogram("x_seconds", "X.", counted.bounds, ("To",))
     lines = page_of(family, lambda: [(("7",), counted)]).text.splitlines()[2:]
     assert lines == [
         'x_seconds_bucket{To="7",le="0.001"} 2',

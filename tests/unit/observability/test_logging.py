@@ -245,7 +245,7 @@ def rotation(**changes: object) -> LogRotation:
         "local_time": False,
         "compress": False,
     }
-    return LogRotation(**(settings | changes))  # type: ignore[arg-type]
+    return LogRotation(**(settings | changes))
 
 
 def fill(file: Path, how: LogRotation, lines: int) -> RotatingFile:

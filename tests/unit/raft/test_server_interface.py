@@ -60,7 +60,7 @@ class Member:
         self.node.advance_append(ready)
 
     def receive(self, kind: MessageType, sender: int = ONE, **fields: object) -> None:
-        self.node.step(Message(kind, ME, sender=sender, **fields))  # type: ignore[arg-type]
+        self.node.step(Message(kind, ME, sender=sender, **fields))
         self.run()
 
     def lead(self) -> None:

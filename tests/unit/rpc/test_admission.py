@@ -58,7 +58,7 @@ async def test_only_admitted_calls_reach_a_handler(kind: str) -> None:
 def test_calls_with_the_same_head_are_checked_once() -> None:
     """The result is cached with the head, so the hot path pays nothing."""
     peer, gate = Peer(), Gate()
-    peer.context.routes = gate.routes()  # type: ignore[misc]  # before the first call
+    peer.context.routes = gate.routes()  # before the first call
     for number in range(5):
         peer.call(4 * number + 1, b"x", "/test.Gate/Unary", (b"ticket", b"yes"))
         peer.call(4 * number + 3, b"x", "/test.Gate/Unary", (b"grpc-timeout", b"%dm" % (number + 500)))

@@ -146,7 +146,7 @@ def test_a_deadline_releases_what_a_stream_has_queued() -> None:
     counter = Counter()
     assert call.send_counted(b"x" * 200_000, counter.release)
     peer.frames()
-    peer.connection.streams[1].on_deadline()  # type: ignore[attr-defined]
+    peer.connection.streams[1].on_deadline()
     peer.connection.outbox.in_flight.settle(0)
     assert counter.released == 200_005
 

@@ -129,7 +129,7 @@ def test_random_input_raises_nothing(authority: Authority, server_pair: Pair) ->
     @given(st.lists(st.binary(min_size=1, max_size=200), min_size=1, max_size=6), st.booleans())
     def check(chunks: list[bytes], has_tls_header: bool) -> None:
         layer, transport, owner, stats = in_server_role(tls)
-        layer._owner = _Eager(owner)  # type: ignore[assignment]  # there is no running loop here
+        layer._owner = _Eager(owner)  # there is no running loop here
         if has_tls_header:
             chunks[0] = b"\x16\x03\x01\x00\x50\x01" + chunks[0]
         for chunk in chunks:
@@ -162,7 +162,7 @@ def test_undecodable_certificate_closes_only_its_connection(
     monkeypatch.setattr("raftkv.system.certificates.alternative_name", lambda _name: latin1)
     client = context_of(authority, authority.issue("odd", "odd"))
     layer, transport, owner, stats = in_server_role(server_tls(settings(authority, server_pair)))
-    layer._owner = _Eager(owner)  # type: ignore[assignment]  # there is no running loop here
+    layer._owner = _Eager(owner)  # there is no running loop here
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     session = client.wrap_bio(incoming, outgoing, server_hostname="localhost")
     with suppress(ssl.SSLWantReadError):
@@ -180,7 +180,7 @@ def test_input_before_the_end_of_the_handshake_is_bounded(tmp_path: Path) -> Non
     authority = Authority(tmp_path)
     tls = server_tls(settings(authority, authority.server()))
     layer, transport, owner, stats = in_server_role(tls)
-    layer._loop = _NeverLoop()  # type: ignore[assignment]
+    layer._loop = _NeverLoop()
     owner._loop = layer._loop
     layer.data_received(b"\x16\x03\x01\x00\x50\x01")
     for _ in range(MAX_EARLY_BYTES // 65536):

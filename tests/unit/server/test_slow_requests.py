@@ -14,7 +14,7 @@ ME = 7
 
 
 def logged(caplog: pytest.LogCaptureFixture) -> list[dict[str, Any]]:
-    return [record.kv for record in caplog.records if "requests took too long" in record.message]  # type: ignore[attr-defined]
+    return [record.kv for record in caplog.records if "requests took too long" in record.message]
 
 
 def test_only_requests_over_threshold_are_logged(caplog: pytest.LogCaptureFixture) -> None:

@@ -208,7 +208,7 @@ async def test_no_status_is_written_twice(tmp_path: Path, monkeypatch: pytest.Mo
     task = asyncio.gather(service._write_log(), service._report_written())
     for revision in (7, 8, 9):
         await service._receive(backup_pb2.LogPiece(index=1, term=3, revision=revision, time=1))
-        await until(lambda revision=revision: service._health.revision >= revision)  # type: ignore[misc]
+        await until(lambda revision=revision: service._health.revision >= revision)
     task.cancel()
     [found] = read_catalog(target)
     assert (len(found.status_files), found.status.revision) == (4, 9)
@@ -246,7 +246,7 @@ async def test_a_stalled_backup_is_unhealthy_even_if_a_member_clock_was_ahead(
     for revision, clock_s in ((7, time.time() + DAY_S), (8, time.time())):
         chunk = backup_pb2.LogPiece(index=revision, term=1, revision=revision, time=int(clock_s))
         await service._receive(chunk)
-        await until(lambda revision=revision: service._health.revision >= revision)  # type: ignore[misc]
+        await until(lambda revision=revision: service._health.revision >= revision)
     task.cancel()
     assert read_catalog(target)[0].status.revision == 8
     later_s = time.monotonic() + 300
@@ -446,7 +446,7 @@ async def test_a_snapshot_is_taken_only_while_the_log_is_streaming(
         yield backup_pb2.LogPiece(cluster_id=12, index=7, term=1, state_hash=5, revision=7, time=1)
         await asyncio.sleep(DAY_S)
 
-    service._client = SimpleNamespace(maintenance=SimpleNamespace(log=log))  # type: ignore[assignment]
+    service._client = SimpleNamespace(maintenance=SimpleNamespace(log=log))
     reading, copying = asyncio.create_task(service._read_log()), asyncio.create_task(service._take_base())
     await asyncio.sleep(0.3)
     assert read_catalog(target) == []
@@ -475,7 +475,7 @@ async def test_once_deletes_expired_files(tmp_path: Path, monkeypatch: pytest.Mo
 
     _serve_snapshots(monkeypatch, make_generation(1, (4, 1)).bases[0])
     service = make_service(target, 0.01)
-    service._client = SimpleNamespace(maintenance=SimpleNamespace(log=log))  # type: ignore[assignment]
+    service._client = SimpleNamespace(maintenance=SimpleNamespace(log=log))
     service._schedule = Schedule(0.01, DAY_S, 7 * DAY_S)
     await service.run(once=True)
     assert [base.last_index for base in read_catalog(target)[0].bases] == [2, 3, 4]
@@ -498,7 +498,7 @@ async def test_missing_files_trigger_a_new_snapshot(tmp_path: Path, monkeypatch:
     for name in ("CHECK_EVERY_S", "STATUS_EVERY_S"):
         monkeypatch.setattr(service_module, name, 0)
     service = make_service(target, 0.01)
-    service._client = SimpleNamespace(maintenance=SimpleNamespace(log=log))  # type: ignore[assignment]
+    service._client = SimpleNamespace(maintenance=SimpleNamespace(log=log))
     service._schedule = Schedule(0.01, DAY_S, DAY_S)
     running = asyncio.create_task(service.run())
     await until(lambda: service._health.revision >= 8)
@@ -551,7 +551,7 @@ async def test_no_slow_operation_delays_the_log(tmp_path: Path, monkeypatch: pyt
     for name, value in (("CHECK_EVERY_S", 0), ("STATUS_EVERY_S", 0), ("MERGE_FILES", 2)):
         monkeypatch.setattr(service_module, name, value)
     service = make_service(Slow(), 0.005)
-    service._client = SimpleNamespace(maintenance=SimpleNamespace(log=log))  # type: ignore[assignment]
+    service._client = SimpleNamespace(maintenance=SimpleNamespace(log=log))
     service._schedule = Schedule(0.005, DAY_S, DAY_S)
     running = asyncio.create_task(service.run())
     try:
@@ -573,7 +573,7 @@ async def test_a_full_target_deletes_expired_files(tmp_path: Path, monkeypatch: 
 
     def put_if_space(name: str, data: bytes | Path) -> None:
         if len(target.names()) >= 6:
-            with target._explained("write to"):  # type: ignore[attr-defined]
+            with target._explained("write to"):
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         put(name, data)
 

@@ -119,7 +119,7 @@ async def test_no_mirror_expires_before_its_lease(seed: int, clock: Clock, monke
         assert not [lease for lease in source.leases if lease in seen and lease not in target.leases]
 
     clock.on_tick.append(tick)
-    leases = Leases(source, target)  # type: ignore[arg-type]
+    leases = Leases(source, target)
     await _maintain(leases, clock, monkeypatch, 120)
     assert len(seen) > 20
     assert source.leases.keys() <= target.leases.keys()
@@ -131,7 +131,7 @@ async def test_a_mirror_gets_the_remaining_ttl_and_the_full_ttl_after_a_renewal(
     source, target = Cluster(clock), Cluster(clock)
     source.leases[7] = 600, clock.now + 100
     source.keys[7] = target.keys[7] = [b"a"]
-    leases = Leases(source, target)  # type: ignore[arg-type]
+    leases = Leases(source, target)
     await _maintain(leases, clock, monkeypatch, 10)
     assert target.leases[7][0] == 100 + MARGIN_S
     assert await leases.settle(1) == set()

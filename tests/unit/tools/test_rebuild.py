@@ -304,7 +304,7 @@ async def _while_in_use(peer: Peer, ours: Path) -> Rebuilt:
 
 
 async def _too_many_copies(peer: Peer, ours: Path) -> Rebuilt:
-    peer.copies.open = lambda call, _reader, _request: call.fail(Code.RESOURCE_EXHAUSTED, "too many copies")  # type: ignore[method-assign]
+    peer.copies.open = lambda call, _reader, _request: call.fail(Code.RESOURCE_EXHAUSTED, "too many copies")
     return await rebuild(ours, ours / "member" / "wal", peer.url)
 
 
@@ -315,7 +315,7 @@ async def _closed_half_way(peer: Peer, ours: Path) -> Rebuilt:
         really_open(call, reader, request)
         peer.copies.on_tick(asyncio.get_running_loop().time() + IDLE_S)
 
-    peer.copies.open = open_and_forget  # type: ignore[method-assign]
+    peer.copies.open = open_and_forget
     return await rebuild(ours, ours / "member" / "wal", peer.url)
 
 

@@ -387,7 +387,7 @@ def test_resource_limit_is_not_reported_as_corruption(tmp_path: Path, monkeypatc
     def no_more(path: object, *arguments: int, **options: int) -> int:
         if str(path).endswith("data.mdb"):
             raise OSError(errno.EMFILE, os.strerror(errno.EMFILE), str(path))
-        return real(path, *arguments, **options)  # type: ignore[arg-type]
+        return real(path, *arguments, **options)
 
     monkeypatch.setattr(os, "open", no_more)
     with pytest.raises(StartError, match="Too many open files") as rejected:

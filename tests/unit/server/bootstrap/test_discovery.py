@@ -43,7 +43,7 @@ class Keys:
         else:
             assert (request.sort_order, request.sort_target) == (1, 2), "in order of creation"
             found = [key for key in self.values if request.key <= key < request.range_end]
-        return rpc_pb2.RangeResponse(kvs=[{"key": key, "value": self.values[key]} for key in found])  # type: ignore[list-item]
+        return rpc_pb2.RangeResponse(kvs=[{"key": key, "value": self.values[key]} for key in found])
 
     def close(self) -> None:
         self.closed = True

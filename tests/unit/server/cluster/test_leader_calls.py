@@ -444,7 +444,7 @@ def silent(link: FakeLink) -> FakeLink:
         await asyncio.get_running_loop().create_future()
         raise AssertionError
 
-    link.request = send  # type: ignore[method-assign]
+    link.request = send
     return link
 
 
@@ -525,7 +525,7 @@ async def test_deadline_exceeded_is_a_timeout_even_without_leader(follower: Harn
         follower.node.lead = 0
         return await send(path, request, timeout_s)
 
-    link.request = lose_leader  # type: ignore[method-assign]
+    link.request = lose_leader
     follower.call()
     assert isinstance(await follower.result(), RequestTimedOut)
 

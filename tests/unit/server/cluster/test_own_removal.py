@@ -45,7 +45,7 @@ class Harness:
     def __init__(self, *voters: int) -> None:
         self.links = FakeLinks()
         self.left = 0
-        self.own_removal = OwnRemoval(ME, self.links, lambda: voters, self._leave, TIMEOUT_S)  # type: ignore[arg-type]
+        self.own_removal = OwnRemoval(ME, self.links, lambda: voters, self._leave, TIMEOUT_S)
 
     def _leave(self) -> None:
         self.left += 1

@@ -314,7 +314,7 @@ async def test_connected_peers_are_rechecked_when_member_list_changes(harness: H
     stream = Mock(check=lambda: checked.append(service))
     service._streams[stream] = None
     for link in harness.peer_manager.links:
-        link.check = functools.partial(checked.append, link)  # type: ignore[method-assign]
+        link.check = functools.partial(checked.append, link)
     harness.peer_manager.update_links()
     await asyncio.sleep(0)
     assert checked == []

@@ -599,7 +599,7 @@ def test_held_changes_are_released_one_at_a_time(harness: Harness) -> None:
         harness.received.append(message)
         harness.can_change_conf = False
 
-    harness.receive = receive  # type: ignore[method-assign]
+    harness.receive = receive
     harness.can_change_conf = True
     harness.propose_next()
     assert [message.sender for message in harness.received] == [ONE]

@@ -21,7 +21,7 @@ class Harness:
 
     def __init__(self) -> None:
         self.rounds: list[bytes] = []
-        self.reads = Reads(self, FIRST_ROUND)  # type: ignore[arg-type]
+        self.reads = Reads(self, FIRST_ROUND)
         self.done: list[tuple[str, Any]] = []
 
     def read_index(self, context: bytes) -> None:

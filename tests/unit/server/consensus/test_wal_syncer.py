@@ -52,7 +52,7 @@ class Harness:
         self.wal = Wal.create(directory / "wal", b"", segment_bytes=1 << 20)
         self.reports: asyncio.Queue[SyncResult | Exception] = asyncio.Queue()
         put = self.reports.put_nowait
-        self.syncer = WalSyncer(self.loop, self.wal, put, put, kernel)  # type: ignore[arg-type]
+        self.syncer = WalSyncer(self.loop, self.wal, put, put, kernel)
         self._index = 0
 
     def kick(self, data: bytes = b"data") -> None:

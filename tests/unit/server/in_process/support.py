@@ -49,7 +49,7 @@ class InProcessMember:
         """Bound from the start, so that no other process gets the port."""
         self.port: int = sock.getsockname()[1]
         self.settings: tuple[str, ...] = ()
-        self.node: Node = None  # type: ignore[assignment]  # until it is started
+        self.node: Node = None  # until it is started
         self._listener: Listener | None = None
 
     @property

@@ -57,7 +57,7 @@ async def test_leader_that_diverges_after_every_repair_stops_and_alarm_is_raised
         assert part in str(reason)
     await altered.stop(kill=True)
     for member in (one, other):
-        await until(lambda member=member: member.node.alarms.active(CORRUPT) == [(altered.id, CORRUPT)])  # type: ignore[misc]
+        await until(lambda member=member: member.node.alarms.active(CORRUPT) == [(altered.id, CORRUPT)])
     with pytest.raises(CorruptAlarm):
         await other.put(b"rejected")
 

@@ -666,7 +666,7 @@ async def test_removed_leader_runs_until_peer_knows_of_removal(make_cluster: Mak
         is_removed = leader.node.committed >= removal_index
         send([each for each in messages if not is_removed or each.type not in (MessageType.APP, HEARTBEAT)])
 
-    links.send = drop_commit_updates  # type: ignore[method-assign]
+    links.send = drop_commit_updates
     leadership: Any = leader.node.leadership
     leadership.start_transfer = lambda _reason: None  # as if the other one could not lead yet
     removal = asyncio.create_task(cluster.remove(leader))

@@ -209,7 +209,7 @@ async def test_leases_are_renewed_through_any_member(cluster: InProcessCluster) 
 async def _call_leader(
     member: InProcessMember, method: peer_pb2.ForwardRequest.Method.ValueType, request: object
 ) -> bytes:
-    body = request.SerializeToString()  # type: ignore[attr-defined]
+    body = request.SerializeToString()
     response: bytes = await member.call(lambda done: member.node.leader_calls.call(method, body, done, None))
     return response
 

@@ -165,7 +165,7 @@ async def test_member_that_lags_for_another_reason_is_not_stalled(cluster: InPro
     not_applying.stall_apply()
     await leader.put(b"k")
     for member in (partitioned, not_applying):
-        await until(lambda member=member: member.node.log_writer.in_flight() is None)  # type: ignore[misc]
+        await until(lambda member=member: member.node.log_writer.in_flight() is None)
         for _ in range(int(3 * member.node.disk_stall.limit_s / 0.02)):
             member.node.disk_stall.on_tick(member.node.now())
         assert not member.node.disk_stall.reason

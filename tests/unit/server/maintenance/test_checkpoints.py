@@ -45,9 +45,9 @@ class Harness:
         self.applied = Histogram((1.0,))
         self.checkpoints = Checkpoints(
             asyncio.get_running_loop(),
-            self,  # type: ignore[arg-type]
-            self,  # type: ignore[arg-type]
-            self,  # type: ignore[arg-type]
+            self,
+            self,
+            self,
             self.applied,
             lambda durable_index: durable_index - CATCH_UP,
             self.fatal.append,

@@ -45,7 +45,7 @@ def disk() -> Disk:
 
 
 def quota(disk: Disk, limit_bytes: int | None = 2000) -> Quota:
-    return Quota(disk, limit_bytes)  # type: ignore[arg-type]
+    return Quota(disk, limit_bytes)
 
 
 def test_request_fits_if_total_stays_below_quota(disk: Disk) -> None:

@@ -31,7 +31,7 @@ class Harness:
     def __init__(self, backend: Backend, interval_s: float = INTERVAL_S, bytes_per_s: int = 1 << 20) -> None:
         self.backend = backend
         self.loop = FakeLoop()
-        self.scheduler = Scheduler(self.loop, pytest.fail)  # type: ignore[arg-type]
+        self.scheduler = Scheduler(self.loop, pytest.fail)
         self.operations = 0
         self.scrubber = Scrubber(
             self.scheduler, backend, self.loop.time, interval_s, bytes_per_s, lambda: self.operations

@@ -64,13 +64,13 @@ class Harness:
     def call(self, path: bytes, message: bytes = b"", metadata: Any = None) -> FakeCall:
         """A unary call, by default from a valid member."""
         call: Any = FakeCall(**dict(PEERS.metadata(ME) if metadata is None else metadata))
-        self.routes[path].handler(call, message)  # type: ignore[call-arg]  # a unary handler
+        self.routes[path].handler(call, message)
         result: FakeCall = call
         return result
 
     def stream(self, identity: Identity = PEERS, metadata: Any = None) -> tuple[FakeCall, Any]:
         call: Any = FakeCall(**dict(identity.metadata(ME) if metadata is None else metadata))
-        receiver = self.routes[p.MESSAGES].handler(call)  # type: ignore[call-arg]  # a stream handler
+        receiver = self.routes[p.MESSAGES].handler(call)
         return call, receiver
 
 

@@ -134,7 +134,7 @@ class Fetcher:
 
     async def fetch(self, min_index: int = INDEX, identity: Identity = PEERS, retry_for_s: float = 0.0) -> SnapshotInfo:
         def progress(*done: int) -> None:
-            self.progress.append(done)  # type: ignore[arg-type]  # two numbers
+            self.progress.append(done)
 
         return await fetch_snapshot(
             identity, MINE.member_id, self._sender.url, min_index, self.begin, progress, retry_for_s=retry_for_s

@@ -225,7 +225,7 @@ def publish(member_id: int, name: str, *client_urls: str, data_id: int = 0) -> R
 
 
 def alarm(action: int, alarm_type: int, member_id: int = MEMBER_ID) -> Request:
-    request = rpc_pb2.AlarmRequest(action=action, alarm=alarm_type, memberID=member_id)  # type: ignore[arg-type]
+    request = rpc_pb2.AlarmRequest(action=action, alarm=alarm_type, memberID=member_id)
     return Kind.ALARM, raw(request)
 
 

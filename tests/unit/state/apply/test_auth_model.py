@@ -196,7 +196,7 @@ def _allow(role: str, kind: int, key: bytes, range_end: bytes) -> Step:
         model.roles[role][key, range_end] = kind
         return model.changed()
 
-    return Step(allow(role, kind, key, range_end), run)  # type: ignore[arg-type]
+    return Step(allow(role, kind, key, range_end), run)
 
 
 def _forbid(role: str, key: bytes, range_end: bytes) -> Step:

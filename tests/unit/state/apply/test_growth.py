@@ -41,7 +41,7 @@ def keys(*requests: tuple[int, bytes]) -> int:
     ],
 )
 def test_each_kind(kind: int, request_: object, count: int) -> None:
-    message = request_.SerializeToString()  # type: ignore[attr-defined]
+    message = request_.SerializeToString()
     assert keys((kind, message)) == count
     if kind in CLIENT_KINDS:
         assert keys((Kind.AS_USER, encode_as_user(Identity("anna", 3), kind, message))) == count

@@ -257,7 +257,7 @@ def test_membership_errors_take_precedence_over_raft_errors(machine: Machine) ->
 
 def context(operation: int, member_id: int, *urls: str) -> bytes:
     member = peer_pb2.MemberRecord(ID=member_id, peerURLs=urls)
-    return Change(operation=operation, member=member).SerializeToString()  # type: ignore[arg-type]
+    return Change(operation=operation, member=member).SerializeToString()
 
 
 def conf_change(*singles: tuple[ConfChangeType, int], context: bytes = b"") -> ConfChange:

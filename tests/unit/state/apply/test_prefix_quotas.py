@@ -357,7 +357,7 @@ def test_an_older_member_lowers_the_version_only_without_quotas(machine: Machine
         proposed.append(message)
 
     older: list[str | None] = [LOCAL_RESPONSES_VERSION]
-    ClusterVersion(machine.applier, lambda: True, lambda: older, propose, lambda: has_quotas).on_tick(CHECK_EVERY_S)  # type: ignore[arg-type]
+    ClusterVersion(machine.applier, lambda: True, lambda: older, propose, lambda: has_quotas).on_tick(CHECK_EVERY_S)
     assert proposed == ([] if has_quotas else [LOCAL_RESPONSES_VERSION.encode()])
 
 

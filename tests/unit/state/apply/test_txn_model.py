@@ -41,8 +41,8 @@ def compares(draw: st.DrawFn) -> rpc_pb2.Compare:
     return rpc_pb2.Compare(
         key=draw(KEYS),
         range_end=draw(ENDS),
-        target=target,  # type: ignore[arg-type]
-        result=draw(st.integers(0, 4)),  # type: ignore[arg-type]
+        target=target,
+        result=draw(st.integers(0, 4)),
         **{name: draw(UNIONS[name])},
     )
 

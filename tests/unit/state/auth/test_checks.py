@@ -83,7 +83,7 @@ def test_unknown_user_is_denied_everything(auth: AuthStore) -> None:
 
 
 def test_unknown_permission_type_allows_nothing(disk: Disk, auth: AuthStore) -> None:
-    disk.add_role("r", permission(7, b"a"))  # type: ignore[arg-type]
+    disk.add_role("r", permission(7, b"a"))
     disk.change(auth.user_grant_role, "carol", "r")
     assert not allows(auth.check_read, by("carol"), b"a")
     assert not allows(auth.check_write, by("carol"), b"a")

@@ -99,7 +99,7 @@ class Disk:
 
     def range(self, key: bytes, range_end: bytes = b"", **options: object) -> rpc_pb2.RangeResponse:
         with self.read() as txn:
-            return response(self.store.range(txn, RangeQuery(key, range_end, **options)))  # type: ignore[arg-type]
+            return response(self.store.range(txn, RangeQuery(key, range_end, **options)))
 
     def keys(self, key: bytes, range_end: bytes = b"", **options: object) -> list[bytes]:
         return [kv.key for kv in self.range(key, range_end, **options).kvs]

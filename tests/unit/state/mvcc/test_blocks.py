@@ -77,7 +77,7 @@ def test_count_scans_a_bounded_number_of_entries_despite_tombstones(monkeypatch:
     real_walk = blocks.walk
 
     def watched_walk(*arguments: object) -> object:
-        for key, record in real_walk(*arguments):  # type: ignore[arg-type]
+        for key, record in real_walk(*arguments):
             walked.append(key)
             yield key, record
 

@@ -131,4 +131,4 @@ def _write_both(rng: random.Random, disk: Disk, calls: object) -> None:
             writer.put(key, value)
         revision = writer.end()
     if request.success:
-        assert calls.KV.Txn(request, timeout=10).header.revision == revision  # type: ignore[attr-defined]
+        assert calls.KV.Txn(request, timeout=10).header.revision == revision

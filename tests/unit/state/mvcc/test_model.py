@@ -203,7 +203,7 @@ class StoreModel(RuleBasedStateMachine):
     @rule(options=some_range, back=st.integers(-1, 12))
     def read(self, options: dict[str, object], back: int) -> None:
         revision = max(0, self.model.revision - back) if back else 0
-        request = rpc_pb2.RangeRequest(revision=revision, **options)  # type: ignore[arg-type]
+        request = rpc_pb2.RangeRequest(revision=revision, **options)
         query = RangeQuery.from_request(request)
         with self.disk.read() as txn:
             if revision > self.model.revision:

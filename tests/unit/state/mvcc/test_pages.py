@@ -58,7 +58,7 @@ def test_pages_equal_the_range_despite_concurrent_writes(
         change_at_random(disk, rng)
     for interval in INTERVALS:
         for past in (0, 60):
-            query = RangeQuery(*interval, revision=past, **options)  # type: ignore[arg-type]
+            query = RangeQuery(*interval, revision=past, **options)
             wanted = disk.range(*interval, revision=past, **options)
             pages, body = disk.store.pages(query), b""
             while not pages.done:

@@ -35,7 +35,7 @@ def test_step_is_bounded_in_keys(disk: Disk, monkeypatch: pytest.MonkeyPatch) ->
     fill(disk, 100)
     monkeypatch.setattr(scan_module, "KEYS_PER_STEP", 10)
     for options in ({}, {"keys_only": True}, {"sort_target": 3, "sort_order": 2}, {"count_only": True}):
-        assert steps(disk, RangeQuery(b"k", b"l", **options)) >= 10  # type: ignore[arg-type]
+        assert steps(disk, RangeQuery(b"k", b"l", **options)) >= 10
 
 
 @pytest.mark.sources

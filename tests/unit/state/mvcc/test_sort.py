@@ -83,7 +83,7 @@ def test_chunks_of_a_sorted_range_are_bounded(
     monkeypatch.setattr(scan_module, "KEYS_PER_STEP", 8)
     for number in range(100):
         disk.put(b"k%02d" % (number * 37 % 100), b"%d" % (number * 53 % 100))
-    query = RangeQuery(b"k", b"l", limit=limit, **options)  # type: ignore[arg-type]
+    query = RangeQuery(b"k", b"l", limit=limit, **options)
     with disk.read() as txn:
         whole = response(disk.store.range(txn, query))
         scan = disk.store.scan(txn, query)
@@ -102,7 +102,7 @@ def test_small_limit_needs_little_memory(disk: Disk, monkeypatch: pytest.MonkeyP
     for number in range(200):
         disk.put(b"k%03d" % number, bytes(1000))
     for options in ({"sort_target": 2, "sort_order": 1}, {"sort_order": 2}):
-        query = RangeQuery(b"k", b"l", limit=1, **options)  # type: ignore[arg-type]
+        query = RangeQuery(b"k", b"l", limit=1, **options)
         with disk.read() as txn:
             scan = disk.store.scan(txn, query)
             for _ in scan.steps():

@@ -54,8 +54,8 @@ class PowerDisk:
         for fd in self._held.values():
             os.close(fd)
 
-    def _stepped(self, call, *, syncs: bool):  # type: ignore[no-untyped-def]
-        def stepped(*args, **kwargs):  # type: ignore[no-untyped-def]
+    def _stepped(self, call, *, syncs: bool):
+        def stepped(*args, **kwargs):
             if self._busy:
                 return call(*args, **kwargs)
             self._busy = True

@@ -87,8 +87,8 @@ class CrashAt:
         for name in STEPS:
             setattr(os, name, self._wrap(getattr(os, name)))
 
-    def _wrap(self, call):  # type: ignore[no-untyped-def]
-        def stepped(*args, **kwargs):  # type: ignore[no-untyped-def]
+    def _wrap(self, call):
+        def stepped(*args, **kwargs):
             if self.left == 0:
                 os._exit(CRASHED)
             self.left -= 1

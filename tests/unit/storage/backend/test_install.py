@@ -352,8 +352,8 @@ class FailAt:
         for name in self.CALLS:
             patch.setattr(os, name, self._wrap(getattr(os, name)))
 
-    def _wrap(self, call):  # type: ignore[no-untyped-def]
-        def counted(*args, **kwargs):  # type: ignore[no-untyped-def]
+    def _wrap(self, call):
+        def counted(*args, **kwargs):
             self.left -= 1
             if self.left == -1:
                 broken()

@@ -38,7 +38,7 @@ def entries(first: int, last: int, term: int = 1, size: int = 0) -> list[Entry]:
 
 
 def create(directory: Path, **options: object) -> Wal:
-    return Wal.create(directory, METADATA, **{"segment_bytes": SEGMENT_BYTES, **options})  # type: ignore[arg-type]
+    return Wal.create(directory, METADATA, **{"segment_bytes": SEGMENT_BYTES, **options})
 
 
 def reopen(directory: Path) -> tuple[Wal, WalContents]:
