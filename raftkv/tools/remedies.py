@@ -28,6 +28,7 @@ _CLIENT_EXPIRED: Final = "Your client certificate has expired. Pass a new one wi
 _UNKNOWN_CA: Final = "Pass the CA that signed the server's certificate: --cacert FILE"
 _NAME_MISMATCH: Final = "Use an address listed in the server's certificate"
 _DOWNGRADE: Final = "raftkv does not use etcd's downgrade procedure: see docs/operations/upgrading.md, 'Going back'"
+_UNHEALTHY: Final = "If a member has just started, try again in five seconds. `raftkv status` shows any that are down"
 _LOG_IN: Final = "Authentication is enabled: add --user NAME"
 
 _REMEDIES: Final = (
@@ -66,6 +67,8 @@ _REMEDIES: Final = (
     ("request is too large", _TOO_LARGE),
     ("received message larger than max", _TOO_LARGE),
     ("no leader", "A majority of the members must be up and connected: `raftkv endpoint health --cluster`"),
+    ("etcdserver: unhealthy cluster", _UNHEALTHY),
+    ("too many learner members", "Promote or remove a learner first. `raftkv member list` shows them"),
     ("deadline exceeded", _TOO_SLOW),
     (causes.TEXT_CONNECT_TIMEOUT, _TOO_SLOW),
     (causes.TEXT_NO_RESPONSE, _TOO_SLOW),

@@ -20,4 +20,5 @@ def program_name() -> str:
 def error_text(text: str, hint: str = "") -> str:
     """An error as it is written to stderr. etcd's tools prefix theirs with "Error:", and scripts match on that."""
     prefix = "Error: " if program_name() in ("etcdctl", "etcdutl") else "raftkv: "
+    text = text.removeprefix(prefix)  # a member's errors that etcd does not have start with "raftkv: " too
     return f"{prefix}{text}\n" + (f"{' ' * len(prefix)}{hint}\n" if hint else "")

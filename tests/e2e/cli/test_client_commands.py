@@ -141,9 +141,11 @@ def test_oversized_value_has_a_hint(run: Run) -> None:
             "replace the certificate of that member",
         ),
         ("TLS: sslv3 alert certificate expired", "--cert and --key"),
+        ("etcdserver: unhealthy cluster", "try again in five seconds"),
+        ("etcdserver: too many learner members in cluster", "Promote or remove a learner"),
     ],
 )
-def test_hints_for_timeouts_and_expired_certificates(error: str, hint: str) -> None:
+def test_errors_have_hints(error: str, hint: str) -> None:
     assert hint in remedy(error)
 
 
