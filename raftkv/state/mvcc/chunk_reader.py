@@ -45,10 +45,10 @@ class ChunkReader:
         The last KeyValue or cached run may exceed `max_bytes`. Cached bytes are divided by `cache_speedup`.
         """
         query = self._query
-        newer = newer_than(self._revision)
         # A compaction that has overtaken this read may have removed tombstones, which `newest` of a run then lacks.
-        runs_before = newer if self._revision >= self._state.compacted_revision else b""
+        runs_before = newer_than(self._revision) if self._revision >= self._state.compacted_revision else b""
         keys_left, bytes_left = max_keys, max_bytes
+        timer = StepTimer()
         while keys_left > 0 and bytes_left > 0 and not self.is_done:
             size_bytes = chunk.size_bytes
             run, border = self._state.range_cache.find(self.resume, keys_only=query.keys_only)
@@ -58,7 +58,7 @@ class ChunkReader:
             else:
                 if border is None or (query.end is not None and query.end < border):
                     border = query.end
-                keys_left = self._read(txn, chunk, border, newer, keys_left, bytes_left)
+                keys_left = self._read(txn, chunk, border, keys_left, bytes_left, timer)
                 bytes_left -= chunk.size_bytes - size_bytes
         return max_keys - keys_left
 
@@ -80,17 +80,17 @@ class ChunkReader:
         self._continue_from(run.end)
 
     def _read(
-        self, txn: ReadTxn, chunk: Chunk, end: bytes | None, newer: bytes, keys_left: int, bytes_left: int
+        self, txn: ReadTxn, chunk: Chunk, end: bytes | None, keys_left: int, bytes_left: int, timer: StepTimer
     ) -> int:
         """Reads from the tables up to `end`, the limit or the end of the step. Returns what is left of `keys_left`."""
         tables = self._state.tables
         keys_only = self._query.keys_only
         wanted = self._wanted
         start = self.resume
+        newer = newer_than(self._revision)
         max_bytes = chunk.size_bytes + bytes_left
         newest = b""
         is_enough = False
-        timer = StepTimer()
         for key, record in walk_live(self._state, txn, start, end, self._revision):
             if record > newest:
                 newest = record
