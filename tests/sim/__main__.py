@@ -95,14 +95,11 @@ def _one(scenario: Scenario, arguments: argparse.Namespace) -> int:
 
 
 def _many(arguments: argparse.Namespace) -> int:
-    seeds = arguments.seeds or range(1, SEEDS + 1)
+    seeds = list(arguments.seeds or range(1, SEEDS + 1))
     record, run_some = _recorded(arguments)
+    if record is not None:
+        seeds = sorted({*seeds, *(run.seed for run in record.runs() if run.failure)})
     started_s, simulated_s, calls, failed = monotonic(), 0.0, 0, []
-    # A resumed search does not run these seeds again, but they still fail it.
-    for run in record.runs() if record is not None else ():
-        if run.failure:
-            failed.append(run.seed)
-            print(f"seed {run.seed}: {run.failure}", flush=True)
     live = sys.stderr.isatty()
     try:
         for number, outcome in enumerate(run_some(bugs.draw_with(arguments.bug, seed) for seed in seeds), 1):

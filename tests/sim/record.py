@@ -8,6 +8,7 @@ from hashlib import sha256
 from io import StringIO
 from itertools import zip_longest
 from pathlib import Path
+from platform import python_version
 from tokenize import COMMENT, DEDENT, INDENT, NEWLINE, NL, STRING, generate_tokens
 from typing import Final, NamedTuple, Self
 
@@ -56,8 +57,10 @@ class Record:
         self._file.write(f"{json.dumps(run)}\n")
         self._file.flush()
 
-    def __contains__(self, scenario: Scenario) -> bool:
-        return (scenario.bug, scenario.seed) in self._runs
+    def _is_settled(self, scenario: Scenario) -> bool:
+        """A failure without a planted bug is not: it must fail the next search too, unless a kill has caused it."""
+        run = self._runs.get((scenario.bug, scenario.seed))
+        return run is not None and (bool(run.bug) or not run.failure)
 
     def runs(self, bug: str = "") -> list[Run]:
         """In the order of their seeds."""
@@ -67,7 +70,7 @@ class Record:
         """Wrap `run_all` so that it skips recorded runs and records new ones."""
 
         def run_others(scenarios: Iterable[Scenario]) -> Iterator[Outcome]:
-            for outcome in run_all(each for each in scenarios if each not in self):
+            for outcome in run_all(each for each in scenarios if not self._is_settled(each)):
                 self.add(outcome)
                 yield outcome
 
@@ -83,7 +86,7 @@ def _read(line: str) -> Run | None:
 
 def _digest() -> str:
     """Hashes what decides the result of a seed: the code, without comments and docstrings, and its dependencies."""
-    digest = sha256(_LOCK.read_bytes())
+    digest = sha256(_LOCK.read_bytes() + python_version().encode())
     for path in sorted(each for name in _SOURCES for each in (ROOT / name).rglob("*.py")):
         name = path.relative_to(ROOT).as_posix()
         if not path.name.startswith("test_") and not name.startswith(_NEVER_RUN + _REPORTING):

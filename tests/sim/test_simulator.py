@@ -365,16 +365,19 @@ def test_the_page_gets_the_totals_of_a_search(tmp_path: Path) -> None:
     assert "33 client calls were checked. Seeds 1..3, 7..7." in path.read_text()
 
 
-def test_a_resumed_search_fails_for_a_seed_that_failed_before(tmp_path, monkeypatch, capsys):
+@pytest.mark.parametrize(("failure", "code"), [("it broke", 1), ("", 0)])
+def test_a_resumed_search_repeats_the_seeds_that_failed(failure, code, tmp_path, monkeypatch):
     path = tmp_path / "page.md"
     path.write_text(f"{page.SEEDS}\n<!-- recorded: end -->\n{page.BUGS}\n<!-- recorded: end -->\n")
     record = Record(tmp_path / "record.jsonl")
+    record.add(Outcome(draw(1)))
     record.add(Outcome(draw(2), "it broke"))
+    monkeypatch.setattr("tests.sim.__main__.run_all", lambda drawn, jobs: (Outcome(each, failure) for each in drawn))
     monkeypatch.setattr(Record, "for_current_sources", lambda: record)
     monkeypatch.setattr("signal.signal", lambda *_: None)
-    monkeypatch.setattr("sys.argv", ["sim", "--seeds=2", "--jobs=1", f"--write={path}"])
-    assert main() == 1
-    assert "seed 2: it broke" in capsys.readouterr().out
+    monkeypatch.setattr("sys.argv", ["sim", "--seeds=1", f"--write={path}"])
+    assert main() == code
+    assert [(run.seed, run.failure) for run in record.runs()] == [(1, ""), (2, failure)]
 
 
 def test_interrupted_search_resumes(tmp_path: Path) -> None:
@@ -388,7 +391,7 @@ def test_interrupted_search_resumes(tmp_path: Path) -> None:
     with path.open("a") as file:
         file.write('["", 4, "", 10')  # the process was killed while it wrote this
     record = Record(path)
-    assert [each.scenario.seed for each in record.resumed(pretend)(map(draw, range(1, 6)))] == [4, 5]
+    assert [each.scenario.seed for each in record.resumed(pretend)(map(draw, range(1, 6)))] == [2, 4, 5]
     assert [(run.seed, run.failure) for run in Record(path).runs()] == [
         (1, ""),
         (2, "it broke"),
