@@ -4,8 +4,22 @@
 RELIABILITY=docs/internals/reliability.md
 BENCHMARKS=docs/reference/benchmarks.md
 
-# Runs a comparison that writes to a page, and fails unless it has. Its exit code only says who came out worse, and a
-# measurement is not repeated for that.
+# Prints what the manual has of a stage's record.
+record_of() {
+  local name=$1
+  case $1 in
+  compatibility) cat docs/reference/compatibility.md ;;
+  bugs) name="planted bugs" ;;
+  faults) name="3 members" ;;
+  esac
+  sed -En "/^<!-- (recorded, )?$name: ?begin/,/end -->$/p" $RELIABILITY $BENCHMARKS
+}
+
+# The stages seeds and bugs are also part of the release check, which must not change the checkout.
+write_flag() { if $is_recording; then echo "--write $RELIABILITY"; fi; }
+
+# Runs a comparison that writes to a page, and fails unless it has. If it has, its exit code only says that a result
+# was poor, and a measurement is not repeated for that.
 compare_in() { # PAGE COMMAND...
   local before
   before=$(stat -c %y "$1")
@@ -24,9 +38,9 @@ settle() {
 # A new seed that fails shows a fault that the change need not have caused, so only a strict run fails.
 stage_seeds() {
   local first seed
-  # New ones each day. On the same day, an interrupted search resumes.
+  # New ones each day. On the same day, an interrupted record resumes.
   first=$(($(date +%y%m%d) * 10000 + 1))
-  make sim SIM="--seeds $first..$((first + 1199)) --write $RELIABILITY" | tee $LOGS/seeds.txt && return
+  make sim SIM="--seeds $first..$((first + 1199)) $(write_flag)" | tee $LOGS/seeds.txt && return
   grep -q '^seed [0-9]*:' $LOGS/seeds.txt
   for seed in $(sed -n 's/^seed \([0-9]*\):.*/\1/p' $LOGS/seeds.txt | head -3); do
     make sim SIM="--seed $seed --save seed_$seed" >"$LOGS/seed_$seed.txt" 2>&1 || true
@@ -36,7 +50,7 @@ stage_seeds() {
 }
 
 stage_bugs() {
-  make sim SIM="--bugs --write $RELIABILITY"
+  make sim SIM="--bugs $(write_flag)"
   has_toxiproxy || return 0
   # This bug shows only if a resumed leader handles a read before it hears from its successor, which may not happen for
   # a minute. The run stops after the first round that fails. A failure for another reason has caught nothing.

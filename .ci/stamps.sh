@@ -43,6 +43,8 @@ stamp() {
     inputs "$1" | xargs -d '\n' sha256sum
     inputs "$1" | xargs -d '\n' stat -c %a
     .venv/bin/python -VV
-    env | grep -E '^(PYTEST|RAFTKV_|MYPYC_|COMPILED|SIM|CHAOS|SMOKE|KUBEADM|KUBERNETES=|UPSTREAM|BENCH)' | sort
+    env | grep -E '^(PYTEST|RAFTKV_|COMPILED|SIM|CHAOS|SMOKE|KUBEADM|KUBERNETES=|UPSTREAM|BENCH)' | sort
   } 2>&1 | sha256sum | cut -d' ' -f1
 }
+
+record_stamp() { record_of "$1" | sha256sum | cut -d' ' -f1; }

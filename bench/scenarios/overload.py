@@ -18,6 +18,7 @@ import uvloop
 from bench.harness import procfs, publishing, subjects
 from bench.harness.arguments import Commands, positive, positive_int
 from bench.harness.disk import scratch
+from bench.harness.errors import LoadError
 from bench.harness.progress import progress
 from bench.harness.servers import Program, Server, running
 from bench.harness.table import Series, comparison
@@ -90,7 +91,10 @@ def _run(arguments: argparse.Namespace) -> int:
             findings[program.name] = _measure(plan, program, arguments.data_root)
             steps.done(f"{program.name} {program.version}")
     print(text_of(plan, findings))
-    return 0 if all(is_good(findings[program.name]) for program in programs if not program.is_etcd) else 1
+    ours = [findings[program.name] for program in programs if not program.is_etcd]
+    if any(map(_has_failed, ours)):
+        raise LoadError("raftkv failed a put or a list, or exceeded --max-memory-mb")
+    return 1 if any(map(_has_slowed, ours)) else 0
 
 
 def _measure(plan: Overload, program: Program, root: Path) -> Finding:
@@ -129,11 +133,13 @@ def _list(port: int, clients: int, timeout_s: float, prefix: bytes) -> ListingRe
     return uvloop.run(list_at_once(HOST, port, request, clients, timeout_s))
 
 
-def is_good(finding: Finding) -> bool:
-    during, statuses = finding.during, set(finding.listing.statuses) - {"OK", "RESOURCE_EXHAUSTED"}
-    if during is None or during.errors or statuses:
-        return False
-    return during.p99_ms < PUT_RATIO_LIMIT * finding.baseline.p99_ms
+def _has_failed(finding: Finding) -> bool:
+    statuses = set(finding.listing.statuses) - {"OK", "RESOURCE_EXHAUSTED"}
+    return finding.during is None or bool(finding.during.errors or statuses)
+
+
+def _has_slowed(finding: Finding) -> bool:
+    return finding.during is not None and finding.during.p99_ms >= PUT_RATIO_LIMIT * finding.baseline.p99_ms
 
 
 def text_of(plan: Overload, findings: Mapping[str, Finding]) -> str:

@@ -159,6 +159,22 @@ def test_records_resume_before_their_pages_are_committed(ci):
     assert (status, skipped(summary)) == (0, ["seeds"])
 
 
+def test_a_record_is_made_unless_the_manual_has_it(ci, tmp_path):
+    writes = f"""case "$2" in *--write*) echo '<!-- recorded, seeds: begin -->' >{PAGE} ;; esac"""
+    ci("--strict", "seeds", make=writes)
+    assert (tmp_path / PAGE).read_text() == ""
+    assert skipped(ci("--records", "seeds", make=writes)[1]) == []
+    assert skipped(ci("--records", "seeds", make=writes)[1]) == ["seeds"]
+    (tmp_path / PAGE).write_text("")
+    assert skipped(ci("--strict", "seeds", make=writes)[1]) == ["seeds"]
+    assert skipped(ci("--records", "seeds", make=writes)[1]) == []
+
+
+def test_the_flags_of_an_outer_make_reach_no_stage(ci, monkeypatch):
+    monkeypatch.setenv("MAKEFLAGS", "i")
+    assert ci("--strict", "lint", make='[ -z "$MAKEFLAGS" ]')[0] == 0
+
+
 def test_a_comparison_passes_if_it_is_recorded_whoever_was_worse(ci):
     assert ci("--records", "availability", make="exit 1")[0] == 1
     assert ci("--records", "availability", make=f"echo x >>{PAGE}; exit 1")[0] == 0
@@ -170,7 +186,7 @@ def test_the_upgrade_stage_collects_every_folder_with_its_mark(ci, tmp_path):
 
 
 def test_only_a_strict_run_optimizes(ci, monkeypatch):
-    monkeypatch.delenv("MYPYC_OPT_LEVEL", raising=False)
+    monkeypatch.setenv("MYPYC_OPT_LEVEL", "3")
     assert ci("test", make='[ "$MYPYC_OPT_LEVEL" = 0 ]')[0] == 0
     assert ci("--strict", "test", make='[ -z "$MYPYC_OPT_LEVEL" ]')[0] == 0
 
