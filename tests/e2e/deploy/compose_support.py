@@ -150,7 +150,7 @@ def as_compose_reads(
 ) -> Tree:
     """The output of `docker compose config` at the top of a checkout. Raises CalledProcessError if it fails."""
     flags = [word for file in files for word in ("-f", f"deploy/{file}")]
-    clean = {key: value for key, value in os.environ.items() if not key.startswith(("RAFTKV_", "COMPOSE_"))}
+    clean = {key: value for key, value in os.environ.items() if not key.startswith(("RAFTKV_", "COMPOSE_", "MYPYC_"))}
     done = subprocess.run(
         [*command, *flags, "--profile", "*", "config", "--format", "json"],
         capture_output=True,

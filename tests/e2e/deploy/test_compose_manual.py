@@ -81,7 +81,7 @@ def three(project_of_three):
 def test_an_application_in_another_project_connects(three):
     text = read(three, CONTAINERS, "Connect your application")
     [file] = blocks("yaml", text)
-    (three.directory / "compose.app.yaml").write_text(file)
+    (three.directory / "compose.app.yaml").write_text(file.replace("raftkv:local", "raftkv:local${MYPYC_OPT_LEVEL:-}"))
     run, get = examples(text)
     as_application = "COMPOSE_PROJECT_NAME=$COMPOSE_PROJECT_NAME-app"
     try:
