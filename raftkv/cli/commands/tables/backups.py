@@ -60,7 +60,7 @@ _WAL_DIR: Final = Flag("wal-dir", "its WAL directory, if that is not in --data-d
 
 MEMBER_FLAGS: Final = (
     Flag("data-dir", "data directory of the new member (NAME.etcd)", TEXT, metavar="DIR"),
-    Flag("wal-dir", "its WAL directory, if that is not in --data-dir; must not exist", TEXT, metavar="DIR"),
+    Flag("wal-dir", "its WAL directory, if that is not in --data-dir; must be new or empty", TEXT, metavar="DIR"),
     Flag("name", "name of this member (default)", TEXT, metavar="NAME"),
     Flag(
         "initial-cluster", "peer URLs of all members of the new cluster (only this one)", TEXT, metavar="NAME=URL,..."
