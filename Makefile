@@ -61,7 +61,7 @@ cluster: linux setup ## Start three members in ./raftkv.cluster, or those that a
 cluster-stop: linux setup ## Stop these members; their data is kept
 	@$(BIN)/raftkv cluster stop --dir $(CLUSTER)
 
-test: linux $(VENV)/.collected-quick ## Run the tests that are not marked slow: about 4 minutes (PYTEST="-k name" to choose, COMPILED=1: compiled)
+test: linux $(VENV)/.collected-quick ## Run the tests that are not marked slow: about 3 minutes (PYTEST="-k name" to choose, COMPILED=1: compiled)
 	@$(TESTS) -m "not slow" --hypothesis-profile=quick $(PYTEST)
 
 lint: setup     ## Check style, types and imports
