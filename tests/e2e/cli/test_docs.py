@@ -1,6 +1,7 @@
 """The commands of cli.md, gateway.md and "Look into /registry/" in docs/guide print what those pages show."""
 
 import base64
+import re
 import shutil
 import subprocess
 import tomllib
@@ -38,6 +39,9 @@ def test_command_line(environ):
             argv = ("bash", "-c", example.command)
             printed = subprocess.check_output(argv, stderr=subprocess.STDOUT, text=True, env=environ)
             assert example.shows(printed, DATE_AND_TIME), printed
+            # Scripts parse this output, so its spacing counts too.
+            if "..." not in example.output and not re.search(DATE_AND_TIME, example.output):
+                assert printed == example.output
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
