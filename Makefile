@@ -147,11 +147,11 @@ compatibility: linux setup ## Test every rule of the etcd API; write docs/refere
 
 ##@ Package and release
 
-records: linux  ## Renew the manual's figures on a quiet machine: three hours, and it resumes (see docs/internals/contributing.md)
+records: linux  ## Renew the manual's figures on a quiet machine: hours, and it resumes (see docs/internals/contributing.md)
 	@.ci/run --records
 	@$(MAKE) --no-print-directory docs
 
-release-check: linux ## Run all checks of a release, and allow no skip: three hours, and it resumes
+release-check: linux ## Run all checks of a release, and allow no skip: hours, and it resumes
 	@.ci/run --strict
 
 release-data: linux setup ## Store the data and the surface of this release, for the tests of later ones (tests/e2e/releases)
