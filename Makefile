@@ -163,7 +163,7 @@ dist: linux setup ## Build the source package, the pure wheel and a compiled man
 	@$(BIN)/python -m pip install --quiet -c $(LOCK) --group dist
 	@rm -rf dist build/wheel
 	@$(BIN)/python -m build --outdir dist
-	@RAFTKV_COMPILED=1 $(BIN)/python -m pip wheel --no-deps --no-cache-dir --wheel-dir build/wheel dist/*.tar.gz
+	@RAFTKV_COMPILED=1 MYPYC_OPT_LEVEL= $(BIN)/python -m pip wheel --no-deps --no-cache-dir --wheel-dir build/wheel dist/*.tar.gz
 	@PATH="$(CURDIR)/$(BIN):$$PATH" auditwheel repair --wheel-dir dist build/wheel/*.whl
 	@ls dist
 
