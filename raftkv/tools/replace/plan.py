@@ -1,9 +1,10 @@
-"""Decides which steps of a replacement remain, and rejects one that would lose the quorum."""
+"""Decides which steps of a replacement remain, and rejects one that would lose the quorum or stop halfway."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from raftkv.config.tables import SETTINGS
 from raftkv.errors import StartError
 from raftkv.observability.health.readings import is_up
 
@@ -52,6 +53,7 @@ def make_plan(view: ClusterView, lost: str, url: Url, name: str, commands: Comma
     if old is None:
         if new is None:
             _check_removed(view, lost)
+            _check_learner_limit(view, None, commands)
         elif not new.info.isLearner and not is_up(new):
             hint = f"If that one is lost: `{commands.client('member', 'replace', new.name, str(url))}`"
             raise StartError(f"there is no member {lost!r}, and {new.name} at {url} is down", hint)
@@ -60,6 +62,7 @@ def make_plan(view: ClusterView, lost: str, url: Url, name: str, commands: Comma
         hint = f"Use another URL, or see {status}: perhaps {new.name} is the lost member"
         raise StartError(f"{url} already belongs to {new.name}", hint)
     _check_quorum(view, old)
+    _check_learner_limit(view, old, commands)
     return Plan(view, old, None, name, url)
 
 
@@ -96,3 +99,21 @@ def _check_quorum(view: ClusterView, old: MemberView) -> None:
             f"{' and '.join(down)} cannot be reached, so the cluster would stop",
             f"Start {' and '.join(down)} first",
         )
+
+
+def _check_learner_limit(view: ClusterView, old: MemberView | None, commands: Commands) -> None:
+    """Raises StartError if no member would add another learner. They would say so only after the removal."""
+    rest = [each for each in view.members if each is not old]
+    learners = [each for each in rest if each.info.isLearner]
+    reports = [each.report for each in rest if each.report is not None and not each.info.isLearner]
+    default = SETTINGS["max-learners"].default_value()
+    # etcd and older releases do not report their settings.
+    if not reports or any(
+        each.settings is None or len(learners) < int(each.settings.get("max-learners", default)) for each in reports
+    ):
+        return
+    hint = "Raise it on the other members"
+    if learners:
+        remove = commands.client("member", "remove", f"{learners[0].id:x}")
+        hint = f"First promote the learner {learners[0].name}, or run `{remove}`"
+    raise StartError("the new member must join as a learner, but --max-learners allows no more", hint)

@@ -108,3 +108,30 @@ def test_a_lost_member_is_replaced(tmp_path: Path) -> None:
             started.kill()
             started.wait()
         cluster.end()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("limit", [1, 2])
+def test_nothing_is_removed_unless_another_learner_may_join(tmp_path: Path, limit: int) -> None:
+    cluster = Cluster(RAFTKV, tmp_path, flags=(f"--max-learners={limit}", "--strict-reconfig-check=false"))
+    url = f"http://127.0.0.1:{free_port()}"
+
+    def replace(*flags: str) -> str:
+        done = run_cli(("member", "replace", "m2", url, "--wait=0s", *flags, f"--endpoints={endpoint}"))
+        assert done.returncode == 1
+        return (done.stdout + done.stderr).decode()
+
+    try:
+        cluster.start()
+        cluster.kill9(cluster.members[2])
+        endpoint = cluster.leader().endpoint
+        with Client(endpoint) as client:
+            client.members.add(f"http://127.0.0.1:{free_port()}", learner=True)
+            if limit == 1:
+                assert "--max-learners allows no more" in replace("--dry-run")
+                way_out = replace().split("`")[1]
+                assert len(client.members.list()) == 4
+                assert run_cli(shlex.split(way_out)[1:]).returncode == 0
+        assert "was added as a learner" in replace("--yes")
+    finally:
+        cluster.end()
