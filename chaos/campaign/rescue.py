@@ -1,7 +1,7 @@
 """The operator of a cluster in which no member serves any more.
 
-For raftkv that means running the command that a member has printed. etcd prints none, so its manual is followed:
-`etcdutl snapshot restore --skip-hash-check` of a member's database file.
+For raftkv that means running the command that a member has printed, and following its advice. etcd prints none, so its
+manual is followed: `etcdutl snapshot restore --skip-hash-check` of a member's database file.
 """
 
 from __future__ import annotations
@@ -44,12 +44,16 @@ async def salvage(testbed: Testbed) -> Reported:
     others = [str(member.directory) for member in members if str(member.directory) not in arguments]
     images = [disk.read_image(member.directory) for member in members]
     command = [sys.executable, "-m", "raftkv", *arguments[:2], *others, *arguments[2:], "-o", "json"]
-    report = json.loads(await _run(testbed, command))
-    if images != [disk.read_image(member.directory) for member in members]:
-        raise GaveUpError("salvage has changed its input")
     flag = "--data-dir" if len(members) == 1 else "--snapshot"
     words = [word for argument in arguments for word in argument.split("=", 1)]
-    result = (testbed.scratch / words[words.index(flag) + 1]).rename(testbed.scratch / "salvaged")
+    output = testbed.scratch / words[words.index(flag) + 1]
+    report = json.loads(await _run(testbed, command))
+    if any("--disable-auth" in problem for problem in report["problems"]):
+        output.rename(testbed.scratch / "without-root")
+        report = json.loads(await _run(testbed, [*command, "--disable-auth"]))
+    if images != [disk.read_image(member.directory) for member in members]:
+        raise GaveUpError("salvage has changed its input")
+    result = output.rename(testbed.scratch / "salvaged")
     _move_aside(testbed)
     if len(members) == 1:
         result.rename(members[0].directory)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.state.apply.growth import PAGES_PER_REQUEST
 from raftkv.state.apply.offline import leave_history, load_applier
+from raftkv.state.auth import ROOT
 from raftkv.state.mvcc import Store, Writer
 from raftkv.state.mvcc.prefix_quotas import UNCOUNTED_USAGE, load_quotas
 from raftkv.state.salvage import Gaps, Losses, salvage
@@ -29,6 +30,10 @@ UNKNOWN_WRITES: Final = 1_000_000_000
 _PASSES: Final = 3
 """How often the leaves of a store are read."""
 _RESERVE_BYTES: Final = 1 << 20
+_ROOT_IS_LOST: Final = (
+    "authentication is enabled, but the user root is lost. Unless another user has the role root, delete this result "
+    "and repeat the command with --disable-auth. Then add root, and enable authentication again"
+)
 
 
 class Report(NamedTuple):
@@ -72,6 +77,8 @@ def salvage_snapshot(
             leave_history(applier, backend)
             applier.state_hash ^= 1  # it does not cover what was lost
         losses = _remove_lost(backend, state, losses, disable_auth=disable_auth)
+        if state.auth.enabled and not disable_auth and not state.auth.has_root_role(ROOT):
+            losses.problems.append(_ROOT_IS_LOST)
         if not salvaged.is_verified:
             losses.problems.append("the source has a format without checksums, so only its structure was verified")
         save_store(backend, path)

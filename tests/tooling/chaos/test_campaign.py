@@ -2,14 +2,16 @@
 
 import json
 import random
+import re
 import tempfile
 from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
-from chaos.campaign import cli, losses, results, testbed
+from chaos.campaign import cli, losses, rescue, results, testbed
 from chaos.campaign.losses import Reported
 from chaos.campaign.model import COUNTER, Model, Writer
 from chaos.campaign.results import Outcome, Result
@@ -114,6 +116,25 @@ def test_operator_runs_the_printed_command_of_a_single_member(capsys: pytest.Cap
     code = cli.main(["--seed=7", "--case=single", "--trials=1", "-o", "json"])
     (trial,) = json.loads(capsys.readouterr().out)["trials"]
     assert (trial["outcome"], code) == (Outcome.COMMAND_WITH_LOSS, EXIT_PASSED), trial
+
+
+@pytest.mark.slow
+@pytest.mark.crash
+@pytest.mark.parametrize("user", ["root", "alice"])
+def test_salvage_names_a_way_in_if_root_is_lost(monkeypatch, tmp_path, capsys, user: str) -> None:
+    def corrupt(_rng: random.Random, directory: Path, _earlier: disk.Image, _moment: Moment) -> Damage:
+        content = disk.read_image(directory)[Path(DATABASE)]
+        with (directory / DATABASE).open("r+b") as file:
+            file.write(re.sub(rf"(?<={user}..)\$2".encode(), b"??", content))  # the start of its password hash
+        return Damage(Kind.FLIPPED_BITS, Part.DATABASE, DATABASE, 0, len(content), in_use=True)
+
+    monkeypatch.setattr(disk, "corrupt", corrupt)
+    monkeypatch.setattr(rescue, "_run", run := AsyncMock(wraps=rescue._run))
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    cli.main(["--seed=7", "--case=single", "--trials=1", "-o", "json"])
+    (trial,) = json.loads(capsys.readouterr().out)["trials"]
+    assert trial["outcome"] == Outcome.COMMAND, trial
+    assert ("--disable-auth" in run.call_args.args[1]) == (user == "root")
 
 
 @pytest.mark.parametrize(
