@@ -1,5 +1,5 @@
 """Benchmarks of raftkv against etcd: see docs/reference/benchmarks.md.
 
-`reference` is the suite behind all published results, and `scenarios` has the optional ones. Both start their clusters
+`reference` is the suite behind the README's results, and `scenarios` has the optional ones. Both start their clusters
 with `harness`. `kubernetes` runs a real control plane.
 """
