@@ -29,6 +29,7 @@ from raftkv.server.transport import protocol as p
 from raftkv.server.transport import snapshot_fetch as module
 from raftkv.storage.backend import SCHEMA_VERSION, Backend, Meta
 from raftkv.storage.backend.schema import pack_consistent_index
+from tests.support.async_waiting import until
 from tests.unit.server.peers_support import (
     MINE,
     PEER_SERVER_LIMITS,
@@ -217,7 +218,7 @@ async def test_transfer_resumes_after_broken_connection(sender: Sender, fetcher:
     assert fetcher.content == expected
     assert len(fetcher.info) == 1, "the same snapshot is resumed"
     assert chunks < sender.reads <= chunks + module.CHUNKS_IN_FLIGHT
-    assert sender.ended == [(PEERS.member_id, True)]
+    assert await until(lambda: sender.ended, "the reads in progress") == [(PEERS.member_id, True)]
 
 
 async def test_unresponsive_connection_is_replaced(
@@ -302,7 +303,7 @@ async def test_fetch_fails_if_sender_closed_snapshot(sender: Sender, fetcher: Fe
     def forget(number: int, call: Any, message: bytes) -> bool:
         if number == 5:
             copy_id = peer_pb2.ReadCopyRequest.FromString(message).copy_id
-            sender.snapshots._end(copy_id, received=False)
+            sender.snapshots._end_when_read(copy_id, received=False)
             sender.snapshots.read(call, peer_pb2.ReadCopyRequest(copy_id=copy_id))
         return number >= 5
 
@@ -315,7 +316,7 @@ async def test_write_error_fails_transfer_and_notifies_sender(sender: Sender, fe
     fetcher.write_error = OSError(28, "no space")
     with pytest.raises(OSError, match="no space"):
         await fetcher.fetch()
-    assert sender.ended == [(PEERS.member_id, False)]
+    assert await until(lambda: sender.ended, "the reads in progress") == [(PEERS.member_id, False)]
 
 
 async def test_lack_of_space_fails_transfer_before_first_chunk(sender: Sender, fetcher: Fetcher) -> None:
