@@ -356,6 +356,7 @@ async def test_compaction_leaves_the_disk_space_that_a_defragmentation_needs(mak
     revision, _ = await store.member.apply(Kind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=b"b", range_end=b"c"))
     await node.defragment()
     await store.ticks(2)
+    await until(lambda: node.quota.is_tight == is_tight)  # the disk is compared with the store only once a second
     before = node.checkpoints.durations.count
     await store.member.apply(Kind.COMPACT, rpc_pb2.CompactionRequest(revision=revision))
     await until(lambda: not node.store.compaction.pending)
