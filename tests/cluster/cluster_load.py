@@ -25,9 +25,10 @@ from raftkv.client import AsyncClient, Client, EtcdError, Key, KeyValue, Op, Out
 from tests.cluster.load import History, check_nothing_lost, check_watch_replays_history, value_of
 from tests.support.cluster import Cluster, Member
 from tests.support.endpoints import client_of, tls_files
-from tests.support.waiting import WAIT_TIMEOUT_S, WaitTimeoutError
+from tests.support.patience import PATIENCE_S
+from tests.support.waiting import WaitTimeoutError
 
-_CALL_TIMEOUT_S: Final = 3.0
+_CALL_EXPIRES_S: Final = 3.0
 """Shorter than the server's request timeout, so that a client of a paused member fails over."""
 _PAUSE_S: Final = 0.01
 """The delay between two calls of one thread. It bounds the history that the final checks must read."""
@@ -67,7 +68,7 @@ class ClusterLoad:
         for thread in self._threads:
             thread.join()
 
-    def wait_more(self, count: int, timeout_s: float = WAIT_TIMEOUT_S) -> None:
+    def wait_more(self, count: int, timeout_s: float = PATIENCE_S) -> None:
         """Wait until `count` more writes are acknowledged. Raises WaitTimeoutError."""
         acknowledged = self.history.acknowledged
         with self._progress:
@@ -78,7 +79,7 @@ class ClusterLoad:
 
     def _write_until_stopped(self, round_number: int, prefix: bytes, retries: bool) -> None:
         first = round_number % len(self._endpoints)
-        with client_of([*self._endpoints[first:], *self._endpoints[:first]], _CALL_TIMEOUT_S) as client:
+        with client_of([*self._endpoints[first:], *self._endpoints[:first]], _CALL_EXPIRES_S) as client:
             for number in itertools.count():
                 key = prefix + b"%06d" % number
                 while not self._stopping.is_set():
@@ -134,7 +135,7 @@ def checked_registers(members: Sequence[Member]) -> Iterator[Register]:
         slots=endpoints,
         members=lambda: endpoints,
         # A long timeout, so that a call to a paused member gets its response after the pause.
-        connect=lambda endpoint, _timeout_s: AsyncClient(endpoint, timeout=_CALL_TIMEOUT_S, **tls_files(endpoint)),
+        connect=lambda endpoint, _timeout_s: AsyncClient(endpoint, timeout=_CALL_EXPIRES_S, **tls_files(endpoint)),
         seed=0,
         clock=time.monotonic,
         fair_clock=time.monotonic,

@@ -16,10 +16,9 @@ from raftkv.client import Client, EtcdError, Event, KeyValue
 from raftkv.pb import rpc_pb2
 from tests.support.endpoints import client_of
 from tests.support.grpc_calls import Calls, connect
+from tests.support.patience import PATIENCE_S
 from tests.support.waiting import wait_until
 
-_PUT_TIMEOUT_S: Final = 10.0
-_READ_TIMEOUT_S: Final = 30.0
 _LARGEST_VALUE_BYTES: Final = 2048
 
 
@@ -67,7 +66,7 @@ class Load:
         for thread in self._threads:
             thread.join()
 
-    def wait_acknowledged(self, total: int, timeout_s: float = 30.0) -> None:
+    def wait_acknowledged(self, total: int, timeout_s: float = PATIENCE_S) -> None:
         """Wait for `total` acknowledged puts. Raises TimeoutError after `timeout_s` without progress."""
         acknowledged = self._history.acknowledged
         with self._progress:
@@ -84,7 +83,7 @@ class Load:
                     return
                 key = prefix + b"%06d" % number
                 try:
-                    response = put(rpc_pb2.PutRequest(key=key, value=value_of(key)), timeout=_PUT_TIMEOUT_S)
+                    response = put(rpc_pb2.PutRequest(key=key, value=value_of(key)), timeout=PATIENCE_S)
                 except grpc.RpcError as error:
                     history.unknown.add(key)
                     if _is_gone(error):
@@ -103,7 +102,7 @@ def _is_gone(error: Any) -> bool:
 
 def check_nothing_lost(endpoint: str, history: History) -> None:
     """Check that the store has every acknowledged put unchanged, and no unexpected key (PUT-06, KV-10)."""
-    with client_of([endpoint], _READ_TIMEOUT_S) as client:
+    with client_of([endpoint], PATIENCE_S) as client:
         found = client.range(prefix="load/")
     stored = {kv.key: kv for kv in found}
     lost = sorted(key for key in history.acknowledged if key not in stored)
@@ -149,7 +148,7 @@ def _put_marker(client: Client) -> int:
 
 def _events_from_the_start(endpoint: str) -> Iterator[Event]:
     """All events under load/, up to a marker that is written now."""
-    with client_of([endpoint], _READ_TIMEOUT_S) as client:
+    with client_of([endpoint], PATIENCE_S) as client:
         marker = wait_until("the marker is written", lambda: _put_marker(client))
         with client.watch(prefix="load", revision=2) as events:
             for event in events:

@@ -6,18 +6,17 @@ import pytest
 
 from tests.support.cluster import ELECTION_S, EXISTING, Cluster, Member, when_healthy
 from tests.support.member_client import Code, outcome
+from tests.support.patience import PATIENCE_S
 from tests.support.waiting import stays_true, wait_until
 
+_STATUS_EXPIRES_S = 0.5
 NewCluster = Callable[..., Cluster]
-
-_EXIT_TIMEOUT_S = 30.0
-"""A joining member retries several times before it gives up."""
 
 
 def _check_start_fails(member: Member, *words: str) -> None:
     """Check that the process exits with an error and that its log contains each of the words."""
     member.spawn()
-    code = member.wait_exit(_EXIT_TIMEOUT_S)
+    code = member.wait_exit(PATIENCE_S)
     assert code > 0, f"exited with {code}\n{member.tail()}"
     text = member.log_text().lower()
     missing = [word for word in words if word.lower() not in text]
@@ -80,7 +79,7 @@ def _check_is_kept_out(cluster: Cluster, outsider: Member) -> None:
     leader = cluster.leader()
     stays_true("there is no election", lambda: leader.client.status().raftTerm == term, ELECTION_S)
     if outsider.is_running():
-        rejection = outcome(lambda: outsider.client.status(timeout_s=0.5))
+        rejection = outcome(lambda: outsider.client.status(timeout_s=_STATUS_EXPIRES_S))
         assert rejection[0] in {Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED}, rejection
         outsider.kill9()
     cluster.leader().client.put(b"k")
@@ -206,7 +205,7 @@ def test_wiped_member_that_starts_first_is_detected_later(cluster: Cluster) -> N
     others = [member for member in cluster.members if member is not victim]
     # A single peer would form a quorum with the wiped member.
     others[0].spawn()
-    code = victim.wait_exit(_EXIT_TIMEOUT_S)
+    code = victim.wait_exit(PATIENCE_S)
     assert code > 0, victim.tail()
     assert f"raftkv member remove {old_id:x}" in victim.log_text(), victim.tail()
     others[1].spawn()

@@ -10,6 +10,7 @@ from raftkv.pb import rpc_pb2
 from tests.cluster.cluster_load import checked_registers
 from tests.support.cluster import Cluster, Member
 from tests.support.member_client import MemberClient
+from tests.support.patience import EXPIRES_S
 from tests.support.processes import RAFTKV
 from tests.support.waiting import WaitTimeoutError
 
@@ -91,4 +92,4 @@ def test_different_hashes_are_detected(tmp_path: Path) -> None:
 def test_different_member_lists_are_detected(tmp_path: Path, other: list[str]) -> None:
     cluster = _fakes(tmp_path, _FakeClient(11, ["m0", "m1"]), _FakeClient(11, other))
     with pytest.raises(WaitTimeoutError):
-        cluster.wait_same_members(timeout_s=0.01)
+        cluster.wait_same_members(timeout_s=EXPIRES_S)

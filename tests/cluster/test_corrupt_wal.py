@@ -13,6 +13,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.storage.wal import SegmentReport, verify
 from tests.cluster.load import History, Load, check_nothing_lost, check_watch_replays_history
 from tests.support.grpc_calls import Calls, connect
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Program, Server, ServerNotServingError
 
 pytestmark = [pytest.mark.crash, pytest.mark.slow]
@@ -36,7 +37,7 @@ def _killed_after_load(server: Server, puts: int = 300, *, with_store: bool = Fa
     if with_store:
         load.stop()
         with connect(server.endpoint) as channel:  # HashKV commits the open transaction first
-            Calls(channel).Maintenance.HashKV(rpc_pb2.HashKVRequest(), timeout=10)
+            Calls(channel).Maintenance.HashKV(rpc_pb2.HashKVRequest(), timeout=PATIENCE_S)
     server.kill9()
     load.stop()
     *_, last = verify(server.data_dir / "member" / "wal")

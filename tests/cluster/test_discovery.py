@@ -19,6 +19,7 @@ from raftkv.pb import auth_pb2, rpc_pb2
 from tests.support.cluster import Cluster, Member
 from tests.support.grpc_calls import Calls, connect
 from tests.support.member_client import MemberClient
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Program, ServerNotServingError, worker_number
 from tests.support.secure import SecureServer
 from tests.support.waiting import wait_until
@@ -126,14 +127,14 @@ def _allow(endpoint: str, user: str, password: str, key: bytes, range_end: bytes
     """Enable auth, with root and a user who may access only these keys."""
     with connect(endpoint) as channel:
         auth = Calls(channel).Auth
-        auth.UserAdd(rpc_pb2.AuthUserAddRequest(name="root", password="x"), timeout=20)
-        auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"), timeout=20)
-        auth.UserAdd(rpc_pb2.AuthUserAddRequest(name=user, password=password), timeout=20)
-        auth.RoleAdd(rpc_pb2.AuthRoleAddRequest(name=user), timeout=20)
+        auth.UserAdd(rpc_pb2.AuthUserAddRequest(name="root", password="x"), timeout=PATIENCE_S)
+        auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"), timeout=PATIENCE_S)
+        auth.UserAdd(rpc_pb2.AuthUserAddRequest(name=user, password=password), timeout=PATIENCE_S)
+        auth.RoleAdd(rpc_pb2.AuthRoleAddRequest(name=user), timeout=PATIENCE_S)
         permission = auth_pb2.Permission(permType=auth_pb2.Permission.READWRITE, key=key, range_end=range_end)
-        auth.RoleGrantPermission(rpc_pb2.AuthRoleGrantPermissionRequest(name=user, perm=permission), timeout=20)
-        auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user=user, role=user), timeout=20)
-        auth.AuthEnable(rpc_pb2.AuthEnableRequest(), timeout=20)
+        auth.RoleGrantPermission(rpc_pb2.AuthRoleGrantPermissionRequest(name=user, perm=permission), timeout=PATIENCE_S)
+        auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user=user, role=user), timeout=PATIENCE_S)
+        auth.AuthEnable(rpc_pb2.AuthEnableRequest(), timeout=PATIENCE_S)
 
 
 @pytest.mark.parametrize("registry", ["raftkv"], indirect=True)

@@ -13,6 +13,7 @@ from tests.support.cluster import ELECTION_S, Cluster, Member
 from tests.support.elections import STABLE_MIN_TTL_S
 from tests.support.grpc_calls import Calls, connect
 from tests.support.member_client import DELETE, Event, WatchStream, outcome
+from tests.support.patience import PATIENCE_S
 from tests.support.waiting import stays_true, wait_until
 
 NewCluster = Callable[..., Cluster]
@@ -72,7 +73,7 @@ def _large_puts(cluster: Cluster) -> Iterator[None]:
             client = Calls(channel)
             request = rpc_pb2.PutRequest(key=b"large/%d" % number, value=bytes(_LARGE_BYTES))
             while not stopping.is_set():
-                outcome(lambda: client.KV.Put(request, timeout=20))
+                outcome(lambda: client.KV.Put(request, timeout=PATIENCE_S))
 
     with ThreadPoolExecutor() as pool:
         loads = [pool.submit(put, number) for number in range(4)]

@@ -15,6 +15,7 @@ from raftkv.pb import election_pb2, lock_pb2, rpc_pb2
 from tests.support.cluster import ELECTION_S, Cluster, Member
 from tests.support.grpc_calls import Calls, connect
 from tests.support.member_client import HAS_LEADER, NO_LEADER, Code, rejection_of
+from tests.support.patience import PATIENCE_S
 from tests.support.waiting import stays_true, wait_until
 
 pytestmark = pytest.mark.crash
@@ -121,7 +122,9 @@ class _Clients:
             with connect(self._endpoints[number % len(self._endpoints)]) as channel:
                 calls = Calls(channel)
                 try:
-                    lease = lease or calls.Lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=_LONG_S), timeout=10).ID
+                    lease = (
+                        lease or calls.Lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=_LONG_S), timeout=PATIENCE_S).ID
+                    )
                     self._use(calls, lease)
                 except grpc.RpcError:
                     number += 1  # the next call reuses the key if it still exists
@@ -129,9 +132,9 @@ class _Clients:
     def _use(self, calls: Calls, lease: int) -> None:
         """Lock and unlock until stopped. Raises grpc.RpcError."""
         while not self._stopping.is_set():
-            got = calls.Lock.Lock(lock_pb2.LockRequest(name=b"lock", lease=lease), timeout=10)
+            got = calls.Lock.Lock(lock_pb2.LockRequest(name=b"lock", lease=lease), timeout=PATIENCE_S)
             self.grants.append((got.key, got.header.revision))
-            calls.Lock.Unlock(lock_pb2.UnlockRequest(key=got.key), timeout=10)
+            calls.Lock.Unlock(lock_pb2.UnlockRequest(key=got.key), timeout=PATIENCE_S)
 
 
 def test_oldest_waiter_gets_the_lock(failover_cluster: Cluster) -> None:
@@ -168,7 +171,7 @@ def test_lock_and_observe_without_a_quorum(new_cluster: Callable[..., Cluster]) 
         assert rejection_of(raised.value) == NO_LEADER
         assert not waiting.done()
         with pytest.raises(grpc.RpcError) as raised:
-            member.client.calls.Lock.Lock(lock_pb2.LockRequest(name=b"lock"), timeout=20, metadata=HAS_LEADER)
+            member.client.calls.Lock.Lock(lock_pb2.LockRequest(name=b"lock"), timeout=PATIENCE_S, metadata=HAS_LEADER)
         assert rejection_of(raised.value) == NO_LEADER
         waiting.cancel()
         assert _waiters(member, serializable=True) == [key, _key(other)]

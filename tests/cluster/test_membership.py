@@ -24,14 +24,14 @@ from tests.support.member_client import (
     outcome,
     rejected,
 )
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Program, free_port
 from tests.support.waiting import stays_true, wait_until
 
+_PUT_EXPIRES_S = 1.5
 NewCluster = Callable[..., Cluster]
 
 _UNKNOWN_ID = 0x7777
-_EXIT_S = 20.0
-"""A removed member exits about a second after it has applied its removal (CL-34)."""
 
 
 def _free_url() -> str:
@@ -52,7 +52,7 @@ def _not_for_learners(program: Program) -> Rejection:
 
 def _check_exits_as_removed(member: Member) -> None:
     """CL-34: the process logs the reason and exits with 0, so that a supervisor does not restart it."""
-    code = member.wait_exit(_EXIT_S)
+    code = member.wait_exit(PATIENCE_S)
     assert code == 0 or member.program.kind == "etcd", member.tail()
     assert re.search("removed", member.log_text()), member.tail()
 
@@ -105,7 +105,7 @@ def test_single_node_cluster_grows_to_three(new_cluster: NewCluster) -> None:
     (first,) = cluster.members
     first.client.put(b"alone")
     second, _response = cluster.add("m1", first)
-    rejection = outcome(lambda: first.client.put(b"no quorum", timeout_s=1.5))
+    rejection = outcome(lambda: first.client.put(b"no quorum", timeout_s=_PUT_EXPIRES_S))
     assert rejection[0] in {Code.DEADLINE_EXCEEDED, Code.UNAVAILABLE}, rejection
     with rejected(_not_enough_started(cluster.program)):  # one started voter, but the quorum of three is two
         first.client.add_member(_free_url())
@@ -163,7 +163,7 @@ def _check_serves_as_a_learner_only(learner: Member, lease: int) -> None:
     status = client.status()
     assert (status.isLearner, status.header.member_id) == (True, learner.id)
     assert client.value(b"k", serializable=True) == b"v"
-    snapshot = client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=10)
+    snapshot = client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=PATIENCE_S)
     assert sum(len(part.blob) for part in snapshot) > 32, "MT-14: a learner may be backed up"
     unary: tuple[Callable[[MemberClient], object], ...] = (
         lambda client: client.value(b"k"),

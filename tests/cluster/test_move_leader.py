@@ -6,8 +6,10 @@ from raftkv.pb import rpc_pb2
 from tests.cluster.cluster_load import ClusterLoad, check_all_members_have, checked_registers
 from tests.support.cluster import Cluster
 from tests.support.member_client import BAD_TRANSFEREE, NOT_LEADER, Code, rejected
+from tests.support.patience import PATIENCE_S
 from tests.support.waiting import wait_until
 
+_ATTEMPT_EXPIRES_S = 3
 NewCluster = Callable[..., Cluster]
 
 _TRANSFER_TOO_SLOW = (Code.UNKNOWN, "etcdserver: request timed out, leader transfer took too long")
@@ -76,8 +78,10 @@ def test_transfer_to_a_paused_member_times_out(cluster: Cluster) -> None:
     """MT-43, MT-44, RF-21: the leader aborts the transfer after an election timeout, and the caller gets an error."""
     leader, (target, other) = cluster.leader(), cluster.followers()
     target.pause()
-    move = leader.client.calls.Maintenance.MoveLeader.future(rpc_pb2.MoveLeaderRequest(targetID=target.id), timeout=30)
-    wait_until("the leader accepts writes again", lambda: leader.client.put(b"k", timeout_s=3))
+    move = leader.client.calls.Maintenance.MoveLeader.future(
+        rpc_pb2.MoveLeaderRequest(targetID=target.id), timeout=PATIENCE_S
+    )
+    wait_until("the leader accepts writes again", lambda: leader.client.put(b"k", timeout_s=_ATTEMPT_EXPIRES_S))
     assert other.client.value(b"k") == b"v"
     if cluster.program.kind == "etcd":  # etcd waits as long as its client does
         move.cancel()

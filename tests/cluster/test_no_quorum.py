@@ -31,6 +31,7 @@ from tests.support.member_client import (
 )
 from tests.support.waiting import wait_until
 
+_IMPATIENT_EXPIRES_S = 1
 pytestmark = pytest.mark.crash
 
 _OLD = 10
@@ -104,7 +105,7 @@ def test_writes_and_linearizable_reads_time_out(
     late = [_submit(pool, call) for call in _writes(client)]
     late_read = _submit(pool, lambda: client.value(b"old")) if not leads else None
     leases = [_submit(pool, lambda: client.keep_alive(lease)), _submit(pool, lambda: client.time_to_live(lease))]
-    impatient = _submit(pool, lambda: client.put(b"new/impatient", timeout_s=1))
+    impatient = _submit(pool, lambda: client.put(b"new/impatient", timeout_s=_IMPATIENT_EXPIRES_S))
 
     assert impatient.result().outcome[0] is Code.DEADLINE_EXCEEDED, "the client's own deadline applies (G-51)"
     for response in (each.result() for each in early):
@@ -125,7 +126,7 @@ def test_writes_and_linearizable_reads_time_out(
         assert response.outcome in {NO_LEADER, TIMED_OUT}
         _check_took_the_request_timeout(response, "a lease request without a leader")
     # Not concurrently with the reads above, which would have had to wait for each other.
-    listed = outcome(lambda: client.members(timeout_s=1))
+    listed = outcome(lambda: client.members(timeout_s=_IMPATIENT_EXPIRES_S))
     assert listed[0] is Code.DEADLINE_EXCEEDED, "CL-10: it waits for a quorum, as a read does"
 
     cluster.start()
@@ -149,7 +150,8 @@ def _calls_served_without_a_leader(client: MemberClient, lease: int) -> dict[str
     }
 
     def send(call: Callable[..., Any], request: Any) -> Any:
-        return outcome(lambda: call(request, timeout=5, metadata=HAS_LEADER))
+        # After its request timeout, the member would report the missing leader without HAS_LEADER too.
+        return outcome(lambda: call(request, timeout=REQUEST_S - 2, metadata=HAS_LEADER))
 
     outcomes = {name: send(*each) for name, each in requests.items()}
     return {

@@ -22,6 +22,7 @@ from bench.harness.procfs import memory
 from bench.load.listing import ListingResult, list_at_once
 from raftkv.pb import rpc_pb2
 from tests.support.member_client import MemberClient
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server
 from tests.support.waiting import wait_until
 
@@ -73,7 +74,7 @@ class Lists(threading.Thread):
 
 
 def metric(server: Server, name: str) -> float:
-    with urllib.request.urlopen(f"http://{server.endpoint}/metrics", timeout=20) as page:
+    with urllib.request.urlopen(f"http://{server.endpoint}/metrics", timeout=PATIENCE_S) as page:
         lines = page.read().decode().splitlines()
     return float(next(line for line in lines if line.startswith(f"{name} ")).split()[1])
 
@@ -84,7 +85,7 @@ def test_many_concurrent_large_lists(server: Server, client: MemberClient) -> No
     lists.start()
     peak, puts = 0, 0
     while lists.is_alive():
-        client.put(b"put", b"%d" % puts, timeout_s=20)
+        client.put(b"put", b"%d" % puts, timeout_s=PATIENCE_S)
         puts += 1
         peak = max(peak, memory(server.pid).anon_bytes)
     assert lists.result is not None

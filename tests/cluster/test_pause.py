@@ -9,6 +9,7 @@ from raftkv.pb import rpc_pb2
 from tests.cluster.cluster_load import ClusterLoad, check_all_members_have, checked_registers
 from tests.support.cluster import Cluster, Member
 from tests.support.member_client import outcome
+from tests.support.patience import PATIENCE_S
 
 pytestmark = pytest.mark.crash
 
@@ -20,7 +21,7 @@ _KEY = b"k"
 
 def _send(member: Member, call: str, request: Any) -> Any:
     """Send a call without waiting for its response."""
-    return getattr(member.client.calls.KV, call).future(request, timeout=30)
+    return getattr(member.client.calls.KV, call).future(request, timeout=PATIENCE_S)
 
 
 def test_deposed_leader_serves_no_stale_read_and_loses_no_write(shared_cluster: Cluster) -> None:

@@ -21,6 +21,7 @@ from tests.support.cluster import Cluster, Member
 from tests.support.elections import STABLE_LEADER
 from tests.support.etcd_names import EtcdNames
 from tests.support.member_client import rejection_of
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import START_S, Program
 from tests.support.secure import SecureCluster
 from tests.support.waiting import wait_until
@@ -35,7 +36,7 @@ KEY, VALUE, WRONG = b"balance", b"1000 coins", b"9000 coins"
 def _get(member: Member, path: str) -> tuple[int, str]:
     """(0, "") if the connection fails."""
     try:
-        with urllib.request.urlopen(f"{member.client_url}{path}", timeout=10) as response:
+        with urllib.request.urlopen(f"{member.client_url}{path}", timeout=PATIENCE_S) as response:
             return response.status, response.read().decode()
     except urllib.error.HTTPError as error:
         with error:

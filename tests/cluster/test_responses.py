@@ -7,6 +7,7 @@ import pytest
 
 from raftkv.pb.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
 from tests.support.old_releases import FORMAT_2
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV
 from tests.support.waiting import wait_until
 
@@ -71,5 +72,5 @@ def test_members_agree_throughout_the_upgrade_that_makes_responses_local(new_clu
 
 
 def ranges(member):
-    with urlopen(f"http://{member.endpoint}/metrics", timeout=20) as page:
+    with urlopen(f"http://{member.endpoint}/metrics", timeout=PATIENCE_S) as page:
         return next(line for line in page.read().splitlines() if line.startswith(b"etcd_mvcc_range_total "))

@@ -10,12 +10,11 @@ import pytest
 
 from tests.support import processes
 from tests.support.cluster import Cluster
+from tests.support.patience import PATIENCE_S
 
 pytestmark = pytest.mark.real_exec
 
 NewCluster = Callable[..., Cluster]
-
-READY_TIMEOUT_S = 30.0
 
 
 @pytest.mark.beyond_etcd("the real etcd is ready when it has a leader")
@@ -28,7 +27,7 @@ def test_each_member_is_ready_before_the_next_one_starts(
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
             path = tmp_path / f"{member.name}.notify"
             manager.bind(str(path))
-            manager.settimeout(READY_TIMEOUT_S)
+            manager.settimeout(PATIENCE_S)
             with monkeypatch.context() as patch:
                 settings = {**environment, "NOTIFY_SOCKET": str(path)}
                 patch.setattr(processes, "clean_environment", lambda settings=settings: settings)

@@ -22,6 +22,7 @@ from tests.support.cluster import Cluster
 from tests.support.ctl_steps import tool_environment
 from tests.support.elections import STABLE_LEADER
 from tests.support.member_client import DELETE, PUT, Event, MemberClient, WatchStream
+from tests.support.patience import EXPIRES_S
 from tests.support.processes import Program
 
 _TIMEOUT_S = 60.0
@@ -136,12 +137,12 @@ def test_a_partitioned_leader_is_replaced_and_acknowledges_nothing() -> None:
             minority.put("k", "before")
             cluster.partition(old)
             with pytest.raises(EtcdError):
-                minority.with_timeout(0.2).put("unacknowledged", "v")
+                minority.with_timeout(EXPIRES_S).put("unacknowledged", "v")
             with cluster.wait_for_leader().client(timeout=_TIMEOUT_S) as majority:
                 assert majority.get("k").value == b"before"
                 majority.put("k", "after")
             with pytest.raises(EtcdError):
-                minority.with_timeout(0.2).get("k")
+                minority.with_timeout(EXPIRES_S).get("k")
             cluster.heal()
             assert minority.get("k").value == b"after"
 

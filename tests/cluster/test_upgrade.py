@@ -16,6 +16,7 @@ from tests.cluster.load import History, value_of
 from tests.support.cluster import Cluster, Member
 from tests.support.endpoints import client_of
 from tests.support.old_releases import FORMAT_1, FORMAT_2, Releases
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, START_S, Program, clean_environment
 from tests.support.waiting import wait_until
 
@@ -178,7 +179,7 @@ def _check_version_dependent_results(member: Member) -> None:
 def _cluster_version(member: Member) -> str:
     """The cluster version, which a member returns when asked to cancel a downgrade that does not exist."""
     return member.client.calls.Maintenance.Downgrade(
-        rpc_pb2.DowngradeRequest(action=rpc_pb2.DowngradeRequest.CANCEL), timeout=10
+        rpc_pb2.DowngradeRequest(action=rpc_pb2.DowngradeRequest.CANCEL), timeout=PATIENCE_S
     ).version
 
 

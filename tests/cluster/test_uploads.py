@@ -9,6 +9,7 @@ import pytest
 from raftkv.rpc.http2 import frames
 from raftkv.rpc.request_budget import FIRST_WINDOW_BYTES
 from raftkv.testing import Cluster
+from tests.support.patience import PATIENCE_S
 from tests.unit.rpc.kit import message, plain_block, request
 
 pytestmark = pytest.mark.slow
@@ -23,7 +24,7 @@ class Uploads:
 
     def __init__(self, endpoint, count):
         host, port = endpoint.removeprefix("http://").split(":")
-        self._socket = socket.create_connection((host, int(port)), timeout=30)
+        self._socket = socket.create_connection((host, int(port)), timeout=PATIENCE_S)
         self._input = self._socket.makefile("rb")
         self._socket.sendall(frames.PREFACE + frames.settings({}) + frames.frame(frames.SETTINGS, frames.ACK, 0))
         self.sent, self._granted = dict.fromkeys(range(1, 2 * count, 2), 0), Counter()

@@ -15,7 +15,8 @@ from typing import Any, Final
 import grpc
 
 from raftkv.pb import election_pb2, kv_pb2, lock_pb2
-from tests.contract.support import TIMEOUT_S, Client, Code, prefix_end
+from tests.contract.support import Client, Code, prefix_end
+from tests.support.patience import PATIENCE_S
 from tests.support.waiting import wait_until
 
 _ETCD: Final = os.environ.get("RAFTKV_TEST_SUBJECT") == "etcd"
@@ -53,7 +54,7 @@ class Waiting:
 
     def result(self) -> Any:
         """The response. Raises grpc.RpcError."""
-        return self._future.result(TIMEOUT_S)
+        return self._future.result(PATIENCE_S)
 
     def cancel(self) -> None:
         self._future.cancel()
@@ -69,23 +70,23 @@ class Locks:
     def lease(self, ttl_s: int = 60) -> int:
         return self.client.grant(ttl_s).ID
 
-    def lock(self, lease: int = 0, timeout_s: float = TIMEOUT_S) -> lock_pb2.LockResponse:
+    def lock(self, lease: int = 0, timeout_s: float = PATIENCE_S) -> lock_pb2.LockResponse:
         response = self.client.calls.Lock.Lock(self._lock_request(lease), timeout=timeout_s)
         assert isinstance(response, lock_pb2.LockResponse)
         return response
 
     def begin_lock(self, lease: int) -> Waiting:
         """Start a Lock call, and wait until its claim exists."""
-        waiting = Waiting(self.client.calls.Lock.Lock.future(self._lock_request(lease), timeout=TIMEOUT_S))
+        waiting = Waiting(self.client.calls.Lock.Lock.future(self._lock_request(lease), timeout=PATIENCE_S))
         self.wait_claimed(lease)
         return waiting
 
     def unlock(self, key: bytes) -> lock_pb2.UnlockResponse:
-        response = self.client.calls.Lock.Unlock(lock_pb2.UnlockRequest(key=key), timeout=TIMEOUT_S)
+        response = self.client.calls.Lock.Unlock(lock_pb2.UnlockRequest(key=key), timeout=PATIENCE_S)
         assert isinstance(response, lock_pb2.UnlockResponse)
         return response
 
-    def campaign(self, lease: int, value: bytes = b"v", timeout_s: float = TIMEOUT_S) -> election_pb2.CampaignResponse:
+    def campaign(self, lease: int, value: bytes = b"v", timeout_s: float = PATIENCE_S) -> election_pb2.CampaignResponse:
         response = self.client.calls.Election.Campaign(self._campaign_request(lease, value), timeout=timeout_s)
         assert isinstance(response, election_pb2.CampaignResponse)
         return response
@@ -93,24 +94,24 @@ class Locks:
     def begin_campaign(self, lease: int, value: bytes = b"v") -> Waiting:
         """Start a Campaign call, and wait until its claim has this value."""
         request = self._campaign_request(lease, value)
-        waiting = Waiting(self.client.calls.Election.Campaign.future(request, timeout=TIMEOUT_S))
+        waiting = Waiting(self.client.calls.Election.Campaign.future(request, timeout=PATIENCE_S))
         self.wait_claimed(lease, value)
         return waiting
 
     def proclaim(self, leader: election_pb2.LeaderKey | None, value: bytes) -> election_pb2.ProclaimResponse:
         request = election_pb2.ProclaimRequest(leader=leader, value=value)
-        response = self.client.calls.Election.Proclaim(request, timeout=TIMEOUT_S)
+        response = self.client.calls.Election.Proclaim(request, timeout=PATIENCE_S)
         assert isinstance(response, election_pb2.ProclaimResponse)
         return response
 
     def leader(self) -> election_pb2.LeaderResponse:
         request = election_pb2.LeaderRequest(name=self.name)
-        response = self.client.calls.Election.Leader(request, timeout=TIMEOUT_S)
+        response = self.client.calls.Election.Leader(request, timeout=PATIENCE_S)
         assert isinstance(response, election_pb2.LeaderResponse)
         return response
 
     def resign(self, leader: election_pb2.LeaderKey | None) -> election_pb2.ResignResponse:
-        response = self.client.calls.Election.Resign(election_pb2.ResignRequest(leader=leader), timeout=TIMEOUT_S)
+        response = self.client.calls.Election.Resign(election_pb2.ResignRequest(leader=leader), timeout=PATIENCE_S)
         assert isinstance(response, election_pb2.ResignResponse)
         return response
 
@@ -142,7 +143,7 @@ class Observed:
 
     def __init__(self, client: Client, name: bytes, metadata: Sequence[tuple[str, str]] = ()) -> None:
         request = election_pb2.LeaderRequest(name=name)
-        self._call = client.calls.Election.Observe(request, timeout=3 * TIMEOUT_S, metadata=metadata)
+        self._call = client.calls.Election.Observe(request, timeout=3 * PATIENCE_S, metadata=metadata)
         self._received: queue.SimpleQueue[Any] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._read)
         self._thread.start()
@@ -156,7 +157,7 @@ class Observed:
             self._received.put((end.code(), end.details()))
 
     def next(self) -> election_pb2.LeaderResponse:
-        response = self._received.get(timeout=TIMEOUT_S)
+        response = self._received.get(timeout=PATIENCE_S)
         assert isinstance(response, election_pb2.LeaderResponse), f"the stream ended: {response}"
         return response
 
@@ -166,7 +167,7 @@ class Observed:
 
     def end(self) -> Status:
         """The stream's final status, which must come next."""
-        status = self._received.get(timeout=TIMEOUT_S)
+        status = self._received.get(timeout=PATIENCE_S)
         assert isinstance(status, tuple), f"the stream is still open: {status}"
         return status
 

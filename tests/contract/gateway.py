@@ -7,14 +7,13 @@ import http.client
 import json
 import socket
 from contextlib import closing
-from typing import Any, Final
+from typing import Any
 
 from wsproto import ConnectionType, WSConnection
 from wsproto.events import Message, Request
 
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Server
-
-TIMEOUT_S: Final = 20
 
 
 def b64(data: bytes) -> str:
@@ -34,7 +33,7 @@ class Gateway:
     def request(
         self, path: str, body: str | bytes = "", method: str = "POST", **headers: str
     ) -> tuple[int, http.client.HTTPMessage, bytes]:
-        with closing(http.client.HTTPConnection(self.endpoint, timeout=TIMEOUT_S)) as connection:
+        with closing(http.client.HTTPConnection(self.endpoint, timeout=PATIENCE_S)) as connection:
             fields = {name.replace("_", "-"): value for name, value in headers.items()}
             connection.request(method, path, body, fields)
             response = connection.getresponse()
@@ -66,7 +65,7 @@ class Lines:
     """A streamed response, read line by line (H-27)."""
 
     def __init__(self, endpoint: str, path: str, body: str, headers: dict[str, str]) -> None:
-        self._connection = http.client.HTTPConnection(endpoint, timeout=TIMEOUT_S)
+        self._connection = http.client.HTTPConnection(endpoint, timeout=PATIENCE_S)
         self._connection.request("POST", f"/v3/{path}", body, {k.replace("_", "-"): v for k, v in headers.items()})
         self._response: http.client.HTTPResponse | None = None
 
@@ -94,7 +93,7 @@ class Socket:
 
     def __init__(self, server: Server, path: str, connected: socket.socket | None = None, **headers: str) -> None:
         host = server.endpoint.partition(":")[0]
-        self._socket = connected or socket.create_connection((host, server.client_port), TIMEOUT_S)
+        self._socket = connected or socket.create_connection((host, server.client_port), PATIENCE_S)
         self._connection = WSConnection(ConnectionType.CLIENT)
         self._events: list[Any] = []
         fields = [(name.encode(), value.encode()) for name, value in headers.items()]

@@ -12,6 +12,8 @@ from typing import Final
 
 import hpack
 
+from tests.support.patience import PATIENCE_S
+
 _PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _DATA, _HEADERS, _SETTINGS, _GOAWAY, _WINDOW_UPDATE = 0, 1, 4, 7, 8
 _INITIAL_WINDOW_SIZE: Final = 4
@@ -19,13 +21,12 @@ _WINDOW_BYTES: Final = 1 << 30
 """Large enough for any response, so that no window update is needed."""
 _END_STREAM, _ACK, _END_HEADERS = 1, 1, 4
 _STREAM: Final = 1
-_TIMEOUT_S: Final = 20
 
 
 def call(endpoint: str, path: str, message: bytes, metadata: Sequence[tuple[bytes, bytes]]) -> tuple[int, str]:
     """(code, text) of the call's status. Raises OSError when the connection ends without one."""
     host, _, port = endpoint.rpartition(":")
-    with socket.create_connection((host, int(port)), timeout=_TIMEOUT_S) as sock:
+    with socket.create_connection((host, int(port)), timeout=PATIENCE_S) as sock:
         head = [
             (b":method", b"POST"),
             (b":scheme", b"http"),

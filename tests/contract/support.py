@@ -13,9 +13,9 @@ import pytest
 
 from raftkv.pb import kv_pb2, rpc_pb2
 from tests.support.grpc_calls import Calls
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Server
 
-TIMEOUT_S: Final = 20
 _STREAM_TIMEOUT_S: Final = 240
 """For the whole life of a stream."""
 
@@ -197,13 +197,13 @@ class Client:
 
     def raw(self, path: str, message: bytes = b"", metadata: Sequence[tuple[str, str]] = ()) -> bytes:
         """A unary call with raw bytes, which may be malformed."""
-        response = self.channel.unary_unary(path)(message, timeout=TIMEOUT_S, metadata=metadata)
+        response = self.channel.unary_unary(path)(message, timeout=PATIENCE_S, metadata=metadata)
         assert isinstance(response, bytes)
         return response
 
     @staticmethod
     def _is(kind: type[Message], call: Callable[..., Any], request: Any) -> Message:
-        response = call(request, timeout=TIMEOUT_S)
+        response = call(request, timeout=PATIENCE_S)
         assert isinstance(response, kind)
         return response
 

@@ -23,6 +23,7 @@ from tests.contract.support import (
     rejected,
     txn_op,
 )
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Program
 from tests.support.waiting import wait_until
 
@@ -264,7 +265,7 @@ def test_quota_raises_nospace_until_disarmed(
     assert client.revision() == revision
     assert client.delete(b"fill/", b"fill0").deleted == len(keys)
     assert client.compact(revision + 1, physical=True).header.revision == revision + 1
-    client.calls.Maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=20)
+    client.calls.Maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=PATIENCE_S)
     assert client.status().dbSize < quota // 2
     # Freeing space does not clear the alarm (AL-27).
     with rejected(NO_SPACE):

@@ -34,7 +34,8 @@ from tests.contract.auth import (
     new_name,
     with_metadata,
 )
-from tests.contract.support import TIMEOUT_S, Client, Code, Connected, StartServer, rejected
+from tests.contract.support import Client, Code, Connected, StartServer, rejected
+from tests.support.patience import PATIENCE_S
 
 BEYOND_3_5_1 = "a check that later patch releases have"
 
@@ -117,7 +118,7 @@ def test_role_management_errors(admin: Admin) -> None:
             attempt()
     with rejected(NOT_GIVEN):
         admin.client.calls.Auth.RoleGrantPermission(
-            rpc_pb2.AuthRoleGrantPermissionRequest(name=role), timeout=TIMEOUT_S
+            rpc_pb2.AuthRoleGrantPermissionRequest(name=role), timeout=PATIENCE_S
         )
     admin.permit(role, READ, b"a", b"c")
     for key, range_end in ((b"a", b""), (b"a", b"b"), (b"b", b"c"), (b"", b"c")):

@@ -25,7 +25,6 @@ from tests.contract.support import (
     DUPLICATE_KEY,
     EMPTY_KEY,
     LEASE_NOT_FOUND,
-    TIMEOUT_S,
     Client,
     Code,
     Compare,
@@ -36,6 +35,7 @@ from tests.contract.support import (
     rejected,
     txn_op,
 )
+from tests.support.patience import PATIENCE_S
 
 pytestmark = pytest.mark.all_rpc_servers
 
@@ -383,7 +383,7 @@ def test_revoked_permission_ends_an_observer(guarded: Guarded, prefix: bytes) ->
     """W-25."""
     name = guarded.add_user((READ, prefix + b"/", prefix + b"0"))
     guarded.root.put(prefix + b"/1")
-    leaders = guarded.login(name).calls.Election.Observe(election_pb2.LeaderRequest(name=prefix), timeout=TIMEOUT_S)
+    leaders = guarded.login(name).calls.Election.Observe(election_pb2.LeaderRequest(name=prefix), timeout=PATIENCE_S)
     assert next(leaders).kv.key == prefix + b"/1"
     guarded.admin.delete_user(name)
     guarded.root.put(prefix + b"/1")
@@ -423,13 +423,13 @@ def test_denied_watch_reports_the_reason(guarded: Guarded, prefix: bytes) -> Non
 
 
 def _snapshot(client: Client) -> None:
-    for _ in client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=TIMEOUT_S):
+    for _ in client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=PATIENCE_S):
         pass
 
 
 def _call(method: str, request: Any) -> Callable[[Client], Any]:
     service, _, name = method.partition(".")
-    return lambda client: getattr(getattr(client.calls, service), name)(request, timeout=TIMEOUT_S)
+    return lambda client: getattr(getattr(client.calls, service), name)(request, timeout=PATIENCE_S)
 
 
 FOR_ROOT = {
@@ -531,7 +531,7 @@ def test_an_election_call_needs_a_leader_key_from_every_user(guarded: Guarded, m
     request = election_pb2.ProclaimRequest() if method == "Proclaim" else election_pb2.ResignRequest()
     for client in (guarded.anonymous, with_metadata(guarded.anonymous, ("token", "invalid.1"))):
         with rejected((Code.UNKNOWN, '"leader" field must be provided')):
-            getattr(client.calls.Election, method)(request, timeout=TIMEOUT_S)
+            getattr(client.calls.Election, method)(request, timeout=PATIENCE_S)
 
 
 def test_health_needs_no_user(guarded: Guarded) -> None:
@@ -547,11 +547,11 @@ def test_locks_and_elections_need_permission_on_their_keys(guarded: Guarded, pre
     lease = user.grant(100).ID
     lock = lock_pb2.LockRequest(name=prefix + b"lock", lease=lease)
     campaign = election_pb2.CampaignRequest(name=prefix + b"seat", lease=lease, value=b"v")
-    held = user.calls.Lock.Lock(lock, timeout=TIMEOUT_S)
-    user.calls.Lock.Unlock(lock_pb2.UnlockRequest(key=held.key), timeout=TIMEOUT_S)
-    user.calls.Election.Campaign(campaign, timeout=TIMEOUT_S)
+    held = user.calls.Lock.Lock(lock, timeout=PATIENCE_S)
+    user.calls.Lock.Unlock(lock_pb2.UnlockRequest(key=held.key), timeout=PATIENCE_S)
+    user.calls.Election.Campaign(campaign, timeout=PATIENCE_S)
     assert (
-        other.calls.Election.Leader(election_pb2.LeaderRequest(name=prefix + b"seat"), timeout=TIMEOUT_S).kv.value
+        other.calls.Election.Leader(election_pb2.LeaderRequest(name=prefix + b"seat"), timeout=PATIENCE_S).kv.value
         == b"v"
     )
     for client, text in ((other, DENIED[1]), (guarded.anonymous, USER_EMPTY[1])):
@@ -560,7 +560,7 @@ def test_locks_and_elections_need_permission_on_their_keys(guarded: Guarded, pre
             (client.calls.Election.Campaign, campaign),
         ):
             with pytest.raises(grpc.RpcError) as raised:
-                call(request, timeout=TIMEOUT_S)
+                call(request, timeout=PATIENCE_S)
             error: Any = raised.value
             assert error.details() == text
 
@@ -604,4 +604,4 @@ def test_range_stream_needs_the_same_permission_as_range(guarded: Guarded, prefi
         (forged, rpc_pb2.RangeRequest(key=b"a", range_end=b"c", min_mod_revision=1), no_filters),
     ):
         with nullcontext() if status is None else rejected(status):
-            assert list(client.calls.KV.RangeStream(request, timeout=TIMEOUT_S))
+            assert list(client.calls.KV.RangeStream(request, timeout=PATIENCE_S))

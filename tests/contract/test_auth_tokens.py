@@ -28,6 +28,7 @@ from tests.contract.auth import (
     with_metadata,
 )
 from tests.contract.support import Client, Code, Connected, StartServer, rejected
+from tests.support.patience import EXPIRES_S
 from tests.support.processes import Program, Server, ServerNotServingError
 
 pytestmark = pytest.mark.all_rpc_servers
@@ -102,7 +103,11 @@ def test_token_with_a_future_index_is_waited_for(guarded: Guarded, prefix: bytes
     """AU-44: until the client's deadline."""
     request: Any = guarded.anonymous.calls.KV.Range
     with pytest.raises(grpc.RpcError) as raised:
-        request(rpc_pb2.RangeRequest(key=prefix, serializable=True), timeout=0.3, metadata=[("token", "x.99999999999")])
+        request(
+            rpc_pb2.RangeRequest(key=prefix, serializable=True),
+            timeout=EXPIRES_S,
+            metadata=[("token", "x.99999999999")],
+        )
     error: Any = raised.value
     assert error.code() is Code.DEADLINE_EXCEEDED
 

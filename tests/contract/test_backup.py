@@ -14,8 +14,7 @@ from raftkv.state.apply import Kind, decode_batch
 from tests.contract.auth import Guarded
 from tests.contract.support import Client
 from tests.support.grpc_calls import Service
-
-TIMEOUT_S = 30
+from tests.support.patience import PATIENCE_S
 
 pytestmark = pytest.mark.beyond_etcd("etcd has no such call")
 
@@ -24,7 +23,7 @@ pytestmark = pytest.mark.beyond_etcd("etcd has no such call")
 def log_of(client: Client, index: int = 0, term: int = 0) -> Iterator[Iterator[backup_pb2.LogPiece]]:
     """The stream of entries after this position."""
     service = Service(client.channel, backup_pb2.DESCRIPTOR.services_by_name["Backup"])
-    chunks = service.Entries(backup_pb2.EntriesRequest(index=index, term=term), timeout=TIMEOUT_S)
+    chunks = service.Entries(backup_pb2.EntriesRequest(index=index, term=term), timeout=PATIENCE_S)
     try:
         yield chunks
     finally:

@@ -21,7 +21,8 @@ from wsproto.events import AcceptConnection, CloseConnection
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.http2 import frames
 from tests.contract.gateway import Socket, b64
-from tests.contract.support import TIMEOUT_S, Client, Code, Stream, new_prefix, prefix_end
+from tests.contract.support import Client, Code, Stream, new_prefix, prefix_end
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Program, Server
 from tests.support.secure import SecureServer, credentials
 from tests.support.waiting import wait_until
@@ -57,10 +58,10 @@ class Transport:
         """A connected socket. With TLS, `protocol` is negotiated by ALPN."""
         if self._path:
             raw = socket.socket(socket.AF_UNIX)
-            raw.settimeout(TIMEOUT_S)
+            raw.settimeout(PATIENCE_S)
             raw.connect(self._path)
         else:
-            raw = socket.create_connection(("127.0.0.1", self.server.client_port), TIMEOUT_S)
+            raw = socket.create_connection(("127.0.0.1", self.server.client_port), PATIENCE_S)
         with raw:
             if isinstance(self.server, SecureServer):
                 with self._tls(protocol).wrap_socket(raw, server_hostname="localhost") as wrapped:
@@ -70,9 +71,9 @@ class Transport:
 
     def http(self) -> http.client.HTTPConnection:
         if not isinstance(self.server, SecureServer):
-            return http.client.HTTPConnection("127.0.0.1", self.server.client_port, timeout=TIMEOUT_S)
+            return http.client.HTTPConnection("127.0.0.1", self.server.client_port, timeout=PATIENCE_S)
         return http.client.HTTPSConnection(
-            "localhost", self.server.client_port, timeout=TIMEOUT_S, context=self._tls("http/1.1")
+            "localhost", self.server.client_port, timeout=PATIENCE_S, context=self._tls("http/1.1")
         )
 
     def _tls(self, protocol: str) -> ssl.SSLContext:
@@ -136,7 +137,7 @@ class Writers:
 
     def join(self) -> None:
         for thread in self._threads:
-            thread.join(TIMEOUT_S)
+            thread.join(PATIENCE_S)
             assert not thread.is_alive()
         assert len(self.rejections) == _WRITERS
 
@@ -172,7 +173,7 @@ class Idle:
                         self._sock.sendall(frames.ping(payload, ack=True))
 
     def join(self) -> None:
-        self._thread.join(TIMEOUT_S)
+        self._thread.join(PATIENCE_S)
         assert not self._thread.is_alive()
 
 

@@ -21,6 +21,7 @@ from tests.contract.support import (
     put_op,
     rejected,
 )
+from tests.support.patience import EXPIRES_S
 from tests.support.processes import Program
 
 pytestmark = pytest.mark.all_rpc_servers
@@ -116,7 +117,7 @@ def test_abandoned_campaign_deletes_its_claim(election: Locks, how: str) -> None
         election.begin_campaign(other).cancel()
     else:
         with pytest.raises(grpc.RpcError):
-            election.campaign(other, timeout_s=0.2)
+            election.campaign(other, timeout_s=EXPIRES_S)
     election.wait_claims(leader)
 
 

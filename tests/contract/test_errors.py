@@ -13,10 +13,11 @@ import pytest
 from raftkv.pb import auth_pb2, rpc_pb2
 from tests.contract import raw_h2
 from tests.contract.auth import CHEAP_HASHES
-from tests.contract.support import TIMEOUT_S, Client, Code, put_op, rejected
+from tests.contract.support import Client, Code, put_op, rejected
 from tests.support.cluster import EXISTING, Member
 from tests.support.error_rows import BY_CALL, BY_NAME, ROWS
 from tests.support.grpc_calls import connect
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Program, Server, free_port
 from tests.support.waiting import wait_until
 
@@ -47,7 +48,7 @@ class Others:
         """A client of the only running member of two voters."""
         if "alone" not in self._clients:
             client = self._start("alone", "--heartbeat-interval=20", "--election-timeout=200")
-            client.calls.Cluster.MemberAdd(rpc_pb2.MemberAddRequest(peerURLs=[_free_url()]), timeout=TIMEOUT_S)
+            client.calls.Cluster.MemberAdd(rpc_pb2.MemberAddRequest(peerURLs=[_free_url()]), timeout=PATIENCE_S)
             wait_until("it steps down", lambda: client.status().leader == 0)
         return self._clients["alone"]
 
@@ -60,7 +61,7 @@ class Others:
 
     def add_learner(self, client: Client) -> rpc_pb2.MemberAddResponse:
         request = rpc_pb2.MemberAddRequest(peerURLs=[_free_url()], isLearner=True)
-        response = client.calls.Cluster.MemberAdd(request, timeout=TIMEOUT_S)
+        response = client.calls.Cluster.MemberAdd(request, timeout=PATIENCE_S)
         assert isinstance(response, rpc_pb2.MemberAddResponse)
         return response
 
@@ -69,7 +70,7 @@ class Others:
             voter = self._start("voter")
             learner = self._new("learner")
             request = rpc_pb2.MemberAddRequest(peerURLs=[learner.peer_url], isLearner=True)
-            voter.calls.Cluster.MemberAdd(request, timeout=TIMEOUT_S)
+            voter.calls.Cluster.MemberAdd(request, timeout=PATIENCE_S)
             both = (self._members["voter"], learner)
             learner.initial_cluster = ",".join(f"{each.name}={each.peer_url}" for each in both)
             learner.state = EXISTING
@@ -86,9 +87,9 @@ class Others:
             )
             auth = client.calls.Auth
             for name in ("root", "anna"):
-                auth.UserAdd(rpc_pb2.AuthUserAddRequest(name=name, password=PASSWORD), timeout=TIMEOUT_S)
-            auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"), timeout=TIMEOUT_S)
-            auth.AuthEnable(rpc_pb2.AuthEnableRequest(), timeout=TIMEOUT_S)
+                auth.UserAdd(rpc_pb2.AuthUserAddRequest(name=name, password=PASSWORD), timeout=PATIENCE_S)
+            auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"), timeout=PATIENCE_S)
+            auth.AuthEnable(rpc_pb2.AuthEnableRequest(), timeout=PATIENCE_S)
         client = self._clients["guarded"]
         return client, token_of(client, "root")
 
@@ -132,7 +133,7 @@ def _free_url() -> str:
 
 def token_of(client: Client, name: str) -> str:
     request = rpc_pb2.AuthenticateRequest(name=name, password=PASSWORD)
-    token: str = client.calls.Auth.Authenticate(request, timeout=TIMEOUT_S).token
+    token: str = client.calls.Auth.Authenticate(request, timeout=PATIENCE_S).token
     return token
 
 
@@ -142,7 +143,7 @@ def token_of(client: Client, name: str) -> str:
 def _sort_option(members: Members) -> None:
     request = rpc_pb2.RangeRequest(key=b"k")
     request.sort_order = 3  # no such order
-    members.client.calls.KV.Range(request, timeout=TIMEOUT_S)
+    members.client.calls.KV.Range(request, timeout=PATIENCE_S)
 
 
 def _client_version(members: Members) -> None:
@@ -203,7 +204,7 @@ def _cluster(method: str, **fields: Any) -> Callable[[Members], None]:
 
 def _change_members(client: Client, method: str, **fields: Any) -> None:
     request = getattr(rpc_pb2, f"{method}Request")(**fields)
-    getattr(client.calls.Cluster, method)(request, timeout=TIMEOUT_S)
+    getattr(client.calls.Cluster, method)(request, timeout=PATIENCE_S)
 
 
 def _promote_own(members: Members) -> None:
@@ -220,19 +221,19 @@ def _promote_unstarted(members: Members) -> None:
 def _maintenance(method: str, **fields: Any) -> Callable[[Members], None]:
     def call(members: Members) -> None:
         request = getattr(rpc_pb2, f"{method}Request")(**fields)
-        getattr(members.client.calls.Maintenance, method)(request, timeout=TIMEOUT_S)
+        getattr(members.client.calls.Maintenance, method)(request, timeout=PATIENCE_S)
 
     return call
 
 
 def _has_leader(members: Members) -> None:
     request = rpc_pb2.RangeRequest(key=b"k", serializable=True)
-    members.others.without_quorum().calls.KV.Range(request, timeout=TIMEOUT_S, metadata=[("hasleader", "true")])
+    members.others.without_quorum().calls.KV.Range(request, timeout=PATIENCE_S, metadata=[("hasleader", "true")])
 
 
 def _move_leader_of_follower(members: Members) -> None:
     client = members.others.without_quorum()
-    client.calls.Maintenance.MoveLeader(rpc_pb2.MoveLeaderRequest(targetID=UNKNOWN_ID), timeout=TIMEOUT_S)
+    client.calls.Maintenance.MoveLeader(rpc_pb2.MoveLeaderRequest(targetID=UNKNOWN_ID), timeout=PATIENCE_S)
 
 
 def _auth(method: str, *before: tuple[str, dict[str, Any]], **fields: Any) -> Callable[[Members], None]:
@@ -250,7 +251,7 @@ def _call_auth(client: Client, method: str, token: str = "", **fields: Any) -> A
     name = method if method.startswith("Auth") else f"Auth{method}"
     request = getattr(rpc_pb2, f"{name}Request")(**fields)
     metadata = [(TOKEN, token)] if token else None
-    return getattr(client.calls.Auth, method)(request, timeout=TIMEOUT_S, metadata=metadata)
+    return getattr(client.calls.Auth, method)(request, timeout=PATIENCE_S, metadata=metadata)
 
 
 def _root_role_missing(members: Members) -> None:
@@ -270,7 +271,7 @@ def _put_as(token: Callable[[Client, str], str]) -> Callable[[Members], None]:
     def put(members: Members) -> None:
         client, root = members.others.with_auth()
         request = rpc_pb2.PutRequest(key=b"k", value=b"v")
-        client.calls.KV.Put(request, timeout=TIMEOUT_S, metadata=[(TOKEN, token(client, root))])
+        client.calls.KV.Put(request, timeout=PATIENCE_S, metadata=[(TOKEN, token(client, root))])
 
     return put
 
@@ -389,7 +390,7 @@ class Unmapped(NamedTuple):
 def _unknown_action(members: Members) -> None:
     request = rpc_pb2.DowngradeRequest(version="3.5")
     request.action = 7  # no such action
-    members.client.calls.Maintenance.Downgrade(request, timeout=TIMEOUT_S)
+    members.client.calls.Maintenance.Downgrade(request, timeout=PATIENCE_S)
 
 
 def _password_for_passwordless_user(members: Members) -> None:

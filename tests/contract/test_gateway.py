@@ -12,8 +12,9 @@ from typing import Any, Final
 import pytest
 
 from tests.contract.auth import CHEAP_HASHES
-from tests.contract.gateway import TIMEOUT_S, Gateway, Lines, b64, raw
+from tests.contract.gateway import Gateway, Lines, b64, raw
 from tests.contract.support import StartServer, new_prefix
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Server
 
 pytestmark = pytest.mark.native_only("the grpcio server serves no HTTP on its ports")
@@ -312,7 +313,7 @@ def test_oversized_body_is_rejected_before_it_is_read(gateway_server: Server) ->
     with closing(
         socket.create_connection((gateway_server.endpoint.partition(":")[0], gateway_server.client_port))
     ) as connection:
-        connection.settimeout(TIMEOUT_S)
+        connection.settimeout(PATIENCE_S)
         connection.sendall(b"POST /v3/kv/put HTTP/1.1\r\nhost: x\r\ncontent-length: 100000000\r\n\r\n")
         response = b""
         try:

@@ -18,7 +18,8 @@ from raftkv.pb.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from tests.contract.gateway import TIMEOUT_S, Gateway, Socket, b64, raw
+from tests.contract.gateway import Gateway, Socket, b64, raw
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Server
 
 pytestmark = pytest.mark.native_only("the grpcio server serves no HTTP on its ports")
@@ -73,7 +74,7 @@ def over_grpc(gateway_server):
         def call(request):
             method, kind = ("Txn", TxnResponse) if isinstance(request, TxnRequest) else ("Range", RangeResponse)
             send = channel.unary_unary(f"/etcdserverpb.KV/{method}")
-            return kind.FromString(send(request.SerializeToString(), timeout=TIMEOUT_S))
+            return kind.FromString(send(request.SerializeToString(), timeout=PATIENCE_S))
 
         def put(keys, value):
             call(TxnRequest(success=[RequestOp(request_put=PutRequest(key=key, value=value)) for key in keys]))

@@ -12,7 +12,8 @@ from typing import Any, Final
 import pytest
 from wsproto.events import AcceptConnection, CloseConnection, RejectConnection
 
-from tests.contract.gateway import TIMEOUT_S, Gateway, Lines, Socket, b64, raw
+from tests.contract.gateway import Gateway, Lines, Socket, b64, raw
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Server
 from tests.support.waiting import wait_until
 
@@ -131,7 +132,7 @@ def test_a_slow_reader_loses_nothing(gateway: Gateway, key: bytes, opened: Opene
     """W-90: also through the gateway, and other clients are not delayed."""
     slow = opened(gateway.stream("watch", json.dumps({"create_request": {"key": b64(key)}})))
     assert slow.result()["created"] is True
-    with closing(http.client.HTTPConnection(gateway.endpoint, timeout=TIMEOUT_S)) as connection:
+    with closing(http.client.HTTPConnection(gateway.endpoint, timeout=PATIENCE_S)) as connection:
         for number in range(150):
             request = {"key": b64(key), "value": b64(b"%d " % number + bytes(100_000))}
             connection.request("POST", "/v3/kv/put", json.dumps(request))
@@ -143,7 +144,7 @@ def test_a_slow_reader_loses_nothing(gateway: Gateway, key: bytes, opened: Opene
 
 
 def test_many_requests_on_one_connection(gateway: Gateway, key: bytes) -> None:
-    with closing(http.client.HTTPConnection(gateway.endpoint, timeout=TIMEOUT_S)) as connection:
+    with closing(http.client.HTTPConnection(gateway.endpoint, timeout=PATIENCE_S)) as connection:
         local = None
         for number in range(50):
             request = {"key": b64(key), "value": b64(b"%d" % number)}

@@ -11,6 +11,7 @@ import pytest
 from raftkv.client import Client, Code, Compacted, EtcdError, PermissionDenied, Refused
 from tests.contract.auth import Guarded
 from tests.contract.gateway import Gateway
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Server
 from tests.support.waiting import wait_until
 
@@ -21,7 +22,7 @@ NO_TIMES = "etcd does not record timestamps"
 
 @pytest.fixture
 def client(raftkv_server: Server) -> Iterator[Client]:
-    with Client(raftkv_server.endpoint, timeout=30) as made:
+    with Client(raftkv_server.endpoint, timeout=PATIENCE_S) as made:
         yield made
 
 
@@ -58,7 +59,7 @@ def test_a_revision_is_found_by_its_time_and_a_time_by_its_revision(client: Clie
 @pytest.mark.beyond_etcd(NO_TIMES)
 def test_history_requires_a_user_when_auth_is_enabled(guarded: Guarded, guarded_server: Server, key: bytes) -> None:
     revision = guarded.root.put(key).header.revision
-    with Client(guarded_server.endpoint, timeout=30) as anonymous, pytest.raises(PermissionDenied):
+    with Client(guarded_server.endpoint, timeout=PATIENCE_S) as anonymous, pytest.raises(PermissionDenied):
         anonymous.time_of(revision)
     with Client(guarded_server.endpoint, user="root:secret") as root:
         assert root.time_of(revision)

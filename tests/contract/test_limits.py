@@ -8,6 +8,7 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from tests.contract.support import TOO_LARGE, Client, Code, put_op, rejected
+from tests.support.patience import PATIENCE_S
 
 pytestmark = pytest.mark.all_rpc_servers
 
@@ -26,7 +27,7 @@ def _put_of(key: bytes, size: int) -> rpc_pb2.PutRequest:
 
 
 def _send(client: Client, request: rpc_pb2.PutRequest) -> None:
-    client.calls.KV.Put(request, timeout=20)
+    client.calls.KV.Put(request, timeout=PATIENCE_S)
 
 
 def test_a_request_at_the_limit(client: Client, prefix: bytes) -> None:
@@ -48,7 +49,7 @@ def _txn_of(size: int) -> rpc_pb2.TxnRequest:
     [
         pytest.param(lambda client: _send(client, _put_of(b"k", _MAX_REQUEST_BYTES + 1)), id="Put"),
         pytest.param(lambda client: client.delete(bytes(_MAX_REQUEST_BYTES)), id="DeleteRange"),
-        pytest.param(lambda client: client.calls.KV.Txn(_txn_of(_MAX_REQUEST_BYTES), timeout=20), id="Txn"),
+        pytest.param(lambda client: client.calls.KV.Txn(_txn_of(_MAX_REQUEST_BYTES), timeout=PATIENCE_S), id="Txn"),
         pytest.param(
             lambda client: _send(client, _put_of(b"k", _MAX_MESSAGE_BYTES)),
             id="LIM-03: as large as a message may be",

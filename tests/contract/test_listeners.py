@@ -9,8 +9,9 @@ from typing import NamedTuple
 import grpc
 import pytest
 
-from tests.contract.support import GRPCIO, TIMEOUT_S, Client, Code
+from tests.contract.support import GRPCIO, Client, Code
 from tests.support.grpc_calls import connect
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Program, Server, free_port
 from tests.support.waiting import wait_until
 
@@ -54,7 +55,7 @@ def split(
 
 
 def get(endpoint: str, path: str, host: str = "kv.example") -> tuple[http.client.HTTPResponse, bytes]:
-    with closing(http.client.HTTPConnection(endpoint, timeout=TIMEOUT_S)) as connection:
+    with closing(http.client.HTTPConnection(endpoint, timeout=PATIENCE_S)) as connection:
         connection.request("GET", path, headers={"host": host, "origin": "https://ui.example"})
         response = connection.getresponse()
         return response, response.read()

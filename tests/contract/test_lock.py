@@ -13,7 +13,6 @@ from tests.contract.claims import Locks, claim_keys, claim_of, claims, forwarded
 from tests.contract.support import (
     EMPTY_KEY,
     LEASE_NOT_FOUND,
-    TIMEOUT_S,
     TOO_LARGE,
     Client,
     Code,
@@ -28,6 +27,7 @@ from tests.contract.support import (
     rejected,
 )
 from tests.support.grpc_calls import connect
+from tests.support.patience import EXPIRES_S, PATIENCE_S
 from tests.support.processes import Server
 from tests.support.waiting import wait_until
 
@@ -85,7 +85,7 @@ def test_similar_names_are_independent(client: Client, locks: Locks) -> None:
     """LK-03: only keys below `name/` count."""
     lease = locks.lease()
     for name in (locks.name, locks.name + b"0", locks.name + b"/x/y", locks.name[:-1]):
-        assert Locks(client, name).lock(lease, timeout_s=5).key == claim_of(name, lease)
+        assert Locks(client, name).lock(lease, timeout_s=PATIENCE_S).key == claim_of(name, lease)
 
 
 def test_without_a_lease(client: Client, locks: Locks) -> None:
@@ -182,7 +182,7 @@ def test_abandoned_lock_deletes_its_claim(locks: Locks, how: str) -> None:
         locks.begin_lock(other).cancel()
     else:
         with pytest.raises(grpc.RpcError):
-            locks.lock(other, timeout_s=0.2)
+            locks.lock(other, timeout_s=EXPIRES_S)
     locks.wait_claims(holder)
 
 
@@ -316,7 +316,7 @@ def test_auth_revision_changes_while_a_lock_waits(guarded: Guarded, prefix: byte
     holder, lease = locks.lease(), locks.lease()
     key = locks.lock(holder).key
     request = lock_pb2.LockRequest(name=locks.name, lease=lease)
-    waiting = guarded.anonymous.calls.Lock.Lock.future(request, timeout=TIMEOUT_S, metadata=[("token", token)])
+    waiting = guarded.anonymous.calls.Lock.Lock.future(request, timeout=PATIENCE_S, metadata=[("token", token)])
     locks.wait_claimed(lease)
     guarded.admin.permit(name, BOTH, b"more")
     if outcome == "granted":

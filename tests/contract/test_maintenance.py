@@ -10,7 +10,8 @@ from random import randbytes
 import pytest
 
 from raftkv.pb import rpc_pb2
-from tests.contract.support import TIMEOUT_S, Client, Code, Connected, StartServer, put_op, rejected
+from tests.contract.support import Client, Code, Connected, StartServer, put_op, rejected
+from tests.support.patience import PATIENCE_S
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.all_rpc_servers
@@ -23,13 +24,13 @@ VALIDATE, ENABLE, CANCEL = (
 
 
 def hash_of(client: Client) -> rpc_pb2.HashResponse:
-    response = client.calls.Maintenance.Hash(rpc_pb2.HashRequest(), timeout=TIMEOUT_S)
+    response = client.calls.Maintenance.Hash(rpc_pb2.HashRequest(), timeout=PATIENCE_S)
     assert isinstance(response, rpc_pb2.HashResponse)
     return response
 
 
 def defragment(client: Client) -> rpc_pb2.DefragmentResponse:
-    response = client.calls.Maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=TIMEOUT_S)
+    response = client.calls.Maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=PATIENCE_S)
     assert isinstance(response, rpc_pb2.DefragmentResponse)
     return response
 
@@ -37,13 +38,13 @@ def defragment(client: Client) -> rpc_pb2.DefragmentResponse:
 def downgrade(client: Client, action: int, version: str = "") -> rpc_pb2.DowngradeResponse:
     request = rpc_pb2.DowngradeRequest(version=version)
     request.action = action
-    response = client.calls.Maintenance.Downgrade(request, timeout=TIMEOUT_S)
+    response = client.calls.Maintenance.Downgrade(request, timeout=PATIENCE_S)
     assert isinstance(response, rpc_pb2.DowngradeResponse)
     return response
 
 
 def move_leader(client: Client, target: int) -> rpc_pb2.MoveLeaderResponse:
-    response = client.calls.Maintenance.MoveLeader(rpc_pb2.MoveLeaderRequest(targetID=target), timeout=TIMEOUT_S)
+    response = client.calls.Maintenance.MoveLeader(rpc_pb2.MoveLeaderRequest(targetID=target), timeout=PATIENCE_S)
     assert isinstance(response, rpc_pb2.MoveLeaderResponse)
     return response
 
@@ -100,7 +101,7 @@ def test_the_versions_of_status(client: Client) -> None:
 def test_a_snapshot(client: Client, prefix: bytes) -> None:
     """MT-10, MT-11, G-16."""
     client.put(prefix, randbytes(300_000))  # zeros would be compressed
-    *parts, trailer = client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=TIMEOUT_S)
+    *parts, trailer = client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=PATIENCE_S)
     assert len(parts) > 5
     total, seen = sum(len(part.blob) for part in parts), 0
     assert total % 512 == 0
@@ -118,7 +119,7 @@ def test_a_snapshot(client: Client, prefix: bytes) -> None:
 def test_the_version_of_a_snapshot(client: Client) -> None:
     """MT-12: in every message."""
     wait_until("the storage version is known", lambda: client.status().storageVersion)
-    parts = list(client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=TIMEOUT_S))
+    parts = list(client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=PATIENCE_S))
     assert {part.version for part in parts} == {"3.7.0"}
 
 
@@ -126,7 +127,7 @@ def test_writes_continue_during_a_snapshot(client: Client, slow_client: Client, 
     """MT-13."""
     for number in range(4):
         client.put(prefix + b"%d" % number, randbytes(1 << 20))
-    stream = slow_client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=TIMEOUT_S)
+    stream = slow_client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=PATIENCE_S)
     first = next(stream)
     for number in range(4):
         client.put(prefix + b"%d" % number, b"later")

@@ -6,14 +6,15 @@ from typing import Any
 import pytest
 
 from raftkv.pb import rpc_pb2
-from tests.contract.support import EMPTY_KEY, FUTURE, TIMEOUT_S, Client, Code, prefix_end, rejected
+from tests.contract.support import EMPTY_KEY, FUTURE, Client, Code, prefix_end, rejected
+from tests.support.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.all_rpc_servers, pytest.mark.beyond_etcd("RangeStream is new in 3.7")]
 
 
 def chunks(client: Client, key: bytes, range_end: bytes = b"", **fields: Any) -> list[rpc_pb2.RangeResponse]:
     request = rpc_pb2.RangeRequest(key=key, range_end=range_end, **fields)
-    return [each.range_response for each in client.calls.KV.RangeStream(request, timeout=TIMEOUT_S)]
+    return [each.range_response for each in client.calls.KV.RangeStream(request, timeout=PATIENCE_S)]
 
 
 def merged(parts: list[rpc_pb2.RangeResponse]) -> rpc_pb2.RangeResponse:
@@ -122,12 +123,12 @@ def test_stalled_streams_do_not_block_defragmentation(
 ) -> None:
     """RNG-20, PY-04: a stalled stream holds nothing that would block a defragmentation."""
     streams = [
-        slow_client.calls.KV.RangeStream(rpc_pb2.RangeRequest(key=filled[0], range_end=filled[1]), timeout=TIMEOUT_S)
+        slow_client.calls.KV.RangeStream(rpc_pb2.RangeRequest(key=filled[0], range_end=filled[1]), timeout=PATIENCE_S)
         for _ in range(10)
     ]
     for stream in streams:
         next(stream)
-    client.calls.Maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=TIMEOUT_S)
+    client.calls.Maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=PATIENCE_S)
     # A client that resumes reading continues in the defragmented store.
     assert merged([each.range_response for each in streams[0]]).count == client.range(*filled, count_only=True).count
     for stream in streams:

@@ -12,8 +12,9 @@ import grpc
 import pytest
 
 from raftkv.pb import reflection_pb2
-from tests.contract.support import GRPCIO, TIMEOUT_S, Client, Code, Connected, Stream, rejected
+from tests.contract.support import GRPCIO, Client, Code, Connected, Stream, rejected
 from tests.support import go_build
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Program, Server
 
 _SOURCES: Final = Path(__file__).parent / "grpcurl"
@@ -117,7 +118,7 @@ def test_empty_request_is_rejected(reflecting_client: Client) -> None:
 def test_ws_02_malformed_request_fails_the_stream(reflecting_client: Client) -> None:
     call = reflecting_client.channel.stream_stream("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo")
     with pytest.raises(grpc.RpcError, match="error unmarshalling request"):
-        list(call(iter([b"\xff"]), timeout=TIMEOUT_S))
+        list(call(iter([b"\xff"]), timeout=PATIENCE_S))
 
 
 def test_er_03_streams_end_with_the_server(reflecting_server: Server, reflecting_client: Client) -> None:
@@ -150,7 +151,7 @@ def test_grpcurl_knows_what_to_call(grpcurl: Path, reflecting_server: Server) ->
             reflecting_server.endpoint,
             *words,
         ]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
         assert done.returncode == 0, done.stderr
         return done.stdout
 

@@ -9,7 +9,7 @@ import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import grpc
 import pytest
@@ -21,12 +21,12 @@ from tests.contract.auth import BOTH, DENIED, USER_EMPTY, USER_NOT_FOUND, Admin,
 from tests.contract.support import GRPCIO, Client, Code, rejected
 from tests.support.certificates import Authority, Pair
 from tests.support.etcd_tools import ToolMissingError, etcdctl
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Program, Server, ServerNotServingError, free_port
 from tests.support.secure import SecureServer, credentials, ctl_flags
 from tests.support.waiting import wait_until
 
 NewServer = Callable[..., SecureServer]
-TIMEOUT_S: Final = 20.0
 
 
 @pytest.fixture(params=["native", GRPCIO])
@@ -237,7 +237,7 @@ def served_serial(server: SecureServer, port: int | None = None) -> int:
     context.load_cert_chain(server.admin.cert, server.admin.key)
     context.set_alpn_protocols(["h2"])
     with (
-        socket.create_connection(("127.0.0.1", port or server.client_port), TIMEOUT_S) as plain,
+        socket.create_connection(("127.0.0.1", port or server.client_port), PATIENCE_S) as plain,
         context.wrap_socket(plain, server_hostname="127.0.0.1") as sock,
     ):
         certificate: dict[str, Any] = sock.getpeercert() or {}
@@ -337,7 +337,7 @@ def get(server: SecureServer, path: str, port: int | None = None) -> tuple[int, 
     context = ssl.create_default_context(cafile=str(server.authority.ca))
     context.load_cert_chain(server.admin.cert, server.admin.key)
     connection = http.client.HTTPSConnection(
-        "127.0.0.1", port or server.client_port, timeout=TIMEOUT_S, context=context
+        "127.0.0.1", port or server.client_port, timeout=PATIENCE_S, context=context
     )
     try:
         connection.request("GET", path)
@@ -359,7 +359,7 @@ def test_h_05_http_and_https_on_one_port(new_server: NewServer) -> None:
         assert is_rejected(callers.with_pair(None))
         status, body = get(server, "/health")
         assert (status, body[:16]) == (200, b'{"health":"true"')
-        with closing(http.client.HTTPConnection(server.endpoint, timeout=TIMEOUT_S)) as connection:
+        with closing(http.client.HTTPConnection(server.endpoint, timeout=PATIENCE_S)) as connection:
             connection.request("GET", "/health")
             assert connection.getresponse().status == 421
         urls = callers.known_as("anybody").members().members[0].clientURLs
@@ -379,6 +379,6 @@ def test_tls_07_minimum_version(new_server: NewServer) -> None:
     context = ssl.create_default_context(cafile=str(server.authority.ca))
     context.load_cert_chain(server.admin.cert, server.admin.key)
     context.maximum_version = ssl.TLSVersion.TLSv1_2
-    with socket.create_connection(("127.0.0.1", server.client_port), TIMEOUT_S) as plain, pytest.raises(ssl.SSLError):
+    with socket.create_connection(("127.0.0.1", server.client_port), PATIENCE_S) as plain, pytest.raises(ssl.SSLError):
         context.wrap_socket(plain, server_hostname="127.0.0.1")
     assert served_serial(server) == server.pair.serial

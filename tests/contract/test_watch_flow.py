@@ -18,6 +18,7 @@ from tests.contract.support import (
     prefix_end,
     put_op,
 )
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Server
 from tests.support.waiting import wait_until
 
@@ -236,7 +237,7 @@ def _put_many(client: Client, prefix: bytes, count: int, size: int) -> list[int]
         client.calls.KV.Put.future(rpc_pb2.PutRequest(key=prefix + b"%d" % (number % 10), value=bytes(size)))
         for number in range(count)
     ]
-    return sorted(each.result(timeout=20).header.revision for each in pending)
+    return sorted(each.result(timeout=PATIENCE_S).header.revision for each in pending)
 
 
 def test_a_slow_reader_loses_nothing_and_delays_no_other(client: Client, slow_client: Client, prefix: bytes) -> None:

@@ -12,7 +12,8 @@ from raftkv.rpc.grpcio.server import server_options
 from raftkv.rpc.limits import Limits
 from raftkv.rpc.service import MethodKind
 from tests.contract import raw_h2
-from tests.contract.support import TIMEOUT_S, Client, Code, Connected, StartServer, put_op, range_op, rejected, txn_op
+from tests.contract.support import Client, Code, Connected, StartServer, put_op, range_op, rejected, txn_op
+from tests.support.patience import EXPIRES_S, PATIENCE_S
 from tests.support.processes import Program, Server, free_port
 from tests.support.waiting import wait_until
 
@@ -47,7 +48,7 @@ def _first_of_keep_alive(client: Client) -> Any:
         pytest.param(lambda client: client.revoke(client.grant(60).ID), id="LeaseRevoke"),
         pytest.param(lambda client: client.time_to_live(4), id="LeaseTimeToLive"),
         pytest.param(
-            lambda client: client.calls.Lease.LeaseLeases(rpc_pb2.LeaseLeasesRequest(), timeout=20),
+            lambda client: client.calls.Lease.LeaseLeases(rpc_pb2.LeaseLeasesRequest(), timeout=PATIENCE_S),
             id="LeaseLeases",
         ),
         pytest.param(lambda client: client.status(), id="MT-01: Status"),
@@ -104,8 +105,8 @@ def test_member_list(client: Client, shared_server: Server, linearizable: bool) 
 )
 def test_metadata_that_changes_nothing(client: Client, prefix: bytes, metadata: Any) -> None:
     put = rpc_pb2.PutRequest(key=prefix, value=b"v")
-    revision = client.calls.KV.Put(put, timeout=20, metadata=metadata).header.revision
-    response = client.calls.KV.Range(rpc_pb2.RangeRequest(key=prefix), timeout=20, metadata=metadata)
+    revision = client.calls.KV.Put(put, timeout=PATIENCE_S, metadata=metadata).header.revision
+    response = client.calls.KV.Range(rpc_pb2.RangeRequest(key=prefix), timeout=PATIENCE_S, metadata=metadata)
     assert response.kvs[0].mod_revision == revision
     with client.watch(metadata) as stream:
         stream.create(prefix, start_revision=revision)
@@ -168,7 +169,7 @@ def test_malformed_message_fails_only_its_stream(client: Client, prefix: bytes, 
     with client.watch() as other:
         other.create(prefix)
         with pytest.raises(grpc.RpcError) as raised:
-            list(call(iter([b"\x0a\xff"]), timeout=20))
+            list(call(iter([b"\x0a\xff"]), timeout=PATIENCE_S))
         error: Any = raised.value
         assert error.code() in (Code.INTERNAL, Code.UNKNOWN)
         client.put(prefix)
@@ -238,7 +239,7 @@ def test_health_list(client: Client) -> None:
 def test_health_watch(client: Client, service: str, status: int) -> None:
     """G-02."""
     call = client.channel.unary_stream("/grpc.health.v1.Health/Watch")
-    stream = call(health_pb2.HealthCheckRequest(service=service).SerializeToString(), timeout=20)
+    stream = call(health_pb2.HealthCheckRequest(service=service).SerializeToString(), timeout=PATIENCE_S)
     assert _Health.FromString(next(stream)).status == status
     stream.cancel()
 
@@ -251,7 +252,7 @@ def test_max_concurrent_streams(start_server: StartServer, connected: Connected)
         one.create(b"k")
         other.create(b"k")
         with pytest.raises(grpc.RpcError) as raised:
-            client.calls.KV.Range(rpc_pb2.RangeRequest(key=b"k"), timeout=0.3)
+            client.calls.KV.Range(rpc_pb2.RangeRequest(key=b"k"), timeout=EXPIRES_S)
         assert raised.value.code() is Code.DEADLINE_EXCEEDED
     assert client.range(b"k").count == 0
 
@@ -260,10 +261,10 @@ def test_cancelling_writes_that_wait_for_a_leader(start_server: StartServer, con
     """G-53, G-51: the member keeps serving."""
     client = connected(start_server("--heartbeat-interval=20", "--election-timeout=200"))
     second = rpc_pb2.MemberAddRequest(peerURLs=[f"http://127.0.0.1:{free_port()}"])
-    client.calls.Cluster.MemberAdd(second, timeout=TIMEOUT_S)
+    client.calls.Cluster.MemberAdd(second, timeout=PATIENCE_S)
     waiting = [client.calls.KV.Put.future(rpc_pb2.PutRequest(key=b"%d" % number)) for number in range(20)]
     with pytest.raises(grpc.FutureTimeoutError):
-        waiting[0].result(timeout=0.2)
+        waiting[0].result(timeout=EXPIRES_S)
     for each in waiting:
         assert each.cancel()
     wait_until("it steps down", lambda: client.status().leader == 0)
@@ -276,11 +277,11 @@ def test_member_change_times_out_without_a_leader(start_server: StartServer, con
     """CL-52, G-50, G-51: after the request timeout, like every other request that finds no leader."""
     client = connected(start_server("--heartbeat-interval=20", "--election-timeout=200"))
     second = rpc_pb2.MemberAddRequest(peerURLs=[f"http://127.0.0.1:{free_port()}"])
-    response = client.calls.Cluster.MemberAdd(second, timeout=TIMEOUT_S)
+    response = client.calls.Cluster.MemberAdd(second, timeout=PATIENCE_S)
     wait_until("it steps down", lambda: client.status().leader == 0)
     update = rpc_pb2.MemberUpdateRequest(ID=response.member.ID, peerURLs=["http://127.0.0.1:1"])
     with rejected((Code.DEADLINE_EXCEEDED, "context deadline exceeded")):  # the member's text; grpcio's own differs
-        client.calls.Cluster.MemberUpdate(update, timeout=3 * TIMEOUT_S)
+        client.calls.Cluster.MemberUpdate(update, timeout=3 * PATIENCE_S)
 
 
 def test_ids_are_unsigned_and_leases_signed(client: Client, prefix: bytes) -> None:

@@ -17,6 +17,7 @@ from raftkv.pb import auth_pb2, rpc_pb2
 from tests.support.auth_calls import AuthCalls
 from tests.support.cluster import when_healthy
 from tests.support.member_client import MemberClient
+from tests.support.patience import PATIENCE_S
 
 LONG: Final = (b"long/" + b"x" * 476, b"long/" + b"x" * 600, b"long/" + b"x" * 600 + b"y", b"long/" + b"z" * 3000)
 """Keys that exceed LMDB's key size limit. Each but the last is a prefix of the next."""
@@ -130,7 +131,7 @@ def continue_workload(client: MemberClient, crash: Callable[[], None]) -> list[A
     responses: list[Any] = []
 
     def do(call: Any, request: Any) -> None:
-        response = call(request, timeout=20.0)
+        response = call(request, timeout=PATIENCE_S)
         response.ClearField("header")
         for each in getattr(response, "responses", ()):
             getattr(each, each.WhichOneof("response")).ClearField("header")
@@ -198,23 +199,23 @@ def _when(compare: rpc_pb2.Compare) -> rpc_pb2.TxnRequest:
 def _crash_during_defragment(client: MemberClient, crash: Callable[[], None]) -> None:
     """Crash during a defragmentation, and repeat it if it was interrupted."""
     defragment = client.calls.Maintenance.Defragment
-    in_flight = defragment.future(rpc_pb2.DefragmentRequest(), timeout=20.0)
+    in_flight = defragment.future(rpc_pb2.DefragmentRequest(), timeout=PATIENCE_S)
     crash()
     try:
         in_flight.result()
     except grpc.RpcError:
-        defragment(rpc_pb2.DefragmentRequest(), timeout=20.0)
+        defragment(rpc_pb2.DefragmentRequest(), timeout=PATIENCE_S)
 
 
 def _crash_during_put(client: MemberClient, crash: Callable[[], None]) -> None:
     """Crash during a put, and repeat it if it was lost, so that the history is the same either way."""
     revision = client.revision() + 1
     request = rpc_pb2.PutRequest(key=b"large/text/100", value=text("as it dies", 100_000))
-    in_flight = client.calls.KV.Put.future(request, timeout=20.0)
+    in_flight = client.calls.KV.Put.future(request, timeout=PATIENCE_S)
     crash()
     try:
         in_flight.result()
     except grpc.RpcError:
         if client.revision() < revision:
-            client.calls.KV.Put(request, timeout=20.0)
+            client.calls.KV.Put(request, timeout=PATIENCE_S)
     assert client.revision() == revision

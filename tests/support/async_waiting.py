@@ -6,13 +6,14 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, TypeVar
 
+from tests.support.patience import PATIENCE_S
+
 T = TypeVar("T")
 
-WAIT_TIMEOUT_S: Final = 30.0
 _POLL_S: Final = 0.002
 
 
-async def until(condition: Callable[[], T | None], what: str = "", patience_s: float = WAIT_TIMEOUT_S) -> T:
+async def until(condition: Callable[[], T | None], what: str = "", patience_s: float = PATIENCE_S) -> T:
     """Poll `condition` and return its first truthy result."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + patience_s

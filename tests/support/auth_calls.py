@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 import grpc
 
 from raftkv.pb import auth_pb2, rpc_pb2
 from tests.support.grpc_calls import Calls
-
-TIMEOUT_S: Final = 20.0
+from tests.support.patience import PATIENCE_S
 
 
 class ChannelWithMetadata:
@@ -39,7 +38,7 @@ class AuthCalls:
         self._auth = calls.Auth
 
     def _call(self, method: str, request: Any) -> Any:
-        return getattr(self._auth, method)(request, timeout=TIMEOUT_S)
+        return getattr(self._auth, method)(request, timeout=PATIENCE_S)
 
     def enable(self) -> Any:
         return self._call("AuthEnable", rpc_pb2.AuthEnableRequest())

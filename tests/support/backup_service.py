@@ -12,6 +12,7 @@ from pathlib import Path
 from raftkv.client import Client
 from raftkv.system.launcher.ports import free_port
 from raftkv.tools.snapshot.save import snapshot_hash
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import clean_environment
 from tests.support.waiting import wait_until
 
@@ -44,7 +45,7 @@ class Backup:
             self.process = None
 
     def metrics(self) -> dict[str, float]:
-        with urllib.request.urlopen(f"http://{self.address}/metrics", timeout=5) as response:
+        with urllib.request.urlopen(f"http://{self.address}/metrics", timeout=PATIENCE_S) as response:
             lines = response.read().decode().splitlines()
         return {name: float(value) for name, value in (line.split() for line in lines if not line.startswith("#"))}
 

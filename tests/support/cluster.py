@@ -19,8 +19,9 @@ from raftkv.storage.backend import SCHEMA_VERSION
 from raftkv.system.launcher.command import MemberConfig, initial_cluster
 from raftkv.system.launcher.process import tail
 from tests.support.member_client import NOT_IN_SYNC, UNHEALTHY, MemberClient, Rejection, rejection_of
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import START_S, Program, Server
-from tests.support.waiting import WAIT_TIMEOUT_S, wait_until
+from tests.support.waiting import wait_until
 
 T = TypeVar("T")
 
@@ -32,7 +33,7 @@ REQUEST_S: Final = 5.0 + 2 * ELECTION_S
 
 _AUTH_REQUIRED: Final = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNAUTHENTICATED)
 """The codes with which a serving member rejects a request without a token."""
-_STATUS_TIMEOUT_S: Final = 1.0
+_STATUS_EXPIRES_S: Final = 1.0
 _TAIL_LINES: Final = 30
 
 
@@ -103,7 +104,7 @@ class Member(Server):
 
     def metric(self, name: str) -> int:
         """The value of a metric that has no labels."""
-        with urlopen(f"{self.client_url}/metrics", timeout=WAIT_TIMEOUT_S) as page:
+        with urlopen(f"{self.client_url}/metrics", timeout=PATIENCE_S) as page:
             return next(int(float(line.split()[1])) for line in page if line.startswith(f"{name} ".encode()))
 
     def store_format(self) -> int:
@@ -196,13 +197,13 @@ class Cluster:
         """The serving members except these."""
         return [member for member in self.serving() if member not in excluded]
 
-    def leader(self, timeout_s: float = WAIT_TIMEOUT_S) -> Member:
+    def leader(self, timeout_s: float = PATIENCE_S) -> Member:
         """Wait until all serving members agree on a leader, and return it."""
         return wait_until("all serving members agree on a leader", self.leader_now, timeout_s)
 
     def leader_now(self) -> Member | None:
         """The leader, or None if the serving members do not agree on one now."""
-        seen = {member.client.status(_STATUS_TIMEOUT_S).leader for member in self.serving()}
+        seen = {member.client.status(_STATUS_EXPIRES_S).leader for member in self.serving()}
         if len(seen) != 1 or 0 in seen:
             return None
         (leader_id,) = seen
@@ -257,7 +258,7 @@ class Cluster:
 
     # consistency checks
 
-    def wait_same_hash(self, timeout_s: float = WAIT_TIMEOUT_S) -> int:
+    def wait_same_hash(self, timeout_s: float = PATIENCE_S) -> int:
         """Wait until all serving members have the same hash at one revision (MT-21). Returns the revision."""
         members = self.serving()
         revision = wait_until("a linearizable read succeeds", lambda: members[0].client.revision(), timeout_s)
@@ -278,7 +279,7 @@ class Cluster:
         assert len(set(hashes.values())) == 1, f"the members differ at revision {revision}: {hashes}"
         return revision
 
-    def wait_same_members(self, timeout_s: float = WAIT_TIMEOUT_S) -> list[rpc_pb2.Member]:
+    def wait_same_members(self, timeout_s: float = PATIENCE_S) -> list[rpc_pb2.Member]:
         """Wait until all serving members list the same members, all started (CL-02, CL-53). Returns the list."""
 
         def same() -> list[rpc_pb2.Member] | None:

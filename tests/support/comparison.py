@@ -17,6 +17,7 @@ from raftkv.pb import rpc_pb2
 from tests.support.ctl_steps import Scenario, ScenarioRunner
 from tests.support.etcd_tools import Tool, flags_for
 from tests.support.grpc_calls import Calls, connect
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Program, Server
 
 Compare = Callable[[str, Scenario], None]
@@ -24,7 +25,6 @@ Compare = Callable[[str, Scenario], None]
 
 _ALL: Final = b"\0"
 _FILLER: Final = b"same-revision-filler"
-_TIMEOUT_S: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +36,7 @@ class Target:
 
     def put(self, key: bytes) -> int:
         """The revision of the put."""
-        response = self.calls.KV.Put(rpc_pb2.PutRequest(key=key), timeout=_TIMEOUT_S)
+        response = self.calls.KV.Put(rpc_pb2.PutRequest(key=key), timeout=PATIENCE_S)
         return int(response.header.revision)
 
 
@@ -96,8 +96,8 @@ def align_revisions(pair: Pair) -> None:
             target.put(_FILLER)
     for target in pair.both():
         kv = target.calls.KV
-        kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=_FILLER), timeout=_TIMEOUT_S)
-        kv.Compact(rpc_pb2.CompactionRequest(revision=highest + 1, physical=True), timeout=_TIMEOUT_S)
+        kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=_FILLER), timeout=PATIENCE_S)
+        kv.Compact(rpc_pb2.CompactionRequest(revision=highest + 1, physical=True), timeout=PATIENCE_S)
 
 
 def compare(pair: Pair, tool: Tool, scenario: Scenario, directory: Path) -> None:
@@ -123,11 +123,11 @@ def difference(expected: list[str], actual: list[str]) -> str:
 
 def _empty(calls: Calls) -> None:
     # Alarms first: they would cause the other requests to be rejected.
-    for alarm in calls.Maintenance.Alarm(rpc_pb2.AlarmRequest(), timeout=_TIMEOUT_S).alarms:
+    for alarm in calls.Maintenance.Alarm(rpc_pb2.AlarmRequest(), timeout=PATIENCE_S).alarms:
         calls.Maintenance.Alarm(
             rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.DEACTIVATE, memberID=alarm.memberID, alarm=alarm.alarm),
-            timeout=_TIMEOUT_S,
+            timeout=PATIENCE_S,
         )
-    calls.KV.DeleteRange(rpc_pb2.DeleteRangeRequest(key=_ALL, range_end=_ALL), timeout=_TIMEOUT_S)
-    for lease in calls.Lease.LeaseLeases(rpc_pb2.LeaseLeasesRequest(), timeout=_TIMEOUT_S).leases:
-        calls.Lease.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=lease.ID), timeout=_TIMEOUT_S)
+    calls.KV.DeleteRange(rpc_pb2.DeleteRangeRequest(key=_ALL, range_end=_ALL), timeout=PATIENCE_S)
+    for lease in calls.Lease.LeaseLeases(rpc_pb2.LeaseLeasesRequest(), timeout=PATIENCE_S).leases:
+        calls.Lease.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=lease.ID), timeout=PATIENCE_S)

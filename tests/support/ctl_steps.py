@@ -26,10 +26,10 @@ from raftkv.pb import rpc_pb2
 from tests.support.etcd_tools import Tool
 from tests.support.grpc_calls import Calls
 from tests.support.normalise import Normaliser
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import clean_environment
 
 _COMMAND_TIMEOUT_S: Final = 60.0
-_UNTIL_TIMEOUT_S: Final = 15.0
 _PLACEHOLDER: Final = re.compile(r"\{(\w+|[+-]\d+)\}")
 
 
@@ -153,7 +153,7 @@ class Job:
     def read_until(self, pattern: str, count: int) -> bool:
         """Whether stdout reached `count` matches before the timeout or the job's exit."""
         wanted = re.compile(pattern.encode(), re.MULTILINE)
-        deadline = time.monotonic() + _UNTIL_TIMEOUT_S
+        deadline = time.monotonic() + PATIENCE_S
         while len(wanted.findall(self.stdout)) < count:
             if not self._read_some(deadline):
                 return False
@@ -166,7 +166,7 @@ class Job:
 
     def wait_end(self) -> int:
         """Exit code (negative: signal). A job that does not end in time is killed, which shows as -9."""
-        deadline = time.monotonic() + _UNTIL_TIMEOUT_S
+        deadline = time.monotonic() + PATIENCE_S
         while self._read_some(deadline):
             pass
         if self._selector.get_map():
@@ -218,7 +218,7 @@ class ScenarioRunner:
         self._endpoint = endpoint
         self._directory = directory
         self._jobs: dict[str, Job] = {}
-        header = calls.KV.Range(rpc_pb2.RangeRequest(key=b"\0", count_only=True), timeout=10).header
+        header = calls.KV.Range(rpc_pb2.RangeRequest(key=b"\0", count_only=True), timeout=PATIENCE_S).header
         self.member_id: int = header.member_id
         self._base: int = header.revision
         self._saved = {"member": f"{header.member_id:x}", "endpoint": endpoint, "dir": str(directory)}
@@ -285,7 +285,7 @@ class ScenarioRunner:
 
     def on_poll(self, step: Poll) -> None:
         wanted = re.compile(self._fill(step.pattern).encode(), re.MULTILINE)
-        deadline = time.monotonic() + _UNTIL_TIMEOUT_S
+        deadline = time.monotonic() + PATIENCE_S
         while True:
             stdout = self._run(step.command, b"").stdout
             if wanted.search(stdout):
@@ -300,7 +300,7 @@ class ScenarioRunner:
         service, method = step.method.split(".")
         request = step.request(self) if callable(step.request) else step.request
         try:
-            response = getattr(getattr(self.calls, service), method)(request, timeout=10)
+            response = getattr(getattr(self.calls, service), method)(request, timeout=PATIENCE_S)
         except grpc.RpcError as failure:
             error: Any = failure  # grpcio's error object is also the call object
             self._record(f"> {step.method}", "", f"{error.code()}: {error.details()}", 1)

@@ -24,6 +24,7 @@ from raftkv.storage.backend.snapshot import child_process
 from raftkv.system.libc import find_function
 from raftkv.system.reexec import python_options
 from tests.support import fork_server
+from tests.support.patience import PATIENCE_S
 
 SERVERS = 2
 """Forks share their hash seed. With two servers in turn, members still diverge if apply depends on a set's order."""
@@ -35,7 +36,6 @@ _PROGRAMS = (
 _READ_AT_STARTUP = ("PYTHON", "LANG", "LC_", "LD_", "MALLOC_", "GLIBC_", "TZ", "OPENSSL_")
 _MAX_COMMAND_BYTES = 4096
 _PR_SET_CHILD_SUBREAPER = 36
-_SAVE_TIMEOUT_S = 10
 _exec = subprocess.Popen._execute_child
 _send_signal = subprocess.Popen.send_signal
 _prctl = find_function("prctl")
@@ -144,7 +144,7 @@ def _save_coverage_before_kill(process, number):
             is_handled = int(_status(process.pid, "SigCgt"), 16) >> (fork_server.SAVE_AND_DIE - 1) & 1
             if is_handled and _status(process.pid, "State") != "T":
                 _send_signal(process, fork_server.SAVE_AND_DIE)
-                process.wait(_SAVE_TIMEOUT_S)
+                process.wait(PATIENCE_S)
     _send_signal(process, number)
 
 

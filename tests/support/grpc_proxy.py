@@ -13,6 +13,8 @@ from raftkv.system.launcher.process import Process
 from tests.support.grpc_calls import Calls, connect
 from tests.support.processes import Program
 
+_PROBE_EXPIRES_S = 1.0
+
 
 @contextmanager
 def grpc_proxy(etcd: Program, endpoint: str, directory: Path) -> Iterator[str]:
@@ -23,7 +25,7 @@ def grpc_proxy(etcd: Program, endpoint: str, directory: Path) -> Iterator[str]:
 
     def serves() -> bool:
         try:
-            Calls(channel).KV.Range(rpc_pb2.RangeRequest(key=b"x"), timeout=1.0)
+            Calls(channel).KV.Range(rpc_pb2.RangeRequest(key=b"x"), timeout=_PROBE_EXPIRES_S)
         except grpc.RpcError:
             return False
         return True

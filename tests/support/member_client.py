@@ -16,7 +16,8 @@ import pytest
 
 from raftkv.pb import kv_pb2, rpc_pb2
 from tests.support.grpc_calls import Calls, connect
-from tests.support.waiting import WAIT_TIMEOUT_S, WaitTimeoutError
+from tests.support.patience import PATIENCE_S
+from tests.support.waiting import WaitTimeoutError
 
 TIMEOUT_S: Final = 40.0
 """Well above the request timeout of a member with a long election timeout."""
@@ -259,7 +260,7 @@ class Stream:
     def send(self, request: Any) -> None:
         self._requests.put(request)
 
-    def wait(self, what: str, condition: Callable[[], T | None], timeout_s: float = WAIT_TIMEOUT_S) -> T:
+    def wait(self, what: str, condition: Callable[[], T | None], timeout_s: float = PATIENCE_S) -> T:
         """Evaluate `condition` after each response, and return its first truthy result. Raises WaitTimeoutError."""
         with self._changed:
             response = self._changed.wait_for(condition, timeout_s)
@@ -267,7 +268,7 @@ class Stream:
             raise WaitTimeoutError(f"not within {timeout_s:g} s: {what}; the stream: {self}")
         return response
 
-    def wait_end(self, timeout_s: float = WAIT_TIMEOUT_S) -> Rejection:
+    def wait_end(self, timeout_s: float = PATIENCE_S) -> Rejection:
         return self.wait("the stream closes", lambda: self.ended, timeout_s)
 
     def close(self) -> None:
@@ -337,7 +338,7 @@ class WatchStream(Stream):
         with self._changed:
             return max((response.compact_revision for response in self.responses if response.canceled), default=0)
 
-    def events_until(self, revision: int, timeout_s: float = WAIT_TIMEOUT_S) -> list[Event]:
+    def events_until(self, revision: int, timeout_s: float = PATIENCE_S) -> list[Event]:
         """Wait for an event of this revision or a later one. Returns all events so far."""
 
         def has_event() -> bool:

@@ -18,7 +18,9 @@ from raftkv.system.launcher.ports import HOST, free_port
 from raftkv.system.launcher.process import START_TIMEOUT_S, Process
 from raftkv.testing._reaper import reaper
 from tests.support.endpoints import FAST_RECONNECT, open_channel
+from tests.support.patience import PATIENCE_S
 
+_PROBE_EXPIRES_S: Final = 1.0
 START_S: Final = START_TIMEOUT_S
 _STATUS_METHOD: Final = "/etcdserverpb.Maintenance/Status"
 
@@ -99,7 +101,7 @@ class Server:
         def responds() -> bool:
             nonlocal last_error
             try:
-                status(b"", timeout=1.0)
+                status(b"", timeout=_PROBE_EXPIRES_S)
             except grpc.RpcError as error:
                 last_error = error
                 return error.code() is grpc.StatusCode.INVALID_ARGUMENT  # it serves, but requires a user
@@ -115,7 +117,7 @@ class Server:
     def is_running(self) -> bool:
         return self._process.is_running
 
-    def wait_exit(self, timeout_s: float = 20.0) -> int:
+    def wait_exit(self, timeout_s: float = PATIENCE_S) -> int:
         """The exit code, negative for a signal. Raises subprocess.TimeoutExpired."""
         return self._process.wait(timeout_s)
 
@@ -137,7 +139,7 @@ class Server:
         self.send_signal(signal.SIGKILL)
         self.wait_exit()
 
-    def terminate(self, timeout_s: float = 20.0) -> int:
+    def terminate(self, timeout_s: float = PATIENCE_S) -> int:
         """Sends SIGTERM and returns the exit code."""
         self.send_signal(signal.SIGTERM)
         return self.wait_exit(timeout_s)

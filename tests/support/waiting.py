@@ -6,10 +6,10 @@ from typing import Final, TypeVar
 
 import grpc
 
+from tests.support.patience import PATIENCE_S
+
 T = TypeVar("T")
 
-WAIT_TIMEOUT_S: Final = 30.0
-"""For things that take a second on an idle machine. Tests often run on a busy one."""
 _POLL_S: Final = 0.05
 
 
@@ -17,7 +17,7 @@ class WaitTimeoutError(AssertionError):
     """A condition did not become true in time."""
 
 
-def wait_until(what: str, condition: Callable[[], T | None], timeout_s: float = WAIT_TIMEOUT_S) -> T:
+def wait_until(what: str, condition: Callable[[], T | None], timeout_s: float = PATIENCE_S) -> T:
     """Call `condition` until it returns a truthy value, and return that. `what` describes the condition.
 
     A gRPC error counts as false. Raises WaitTimeoutError.

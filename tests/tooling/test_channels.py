@@ -8,6 +8,8 @@ import pytest
 from raftkv.pb import rpc_pb2
 from tests.support.grpc_calls import Calls, connect
 
+CALL_EXPIRES_S = 0.5
+
 
 def test_a_call_waits_for_a_server_that_is_slow_to_accept():
     """Otherwise any test can fail on a busy machine, before its call is even sent."""
@@ -16,5 +18,5 @@ def test_a_call_waits_for_a_server_that_is_slow_to_accept():
         connect(f"127.0.0.1:{silent.getsockname()[1]}") as channel,
         pytest.raises(grpc.RpcError) as failure,
     ):
-        Calls(channel).Maintenance.Status(rpc_pb2.StatusRequest(), timeout=0.5)
+        Calls(channel).Maintenance.Status(rpc_pb2.StatusRequest(), timeout=CALL_EXPIRES_S)
     assert failure.value.code() is grpc.StatusCode.DEADLINE_EXCEEDED

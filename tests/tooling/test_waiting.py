@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support import waiting
+from tests.support.patience import PATIENCE_S
 
 
 @pytest.fixture
@@ -24,9 +25,9 @@ def slow_condition(monkeypatch):
 
 
 def test_check_that_outlasts_the_deadline_is_repeated(slow_condition):
-    assert waiting.wait_until("it is ready", slow_condition([None, "ready"]), 30) == "ready"
+    assert waiting.wait_until("it is ready", slow_condition([None, "ready"]), PATIENCE_S) == "ready"
 
 
 def test_it_is_repeated_only_once(slow_condition):
     with pytest.raises(waiting.WaitTimeoutError):
-        waiting.wait_until("it is ready", slow_condition([None, None, "ready"]), 30)
+        waiting.wait_until("it is ready", slow_condition([None, None, "ready"]), PATIENCE_S)

@@ -25,7 +25,7 @@ from tests.differential.differ.strategies.script import Family, chosen, script_o
 SCRIPTS_PER_PAIR: Final = 400
 """A pair is replaced after this many scripts, to test empty stores again and to bound memory."""
 _HISTORY: Final = 12
-_POLL_S: Final = 0.5
+_POLL_EXPIRES_S: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +96,7 @@ def run_many(options: Options, seeds: Iterable[int]) -> Iterator[ScriptResult]:
     try:
         while expected:
             try:
-                result = results.get(timeout=_POLL_S)
+                result = results.get(timeout=_POLL_EXPIRES_S)
             except queue.Empty:
                 if not any(worker.is_alive() for worker in workers):
                     yield ScriptResult(0, 0, {}, broken="all workers exited before the last script")

@@ -26,8 +26,8 @@ from tests.differential.differ.ops import (
     PeerUrl,
     Rev,
 )
+from tests.support.patience import PATIENCE_S
 
-TIMEOUT_S: Final = 20.0
 NO_SUCH_LEASE: Final = 0x7777
 NO_SUCH_MEMBER: Final = 0x1234
 OK: Final = 0
@@ -139,7 +139,7 @@ class Target:
         leading = ids.index(leaders.pop())
         self._order = ranked(self._order, leading)
         self.member_ids = [ids[place] for place in self._order]
-        body = await self._stubs[0]["Cluster.MemberList"](b"", timeout=TIMEOUT_S, metadata=metadata)
+        body = await self._stubs[0]["Cluster.MemberList"](b"", timeout=PATIENCE_S, metadata=metadata)
         named = {member.ID: member.name for member in rpc_pb2.MemberListResponse.FromString(body).members}
         self.names = [named.get(member_id, "") for member_id in self.member_ids]
         self.cluster_id = statuses[0].header.cluster_id
@@ -148,7 +148,7 @@ class Target:
         self.cluster_version = (int(major), int(minor))
 
     async def _status(self, place: int, metadata: tuple[tuple[str, str], ...]) -> rpc_pb2.StatusResponse:
-        body = await self._stubs[place]["Maintenance.Status"](b"", timeout=TIMEOUT_S, metadata=metadata)
+        body = await self._stubs[place]["Maintenance.Status"](b"", timeout=PATIENCE_S, metadata=metadata)
         return rpc_pb2.StatusResponse.FromString(body)
 
     def start_script(self) -> None:
@@ -176,7 +176,7 @@ class Target:
         request: bytes,
         member: int = 0,
         metadata: tuple[tuple[str, str], ...] = (),
-        timeout_s: float = TIMEOUT_S,
+        timeout_s: float = PATIENCE_S,
     ) -> Reply:
         try:
             body = await self.stub(method, member)(request, timeout=timeout_s, metadata=metadata)

@@ -40,6 +40,7 @@ from tests.differential.differ.ops import (
 )
 from tests.differential.differ.strategies.auth import ROOT, ROOT_PASSWORD
 from tests.differential.differ.watch_driver import WatchDriver
+from tests.support.patience import PATIENCE_S
 
 _RECENT: Final = 8
 TESTER: Final = "(the tester)"
@@ -187,7 +188,7 @@ class Runner:
             await checks.await_hash(self, op)
         await self.call(op, where="response")
 
-    async def call(self, op: Call, where: str, timeout_s: float = 20.0) -> tuple[Reply, Reply]:
+    async def call(self, op: Call, where: str, timeout_s: float = PATIENCE_S) -> tuple[Reply, Reply]:
         """Make one call on both targets and compare the responses. Returns etcd's and raftkv's."""
         if op.method in LOCAL_METHODS or self.auth_on:
             await self.catch_up()
@@ -210,7 +211,7 @@ class Runner:
         self.check_finding(self.finding(where, differences, *texts, **facts))
         return replies
 
-    async def send(self, op: Call, bodies: list[bytes], timeout_s: float = 20.0) -> tuple[Reply, Reply]:
+    async def send(self, op: Call, bodies: list[bytes], timeout_s: float = PATIENCE_S) -> tuple[Reply, Reply]:
         op = replace(op, user=self.user_of_call(op.user))
         etcd, raftkv = await asyncio.gather(
             *(

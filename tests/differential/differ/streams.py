@@ -24,11 +24,11 @@ from tests.differential.differ.ops import (
     Observe,
     Snapshot,
 )
+from tests.support.patience import PATIENCE_S
 
 if TYPE_CHECKING:
     from tests.differential.differ.runner import Runner
 
-_TIMEOUT_S: Final = 20.0
 _POLL_S: Final = 0.1
 _SHORT_S: Final = 0.005
 _CHUNK_BYTES: Final = 32 * 1024
@@ -52,7 +52,7 @@ async def keep_alive(runner: Runner, op: KeepAlive) -> None:
 async def _renew(runner: Runner, target: Target, op: KeepAlive) -> tuple[list[Any], tuple[int, str]]:
     """The responses, and the stream's final (code, text)."""
     call = target.stub("Lease.LeaseKeepAlive", op.member)(
-        metadata=target.metadata(runner.user_of_call(op.user)), timeout=_TIMEOUT_S
+        metadata=target.metadata(runner.user_of_call(op.user)), timeout=PATIENCE_S
     )
     received: list[Any] = []
     try:
@@ -80,7 +80,7 @@ async def expire(runner: Runner, op: Expire) -> None:
     await runner.call(Call("Lease.LeaseGrant", {"TTL": 1, "ID": op.lease}), "expiring: grant")
     for key in op.keys:
         await runner.call(Call("KV.Put", {"key": key, "value": b"short-lived", "lease": op.lease}), "expiring: put")
-    async with asyncio.timeout(_TIMEOUT_S):
+    async with asyncio.timeout(PATIENCE_S):
         while True:
             responses = await runner.send_fields("Lease.LeaseTimeToLive", {"ID": op.lease})
             # A remaining time of -1 may also be one second overdue (L-31).
@@ -101,7 +101,7 @@ async def move_leader(runner: Runner, op: MoveLeader) -> None:
 
 
 async def _rediscover(target: Target, user: str) -> None:
-    async with asyncio.timeout(_TIMEOUT_S):
+    async with asyncio.timeout(PATIENCE_S):
         while True:
             try:
                 await target.discover(target.metadata(user))
@@ -121,7 +121,7 @@ async def snapshot(runner: Runner, op: Snapshot) -> None:
 
 async def _read_snapshot(runner: Runner, target: Target, op: Snapshot) -> dict[str, Any]:
     call = target.stub("Maintenance.Snapshot", op.member)(
-        b"", metadata=target.metadata(runner.user_of_call(op.user)), timeout=_TIMEOUT_S
+        b"", metadata=target.metadata(runner.user_of_call(op.user)), timeout=PATIENCE_S
     )
     blobs: list[bytes] = []
     remaining: list[int] = []
@@ -186,7 +186,7 @@ async def _contend(runner: Runner, op: Acquire, call: Call, own: bytes, held: by
 
 async def _seen_waiting(runner: Runner, own: bytes, waiting: asyncio.Future[Any]) -> tuple[bool, bool]:
     """Whether each target has written the waiter's key, after waiting a while for both."""
-    deadline = asyncio.get_running_loop().time() + _TIMEOUT_S / 2
+    deadline = asyncio.get_running_loop().time() + PATIENCE_S / 2
     while True:
         etcd, raftkv = await runner.send_fields("KV.Range", {"key": own})
         has = tuple(reply.message is not None and bool(reply.message.count) for reply in (etcd, raftkv))
@@ -216,7 +216,7 @@ async def observe(runner: Runner, op: Observe) -> None:
         target.stub("Election.Observe", op.member)(
             election_pb2.LeaderRequest(name=op.name).SerializeToString(),
             metadata=target.metadata(runner.user_of_call(op.user)),
-            timeout=_TIMEOUT_S,
+            timeout=PATIENCE_S,
         )
         for target in runner.targets
     ]

@@ -15,12 +15,12 @@ from tests.differential.differ.client import OK
 from tests.differential.differ.compare import ABSENT, Difference, compare_lists
 from tests.differential.differ.ops import Call, Settle, WatchCancel, WatchCreate, WatchEmpty, WatchOpen, WatchProgress
 from tests.differential.differ.watch_stream import WatcherState, WatchStream
+from tests.support.patience import PATIENCE_S
 
 if TYPE_CHECKING:
     from tests.differential.differ.runner import Runner
 
 NOPUT, NODELETE = 0, 1
-_WAIT_S: Final = 15.0
 _CATCH_UP_S: Final = 0.3
 """etcd serves unsynced watchers every 100 ms (W-90)."""
 _SETTLED: Final = b"settled"
@@ -124,7 +124,7 @@ class WatchDriver:
             await stream.create(request)
         await asyncio.gather(
             *(
-                stream.until(lambda stream=stream, count=count: len(stream.created) > count, _WAIT_S)
+                stream.until(lambda stream=stream, count=count: len(stream.created) > count, PATIENCE_S)
                 for stream, count in zip(slot.streams, counts, strict=True)
             )
         )
@@ -153,7 +153,7 @@ class WatchDriver:
         # etcd keeps the id until the client cancels it too (W-43). raftkv does not respond to that cancel.
         await slot.send(cancel_request={"watch_id": watch_id})
         etcd, _raftkv = slot.received(watch_id)
-        await slot.streams[0].until(lambda: etcd.released, _WAIT_S)
+        await slot.streams[0].until(lambda: etcd.released, PATIENCE_S)
 
     async def cancel(self, op: WatchCancel) -> None:
         slot = await self._slot(op.slot)
@@ -171,7 +171,7 @@ class WatchDriver:
     async def _await_cancelled(self, slot: Slot, watch_id: int) -> None:
         await asyncio.gather(
             *(
-                stream.until(lambda received=received: received.cancelled is not None, _WAIT_S)
+                stream.until(lambda received=received: received.cancelled is not None, PATIENCE_S)
                 for stream, received in zip(slot.streams, slot.received(watch_id), strict=True)
             )
         )
@@ -205,7 +205,7 @@ class WatchDriver:
         await slot.send(progress_request={})
         await asyncio.gather(
             *(
-                stream.until(lambda stream=stream, count=count: len(stream.progress) > count, _WAIT_S)
+                stream.until(lambda stream=stream, count=count: len(stream.progress) > count, PATIENCE_S)
                 for stream, count in zip(slot.streams, counts, strict=True)
             )
         )
@@ -276,7 +276,7 @@ class WatchDriver:
         await asyncio.gather(
             *(
                 stream.until(
-                    lambda received=received: received.last >= revision or received.cancelled is not None, _WAIT_S
+                    lambda received=received: received.last >= revision or received.cancelled is not None, PATIENCE_S
                 )
                 for stream, received in zip(slot.streams, slot.received(watch_id), strict=True)
             )

@@ -14,6 +14,7 @@ import grpc.aio
 
 from raftkv.pb import rpc_pb2
 from tests.differential.differ.client import Target
+from tests.support.patience import PATIENCE_S
 
 NO_WATCH_ID: Final = -1
 FRAGMENT_BYTES: Final = 1_572_864 + 524_288
@@ -63,7 +64,7 @@ class WatchStream:
             try:
                 await self._call.write(rpc_pb2.WatchRequest(**fields).SerializeToString())
             except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
-                await self.until(lambda: self.ended is not None, 5.0)
+                await self.until(lambda: self.ended is not None, PATIENCE_S)
 
     async def close(self) -> None:
         self._call.cancel()

@@ -17,6 +17,7 @@ from raftkv.client import Client
 from raftkv.system.launcher.ports import free_port
 from tests.e2e.backup.support import LocalBackup
 from tests.support.backup_service import S3_KEYS, Backup
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Server
 from tests.support.waiting import wait_until
 
@@ -25,7 +26,7 @@ from tests.support.waiting import wait_until
 def client(raftkv_server: Server) -> Iterator[Client]:
     if raftkv_server.program.kind == "etcd":
         pytest.skip("etcd cannot be backed up this way")
-    with Client(raftkv_server.endpoint, timeout=30) as made:
+    with Client(raftkv_server.endpoint, timeout=PATIENCE_S) as made:
         yield made
 
 
@@ -68,7 +69,7 @@ def s3_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     def creates_bucket() -> bool:
         try:
             request = urllib.request.Request(f"{url}/backups", method="PUT")
-            with urllib.request.urlopen(request, timeout=5) as response:
+            with urllib.request.urlopen(request, timeout=PATIENCE_S) as response:
                 return response.status == 200
         except (urllib.error.URLError, ConnectionError):
             return False

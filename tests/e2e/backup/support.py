@@ -122,7 +122,7 @@ class LocalBackup:
                 service = Service(client, self._target, schedule, self.health, recipients=self._recipients)
                 running = asyncio.create_task(service.run(once=once))
                 while not running.done() and not self._stop.is_set():
-                    await asyncio.wait([running], timeout=0.02)
+                    await asyncio.sleep(0.02)
                 running.cancel()
                 with suppress(asyncio.CancelledError):
                     await running

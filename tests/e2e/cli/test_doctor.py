@@ -25,6 +25,7 @@ from raftkv.tools.doctor.disk import Timing
 from raftkv.tools.doctor.latency import Latencies
 from raftkv.tools.doctor.network import NoResponse, RoundTrips
 from tests.support.cli import parse
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV
 from tests.support.secure import SecureServer, ctl_flags
 from tests.support.small_disk import small_file_system
@@ -198,7 +199,7 @@ def test_interrupted(number: signal.Signals, tmp_path: Path) -> None:
             assert process.poll() is None
             time.sleep(0.02)
         process.send_signal(number)
-        assert process.wait(30) == 130
+        assert process.wait(PATIENCE_S) == 130
         assert process.stderr is not None
         assert process.stderr.read() == b"raftkv: interrupted\n"
     assert list(tmp_path.iterdir()) == []

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.cli.framework.failures import print_error
+from tests.support.patience import PATIENCE_S
 
 pytestmark = pytest.mark.real_exec
 
@@ -18,7 +19,7 @@ def raftkv(*argv: str, cwd: Path, **environ: str) -> subprocess.CompletedProcess
         command,
         capture_output=True,
         text=True,
-        timeout=30,
+        timeout=PATIENCE_S,
         check=False,
         cwd=cwd,
         env={"PATH": "/bin", **environ},
@@ -59,7 +60,7 @@ def test_closed_stdout_does_not_fail_help(tmp_path: Path) -> None:
         assert process.stderr is not None
         process.stdout.close()
         assert process.stderr.read() == b""
-        assert process.wait(30) == 0
+        assert process.wait(PATIENCE_S) == 0
 
 
 @pytest.mark.parametrize(("argv", "code"), [(["get"], 128), (["serve", "--no-such-flag"], 2)])
@@ -69,7 +70,7 @@ def test_closed_stderr_keeps_the_exit_code(argv: list[str], code: int, tmp_path:
     os.close(reader)
     command = [sys.executable, "-m", "raftkv", *argv]
     try:
-        done = subprocess.run(command, stdout=writer, stderr=writer, cwd=tmp_path, timeout=30, check=False)
+        done = subprocess.run(command, stdout=writer, stderr=writer, cwd=tmp_path, timeout=PATIENCE_S, check=False)
     finally:
         os.close(writer)
     assert done.returncode == code
@@ -91,7 +92,7 @@ def test_print_error_tolerates_closed_stderr(monkeypatch: pytest.MonkeyPatch) ->
 def test_a_process_without_streams(arguments: str, code: int, tmp_path: Path) -> None:
     """A member wrote its log to a file called `stderr`, and its files got the descriptors of the standard streams."""
     command = f"exec '{sys.executable}' -m raftkv {arguments} <&- >&- 2>&-"
-    assert subprocess.run(["sh", "-c", command], cwd=tmp_path, timeout=30, check=False).returncode == code
+    assert subprocess.run(["sh", "-c", command], cwd=tmp_path, timeout=PATIENCE_S, check=False).returncode == code
     assert list(tmp_path.iterdir()) == []
 
 

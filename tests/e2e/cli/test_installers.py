@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from raftkv.system.launcher.ports import free_port
 from tests.support.certificates import Authority
 from tests.support.etcd_names import EtcdNames
+from tests.support.patience import PATIENCE_S
 from tests.support.secure import client_flags, ctl_flags, peer_flags
 from tests.support.waiting import wait_until
 
@@ -61,7 +62,7 @@ def new_url(scheme):
 
 def stop(process):
     process.terminate()
-    assert process.wait(30) == 0
+    assert process.wait(PATIENCE_S) == 0
 
 
 def as_variables(flags, prefix):
@@ -91,7 +92,7 @@ def test_kubeadm(host, flags_of_release):
     etcd = host.start("log", *flags, "--data-dir=etcd")
     host.wait_for("log", READY)
     for probe in ("/livez", "/readyz", "/health?exclude=NOSPACE&serializable=true", "/health?serializable=false"):
-        with build_opener(ProxyHandler({})).open(metrics + probe, timeout=30) as response:
+        with build_opener(ProxyHandler({})).open(metrics + probe, timeout=PATIENCE_S) as response:
             assert response.status == 200
 
     # The usual runbook restores without --name and URLs, and starts the unchanged manifest on the new directory.

@@ -15,6 +15,7 @@ import pytest
 from raftkv.cli.main import run
 from raftkv.tools.devcluster import hints
 from raftkv.tools.devcluster.directory import LocalCluster
+from tests.support.patience import PATIENCE_S
 
 Capture = pytest.CaptureFixture[str]
 WATCH = [sys.executable, "-m", "raftkv", "cluster", "status", "--watch"]
@@ -121,7 +122,7 @@ def test_watching_in_a_pipe(output: str, made: LocalCluster) -> None:
         looks = (line for line in watch.stdout if line.startswith(mark))
         assert next(looks) == next(looks)
         watch.send_signal(signal.SIGINT)
-        assert watch.wait(20) == 0
+        assert watch.wait(PATIENCE_S) == 0
 
 
 def test_watching_on_a_terminal(made: LocalCluster) -> None:
@@ -134,7 +135,7 @@ def test_watching_on_a_terminal(made: LocalCluster) -> None:
         while seen.count(b"no member is running") < 2:
             seen += os.read(ours, 4096)
         watch.send_signal(signal.SIGINT)
-        assert watch.wait(20) == 0
+        assert watch.wait(PATIENCE_S) == 0
     os.close(ours)
     assert b"\x1b[" in seen
 

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from raftkv.tools.devcluster.processes import DetachedProcess, State
+from tests.support.patience import EXPIRES_S, PATIENCE_S
 from tests.support.waiting import wait_until
 
 SLEEP = [sys.executable, "-c", "import time; print('up', flush=True); time.sleep(60)"]
@@ -48,18 +49,18 @@ def test_a_later_command_recognises_it(process: DetachedProcess, tmp_path: Path)
     later = DetachedProcess(tmp_path / "p.pid")
     assert (later.state, later.pid) == (State.RUNNING, process.pid)
     assert later.send(signal.SIGSTOP)
-    assert later.wait_for(State.PAUSED, 10)
+    assert later.wait_for(State.PAUSED, PATIENCE_S)
     assert later.pid == process.pid
     assert later.send(signal.SIGCONT)
-    assert later.wait_for(State.RUNNING, 10)
+    assert later.wait_for(State.RUNNING, PATIENCE_S)
     assert later.send(signal.SIGKILL)
-    assert later.wait_for(State.DEAD, 10)
+    assert later.wait_for(State.DEAD, PATIENCE_S)
     assert later.pid is None
     assert not later.send(signal.SIGKILL)
 
 
 def test_waiting_times_out(process: DetachedProcess) -> None:
-    assert not process.wait_for(State.DEAD, 0.05)
+    assert not process.wait_for(State.DEAD, EXPIRES_S)
 
 
 def test_it_runs_in_its_own_session(process: DetachedProcess, tmp_path: Path) -> None:
@@ -84,7 +85,7 @@ def test_etcd_variables_are_not_inherited(tmp_path: Path, monkeypatch: pytest.Mo
 def test_zombie_counts_as_dead(tmp_path: Path) -> None:
     process = DetachedProcess(tmp_path / "p.pid")
     pid = process.start([sys.executable, "-c", ""], tmp_path / "p.log")
-    assert process.wait_for(State.DEAD, 10)
+    assert process.wait_for(State.DEAD, PATIENCE_S)
     assert not process.send(signal.SIGTERM)
     os.waitpid(pid, 0)
 

@@ -10,10 +10,9 @@ from pathlib import Path
 
 from tests.support.endpoints import open_channel
 from tests.support.member_client import MemberClient
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, START_S, Server, clean_environment
 from tests.support.waiting import wait_until
-
-PATIENCE_S = 30.0
 
 
 def test_member_serves_and_stops_while_its_log_pipe_is_full(tmp_path: Path) -> None:

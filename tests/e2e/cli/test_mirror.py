@@ -12,11 +12,12 @@ from raftkv.cli.commands import mirror
 from raftkv.cli.commands.mirror import _Copy
 from raftkv.cli.framework.failures import CommandError
 from raftkv.client import Client
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Server
 
 
 def test_initial_copy_stays_under_the_request_limit(member: Server) -> None:
-    with Client(member.endpoint, timeout=30) as client:
+    with Client(member.endpoint, timeout=PATIENCE_S) as client:
         for number in range(50):
             client.put(f"from/{number}", bytes(100_000))
         _Copy(client, b"from/", b"to/", 128).copy_existing(client)

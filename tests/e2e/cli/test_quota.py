@@ -10,6 +10,7 @@ import pytest
 from raftkv.client import Client, Code, Op, PermissionDenied, Refused
 from tests.contract.gateway import Gateway, b64
 from tests.support.cli import Run, run_cli
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server
 from tests.support.quotas import quotas_of, remove_quota, set_quota
 from tests.support.waiting import wait_until
@@ -21,7 +22,7 @@ def metrics_of(member: Server) -> str:
 
 @pytest.fixture
 def client(member: Server) -> Iterator[Client]:
-    with Client(member.endpoint, timeout=30) as made:
+    with Client(member.endpoint, timeout=PATIENCE_S) as made:
         yield made
         for each in quotas_of(made):
             remove_quota(made, each.prefix)
@@ -147,7 +148,7 @@ def test_defragmentation_and_restore_keep_quotas(run: Run, client: Client, membe
     assert done.returncode == 0, done.stderr
     restored.start()
     try:
-        with Client(restored.endpoint, timeout=30) as other:
+        with Client(restored.endpoint, timeout=PATIENCE_S) as other:
             assert quotas_of(other) == before
             with pytest.raises(Refused, match="quota exceeded"):
                 other.put("t/2", "v")
@@ -173,7 +174,7 @@ def test_only_root_manages_quotas_and_changes_are_audited(tmp_path: Path) -> Non
         gateway("auth/user/grant", {"user": "root", "role": "root"})
         gateway("auth/enable")
         assert as_root("quota", "set", "t/", "--keys=7").returncode == 0
-        with Client(server.endpoint, user="tenant", password="pass", timeout=30) as tenant:
+        with Client(server.endpoint, user="tenant", password="pass", timeout=PATIENCE_S) as tenant:
             for call in (quotas_of, lambda c: set_quota(c, b"t/", max_keys=9), lambda c: remove_quota(c, b"t/")):
                 with pytest.raises(PermissionDenied):
                     call(tenant)

@@ -16,6 +16,7 @@ from raftkv.tools.member_report import fetch_settings
 from tests.support.cli import run_cli
 from tests.support.cluster import Cluster
 from tests.support.old_releases import FORMAT_2, extract_release
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server, clean_environment, free_port
 from tests.support.secure import SecureCluster, SecureServer, ctl_flags
 from tests.support.terminal import on_terminal
@@ -115,7 +116,7 @@ def test_the_advice_undoes_a_wrong_member_add_on_a_lone_member(tmp_path: Path) -
         [flag] = re.findall(r"restart default once with (--[a-z-]+)", advice)
         server.terminate()
         server = Server(RAFTKV, tmp_path, [flag]).start()
-        with Client(server.endpoint, timeout=30) as client:
+        with Client(server.endpoint, timeout=PATIENCE_S) as client:
             client.put("after", "v")
             assert (client.count(prefix=""), len(client.members.list())) == (2, 1)
     finally:
@@ -138,7 +139,7 @@ def test_a_lost_quorum_is_reported_although_logins_fail(setup: str, tmp_path: Pa
     flags += [f"--endpoints={first.client_url}", "--user=root:hunter2"]
     try:
         cluster.start()
-        with Client(first.client_url, timeout=30, **tls) as client:
+        with Client(first.client_url, timeout=PATIENCE_S, **tls) as client:
             client.auth.add_user("root", "hunter2")
             client.auth.grant_role("root", "root")
             client.auth.enable()

@@ -23,6 +23,8 @@ from tests.support.cli import Run, run_cli
 from tests.support.processes import Server, clean_environment, free_port
 from tests.support.terminal import on_terminal
 
+PAUSE_EXPIRES_S = 0.3
+
 
 @pytest.fixture(scope="module")
 def member(member: Server) -> Server:
@@ -139,7 +141,7 @@ def test_interrupt_stops_top_before_the_interval_is_over() -> None:
     def call(name: str, _request: object, response: Any, **_: object) -> Any:
         if name.endswith("MemberList"):
             return rpc_pb2.MemberListResponse(members=[rpc_pb2.Member(ID=1)])
-        has_ended.wait(0.3)  # until the main thread waits for the response
+        has_ended.wait(PAUSE_EXPIRES_S)  # until the main thread waits for the response
         os.kill(os.getpid(), signal.SIGINT)
         has_ended.wait(60)
         has_returned.set()

@@ -9,6 +9,7 @@ from typing import IO
 import pytest
 
 from tests.support.cli import Run, run_cli
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Server, clean_environment
 
 KEY, END = "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"
@@ -72,7 +73,7 @@ def watch(member: Server, flags: tuple[str, ...]) -> Iterator[InteractiveWatch]:
     ) as process:
         try:
             yield InteractiveWatch(process.stdin, process.stdout)
-            assert process.communicate(timeout=20)[0].endswith(b"raftkv: stdin was closed\n")
+            assert process.communicate(timeout=PATIENCE_S)[0].endswith(b"raftkv: stdin was closed\n")
             assert process.returncode == 3
         finally:
             process.kill()
@@ -144,7 +145,7 @@ def test_closed_or_full_output_stops_the_command(run: Run, member: Server) -> No
                     process.stdin.write(order)
                     process.stdin.flush()
                 try:
-                    assert process.wait(20) == code
+                    assert process.wait(PATIENCE_S) == code
                 finally:
                     process.kill()
                 errors = process.stderr.read()

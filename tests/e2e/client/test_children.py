@@ -16,6 +16,7 @@ from tests.support.old_releases import Releases
 from tests.support.processes import RAFTKV, Server
 from tests.support.waiting import wait_until
 
+ATTEMPT_EXPIRES_S = 1
 pytestmark = pytest.mark.sources
 
 ODD_KEYS = (b"\0", b"/r/p/1", b"/r/q", b"k", b"k/", b"k//x", b"k//y/1", b"k/\xff", b"k0", b"\xff/\xff", b"\xff\xff")
@@ -187,7 +188,7 @@ def test_without_a_leader_only_a_serializable_listing_works(raftkv_server: Serve
 
         def is_rejected() -> bool:
             with pytest.raises(Unavailable) as failure:
-                list(client.with_timeout(1).children())
+                list(client.with_timeout(ATTEMPT_EXPIRES_S).children())
             return failure.value.text == "etcdserver: no leader"
 
         wait_until("the leader has stepped down", is_rejected)

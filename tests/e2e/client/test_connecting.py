@@ -23,6 +23,7 @@ from raftkv.rpc.codes import Code
 from raftkv.rpc.grpc.request_heads import RequestHeads
 from raftkv.rpc.http2.frames import ping, settings
 from tests.support.fake_dns import LINK_LOCAL, NAME, resolve_to
+from tests.support.patience import EXPIRES_S
 
 
 async def _forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -44,7 +45,7 @@ async def test_connection_attempt_outlives_a_call_that_timed_out(endpoint: str) 
         has_closed.set()
 
     server = await asyncio.start_server(proxy, "127.0.0.1", 0)
-    async with AsyncClient(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", timeout=0.1) as client:
+    async with AsyncClient(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", timeout=EXPIRES_S) as client:
         with pytest.raises(Unavailable, match="could not be reached in time"):
             await client.put("a", "1")
         may_forward.set()

@@ -13,6 +13,7 @@ import pytest
 from raftkv.client import AsyncClient, AsyncTransaction, Client, Conflict, Key, Op, Refused, Transaction
 from raftkv.client._endpoints import parse_endpoints, with_advertised
 from raftkv.client._environment import client_arguments
+from tests.support.patience import EXPIRES_S, PATIENCE_S
 
 
 def test_every_page_has_the_revision_that_it_was_read_at(client: Client) -> None:
@@ -64,7 +65,7 @@ def test_namespace_confines_every_call(client: Client, prefix: bytes) -> None:
     outside = [b"a", b"n", b"o", b"\xff"]
     for key in outside:
         client.put(key, "outside")
-    inside = client.namespace(prefix[:1]).namespace(prefix[1:]).with_timeout(30)
+    inside = client.namespace(prefix[:1]).namespace(prefix[1:]).with_timeout(PATIENCE_S)
     with inside.watch(previous=True) as events, inside.lease(60) as lease:
         assert inside.put("a", "1", previous=True).previous is None
         assert inside.put("a", "2", previous=True).previous.key == b"a"
@@ -169,7 +170,7 @@ def test_cache_follows_its_prefix(client: Client, monkeypatch: pytest.MonkeyPatc
         assert cache.wait_for(lambda: cache.revision >= revision, 60)
         assert cache.values() == list(client.range(prefix="c/"))
         assert (cache.get("c/0").text, cache.get("c/1")) == ("new", None)
-        assert not cache.wait_for(lambda: False, 0.01)
+        assert not cache.wait_for(lambda: False, EXPIRES_S)
     with pytest.raises(RuntimeError, match="not open"):
         cache.get("c/0")
 

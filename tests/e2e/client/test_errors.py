@@ -17,6 +17,7 @@ from raftkv.client._io.blocking import Member
 from raftkv.client._methods import AUTHENTICATE
 from raftkv.rpc.causes import TEXT_NOT_SENT
 from raftkv.rpc.codes import Code, RpcError
+from tests.support.patience import EXPIRES_S, PATIENCE_S
 
 DOWN = RpcError(Code.UNAVAILABLE, f"{TEXT_NOT_SENT}: connection refused")
 BEHIND = RpcError(Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision")
@@ -96,10 +97,10 @@ def test_a_first_call_waits_for_a_leader_although_another_member_is_down(monkeyp
 def test_idempotent_write_without_a_response_has_an_unknown_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
     script(monkeypatch, host=chain([TIMEOUT], repeat(DOWN)))
     with pytest.raises(OutcomeUnknown):
-        Client("host", timeout=0.1).maintenance.disarm(Alarm(1, "NOSPACE"))
+        Client("host", timeout=EXPIRES_S).maintenance.disarm(Alarm(1, "NOSPACE"))
     script(monkeypatch, host=chain([TIMEOUT], repeat(DOWN)))
     with pytest.raises(Unavailable):
-        Client("host", timeout=0.1).get("a")
+        Client("host", timeout=EXPIRES_S).get("a")
 
 
 def test_one_member_at_a_time_is_defragmented(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -122,10 +123,10 @@ def test_call_times_out_while_another_call_logs_in(monkeypatch: pytest.MonkeyPat
     with ThreadPoolExecutor() as threads:
         threads.submit(client.get, "a")
         has_started.wait(60)
-        hasty = threads.submit(client.with_timeout(0.05).get, "a")
+        hasty = threads.submit(client.with_timeout(EXPIRES_S).get, "a")
         try:
             with pytest.raises(Unavailable):
-                hasty.result(20)
+                hasty.result(PATIENCE_S)
         finally:
             may_continue.set()
 

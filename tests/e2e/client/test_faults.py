@@ -18,6 +18,7 @@ from tests.support.cluster import Cluster
 from tests.support.processes import RAFTKV, Program
 from tests.support.waiting import wait_until
 
+CALL_EXPIRES_S = 2
 WRITERS = 12
 PUTS = 50
 """Minimum number of acknowledged puts between two faults."""
@@ -88,7 +89,7 @@ class Writers:
 def test_no_write_or_event_is_lost_or_duplicated(cluster: Cluster) -> None:
     endpoints = [member.endpoint for member in cluster.members]
     seen: list[tuple[int, bytes]] = []
-    with Client(endpoints, timeout=2) as client, client.watch(prefix="load/") as events:
+    with Client(endpoints, timeout=CALL_EXPIRES_S) as client, client.watch(prefix="load/") as events:
         watcher = threading.Thread(target=lambda: seen.extend((event.revision, event.key) for event in events))
         watcher.start()
         writers = Writers(client)
@@ -138,7 +139,7 @@ def test_no_write_or_event_is_lost_or_duplicated_with_asyncio(tmp_path: Path) ->
 
     async def use() -> dict[bytes, int]:
         endpoints = [member.endpoint for member in cluster.members]
-        async with AsyncClient(endpoints, timeout=2) as client, client.watch(prefix="load/") as events:
+        async with AsyncClient(endpoints, timeout=CALL_EXPIRES_S) as client, client.watch(prefix="load/") as events:
             writers = [asyncio.create_task(write(client, number)) for number in range(WRITERS)]
             for fault in _faults(cluster):
                 await wait_for_puts()

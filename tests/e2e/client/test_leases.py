@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftkv.client import AsyncClient, Client, Key, Lease, LeaseLost, NotFound, NotLeader, Op
+from tests.support.patience import EXPIRES_S, PATIENCE_S
 from tests.support.waiting import wait_until
 
 
@@ -58,7 +59,7 @@ def test_one_thread_at_a_time_holds_the_lock(client: Client) -> None:
 def test_lock_excludes_others_and_its_guard_fails_once_it_is_lost(client: Client) -> None:
     lock = client.lock("l")
     assert lock.acquire()
-    assert not client.lock("l").acquire(timeout=0.05)
+    assert not client.lock("l").acquire(timeout=EXPIRES_S)
     assert client.txn().when(lock.guard).then(Op.put("a", "1")).commit()
     client.delete(lock.key)
     assert not client.txn().when(lock.guard).then(Op.put("a", "2")).commit()
@@ -72,7 +73,7 @@ def test_an_election(client: Client) -> None:
     assert leadership.win()
     observed = election.observe()
     assert next(observed).text == "one"
-    assert not election.campaign("two").win(timeout=0.05)
+    assert not election.campaign("two").win(timeout=EXPIRES_S)
     leadership.proclaim("ONE")
     assert next(observed).text == "ONE"
     client.delete(prefix="e/")
@@ -99,7 +100,7 @@ def test_observer_sees_no_duplicate_after_a_compaction(client: Client) -> None:
         following = threads.submit(next, observed)
         try:
             with pytest.raises(TimeoutError):
-                following.result(0.2)
+                following.result(EXPIRES_S)
         finally:
             leadership.proclaim("ONE")
         assert following.result(60).text == "ONE"
@@ -148,7 +149,7 @@ async def test_cancellation_does_not_interrupt_a_release(endpoint: str, iteratio
             await asyncio.sleep(0)
         releasing.cancel()
         await asyncio.wait([releasing])
-        assert await client.lock("l").acquire(timeout=5)
+        assert await client.lock("l").acquire(timeout=PATIENCE_S)
 
 
 def test_transaction_can_compare_a_lease(client: Client) -> None:

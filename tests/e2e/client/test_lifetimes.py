@@ -14,6 +14,7 @@ from raftkv.client._io.aio import AsyncMember
 from raftkv.client._io.stream import MAX_QUEUED_BYTES
 from raftkv.client._methods import STATUS, WATCH
 from tests.e2e.client.support import client_threads, connections_to, watchers
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Program, Server
 from tests.support.waiting import wait_until
 
@@ -33,7 +34,7 @@ def test_close_ends_everything(endpoint: str) -> None:
     lock.acquire()
     cache.open()
     with ThreadPoolExecutor() as threads:
-        watching = threads.submit(list, client.with_timeout(30).watch("a"))
+        watching = threads.submit(list, client.with_timeout(PATIENCE_S).watch("a"))
         observing = threads.submit(list, client.election("e").observe())
         waiting = threads.submit(client.lock("n/l", ttl=3600).acquire)
         try:
@@ -98,7 +99,7 @@ def test_watch_goes_on_in_a_later_event_loop(client: Client, endpoint: str) -> N
     watch = other.watch("a", revision=client.put("a", "1").revision)
 
     async def read_and_close() -> str:
-        async with other, asyncio.timeout(30):
+        async with other, asyncio.timeout(PATIENCE_S):
             return (await anext(watch)).text
 
     assert asyncio.run(watch.next(60)).text == "1"

@@ -17,6 +17,7 @@ import pytest
 from raftkv.client import AsyncClient, Client, ClusterRestored, LeaseLost, LockTimeout, Op
 from tests.e2e.client.support import watchers
 from tests.support.grpc_proxy import grpc_proxy
+from tests.support.patience import EXPIRES_S
 from tests.support.processes import Program, Server
 from tests.support.waiting import wait_until
 
@@ -103,7 +104,10 @@ def test_waiter_learns_that_it_has_lost_its_place(client: Client) -> None:
 
 def test_lock_timeout(client: Client) -> None:
     with client.lock("l", timeout=0):
-        with pytest.raises(LockTimeout, match=r"'l' is still held .* 0\.01 s"), client.lock("l", timeout=0.01):
+        with (
+            pytest.raises(LockTimeout, match=f"'l' is still held .* {EXPIRES_S} s"),
+            client.lock("l", timeout=EXPIRES_S),
+        ):
             pytest.fail("two holders")
         assert client.count(prefix="l/") == 1
     with pytest.raises(ValueError, match="timeout is -1"):

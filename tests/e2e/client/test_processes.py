@@ -18,6 +18,7 @@ from raftkv.client._io import blocking, connection
 from raftkv.client._io.connection import Connection
 from raftkv.rpc.http2.frames import settings
 from tests.e2e.client.support import connections_to
+from tests.support.patience import EXPIRES_S, PATIENCE_S
 from tests.support.waiting import wait_until
 
 
@@ -138,7 +139,7 @@ def test_alarm_interrupts_a_call(monkeypatch: pytest.MonkeyPatch, greeting: byte
     try:
         signal.setitimer(signal.ITIMER_REAL, 0.1)
         with silent, pytest.raises(TimeoutError, match="time is up"):
-            Client("host", timeout=30).put("a", "1")
+            Client("host", timeout=PATIENCE_S).put("a", "1")
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, before)
@@ -165,7 +166,7 @@ def test_alarm_interrupts_a_waiting_watch(client: Client) -> None:
         with client.watch("a") as changes:
             signal.setitimer(signal.ITIMER_REAL, 0.1)
             with pytest.raises(TimeoutError, match="time is up"):
-                changes.next(timeout=30)
+                changes.next(timeout=PATIENCE_S)
             client.put("a", "1")
             assert next(changes).text == "1"
     finally:
@@ -192,14 +193,14 @@ def test_interrupted_watch_misses_no_event(client: Client, monkeypatch: pytest.M
 
 def test_signals_do_not_extend_the_timeout_of_a_call() -> None:
     """Python restarts a read after each signal, and a profiler may send them continuously."""
-    signals, has_ended = itertools.count(), threading.Event()
+    signals, stopping = itertools.count(), threading.Event()
 
     def on_signal(*_: object) -> None:
         if next(signals) == 500:
             pytest.fail("the call does not time out")
 
     def send(target: int) -> None:
-        while not has_ended.wait(0.02):
+        while not stopping.wait(0.02):
             signal.pthread_kill(target, signal.SIGUSR1)
 
     before = signal.signal(signal.SIGUSR1, on_signal)
@@ -207,9 +208,9 @@ def test_signals_do_not_extend_the_timeout_of_a_call() -> None:
     sender.start()
     try:
         with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(Unavailable):
-            Client(f"127.0.0.1:{silent.getsockname()[1]}", timeout=0.2).get("a")
+            Client(f"127.0.0.1:{silent.getsockname()[1]}", timeout=EXPIRES_S).get("a")
     finally:
-        has_ended.set()
+        stopping.set()
         sender.join()
         signal.signal(signal.SIGUSR1, before)
 

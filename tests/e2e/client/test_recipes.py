@@ -12,6 +12,7 @@ import pytest
 from raftkv.client import Client, Leadership, NotFound, Op
 from tests.support.cluster import Cluster
 from tests.support.manual import blocks, section
+from tests.support.patience import PATIENCE_S
 from tests.support.waiting import wait_until
 
 
@@ -36,7 +37,7 @@ def recipes() -> SimpleNamespace:
 def test_recipes_outlast_a_leader_kill(cluster: Cluster, recipes: SimpleNamespace) -> None:
     """All three run at once, connected to the member that is killed."""
     victim = cluster.start().leader()
-    client = Client([each.endpoint for each in (victim, *cluster.others(victim))], timeout=20)
+    client = Client([each.endpoint for each in (victim, *cluster.others(victim))], timeout=PATIENCE_S)
     stops = {name: threading.Event() for name in ("a", "b")}
     steps: list[tuple[str, int]] = []
 

@@ -10,6 +10,7 @@ import pytest
 
 from raftkv.client import AsyncClient
 from raftkv.client._snapshot_file import SnapshotFile
+from tests.support.patience import PATIENCE_S
 
 
 async def test_slow_fsync_does_not_block_the_event_loop(
@@ -20,7 +21,7 @@ async def test_slow_fsync_does_not_block_the_event_loop(
 
     def sync(_file: int) -> None:
         loop.call_soon_threadsafe(may_continue.set)
-        assert may_continue.wait(20), "the event loop is blocked"
+        assert may_continue.wait(PATIENCE_S), "the event loop is blocked"
 
     monkeypatch.setattr("os.fsync", sync)
     async with AsyncClient(endpoint, timeout=60) as client:

@@ -14,6 +14,7 @@ from raftkv.client._io.blocking import Member
 from raftkv.client._io.connection import Connection
 from raftkv.client._sync.watch import Watch
 from raftkv.pb import kv_pb2, rpc_pb2
+from tests.support.patience import EXPIRES_S
 from tests.support.waiting import wait_until
 
 
@@ -33,7 +34,7 @@ def test_watch_from_a_past_revision(client: Client) -> None:
     with client.watch("a", revision=revisions[2]) as events:
         assert [next(events).text for _ in range(3)] == ["2", "3", "4"]
         assert events.revision == revisions[4] + 1
-        assert events.next(timeout=0.01) is None
+        assert events.next(timeout=EXPIRES_S) is None
 
 
 def test_zero_timeout_polls(client: Client) -> None:
@@ -84,7 +85,7 @@ def test_idle_watch_advances_its_revision_even_if_polled_often(client: Client, m
     monkeypatch.setattr("raftkv.client._sync.watch.IDLE_S", 0.1)
     with client.watch("a") as changes:
         other = client.put("b", "1").revision
-        wait_until("the watch advances", lambda: changes.next(timeout=0.01) is None and changes.revision > other)
+        wait_until("the watch advances", lambda: changes.next(timeout=EXPIRES_S) is None and changes.revision > other)
 
 
 def test_event_after_its_progress_notification_is_not_lost() -> None:
@@ -105,7 +106,7 @@ def test_filters(client: Client) -> None:
         client.delete("a")
         assert next(deletes).kind == "delete"
         assert next(puts).kind == "put"
-        assert puts.next(timeout=0.01) is None
+        assert puts.next(timeout=EXPIRES_S) is None
 
 
 def test_compacted_error_has_the_oldest_revision(client: Client) -> None:

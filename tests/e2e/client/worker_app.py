@@ -5,8 +5,9 @@ from typing import Any
 
 from raftkv.client import Client, OutcomeUnknown, Transaction, Unavailable
 
+EXPIRES_S = 0.05
 client = Client.from_env(timeout=60)
-silent = Client(os.environ["SILENT_ENDPOINT"], timeout=0.05)
+silent = Client(os.environ["SILENT_ENDPOINT"], timeout=EXPIRES_S)
 boot_lock = client.lock(f"boot/{os.getpid()}", ttl=600)
 boot_lock.acquire()  # with --preload, and in Celery's prefork pool, the workers inherit all this
 
@@ -23,8 +24,8 @@ def work(number: int, together: int) -> None:
         client.put(f"arrived/{number}", "", ttl=600)
         assert arrived.wait_for(lambda: len(arrived.values()) >= together, 60)
     with client.lock("job") as lock, client.watch("count") as changes:
-        assert changes.next(timeout=0.001) is None
-        assert not lock.wait_lost(0.001)
+        assert changes.next(timeout=EXPIRES_S) is None
+        assert not lock.wait_lost(EXPIRES_S)
         client.transact(increment)
         assert changes.next(timeout=60)
     try:

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 import pytest
 
+from tests.support.patience import PATIENCE_S
 from tests.support.waiting import WaitTimeoutError, wait_until
 
-WAIT_S: Final = 30
 NEEDED: Final = "it needs Chromium with its driver (Debian's chromium-driver) and `pip install --group browser`"
 
 _HAS_ROUTED: Final = """
@@ -72,7 +72,7 @@ class Browser:
         script = "return [...document.querySelectorAll(arguments[0])].map((each) => each.innerText)"
         return list(self.driver.execute_script(script, selector))
 
-    def wait_for(self, *texts: str, without: str | None = None, timeout_s: float = WAIT_S) -> str:
+    def wait_for(self, *texts: str, without: str | None = None, timeout_s: float = PATIENCE_S) -> str:
         """Waits until the page shows all `texts` at once, and not `without`. Returns its whole text at that moment."""
         seen = ""
 

@@ -7,6 +7,7 @@ import pytest
 from raftkv.client import Client
 from raftkv.testing import Cluster
 from tests.e2e.console.browser_support import Browser, open_browser
+from tests.support.patience import PATIENCE_S
 
 
 @pytest.fixture(scope="module")
@@ -31,5 +32,5 @@ def cluster() -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def client(cluster: Cluster) -> Iterator[Client]:
-    with Client(cluster.members[0].endpoint, timeout=30) as connected:
+    with Client(cluster.members[0].endpoint, timeout=PATIENCE_S) as connected:
         yield connected

@@ -18,6 +18,7 @@ from raftkv.display.kube.schema import message_type
 from raftkv.pb import kubernetes_pb2
 from raftkv.testing import Cluster
 from tests.e2e.console.browser_support import Browser, url_of
+from tests.support.patience import PATIENCE_S
 
 DEPLOYMENT = "/registry/deployments/shop/web"
 SETTINGS = "/shop/config/web"
@@ -58,7 +59,7 @@ def fill(client: Client) -> None:
 
 
 def work(cluster: Cluster, done: threading.Event) -> None:
-    with cluster.client(timeout=30) as client, client.watch(prefix="/registry/leases/") as leases:
+    with cluster.client(timeout=PATIENCE_S) as client, client.watch(prefix="/registry/leases/") as leases:
         users = cycle(range(300))
         while not done.is_set():
             for number in range(20):

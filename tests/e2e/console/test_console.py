@@ -12,6 +12,7 @@ import pytest
 from raftkv.client import Client
 from raftkv.testing import Cluster
 from tests.e2e.console.browser_support import Browser, url_of
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server
 from tests.support.quotas import set_quota
 from tests.support.waiting import wait_until
@@ -57,7 +58,7 @@ def test_overview_follows_member_failures(browser: Browser) -> None:
 
 
 def test_overview_shows_quotas(browser: Browser) -> None:
-    with Cluster(1) as cluster, Client(cluster.members[0].endpoint, timeout=30) as client:
+    with Cluster(1) as cluster, Client(cluster.members[0].endpoint, timeout=PATIENCE_S) as client:
         set_quota(client, HOSTILE.encode(), max_keys=4)
         client.put(HOSTILE, "v")
         browser.open(cluster.members[0].endpoint)
@@ -80,7 +81,7 @@ def test_overview_recovers_when_its_member_restarts(browser: Browser) -> None:
         cluster.members[0].kill()
         assert "orders all writes" in browser.wait_for("This member is not responding.")
         cluster.members[0].start()
-        with cluster.client(timeout=30) as client:
+        with cluster.client(timeout=PATIENCE_S) as client:
             term = client.maintenance.status().raft_term
         browser.wait_for(f"m1 was elected leader in term {term}.", without="This member is not responding.")
 
@@ -130,7 +131,7 @@ def test_a_key_has_a_history(browser: Browser, cluster: Cluster, client: Client)
     first = client.put("config/colour", "size: 3\ncolour: red").revision
     second = client.put("config/colour", "size: 3\ncolour: blue").revision
     client.delete("config/colour")
-    with cluster.members[1].client(timeout=30) as other:
+    with cluster.members[1].client(timeout=PATIENCE_S) as other:
         assert other.get("config/colour") is None  # a linearizable read waits until this member has caught up
     browser.open(cluster.members[1].endpoint)
     browser.fill("Find keys", "config/colour\n")
@@ -199,7 +200,7 @@ def test_traffic_view_shows_busiest_prefix_and_client(browser: Browser, cluster:
     done = threading.Event()
 
     def write() -> None:
-        with cluster.members[2].client(timeout=30) as other:  # not the member that serves the console
+        with cluster.members[2].client(timeout=PATIENCE_S) as other:  # not the member that serves the console
             while not done.is_set():
                 other.put("busy/1", "x")
 

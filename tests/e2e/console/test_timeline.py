@@ -18,6 +18,7 @@ from raftkv.system.launcher.ports import free_port
 from raftkv.testing import Cluster, Member
 from tests.e2e.console.browser_support import Browser, url_of
 from tests.support.cluster import Cluster as ProcessCluster
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server
 from tests.support.waiting import wait_until
 
@@ -136,7 +137,7 @@ def test_events_survive_the_leader_and_the_page_survives_its_member(browser: Bro
     with Cluster(3, flags=["--strict-reconfig-check=false"]) as cluster:
         leader = cluster.wait_for_leader()
         survivor = next(each for each in cluster if each is not leader)
-        with Client(survivor.endpoint, timeout=30) as client:
+        with Client(survivor.endpoint, timeout=PATIENCE_S) as client:
             client.put("kept", "still here")
             survivor_id = post(survivor, "maintenance/status")["header"]["member_id"]
             for action in ("ACTIVATE", "DEACTIVATE") * 2:
@@ -198,7 +199,7 @@ def test_events_survive_the_leader_and_the_page_survives_its_member(browser: Bro
 def test_a_repair_is_shown_while_it_runs_and_afterwards(browser: Browser) -> None:
     with Cluster(3) as cluster:
         healthy, victim, absent = cluster.members
-        with victim.client(timeout=30) as client:
+        with victim.client(timeout=PATIENCE_S) as client:
             for value in ("1000 coins", "later", "last"):
                 client.put("balance", value)
         browser.open(victim.endpoint)
@@ -222,7 +223,7 @@ def test_a_repair_is_shown_while_it_runs_and_afterwards(browser: Browser) -> Non
         )
 
         victim.restart()
-        with urllib.request.urlopen(f"{victim.url}/raftkv/member", timeout=30) as response:
+        with urllib.request.urlopen(f"{victim.url}/raftkv/member", timeout=PATIENCE_S) as response:
             (repair,) = json.load(response)["repairs"]
         (event,) = (each for each in post(victim, "inspect/cluster")["events"] if each["kind"] == "repair")
         assert event["time"] == repair["time_s"]
@@ -265,7 +266,7 @@ def test_links_lead_to_the_http_port_of_another_member(browser: Browser, tmp_pat
 
 def test_a_user_who_is_not_root_gets_links_to_the_other_members(browser: Browser) -> None:
     with Cluster(2, auth=True) as cluster:
-        with cluster.client(timeout=30) as root:
+        with cluster.client(timeout=PATIENCE_S) as root:
             root.auth.add_user("ann", "secret")
         serving, other = cluster.members
         browser.open(serving.endpoint)

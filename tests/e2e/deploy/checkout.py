@@ -10,7 +10,8 @@ from tests.e2e.deploy.compose_support import DEPLOY
 from tests.support.processes import clean_environment, free_port
 from tests.support.waiting import wait_until
 
-PATIENCE_S = 90
+CALL_EXPIRES_S = 2
+COMPOSE_WAIT_S = 90
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -57,7 +58,7 @@ class Checkout:
         return set(listed.stdout.split())
 
     def client(self, number):
-        return Client(f"127.0.0.1:{self.ports[number - 1]}", timeout=2)
+        return Client(f"127.0.0.1:{self.ports[number - 1]}", timeout=CALL_EXPIRES_S)
 
     def serves(self, number):
         try:
@@ -68,7 +69,7 @@ class Checkout:
         return True
 
     def wait_serving(self, *numbers):
-        wait_until("they serve", lambda: all(map(self.serves, numbers or range(1, self.size + 1))), PATIENCE_S)
+        wait_until("they serve", lambda: all(map(self.serves, numbers or range(1, self.size + 1))), COMPOSE_WAIT_S)
 
     def toxics(self):
         url = f"http://127.0.0.1:{self.environment['RAFTKV_TOXIPROXY_PORT']}/proxies"
@@ -78,4 +79,4 @@ class Checkout:
     def keys(self):
         self.wait_serving()
         with self.client(1) as client:
-            return [kv.key for kv in client.with_timeout(PATIENCE_S).range(prefix="")]
+            return [kv.key for kv in client.with_timeout(COMPOSE_WAIT_S).range(prefix="")]

@@ -19,6 +19,7 @@ from raftkv.observability.metrics import BY_NAME
 from raftkv.observability.metrics.family import Kind
 from raftkv.system.launcher.process import Process
 from raftkv.tools.backup.health import _FAMILIES as OF_BACKUPS
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import clean_environment, free_port
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
@@ -135,7 +136,7 @@ class Prometheus:
 
     def _is_ready(self) -> bool:
         try:
-            with urllib.request.urlopen(f"{self.url}/-/ready", timeout=5):
+            with urllib.request.urlopen(f"{self.url}/-/ready", timeout=PATIENCE_S):
                 return True
         except OSError:
             return False
@@ -146,7 +147,7 @@ class Prometheus:
     def get(self, path: str, **parameters: str) -> Any:
         url = f"{self.url}/api/v1/{path}?{urllib.parse.urlencode(parameters)}"
         try:
-            with urllib.request.urlopen(url, timeout=20) as response:
+            with urllib.request.urlopen(url, timeout=PATIENCE_S) as response:
                 return json.load(response)["data"]
         except urllib.error.HTTPError as rejection:
             raise AssertionError(f"{parameters}: {rejection.read().decode()}") from None

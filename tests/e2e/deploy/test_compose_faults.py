@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from chaos.checkers.verdict import Result
-from tests.e2e.deploy.checkout import DIRECT, PATIENCE_S, Checkout, copy_sources
+from tests.e2e.deploy.checkout import COMPOSE_WAIT_S, DIRECT, Checkout, copy_sources
 from tests.e2e.deploy.compose_support import DEPLOY, skip_without_docker
 from tests.support.etcd_tools import distro_program
 from tests.support.manual import examples, section
@@ -126,7 +126,7 @@ def test_compose_takes_over_the_members_of_the_script(checkout):
     assert done.returncode == 0, done.stdout
     assert checkout.members() == before
     # On a busy machine, the first round trips are slow enough for a finding.
-    wait_until("it is healthy", lambda: checkout.run("deploy/cluster.sh status").returncode == 0, PATIENCE_S)
+    wait_until("it is healthy", lambda: checkout.run("deploy/cluster.sh status").returncode == 0, COMPOSE_WAIT_S)
 
 
 @pytest.mark.parametrize("fresh_checkout", [3], ids=["three"], indirect=True)
@@ -153,7 +153,9 @@ def test_faults_add_up_until_they_are_healed(checkout):
 
 
 def test_chaos_checks_the_cluster_and_leaves_its_keys_alone(checkout, tmp_path):
-    wait_until("a put works", lambda: checkout.run("deploy/cluster.sh etcdctl put mine 1").stdout == "OK\n", PATIENCE_S)
+    wait_until(
+        "a put works", lambda: checkout.run("deploy/cluster.sh etcdctl put mine 1").stdout == "OK\n", COMPOSE_WAIT_S
+    )
     before = checkout.keys()
     command = (*CHAOS, "--seconds=8", "--faults=partition,kill", f"--report={tmp_path}/report.html")
     done = subprocess.run(command, cwd=DEPLOY.parent, env=checkout.environment, capture_output=True, text=True)
@@ -169,7 +171,7 @@ def test_interrupted_chaos_heals(checkout, tmp_path):
     command = (*CHAOS, "--faults=partition", "--workloads=register", f"--report={tmp_path}/report.html")
     with subprocess.Popen(command, cwd=DEPLOY.parent, env=checkout.environment) as chaos:
         try:
-            wait_until("a link is cut", checkout.toxics, PATIENCE_S)
+            wait_until("a link is cut", checkout.toxics, COMPOSE_WAIT_S)
         finally:
             chaos.terminate()
     assert chaos.returncode == 130

@@ -5,7 +5,7 @@ import secrets
 
 import pytest
 
-from tests.e2e.deploy.checkout import PATIENCE_S, Checkout, copy_sources
+from tests.e2e.deploy.checkout import COMPOSE_WAIT_S, Checkout, copy_sources
 from tests.e2e.deploy.compose_support import skip_without_docker
 from tests.support.manual import blocks, examples, section
 from tests.support.waiting import wait_until
@@ -35,7 +35,7 @@ def works(checkout, example):
 
 def check(checkout, example):
     if CLIENT.search(example.command):
-        wait_until(example.command, lambda: works(checkout, example), PATIENCE_S)
+        wait_until(example.command, lambda: works(checkout, example), COMPOSE_WAIT_S)
     else:
         assert works(checkout, example), example.command
 
@@ -118,13 +118,13 @@ def test_a_minority_of_five_is_stale_until_healed_and_a_delay_is_measured(projec
     wait_until(
         "it names the new leader",
         lambda: re.match("node[3-5]", five.run("deploy/cluster.sh leader").stdout),
-        PATIENCE_S,
+        COMPOSE_WAIT_S,
     )
     follow(five, PARTITIONS, "Read from the minority")
 
     delay, query, heal = examples(read(five, PARTITIONS, "Delay a link"))
     check(five, delay)
-    wait_until("the round trip includes the delay", lambda: round_trip_to_node2(five, query) >= 1, PATIENCE_S)
+    wait_until("the round trip includes the delay", lambda: round_trip_to_node2(five, query) >= 1, COMPOSE_WAIT_S)
     check(five, query)
     check(five, heal)
 

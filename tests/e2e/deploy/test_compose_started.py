@@ -11,7 +11,7 @@ import sys
 
 import pytest
 
-from tests.e2e.deploy.checkout import PATIENCE_S, Checkout, copy_sources
+from tests.e2e.deploy.checkout import COMPOSE_WAIT_S, Checkout, copy_sources
 from tests.e2e.deploy.compose_support import DEPLOY, skip_without_docker
 from tests.support.waiting import wait_until
 
@@ -53,9 +53,9 @@ class Started(Checkout):
         self.eventually("etcdctl put greeting hello", "OK")
 
     def eventually(self, words, pattern):
-        return wait_until(words, lambda: re.match(pattern, self.run(f"deploy/cluster.sh {words}").stdout), PATIENCE_S)[
-            0
-        ]
+        return wait_until(
+            words, lambda: re.match(pattern, self.run(f"deploy/cluster.sh {words}").stdout), COMPOSE_WAIT_S
+        )[0]
 
     def check_whole(self):
         """Each member has the key, and the port that it was started with."""

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server, clean_environment, free_port
 from tests.support.waiting import wait_until
 
@@ -22,7 +23,7 @@ def check(page: str, listen_urls: str) -> tuple[int, str]:
         env=clean_environment() | {"ETCD_LISTEN_METRICS_URLS": listen_urls},
         capture_output=True,
         text=True,
-        timeout=30,
+        timeout=PATIENCE_S,
     )
     assert not done.stdout
     return done.returncode, done.stderr

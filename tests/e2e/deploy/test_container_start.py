@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.deploy.compose_support import image_environment
+from tests.support.patience import PATIENCE_S
 from tests.support.permissions import UNPRIVILEGED
 from tests.support.processes import RAFTKV, clean_environment, free_port
 from tests.support.waiting import wait_until
@@ -83,7 +84,7 @@ def test_unknown_variable_only_causes_a_warning(container: Container) -> None:
         wait_until("it serves", lambda: "ready to serve client requests" in container.log())
     finally:
         process.terminate()
-    assert process.wait(30) == 0
+    assert process.wait(PATIENCE_S) == 0
     (line,) = (line for line in container.log().splitlines() if "ETCD_HEARTBEAT_INTERVALL" in line)
     assert "WARN" in line
     assert "unrecognized environment variable" in line
@@ -141,7 +142,7 @@ def test_a_peer_name_that_does_not_resolve_is_named_and_waited_for(container: Co
         assert "Traceback" not in container.log()
     finally:
         process.send_signal(signal.SIGTERM)
-    assert process.wait(30) == 0
+    assert process.wait(PATIENCE_S) == 0
 
 
 def test_joining_member_exits_if_no_peer_responds(container: Container) -> None:

@@ -20,6 +20,7 @@ from tests.support.backup_service import Backup
 from tests.support.cluster import Cluster, Member
 from tests.support.grpc_calls import Calls, connect
 from tests.support.manual import blocks, section
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV
 from tests.support.waiting import wait_until
 
@@ -58,7 +59,7 @@ class Load:
             self._error = error
 
     def _work(self, calls: Calls) -> None:
-        lease = calls.Lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=60), timeout=20).ID
+        lease = calls.Lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=60), timeout=PATIENCE_S).ID
         watching = calls.Watch.Watch(self._until_stopped(watch_request()))
         keeping = calls.Lease.LeaseKeepAlive(self._until_stopped(rpc_pb2.LeaseKeepAliveRequest(ID=lease)))
         assert next(watching).created
@@ -69,11 +70,11 @@ class Load:
             if self._stopping.wait(0.01):
                 break
             put = rpc_pb2.PutRequest(key=b"%s-%d" % (POD, number % 50), value=b"v" * 300, lease=lease)
-            written = calls.KV.Put(put, timeout=20).header.revision
-            calls.KV.Range(rpc_pb2.RangeRequest(key=put.key), timeout=20)
+            written = calls.KV.Put(put, timeout=PATIENCE_S).header.revision
+            calls.KV.Range(rpc_pb2.RangeRequest(key=put.key), timeout=PATIENCE_S)
             if number % 50 == 49:
-                list(calls.KV.RangeStream(pods, timeout=20))
-                calls.KV.Compact(rpc_pb2.CompactionRequest(revision=written), timeout=20)
+                list(calls.KV.RangeStream(pods, timeout=PATIENCE_S))
+                calls.KV.Compact(rpc_pb2.CompactionRequest(revision=written), timeout=PATIENCE_S)
         for stream in (watching, keeping):
             stream.cancel()
 
@@ -120,7 +121,7 @@ def set_quota(member: Member) -> None:
     request = quota_pb2.QuotaSetRequest(prefix=b"/registry/pods/", max_bytes=1 << 30, max_keys=10_000)
     with connect(member.endpoint) as channel:
         call = channel.unary_unary("/raftkvpb.Quota/Set")
-        wait_until("the cluster supports quotas", lambda: call(request.SerializeToString(), timeout=20))
+        wait_until("the cluster supports quotas", lambda: call(request.SerializeToString(), timeout=PATIENCE_S))
 
 
 def show_alarms(cluster: Cluster, prometheus: Prometheus) -> None:
@@ -130,10 +131,10 @@ def show_alarms(cluster: Cluster, prometheus: Prometheus) -> None:
     with connect(leader.endpoint) as channel:
         alarm = Calls(channel).Maintenance.Alarm
         for kind in (rpc_pb2.NOSPACE, rpc_pb2.CORRUPT):
-            alarm(request(action=request.ACTIVATE, memberID=leader.id, alarm=kind), timeout=20)
+            alarm(request(action=request.ACTIVATE, memberID=leader.id, alarm=kind), timeout=PATIENCE_S)
         wait_until("both alarms are seen", lambda: len(prometheus.values(ACTIVE_ALARMS)) == 2)
         for kind in (rpc_pb2.CORRUPT, rpc_pb2.NOSPACE):
-            alarm(request(action=request.DEACTIVATE, memberID=leader.id, alarm=kind), timeout=20)
+            alarm(request(action=request.DEACTIVATE, memberID=leader.id, alarm=kind), timeout=PATIENCE_S)
         wait_until("both are cleared", lambda: not prometheus.values(ACTIVE_ALARMS))
 
 

@@ -17,6 +17,7 @@ from tests.e2e.etcdfiles.support import crash_images, digests, settings
 from tests.e2e.etcdfiles.test_live_etcd import found
 from tests.support import etcd_tools
 from tests.support.cluster import EXISTING, Cluster, Member
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Program, ServerNotServingError
 from tests.support.waiting import wait_until
 
@@ -119,7 +120,7 @@ def test_three_members(etcd: Program, version: str, member: Member, tmp_path: Pa
         first, *others = cluster.start().members
         revision = wait_until("a put succeeds", lambda: first.client.put(b"key", b"of three")).header.revision
         cluster_id, old_ids = first.client.members().header.cluster_id, [each.id for each in others]
-        parts = first.client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=20.0)
+        parts = first.client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=PATIENCE_S)
         (tmp_path / "snapshot.db").write_bytes(b"".join(part.blob for part in parts))
 
         with pytest.raises(ServerNotServingError, match="belongs to an etcd cluster of 3 members"):

@@ -22,6 +22,7 @@ from tests.e2e.etcdfiles.support import changes, settings
 from tests.support import etcd_tools
 from tests.support.archive_workload import write_before_kill, write_before_restart
 from tests.support.member_client import MemberClient
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server
 from tests.support.state_dump import dump_state
 
@@ -85,7 +86,7 @@ def test_snapshot_status_equals_that_of_etcdutl(etcd: Server, tmp_path: Path) ->
     client, path = MemberClient(etcd.endpoint), tmp_path / "snapshot.db"
     write_before_restart(client)
     for number in range(3):
-        parts = client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=20.0)
+        parts = client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=PATIENCE_S)
         path.write_bytes(b"".join(part.blob for part in parts))
         status, output = snapshot_status(path), subprocess.check_output([etcdutl, "snapshot", "status", path, "-wjson"])
         assert json.loads(output) == {
@@ -114,7 +115,7 @@ def test_etcd_with_only_v2_data_is_rejected(tmp_path: Path) -> None:
         request = urllib.request.Request(url, urllib.parse.urlencode({"value": "v"}).encode(), method="PUT")
         # A lone etcd 3.5.1 may acknowledge a write before it is in the WAL, but not before the previous one is.
         for _ in range(2):
-            urllib.request.urlopen(request, timeout=20).close()
+            urllib.request.urlopen(request, timeout=PATIENCE_S).close()
         server.kill9()
         with pytest.raises(CorruptionError, match="has only v2 API keys"):
             restore(settings(tmp_path / "new"), server.data_dir)

@@ -7,8 +7,11 @@ import time
 
 from raftkv.client import Client, EtcdError
 
+PUT_EXPIRES_S = 3
 tls = {"ca": "ETCDCTL_CACERT", "cert": "ETCDCTL_CERT", "key": "ETCDCTL_KEY"}
-with Client(sys.argv[1], timeout=3, **{name: os.environ.get(variable) for name, variable in tls.items()}) as client:
+with Client(
+    sys.argv[1], timeout=PUT_EXPIRES_S, **{name: os.environ.get(variable) for name, variable in tls.items()}
+) as client:
     for number in itertools.count():
         key = f"written/{number}"
         try:

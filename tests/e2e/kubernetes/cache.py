@@ -17,7 +17,8 @@ import grpc
 from raftkv.pb import kv_pb2, rpc_pb2
 from tests.e2e.kubernetes.store import COMPACTED, UNKNOWN_OUTCOME, KubeStore, prefix_end
 from tests.support.member_client import HAS_LEADER, Code, rejection_of
-from tests.support.waiting import WAIT_TIMEOUT_S, WaitTimeoutError
+from tests.support.patience import PATIENCE_S
+from tests.support.waiting import WaitTimeoutError
 
 PUT, DELETE = kv_pb2.Event.PUT, kv_pb2.Event.DELETE
 PROGRESS_EVERY_S: Final = 0.1
@@ -108,7 +109,7 @@ class WatchCache:
         """Resume the watch from the cache's revision."""
         self._connected.set()
 
-    def wait(self, what: str, condition: Callable[[], object], timeout_s: float = WAIT_TIMEOUT_S) -> None:
+    def wait(self, what: str, condition: Callable[[], object], timeout_s: float = PATIENCE_S) -> None:
         """Evaluate `condition` after every response until it holds. Raises the cache's failure, or WaitTimeoutError."""
         with self._changed:
             is_met = self._changed.wait_for(lambda: self._failure is not None or condition(), timeout_s)
@@ -116,7 +117,7 @@ class WatchCache:
         if not is_met:
             raise WaitTimeoutError(f"timed out after {timeout_s:g} s waiting until the cache of {self.prefix!r} {what}")
 
-    def consistent_list(self, revision: int, timeout_s: float = WAIT_TIMEOUT_S) -> Snapshot:
+    def consistent_list(self, revision: int, timeout_s: float = PATIENCE_S) -> Snapshot:
         """The objects, once the cache is known to have reached this revision (K8-12).
 
         It requests progress every 100 ms while it waits, since there may be no event under this prefix.

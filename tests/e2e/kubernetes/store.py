@@ -14,10 +14,10 @@ import grpc
 from raftkv.pb import kv_pb2, rpc_pb2
 from tests.support.grpc_calls import CHANNEL_OPTIONS, Calls
 from tests.support.member_client import Code, rejection_of
+from tests.support.patience import PATIENCE_S
 
 COMPACT_KEY: Final = b"compact_rev_key"
 HEALTH_KEY: Final = b"/registry/health"
-CALL_TIMEOUT_S: Final = 20.0
 
 COMPACTED: Final = (Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted")
 """K8-06: the apiserver compares the text, and returns 410 Expired."""
@@ -119,7 +119,7 @@ class KubeStore:
 
     def status(self) -> rpc_pb2.StatusResponse:
         """Size metric and feature check (K8-13, K8-14, K8-23)."""
-        status = self.calls.Maintenance.Status(rpc_pb2.StatusRequest(), timeout=CALL_TIMEOUT_S)
+        status = self.calls.Maintenance.Status(rpc_pb2.StatusRequest(), timeout=PATIENCE_S)
         assert isinstance(status, rpc_pb2.StatusResponse)
         assert status.dbSize > 0
         parse_version(status.version)
@@ -143,7 +143,7 @@ class KubeStore:
 
     def grant(self, ttl_s: int) -> int:
         """A new lease's id."""
-        granted = self.calls.Lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=ttl_s), timeout=CALL_TIMEOUT_S)
+        granted = self.calls.Lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=ttl_s), timeout=PATIENCE_S)
         assert isinstance(granted, rpc_pb2.LeaseGrantResponse)
         assert granted.ID > 0
         assert ttl_s <= granted.TTL
@@ -167,17 +167,17 @@ class KubeStore:
     def compact(self, revision: int) -> None:
         """Compact without waiting for the deletion. Raises grpc.RpcError."""
         request = rpc_pb2.CompactionRequest(revision=revision, physical=False)
-        reply = self.calls.KV.Compact(request, timeout=CALL_TIMEOUT_S)
+        reply = self.calls.KV.Compact(request, timeout=PATIENCE_S)
         assert reply.header.revision >= revision
 
     def _range(self, **fields: Any) -> Page:
-        reply = self.calls.KV.Range(rpc_pb2.RangeRequest(**fields), timeout=CALL_TIMEOUT_S)
+        reply = self.calls.KV.Range(rpc_pb2.RangeRequest(**fields), timeout=PATIENCE_S)
         assert reply.HasField("header"), "K8-02: the apiserver takes the revision from the header"
         assert reply.header.revision > 0
         return Page(list(reply.kvs), reply.count, reply.more, reply.header.revision)
 
     def _txn(self, request: rpc_pb2.TxnRequest) -> rpc_pb2.TxnResponse:
-        reply = self.calls.KV.Txn(request, timeout=CALL_TIMEOUT_S)
+        reply = self.calls.KV.Txn(request, timeout=PATIENCE_S)
         assert isinstance(reply, rpc_pb2.TxnResponse)
         assert reply.HasField("header")
         return reply

@@ -13,6 +13,7 @@ from raftkv.pb import rpc_pb2
 from tests.e2e.kubernetes.store import COMPACTED, FUTURE, KubeStore, Page, TxnResult, prefix_end
 from tests.e2e.kubernetes.support import Subject
 from tests.support.member_client import Code, rejected, rejection_of
+from tests.support.patience import PATIENCE_S
 
 _TOO_LARGE = (Code.INVALID_ARGUMENT, "etcdserver: request is too large")
 _MAX_BYTES = 1_572_864
@@ -194,11 +195,11 @@ def test_range_stream_or_fallback_to_range(store: KubeStore, resource: bytes) ->
     request = rpc_pb2.RangeRequest(key=resource, range_end=prefix_end(resource))
     merged = rpc_pb2.RangeResponse()
     try:
-        for chunk in store.calls.KV.RangeStream(request, timeout=10):
+        for chunk in store.calls.KV.RangeStream(request, timeout=PATIENCE_S):
             merged.MergeFrom(chunk.range_response)
     except grpc.RpcError as error:
         why = rejection_of(error)
         assert why[0] is Code.UNIMPLEMENTED, why
-        merged = store.calls.KV.Range(request, timeout=10)
+        merged = store.calls.KV.Range(request, timeout=PATIENCE_S)
     assert [kv.key for kv in merged.kvs] == [resource + b"%03d" % number for number in range(3)]
     assert (merged.count, merged.more) == (3, False)

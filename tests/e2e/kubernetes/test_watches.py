@@ -19,6 +19,7 @@ from tests.e2e.kubernetes.store import KubeStore, prefix_end
 from tests.e2e.kubernetes.support import Subject
 from tests.support.grpc_calls import CHANNEL_OPTIONS, Calls
 from tests.support.member_client import HAS_LEADER, Stream
+from tests.support.patience import PATIENCE_S
 from tests.support.waiting import WaitTimeoutError, wait_until
 
 _PROGRESS = rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest())
@@ -191,15 +192,17 @@ def test_lease_deletes_thousands_of_keys_in_one_revision(
     lease = store.grant(600 if how == "revoked" else 5)
     names = [resource + b"%05d" % (number * 7919 % keys) for number in range(keys)]
     for start in range(0, keys, 100):
-        next(store.calls.Lease.LeaseKeepAlive(iter([rpc_pb2.LeaseKeepAliveRequest(ID=lease)]), timeout=20))
+        next(store.calls.Lease.LeaseKeepAlive(iter([rpc_pb2.LeaseKeepAliveRequest(ID=lease)]), timeout=PATIENCE_S))
         puts = [
             rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=name, value=name, lease=lease))
             for name in names[start : start + 100]
         ]
-        last = store.calls.KV.Txn(rpc_pb2.TxnRequest(success=puts), timeout=20).header.revision
+        last = store.calls.KV.Txn(rpc_pb2.TxnRequest(success=puts), timeout=PATIENCE_S).header.revision
     with _watch(store, resource, last + 1) as stream:
         if how == "revoked":
-            revision = store.calls.Lease.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=lease), timeout=20).header.revision
+            revision = store.calls.Lease.LeaseRevoke(
+                rpc_pb2.LeaseRevokeRequest(ID=lease), timeout=PATIENCE_S
+            ).header.revision
         stream.wait("the keys are deleted", lambda: len(stream.responses) > 1)
         response = stream.responses[1]
     assert [event.kv.key for event in response.events] == sorted(names)

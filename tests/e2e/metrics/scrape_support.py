@@ -8,6 +8,8 @@ import tomllib
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from tests.support.patience import PATIENCE_S
+
 LIST = Path(__file__).with_name("etcd_metrics.toml")
 _LINE = re.compile(r"# TYPE (\S+) (\S+)\n")
 _SAMPLE = re.compile(r"([a-z0-9_]+)(?:\{(.*)\})? (\S+)")
@@ -89,7 +91,7 @@ def _unescaped(text: str) -> str:
 
 def get(port: int, path: str = "/metrics") -> tuple[int, str, str]:
     """Status, content type and body."""
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=20)
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
     try:
         connection.request("GET", path)
         response = connection.getresponse()

@@ -12,6 +12,7 @@ from raftkv.pb import rpc_pb2
 from tests.e2e.metrics.scrape_support import Page, listed, scrape
 from tests.support.cluster import Cluster, Member
 from tests.support.grpc_calls import Calls, connect
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, free_port
 from tests.support.waiting import wait_until
 
@@ -35,7 +36,7 @@ def page_of(member: Member) -> Page:
 def put(member: Member, count: int, size: int = 10) -> None:
     with connect(member.endpoint) as channel:
         for number in range(count):
-            Calls(channel).KV.Put(rpc_pb2.PutRequest(key=b"%d" % number, value=b"v" * size), timeout=20)
+            Calls(channel).KV.Put(rpc_pb2.PutRequest(key=b"%d" % number, value=b"v" * size), timeout=PATIENCE_S)
 
 
 def ids(members: list[Member]) -> set[str]:
@@ -103,7 +104,7 @@ def test_every_member_counts_what_it_applies(cluster: Cluster) -> None:
 def test_promotions_are_counted_on_the_leader(cluster: Cluster) -> None:
     leader = cluster.leader()
     with connect(leader.endpoint) as channel, pytest.raises(grpc.RpcError) as caught:
-        Calls(channel).Cluster.MemberPromote(rpc_pb2.MemberPromoteRequest(ID=leader.id), timeout=20)
+        Calls(channel).Cluster.MemberPromote(rpc_pb2.MemberPromoteRequest(ID=leader.id), timeout=PATIENCE_S)
     page = page_of(leader)
     reason = caught.value.details()
     assert page.value("etcd_server_learner_promote_failures", Reason=reason) == 1

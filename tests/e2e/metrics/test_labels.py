@@ -11,6 +11,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.testing import Server
 from tests.support.grpc_calls import Calls, connect
 from tests.support.member_client import outcome
+from tests.support.patience import PATIENCE_S
 
 pytestmark = pytest.mark.slow
 
@@ -29,10 +30,10 @@ def test_requests_create_no_labels() -> None:
         for number in range(MAX_ALARMS + 10):
             put = rpc_pb2.PutRequest(key=b"/registry/private-%d.io/a" % number, lease=404)
             metadata = [("client-api-version", f"private-{number}")]
-            assert isinstance(outcome(lambda: calls.KV.Put(put, metadata=metadata, timeout=20)), tuple)  # noqa: B023
+            assert isinstance(outcome(lambda: calls.KV.Put(put, metadata=metadata, timeout=PATIENCE_S)), tuple)  # noqa: B023
         for number in range(MAX_ALARMS + 10):
             calls.Maintenance.Alarm(rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=number + 1, alarm="CORRUPT"))
-        outcome(lambda: channel.unary_unary("/private.Service/Method")(b"", timeout=20))
+        outcome(lambda: channel.unary_unary("/private.Service/Method")(b"", timeout=PATIENCE_S))
         assert "private" not in page()
         assert page().count("etcd_debugging_server_alarms{") == MAX_ALARMS
         assert 'prefix="/registry/group.io"' in page()

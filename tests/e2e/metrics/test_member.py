@@ -20,6 +20,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.version import ETCD_VERSION
 from tests.e2e.metrics.scrape_support import Page, get, listed, scrape
 from tests.support.grpc_calls import Calls, connect
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Program, Server, free_port
 from tests.support.waiting import wait_until
 
@@ -120,7 +121,7 @@ def test_static_and_process_metrics(member: Server, fresh_page: Page) -> None:
     assert fresh_page.value("etcd_server_feature_enabled", name="TxnModeWriteWithSharedBuffer", stage="BETA") == 1
     [labels] = fresh_page.samples["etcd_server_id"]
     with connect(member.endpoint) as channel:
-        header = Calls(channel).Maintenance.Status(rpc_pb2.StatusRequest(), timeout=20).header
+        header = Calls(channel).Maintenance.Status(rpc_pb2.StatusRequest(), timeout=PATIENCE_S).header
     assert dict(labels) == {"server_id": f"{header.member_id:x}"}
     for name in (
         "process_cpu_seconds_total",
@@ -186,7 +187,7 @@ def test_expected_metrics_match_the_real_etcd(etcd_server: Server, fresh_page: P
 def test_a_put(member: Server, calls: Calls) -> None:
     change = Change(member)
     for number in range(3):
-        calls.KV.Put(rpc_pb2.PutRequest(key=b"put/%d" % number, value=b"v" * 100), timeout=20)
+        calls.KV.Put(rpc_pb2.PutRequest(key=b"put/%d" % number, value=b"v" * 100), timeout=PATIENCE_S)
     change.refresh()
     assert change.of("etcd_mvcc_put_total") == 3
     assert change.of("etcd_debugging_mvcc_keys_total") == 3
@@ -218,22 +219,22 @@ def test_operations_count_as_in_etcd(etcd_server: Server, member: Server, calls:
     def work(calls: Calls) -> None:
         kv, put = calls.KV, rpc_pb2.PutRequest
         for number in range(3):
-            kv.Put(put(key=b"op/%d" % number, value=b"v"), timeout=20)
-        kv.Range(rpc_pb2.RangeRequest(key=b"op/", range_end=b"op0"), timeout=20)
-        kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"op/", range_end=b"op0"), timeout=20)
+            kv.Put(put(key=b"op/%d" % number, value=b"v"), timeout=PATIENCE_S)
+        kv.Range(rpc_pb2.RangeRequest(key=b"op/", range_end=b"op0"), timeout=PATIENCE_S)
+        kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"op/", range_end=b"op0"), timeout=PATIENCE_S)
         one, two = (_txn(put(key=b"op/%d" % number, value=b"v") for number in range(count)) for count in (1, 2))
-        kv.Txn(one, timeout=20)
-        kv.Txn(two, timeout=20)
+        kv.Txn(one, timeout=PATIENCE_S)
+        kv.Txn(two, timeout=PATIENCE_S)
         inner = rpc_pb2.RequestOp(request_txn=two)
-        kv.Txn(rpc_pb2.TxnRequest(success=[inner]), timeout=20)
+        kv.Txn(rpc_pb2.TxnRequest(success=[inner]), timeout=PATIENCE_S)
         reads = [rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"op/0")) for _ in range(2)]
-        kv.Txn(rpc_pb2.TxnRequest(success=reads), timeout=20)
-        kv.Txn(rpc_pb2.TxnRequest(success=[*reads, *two.success]), timeout=20)
+        kv.Txn(rpc_pb2.TxnRequest(success=reads), timeout=PATIENCE_S)
+        kv.Txn(rpc_pb2.TxnRequest(success=[*reads, *two.success]), timeout=PATIENCE_S)
         for keys in (1, 2):
-            lease = calls.Lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=100), timeout=20)
+            lease = calls.Lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=100), timeout=PATIENCE_S)
             for number in range(keys):
-                kv.Put(put(key=b"leased/%d" % number, lease=lease.ID), timeout=20)
-            calls.Lease.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=lease.ID), timeout=20)
+                kv.Put(put(key=b"leased/%d" % number, lease=lease.ID), timeout=PATIENCE_S)
+            calls.Lease.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=lease.ID), timeout=PATIENCE_S)
 
     ours, theirs = Change(member), Change(etcd_server)
     work(calls)
@@ -262,9 +263,9 @@ def test_failures_are_counted_by_status_code(member: Server, calls: Calls) -> No
     """M-31."""
     change = Change(member)
     with pytest.raises(grpc.RpcError):
-        calls.KV.Put(rpc_pb2.PutRequest(), timeout=20)
+        calls.KV.Put(rpc_pb2.PutRequest(), timeout=PATIENCE_S)
     with pytest.raises(grpc.RpcError):
-        calls.KV.Range(rpc_pb2.RangeRequest(key=b"a", revision=1 << 40), timeout=20)
+        calls.KV.Range(rpc_pb2.RangeRequest(key=b"a", revision=1 << 40), timeout=PATIENCE_S)
     change.refresh()
     assert change.of("grpc_server_handled_total", grpc_method="Put", grpc_code="InvalidArgument") == 1
     assert change.of("grpc_server_handled_total", grpc_method="Range", grpc_code="OutOfRange") == 1
@@ -281,7 +282,7 @@ def test_a_watch_stream(member: Server, calls: Calls) -> None:
     stream = calls.Watch.Watch(iter_then_wait(requests), timeout=60)
     assert next(stream).created
     assert next(stream).created
-    calls.KV.Put(rpc_pb2.PutRequest(key=b"w1", value=b"v"), timeout=20)
+    calls.KV.Put(rpc_pb2.PutRequest(key=b"w1", value=b"v"), timeout=PATIENCE_S)
     for _ in range(2):
         assert len(next(stream).events) == 1
     change.refresh()
@@ -309,7 +310,7 @@ def iter_then_wait(requests: list[Any]) -> Iterator[Any]:
 def test_watcher_that_does_not_read_is_unsynced(member: Server, calls: Calls) -> None:
     """W-93."""
     for _ in range(3):
-        calls.KV.Put(rpc_pb2.PutRequest(key=b"slow", value=b"v" * 1_000_000), timeout=20)
+        calls.KV.Put(rpc_pb2.PutRequest(key=b"slow", value=b"v" * 1_000_000), timeout=PATIENCE_S)
     first = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"slow", start_revision=1))
     # 64 KiB windows, which the client never reopens.
     options = (("grpc.http2.lookahead_bytes", 0), ("grpc.http2.bdp_probe", 0), ("grpc.max_receive_message_length", -1))
@@ -317,7 +318,7 @@ def test_watcher_that_does_not_read_is_unsynced(member: Server, calls: Calls) ->
         stream = Calls(channel).Watch.Watch(iter_then_wait([first] * 8), timeout=60)
         assert next(stream).created
         for _ in range(5):
-            calls.KV.Put(rpc_pb2.PutRequest(key=b"slow", value=b"v" * 1_000_000), timeout=20)
+            calls.KV.Put(rpc_pb2.PutRequest(key=b"slow", value=b"v" * 1_000_000), timeout=PATIENCE_S)
         wait_until(
             "a watcher is slow", lambda: scrape(member.client_port).value("etcd_debugging_mvcc_slow_watcher_total") > 0
         )
@@ -331,7 +332,7 @@ def test_client_versions(member: Server, calls: Calls) -> None:
 
     def put(version: str | None) -> None:
         metadata = () if version is None else (("client-api-version", version),)
-        calls.KV.Put(rpc_pb2.PutRequest(key=b"k"), timeout=20, metadata=metadata)
+        calls.KV.Put(rpc_pb2.PutRequest(key=b"k"), timeout=PATIENCE_S, metadata=metadata)
 
     for version in ("3.6", None, "3.6", "3.5"):
         put(version)
@@ -353,7 +354,7 @@ def test_client_versions(member: Server, calls: Calls) -> None:
 def test_probes(member: Server, calls: Calls) -> None:
     """H-57."""
     change = Change(member)
-    calls.Maintenance.Alarm(_alarm(rpc_pb2.AlarmRequest.ACTIVATE, member), timeout=20)
+    calls.Maintenance.Alarm(_alarm(rpc_pb2.AlarmRequest.ACTIVATE, member), timeout=PATIENCE_S)
     try:
         assert get(member.client_port, "/readyz")[0] == 503
         assert get(member.client_port, "/health")[0] == 503
@@ -365,7 +366,7 @@ def test_probes(member: Server, calls: Calls) -> None:
         [alarm] = change.after.samples["etcd_debugging_server_alarms"].items()
         assert (dict(alarm[0])["alarm_type"], alarm[1]) == ("CORRUPT", 1)
     finally:
-        calls.Maintenance.Alarm(_alarm(rpc_pb2.AlarmRequest.DEACTIVATE, member), timeout=20)
+        calls.Maintenance.Alarm(_alarm(rpc_pb2.AlarmRequest.DEACTIVATE, member), timeout=PATIENCE_S)
     assert get(member.client_port, "/readyz")[0] == 200
     assert get(member.client_port, "/livez/serializable_read")[0] == 200
     assert get(member.client_port, "/health")[0] == 200
@@ -386,11 +387,11 @@ def _alarm(action: Any, member: Server) -> rpc_pb2.AlarmRequest:
 def test_maintenance(member: Server, calls: Calls) -> None:
     change = Change(member)
     for number in range(20):
-        calls.KV.Put(rpc_pb2.PutRequest(key=b"m", value=b"%d" % number), timeout=20)
-    revision = calls.KV.Put(rpc_pb2.PutRequest(key=b"m"), timeout=20).header.revision
-    calls.KV.Compact(rpc_pb2.CompactionRequest(revision=revision, physical=True), timeout=20)
-    calls.Maintenance.Hash(rpc_pb2.HashRequest(), timeout=20)
-    calls.Maintenance.HashKV(rpc_pb2.HashKVRequest(), timeout=20)
+        calls.KV.Put(rpc_pb2.PutRequest(key=b"m", value=b"%d" % number), timeout=PATIENCE_S)
+    revision = calls.KV.Put(rpc_pb2.PutRequest(key=b"m"), timeout=PATIENCE_S).header.revision
+    calls.KV.Compact(rpc_pb2.CompactionRequest(revision=revision, physical=True), timeout=PATIENCE_S)
+    calls.Maintenance.Hash(rpc_pb2.HashRequest(), timeout=PATIENCE_S)
+    calls.Maintenance.HashKV(rpc_pb2.HashKVRequest(), timeout=PATIENCE_S)
     assert list(calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=60))
     calls.Maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=60)
     change.refresh()
@@ -411,7 +412,7 @@ def test_maintenance(member: Server, calls: Calls) -> None:
 
 
 def test_raftkv_specific_metrics(member: Server, calls: Calls) -> None:
-    calls.KV.Put(rpc_pb2.PutRequest(key=b"own"), timeout=20)
+    calls.KV.Put(rpc_pb2.PutRequest(key=b"own"), timeout=PATIENCE_S)
     page = wait_until("a checkpoint is taken", lambda: _with_checkpoint(member))
     assert page.value("raftkv_checkpoint_age_seconds") < 60
     assert page.value("raftkv_disk_full") == 0
@@ -421,7 +422,7 @@ def test_raftkv_specific_metrics(member: Server, calls: Calls) -> None:
     assert page.value("raftkv_connections_accepted_total", port="client") > 2
     assert page.value("raftkv_build_info") == 1
     with pytest.raises(grpc.RpcError), connect(member.endpoint) as channel:
-        channel.unary_unary("/etcdserverpb.KV/Nothing")(b"", timeout=20)
+        channel.unary_unary("/etcdserverpb.KV/Nothing")(b"", timeout=PATIENCE_S)
     assert scrape(member.client_port).value("raftkv_rpc_calls_rejected_total", port="client") == 1
 
 
@@ -450,10 +451,10 @@ def test_extensive_metrics_on_a_separate_url(rpc_server: str, tmp_path: Path) ->
         with connect(server.endpoint) as channel:
             calls = Calls(channel)
             version = (("client-api-version", "3.6"),)
-            calls.KV.Put(rpc_pb2.PutRequest(key=b"k"), timeout=20)
-            calls.KV.Put(rpc_pb2.PutRequest(key=b"k"), timeout=20, metadata=version)
+            calls.KV.Put(rpc_pb2.PutRequest(key=b"k"), timeout=PATIENCE_S)
+            calls.KV.Put(rpc_pb2.PutRequest(key=b"k"), timeout=PATIENCE_S, metadata=version)
             with pytest.raises(grpc.RpcError):
-                calls.KV.Put(rpc_pb2.PutRequest(), timeout=20)
+                calls.KV.Put(rpc_pb2.PutRequest(), timeout=PATIENCE_S)
             calls.Watch.Watch(iter(()), timeout=60).cancel()
             watch = {"grpc_method": "Watch", "grpc_type": "bidi_stream", "grpc_service": "etcdserverpb.Watch"}
             wait_until("the stream closes", lambda: scrape(port).value("grpc_server_handled_total", **watch) == 1)
@@ -482,7 +483,7 @@ def test_disabled_quota_is_negative_as_in_etcd(etcd_program: Program, tmp_path: 
 
 
 def test_post_is_rejected(member: Server) -> None:
-    connection = http.client.HTTPConnection("127.0.0.1", member.client_port, timeout=20)
+    connection = http.client.HTTPConnection("127.0.0.1", member.client_port, timeout=PATIENCE_S)
     connection.request("POST", "/metrics", body=b"")
     assert connection.getresponse().status == 405
     connection.close()

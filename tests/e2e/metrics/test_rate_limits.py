@@ -15,6 +15,7 @@ from raftkv.testing import Server
 from tests.e2e.metrics.scrape_support import scrape
 from tests.support.grpc_calls import Calls, connect
 from tests.support.member_client import Code, outcome
+from tests.support.patience import PATIENCE_S
 from tests.support.waiting import wait_until
 
 TOO_MANY = (Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
@@ -40,7 +41,9 @@ def calls(server: Server) -> Iterator[Calls]:
 
 
 def login(calls: Calls, user: str) -> dict[str, Any]:
-    token = calls.Auth.Authenticate(rpc_pb2.AuthenticateRequest(name=user, password="password"), timeout=20).token
+    token = calls.Auth.Authenticate(
+        rpc_pb2.AuthenticateRequest(name=user, password="password"), timeout=PATIENCE_S
+    ).token
     return {"metadata": [("token", token)], "timeout": 20}
 
 

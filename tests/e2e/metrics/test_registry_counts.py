@@ -11,6 +11,7 @@ from raftkv.api.registry_counts import MAX_PREFIX_BYTES, MAX_PREFIXES, METHODS, 
 from raftkv.pb import rpc_pb2
 from tests.e2e.metrics.scrape_support import scrape
 from tests.support.grpc_calls import Calls, connect
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server
 
 POD = b"/registry/pods/default/web-1"
@@ -70,15 +71,15 @@ def test_every_method_counts_request_bytes_and_reads_count_response_bytes(member
     sent: dict[str, int] = {}
     with connect(member.endpoint) as channel:
         calls = Calls(channel)
-        calls.KV.Txn(txn, timeout=20)
-        calls.KV.Put(put, timeout=20)
-        calls.KV.Put(rpc_pb2.PutRequest(key=b"elsewhere", value=b"v"), timeout=20)
-        sent["Range"] = sum(calls.KV.Range(each, timeout=20).ByteSize() for each in (get, listed))
-        sent["RangeStream"] = sum(each.ByteSize() for each in calls.KV.RangeStream(listed, timeout=20))
-        stream = calls.Watch.Watch(iter([rpc_pb2.WatchRequest(create_request=watch)]), timeout=20)
+        calls.KV.Txn(txn, timeout=PATIENCE_S)
+        calls.KV.Put(put, timeout=PATIENCE_S)
+        calls.KV.Put(rpc_pb2.PutRequest(key=b"elsewhere", value=b"v"), timeout=PATIENCE_S)
+        sent["Range"] = sum(calls.KV.Range(each, timeout=PATIENCE_S).ByteSize() for each in (get, listed))
+        sent["RangeStream"] = sum(each.ByteSize() for each in calls.KV.RangeStream(listed, timeout=PATIENCE_S))
+        stream = calls.Watch.Watch(iter([rpc_pb2.WatchRequest(create_request=watch)]), timeout=PATIENCE_S)
         assert next(stream).created
         stream.cancel()
-        calls.KV.DeleteRange(delete, timeout=20)
+        calls.KV.DeleteRange(delete, timeout=PATIENCE_S)
     page = scrape(member.client_port)
     requests_by_method: dict[str, tuple[Any, ...]] = {
         "Txn": (txn,),

@@ -12,6 +12,7 @@ from cryptography import x509
 from raftkv.pb import rpc_pb2
 from tests.e2e.metrics.scrape_support import scrape
 from tests.support.grpc_calls import Calls, connect
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, free_port
 from tests.support.secure import SecureServer
 from tests.support.waiting import wait_until
@@ -54,11 +55,11 @@ def test_handshakes(secured: tuple[SecureServer, int]) -> None:
     server, port = secured
     before = scrape(port)
     with connect(server.endpoint) as channel:
-        Calls(channel).KV.Put(rpc_pb2.PutRequest(key=b"k"), timeout=20)
+        Calls(channel).KV.Put(rpc_pb2.PutRequest(key=b"k"), timeout=PATIENCE_S)
     after = scrape(port)
     name = "raftkv_tls_handshakes_total"
     assert after.value(name, port="client") > before.value(name, port="client")
-    with socket.create_connection(("127.0.0.1", server.client_port), timeout=20) as stranger:
+    with socket.create_connection(("127.0.0.1", server.client_port), timeout=PATIENCE_S) as stranger:
         stranger.sendall(b"this is not a handshake\n" * 10)
         stranger.recv(100)
     failed = "raftkv_tls_handshakes_failed_total"

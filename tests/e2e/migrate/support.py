@@ -8,8 +8,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 from raftkv.client import Client
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import clean_environment
-from tests.support.waiting import WAIT_TIMEOUT_S, WaitTimeoutError, wait_until
+from tests.support.waiting import WaitTimeoutError, wait_until
 
 RESERVED = b"~raftkv-import"
 RunImport = Callable[..., tuple[int, str]]
@@ -42,7 +43,7 @@ class Import:
     def text(self) -> str:
         return self._log.read_bytes()[self._offset :].decode()
 
-    def wait_for_output(self, text: str, timeout_s: float = 4 * WAIT_TIMEOUT_S) -> None:
+    def wait_for_output(self, text: str, timeout_s: float = 4 * PATIENCE_S) -> None:
         def has_text() -> bool:
             assert text in self.text or self.process.poll() is None, self.text
             return text in self.text

@@ -13,6 +13,7 @@ from raftkv.client import Client, EtcdError, Op
 from tests.e2e.migrate.support import Import, RunImport, content
 from tests.support import etcd_tools
 from tests.support.cluster import Cluster
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Program
 from tests.support.waiting import wait_until
 
@@ -46,7 +47,7 @@ class Clients:
 
     def _work(self, seed: int) -> None:
         chance = random.Random(seed)
-        with Client(self._endpoints, timeout=10) as client:
+        with Client(self._endpoints, timeout=PATIENCE_S) as client:
             leases = [0, 0, client.leases.grant(3600).id]
             while not self._stopping.is_set():
                 keys = [f"k{chance.randrange(KEYS)}" for _ in range(2)]

@@ -7,9 +7,8 @@ import pytest
 from raftkv.pb import auth_pb2, rpc_pb2
 from tests.e2e.other_clients.client_table import RecordClient
 from tests.support.grpc_calls import Calls, connect
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import Program, Server
-
-_TIMEOUT_S = 10
 
 
 @pytest.fixture(scope="session")
@@ -48,13 +47,13 @@ def auth_server(subject_program: Program, tmp_path_factory: pytest.TempPathFacto
 def _make_users(calls: Calls) -> None:
     auth = calls.Auth
     permission = auth_pb2.Permission(permType=auth_pb2.Permission.READWRITE, key=b"app/", range_end=b"app0")
-    auth.RoleAdd(rpc_pb2.AuthRoleAddRequest(name="apps"), timeout=_TIMEOUT_S)
+    auth.RoleAdd(rpc_pb2.AuthRoleAddRequest(name="apps"), timeout=PATIENCE_S)
     grant = rpc_pb2.AuthRoleGrantPermissionRequest(name="apps", perm=permission)
-    auth.RoleGrantPermission(grant, timeout=_TIMEOUT_S)
+    auth.RoleGrantPermission(grant, timeout=PATIENCE_S)
     for user, role in (("root", "root"), ("alice", "apps")):
-        auth.UserAdd(rpc_pb2.AuthUserAddRequest(name=user, password=f"{user}pw"), timeout=_TIMEOUT_S)
-        auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user=user, role=role), timeout=_TIMEOUT_S)
-    auth.AuthEnable(rpc_pb2.AuthEnableRequest(), timeout=_TIMEOUT_S)
+        auth.UserAdd(rpc_pb2.AuthUserAddRequest(name=user, password=f"{user}pw"), timeout=PATIENCE_S)
+        auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user=user, role=role), timeout=PATIENCE_S)
+    auth.AuthEnable(rpc_pb2.AuthEnableRequest(), timeout=PATIENCE_S)
 
 
 @pytest.fixture

@@ -10,8 +10,7 @@ from typing import Any, Final
 import pytest
 
 from tests.e2e.other_clients.client_driver import main
-
-TIMEOUT_S: Final = 10
+from tests.support.patience import EXPIRES_S, PATIENCE_S
 
 
 async def put_get_delete(_aetcd: ModuleType, client: Any) -> None:
@@ -70,13 +69,13 @@ async def watch_and_cancel(aetcd: ModuleType, client: Any) -> None:
     assert [event.kv.value async for event in _first(history, 1)] == [b"x"]
     assert [event async for event in watch] == []
     await history.cancel()
-    one = asyncio.create_task(client.watch_once(b"a/once", timeout=TIMEOUT_S))
+    one = asyncio.create_task(client.watch_once(b"a/once", timeout=PATIENCE_S))
     while not one.done():
         await client.put(b"a/once", b"now")
-        await asyncio.wait([one], timeout=0.05)
+        await asyncio.wait([one], timeout=EXPIRES_S)
     assert (await one).kv.value == b"now"
     with pytest.raises(aetcd.WatchTimeoutError):
-        await client.watch_once(b"a/never", timeout=0.2)
+        await client.watch_once(b"a/never", timeout=EXPIRES_S)
 
 
 async def lease_keep_alive(_aetcd: ModuleType, client: Any) -> None:
@@ -96,10 +95,10 @@ async def lease_keep_alive(_aetcd: ModuleType, client: Any) -> None:
 
 async def lock(_aetcd: ModuleType, client: Any) -> None:
     first, second = client.lock(b"a/lock", ttl=30), client.lock(b"a/lock", ttl=30)
-    assert await first.acquire(timeout=TIMEOUT_S)
+    assert await first.acquire(timeout=PATIENCE_S)
     assert await first.is_acquired()
-    waiting = asyncio.create_task(second.acquire(timeout=TIMEOUT_S))
-    await asyncio.wait([waiting], timeout=0.2)
+    waiting = asyncio.create_task(second.acquire(timeout=PATIENCE_S))
+    await asyncio.wait([waiting], timeout=EXPIRES_S)
     assert not waiting.done()
     assert await first.release()
     assert await waiting
@@ -124,7 +123,7 @@ async def compacted_revision(aetcd: ModuleType, client: Any) -> None:
     await client.compact(last.header.revision, physical=True)
     watch = await client.watch(b"a/compact", start_revision=last.header.revision - 1)
     with pytest.raises(aetcd.RevisionCompactedError) as caught:
-        await asyncio.wait_for(anext(aiter(watch)), TIMEOUT_S)
+        await asyncio.wait_for(anext(aiter(watch)), PATIENCE_S)
     assert caught.value.compacted_revision == last.header.revision
 
 
@@ -136,10 +135,10 @@ async def many_watches(_aetcd: ModuleType, client: Any) -> None:
     for number, watch in enumerate(watches):
         assert [event.kv.value async for event in _first(watch, 1)] == [b"%d" % number]
         await watch.cancel()
-    once = asyncio.create_task(client.watch_prefix_once(b"a/many/", timeout=TIMEOUT_S))
+    once = asyncio.create_task(client.watch_prefix_once(b"a/many/", timeout=PATIENCE_S))
     while not once.done():
         await client.put(b"a/many/late", b"x")
-        await asyncio.wait([once], timeout=0.05)
+        await asyncio.wait([once], timeout=EXPIRES_S)
     assert (await once).kv.key == b"a/many/late"
 
 
@@ -163,7 +162,7 @@ async def contended_locks(_aetcd: ModuleType, client: Any) -> None:
         nonlocal inside, acquisitions
         for _ in range(4):
             lock = client.lock(b"a/locks", ttl=30)
-            assert await lock.acquire(timeout=30)
+            assert await lock.acquire(timeout=PATIENCE_S)
             inside += 1
             assert inside == 1
             await asyncio.sleep(0.002)
@@ -175,7 +174,7 @@ async def contended_locks(_aetcd: ModuleType, client: Any) -> None:
     assert acquisitions == 20
     dead, successor = client.lock(b"a/locks", ttl=2), client.lock(b"a/locks", ttl=30)
     assert await dead.acquire()
-    assert await successor.acquire(timeout=TIMEOUT_S)
+    assert await successor.acquire(timeout=PATIENCE_S)
     assert not await dead.release()
     assert await successor.release()
 
@@ -217,8 +216,8 @@ async def login(aetcd: ModuleType, nobody: Any) -> None:
         await nobody.get(b"app/a")
     port = nobody._port
     with pytest.raises(aetcd.InvalidArgumentError, match="authentication failed, invalid user ID or password"):
-        await aetcd.Client(port=port, username="alice", password="wrong", timeout=TIMEOUT_S).connect()
-    async with aetcd.Client(port=port, username="alice", password="alicepw", timeout=TIMEOUT_S) as alice:
+        await aetcd.Client(port=port, username="alice", password="wrong", timeout=PATIENCE_S).connect()
+    async with aetcd.Client(port=port, username="alice", password="alicepw", timeout=PATIENCE_S) as alice:
         watch = await alice.watch_prefix(b"app/")
         await alice.put(b"app/a", b"1")
         assert [event.kv.value async for event in _first(watch, 1)] == [b"1"]
@@ -236,12 +235,12 @@ async def login(aetcd: ModuleType, nobody: Any) -> None:
 async def _first(watch: Any, count: int) -> Any:
     events = aiter(watch)
     for _ in range(count):
-        yield await asyncio.wait_for(anext(events), TIMEOUT_S)
+        yield await asyncio.wait_for(anext(events), PATIENCE_S)
 
 
 def _in_a_loop(case: Callable[[ModuleType, Any], Awaitable[None]]) -> Callable[[ModuleType, int], None]:
     async def with_client(aetcd: ModuleType, port: int) -> None:
-        async with aetcd.Client(host="127.0.0.1", port=port, timeout=TIMEOUT_S) as client:
+        async with aetcd.Client(host="127.0.0.1", port=port, timeout=PATIENCE_S) as client:
             await case(aetcd, client)
 
     return lambda aetcd, port: asyncio.run(with_client(aetcd, port))

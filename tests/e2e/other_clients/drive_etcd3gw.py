@@ -15,8 +15,7 @@ from typing import Any, Final
 import pytest
 
 from tests.e2e.other_clients.client_driver import main
-
-TIMEOUT_S: Final = 10
+from tests.support.patience import EXPIRES_S, PATIENCE_S
 
 
 def b64(text: str) -> str:
@@ -76,10 +75,10 @@ def watch_and_cancel(etcd3gw: ModuleType, client: Any) -> None:
     cancel_history()
     assert list(events) == []
     with pytest.raises(etcd3gw.exceptions.WatchTimedOut):
-        client.watch_once("g/quiet", timeout=0.2)
+        client.watch_once("g/quiet", timeout=EXPIRES_S)
     writer = threading.Timer(0.2, client.put, ("g/once", "now"))
     writer.start()
-    assert client.watch_once("g/once", timeout=TIMEOUT_S)["kv"]["value"] == b"now"
+    assert client.watch_once("g/once", timeout=PATIENCE_S)["kv"]["value"] == b"now"
     writer.join()
 
 
@@ -108,7 +107,7 @@ def lease_keep_alive(_etcd3gw: ModuleType, client: Any) -> None:
     assert lease.ttl() == -1
     short = client.lease(ttl=1)
     client.put("g/lease", "let go", lease=short)
-    end = time.monotonic() + TIMEOUT_S
+    end = time.monotonic() + PATIENCE_S
     while client.get("g/lease"):
         assert time.monotonic() < end, "the lease did not expire"
         time.sleep(0.1)
@@ -128,7 +127,7 @@ def contended_locks(etcd3gw: ModuleType, client: Any) -> None:
     client.put("g/counter", "0")
 
     def work(_number: int) -> None:
-        own = etcd3gw.Etcd3Client(port=client.port, timeout=TIMEOUT_S)
+        own = etcd3gw.Etcd3Client(port=client.port, timeout=PATIENCE_S)
         for _ in range(steps):
             claimed = own.lock(id="g-counter", ttl=30)
             while not claimed.acquire():
@@ -172,7 +171,7 @@ _CASES: Final = (
 
 def _run(case: Callable[[ModuleType, Any], None]) -> Callable[[ModuleType, int], None]:
     def run(etcd3gw: ModuleType, port: int) -> None:
-        case(etcd3gw, etcd3gw.Etcd3Client(host="127.0.0.1", port=port, timeout=TIMEOUT_S))
+        case(etcd3gw, etcd3gw.Etcd3Client(host="127.0.0.1", port=port, timeout=PATIENCE_S))
 
     return run
 

@@ -7,16 +7,15 @@ import threading
 import time
 from collections.abc import Callable
 from types import ModuleType
-from typing import Any, Final
+from typing import Any
 
 from tests.e2e.other_clients.client_driver import main
-
-TIMEOUT_S: Final = 10
+from tests.support.patience import PATIENCE_S
 
 
 def store_of(dcs: ModuleType, port: int, scope: str, name: str) -> Any:
     address = {"host": f"127.0.0.1:{port}"}
-    times = {"ttl": 30, "loop_wait": 10, "retry_timeout": TIMEOUT_S}
+    times = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}
     return dcs.get_dcs({"scope": scope, "name": name, "namespace": "/service/", "etcd3": address, **times})
 
 
@@ -51,14 +50,14 @@ def another_takes_over(dcs: ModuleType, port: int) -> None:
         """pass  # skip the earlier changes"""
     resigning = threading.Timer(0.5, first.delete_leader, (first.get_cluster().leader,))
     resigning.start()
-    assert second.watch(leader.version, TIMEOUT_S), "the watch missed the deletion of the leader key"
+    assert second.watch(leader.version, PATIENCE_S), "the watch missed the deletion of the leader key"
     resigning.join()
     until(second.attempt_to_acquire_leader)
     until(lambda: (first.get_cluster().leader or leader).name == "second")
 
 
 def until(condition: Callable[[], Any]) -> None:
-    end = time.monotonic() + TIMEOUT_S
+    end = time.monotonic() + PATIENCE_S
     while not condition():
         assert time.monotonic() < end, "timed out"
         time.sleep(0.1)

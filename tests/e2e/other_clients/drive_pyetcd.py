@@ -19,8 +19,7 @@ from typing import Any, Final
 import pytest
 
 from tests.e2e.other_clients.client_driver import main
-
-TIMEOUT_S: Final = 10
+from tests.support.patience import EXPIRES_S, PATIENCE_S
 
 
 def put_get_delete(_pyetcd: ModuleType, client: Any) -> None:
@@ -102,19 +101,19 @@ def lease_keep_alive(_pyetcd: ModuleType, client: Any) -> None:
 
 def lock(_pyetcd: ModuleType, client: Any) -> None:
     first, second = client.lock("p-lock", ttl=30), client.lock("p-lock", ttl=30)
-    assert first.acquire(timeout=TIMEOUT_S)
+    assert first.acquire(timeout=PATIENCE_S)
     assert first.is_acquired()
     acquired = threading.Event()
 
     def wait_for_it() -> None:
-        if second.acquire(timeout=TIMEOUT_S):
+        if second.acquire(timeout=PATIENCE_S):
             acquired.set()
 
     waiting = threading.Thread(target=wait_for_it)
     waiting.start()
-    assert not acquired.wait(0.2)
+    assert not acquired.wait(EXPIRES_S)
     assert first.release()
-    assert acquired.wait(TIMEOUT_S)
+    assert acquired.wait(PATIENCE_S)
     waiting.join()
     assert second.is_acquired()
     assert not first.is_acquired()
@@ -151,7 +150,7 @@ def many_watches(_pyetcd: ModuleType, client: Any) -> None:
     for number, (events, cancel) in enumerate(watches):
         assert next(events).value == str(number).encode()
         cancel()
-    received = [event.key for _ in range(30) for event in responses.get(timeout=TIMEOUT_S).events]
+    received = [event.key for _ in range(30) for event in responses.get(timeout=PATIENCE_S).events]
     assert received == [f"p/many/{number:02}".encode() for number in reversed(range(30))]
     client.cancel_watch(callback)
 
@@ -177,7 +176,7 @@ def contended_locks(_pyetcd: ModuleType, client: Any) -> None:
         nonlocal inside, acquisitions
         for _ in range(3):
             lock = client.lock("p-locks", ttl=30)
-            assert lock.acquire(timeout=30)
+            assert lock.acquire(timeout=PATIENCE_S)
             inside += 1
             assert inside == 1
             time.sleep(0.002)
@@ -191,7 +190,7 @@ def contended_locks(_pyetcd: ModuleType, client: Any) -> None:
     assert acquisitions == 12
     dead, successor = client.lock("p-locks", ttl=2), client.lock("p-locks", ttl=30)
     assert dead.acquire()
-    assert successor.acquire(timeout=TIMEOUT_S)
+    assert successor.acquire(timeout=PATIENCE_S)
     assert not dead.release()
     assert successor.release()
 
@@ -230,8 +229,8 @@ def login(pyetcd: ModuleType, nobody: Any) -> None:
         nobody.get("app/a")
     port = int(nobody.endpoint_in_use.netloc.rpartition(":")[2])
     with pytest.raises(Exception, match="authentication failed, invalid user ID or password"):
-        pyetcd.client(port=port, user="alice", password="wrong", timeout=TIMEOUT_S)
-    with pyetcd.client(port=port, user="alice", password="alicepw", timeout=TIMEOUT_S) as alice:
+        pyetcd.client(port=port, user="alice", password="wrong", timeout=PATIENCE_S)
+    with pyetcd.client(port=port, user="alice", password="alicepw", timeout=PATIENCE_S) as alice:
         # It would send its token a second time as call credentials, which grpcio rejects on a channel without TLS.
         alice.call_credentials = None
         events, cancel = alice.watch_prefix("app/")
@@ -252,7 +251,7 @@ def login(pyetcd: ModuleType, nobody: Any) -> None:
 
 def _with_client(case: Callable[[ModuleType, Any], None]) -> Callable[[ModuleType, int], None]:
     def run(pyetcd: ModuleType, port: int) -> None:
-        with pyetcd.client(host="127.0.0.1", port=port, timeout=TIMEOUT_S) as client:
+        with pyetcd.client(host="127.0.0.1", port=port, timeout=PATIENCE_S) as client:
             case(pyetcd, client)
 
     return run

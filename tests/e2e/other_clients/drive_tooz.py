@@ -5,13 +5,12 @@ Started by test_python_clients.py.
 
 import time
 from types import ModuleType
-from typing import Any, Final
+from typing import Any
 
 import pytest
 
 from tests.e2e.other_clients.client_driver import main
-
-TIMEOUT_S: Final = 10
+from tests.support.patience import PATIENCE_S
 
 
 def coordinators(coordination: ModuleType, port: int) -> list[Any]:
@@ -50,7 +49,7 @@ def locks(coordination: ModuleType, port: int) -> None:
     assert held.heartbeat()
     assert not wanted.acquire(blocking=False)
     assert held.release()
-    assert wanted.acquire(blocking=TIMEOUT_S)
+    assert wanted.acquire(blocking=PATIENCE_S)
     assert wanted.release()
     first.stop()
     second.stop()
@@ -65,7 +64,7 @@ def abandoned_lock(coordination: ModuleType, port: int) -> None:
     other = coordination.get_coordinator(url, b"other")
     other.start(start_heart=True)
     lock = other.get_lock(b"tooz-lease")
-    end = time.monotonic() + TIMEOUT_S
+    end = time.monotonic() + PATIENCE_S
     while not lock.acquire(blocking=False):
         assert time.monotonic() < end, "the lock did not expire"
         time.sleep(0.1)

@@ -12,6 +12,7 @@ from raftkv.pb import quota_pb2
 from raftkv.version import RAFTKV_VERSION
 from tests.support.cluster import Member
 from tests.support.old_releases import COMMITS
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Program
 
 HERE: Final = Path(__file__).parent
@@ -29,7 +30,7 @@ def unreleased_version() -> str:
 
 def set_quota(endpoint: str, prefix: bytes, max_bytes: int, max_keys: int = 0) -> None:
     request = quota_pb2.QuotaSetRequest(prefix=prefix, max_bytes=max_bytes, max_keys=max_keys)
-    with Client(endpoint, timeout=30) as client:
+    with Client(endpoint, timeout=PATIENCE_S) as client:
         client.call("raftkvpb.Quota/Set", request, quota_pb2.QuotaSetResponse)
 
 

@@ -23,6 +23,7 @@ from tests.support.auth_calls import AuthCalls
 from tests.support.cluster import Member
 from tests.support.member_client import MemberClient
 from tests.support.old_releases import FORMAT_1, FORMAT_2, Releases
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Program
 from tests.support.state_dump import dump_state
 from tests.support.waiting import wait_until
@@ -96,7 +97,7 @@ def test_records_that_0_3_0_added_keep_their_meaning(directory: Path) -> None:
     # Both are at the same entry, but the other one was in that term from the start.
     assert lineage.conflict((10_000, 99), Lineage(), (1, 99))
 
-    with member_on(directory) as member, Client(member.endpoint, timeout=30) as client:
+    with member_on(directory) as member, Client(member.endpoint, timeout=PATIENCE_S) as client:
         listed = client.call("raftkvpb.Quota/List", quota_pb2.QuotaListRequest(), quota_pb2.QuotaListResponse)
     [exceeded] = [each for each in listed.quotas if each.prefix == pod(0)]
     assert (exceeded.max_bytes, exceeded.used_bytes) == (1, len(pod(0)) + 200)

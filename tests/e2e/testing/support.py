@@ -12,10 +12,9 @@ from pathlib import Path
 
 from tests.e2e.other_clients.go_program import MODULE
 from tests.support import go_build
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import clean_environment
 from tests.support.waiting import stays_true, wait_until
-
-PATIENCE_S = 60
 
 
 class ServedLink:

@@ -12,8 +12,10 @@ from raftkv.client import EtcdError
 from raftkv.system.launcher.process import START_TIMEOUT_S
 from raftkv.testing import Cluster, MemberFailed
 from raftkv.tools.devcluster.faults import between, links_of
+from tests.support.patience import EXPIRES_S
 from tests.support.waiting import wait_until
 
+CALL_EXPIRES_S = 1
 pytestmark = pytest.mark.slow
 
 
@@ -96,7 +98,7 @@ def test_a_partition_with_one_side_connects_all_members(cluster, sides):
 def test_a_partitioned_leader_cannot_write(cluster):
     old = cluster.wait_for_leader()
     cluster.partition(old)
-    with old.client(timeout=1) as client, pytest.raises(EtcdError):
+    with old.client(timeout=CALL_EXPIRES_S) as client, pytest.raises(EtcdError):
         client.put("side", "old")
     new = cluster.wait_for_leader()
     assert new is not old
@@ -113,7 +115,7 @@ def test_no_side_without_a_majority_has_a_leader(cluster):
     cluster.partition("m1", "m2", ["m3"])
     assert cluster.leader is None
     with pytest.raises(TimeoutError, match="no leader within"):
-        cluster.wait_for_leader(timeout=0.1)
+        cluster.wait_for_leader(timeout=EXPIRES_S)
     cluster.heal()
     cluster.wait_for_leader()
 
@@ -150,7 +152,7 @@ def test_the_verbs_mean_what_they_mean_on_the_command_line():
 def test_cuts_add_up_and_a_partition_replaces_them(cluster):
     cluster.cut(1, 2)
     cluster.cut(1, 3)
-    with cluster["m1"].client(timeout=1) as client, pytest.raises(EtcdError):
+    with cluster["m1"].client(timeout=CALL_EXPIRES_S) as client, pytest.raises(EtcdError):
         client.get("any")
     cluster.partition("m2")
     assert cut_links(cluster) == both_ways([("m1", "m2"), ("m2", "m3")])

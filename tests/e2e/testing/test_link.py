@@ -17,10 +17,13 @@ import pytest
 from raftkv.client import Client, EtcdError, Key, Op, OutcomeUnknown
 from raftkv.pb import rpc_pb2
 from raftkv.testing import Cluster, LinkCounts, Server
-from tests.e2e.testing.support import PATIENCE_S, unanswered
+from tests.e2e.testing.support import unanswered
 from tests.support.etcd_tools import distro_program
+from tests.support.patience import EXPIRES_S, PATIENCE_S
 from tests.support.processes import clean_environment
 from tests.support.waiting import stays_true, wait_until
+
+CALL_EXPIRES_S = 0.5
 
 
 @pytest.fixture(scope="module", params=[{}, {"tls": True}, {"tls": "mutual", "auth": True}], ids=str)
@@ -61,7 +64,7 @@ def test_a_cut_affects_only_its_own_link(server, direct):
         link.cut()
         for _ in ("an open connection", "a new one"):
             with pytest.raises(EtcdError):
-                client.with_timeout(0.3).get("k")
+                client.with_timeout(EXPIRES_S).get("k")
         assert neighbour.get("k").text == direct.get("k").text == "before"
         server.heal()
         assert client.get("k").text == "before"
@@ -205,7 +208,7 @@ def test_a_gateway_client_gets_no_response():
 
 
 def test_mutual_tls_still_needs_a_certificate():
-    with Server(tls="mutual") as server, server.link().client(cert="", key="", timeout=1) as client:
+    with Server(tls="mutual") as server, server.link().client(cert="", key="", timeout=CALL_EXPIRES_S) as client:
         with pytest.raises(EtcdError):
             client.put("k", "v")
         with server.client() as direct:
@@ -219,7 +222,7 @@ def test_a_held_write_is_delivered_by_heal_but_not_by_reset(server, direct, ends
         client.get("k")
         link.cut()
         with pytest.raises(OutcomeUnknown):
-            client.with_timeout(0.5).put("k", "late")
+            client.with_timeout(CALL_EXPIRES_S).put("k", "late")
         revision = direct.range(prefix="").revision
         getattr(server, ends_with)()
         if ends_with == "heal":
@@ -238,7 +241,9 @@ def test_a_link_is_not_bound_by_the_soft_limit_of_files():
         finally:
             resource.setrlimit(resource.RLIMIT_NOFILE, limits)
         for _ in range(count):
-            connection = connections.enter_context(closing(http.client.HTTPConnection(link.endpoints[0], timeout=30)))
+            connection = connections.enter_context(
+                closing(http.client.HTTPConnection(link.endpoints[0], timeout=PATIENCE_S))
+            )
             connection.request("GET", "/version")
             assert connection.getresponse().status == 200
 
@@ -255,7 +260,7 @@ def test_a_link_is_cut_from_some_members(cluster):
     leader = cluster.wait_for_leader()
     link.cut("m1", 2)
     for endpoint in link.endpoints[:2]:
-        with Client(endpoint, timeout=0.3) as client, pytest.raises(EtcdError):
+        with Client(endpoint, timeout=EXPIRES_S) as client, pytest.raises(EtcdError):
             client.get("k")
     with Client(link.endpoints[2], timeout=PATIENCE_S) as client:
         client.put("k", "v")

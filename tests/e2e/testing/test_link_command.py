@@ -11,9 +11,12 @@ from raftkv.client import Client, EtcdError, OutcomeUnknown
 from raftkv.system.launcher.ports import free_port
 from raftkv.testing import Server
 from tests.e2e.platforms.test_other_systems import command_on, run_on
-from tests.e2e.testing.support import PATIENCE_S, served_link, unanswered
+from tests.e2e.testing.support import served_link, unanswered
 from tests.support.cli import parse, run_cli
+from tests.support.patience import PATIENCE_S
 from tests.support.waiting import stays_true, wait_until
+
+CALL_EXPIRES_S = 0.5
 
 
 @pytest.fixture(scope="module")
@@ -56,7 +59,7 @@ def check_a_response_is_dropped(link, **options):
 
 def wait_for_warning(link, text, endpoint, **options):
     def fails_and_warns():
-        with Client(endpoint, timeout=0.5, **options) as client, pytest.raises(EtcdError):
+        with Client(endpoint, timeout=CALL_EXPIRES_S, **options) as client, pytest.raises(EtcdError):
             client.get("k")
         return text in link.stderr()
 
@@ -105,7 +108,7 @@ def test_reset_discards_a_held_write(link):
         client.get("k")
         link.post("/cut")
         with pytest.raises(OutcomeUnknown):
-            client.with_timeout(0.5).put("k", "late")
+            client.with_timeout(CALL_EXPIRES_S).put("k", "late")
         wait_until("the cut is counted", lambda: link.status()["counts"]["cut_connections"])
         link.post("/reset")
         stays_true("nothing is written", lambda: client.get("k") is None, 0.3)

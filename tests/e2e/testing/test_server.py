@@ -13,6 +13,7 @@ from raftkv.client._sync.leases import Leases
 from raftkv.pb import quota_pb2, rpc_pb2
 from raftkv.testing import Cluster, MemberFailed, Server
 from tests.support.cli import run_cli
+from tests.support.patience import EXPIRES_S
 from tests.support.waiting import wait_until
 
 
@@ -50,7 +51,7 @@ def test_it_keeps_its_data_and_its_address(server, action):
 
 
 def test_a_paused_server_does_not_respond(server):
-    with server.client(timeout=0.2) as client:
+    with server.client(timeout=EXPIRES_S) as client:
         server.pause()
         assert server.state == "paused"
         with pytest.raises(EtcdError):
@@ -231,7 +232,7 @@ async def test_cancelled_start_leaves_nothing_behind(kind, tmp_path):
     os.mkfifo(tmp_path / "config")  # members block on opening it, so the start cannot finish
     subject = kind(flags=[f"--config-file={tmp_path}/config"])
     with pytest.raises(TimeoutError):
-        async with asyncio.timeout(0.2), subject:
+        async with asyncio.timeout(EXPIRES_S), subject:
             pytest.fail("it started")
     members = subject.members if kind is Cluster else [subject]
     assert {each.state for each in members} == {"stopped"}

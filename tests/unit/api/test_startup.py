@@ -15,6 +15,7 @@ from raftkv.server import Node, boot
 from raftkv.state.apply import Kind
 from raftkv.state.membership import Member
 from raftkv.storage.backend import Meta
+from tests.support.patience import PATIENCE_S
 
 
 @asynccontextmanager
@@ -40,7 +41,7 @@ async def put(member: Node) -> int:
     """Returns the revision."""
     result: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
     member.propose(Kind.PUT, rpc_pb2.PutRequest(key=b"k").SerializeToString(), asyncio.Future.set_result, result)
-    return int((await asyncio.wait_for(result, 20)).revision)
+    return int((await asyncio.wait_for(result, PATIENCE_S)).revision)
 
 
 async def test_sole_voter_leads_immediately(tmp_path: Path) -> None:
@@ -67,7 +68,7 @@ async def test_force_new_cluster_drops_the_other_members(tmp_path: Path) -> None
         member.backend.commit()
 
     async with node(tmp_path, "--force-new-cluster") as member:
-        await asyncio.wait_for(member.start(), 20)
+        await asyncio.wait_for(member.start(), PATIENCE_S)
         assert [each.id for each in member.members] == [member.leader_id] == [member_id]
         assert member.members.removed == [77, 78]
         assert await put(member) == 3

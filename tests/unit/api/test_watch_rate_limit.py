@@ -25,7 +25,7 @@ class Member:
             node.context(), node.hub, node.wake_watchers, node.leader_watch, lambda: 1e9, 1 << 20, self.limiter, 8
         )
 
-    def wait(self, seconds: int) -> None:
+    def advance(self, seconds: int) -> None:
         for _ in range(seconds):
             self.node.clock_s += 1
             self.limiter.on_tick(self.node.now())
@@ -62,9 +62,9 @@ def test_creations_are_answered_in_order_at_the_rate(member: Member) -> None:
     stream.send(create_request={"key": b"c", "start_revision": -1})
     stream.send(create_request={"key": b"d"})
     assert stream.outcomes() == [(0, True, False)]
-    member.wait(1)
+    member.advance(1)
     assert stream.outcomes() == [(1, True, False), (NO_WATCH_ID, True, True)]
-    member.wait(1)
+    member.advance(1)
     assert stream.outcomes() == [(2, True, False)]
     assert (stream.receiver.usage.watchers, member.limiter._delayed) == (4, {})
 
@@ -74,7 +74,7 @@ def test_delayed_watcher_starts_when_its_request_arrived(member: Member) -> None
     member.node.put(b"c")
     stream.send(create_request={"key": b"c"})
     member.node.put(b"b", b"c")
-    member.wait(2)
+    member.advance(2)
     responses = stream.responses()
     assert [each.header.revision for each in responses if each.created] == [before, before, before + 1]
     assert [event.kv.mod_revision for each in responses for event in each.events] == [before + 2, before + 3]
@@ -85,7 +85,7 @@ def test_cancellation_waits_only_for_its_own_watcher(member: Member) -> None:
     stream.send(cancel_request={"watch_id": 1})
     stream.send(cancel_request={"watch_id": 0})
     assert stream.outcomes() == [(0, True, False), (0, False, True)]
-    member.wait(1)
+    member.advance(1)
     assert stream.outcomes() == [(1, True, False), (1, False, True)]
 
 
@@ -95,7 +95,7 @@ def test_progress_follows_the_events_of_a_delayed_watcher(member: Member, writte
     stream.send(progress_request={})
     for key in written:
         member.node.put(key)
-    member.wait(3)
+    member.advance(3)
     *earlier, progress = stream.responses()
     assert [each.watch_id for each in earlier] == [0, 1] + [1] * len(written)
     assert (progress.watch_id, progress.header.revision) == (NO_WATCH_ID, member.node.store.current_revision)
@@ -104,7 +104,7 @@ def test_progress_follows_the_events_of_a_delayed_watcher(member: Member, writte
 def test_streams_take_turns_and_a_closed_one_costs_nothing(member: Member) -> None:
     busy, closed, other = Stream(member, b"a", b"b", b"c"), Stream(member, b"a", b"b"), Stream(member, b"a")
     closed.receiver.on_closed()
-    member.wait(2)
+    member.advance(2)
     assert [len(each.responses()) for each in (busy, closed, other)] == [2, 0, 1]
     assert closed.receiver.usage.watchers == 0
 

@@ -9,6 +9,7 @@ from raftkv.config import Config, load
 from raftkv.config.bootstrap import resolve, verify_bootstrap
 from raftkv.errors import ConfigError
 from raftkv.system.systemd import READY, notify
+from tests.support.patience import PATIENCE_S
 
 ADDRESSES = {
     "db1.example": frozenset({"10.0.0.1", "fd00::1"}),
@@ -96,7 +97,7 @@ def test_systemd_is_notified(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         path = str(tmp_path / "notify")
         systemd.bind(path)
-        systemd.settimeout(5)
+        systemd.settimeout(PATIENCE_S)
         assert notify(READY, {"NOTIFY_SOCKET": path})
         assert systemd.recv(100) == b"READY=1"
 
@@ -104,7 +105,7 @@ def test_systemd_is_notified(tmp_path: Path) -> None:
 def test_systemd_with_an_abstract_socket() -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind("")  # The kernel picks an abstract name.
-        systemd.settimeout(5)
+        systemd.settimeout(PATIENCE_S)
         name = systemd.getsockname().decode().replace("\0", "@", 1)
         assert notify(READY, {"NOTIFY_SOCKET": name})
         assert systemd.recv(100) == b"READY=1"

@@ -12,6 +12,7 @@ from raftkv.config.durations import format_duration, parse_duration
 from raftkv.config.kinds import parse_bool, parse_int, parse_list
 from raftkv.config.urls import Url, parse_urls
 from raftkv.errors import ConfigError
+from tests.support.patience import PATIENCE_S
 
 
 @pytest.mark.parametrize(
@@ -318,5 +319,5 @@ def test_importing_the_cli_loads_no_server_libraries() -> None:
     """`raftkv serve --help` must not load a server, an event loop or a gRPC library."""
     code = "import sys, raftkv.cli.main; print(sorted({'asyncio', 'uvloop', 'grpc', 'lmdb'} & set(sys.modules)))"
 
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=30)
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=PATIENCE_S)
     assert done.stdout == "[]\n"

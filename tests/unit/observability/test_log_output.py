@@ -16,8 +16,8 @@ import pytest
 
 from raftkv.observability.logging import output as logoutput
 from raftkv.observability.logging.output import BackgroundHandler, StreamOutput
+from tests.support.patience import PATIENCE_S
 
-TIMEOUT_S = 20.0
 LOST = "dropped log lines that could not be written in time"
 
 
@@ -34,7 +34,7 @@ class FakeOutput:
 
     def write(self, line: bytes) -> None:
         self.entered.set()
-        assert self.open.wait(TIMEOUT_S)
+        assert self.open.wait(PATIENCE_S)
         if self.failing:
             self.failed.set()
             raise OSError(28, "No space left on device")
@@ -92,7 +92,7 @@ def test_queue_overflow_is_counted_and_reported(output: FakeOutput, monkeypatch:
     handler = handler_of(output)
     output.open.clear()
     emit(handler, "first")
-    assert output.entered.wait(TIMEOUT_S)
+    assert output.entered.wait(PATIENCE_S)
     emit(handler, "other", "lost", "lost")
     assert handler.lost == 2
     output.open.set()
@@ -106,9 +106,9 @@ def test_lost_lines_are_reported_once_the_disk_has_space(output: FakeOutput, mon
     handler = handler_of(output)
     output.failing = True
     emit(handler, "lost")
-    assert output.failed.wait(TIMEOUT_S)
+    assert output.failed.wait(PATIENCE_S)
     output.failing = False
-    assert output.written.wait(TIMEOUT_S)
+    assert output.written.wait(PATIENCE_S)
     handler.close()
     assert output.lines == [f"{LOST} {{'lines': 1}}"]
 
@@ -118,7 +118,7 @@ def test_hung_output_does_not_block_close(output: FakeOutput, monkeypatch: pytes
     handler = handler_of(output)
     output.open.clear()
     emit(handler, "never")
-    assert output.entered.wait(TIMEOUT_S)
+    assert output.entered.wait(PATIENCE_S)
     handler.close()
     assert output.abandoned
 
@@ -135,7 +135,7 @@ def test_open_error_is_raised_but_a_hung_open_is_not_awaited(
     mounted = threading.Event()
 
     def hang() -> FakeOutput:
-        assert mounted.wait(TIMEOUT_S)
+        assert mounted.wait(PATIENCE_S)
         return output
 
     handler = BackgroundHandler(hang, Formatter())

@@ -16,6 +16,7 @@ from raftkv.rpc.http2.frames import CONTINUATION, DATA, END_HEADERS, END_STREAM,
 from raftkv.rpc.limits import Limits
 from tests.support.async_waiting import until
 from tests.support.call_count import calls_during
+from tests.support.patience import PATIENCE_S
 from tests.unit.rpc.kit import (
     EchoService,
     Peer,
@@ -52,7 +53,7 @@ async def test_flood_closes_its_connection_while_others_are_served(server: Serve
     writer.write(OPENING + flood)
     channel = Channel(asyncio.get_running_loop(), "127.0.0.1", server.port)
     for _ in range(50):
-        assert await channel.unary_future(b"/test.Echo/Unary", b"x", 10.0) == b"x"
+        assert await channel.unary_future(b"/test.Echo/Unary", b"x", PATIENCE_S) == b"x"
     with suppress(ConnectionError):
         await reader.read(-1)  # until the server closes
     await until(lambda: server.listener.connections == 1)
@@ -88,7 +89,7 @@ async def test_responses_to_a_client_that_never_reads_are_bounded(server: Server
         writer.write(head + frame(DATA, END_STREAM, 2 * number + 1, message(b"1000000")))
     await until(lambda: server.stats.streams_refused > 0)
     channel = Channel(asyncio.get_running_loop(), "127.0.0.1", server.port)
-    assert await channel.unary_future(b"/test.Echo/Unary", b"x", 10.0) == b"x"
+    assert await channel.unary_future(b"/test.Echo/Unary", b"x", PATIENCE_S) == b"x"
     # Only as many as fit into the queue, the transport and the kernel.
     counts = server.stats.methods[b"/test.Echo/Size"]
     assert counts.started + server.stats.streams_refused == 100

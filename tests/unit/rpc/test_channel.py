@@ -21,6 +21,7 @@ from raftkv.rpc.listener import Listener
 from raftkv.rpc.tls.contexts import TlsSettings, client_tls
 from tests.support.async_waiting import until
 from tests.support.fake_dns import LINK_LOCAL, NAME, blackholed_address, resolve_to
+from tests.support.patience import EXPIRES_S, PATIENCE_S
 from tests.unit.rpc.kit import FAST_HOUSEKEEPING_S, EchoService, Server, bound_socket
 
 UNARY = b"/test.Echo/Unary"
@@ -55,7 +56,7 @@ async def channel(server: Server) -> AsyncIterator[Channel]:
 @BOTH_SERVERS
 async def test_many_calls_on_one_connection(channel: Channel) -> None:
     bodies = [b"%d" % n * n for n in range(300)]
-    assert await asyncio.gather(*[channel.unary_future(UNARY, body, 5.0) for body in bodies]) == bodies
+    assert await asyncio.gather(*[channel.unary_future(UNARY, body, PATIENCE_S) for body in bodies]) == bodies
     assert channel.state is ChannelState.READY
 
 
@@ -125,7 +126,7 @@ async def test_errors_metadata_and_deadlines(channel: Channel, service: EchoServ
     metadata = (("token", "t"), ("x-bin", b"bytes"))
     reply = await channel.unary_future(b"/test.Echo/Meta", b"token,x-bin", metadata=metadata)
     assert reply == b"['t', 'bytes']"
-    timeout_s = 0.05
+    timeout_s = EXPIRES_S
     while not service.held:  # on a busy machine a call may expire before it arrives
         with pytest.raises(RpcError) as caught:
             await channel.unary_future(HOLD, b"", timeout_s)
@@ -221,7 +222,7 @@ async def test_name_is_reachable_although_one_address_is_blackholed(
     with blackholed_address() as blackholed:
         resolve_to(monkeypatch, [blackholed, ("127.0.0.1", server.port)])
         channel = Channel(loop, NAME, server.port, connect_timeout_s=3.0)
-        assert await channel.unary_future(UNARY, b"a", 10.0) == b"a"
+        assert await channel.unary_future(UNARY, b"a", PATIENCE_S) == b"a"
     channel.close()
 
 
@@ -234,12 +235,12 @@ async def test_only_a_channel_that_allows_it_uses_a_stale_address(
     resolve_to(monkeypatch, [("127.0.0.1", server.port)])
     for _ in range(2):
         channel = Channel(asyncio.get_running_loop(), NAME, server.port, allow_stale=True)
-        assert await channel.unary_future(UNARY, b"a", 10.0) == b"a"
+        assert await channel.unary_future(UNARY, b"a", PATIENCE_S) == b"a"
         channel.close()
         monkeypatch.setattr(socket, "getaddrinfo", fail)
     channel = Channel(asyncio.get_running_loop(), NAME, server.port)
     with pytest.raises(RpcError, match="name resolution"):
-        await channel.unary_future(UNARY, b"a", 10.0)
+        await channel.unary_future(UNARY, b"a", PATIENCE_S)
     channel.close()
 
 
@@ -284,7 +285,7 @@ async def test_a_name_may_have_a_link_local_address(monkeypatch: pytest.MonkeyPa
     resolve_to(monkeypatch, [LINK_LOCAL])
     channel = Channel(loop, NAME, 5)
     with pytest.raises(RpcError, match="not in this test"):
-        await channel.unary_future(UNARY, b"a", 10.0)
+        await channel.unary_future(UNARY, b"a", PATIENCE_S)
     assert tried == [("fe80::1%lo", 5)]
     channel.close()
 
@@ -398,11 +399,11 @@ async def test_a_finished_future_is_freed_without_the_collector(channel: Channel
     """It holds the response, which may be a chunk of a snapshot."""
     gc.disable()
     try:
-        future = channel.unary_future(UNARY, b"x", 30.0)
+        future = channel.unary_future(UNARY, b"x", PATIENCE_S)
         await future
         reference = weakref.ref(future)
         del future
-        await channel.unary_future(UNARY, b"x", 30.0)
+        await channel.unary_future(UNARY, b"x", PATIENCE_S)
         assert reference() is None
     finally:
         gc.enable()

@@ -12,13 +12,12 @@ import pytest
 from tests.support import go_build
 from tests.support.certificates import Authority
 from tests.support.endpoints import secure
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server
 from tests.support.secure import credentials
 
 _SOURCES: Final = Path(__file__).parent / "h2spec"
 _PACKAGE: Final = "github.com/summerwind/h2spec/cmd/h2spec"
-_CASE_LIMIT_S: Final = 20
-"""Time limit for one case on a busy machine. A case that passes takes a millisecond."""
 _RUN_LIMIT_S: Final = 200
 _STREAMS: Final = 100
 """One case opens one stream more than the server allows, and the default is 2^32."""
@@ -47,7 +46,7 @@ def _server(directory: Path, transport: str) -> Server:
 
 def _run(h2spec: Path, server: Server, report: Path, transport: str) -> list[ElementTree.Element]:
     command = [str(h2spec), "--strict", "--host=127.0.0.1", f"--port={server.client_port}"]
-    command += [f"--timeout={_CASE_LIMIT_S}", f"--junit-report={report}"]
+    command += [f"--timeout={PATIENCE_S}", f"--junit-report={report}"]
     command += ["--max-header-length=14000"]  # five of them must not fit into one frame
     if transport == "tls":
         command += ["--tls", "--insecure"]

@@ -16,6 +16,7 @@ from raftkv.rpc.http2.outbox import MAX_TAKE_BYTES
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.listener import Listener
 from tests.support.async_waiting import until
+from tests.support.patience import PATIENCE_S
 from tests.unit.rpc.kit import (
     EchoService,
     bound_socket,
@@ -38,7 +39,7 @@ async def test_error_on_one_connection_does_not_delay_responses_on_others(monkey
     listener = Listener(loop, {}, exchanges.append)
     sock, port = bound_socket()
     await listener.start(sock)
-    clients = [socket.create_connection(("127.0.0.1", port), timeout=10) for _ in range(CLIENTS)]
+    clients = [socket.create_connection(("127.0.0.1", port), timeout=PATIENCE_S) for _ in range(CLIENTS)]
     for client in clients:
         client.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
     await until(lambda: len(exchanges) == CLIENTS)

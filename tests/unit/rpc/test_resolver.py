@@ -13,6 +13,7 @@ import pytest
 from raftkv.rpc import resolver
 from raftkv.rpc.resolver import Resolver
 from tests.support.async_waiting import until
+from tests.support.patience import EXPIRES_S
 
 
 def down() -> list[str]:
@@ -51,7 +52,7 @@ async def test_attempts_share_a_slow_query_and_keep_its_late_result(hanging) -> 
     names = Resolver()
     for _ in range(3):
         with pytest.raises(TimeoutError):
-            await asyncio.wait_for(names.look_up("a", hanging), 0.01)
+            await asyncio.wait_for(names.look_up("a", hanging), EXPIRES_S)
     hanging.is_back.set()
     await until(lambda: names.knows("a"))
     assert (await names.look_up("a", down), len(hanging.calls)) == (["late"], 1)
@@ -61,7 +62,7 @@ async def test_without_stale_results_a_late_one_serves_only_the_next_attempt(han
     names = Resolver()
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: hanging() and [(0, 0, 0, "", ("127.0.0.2", 1))])
     with pytest.raises(TimeoutError):
-        await asyncio.wait_for(names.addresses("a.test", 1, allow_stale=False), 0.01)
+        await asyncio.wait_for(names.addresses("a.test", 1, allow_stale=False), EXPIRES_S)
     hanging.is_back.set()
     await until(lambda: names.knows("a.test:1"))
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: down())

@@ -13,6 +13,7 @@ import pytest
 from raftkv.rpc.codes import Code
 from raftkv.rpc.limits import Limits
 from tests.support.async_waiting import until
+from tests.support.patience import EXPIRES_S, PATIENCE_S
 from tests.unit.rpc.kit import EchoService, Server
 
 LIMITS = Limits()
@@ -107,7 +108,7 @@ async def test_each_call_has_its_own_identity(channel: grpc.aio.Channel, service
 
 
 async def test_er_04_deadline(channel: grpc.aio.Channel, service: EchoService) -> None:
-    timeout_s = 0.05
+    timeout_s = EXPIRES_S
     while not service.held:  # on a busy machine a call may expire before it arrives
         code, _ = await error_of(channel.unary_unary("/test.Echo/Hold")(b"", timeout=timeout_s))
         assert code is grpc.StatusCode.DEADLINE_EXCEEDED
@@ -115,7 +116,7 @@ async def test_er_04_deadline(channel: grpc.aio.Channel, service: EchoService) -
     await until(lambda: service.held[0][0].cancelled)
     assert service.held[0][0].deadline is not None
     service.held[0][0].reply(b"nobody waits for this")
-    assert await channel.unary_unary("/test.Echo/Unary")(b"x", timeout=5) == b"x"
+    assert await channel.unary_unary("/test.Echo/Unary")(b"x", timeout=PATIENCE_S) == b"x"
 
 
 async def test_py_04_cancelling_frees_the_call_immediately(channel: grpc.aio.Channel, service: EchoService) -> None:
@@ -247,7 +248,7 @@ async def test_when_closed_is_called_once_unless_the_call_succeeds(
 
 
 async def test_er_04_deadline_of_a_stream(channel: grpc.aio.Channel, service: EchoService) -> None:
-    timeout_s = 0.05
+    timeout_s = EXPIRES_S
     while not service.streams:  # on a busy machine a call may expire before it arrives
         stream = channel.stream_stream("/test.Echo/Bidi")(timeout=timeout_s)
         assert (await error_of(stream.read()))[0] is grpc.StatusCode.DEADLINE_EXCEEDED

@@ -32,6 +32,7 @@ from raftkv.system.certificates import create_ca, issue
 from tests.support.async_waiting import until
 from tests.support.certificates import CLIENT_AUTH, SERVER_AUTH, Authority, Pair, write
 from tests.support.cycles import cyclic_garbage
+from tests.support.patience import PATIENCE_S
 from tests.support.permissions import UNPRIVILEGED
 from tests.unit.rpc.tls_kit import (
     LIMITS,
@@ -284,7 +285,7 @@ async def test_h_05_first_byte_distinguishes_tls_from_plaintext(authority: Autho
     async with serving(settings(authority, server_pair), allow_plaintext=True) as server:
         assert await server.who(caller(authority, authority.client("alice"))) == "alice"
         async with server.channel(None) as channel:
-            assert await channel.unary_future(WHO, b"", 5.0) == b"nobody"
+            assert await channel.unary_future(WHO, b"", PATIENCE_S) == b"nobody"
         reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
         writer.write(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
         assert (await reader.read()).endswith(b"page for None")
@@ -303,11 +304,11 @@ async def test_h_06_tls_on_a_unix_socket(authority: Authority, server_pair: Pair
         await server.listener.start(sock, server.tls)
         member = authority.issue("member", "m2", names=["10.9.8.7"])
         channel = Channel(loop, "", 0, path=path, tls=caller(authority, member))
-        assert await channel.unary_future(WHO, b"", 5.0) == b"m2"  # no address to check (TLS-06)
+        assert await channel.unary_future(WHO, b"", PATIENCE_S) == b"m2"  # no address to check (TLS-06)
         channel.close()
         other = Channel(loop, "", 0, path=path, tls=caller(authority, member), server_hostname="elsewhere")
         with pytest.raises(RpcError, match=f"connecting to {path}: TLS: Hostname mismatch"):
-            await other.unary_future(WHO, b"", 5.0)
+            await other.unary_future(WHO, b"", PATIENCE_S)
         other.close()
 
 
@@ -384,10 +385,10 @@ async def test_tls_02_a_new_certificate_is_used_at_the_next_handshake(authority:
     async with serving(settings(authority, server_pair)) as server:
         assert await serial_of(server, authority, alice) == server_pair.serial
         async with server.channel(caller(authority, alice)) as channel:
-            await channel.unary_future(WHO, b"", 5.0)
+            await channel.unary_future(WHO, b"", PATIENCE_S)
             second = authority.server()
             assert await serial_of(server, authority, alice) == second.serial
-            assert await channel.unary_future(WHO, b"", 5.0) == b"alice"
+            assert await channel.unary_future(WHO, b"", PATIENCE_S) == b"alice"
         assert (server.tls.loaded.serial, server.tls.reloads, server.tls.reload_failures) == (second.serial, 1, 0)
 
 
@@ -651,13 +652,13 @@ async def test_connections_in_a_handshake_count_towards_the_limit(authority: Aut
 async def test_corrupt_records_close_only_their_connection(authority: Authority, server_pair: Pair) -> None:
     async with serving(settings(authority, server_pair, wants_client_cert=False)) as server:
         async with server.channel(caller(authority)) as channel:
-            await channel.unary_future(WHO, b"", 5.0)
+            await channel.unary_future(WHO, b"", PATIENCE_S)
             reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
             await _raw_handshake(reader, writer, context_of(authority))
             writer.write(b"\x17\x03\x03\x00\x20" + bytes(32))
             await reader.read()
             writer.close()
-            assert await channel.unary_future(WHO, b"", 5.0) == b"nobody"
+            assert await channel.unary_future(WHO, b"", PATIENCE_S) == b"nobody"
         await until(lambda: server.listener.connections == 0)
 
 
@@ -684,9 +685,9 @@ async def test_large_messages_and_a_slow_reader(authority: Authority, server_pai
     tls = settings(authority, server_pair, wants_client_cert=False)
     async with serving(tls) as server, server.channel(caller(authority)) as channel:
         size = 20_000_000
-        responses = [channel.unary_future(b"/test.Echo/Size", b"%d" % size, 20.0) for _ in range(2)]
+        responses = [channel.unary_future(b"/test.Echo/Size", b"%d" % size, PATIENCE_S) for _ in range(2)]
         body = bytes(range(256)) * 6000
-        assert await channel.unary_future(UNARY, body, 20.0) == body
+        assert await channel.unary_future(UNARY, body, PATIENCE_S) == body
         assert [len(each) for each in await asyncio.gather(*responses)] == [size, size]
 
 
@@ -696,7 +697,7 @@ async def test_draining_sends_goaway_finishes_calls_and_closes_the_session(
     async with serving(settings(authority, server_pair, wants_client_cert=False)) as server:
         idle = await asyncio.open_connection("127.0.0.1", server.port)
         async with server.channel(caller(authority)) as channel:
-            held = channel.unary_future(b"/test.Echo/Hold", b"x", 10.0)
+            held = channel.unary_future(b"/test.Echo/Hold", b"x", PATIENCE_S)
             await until(lambda: bool(server.service.held))
             drained = server.listener.drain()
             await until(lambda: channel.stats.goaways_received > 0)

@@ -19,6 +19,7 @@ from raftkv.rpc.grpcio.server import GrpcioServer
 from raftkv.rpc.tls.contexts import SETTLE_S, Tls, server_tls
 from tests.support.async_waiting import until
 from tests.support.certificates import Authority, Pair, write
+from tests.support.patience import PATIENCE_S
 from tests.unit.rpc.kit import FAST_HOUSEKEEPING_S, EchoService
 from tests.unit.rpc.tls_kit import WHO, TlsServer, caller, context_of, routes_of, serving, settings
 
@@ -97,12 +98,12 @@ async def test_after_a_ca_rotation_clients_reconnect_with_their_new_certificate(
         write(renewing.key, renewed.key.read_bytes())
         write(renewing.cert, renewed.cert.read_bytes())
         write(cas, new.ca.read_bytes())
-        assert await channel.unary_future(WHO, b"", 30.0) == b"before"
+        assert await channel.unary_future(WHO, b"", PATIENCE_S) == b"before"
         with pytest.raises(RpcError):
             await server.who(caller(authority, stale))
         tls_clock.now += SETTLE_S
         assert await is_cut_off(ended)
-        assert await channel.unary_future(WHO, b"", 30.0) == b"after"
+        assert await channel.unary_future(WHO, b"", PATIENCE_S) == b"after"
         assert await completes(server, kept)
         with suppress(OSError):
             await idle.read()
@@ -123,7 +124,7 @@ async def test_the_next_handshake_rejects_a_removed_ca(
         holding(server, old) as (channel, kept),
     ):
         save(cas, new.ca.read_bytes())
-        assert await channel.unary_future(WHO, b"", 30.0) == b"old"
+        assert await channel.unary_future(WHO, b"", PATIENCE_S) == b"old"
         await until(lambda: server.tls.reloads)
         with pytest.raises(RpcError):
             await server.who(old)
@@ -152,7 +153,7 @@ async def test_connections_of_an_expired_ca_end_only_when_that_ca_is_removed(
 
         await trust(authority, new)
         assert await is_cut_off(ended)
-        assert await channel.unary_future(WHO, b"", 30.0) == b"expired"
+        assert await channel.unary_future(WHO, b"", PATIENCE_S) == b"expired"
         assert not kept.done()
         await trust(new)
         assert await is_cut_off(kept)
@@ -208,7 +209,7 @@ async def test_a_revoked_client_cannot_resume_a_session(
     context.maximum_version = version
 
     def get(port: int, session: ssl.SSLSession | None) -> tuple[bool, ssl.SSLSession | None]:
-        plain = socket.create_connection(("127.0.0.1", port), 30)
+        plain = socket.create_connection(("127.0.0.1", port), PATIENCE_S)
         with context.wrap_socket(plain, server_hostname="localhost", session=session) as sock:
             response = b""
             with suppress(OSError):

@@ -17,6 +17,7 @@ from raftkv.rpc.limits import Limits
 from raftkv.rpc.service import Call, Routes, Service, build_routes
 from raftkv.rpc.tls.contexts import Tls, TlsSettings, client_tls, server_tls
 from tests.support.certificates import Authority, Pair
+from tests.support.patience import PATIENCE_S
 from tests.unit.rpc.kit import EchoService, Server, listening
 
 WHO = b"/test.Who/AmI"
@@ -69,7 +70,7 @@ class TlsServer(Server):
     async def who(self, tls: Tls, **more: Any) -> str:
         """The common name that a handler sees for a new connection. Raises RpcError."""
         async with self.channel(tls, **more) as channel:
-            return (await channel.unary_future(WHO, b"", 5.0)).decode()
+            return (await channel.unary_future(WHO, b"", PATIENCE_S)).decode()
 
     async def open(self, context: ssl.SSLContext) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         return await asyncio.open_connection("127.0.0.1", self.port, ssl=context)

@@ -23,6 +23,7 @@ from raftkv.state.apply import Kind, MalformedEntry, decode_batch, encode_batch
 from raftkv.state.apply.growth import PAGES_PER_REQUEST
 from raftkv.storage.backend import Backend, Defragmentation, NoSpaceError
 from raftkv.storage.wal import KernelSync, SyncResult, Wal, WalIoError
+from tests.support.patience import PATIENCE_S
 
 
 def _config(directory: Path) -> Config:
@@ -46,7 +47,7 @@ async def test_entry_that_cannot_be_applied_fails_startup(tmp_path: Path) -> Non
     wal.sync()
     wal.close()
     with pytest.raises(MalformedEntry, match="upgrade"):
-        await asyncio.wait_for(_start(tmp_path), 30)
+        await asyncio.wait_for(_start(tmp_path), PATIENCE_S)
 
 
 async def test_restart_reuses_no_batch_number_after_clock_is_set_back(
@@ -83,16 +84,16 @@ async def test_salvaged_member_waits_before_serving(
     node = Node(asyncio.get_running_loop(), config, boot(config), status_of)
     node.conditions.set(Condition.SALVAGED, True)
     starting = asyncio.create_task(node.start())
-    await asyncio.wait_for(published.wait(), 30)
+    await asyncio.wait_for(published.wait(), PATIENCE_S)
     assert not starting.done()
     assert Condition.STARTING in node.conditions
     if fails:
         node.backend.poison(RuntimeError("a bug"))
         with pytest.raises(RuntimeError, match="a bug"):
-            await asyncio.wait_for(starting, 30)
+            await asyncio.wait_for(starting, PATIENCE_S)
     else:
         node.conditions.set(Condition.SALVAGED, False)
-        await asyncio.wait_for(starting, 30)
+        await asyncio.wait_for(starting, PATIENCE_S)
     assert (Condition.STARTING in node.conditions) == fails
     await node.stop()
 
@@ -241,7 +242,7 @@ async def test_writers_paused_by_defragmentation_stay_paused_on_stop(
 
     def run_slowly(_job: Defragmentation) -> None:
         copying.set()
-        ended.wait(10)
+        ended.wait(PATIENCE_S)
 
     node = await _start(tmp_path)
     monkeypatch.setattr(Defragmentation, "sync", run_slowly)
@@ -266,7 +267,7 @@ async def test_writers_paused_by_defragmentation_stay_paused_on_stop(
 async def _put_result(node: Node) -> object:
     done: asyncio.Future[object] = asyncio.get_running_loop().create_future()
     node.propose(Kind.PUT, rpc_pb2.PutRequest(key=b"k").SerializeToString(), asyncio.Future.set_result, done)
-    return await asyncio.wait_for(done, 30)
+    return await asyncio.wait_for(done, PATIENCE_S)
 
 
 async def test_error_after_a_sync_stops_the_node_without_acknowledging(tmp_path: Path) -> None:

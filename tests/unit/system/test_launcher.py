@@ -9,6 +9,7 @@ import pytest
 
 from raftkv.system.launcher import ports
 from raftkv.system.launcher.process import Process, ProcessError
+from tests.support.patience import EXPIRES_S
 
 
 @pytest.fixture
@@ -34,7 +35,7 @@ def test_wait_ready_times_out(process: Process) -> None:
 def test_stop_kills_a_process_that_ignores_sigterm(process: Process) -> None:
     process.spawn(["/bin/sh", "-c", "trap '' TERM; echo ready; exec /bin/sleep 600"], {})
     process.wait_ready(lambda: "ready" in process.log_text())
-    assert not process.stop(timeout_s=0.01)
+    assert not process.stop(timeout_s=EXPIRES_S)
     assert process.exit_code == -signal.SIGKILL
 
 

@@ -33,7 +33,8 @@ from raftkv.tools.backup.health import HEALTHY_S, Health, serve_health
 from raftkv.tools.backup.position import Position
 from raftkv.tools.backup.service import Schedule, Service
 from raftkv.tools.backup.targets import open_target
-from tests.support.async_waiting import WAIT_TIMEOUT_S, until
+from tests.support.async_waiting import until
+from tests.support.patience import PATIENCE_S
 from tests.unit.tools.backup_support import (
     DAY_S,
     GENERATION,
@@ -144,7 +145,7 @@ async def test_a_full_buffer_is_written_before_the_interval_is_over(monkeypatch:
     for name in ("MAX_WAITING_BYTES", "MAX_FILE_BYTES"):
         monkeypatch.setattr(service_module, name, 30)
     task = asyncio.create_task(service._write_log())
-    async with asyncio.timeout(WAIT_TIMEOUT_S):
+    async with asyncio.timeout(PATIENCE_S):
         for index in range(1, 10):
             await service._receive(backup_pb2.LogPiece(index=index - 1, entries=encode_entries([Entry(1, index)])))
         await until(lambda: len(written) >= 2)
@@ -161,7 +162,7 @@ async def _run_once(target: Any, monkeypatch: pytest.MonkeyPatch) -> Service:
         await service._receive(backup_pb2.LogPiece(index=1, term=3, revision=7, time=1))
 
     monkeypatch.setattr(service, "_read_log", read)
-    async with asyncio.timeout(WAIT_TIMEOUT_S):
+    async with asyncio.timeout(PATIENCE_S):
         await service.run(once=True)
     return service
 
@@ -257,7 +258,7 @@ async def test_a_stalled_backup_is_unhealthy_even_if_a_member_clock_was_ahead(
 def test_health_allows_for_a_long_write_interval() -> None:
     def status() -> int:
         try:
-            with urllib.request.urlopen(f"http://{address}/health", timeout=5) as response:
+            with urllib.request.urlopen(f"http://{address}/health", timeout=PATIENCE_S) as response:
                 return int(response.status)
         except urllib.error.HTTPError as rejection:
             with rejection:
@@ -310,7 +311,7 @@ async def test_a_snapshot_is_taken_even_if_the_clock_was_ahead_at_the_last_one(m
 
     monkeypatch.setattr(service, "_take_base", take)
     task = asyncio.create_task(service._take_bases())
-    async with asyncio.timeout(WAIT_TIMEOUT_S):
+    async with asyncio.timeout(PATIENCE_S):
         await is_taken.wait()
     task.cancel()
 
@@ -377,7 +378,7 @@ async def test_failed_deletions_do_not_stop_the_backup(tmp_path: Path, monkeypat
     service = make_service(target)
     service._failures_left = 1  # nor do they end a run with --once
     merging = asyncio.create_task(service._merge_files())
-    async with asyncio.timeout(WAIT_TIMEOUT_S):
+    async with asyncio.timeout(PATIENCE_S):
         for index in range(1, 10):
             chunk = backup_pb2.LogPiece(index=index - 1, entries=encode_entries([Entry(1, index)]))
             service._waiting.append(waiting_chunk(chunk))
@@ -420,7 +421,7 @@ async def test_a_missing_work_directory_does_not_stop_the_backup(
     _serve_snapshots(monkeypatch, make_generation(1, (7, 1)).bases[0])
 
     task = asyncio.create_task(service._take_base())
-    async with asyncio.timeout(WAIT_TIMEOUT_S):
+    async with asyncio.timeout(PATIENCE_S):
         while not service._health.failures:
             assert not task.done() or task.result()
             await asyncio.sleep(0.01)
@@ -451,7 +452,7 @@ async def test_a_snapshot_is_taken_only_while_the_log_is_streaming(
     await asyncio.sleep(0.3)
     assert read_catalog(target) == []
     has_quorum.set()
-    async with asyncio.timeout(WAIT_TIMEOUT_S):
+    async with asyncio.timeout(PATIENCE_S):
         await copying
     reading.cancel()
     [found] = read_catalog(target)
@@ -583,7 +584,7 @@ async def test_a_full_target_deletes_expired_files(tmp_path: Path, monkeypatch: 
     service._schedule, service._confirmed = Schedule(1, DAY_S, 7 * DAY_S), Status(now_s, 3, 7)
     service._failures_left = 2 if once else None
     expiring = asyncio.create_task(service._expire_when_full())
-    async with asyncio.timeout(WAIT_TIMEOUT_S):
+    async with asyncio.timeout(PATIENCE_S):
         await service._put(log_name(4, 4), b"log")
     await until(lambda: not service._is_full.is_set())
     expiring.cancel()
@@ -597,7 +598,10 @@ def test_a_wildcard_serves_both_families(wildcard):
     with serve_health(Health(), f"{wildcard}:0") as server:
         try:
             for host in ("127.0.0.1", "::1"):
-                with socket.create_connection((host, server.server_port), 30) as client, client.makefile("rb") as page:
+                with (
+                    socket.create_connection((host, server.server_port), PATIENCE_S) as client,
+                    client.makefile("rb") as page,
+                ):
                     client.sendall(b"GET /metrics HTTP/1.0\r\n\r\n")
                     assert page.read().startswith(b"HTTP/1.0 200")
         finally:

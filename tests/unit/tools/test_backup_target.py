@@ -18,6 +18,7 @@ import pytest
 from raftkv.tools.backup.catalog import read_restorable
 from raftkv.tools.backup.errors import BackupError, TargetError
 from raftkv.tools.backup.targets import open_target
+from tests.support.patience import PATIENCE_S
 from tests.unit.tools.backup_support import (
     GENERATION,
     log_name,
@@ -79,7 +80,7 @@ def test_a_signal_removes_the_scratch_directory(tmp_path: Path, number: signal.S
         assert process.stdout is not None
         assert process.stdout.readline() == b"ready\n"
         process.send_signal(number)
-        assert process.wait(30) == -number
+        assert process.wait(PATIENCE_S) == -number
     assert not list(tmp_path.iterdir())
 
 

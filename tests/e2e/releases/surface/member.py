@@ -11,6 +11,7 @@ from pathlib import Path
 
 import raftkv
 from raftkv.system.launcher.ports import free_port
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server
 
 
@@ -59,7 +60,7 @@ def of_message(message, seen):
 
 def ask(port, method, path):
     """(status, body). POST has a body that is no JSON, so that nothing is done."""
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=10)
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
     try:
         connection.request(method, path, "]" if method == "POST" else None)
         answer = connection.getresponse()

@@ -26,6 +26,7 @@ from raftkv.state.apply import RecentHashes
 from raftkv.storage.backend import CorruptionError
 from raftkv.system.member_paths import MemberPaths
 from tests.support.async_waiting import until
+from tests.support.patience import PATIENCE_S
 from tests.unit.server.support import new_core, raft_node
 
 ME = 1
@@ -129,7 +130,7 @@ class Harness:
     async def settle(self) -> None:
         """Wait until every investigation has finished."""
         while not all(each.done() for each in self.tasks):
-            await asyncio.wait_for(asyncio.gather(*self.tasks), 20)
+            await asyncio.wait_for(asyncio.gather(*self.tasks), PATIENCE_S)
 
     @property
     def reports(self) -> list[list[tuple[int, int]]]:

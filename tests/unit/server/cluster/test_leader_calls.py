@@ -36,7 +36,7 @@ from raftkv.storage.backend import TooManyPinsError
 from tests.support.fakes import FakeCall
 
 LEADER = 2
-TIMEOUT_S = 7.0
+EXPIRES_S = 7.0
 PROMOTE, KEEP_ALIVE, TIME_TO_LIVE = (
     peer_pb2.ForwardRequest.PROMOTE,
     peer_pb2.ForwardRequest.KEEP_ALIVE,
@@ -177,7 +177,7 @@ class Harness:
             backend=node,
             promotions=node.promotions,
             status_of=lambda error: (Code.ABORTED, type(error).__name__),
-            timeout_s=TIMEOUT_S,
+            timeout_s=EXPIRES_S,
         )
         self.responses: list[tuple[Any, Any]] = []
 
@@ -394,7 +394,7 @@ async def test_follower_forwards_with_remaining_timeout(follower: Harness) -> No
     link = follower.link(b"the leader's response")
     follower.call()
     assert await follower.result() == b"the leader's response"
-    assert link.requests == [(peer_pb2.ForwardRequest(method=KEEP_ALIVE, body=ALIVE), TIMEOUT_S)]
+    assert link.requests == [(peer_pb2.ForwardRequest(method=KEEP_ALIVE, body=ALIVE), EXPIRES_S)]
     assert follower.node.renewed == []
 
 
@@ -404,7 +404,7 @@ async def test_keep_alive_is_retried(follower: Harness, failure: PeerCallError) 
     link = follower.link(failure, failure, b"response")
     follower.call()
     assert await follower.result() == b"response"
-    assert [left_s for _, left_s in link.requests] == [TIMEOUT_S, TIMEOUT_S - 1.0, TIMEOUT_S - 2.0]
+    assert [left_s for _, left_s in link.requests] == [EXPIRES_S, EXPIRES_S - 1.0, EXPIRES_S - 2.0]
 
 
 @pytest.mark.parametrize("failure", [NOT_LEADER, UNSENT])
@@ -501,7 +501,7 @@ async def test_call_fails_after_request_timeout(follower: Harness, lead: int, er
     follower.node.lead = lead
     follower.call()
     await asyncio.sleep(0)
-    follower.node.clock += TIMEOUT_S - 0.1
+    follower.node.clock += EXPIRES_S - 0.1
     for _ in range(5):
         await asyncio.sleep(0)
     assert follower.responses == []
@@ -513,7 +513,7 @@ async def test_retries_stop_at_request_timeout(follower: Harness) -> None:
     link = follower.link(LOST)
     follower.call()
     assert type(await follower.result()) is RequestTimedOut
-    assert len(link.requests) == TIMEOUT_S
+    assert len(link.requests) == EXPIRES_S
 
 
 async def test_deadline_exceeded_is_a_timeout_even_without_leader(follower: Harness) -> None:

@@ -14,7 +14,7 @@ from raftkv.server.errors import BadTransferee, NotLeader, Stopped, TransferTooS
 from tests.unit.server.cluster.support import FakeLink, FakeLinks
 
 ME, ONE, TWO, LEARNER = 1, 2, 3, 4
-TIMEOUT_S = 7.0
+EXPIRES_S = 7.0
 
 
 class Harness:
@@ -31,7 +31,7 @@ class Harness:
         """Up to where the log of each member is known to match. Entry 9 is committed."""
         self.committed = 9
         self.links: Any = FakeLinks(FakeLink(*each) for each in connected.items())
-        self.leadership = Leadership(core, self.links, self._schedule, TIMEOUT_S)
+        self.leadership = Leadership(core, self.links, self._schedule, EXPIRES_S)
 
     def _schedule(self) -> None:
         self.scheduled += 1
@@ -101,9 +101,9 @@ def test_move_times_out() -> None:
     harness = Harness()
     harness.move(ONE, "first", now=100.0)
     harness.move(ONE, "second", now=101.0)
-    harness.leadership.on_tick(100.0 + TIMEOUT_S - 0.01)
+    harness.leadership.on_tick(100.0 + EXPIRES_S - 0.01)
     assert harness.moved == []
-    harness.leadership.on_tick(100.0 + TIMEOUT_S)
+    harness.leadership.on_tick(100.0 + EXPIRES_S)
     assert harness.results() == [("first", TransferTooSlow)]
     harness.leadership.on_leader(ONE)
     assert harness.results()[1:] == [("second", OK)]

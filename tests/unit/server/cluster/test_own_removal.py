@@ -13,7 +13,7 @@ from raftkv.server.cluster.own_removal import REMOVED_LINGER_S, REPORT_EVERY_S, 
 from raftkv.server.errors import RequestTimedOut
 
 ME = 9
-TIMEOUT_S = 7.0
+EXPIRES_S = 7.0
 
 
 class FakeLinks:
@@ -45,7 +45,7 @@ class Harness:
     def __init__(self, *voters: int) -> None:
         self.links = FakeLinks()
         self.left = 0
-        self.own_removal = OwnRemoval(ME, self.links, lambda: voters, self._leave, TIMEOUT_S)
+        self.own_removal = OwnRemoval(ME, self.links, lambda: voters, self._leave, EXPIRES_S)
 
     def _leave(self) -> None:
         self.left += 1
@@ -104,10 +104,10 @@ def test_client_times_out_without_quorum() -> None:
     harness.own_removal.begin(0.0)
     harness.own_removal.respond(lambda *response: responses.append(response), "call", "done")
     harness.links.removed = {1: [ME]}
-    harness.own_removal.on_tick(TIMEOUT_S - 0.1)
+    harness.own_removal.on_tick(EXPIRES_S - 0.1)
     assert responses == []
     for _ in range(2):
-        harness.own_removal.on_tick(TIMEOUT_S)
+        harness.own_removal.on_tick(EXPIRES_S)
     assert [(context, type(result)) for context, result in responses] == [("call", RequestTimedOut)]
     assert harness.left == 0
 

@@ -42,7 +42,7 @@ from tests.unit.server.support import raft_node
 
 ME, ONE, TWO, LEARNER = 1, 2, 3, 4
 FIRST = 1000
-TIMEOUT_S = 20.0
+EXPIRES_S = 20.0
 MEMBERS = Response(0, b"members")
 
 
@@ -83,7 +83,7 @@ class Harness:
         leadership: Any = SimpleNamespace(start_transfer=self._transfer_leadership)
         own_removal: Any = SimpleNamespace(respond=self._respond_to_remover)
         config: Any = SimpleNamespace(
-            request_timeout_s=TIMEOUT_S, strict_reconfig_check=strict, max_learners=max_learners
+            request_timeout_s=EXPIRES_S, strict_reconfig_check=strict, max_learners=max_learners
         )
         self.changes = Reconfiguration(self.raft, self.members, links, waiting, leadership, own_removal, config)
 
@@ -466,7 +466,7 @@ def test_queued_change_times_out(harness: Harness) -> None:
     harness.remove(ONE, "early")
     harness.now += 2.0
     harness.remove(TWO, "late")
-    harness.now += TIMEOUT_S - 2.1
+    harness.now += EXPIRES_S - 2.1
     harness.propose_next()
     assert harness.results == []
     harness.now += 0.1

@@ -23,6 +23,7 @@ from raftkv.server.transport.protocol import TEXT_NO_DATA
 from raftkv.state.membership import LearnerNotReady, Member, UnhealthyCluster, successor_id
 from tests.support.async_waiting import until
 from tests.support.fakes import FakeCall
+from tests.support.patience import PATIENCE_S
 from tests.unit.server.cluster.support import FakeLink, FakeLinks
 from tests.unit.server.peers_support import ME, PEER, UNKNOWN, FakeMembers
 
@@ -298,4 +299,4 @@ async def test_successor_that_stops_raises_the_reason() -> None:
     harness = joined(NEW)
     harness.lifecycle.end(Removed("by the test"))
     with pytest.raises(Removed):
-        await asyncio.wait_for(harness.replacements.await_promotion(), 20)
+        await asyncio.wait_for(harness.replacements.await_promotion(), PATIENCE_S)

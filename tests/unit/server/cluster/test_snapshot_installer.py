@@ -18,6 +18,7 @@ from raftkv.server.cluster.snapshot_installer import Installer
 from raftkv.server.transport import PeerCallError, SnapshotInfo
 from raftkv.storage.backend import BackendError, NoSpaceError
 from raftkv.storage.backend.schema import NO_LINEAGE
+from tests.support.patience import PATIENCE_S
 from tests.unit.server.peers_support import ME, PEER, PEERS
 
 CONF = ConfState(voters=(ME, PEER))
@@ -38,7 +39,7 @@ class FakeReceived:
         self.lineage = NO_LINEAGE
 
     def finish(self, expect: Any) -> None:
-        assert self._scene.may_finish.wait(10)
+        assert self._scene.may_finish.wait(PATIENCE_S)
         if self._scene.finish_error is not None:
             raise self._scene.finish_error
         assert (expect.cluster_id, expect.member_id, expect.conf_state) == (PEERS.cluster_id, ME, INFO.conf_state)
@@ -46,7 +47,7 @@ class FakeReceived:
         self._scene.events.append("finished")
 
     def discard(self) -> None:
-        assert self._scene.may_discard.wait(10)
+        assert self._scene.may_discard.wait(PATIENCE_S)
         self._scene.events.append("discarded")
 
 

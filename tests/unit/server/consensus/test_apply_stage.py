@@ -20,6 +20,7 @@ from raftkv.server.consensus import log_writer
 from raftkv.state.apply import Kind, Response, Result
 from raftkv.state.mvcc.watch import EventBatch, Watcher
 from raftkv.state.mvcc.watch import hub as hub_module
+from tests.support.patience import PATIENCE_S
 
 pytestmark = pytest.mark.sources
 
@@ -134,5 +135,5 @@ async def test_watchers_get_events_that_were_too_large_to_publish(node: Node, mo
     await client.request(Kind.PUT, rpc_pb2.PutRequest(key=b"k", value=b"v" * 100))
     node.hub.watch(sink, 0, b"k", b"", prev_kv=True)
     await client.request(Kind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=b"k"))
-    batch = await asyncio.wait_for(sink.seen, 5)
+    batch = await asyncio.wait_for(sink.seen, PATIENCE_S)
     assert b"v" * 100 in batch.body

@@ -12,7 +12,7 @@ from raftkv.server.errors import LeaderChanged, RequestTimedOut
 
 pytestmark = pytest.mark.sources
 
-TIMEOUT_S = 7.0
+EXPIRES_S = 7.0
 FIRST_ROUND = (1 << 62) - 1
 
 
@@ -71,9 +71,9 @@ def test_overlapping_rounds_time_out_one_by_one_and_are_retried_together(harness
     harness.reads.max_in_flight, error = 3, RequestTimedOut()
     for now, name in enumerate("abc"):
         harness.add(name, now)
-    harness.reads.on_tick(TIMEOUT_S, TIMEOUT_S, error)
+    harness.reads.on_tick(EXPIRES_S, EXPIRES_S, error)
     assert (harness.done, harness.rounds[3:]) == ([("a", error)], [harness.rounds[2]])
-    harness.reads.on_leader_changed(error, TIMEOUT_S)
+    harness.reads.on_leader_changed(error, EXPIRES_S)
     assert harness.done == [(name, error) for name in "abc"]
 
 
@@ -115,10 +115,10 @@ def test_abandoned_reads_are_dropped_while_apply_is_stalled(harness: Harness) ->
     for context in contexts:
         harness.add(context)
         harness.respond(index=5, applied=3)
-    harness.reads.on_tick(10.0, TIMEOUT_S, RequestTimedOut())
+    harness.reads.on_tick(10.0, EXPIRES_S, RequestTimedOut())
     assert harness.done == []
     calls[0].cancelled = calls[1].cancelled = True
-    harness.reads.on_tick(20.0, TIMEOUT_S, RequestTimedOut())
+    harness.reads.on_tick(20.0, EXPIRES_S, RequestTimedOut())
     assert [context for context, _ in harness.done] == contexts[:2]
     assert all(isinstance(error, RequestTimedOut) for _, error in harness.done)
     harness.reads.on_applied(5)
@@ -150,10 +150,10 @@ def test_round_without_response_is_retried(harness: Harness) -> None:
     """RF-35."""
     error = RequestTimedOut()
     harness.add("a", now=10.0)
-    harness.reads.on_tick(10.0 + RETRY_S - 0.01, TIMEOUT_S, error)
+    harness.reads.on_tick(10.0 + RETRY_S - 0.01, EXPIRES_S, error)
     assert len(harness.rounds) == 1
-    harness.reads.on_tick(10.0 + RETRY_S, TIMEOUT_S, error)
-    harness.reads.on_tick(10.0 + RETRY_S + 0.01, TIMEOUT_S, error)
+    harness.reads.on_tick(10.0 + RETRY_S, EXPIRES_S, error)
+    harness.reads.on_tick(10.0 + RETRY_S + 0.01, EXPIRES_S, error)
     assert harness.rounds == [harness.rounds[0]] * 2
     assert harness.reads.slow == 1
     harness.respond(index=1, applied=1, at=0)
@@ -165,7 +165,7 @@ def test_round_fails_after_timeout_and_next_starts(harness: Harness) -> None:
     error = RequestTimedOut()
     harness.add("a", now=10.0)
     harness.add("b", now=16.0)
-    harness.reads.on_tick(10.0 + TIMEOUT_S, TIMEOUT_S, error)
+    harness.reads.on_tick(10.0 + EXPIRES_S, EXPIRES_S, error)
     assert harness.done == [("a", error)]
     assert harness.reads.failed == 1
     assert len(harness.rounds) == 2
@@ -222,9 +222,9 @@ def test_round_after_leader_change_gets_full_timeout(harness: Harness) -> None:
     harness.add("in flight", now=1.0)
     harness.add("waits", now=1.0)
     harness.reads.on_leader_changed(LeaderChanged(), 6.0)
-    harness.reads.on_tick(1.0 + TIMEOUT_S, TIMEOUT_S, RequestTimedOut())
+    harness.reads.on_tick(1.0 + EXPIRES_S, EXPIRES_S, RequestTimedOut())
     assert len(harness.done) == 1
-    harness.reads.on_tick(6.0 + TIMEOUT_S, TIMEOUT_S, RequestTimedOut())
+    harness.reads.on_tick(6.0 + EXPIRES_S, EXPIRES_S, RequestTimedOut())
     assert len(harness.done) == 2
 
 

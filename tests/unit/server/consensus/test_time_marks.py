@@ -33,7 +33,7 @@ class Leader:
         rawnode: Any = self
         self.marks = TimeMarks(rawnode, self.proposals, lambda: self.newest_s, lambda: self.ahead_s)
 
-    def wait(self, seconds: float) -> None:
+    def advance(self, seconds: float) -> None:
         self.clock_s += seconds
         self.passed_s += seconds
 
@@ -73,9 +73,9 @@ MARKED, UNMARKED = [Kind.LEASE_CHECKPOINT, Kind.PUT], [Kind.PUT]
 def test_only_first_batch_of_a_second_has_timestamp(leader: Leader) -> None:
     assert leader.put() == MARKED
     assert leader.put() == UNMARKED
-    leader.wait(0.9)
+    leader.advance(0.9)
     assert leader.put() == UNMARKED
-    leader.wait(0.2)
+    leader.advance(0.2)
     assert leader.put() == MARKED
     assert leader.newest_s == NOON_S + 1
 
@@ -100,7 +100,7 @@ def test_lost_timestamp_is_retried(leader: Leader) -> None:
     leader.drops = False
     leader.marks.before_forwarded()
     assert len(leader.log) == 1
-    leader.wait(1)
+    leader.advance(1)
     leader.put()
     leader.proposals.fail_batch(leader.last[0], ProposalDropped())
     leader.newest_s = NOON_S
@@ -111,10 +111,10 @@ def test_timestamps_start_when_all_members_support_them(leader: Leader) -> None:
     """After that they continue even while a member is down."""
     leader.ahead_s = [0.0, None]
     assert leader.put() == UNMARKED
-    leader.wait(1)
+    leader.advance(1)
     leader.ahead_s = [0.0, 0.0]
     assert leader.put() == MARKED
-    leader.wait(1)
+    leader.advance(1)
     leader.ahead_s = [None, None]
     assert leader.put() == MARKED
 
@@ -131,9 +131,9 @@ def test_stored_times_that_stay_ahead_are_replaced(leader: Leader) -> None:
     leader.newest_s = NOON_S + 7200
     for _ in range(3):
         assert leader.put() == UNMARKED
-        leader.wait(MAX_CLOCK_BEHIND_S / 4)
+        leader.advance(MAX_CLOCK_BEHIND_S / 4)
     leader.term += 1
     assert leader.put() == UNMARKED, "this leader has its own clock"
-    leader.wait(MAX_CLOCK_BEHIND_S)
+    leader.advance(MAX_CLOCK_BEHIND_S)
     assert leader.put() == MARKED
     assert leader.newest_s == int(leader.clock_s)

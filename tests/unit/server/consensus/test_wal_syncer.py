@@ -12,6 +12,7 @@ import pytest
 from raftkv.raft import Entry, HardState
 from raftkv.server.consensus.wal_syncer import WalSyncer
 from raftkv.storage.wal import KernelSync, SyncResult, Wal, WalIoError
+from tests.support.patience import PATIENCE_S
 
 
 class FakeKernel:
@@ -61,7 +62,7 @@ class Harness:
         self.syncer.kick()
 
     async def report(self) -> SyncResult | Exception:
-        return await asyncio.wait_for(self.reports.get(), 30)
+        return await asyncio.wait_for(self.reports.get(), PATIENCE_S)
 
     def entries(self, directory: Path) -> int:
         self.syncer.stop()

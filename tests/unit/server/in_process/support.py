@@ -25,9 +25,9 @@ from raftkv.state.apply import Kind
 from raftkv.state.membership import Member
 from tests.support.async_waiting import until
 from tests.support.fakes import FakeCall
+from tests.support.patience import PATIENCE_S
 from tests.unit.server.peers_support import PEER_SERVER_LIMITS, bound_socket, no_inspection
 
-TIMEOUT_S: Final = 20.0
 SETTINGS: Final = (
     "--heartbeat-interval=20",
     "--election-timeout=200",
@@ -140,7 +140,7 @@ class InProcessMember:
                 result.set_result(value)
 
         start(finish)
-        value = await asyncio.wait_for(result, TIMEOUT_S)
+        value = await asyncio.wait_for(result, PATIENCE_S)
         if isinstance(value, Exception):
             raise value
         return value
@@ -201,7 +201,7 @@ class InProcessCluster:
 
     async def start(self) -> InProcessCluster:
         joining = [await each.start() for each in self.members]
-        await asyncio.wait_for(asyncio.gather(*joining), TIMEOUT_S)
+        await asyncio.wait_for(asyncio.gather(*joining), PATIENCE_S)
         return self
 
     async def start_with_priorities(self, *priorities: int) -> None:
@@ -210,10 +210,10 @@ class InProcessCluster:
         joining = [await each.start(f"--leader-priority={n}") for each, n in zip(members, priorities, strict=True)]
         await until(lambda: all(peer.up for each in members for peer in each.node.peer_manager.links), "links are up")
         members[0].node.rawnode.campaign()
-        await asyncio.wait_for(asyncio.gather(*joining), TIMEOUT_S)
+        await asyncio.wait_for(asyncio.gather(*joining), PATIENCE_S)
 
     async def restart(self, member: InProcessMember, *flags: str) -> InProcessMember:
-        await asyncio.wait_for(await member.start(*flags), TIMEOUT_S)
+        await asyncio.wait_for(await member.start(*flags), PATIENCE_S)
         return member
 
     async def stop(self) -> None:
@@ -250,7 +250,7 @@ class InProcessCluster:
 
     async def stop_reason(self, member: InProcessMember) -> Exception:
         """Wait until the member stops by itself, and return the reason."""
-        await asyncio.wait_for(asyncio.shield(member.node.stopped), TIMEOUT_S)
+        await asyncio.wait_for(asyncio.shield(member.node.stopped), PATIENCE_S)
         reason = member.node.stopped.result()
         assert reason is not None
         return reason
@@ -268,7 +268,7 @@ class InProcessCluster:
         via_member, member_id = via or await self.leader(), member.id
         await via_member.call(lambda done: via_member.node.reconfiguration.remove(member_id, done, None))
 
-    async def promote(self, member_id: int, via: InProcessMember, timeout_s: float = TIMEOUT_S) -> None:
+    async def promote(self, member_id: int, via: InProcessMember, timeout_s: float = PATIENCE_S) -> None:
         body = rpc_pb2.MemberPromoteRequest(ID=member_id).SerializeToString()
         calls, method = via.node.leader_calls, peer_pb2.ForwardRequest.PROMOTE
         until_s = via.node.now() + timeout_s

@@ -15,7 +15,8 @@ import pytest
 from raftkv.raft import NOBODY
 from raftkv.server.errors import DataDirectoryMismatch
 from tests.support.async_waiting import until
-from tests.unit.server.in_process.support import TIMEOUT_S, InProcessMember, MakeCluster
+from tests.support.patience import PATIENCE_S
+from tests.unit.server.in_process.support import InProcessMember, MakeCluster
 
 
 async def _heals(member: InProcessMember) -> None:
@@ -47,7 +48,7 @@ async def test_partitioned_member_does_not_form_quorum_with_one_that_lost_its_di
     shutil.rmtree(lost.directory)
     await comes_back(partitioned)
     with pytest.raises(DataDirectoryMismatch):
-        await asyncio.wait_for(await lost.start(), TIMEOUT_S)
+        await asyncio.wait_for(await lost.start(), PATIENCE_S)
     assert partitioned.node.leader_id == NOBODY
 
     await lost.stop(kill=True)

@@ -35,7 +35,8 @@ from raftkv.state.membership import (
 from raftkv.state.mvcc.watch import EventBatch, Watcher
 from raftkv.storage.backend import TooManyPinsError
 from tests.support.async_waiting import until
-from tests.unit.server.in_process.support import TIMEOUT_S, InProcessCluster, InProcessMember, MakeCluster
+from tests.support.patience import PATIENCE_S
+from tests.unit.server.in_process.support import InProcessCluster, InProcessMember, MakeCluster
 
 HEARTBEAT = MessageType.HEARTBEAT
 SHORT_LOG = "--snapshot-catchup-entries=5"
@@ -304,7 +305,7 @@ async def test_member_catches_up_if_snapshot_acknowledgement_is_lost(make_cluste
     peer_manager, snapshots = lagging.node.peer_manager, leader.node.peer_manager.snapshots
     installer: Any = lagging.node.installer
     finish, gate = installer._finish, threading.Event()
-    installer._finish = lambda *args: (gate.wait(TIMEOUT_S), finish(*args))
+    installer._finish = lambda *args: (gate.wait(PATIENCE_S), finish(*args))
     lagging.reconnect()
     await until(
         lambda: snapshots.sent and snapshots._expected, "it is offered another snapshot before it has used the first"

@@ -8,7 +8,8 @@ import pytest
 
 from raftkv.storage.wal import files
 from tests.support.async_waiting import until
-from tests.unit.server.in_process.support import TIMEOUT_S, MakeCluster
+from tests.support.patience import PATIENCE_S
+from tests.unit.server.in_process.support import MakeCluster
 
 
 async def test_writes_do_not_wait_for_a_deletion(make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -19,7 +20,7 @@ async def test_writes_do_not_wait_for_a_deletion(make_cluster: MakeCluster, monk
     def slow(path: Path, missing_ok: bool = False) -> None:
         if path.parent.name == "wal":
             began.set()
-            may_end.wait(2 * TIMEOUT_S)
+            may_end.wait(2 * PATIENCE_S)
         unlink(path, missing_ok)
 
     monkeypatch.setattr(files, "FIRST_SEGMENT_BYTES", 16 << 10)

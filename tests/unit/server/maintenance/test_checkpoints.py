@@ -11,6 +11,7 @@ import pytest
 
 from raftkv.observability.histogram import Histogram
 from raftkv.server.maintenance.checkpoints import APPLIED_S, INTERVAL_S, LOG_BYTES, MAX_INTERVAL_S, Checkpoints
+from tests.support.patience import PATIENCE_S
 
 CATCH_UP = 10
 """Entries that a follower may still want."""
@@ -25,7 +26,7 @@ class Checkpoint:
         self.failure: OSError | None = None
 
     def sync(self) -> None:
-        assert self.may_finish.wait(10)
+        assert self.may_finish.wait(PATIENCE_S)
         if self.failure is not None:
             raise self.failure
 

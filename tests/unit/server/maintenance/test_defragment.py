@@ -14,6 +14,7 @@ from raftkv.scheduler import Scheduler
 from raftkv.server.maintenance import defragment as module
 from raftkv.server.maintenance.defragment import Defragmenter, DefragmentRejected
 from raftkv.storage.backend import Backend, BackendError, Defragmentation, NoSpaceError, PinsOpenError
+from tests.support.patience import PATIENCE_S
 
 
 class Checkpoints:
@@ -238,10 +239,11 @@ async def test_stopping_member_does_not_wait_for_defragmentation(
     def run_until_cancelled(_job: Defragmentation) -> None:
         copying.set()
         if not copied:
-            assert cancelled.wait(10)
+            assert cancelled.wait(PATIENCE_S)
             raise BackendError("the copy was cancelled")
 
     monkeypatch.setattr(module, "SMALL_STORE_BYTES", 0)
+    monkeypatch.setattr(module, "WAIT_FOR_READERS_S", 2 * PATIENCE_S)
     monkeypatch.setattr(Defragmentation, "run", run_until_cancelled)
     monkeypatch.setattr(Defragmentation, "cancel", lambda _job: cancelled.set())
     pin = harness.backend.pin()
@@ -249,7 +251,7 @@ async def test_stopping_member_does_not_wait_for_defragmentation(
     while not copying.is_set():
         await asyncio.sleep(0)
     harness.defragmenter.halt()
-    await asyncio.wait_for(harness.defragmenter.settled(), 3)
+    await asyncio.wait_for(harness.defragmenter.settled(), PATIENCE_S)
     with pytest.raises((DefragmentRejected, BackendError), match="this member is stopping" if copied else "cancelled"):
         await running
     assert "resume" not in harness.log

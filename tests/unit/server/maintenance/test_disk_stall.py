@@ -13,7 +13,8 @@ from raftkv.server.maintenance import disk_probe
 from raftkv.server.maintenance.disk_probe import DiskProbe
 from raftkv.server.maintenance.disk_stall import MIN_BYTES_PER_S, DiskStall
 from raftkv.server.maintenance.loop_watchdog import LoopWatchdog
-from tests.support.async_waiting import WAIT_TIMEOUT_S, until
+from tests.support.async_waiting import until
+from tests.support.patience import PATIENCE_S
 
 LIMIT = 14
 """In ticks of one second."""
@@ -114,7 +115,7 @@ async def test_watchdog_names_the_call_that_blocks_the_loop(caplog: pytest.LogCa
     reported = threading.Event()
 
     def write_to_a_frozen_disk() -> None:
-        assert reported.wait(WAIT_TIMEOUT_S)
+        assert reported.wait(PATIENCE_S)
 
     def on_record(record: logging.LogRecord) -> bool:
         if "write_to_a_frozen_disk" in str(vars(record)["kv"].get("stack")):

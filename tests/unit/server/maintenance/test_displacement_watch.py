@@ -7,6 +7,7 @@ import pytest
 
 from raftkv.server.maintenance import displacement_watch
 from raftkv.system.claims import Displaced
+from tests.support.patience import PATIENCE_S
 
 
 async def test_a_failed_check_stops_neither_the_member_nor_the_watch(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -14,4 +15,4 @@ async def test_a_failed_check_stops_neither_the_member_nor_the_watch(monkeypatch
     loop, moved = asyncio.get_running_loop(), Displaced("moved")
     stopped: asyncio.Future[Exception] = loop.create_future()
     displacement_watch.DisplacementWatch(loop, [Mock(side_effect=[OSError(), moved])], stopped.set_result)
-    assert await asyncio.wait_for(stopped, 30) is moved
+    assert await asyncio.wait_for(stopped, PATIENCE_S) is moved

@@ -41,6 +41,7 @@ from raftkv.storage.backend.errors import CorruptionError, NoSpaceError
 from raftkv.storage.backend.schema import pack_revision
 from raftkv.storage.wal import Wal, WalFormatError, files
 from raftkv.tools.snapshot.rebuild import rebuild as rebuild_command
+from tests.support.patience import PATIENCE_S
 from tests.support.salvage import flip, put
 from tests.unit.server.peers_support import no_inspection, peer_service
 
@@ -720,7 +721,7 @@ async def _donated(three: Three, caller: Identity, request: bytes = WANTED) -> l
     ):
         await listener.start(three._sockets["ours"].dup())
         with closing(peer_channel(loop, three.urls["ours"], tls=None)) as channel:
-            raw = await channel.unary_future(protocol.SALVAGE, request, 30, caller.metadata(0))
+            raw = await channel.unary_future(protocol.SALVAGE, request, PATIENCE_S, caller.metadata(0))
     return [each.key for each in peer_pb2.SalvageResponse.FromString(raw).records]
 
 

@@ -32,10 +32,11 @@ from raftkv.state.auth import (
     PasswordlessUser,
     SimpleTokens,
 )
+from tests.support.patience import PATIENCE_S
 
 TTL_S = 300
 MAX_WAITING = 500
-TIMEOUT_S = 7.0
+EXPIRES_S = 7.0
 REVISION = 44
 """Of the key-value store, in headers."""
 
@@ -65,7 +66,7 @@ class FakeNode:
         self.auth = FakeAuth()
         self.applier = SimpleNamespace(index=10)
         self.config = SimpleNamespace(
-            auth_token_ttl_s=TTL_S, bcrypt_cost=4, request_timeout_s=TIMEOUT_S, max_waiting_requests=MAX_WAITING
+            auth_token_ttl_s=TTL_S, bcrypt_cost=4, request_timeout_s=EXPIRES_S, max_waiting_requests=MAX_WAITING
         )
         self.clock = 100.0
         self.read_error: NodeError | None = None
@@ -320,7 +321,7 @@ async def test_rechecking_stops_at_request_timeout(authenticator: Authenticator,
 
     node.before_apply = change
     assert await _rejection(authenticator, "alice", "right") is RequestTimedOut
-    assert len(node.proposed) == TIMEOUT_S
+    assert len(node.proposed) == EXPIRES_S
 
 
 async def test_logins_beyond_queue_limit_are_rejected(
@@ -331,7 +332,7 @@ async def test_logins_beyond_queue_limit_are_rejected(
     release = threading.Event()
 
     def slow(_password: bytes, _kept: bytes) -> bool:
-        return release.wait(20)
+        return release.wait(PATIENCE_S)
 
     monkeypatch.setattr(module, "_password_matches", slow)
     tries = [asyncio.ensure_future(authenticator.authenticate("alice", "right")) for _ in range(6)]
@@ -421,7 +422,7 @@ async def test_disabling_auth_releases_waiting_tokens(authenticator: Authenticat
 async def test_waiting_tokens_time_out(authenticator: Authenticator, node: Any) -> None:
     """G-50, G-56."""
     first = _found(authenticator, "x.99")
-    node.clock += TIMEOUT_S - 1
+    node.clock += EXPIRES_S - 1
     second = _found(authenticator, "x.98")
     authenticator.on_tick(node.clock)
     assert (first, second) == ([], [])
@@ -531,7 +532,7 @@ async def test_flood_of_logins_does_not_lock_out_another_connection(
 
     def slow(password: bytes, _hashed: bytes) -> bool:
         checked.append(password)
-        return release.wait(20) and password == b"right"
+        return release.wait(PATIENCE_S) and password == b"right"
 
     monkeypatch.setattr(module, "_password_matches", slow)
     greedy: Any = SimpleNamespace(flow="greedy", cancelled=False)

@@ -10,6 +10,7 @@ import pytest
 
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.state.mvcc import CompactedError, FutureRevisionError
+from tests.support.patience import PATIENCE_S
 from tests.support.store_writes import delete_range
 from tests.unit.state.mvcc.support import Disk
 
@@ -87,7 +88,7 @@ def test_equal_to_the_real_etcd(disk: Disk, etcd_server: Server) -> None:
         calls = Calls(channel)
 
         def compare() -> None:
-            theirs = calls.Maintenance.HashKV(rpc_pb2.HashKVRequest(), timeout=10)
+            theirs = calls.Maintenance.HashKV(rpc_pb2.HashKVRequest(), timeout=PATIENCE_S)
             ours = disk.hash()
             assert ours == (theirs.hash, theirs.compact_revision or -1, theirs.header.revision)
 
@@ -98,15 +99,15 @@ def test_equal_to_the_real_etcd(disk: Disk, etcd_server: Server) -> None:
             current = disk.store.current_revision
             revision = rng.randrange(max(disk.store.compacted_revision, 1), current) + 1
             if rng.random() < 0.5 and disk.store.compacted_revision < revision <= current:
-                calls.KV.Compact(rpc_pb2.CompactionRequest(revision=revision, physical=True), timeout=10)
+                calls.KV.Compact(rpc_pb2.CompactionRequest(revision=revision, physical=True), timeout=PATIENCE_S)
                 disk.compact(revision, finish=rng.random() < 0.5)
                 compare()
         # Nothing alive: etcd's filter is off.
-        calls.KV.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"\x00", range_end=b"\x00"), timeout=10)
+        calls.KV.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"\x00", range_end=b"\x00"), timeout=PATIENCE_S)
         disk.delete(b"\x00", b"\x00")
         compare()
         current = disk.store.current_revision
-        calls.KV.Compact(rpc_pb2.CompactionRequest(revision=current, physical=True), timeout=10)
+        calls.KV.Compact(rpc_pb2.CompactionRequest(revision=current, physical=True), timeout=PATIENCE_S)
         disk.compact(current)
         compare()
 
@@ -131,4 +132,4 @@ def _write_both(rng: random.Random, disk: Disk, calls: object) -> None:
             writer.put(key, value)
         revision = writer.end()
     if request.success:
-        assert calls.KV.Txn(request, timeout=10).header.revision == revision
+        assert calls.KV.Txn(request, timeout=PATIENCE_S).header.revision == revision

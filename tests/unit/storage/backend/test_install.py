@@ -21,6 +21,7 @@ from raftkv.storage.backend import (
 )
 from raftkv.storage.backend.durability import datadir
 from raftkv.storage.backend.schema import pack_consistent_index, pack_u64
+from tests.support.patience import PATIENCE_S
 from tests.support.waiting import wait_until
 from tests.unit.storage.backend.received_support import (
     AFTER,
@@ -186,14 +187,14 @@ def test_snapshot_readers_in_threads_survive_an_install(transfer: Transfer) -> N
     started = threading.Barrier(4)
 
     def read_all(number: int) -> None:
-        started.wait(10)
+        started.wait(PATIENCE_S)
         for _ in range(20):
             results[number] = read_all_chunks(copies[number])
 
     threads = [threading.Thread(target=read_all, args=(number,)) for number in range(3)]
     for thread in threads:
         thread.start()
-    started.wait(10)
+    started.wait(PATIENCE_S)
     transfer.backend.install(transfer.received)
     fill(transfer.backend, dict.fromkeys(NEW, b"later" * 200))
     for thread in threads:

@@ -29,6 +29,7 @@ from raftkv.storage.backend import (
 from raftkv.storage.backend.schema import SCHEMA_VERSION
 from raftkv.storage.backend.snapshot import received as received_module
 from raftkv.storage.backend.snapshot.received import received_name
+from tests.support.patience import EXPIRES_S, PATIENCE_S
 from tests.support.tables import pose_as_format
 from tests.unit.storage.backend.received_support import (
     CLUSTER_ID,
@@ -184,7 +185,7 @@ def test_discard_waits_for_writes_in_progress(tmp_path: Path, data: bytes, monke
 
     def slow(fd: int, chunk: bytes, offset: int) -> int:
         in_write.set()
-        assert resume.wait(10)
+        assert resume.wait(PATIENCE_S)
         written.append(os.fstat(fd).st_ino)
         return real(fd, chunk, offset)
 
@@ -192,14 +193,14 @@ def test_discard_waits_for_writes_in_progress(tmp_path: Path, data: bytes, monke
     monkeypatch.setattr(os, "pwrite", slow)
     writer = threading.Thread(target=received.write, args=(0, data))
     writer.start()
-    assert in_write.wait(10)
+    assert in_write.wait(PATIENCE_S)
     discarder = threading.Thread(target=received.discard)
     discarder.start()
-    discarder.join(0.05)
+    discarder.join(EXPIRES_S)
     assert discarder.is_alive()
     resume.set()
     for thread in (writer, discarder):
-        thread.join(10)
+        thread.join(PATIENCE_S)
     assert (written, (tmp_path / "incoming.tmp").exists()) == ([inode], False)
 
 
