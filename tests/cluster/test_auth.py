@@ -363,7 +363,7 @@ def test_snapshot_carries_auth_state_and_invalidates_tokens_of_deleted_users(sho
         away.pause()
         _change_auth_and_write(secured, root, 1500)  # its socket buffers hold hundreds of entries
         away.resume()
-        wait_until("the snapshot is installed", lambda: "installed snapshot from leader" in away.log_text())
+        away.wait_logged("installed snapshot from leader")
         assert (watch.wait_end(), watch.events()) == (DENIED, [])  # W-25
     with rejected(INVALID_TOKEN):
         alice.range(b"k", serializable=True)

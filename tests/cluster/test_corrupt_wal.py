@@ -68,9 +68,8 @@ def test_torn_tail_is_truncated_and_logged(raftkv_server: Server, tear: Callable
     history, last = _killed_after_load(raftkv_server)
     tear(last.file, last.end_offset)
     raftkv_server.start()
-    log = raftkv_server.log_text()
-    assert last.file.name in log
-    assert str(last.end_offset) in log
+    raftkv_server.wait_logged(last.file.name)
+    raftkv_server.wait_logged(str(last.end_offset))
     check_nothing_lost(raftkv_server.endpoint, history)
     _load_again(raftkv_server, history)
     raftkv_server.kill9()

@@ -113,7 +113,7 @@ def test_discovery_over_tls_with_auth(new_cluster: NewCluster, tmp_path: Path) -
         ):
             outsider.once = (flag,)
             outsider.spawn()
-            wait_until("it logs the reason", lambda text=text: text in outsider.log_text())
+            outsider.wait_logged(text)
             outsider.end()
         for member in cluster.members:
             member.once = ("--discovery-user=finder:secret",)
@@ -144,7 +144,7 @@ def test_member_waiting_for_discovery_can_be_stopped(new_cluster: NewCluster, re
     _clear_initial_cluster(cluster)
     (member,) = cluster.members
     member.spawn()
-    wait_until("it waits", lambda: "waiting for the other members to register" in member.log_text())
+    member.wait_logged("waiting for the other members to register")
     member.terminate()
     assert member.wait_exit() == 0
     assert not list(member.data_dir.glob("member/wal/*"))

@@ -66,7 +66,7 @@ def test_status_warns_early_and_a_setting_revives_the_full_store(new_cluster, re
     for _ in range(60):
         update(member)
     wait_until("status warns", lambda: "will fill the store in about" in status())
-    assert ON in member.log_text()
+    member.wait_logged(ON)
     with suppress(grpc.RpcError):
         for _ in range(60):
             update(member)

@@ -21,7 +21,6 @@ from tests.support.endpoints import open_channel
 from tests.support.grpc_calls import Calls
 from tests.support.old_releases import Releases
 from tests.support.processes import START_S, Program, Server
-from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.beyond_etcd("etcd has no --initial-root-password-file")]
 
@@ -59,13 +58,13 @@ def assert_secure(member: Member, password: str = PASSWORD) -> None:
         anonymous.get("k", serializable=True)
     with root(member, password) as client:
         assert client.auth.roles_of("root") == ("root",)
-    assert IS_OFF not in member.log_text()
+    assert IS_OFF not in member.wait_logged("ready to serve client requests")
 
 
 def assert_open(member: Member) -> None:
     with Client(member.endpoint) as anonymous:
         assert not anonymous.auth.is_enabled()
-    wait_until("the log says so", lambda: IS_OFF in member.log_text())
+    member.wait_logged(IS_OFF)
 
 
 def restore_flags(member: Member) -> list[str]:
@@ -169,7 +168,7 @@ def test_an_interrupted_first_start_still_needs_the_file(new_cluster: NewCluster
     first, second = new_cluster(2).members
     first.once = (flag,)
     first.spawn()
-    wait_until("it has data", lambda: "initialized data directory" in first.log_text(), START_S)
+    first.wait_logged("initialized data directory", START_S)
     first.kill9()
     file.unlink()
     first.once = (flag,)

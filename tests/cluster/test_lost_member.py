@@ -44,7 +44,7 @@ def _lose_volume(*members: Member) -> None:
 
 
 def _waits(member: Member, reason: str) -> None:
-    wait_until(f"{member.name} logs {reason!r}", lambda: reason in member.log_text(), START_S)
+    member.wait_logged(reason, START_S)
     assert member.is_running()
     assert not list(member.data_dir.glob("member/wal/*")), "it has created data"
 

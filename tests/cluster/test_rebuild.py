@@ -99,7 +99,7 @@ def test_wrong_value_with_a_valid_checksum_is_repaired_before_it_is_served(clust
     victim.once = ("--feature-gates=InitialCorruptCheck=true",)
     cluster.restart(victim)
     assert victim.client.value(KEY) == VALUE
-    assert "differs from that of the cluster" in victim.log_text()
+    victim.wait_logged("differs from that of the cluster")
     assert not victim.client.alarms()
 
 

@@ -142,7 +142,7 @@ def test_repair_with_tls_and_the_grpcio_server(subject_program: Program, tmp_pat
         with pytest.raises(grpc.RpcError) as rejected:
             victim.client.value(KEY)
         assert rejection_of(rejected.value)[0] is grpc.StatusCode.UNAVAILABLE
-        wait_until("it is repaired", lambda: "repaired corrupt data" in victim.log_text())
+        victim.wait_logged("repaired corrupt data")
         victim.wait_serving()
         assert victim.client.value(KEY, serializable=True) == VALUE
 
@@ -155,11 +155,11 @@ def test_a_single_member_stops_until_its_files_are_intact(new_cluster: NewCluste
     member.send_signal(signal.SIGSEGV)
     member.wait_exit()
     cluster.restart(member)
-    assert "the last process crashed, verifying the store" in member.log_text()
+    member.wait_logged("the last process crashed, verifying the store")
     member.terminate()
     data = member.data_dir / "member" / "snap" / "data.mdb"
     cluster.restart(member)
-    assert "the last process crashed" not in member.log_text()
+    assert "the last process crashed" not in member.wait_logged("ready to serve client requests")
 
     _rot(member)
     with pytest.raises(grpc.RpcError):

@@ -67,7 +67,7 @@ def _write_entries(cluster: Cluster, method: str, requests: Iterable[Any]) -> li
 def _wait_for_snapshot_line(member: Member) -> None:
     """Fails if the member has caught up from the log. A thread writes the line, so it may come after the data."""
     line = "applied incoming Raft snapshot" if member.program.kind == "etcd" else "installed snapshot from leader"
-    wait_until(f"{member.name} logs that it has installed a snapshot", lambda: line in member.log_text())
+    member.wait_logged(line)
 
 
 def _wait_caught_up(cluster: Cluster, member: Member) -> None:

@@ -78,7 +78,7 @@ def test_one_leftover_member_does_not_stop_it_and_its_side_can_be_kept(new_clust
     first = _found_again(cluster)
     _, second, third = cluster.members
     second.spawn()
-    wait_until("it has noticed", lambda: "a member of an earlier cluster" in first.log_text(), START_S)
+    first.wait_logged("a member of an earlier cluster", START_S)
     calls = first.metric('raftkv_connections_accepted_total{port="peer"}')
     wait_until("it is called again", lambda: first.metric('raftkv_connections_accepted_total{port="peer"}') > calls + 1)
     first.client.put(b"still")

@@ -200,7 +200,7 @@ def test_snapshots_are_transferred_over_tls(secure_cluster: NewSecureCluster, tm
     with ClusterLoad(cluster.serving(), "missed") as load:
         load.wait_more(600)
     cluster.restart(away)
-    wait_until("a copy is installed", lambda: "installed snapshot from leader" in away.log_text())
+    away.wait_logged("installed snapshot from leader")
     check_all_members_have(cluster, load.history, watches=False)
 
     away.terminate()

@@ -97,11 +97,11 @@ def test_stores_keep_format_2_until_the_last_upgrade_and_are_converted_under_loa
             member.client.calls.Maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=_CATCH_UP_S)
         cluster.restart(last)
         cluster.wait_same_hash()
-        assert "the store was replaced by a copy" in last.log_text(), "it caught up from the log"
+        last.wait_logged("the store was replaced by a copy")  # it did not catch up from the log
         assert [first.store_format(), second.store_format()] == [2, 2]
 
         _upgrade(cluster, last)
-        wait_until("a conversion starts", lambda: "converting store" in second.log_text(), _CATCH_UP_S)
+        second.wait_logged("converting store", _CATCH_UP_S)
         second.kill9()
         cluster.restart(second)
         for member in cluster.members:
@@ -190,7 +190,7 @@ def test_upgraded_member_installs_a_snapshot_from_an_old_leader(new_cluster: New
     missed = _miss_entries(cluster, "missed")
     _upgrade(cluster, away)
     _check_has(away, missed)
-    assert "installed snapshot from leader" in away.log_text(), "it caught up from the log, not from a snapshot"
+    away.wait_logged("installed snapshot from leader")
     cluster.wait_same_hash()
 
 
@@ -204,8 +204,8 @@ def test_old_member_gets_a_newer_snapshot_only_after_its_upgrade(new_cluster: Ne
         _upgrade(cluster, member)
     missed = _miss_entries(cluster, "missed")
     away.resume()
-    wait_until("the old member logs why", lambda: _UPGRADE_HINT in away.log_text())
-    assert "upgrade it" in cluster.leader().log_text()
+    away.wait_logged(_UPGRADE_HINT)
+    cluster.leader().wait_logged("upgrade it")
 
     missed |= _miss_entries(cluster, "missed more")
     assert away.client.value(b"before", serializable=True) == b"v"
@@ -213,7 +213,7 @@ def test_old_member_gets_a_newer_snapshot_only_after_its_upgrade(new_cluster: Ne
 
     _upgrade(cluster, away)
     _check_has(away, missed)
-    assert "installed snapshot from leader" in away.log_text()
+    away.wait_logged("installed snapshot from leader")
     cluster.wait_same_hash()
 
 
@@ -248,7 +248,7 @@ def test_member_that_went_back_catches_up_by_snapshot(
 
     _upgrade(cluster, member)
     _check_has(member, missed)
-    assert "installed snapshot from leader" in member.log_text()
+    member.wait_logged("installed snapshot from leader")
     assert not has_conflict(member.data_dir)
     member.client.put(b"no alarm rejects this")
     cluster.wait_same_hash()

@@ -287,7 +287,7 @@ def test_tls_01_files_for_http_are_ignored(subject_program: Program, tmp_path: P
     try:
         server.start()
         if subject_program.kind == "raftkv":
-            assert "TLS settings are ignored, because no listen URL is https" in server.log_text()
+            server.wait_logged("TLS settings are ignored, because no listen URL is https")
     finally:
         server.stop()
 

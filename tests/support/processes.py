@@ -19,6 +19,7 @@ from raftkv.system.launcher.process import START_TIMEOUT_S, Process
 from raftkv.testing._reaper import reaper
 from tests.support.endpoints import FAST_RECONNECT, open_channel
 from tests.support.patience import PATIENCE_S
+from tests.support.waiting import wait_until
 
 _PROBE_EXPIRES_S: Final = 1.0
 START_S: Final = START_TIMEOUT_S
@@ -153,6 +154,11 @@ class Server:
     def log_text(self) -> str:
         """The output since the latest start."""
         return self._process.log_text()
+
+    def wait_logged(self, text: str, timeout_s: float = PATIENCE_S) -> str:
+        """Waits for `text` in the output, and returns all of it. A thread writes a line some time after its event."""
+        wait_until(f"{self.log_path} has {text!r}", lambda: text in self.log_text(), timeout_s)
+        return self.log_text()
 
     def log_tail(self) -> str:
         return f"--- end of {self.log_path} ---\n{self._process.log_tail()}"

@@ -90,7 +90,7 @@ def test_the_backup_catches_up_after_the_target_was_unavailable(backup: Backup, 
     backup.wait_for(revisions[-1])
     [expected] = hashes_of(client, revisions[-1:]).values()
     assert backup.hash_at(str(revisions[-1]), tmp_path / "s.db") == expected
-    assert "backup recovered" in backup.log.read_text()
+    wait_until("the recovery is logged", lambda: "backup recovered" in backup.log.read_text())
 
 
 @pytest.mark.slow

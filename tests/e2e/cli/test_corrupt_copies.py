@@ -168,7 +168,7 @@ def test_a_lagging_follower_does_not_install_a_corrupt_snapshot():
                 return None
 
         wait_until("it notices", lambda: "does not match its checksum" in leader.log, timeout_s=60)
-        assert "does not match its checksum" in away.log
+        wait_until("the follower notices", lambda: "does not match its checksum" in away.log)
         for member in cluster:
             wait_until("the right value", lambda member=member: balance(member) == GOOD, timeout_s=60)
 

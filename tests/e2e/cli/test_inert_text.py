@@ -181,6 +181,6 @@ def test_member_names(tmp_path: Path) -> None:
             seen = on_terminal(argv, columns=200, environ=clean_environment())
             assert r"n\x9b8mz" in seen.text
             assert_inert(seen.text)
-        assert_inert(server.log_text())
+        assert_inert(server.wait_logged("ready to serve client requests"))
     finally:
         server.stop()

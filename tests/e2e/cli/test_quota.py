@@ -13,7 +13,6 @@ from tests.support.cli import Run, run_cli
 from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server
 from tests.support.quotas import quotas_of, remove_quota, set_quota
-from tests.support.waiting import wait_until
 
 
 def metrics_of(member: Server) -> str:
@@ -138,7 +137,7 @@ def test_defragmentation_and_restore_keep_quotas(run: Run, client: Client, membe
     assert quotas_of(client) == before
     warning = b"the snapshot lacks 1 prefix quota"
     assert warning in run("snapshot", "save", str(tmp_path / "etcd.db"), "--format=etcd").stderr
-    wait_until("the member warns", lambda: "omits the prefix quotas" in member.log_text())
+    member.wait_logged("omits the prefix quotas")
     assert warning not in run("snapshot", "save", str(tmp_path / "own.db")).stderr
 
     restored = Server(RAFTKV, tmp_path)

@@ -41,6 +41,6 @@ def test_idle_member_reports_a_stall_and_recovers(tmp_path: Path) -> None:
         marker.unlink()
         wait_until("/readyz passes", lambda: get(port, "/readyz")[0] == 200)
         wait_until("the metric is 0", lambda: scrape(port).value("raftkv_disk_stalled") == 0)
-        wait_until("it has logged the end", lambda: "disk responds again" in member.log_text())
+        member.wait_logged("disk responds again")
     finally:
         member.stop()

@@ -104,7 +104,7 @@ def test_records_that_0_3_0_added_keep_their_meaning(directory: Path) -> None:
 
     shutil.copytree(directory / "conflict", directory / "data", dirs_exist_ok=True)
     with member_on(directory) as member:
-        assert "ignoring a recorded conflict" in member.log_text(), "it has no peers"
+        member.wait_logged("ignoring a recorded conflict")  # it has no peers
 
 
 @pytest.mark.parametrize(

@@ -28,7 +28,7 @@ def test_a_server_serves_and_leaves_nothing():
         client.put("greeting", "hello")
         assert client.get("greeting").text == "hello"
         pid, directory = server.pid, server.directory.parent
-        assert "ready to serve client requests" in server.log
+        wait_until("it has logged its start", lambda: "ready to serve client requests" in server.log)
     assert not directory.exists()
     assert not os.path.exists(f"/proc/{pid}")
 

@@ -127,7 +127,7 @@ def test_a_member_of_the_host_joins_by_snapshot_and_either_can_lead(machine: Mac
         added = arm.members.add(peer_url)
         host = stack.enter_context(Client(joining.start(TIMEOUT_S).endpoint, timeout=TIMEOUT_S))
         write(host)
-        assert "installed snapshot" in joining.log_text()
+        joining.wait_logged("installed snapshot")
 
         arm.maintenance.move_leader(added.id)
         write(arm)
