@@ -18,6 +18,7 @@ from raftkv.server.cluster.snapshot_installer import Installer
 from raftkv.server.transport import PeerCallError, SnapshotInfo
 from raftkv.storage.backend import BackendError, NoSpaceError
 from raftkv.storage.backend.schema import NO_LINEAGE
+from tests.support.async_waiting import until
 from tests.support.patience import PATIENCE_S
 from tests.unit.server.peers_support import ME, PEER, PEERS
 
@@ -169,7 +170,7 @@ class Harness:
 
 
 async def iterations(count: int = 10) -> None:
-    """Run this many loop iterations."""
+    """Run this many loop iterations. They are not enough for the work of a thread."""
     for _ in range(count):
         await asyncio.sleep(0)
 
@@ -242,7 +243,7 @@ async def test_offer_of_new_leader_replaces_fetch_in_progress(harness: Harness) 
     harness.offer()
     await iterations()
     harness.offer(NEXT, term=4)
-    await iterations()
+    await until(lambda: len(harness.fetched) > 1, "the next fetch starts")
     assert harness.fetched == [(PEER, URL), (NEXT, "http://71:2380")]
     assert harness.events == [("receive", 4096), ("closed", PEER), "discarded", ("receive", 4096)]
     assert (harness.installer.busy, harness.installer.failed) == (True, 0)
@@ -277,7 +278,7 @@ async def test_next_fetch_starts_after_previous_is_cleaned_up(harness: Harness) 
         await iterations()
     assert (harness.events, len(harness.fetched), harness.installer.busy) == ([("receive", 4096)], 1, True)
     harness.may_close.set()
-    await iterations()
+    await until(lambda: len(harness.fetched) > 1, "the next fetch starts")
     assert harness.events == [("receive", 4096), ("closed", PEER), "discarded", ("receive", 4096)]
     assert harness.fetched == [(PEER, URL), (THIRD, "http://72:2380")]
     harness.whole.set()
