@@ -21,6 +21,7 @@ if TYPE_CHECKING:  # grpcio is loaded only by tests that start a server
     from tests.support.processes import Program, Server
 
 pytest_plugins = [
+    "tests.support.delays",
     "tests.support.forking",
     "tests.support.lmdb_cleanup",
     "tests.tooling.rules.rule_report",

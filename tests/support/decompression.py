@@ -1,6 +1,6 @@
 """Makes lists and hashes take the route of the decompression thread, with little data and on any machine."""
 
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from concurrent.futures import Future, ThreadPoolExecutor
 from threading import Semaphore
 
 from raftkv.state.mvcc import decompression
@@ -16,9 +16,12 @@ class Late(ThreadPoolExecutor):
 class Prompt(ThreadPoolExecutor):
     """Has finished each job before the event loop continues."""
 
-    def submit(self, *arguments):
-        future = super().submit(*arguments)
-        wait([future])
+    def submit(self, function, *arguments):
+        future = Future()
+        try:
+            future.set_result(function(*arguments))
+        except Exception as failure:
+            future.set_exception(failure)
         return future
 
 

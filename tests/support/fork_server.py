@@ -108,12 +108,14 @@ def _main():
     gc.disable()
     for name in _MODULES:
         importlib.import_module(f"raftkv.{name}")
+    delays = runpy.run_path(os.path.join(os.path.dirname(__file__), "delays.py"))
     if "coverage" in sys.modules:
         _prepare_coverage(sys.modules["coverage"].Coverage.current())
     gc.freeze()
     gc.enable()
     tests = socket.socket(fileno=int(sys.argv[1]))
-    (program, state), descriptors = _serve(tests)
+    (program, is_delayed, state), descriptors = _serve(tests)
+    delays["switch"](is_delayed)
     _become(tests, descriptors, **state)
     _run(*program)
 

@@ -23,7 +23,7 @@ import pytest
 from raftkv.storage.backend.snapshot import child_process
 from raftkv.system.libc import find_function
 from raftkv.system.reexec import python_options
-from tests.support import fork_server
+from tests.support import delays, fork_server
 from tests.support.patience import PATIENCE_S
 
 SERVERS = 2
@@ -129,7 +129,7 @@ class Forking:
             return None
         umask = int(_status("self", "Umask"), 8) if call["umask"] == -1 else call["umask"]
         state = {"command": command, "numbers": numbers, "cwd": cwd, "environ": environ, "umask": umask}
-        request = marshal.dumps((program, state | {"new_session": call["start_new_session"]}))
+        request = marshal.dumps((program, delays.is_on, state | {"new_session": call["start_new_session"]}))
         return request if len(request) <= fork_server.MAX_REQUEST_BYTES and os.path.isdir(cwd) else None
 
 
