@@ -17,7 +17,7 @@ from raftkv.server.transport import link
 from raftkv.state.apply import Kind
 from raftkv.state.mvcc import CompactedError, FutureRevisionError
 from tests.support.async_waiting import until
-from tests.unit.server.in_process.support import InProcessCluster, InProcessMember, MakeCluster
+from tests.unit.server.in_process.support import NO_TIMEOUT, InProcessCluster, InProcessMember, MakeCluster
 
 
 async def test_any_member_serves_writes_and_reads(cluster: InProcessCluster) -> None:
@@ -142,8 +142,10 @@ async def test_forwarded_write_survives_leadership_transfer(cluster: InProcessCl
     assert target.node.store.current_revision == 2
 
 
-async def test_leadership_moves_right_after_membership_change(cluster: InProcessCluster) -> None:
+async def test_leadership_moves_right_after_membership_change(make_cluster: MakeCluster) -> None:
     """MT-43. The target may still have to apply the change, and does not campaign before that."""
+    cluster = make_cluster(*NO_TIMEOUT)  # a transfer is abandoned after an election timeout
+    await cluster.start_with_priorities(0, 0, 0)
     leader, (target, _) = await cluster.leader(), await cluster.followers()
     target.stall_apply()
     await cluster.add(is_learner=True)
