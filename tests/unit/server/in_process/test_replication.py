@@ -120,6 +120,7 @@ def _begin_move(leader: InProcessMember, target: InProcessMember) -> asyncio.Fut
     return asyncio.ensure_future(leader.call(lambda done: move(target.id, leader.node.now(), done, None)))
 
 
+@pytest.mark.sources
 async def test_forwarded_write_survives_leadership_transfer(cluster: InProcessCluster) -> None:
     """MT-44. The leader rejects it during the transfer, and no member would resend it."""
     leader, (target, other) = await cluster.leader(), await cluster.followers()
@@ -142,6 +143,7 @@ async def test_forwarded_write_survives_leadership_transfer(cluster: InProcessCl
     assert target.node.store.current_revision == 2
 
 
+@pytest.mark.sources
 async def test_leadership_moves_right_after_membership_change(make_cluster: MakeCluster) -> None:
     """MT-43. The target may still have to apply the change, and does not campaign before that."""
     cluster = make_cluster(*NO_TIMEOUT)  # a transfer is abandoned after an election timeout
@@ -159,6 +161,7 @@ async def test_leadership_moves_right_after_membership_change(make_cluster: Make
     assert await cluster.leader() is target
 
 
+@pytest.mark.sources
 async def test_timeout_now_is_ignored_after_transfer_was_abandoned(cluster: InProcessCluster) -> None:
     """MT-43. The old leader accepts writes again, and should not lose them."""
     leader, (target, _) = await cluster.leader(), await cluster.followers()
@@ -230,6 +233,7 @@ async def test_lease_survives_suspended_leader_that_was_not_replaced(make_cluste
     assert rpc_pb2.LeaseKeepAliveResponse.FromString(kept).TTL == 1
 
 
+@pytest.mark.sources
 async def test_leases_are_renewed_while_leader_does_not_apply(cluster: InProcessCluster) -> None:
     """L-27: as while its store is defragmented."""
     leader, followers = await cluster.leader(), await cluster.followers()
