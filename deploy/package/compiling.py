@@ -54,7 +54,7 @@ COMPILED = (
     "raftkv/server/hooks.py",
     "raftkv/server/maintenance/list_budget.py",
     "raftkv/server/maintenance/quota.py",
-    "raftkv/server/maintenance/store_space.py",
+    "raftkv/server/maintenance/disk_space.py",
     "raftkv/server/slow_requests.py",
     "raftkv/server/timeline/witness.py",
     "raftkv/server/transport/links.py",

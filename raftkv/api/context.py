@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from raftkv.api import errors
@@ -14,20 +15,22 @@ from raftkv.api.write_window import WriteWindows
 from raftkv.pb.splice import varint
 from raftkv.rpc.codes import Code
 from raftkv.server.maintenance.list_budget import LARGE_BYTES
-from raftkv.state.apply import Kind, Response, Result, check_access, encode_as_user
+from raftkv.state.apply import CORRUPT, NOSPACE, Kind, NoSpaceAlarm, Response, Result, check_access, encode_as_user
 from raftkv.state.apply.access import Caller
 from raftkv.state.apply.errors import ResponseTooLarge
+from raftkv.state.apply.quota import needs_quota
 from raftkv.state.auth import NO_IDENTITY, ROOT, AuthError, Identity
 
 if TYPE_CHECKING:
     from raftkv.api.identity import Identifier
+    from raftkv.api.leader_watch import Member
     from raftkv.pb.responses import HeaderEncoder
     from raftkv.rpc.service import Call, StreamHandler
     from raftkv.scheduler import Scheduler
     from raftkv.server.callbacks import Finish, Linearizable
+    from raftkv.server.maintenance.disk_space import DiskSpace
     from raftkv.server.maintenance.list_budget import BudgetShare, ListBudget
     from raftkv.server.maintenance.space_watch import SpaceWatch
-    from raftkv.server.maintenance.store_space import StoreSpace
     from raftkv.state.apply import Applier
     from raftkv.state.auth import AuthStore
     from raftkv.state.lease import Lessor
@@ -55,17 +58,19 @@ _REQUEST_ID_BYTES: Final = 11
 
 class ApiContext:
     __slots__ = (
+        "_alarms",
         "_applier",
         "_backend",
         "_budget",
+        "_disk",
         "_encoder",
         "_lessor",
         "_linearizable",
         "_max_message_bytes",
+        "_member",
         "_propose",
         "_space",
         "_store",
-        "_store_space",
         "auth",
         "identify",
         "readers",
@@ -76,6 +81,7 @@ class ApiContext:
     def __init__(
         self,
         encoder: HeaderEncoder,
+        member: Member,
         applier: Applier,
         backend: Backend,
         store: Store,
@@ -85,7 +91,7 @@ class ApiContext:
         writes: WriteWindows,
         linearizable: Linearizable,
         space: SpaceWatch,
-        store_space: StoreSpace,
+        disk: DiskSpace,
         budget: ListBudget,
         registry: RegistryCounts,
         max_request_bytes: int,
@@ -97,14 +103,16 @@ class ApiContext:
         self.auth = auth
         self.identify = identifier.identify
         self._encoder = encoder
+        self._member = member
         self._applier = applier
+        self._alarms = applier.machines.alarms
         self._backend = backend
         self._store = store
         self._lessor = lessor
         self._propose = writes.propose
         self._linearizable = linearizable
         self._space = space
-        self._store_space = store_space
+        self._disk = disk
         self._budget = budget
         self._max_message_bytes = max_request_bytes - REQUEST_HEADER_BYTES
 
@@ -130,15 +138,34 @@ class ApiContext:
 
         With authentication enabled, the caller's identity is proposed too, and permissions are checked at apply time.
         """
-        size = len(message)
+        size, needs_space = len(message), self._is_out_of_space() and needs_quota(kind, message)
         if self.auth.enabled:
             identity = self.identity(call)
             size += _header_bytes(identity)
             kind, message = Kind.AS_USER, encode_as_user(identity, kind, message)
         if size > self._max_message_bytes:
             reject(call, errors.REQUEST_TOO_LARGE)
-            return
-        self._propose(kind, message, finish or self.finish, call, operations)
+        elif needs_space and self._member.leader_id:  # without a leader it waits in the queue, which is bounded
+            self._linearizable(
+                partial(self._propose_if_disarmed, kind, message, finish or self.finish, operations), call
+            )
+        else:
+            self._propose(kind, message, finish or self.finish, call, operations)
+
+    def _is_out_of_space(self) -> bool:
+        """Whether apply would reject a put with NOSPACE. A CORRUPT alarm takes precedence."""
+        alarms = self._alarms
+        return alarms.any_active and bool(alarms.active(NOSPACE)) and not alarms.active(CORRUPT)
+
+    def _propose_if_disarmed(
+        self, kind: int, message: bytes, finish: Finish[Call], operations: int, call: Call, error: Exception | None
+    ) -> None:
+        """Puts that apply rejects would use up the rest of the WAL, which deletes need. So they are rejected here, once
+        a ReadIndex has shown that the alarm was not disarmed through another member."""
+        if error is not None or self._is_out_of_space():
+            finish(call, error or NoSpaceAlarm())
+        else:
+            self._propose(kind, message, finish, call, operations)
 
     def propose_for_any_name(self, call: Call, kind: int, message: bytes) -> None:
         """Propose a short request that needs no permission, but a name: as in etcd, that of any valid certificate.
@@ -179,7 +206,7 @@ class ApiContext:
     def has_space_to_delete(self, call: Call, kind: int, message: bytes) -> bool:
         """Rejects the call if not. Call `authorise_write` first: the alarm blocks everyone's writes, and a member with
         less space stalls before it applies the request, even one that it will deny."""
-        has_space = self._store_space.fits_request(kind, message)
+        has_space = self._disk.fits_request(kind, message)
         if not has_space:
             self.reject_no_space(call)
         return has_space

@@ -217,6 +217,7 @@ def _context(node: Node, registry: RegistryCounts) -> ApiContext:
     by_certificate = node.config.client_tls.client_cert_auth
     return ApiContext(
         HeaderEncoder(node.cluster_id, node.member_id),
+        node,
         node.applier,
         node.backend,
         node.store,
@@ -226,7 +227,7 @@ def _context(node: Node, registry: RegistryCounts) -> ApiContext:
         WriteWindows(node.propose, node.config.max_waiting_requests, node.config.max_queue_bytes),
         node.linearizable,
         node.space,
-        node.store_space,
+        node.disk,
         node.list_budget,
         registry,
         node.config.max_request_bytes,

@@ -65,6 +65,7 @@ from raftkv.server.maintenance.checkpoints import Checkpoints
 from raftkv.server.maintenance.compactor import Compactor
 from raftkv.server.maintenance.converter import Converter
 from raftkv.server.maintenance.defragment import Defragmenter
+from raftkv.server.maintenance.disk_space import DiskSpace, DiskState
 from raftkv.server.maintenance.disk_stall import CHECKPOINT_LIMITS, DiskStall
 from raftkv.server.maintenance.free_memory import FreeMemory
 from raftkv.server.maintenance.full_members import FullMembers
@@ -72,11 +73,10 @@ from raftkv.server.maintenance.history_space import NEVER, HistoryForecast, Hist
 from raftkv.server.maintenance.list_budget import ListBudget
 from raftkv.server.maintenance.loop_lag import LoopLag
 from raftkv.server.maintenance.lost_history import LostHistory
-from raftkv.server.maintenance.quota import Quota
+from raftkv.server.maintenance.quota import Allowance, Quota
 from raftkv.server.maintenance.quota_keeper import QuotaKeeper
 from raftkv.server.maintenance.scrubber import Scrubber
 from raftkv.server.maintenance.space_watch import SpaceWatch
-from raftkv.server.maintenance.store_space import StoreSpace
 from raftkv.server.maintenance.watch_catchup import WatchCatchUp
 from raftkv.server.repair.conflict import record_conflict
 from raftkv.server.repair.history import read_history
@@ -168,6 +168,7 @@ class Node:
         self._ticked.subscribe(self.authenticator.on_tick, self.slow_requests.on_tick)
         self._prepare_repairs(booted)
         self._make_conditions()
+        self.quota.update()
 
     # --- building the parts -------------------------------------------------------------------------------------------
 
@@ -226,15 +227,15 @@ class Node:
     def _make_apply(self) -> None:
         config, backend = self.config, self.backend
         self.list_budget = ListBudget(config.max_list_bytes_in_flight, config.max_waiting_requests)
-        self.quota = Quota(backend, config.quota_backend_bytes)
         growth = Growth(backend, self.store, self.lessor)
-        self.store_space = StoreSpace(backend, self.quota, growth, self.rawnode, self.loop.time)
+        self.disk = DiskSpace(backend, self.log_writer, growth, self.rawnode, lambda: self.installer.lacks_space)
+        self.quota = Quota(backend, self.disk, config.quota_backend_bytes)
         watchers = WatchCatchUp(self.hub, backend, self.scheduler)
         self.wake_watchers = watchers.wake
         policy = Policy(apply_queue.MAX_WORK, self._max_response_bytes)
         metrics = ApplyMetrics(self.counters, self.durations.apply, config.warning_apply_duration_s)
         self._apply_stage = ApplyStage(self.raft, self.applier, policy, backend, self.quota, watchers, metrics)
-        self.apply_queue = ApplyQueue(self.raft, self._apply_stage, self.store_space, self.scheduler)
+        self.apply_queue = ApplyQueue(self.raft, self._apply_stage, self.disk, self.scheduler)
         self._ticked.subscribe(self.list_budget.on_tick)
 
     def _make_maintenance(self) -> None:
@@ -273,7 +274,7 @@ class Node:
             self.raft,
             self.lessor,
             self.log_writer,
-            self.store_space,
+            self.disk,
             timeout_s=config.request_timeout_s,
             is_enabled=config.feature_gates["LeaseCheckpoint"],
         )
@@ -284,7 +285,7 @@ class Node:
             self.loop.time,
             config.election_timeout_ms / 1000,
             LATE_TICKS * config.heartbeat_interval_ms / 1000,
-            self.store_space.fits_request,
+            self.disk.fits_request,
             self._lease_checkpoints,
         )
         self.new_lease_id = self.lease_keeper.new_id
@@ -414,12 +415,11 @@ class Node:
         self.space = SpaceWatch(
             member_id=self.member_id,
             backend=self.backend,
+            disk=self.disk,
             quota=self.quota,
             alarms=self.alarms,
-            log_is_full=self.log_writer.is_full,
             propose=self.propose,
             others=self.full_members,
-            lags=self._waits_for_space,
             auto_disarm=self.config.auto_disarm,
         )
         self.leader_calls.full_disk_reported.subscribe(self.full_members.on_report)
@@ -427,9 +427,6 @@ class Node:
         self._apply_stage.before_apply.subscribe(self.space.before_apply)
         self._apply_stage.before_respond.subscribe(self.space.after_apply)
         self._ticked.subscribe(self.space.on_tick)
-
-    def _waits_for_space(self) -> bool:
-        return self.log_writer.lacks_space or self.store_space.lacks_space or self.installer.lacks_space
 
     def _make_auto_compaction(self) -> None:
         config, backend, store, clock = self.config, self.backend, self.store, self._time_marks.clock_s
@@ -444,8 +441,6 @@ class Node:
         self.quota_keeper = QuotaKeeper(
             self.history, self.quota, self.lifecycle, self.defragmenter, self.defragment, self.propose, is_full
         )
-        self.quota.has_margin = lambda: self.compacts_on_quota and self.quota_keeper.has_margin()
-        self.quota.has_leader = lambda: bool(self.leader_id)
         self.history_forecast = HistoryForecast(self.history, config.auto_compaction, clock)
         self._ticked.subscribe(self._limit_history)
 
@@ -455,6 +450,11 @@ class Node:
             self.quota_keeper.on_tick(now)
         else:
             self.history_forecast.on_tick(now)
+        self._update_allowance()
+
+    def _update_allowance(self) -> None:
+        has_leader = bool(self.leader_id)
+        self.quota.allow(self.quota_keeper.allowance(has_leader=has_leader) if self.compacts_on_quota else Allowance())
 
     @property
     def compacts_on_quota(self) -> bool:
@@ -550,7 +550,7 @@ class Node:
             # First, so that the calls which end below propose nothing more.
             conditions.set(Condition.OUT_OF_ROTATION, bool(rotation.why_out), rotation.why_out)
             conditions.set(Condition.STALLED, bool(self.disk_stall.reason), self.disk_stall.reason)
-            conditions.set(Condition.FULL, self.quota.has_full_disk or self._waits_for_space())
+            conditions.set(Condition.FULL, self.disk.state >= DiskState.FULL)
             conditions.set(Condition.LAGGING, not self._leader_priority.keeps_up or self.apply_queue.is_paused)
             if rotation.why_out:  # otherwise these would wait for the request timeout
                 self.proposals.fail_all(RequestTimedOut())
@@ -569,7 +569,7 @@ class Node:
         self._ticked.subscribe(poll, self._lost_history.check)
 
     def _why_not_applying(self) -> str:
-        return self.disk_stall.reason or (Condition.FULL.value if self._waits_for_space() else "")
+        return self.disk_stall.reason or (Condition.FULL.value if self.disk.state is DiskState.EXHAUSTED else "")
 
     def _make_timeline(self) -> None:
         self._fsyncs = RecentLatency()
@@ -587,7 +587,7 @@ class Node:
         if result.sync_s:
             self.durations.wal_fsync.observe(result.sync_s)
             self._fsyncs.observe(result.sync_s)
-        if self._wal.preallocate_failed and not self.quota.has_full_disk:
+        if self._wal.preallocate_failed and self.disk.state < DiskState.FULL:
             self.space.check()  # immediately: a small segment may be full before the next regular check
 
     def _max_response_bytes(self, batch: Batch) -> int:
@@ -628,7 +628,8 @@ class Node:
         self._tick_timer = self.loop.call_later(self.config.heartbeat_interval_ms / 1000, self._tick)
         self.peer_manager.first_election.start()
         self._loop_lag.start()
-        self.log_writer.is_full()  # starts allocating the next segment
+        self.disk.check()  # starts allocating the next segment
+        self._update_allowance()
         self.raft.wake()
         self.compactor.wake()
         self._lost_history.check()

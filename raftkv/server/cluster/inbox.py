@@ -113,7 +113,7 @@ class Inbox:
             self._on_snapshot_offer(message)
         elif message.type is MessageType.PROP and message.entries:
             self._proposals.add(message)
-        elif not message.entries or self._log.accepts(message.entries):
+        elif not message.entries or self._log.accepts_append(message.entries):
             self._raft.step(message)
 
     def _on_snapshot_offer(self, message: Message) -> None:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from raftkv.server.consensus.log_writer import LogWriter
     from raftkv.server.consensus.raft_node import RaftNode
-    from raftkv.server.maintenance.store_space import StoreSpace
+    from raftkv.server.maintenance.disk_space import DiskSpace
     from raftkv.state.apply import Result
     from raftkv.state.lease import Lessor
 
@@ -49,7 +49,7 @@ class _Reset:
 
 class LeaseCheckpoints:
     def __init__(
-        self, raft: RaftNode, lessor: Lessor, log: LogWriter, space: StoreSpace, *, timeout_s: float, is_enabled: bool
+        self, raft: RaftNode, lessor: Lessor, log: LogWriter, space: DiskSpace, *, timeout_s: float, is_enabled: bool
     ) -> None:
         """`timeout_s`: for a reset. `is_enabled`: the feature gate. Without it, the checkpoints of an earlier leader
         are still reset."""

@@ -64,7 +64,7 @@ class LeaseKeeper:
         checkpoints: LeaseCheckpoints,
     ) -> None:
         """`term`: the current term. `late_s`: ticks further apart than this mean that the process was suspended.
-        `has_space_for`: see `StoreSpace.fits_request`."""
+        `has_space_for`: see `DiskSpace.fits_request`."""
         self._checkpoints = checkpoints
         self._clock = clock
         self._has_space_for = has_space_for

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from raftkv.scheduler import Scheduler
     from raftkv.server.consensus.apply_stage import ApplyStage
     from raftkv.server.consensus.raft_node import RaftNode
-    from raftkv.server.maintenance.store_space import StoreSpace
+    from raftkv.server.maintenance.disk_space import DiskSpace
 
 MAX_WORK: int = 5000
 """Keys and requests that are applied in one loop iteration: some 20 ms, or 50 if they are all puts."""
@@ -31,7 +31,7 @@ SETTLE_POLL_S: Final = 0.005
 
 
 class ApplyQueue:
-    def __init__(self, raft: RaftNode, apply_stage: ApplyStage, space: StoreSpace, scheduler: Scheduler) -> None:
+    def __init__(self, raft: RaftNode, apply_stage: ApplyStage, space: DiskSpace, scheduler: Scheduler) -> None:
         self._raft = raft
         self._apply_stage = apply_stage
         self._space = space
@@ -72,11 +72,11 @@ class ApplyQueue:
         if not self._entries or self.is_paused or self._in_long_entry or self._unsaved is not None:
             return False
         entries = self._first_entries()
-        lacked_space = self._space.lacks_space
+        was_held = self._space.holds_entries
         if not self._space.fits_entries(entries):
-            if not lacked_space:
+            if not was_held:
                 self._raft.wake()  # the next batch was waiting for this apply
-            return False  # retried on the next tick
+            return False  # retried on each tick
         share, started = self._charged_share(entries), perf_counter()
         long_entry = self._apply_stage.apply(entries)
         if share:

@@ -37,8 +37,8 @@ class LogWriter:
         """Covered by the fsync in flight. They all come before `_staged`."""
         self._accepted_bytes = 0
         """Entries from other members that are not staged yet. Only counted on a full disk."""
-        self.lacks_space = False
-        """The last entries from another member were dropped."""
+        self.drops_appends = False
+        """The leader's last entries did not fit."""
         self.synced: Final[Hook[[SyncResult]]] = Hook()
         self.saved: Final[Hook[[Sequence[Ready]]]] = Hook()
         """These are durable, and in the log in memory."""
@@ -106,15 +106,20 @@ class LogWriter:
         """Whether there is space for entries from another member. If not, the caller drops the message as if the
         network had lost it, and it is sent again."""
         if not self._wal.preallocate_failed:
-            self.lacks_space = False
             return True
         size_bytes = self._accepted_bytes + sum(each.size_bytes() + FRAME_BYTES for each in entries)
-        lacked_space, self.lacks_space = self.lacks_space, not self.has_space_for(size_bytes)
-        if not self.lacks_space:
-            self._accepted_bytes = size_bytes
-        elif not lacked_space:
+        if not self.has_space_for(size_bytes):
+            return False
+        self._accepted_bytes = size_bytes
+        return True
+
+    def accepts_append(self, entries: Sequence[Entry]) -> bool:
+        """`accepts` for the leader's entries. Unlike a proposal that is dropped, they leave this member behind."""
+        fits = self.accepts(entries)
+        if not fits and not self.drops_appends:
             _log.error("disk full: not accepting log entries until space is freed")
-        return not self.lacks_space
+        self.drops_appends = not fits
+        return fits
 
     def is_full(self, *, space_was_freed: bool = False) -> bool:
         """Whether the disk is too full for the next WAL segment. If so, try to allocate it again.
@@ -125,7 +130,7 @@ class LogWriter:
         if was_full:
             self._wal.retry_preallocation()
         else:
-            self.lacks_space = False  # the entries that it dropped may never be sent again
+            self.drops_appends = False  # the entries that it dropped may never be sent again
         # This usually follows a sync. A member that started without a spare segment may accept nothing to sync.
         self._syncer.maintain_log()
         return was_full and not (space_was_freed and self._wal.disk_has_space())

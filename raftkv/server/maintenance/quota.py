@@ -1,4 +1,4 @@
-"""Tracks how much more may be written: the quota, and whether the disk has blocks for it.
+"""Tracks how much more may be written: what is left of the quota, or nothing on a full disk.
 
 `allows` checks each request with one comparison. It only decides what this member proposes; the whole cluster
 rejects writes once a NOSPACE alarm is applied.
@@ -6,84 +6,69 @@ rejects writes once a NOSPACE alarm is applied.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftkv.storage.backend import NoSpaceError
+from raftkv.server.maintenance.disk_space import AHEAD_BYTES, DiskState
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
+    from raftkv.server.maintenance.disk_space import DiskSpace
     from raftkv.storage.backend import Backend
 
-AHEAD_BYTES: Final = 64 << 20
-"""Blocks reserved ahead of the store. More than all requests that can be in the log when the disk fills up: those must
-still be applied."""
 NEAR_BYTES: Final = 64 << 20
-"""While the file is further below the quota than this, its free pages need not be counted."""
+"""Further from the quota than this, neither free pages nor the cost of a batch are counted: a batch is far smaller."""
 DISARM_QUOTA_DIVISOR: Final = 10
 """A tenth of the quota must be free before the alarm is disarmed, or the next writes would raise it again."""
 MAX_MARGIN_BYTES: Final = 128 << 20
-"""The margin is a tenth of the quota up to this, which the recommended disk holds both in the store and in its copy."""
-DISARM_FREE_BYTES: Final = 3 * AHEAD_BYTES
-"""A full disk counts as full until it has space for two more store reservations and the next WAL segment. With less it
-would fill up again immediately."""
+"""The margin is a tenth of the quota up to this. The recommended disk holds it twice during a defragmentation."""
+
+
+class Allowance(NamedTuple):
+    """How compaction on quota changes the quota. The defaults change nothing."""
+
+    exempt_bytes: int = 0
+    """Bytes in use that do not count towards the quota."""
+    has_margin: bool = False
+    """No write is rejected for the quota, because the member can still free space."""
+    may_wait: bool = False
+    """Writes that would exceed the margin wait. Without a leader nothing is compacted, so they time out instead."""
+    is_suspended: bool = False
+    """No write fits, because a defragmentation in progress needs the rest of the disk."""
 
 
 class Quota:
-    __slots__ = (
-        "_backend",
-        "_limit_bytes",
-        "_rejected_bytes",
-        "_rejects_on_full_disk",
-        "_wal_is_full",
-        "disk_is_full",
-        "exempt_bytes",
-        "has_leader",
-        "has_margin",
-        "headroom_bytes",
-        "is_tight",
-        "spares_disk",
-    )
+    __slots__ = ("_allowance", "_backend", "_disk", "_limit_bytes", "_rejected_bytes", "_rejects_at", "headroom_bytes")
 
-    def __init__(self, backend: Backend, limit_bytes: int | None) -> None:
-        """`limit_bytes` None: no quota."""
+    def __init__(self, backend: Backend, disk: DiskSpace, limit_bytes: int | None) -> None:
+        """`limit_bytes` None: no quota. Call `update` before the first write."""
         self._backend = backend
+        self._disk = disk
         self._limit_bytes = limit_bytes
-        self._wal_is_full = False
-        self._rejects_on_full_disk = True
+        self._allowance = Allowance()
+        self._rejects_at = DiskState.FULL
         self._rejected_bytes = 0
         """Cost of the last request that was rejected."""
-        self.disk_is_full = False
-        """The last attempt to reserve blocks failed. `retry` makes another."""
-        self.is_tight = True
-        """The disk may be too full for a large deletion: count its keys before it is applied."""
-        self.exempt_bytes = 0
-        """In use, but not counted: see `QuotaKeeper`."""
-        self.has_margin: Callable[[], bool] = lambda: False
-        """While it is true, nothing is rejected for the quota: writes use a margin, and beyond that they wait."""
-        self.has_leader: Callable[[], bool] = lambda: True
-        """Without one nothing is compacted. So writes do not wait for that, but time out like all others."""
-        self.spares_disk = False
-        """The rest of the disk is for a defragmentation in progress."""
         self.headroom_bytes = 0
         """A request that costs less is certainly within the quota."""
-        self.update()
 
     def allows(self, cost_bytes: int) -> bool:
         """A request that adds nothing is always within the quota."""
         return cost_bytes < self.headroom_bytes or not cost_bytes or self._allows_measured(cost_bytes)
 
+    @property
+    def has_margin(self) -> bool:
+        return self._allowance.has_margin and self._disk.state < DiskState.FULL
+
     def delays_writes(self) -> bool:
         """Whether writes must wait until space is freed, because the margin or the disk is used up."""
-        if self.headroom_bytes or self._limit_bytes is None or not (self.has_margin() and self.has_leader()):
+        if self.headroom_bytes or self._limit_bytes is None or not (self.has_margin and self._allowance.may_wait):
             return False
         max_bytes = self._limit_bytes + min(self._limit_bytes // DISARM_QUOTA_DIVISOR, MAX_MARGIN_BYTES)
         if self._used_bytes() + self._backend.open_bytes >= max_bytes:
             self.measure()
-        return self.spares_disk or self._used_bytes() >= max_bytes
+        return self._allowance.is_suspended or self._used_bytes() >= max_bytes
 
     def _allows_measured(self, cost_bytes: int) -> bool:
-        if self.has_margin():
+        if self.has_margin:
             return True
         self.measure()
         if cost_bytes < self.headroom_bytes:
@@ -116,15 +101,14 @@ class Quota:
     def needs_checkpoint(self) -> bool:
         """Whether rewritten pages could take the file far beyond the quota, into the disk space that a defragmentation
         needs. Checkpoints let them be reused instead."""
-        if not self.is_tight or self._limit_bytes is None:
+        if self._disk.state is DiskState.AMPLE or self._limit_bytes is None:
             return False
         return self._backend.rewritten_bytes > max(self._limit_bytes - self._backend.size_bytes, AHEAD_BYTES)
 
     def update(self) -> None:
         """After every commit."""
-        if not self.disk_is_full:
-            self._reserve()
-        if self.spares_disk or (self.has_full_disk and self._rejects_on_full_disk):
+        self._disk.reserve()
+        if self._allowance.is_suspended or self._disk.state >= self._rejects_at:
             self.headroom_bytes = 0
         elif self._limit_bytes is None:
             self.headroom_bytes = 1 << 62
@@ -135,33 +119,14 @@ class Quota:
         """Free pages are reused before the file grows, so they do not count."""
         assert self._limit_bytes is not None
         is_near = self._backend.size_bytes + self._backend.open_bytes + NEAR_BYTES > self._limit_bytes
-        return self._backend.in_use_bytes - self.exempt_bytes if is_near else self._backend.size_bytes
+        return self._backend.in_use_bytes - self._allowance.exempt_bytes if is_near else self._backend.size_bytes
 
-    def retry(self, *, wal_is_full: bool) -> None:
-        """Called once a second: check whether the disk has space again. That lets this member accept writes; the alarm
-        is disarmed elsewhere."""
-        self._wal_is_full = wal_is_full
-        free_bytes = self._backend.disk_free_bytes
-        if self.disk_is_full and free_bytes >= DISARM_FREE_BYTES:
-            self._reserve()
-        self.is_tight = self.disk_is_full or free_bytes < 2 * self._backend.size_bytes + AHEAD_BYTES
-        self.update()
-
-    def reject_on_full_disk(self, rejects: bool) -> None:
-        """Whether requests are rejected because this disk is full. They are not while a majority of members has
-        space."""
-        if rejects != self._rejects_on_full_disk:
-            self._rejects_on_full_disk = rejects
+    def allow(self, allowance: Allowance) -> None:
+        if allowance != self._allowance:
+            self._allowance = allowance
             self.update()
 
-    @property
-    def has_full_disk(self) -> bool:
-        """The disk has no blocks to reserve for the store or the WAL. What was reserved before can still be used."""
-        return self.disk_is_full or self._wal_is_full
-
-    def _reserve(self) -> None:
-        try:
-            self._backend.ensure_headroom(AHEAD_BYTES)
-            self.disk_is_full = False
-        except NoSpaceError:
-            self.disk_is_full = True
+    def reject_at(self, state: DiskState) -> None:
+        """Reject writes while the disk is at least this full."""
+        self._rejects_at = state
+        self.update()

@@ -2,17 +2,17 @@
 
 Space is checked once a second, and before writes are applied. The alarm goes through the log, so that all members
 reject the same requests. A full disk only raises it if the other members have no quorum without this one
-(`full_members`); otherwise this member lags behind and rejects the writes of its own clients. Which requests fit is
-decided in `quota`.
+(`full_members`); otherwise this member lags behind. Which requests fit is decided in `quota`.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.server.maintenance.disk_space import DiskSpace, DiskState
+from raftkv.server.maintenance.quota import NEAR_BYTES, Quota
 from raftkv.state.apply import NOSPACE, Kind
 from raftkv.state.apply.quota import highest_cost
 
@@ -22,20 +22,12 @@ if TYPE_CHECKING:
     from raftkv.raft import Entry
     from raftkv.server.callbacks import Propose
     from raftkv.server.maintenance.full_members import FullMembers
-    from raftkv.server.maintenance.quota import Quota
     from raftkv.state.apply import Alarms, Result
     from raftkv.storage.backend import Backend
 
 _log = logging.getLogger(__name__)
 
 INTERVAL_S: Final = 1.0
-NEAR_BYTES: Final = 64 << 20
-"""With more headroom than this the cost of a batch is not computed: a batch is always far smaller."""
-
-
-class LogIsFull(Protocol):
-    def __call__(self, *, space_was_freed: bool) -> bool:
-        """The result of the last attempt; with `space_was_freed`, the current state of the file system."""
 
 
 class SpaceWatch:
@@ -43,25 +35,22 @@ class SpaceWatch:
         self,
         member_id: int,
         backend: Backend,
+        disk: DiskSpace,
         quota: Quota,
         alarms: Alarms,
-        log_is_full: LogIsFull,
         propose: Propose,
         others: FullMembers,
-        lags: Callable[[], bool],
         *,
         auto_disarm: bool,
     ) -> None:
-        """`lags`: whether this member is lagging because its disk is full. `auto_disarm`: disarm the alarm once
-        there is space, without `raftkv alarm disarm`."""
+        """`auto_disarm`: disarm the alarm once there is space, without `raftkv alarm disarm`."""
         self._member_id = member_id
         self._backend = backend
+        self._disk = disk
         self._quota = quota
         self._alarms = alarms
-        self._log_is_full = log_is_full
         self._propose = propose
         self._others = others
-        self._lags = lags
         self._others_have_quorum = False
         """As of the last check: the others form a quorum with space, even if this disk is full."""
         self._auto_disarm = auto_disarm
@@ -76,18 +65,17 @@ class SpaceWatch:
             self._last_s = now
             self.check()
 
-    def check(self, *, space_was_freed: bool = False) -> None:
+    def check(self) -> None:
         quota = self._quota
-        was_full = quota.headroom_bytes == 0
-        quota.retry(wal_is_full=self._log_is_full(space_was_freed=space_was_freed))
-        if space_was_freed:
-            return  # the next regular check, or the next write, decides about the alarm
-        has_majority = self._others.has_majority_with_space(is_full=quota.has_full_disk)
+        had_headroom = quota.headroom_bytes > 0
+        self._disk.check()
+        is_full = self._disk.state >= DiskState.FULL
+        has_majority = self._others.has_majority_with_space(is_full=is_full)
         self._others_have_quorum = has_majority and not self._others.is_sole_voter
-        quota.reject_on_full_disk(self._lags() or not self._others_have_quorum)
-        if not has_majority or (quota.headroom_bytes == 0 and not was_full and not quota.has_margin()):
+        quota.reject_at(DiskState.EXHAUSTED if self._others_have_quorum else DiskState.FULL)
+        if not has_majority or (had_headroom and not quota.headroom_bytes and not quota.has_margin):
             self.raise_alarm()
-        elif self._auto_disarm and not quota.has_full_disk:
+        elif self._auto_disarm and not is_full:
             self._disarm_alarms()
 
     def _disarm_alarms(self) -> None:
@@ -117,7 +105,8 @@ class SpaceWatch:
         be rejected and raise the alarm again."""
         if self._raised and not self._is_active():
             self._raised = False
-            self.check(space_was_freed=True)
+            self._disk.check(space_was_freed=True)
+            self._quota.update()  # the next regular check, or the next write, decides about the alarm
 
     def _is_raised_or_proposed(self) -> bool:
         return self._proposed or self._is_active()
@@ -127,7 +116,7 @@ class SpaceWatch:
 
     def raise_alarm(self) -> None:
         """Propose the NOSPACE alarm for this member, unless it is already raised."""
-        if self._is_raised_or_proposed() or (self._others_have_quorum and self._quota.has_full_disk):
+        if self._is_raised_or_proposed() or (self._others_have_quorum and self._disk.state >= DiskState.FULL):
             return
         _log.warning(
             "out of space, raising NOSPACE alarm: rejecting writes until space is freed"
@@ -135,7 +124,7 @@ class SpaceWatch:
             extra={
                 "kv": {
                     "in_use_bytes": self._backend.in_use_bytes,
-                    "disk_is_full": self._quota.has_full_disk,
+                    "disk_is_full": self._disk.state >= DiskState.FULL,
                     "full_members": [f"{each:x}" for each in self._others.reported],
                 }
             },
@@ -145,7 +134,7 @@ class SpaceWatch:
     @property
     def is_left_behind(self) -> bool:
         """This member lags because its disk is full, and the others can continue without it."""
-        return self._others_have_quorum and self._lags()
+        return self._others_have_quorum and self._disk.state is DiskState.EXHAUSTED
 
     def _propose_alarm(self, action: rpc_pb2.AlarmRequest.AlarmAction.ValueType, member_id: int) -> None:
         self._proposed = True

@@ -24,7 +24,7 @@ _log = logging.getLogger(__name__)
 KEPT_NAME: Final = "corrupt"
 MAX_KEPT_BYTES: Final = 8 << 30
 """For each of the two directories. The files are only evidence, so they must not take much of the disk."""
-SPARE_BYTES: Final = 256 << 20
+MIN_FREE_BYTES: Final = 256 << 20
 """Files are kept only if this much disk space stays free, plus their own size for a later snapshot or
 defragmentation."""
 
@@ -67,7 +67,7 @@ def enforce_limits(directory: Path) -> None:
         fields = {"directory": str(directory / KEPT_NAME), "size_bytes": size_bytes}
         if not size_bytes:
             delete_kept(directory)
-        elif size_bytes <= MAX_KEPT_BYTES and free_bytes(directory) >= size_bytes + SPARE_BYTES:
+        elif size_bytes <= MAX_KEPT_BYTES and free_bytes(directory) >= size_bytes + MIN_FREE_BYTES:
             _log.info("kept the replaced files for inspection", extra={"kv": fields})
         else:
             delete_kept(directory)

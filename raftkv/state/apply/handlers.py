@@ -21,7 +21,7 @@ from raftkv.state.apply.errors import CorruptAlarm, MalformedEntry, NoSpaceAlarm
 from raftkv.state.apply.growth import PAGES_PER_REQUEST, reserve_bytes
 from raftkv.state.apply.member_change import members_body
 from raftkv.state.apply.prefix_quotas import Tally, remove_quota, set_quota
-from raftkv.state.apply.quota import txn_cost
+from raftkv.state.apply.quota import needs_quota
 from raftkv.state.apply.results import Response
 from raftkv.state.apply.work import VALUE_WORK
 from raftkv.state.auth import UserEmpty
@@ -187,7 +187,7 @@ class Handlers:
     def _check_alarms(self, kind: int, message: bytes) -> None:
         if kind in _REJECTED_WHEN_CORRUPT and self._alarms.active(CORRUPT):
             raise CorruptAlarm
-        if self._alarms.active(NOSPACE) and _needs_quota(kind, message):
+        if self._alarms.active(NOSPACE) and needs_quota(kind, message):
             raise NoSpaceAlarm
 
     def flush(self, scope: Scope) -> None:
@@ -410,12 +410,6 @@ class Handlers:
         request = peer_pb2.Authentication.FromString(message)
         token = self._auth.authenticated(request.name, request.auth_revision, request.nonce, scope.entry.index)
         return Response(scope.writer.end(), rpc_pb2.AuthenticateResponse(token=token).SerializeToString())
-
-
-def _needs_quota(kind: int, message: bytes) -> bool:
-    if kind == Kind.TXN:
-        return txn_cost(rpc_pb2.TxnRequest.FromString(message)) > 0
-    return kind in (Kind.PUT, Kind.LEASE_GRANT)
 
 
 def _check_term(entry: Entry, proposed_in: int) -> None:

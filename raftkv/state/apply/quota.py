@@ -39,6 +39,11 @@ def _branch_cost(ops: Iterable[rpc_pb2.RequestOp]) -> int:
     return cost
 
 
+def needs_quota(kind: int, message: bytes) -> bool:
+    """Whether a NOSPACE alarm rejects this request."""
+    return kind in _COSTS and _COSTS[kind](message) > 0
+
+
 def highest_cost(entries: Iterable[Entry]) -> int:
     """The highest cost of one request in these log entries. Raises MalformedEntry."""
     return max((_COSTS[kind](message) for kind, message in requests_in(entries) if kind in _COSTS), default=0)

@@ -100,7 +100,7 @@ class FakeNode:
         self.quota = SimpleNamespace(allows=lambda _cost: True, headroom_bytes=0, delays_writes=lambda: False)
         self.has_space_to_delete = True
         self.space = SimpleNamespace(raise_alarm=self._raise_alarm)
-        self.store_space = SimpleNamespace(fits_request=self._has_space_for)
+        self.disk = SimpleNamespace(fits_request=self._has_space_for)
         self.no_space_alarms = 0
         self.proposed: list[tuple[int, bytes]] = []
         self.scheduler = ManualScheduler()
@@ -149,6 +149,7 @@ class FakeNode:
         self.identifier = Identifier(self.auth, Lazy(self, "authenticator"), by_certificate=True)
         return ApiContext(
             HeaderEncoder(self.cluster_id, self.member_id),
+            self,
             self.applier,
             self.backend,
             self.store,
@@ -158,7 +159,7 @@ class FakeNode:
             WriteWindows(self.propose, self.config.max_waiting_requests, 1 << 30),
             Lazy(self, "linearizable"),
             self.space,
-            self.store_space,
+            self.disk,
             self.list_budget,
             new_registry_counts(),
             self.config.max_request_bytes,

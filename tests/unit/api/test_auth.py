@@ -127,7 +127,7 @@ def test_proposal_carries_the_callers_identity(guarded: Guarded, kind: Kind) -> 
     """AU-49: the user, and the auth revision at which it was identified. The request itself is unchanged."""
     path, request = PROPOSED[kind]
     revision = guarded.node.auth.revision
-    guarded.node.store_space.fits_request = lambda *_: True
+    guarded.node.disk.fits_request = lambda *_: True
     guarded.call(path, request, "root")
     (proposed,) = guarded.node.proposed
     assert proposed[0] == Kind.AS_USER

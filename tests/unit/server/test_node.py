@@ -206,13 +206,13 @@ async def test_deletion_without_disk_space_is_rejected_before_proposing(
         (Kind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=1)),
         (Kind.LEASE_EXPIRE, peer_pb2.LeaseExpiry(ID=1)),
     )
-    node.quota.is_tight = True
+    node.disk._free_bytes = 0
     for has_space in (True, False):
         with monkeypatch.context() as patch:
             if not has_space:
                 patch.setattr(type(node.backend), "check_batch", full)
             for kind, request in requests:
-                assert node.store_space.fits_request(kind, request.SerializeToString()) is has_space
+                assert node.disk.fits_request(kind, request.SerializeToString()) is has_space
     await node.stop()
 
 

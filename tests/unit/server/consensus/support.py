@@ -61,7 +61,7 @@ class Harness:
         self.preallocate_failed = False
         self.available_bytes = 1 << 20
         self.store_has_space = True
-        self.lacks_space = False
+        self.holds_entries = False
         self.has_space = True
         """Whether the file system reports free space."""
         self.syncs = 0
@@ -157,7 +157,7 @@ class Harness:
         self.installed = installed
 
     def fits_entries(self, _entries: Sequence[Entry]) -> bool:
-        self.lacks_space = not self.store_has_space
+        self.holds_entries = not self.store_has_space
         return self.store_has_space
 
     def apply(self, entries: Sequence[Entry]) -> Job | None:

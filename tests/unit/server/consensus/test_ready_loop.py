@@ -157,13 +157,13 @@ def test_entries_wait_for_store_space_and_keep_order(harness: Harness) -> None:
 def test_full_wal_accepts_only_what_fits(harness: Harness) -> None:
     """Including entries that arrive in one loop iteration, before any is staged."""
     entries = [Entry(1, 1, data=bytes(400_000))]
-    assert harness.log.accepts(entries * 100), "the next segment is ready"
+    assert harness.log.accepts_append(entries * 100), "the next segment is ready"
     harness.preallocate_failed, harness.available_bytes = True, 1_000_000
-    assert [harness.log.accepts(entries) for _ in range(3)] == [True, True, False]
-    assert harness.log.lacks_space
+    assert [harness.log.accepts_append(entries) for _ in range(3)] == [True, True, False]
+    assert harness.log.drops_appends
     harness.available_bytes = 64 << 20
-    assert harness.log.accepts(entries)
-    assert not harness.log.lacks_space
+    assert harness.log.accepts_append(entries)
+    assert not harness.log.drops_appends
 
 
 def test_duplicate_entries_do_not_use_up_wal_space(monkeypatch: pytest.MonkeyPatch) -> None:

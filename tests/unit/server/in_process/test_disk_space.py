@@ -7,11 +7,13 @@ from random import randbytes
 
 import pytest
 
-from raftkv.pb import rpc_pb2
+from raftkv.api import errors
+from raftkv.pb import lock_pb2, rpc_pb2
 from raftkv.server.maintenance import full_members, space_watch
+from raftkv.server.maintenance.disk_space import DiskState
 from raftkv.state.apply import NOSPACE, Kind, NoSpaceAlarm
 from tests.support.async_waiting import until
-from tests.unit.server.in_process.support import FullDisk, InProcessCluster
+from tests.unit.server.in_process.support import Api, FullDisk, InProcessCluster
 
 
 async def test_follower_over_its_own_quota_raises_alarm(cluster: InProcessCluster) -> None:
@@ -96,3 +98,60 @@ async def test_full_majority_rejects_writes_until_space_is_freed(
     monkeypatch.setattr(full_members, "REPORT_TTL_S", 0.3)
     await until(lambda: not leader.node.alarms.active(), "the alarm is disarmed")
     await leader.put(b"k")
+
+
+async def raise_alarm(cluster: InProcessCluster) -> rpc_pb2.AlarmRequest:
+    """Returns the request that disarms it."""
+    alarm = {"memberID": 1, "alarm": NOSPACE}
+    await cluster.members[0].apply(Kind.ALARM, rpc_pb2.AlarmRequest(action="ACTIVATE", **alarm))
+    await cluster.converged()
+    return rpc_pb2.AlarmRequest(action="DEACTIVATE", **alarm)
+
+
+async def test_writes_that_the_alarm_rejects_take_no_space_in_the_log(cluster: InProcessCluster) -> None:
+    """Deletes need what is left of the WAL."""
+    leader = await cluster.leader()
+    await leader.apply(Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=1, TTL=3600))
+    await raise_alarm(cluster)
+    last_index = leader.node.rawnode.last_index
+    put = rpc_pb2.PutRequest(key=b"k")
+    for api in map(Api, cluster.members):
+        calls = [
+            api.call("etcdserverpb.KV/Put", put),
+            api.call("etcdserverpb.KV/Txn", rpc_pb2.TxnRequest(failure=[{"request_put": put}])),
+            api.call("etcdserverpb.Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=60)),
+            api.call("v3lockpb.Lock/Lock", lock_pb2.LockRequest(name=b"l", lease=1)),
+        ]
+        for call in calls:
+            assert (await until(lambda call=call: call.failure))[1] == errors.NO_SPACE.text
+    assert leader.node.rawnode.last_index == last_index
+    delete = api.call("etcdserverpb.KV/Txn", rpc_pb2.TxnRequest(success=[{"request_delete_range": {"key": b"k"}}]))
+    await until(lambda: delete.replies, "a delete is applied")
+
+
+async def test_a_put_after_the_disarming_succeeds_at_a_follower_that_lags(cluster: InProcessCluster) -> None:
+    disarm = await raise_alarm(cluster)
+    leader, (follower, _) = await cluster.leader(), await cluster.followers()
+    follower.stall_apply()
+    await leader.apply(Kind.ALARM, disarm)
+    put = Api(follower).call("etcdserverpb.KV/Put", rpc_pb2.PutRequest(key=b"k"))
+    follower.resume_apply()
+    await until(lambda: put.replies or put.failure)
+    assert put.failure is None
+
+
+async def test_a_leader_that_drops_a_forwarded_write_does_not_count_as_behind(
+    cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader, (follower, _) = await cluster.leader(), await cluster.followers()
+    states = []
+
+    def drop(_entries: object) -> bool:
+        leader.node.loop.call_soon(lambda: states.append(leader.node.disk.state))
+        return False
+
+    monkeypatch.setattr(leader.node.log_writer, "accepts", drop)
+    Api(follower).call("etcdserverpb.KV/Put", rpc_pb2.PutRequest(key=b"k"))
+    await until(lambda: states, "the leader has dropped it")
+    assert states[0] < DiskState.FULL
+    assert not leader.node.log_writer.drops_appends

@@ -9,9 +9,9 @@ import pytest
 
 from raftkv.api.http.member_page import describe
 from raftkv.pb import rpc_pb2
-from raftkv.server.maintenance import checkpoints, quota, quota_keeper, space_watch
-from raftkv.server.maintenance.quota import AHEAD_BYTES
-from raftkv.server.maintenance.quota_keeper import SPARE_BYTES
+from raftkv.server.maintenance import checkpoints, disk_space, quota, quota_keeper, space_watch
+from raftkv.server.maintenance.disk_space import AHEAD_BYTES, DiskState
+from raftkv.server.maintenance.quota_keeper import WRITES_DISK_BYTES
 from raftkv.state.apply import NOSPACE, Kind
 from raftkv.storage.backend import Backend, Defragmentation
 from tests.support.async_waiting import until
@@ -200,12 +200,12 @@ async def test_an_early_copy_does_not_take_the_disk_space_of_writes(store, monke
 async def test_the_margin_returns_once_enough_keys_are_deleted(store):
     """They leave only holes, and never much history."""
     await store.fill_to(1, live_records)
-    await until(lambda: store.defragmentations and not store.node.quota.has_margin())
+    await until(lambda: store.defragmentations and not store.node.quota.has_margin)
     for number in range(300):
         revision, _ = await store.member.apply(Kind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=b"2/%d" % number))
         if number % 10 == 9:
             await store.member.apply(Kind.COMPACT, rpc_pb2.CompactionRequest(revision=revision))
-    await until(store.node.quota.has_margin)
+    await until(lambda: store.node.quota.has_margin)
     assert not store.node.alarms.active()
 
 
@@ -252,7 +252,8 @@ async def test_pages_that_writes_split_in_the_copy_do_not_count_as_live_data(sto
     may_copy.set()
     await until(lambda: store.defragmentations)
     assert store.used > 0.9
-    assert store.node.quota.has_margin()
+    await store.pass_ticks(1)
+    assert store.node.quota.has_margin
 
 
 @pytest.mark.slow
@@ -302,6 +303,16 @@ async def test_live_data_above_the_quota_ends_in_nospace_after_one_copy(store):
 
 
 @pytest.mark.slow
+async def test_history_that_is_too_small_to_help_is_kept(store):
+    for value in (b"first", Random(1).randbytes(4000), Random(2).randbytes(4000), b"last"):
+        revision = await store.member.put(b"config", value)
+    await store.fill(live_records)
+    await store.ticks(50)
+    assert store.node.history.sizes.total_bytes
+    assert store.node.store.compacted_revision < revision - 3
+
+
+@pytest.mark.slow
 async def test_without_the_flag_there_is_no_margin(make_cluster, recommended_disk):
     store = Store((await make_cluster(FLAGS[0], size=1).start()).members[0])
     await store.fill(records_between_updates)
@@ -345,7 +356,8 @@ async def test_a_store_full_of_live_data_is_not_defragmented_again_until_enough_
 @pytest.mark.parametrize("is_tight", [True, False], ids=["tight disk", "large disk"])
 async def test_compaction_leaves_the_disk_space_that_a_defragmentation_needs(make_cluster, monkeypatch, is_tight):
     set_free_disk(monkeypatch, (30 if is_tight else 3000) << 20)
-    monkeypatch.setattr(quota, "AHEAD_BYTES", 1 << 20)  # scaled down like the quota
+    for module in (quota, disk_space):
+        monkeypatch.setattr(module, "AHEAD_BYTES", 1 << 20)  # scaled down like the quota
     for name in ("INTERVAL_S", "MAX_INTERVAL_S", "APPLIED_S"):
         monkeypatch.setattr(checkpoints, name, 600)
     store = Store((await make_cluster(f"--quota-backend-bytes={20 << 20}", size=1).start()).members[0])
@@ -356,7 +368,7 @@ async def test_compaction_leaves_the_disk_space_that_a_defragmentation_needs(mak
     revision, _ = await store.member.apply(Kind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=b"b", range_end=b"c"))
     await node.defragment()
     await store.ticks(2)
-    await until(lambda: node.quota.is_tight == is_tight)  # the disk is compared with the store only once a second
+    assert node.disk.state is (DiskState.TIGHT if is_tight else DiskState.AMPLE)
     before = node.checkpoints.durations.count
     await store.member.apply(Kind.COMPACT, rpc_pb2.CompactionRequest(revision=revision))
     await until(lambda: not node.store.compaction.pending)
@@ -391,7 +403,7 @@ async def test_without_disk_space_it_says_so_and_continues_once_there_is_some(st
 @pytest.mark.slow
 async def test_writes_wait_and_are_then_rejected_before_they_fill_the_disk_during_a_copy(store, may_copy, monkeypatch):
     await store.fill_until_it_copies()
-    set_free_disk(monkeypatch, SPARE_BYTES - 1)
+    set_free_disk(monkeypatch, WRITES_DISK_BYTES - 1)
     await until(store.node.quota.delays_writes)
     call = store.start_put(b"key")
     await store.pass_ticks(10)
@@ -405,7 +417,7 @@ async def test_writes_wait_and_are_then_rejected_before_they_fill_the_disk_durin
 
 @pytest.mark.slow
 async def test_a_short_disk_has_no_margin(store, monkeypatch):
-    set_free_disk(monkeypatch, SPARE_BYTES)
+    set_free_disk(monkeypatch, WRITES_DISK_BYTES)
     await store.fill(live_records)
     assert store.used < 1.02
 

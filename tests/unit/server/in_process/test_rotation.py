@@ -27,7 +27,7 @@ async def fill(leader: InProcessMember, *victims: InProcessMember) -> list[FullD
     disks = [FullDisk(each) for each in victims]
     request = rpc_pb2.PutRequest(key=b"large", value=bytes(10_000)).SerializeToString()
     leader.node.propose(Kind.PUT, request, lambda *_: None, None)
-    await until(lambda: all(each.node.store_space.lacks_space for each in victims), "they cannot apply")
+    await until(lambda: all(each.node.disk.holds_entries for each in victims), "they cannot apply")
     return disks
 
 
@@ -46,7 +46,7 @@ async def test_calls_that_wait_end_and_new_ones_are_sent_elsewhere(make_cluster:
     streams = [api.call("etcdserverpb.Watch/Watch"), api.call("etcdserverpb.Lease/LeaseKeepAlive")]
     read = api.call("etcdserverpb.KV/Range", rpc_pb2.RangeRequest(key=b"k"))
     write = api.call("etcdserverpb.KV/Put", rpc_pb2.PutRequest(key=b"k"))
-    victim.node.store_space.lacks_space = True
+    victim.node.disk.holds_entries = True
     await until(lambda: is_out(victim), "it is out of rotation")
 
     assert [each.failure for each in (*streams, read)] == [errors.OUT_OF_ROTATION] * 3
@@ -105,7 +105,7 @@ async def test_it_returns_only_when_it_has_caught_up(cluster: InProcessCluster) 
     link = victim.node.peer_manager.links.get(leader.id)
     await until(lambda: link.last_index > victim.node.applier.index, "it knows what it lacks")
     victim.stall_apply()
-    victim.node.store_space.lacks_space = False
+    victim.node.disk.holds_entries = False
     await until(lambda: CATCHING_UP in victim.node.conditions.why_not(lambda allowed: allowed.clients), "it says so")
 
     disk.end()
@@ -151,6 +151,6 @@ async def test_a_member_that_is_partitioned_or_slow_keeps_its_clients(cluster: I
 async def test_entries_that_were_dropped_and_never_sent_again_keep_nobody_out(cluster: InProcessCluster) -> None:
     """As when the leader has lost them too, and this member has taken over."""
     leader = await cluster.leader()
-    leader.node.log_writer.lacks_space = True
-    await until(lambda: not leader.node.log_writer.lacks_space, "it sees that the WAL has space")
+    leader.node.log_writer.drops_appends = True
+    await until(lambda: not leader.node.log_writer.drops_appends, "it sees that the WAL has space")
     await until(lambda: not is_out(leader), "it is in rotation")

@@ -19,6 +19,7 @@ from raftkv.state.mvcc import times
 from raftkv.steps import run_to_end
 from raftkv.storage.backend.lmdb_file import empty_file
 from tests.support.salvage import Writer, put
+from tests.unit.server.maintenance.support import Disk
 
 QUOTA = 8 << 20
 PERCENT = QUOTA // 100
@@ -34,7 +35,7 @@ class Member(Writer):
         self.backend, self.store = self.member.backend, self.member.store
         self.now, self.has_alarm, self.error, self.proposed = 1_000_000, False, None, []
         self.meter = HistoryMeter(self, self.backend, self.store, QUOTA)
-        self.quota = Quota(self.backend, QUOTA)
+        self.quota = Quota(self.backend, Disk().space, QUOTA)
         idle = SimpleNamespace(running=False)
         self.compactor = QuotaKeeper(self.meter, self.quota, None, idle, None, self._propose, lambda: self.has_alarm)
 
@@ -129,18 +130,25 @@ ALARM = {**SHORT, "has_alarm": True}
         pytest.param(0, 5, {"has_alarm": True}, Step.BEGIN_SHORTAGE, id="an alarm that needs more space"),
         pytest.param(5, 20, {"has_alarm": True}, Step.WAIT, id="the alarm of another member"),
         pytest.param(5, 0, OLD, Step.COMPACT, id="compaction comes first"),
+        pytest.param(3, 0, OLD, Step.COMPACT, id="also if it can only avert the alarm"),
+        pytest.param(1, 0, OLD, Step.DEFRAGMENT, id="history that cannot avert it is kept"),
+        pytest.param(0.9, 0.1, {}, Step.WAIT, id="even if it is crowded"),
+        pytest.param(5, 0, {**OLD, **ALARM}, Step.COMPACT, id="history that may end an alarm"),
+        pytest.param(4, 0, {**OLD, **ALARM}, Step.DEFRAGMENT, id="history that cannot end it is kept"),
+        pytest.param(4, 0, {**OLD, **ALARM, "max_fragmented_bytes": 0}, Step.WAIT, id="after the defragmentation too"),
+        pytest.param(4, 0, {**OLD, **ALARM, "tombstone_bytes": 1}, Step.COMPACT, id="but tombstones count"),
         pytest.param(5, 10, OLD, Step.END_SHORTAGE, id="compaction has helped"),
         pytest.param(6, 5, SHORT, Step.END_SHORTAGE, id="only new history is in the way"),
         pytest.param(2, -2, SHORT, Step.DEFRAGMENT, id="compaction has not helped"),
         pytest.param(0, -2, ALARM, Step.DEFRAGMENT, id="nor has it under an alarm"),
-        pytest.param(0, 5, {**SHORT, "max_holes_bytes": 50}, Step.WAIT, id="writes alone cause no second copy"),
-        pytest.param(6, 1, {**SHORT, "max_holes_bytes": 50}, Step.COMPACT, id="but their history is compacted"),
-        pytest.param(0, 0, {**ALARM, "max_holes_bytes": 10}, Step.WAIT, id="too little was deleted"),
-        pytest.param(0, 0, {**ALARM, "max_holes_bytes": 11}, Step.DEFRAGMENT, id="enough may have been deleted"),
+        pytest.param(0, 5, {**SHORT, "max_fragmented_bytes": 50}, Step.WAIT, id="writes alone cause no second copy"),
+        pytest.param(6, 1, {**SHORT, "max_fragmented_bytes": 50}, Step.COMPACT, id="but their history is compacted"),
+        pytest.param(0, 0, {**ALARM, "max_fragmented_bytes": 10}, Step.WAIT, id="too little was deleted"),
+        pytest.param(0, 0, {**ALARM, "max_fragmented_bytes": 11}, Step.DEFRAGMENT, id="enough may have been deleted"),
     ],
 )
 def test_the_next_step_for_a_quota_of_100_bytes(history, free, others, step):
-    assert next_step(Facts(history, free, max(10 - free, 0), **others)) is step
+    assert next_step(Facts(100, history, free, max(10 - free, 0), **others)) is step
 
 
 @pytest.mark.slow

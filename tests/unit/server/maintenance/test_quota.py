@@ -4,39 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.server.maintenance.quota import AHEAD_BYTES, DISARM_FREE_BYTES, Quota
-from raftkv.storage.backend import NoSpaceError
-
-
-class Disk:
-    """Acts as the backend. A commit turns `open_bytes` into `committed_as` more bytes of the file."""
-
-    def __init__(self) -> None:
-        self.size_bytes = 1000
-        self.open_bytes = 0
-        self.is_writing = True
-        self.free_bytes = 0
-        self.disk_free_bytes = 1 << 30
-        self.committed_as = 0
-        self.commits = 0
-        self.is_full = False
-        self.reserved: list[int] = []
-
-    def ensure_headroom(self, extra_bytes: int) -> None:
-        self.reserved.append(extra_bytes)
-        if self.is_full:
-            raise NoSpaceError("full")
-
-    @property
-    def in_use_bytes(self) -> int:
-        return self.size_bytes - self.free_bytes
-
-    def commit(self) -> None:
-        assert self.is_writing
-        self.is_writing = False
-        self.commits += 1
-        self.size_bytes += self.committed_as
-        self.open_bytes = self.committed_as = 0
+from raftkv.server.maintenance.disk_space import DiskState
+from raftkv.server.maintenance.quota import Allowance, Quota
+from tests.unit.server.maintenance.support import Disk
 
 
 @pytest.fixture
@@ -45,7 +15,9 @@ def disk() -> Disk:
 
 
 def quota(disk: Disk, limit_bytes: int | None = 2000) -> Quota:
-    return Quota(disk, limit_bytes)
+    made = Quota(disk, disk.space, limit_bytes)
+    made.update()
+    return made
 
 
 def test_request_fits_if_total_stays_below_quota(disk: Disk) -> None:
@@ -56,7 +28,7 @@ def test_request_fits_if_total_stays_below_quota(disk: Disk) -> None:
 
 def test_request_without_cost_always_fits(disk: Disk) -> None:
     """AL-22, AL-26. Deleting must remain possible."""
-    disk.size_bytes, disk.is_full = 5000, True
+    disk.size_bytes, disk.store_is_full = 5000, True
     assert quota(disk).allows(0)
 
 
@@ -117,44 +89,26 @@ def test_rejections_do_not_commit_repeatedly(disk: Disk) -> None:
 
 
 @pytest.mark.parametrize("limit_bytes", [2000, None])
-def test_full_disk_has_no_headroom_until_retry_finds_space(disk: Disk, limit_bytes: int | None) -> None:
+@pytest.mark.parametrize("cause", ["store_is_full", "wal_is_full"])
+def test_full_disk_has_no_headroom_until_a_check_finds_space(disk: Disk, limit_bytes: int | None, cause: str) -> None:
     """AL-27."""
     subject = quota(disk, limit_bytes)
-    disk.is_full = True
-    subject.update()
-    assert (subject.disk_is_full, subject.headroom_bytes, subject.allows(1)) == (True, 0, False)
-    tries = len(disk.reserved)
-    subject.update()
-    assert len(disk.reserved) == tries
-    subject.retry(wal_is_full=False)
-    assert subject.headroom_bytes == 0
-    disk.is_full = False
-    subject.update()
-    assert subject.headroom_bytes == 0
-    subject.retry(wal_is_full=False)
-    assert (subject.disk_is_full, subject.allows(1)) == (False, True)
+    subject.allow(Allowance(has_margin=True))
+    for is_full in (True, False):
+        setattr(disk, cause, is_full)
+        disk.space.check()
+        subject.update()
+        assert (subject.headroom_bytes == 0, subject.allows(1)) == (is_full, not is_full)
 
 
-def test_little_free_space_still_counts_as_full(disk: Disk) -> None:
-    """The next write would use it up, and the alarm would flap."""
+def test_a_full_disk_that_the_cluster_does_not_need_takes_writes_until_it_is_exhausted(disk: Disk) -> None:
     subject = quota(disk)
-    disk.is_full = True
-    subject.update()
-    disk.is_full, disk.disk_free_bytes = False, AHEAD_BYTES
-    subject.retry(wal_is_full=False)
-    assert (subject.has_full_disk, subject.headroom_bytes) == (True, 0)
-    disk.disk_free_bytes = DISARM_FREE_BYTES
-    subject.retry(wal_is_full=False)
-    assert (subject.has_full_disk, subject.headroom_bytes) == (False, 1000)
-
-
-def test_full_wal_disk_also_rejects(disk: Disk) -> None:
-    subject = quota(disk)
-    subject.retry(wal_is_full=True)
-    subject.update()
-    assert (subject.headroom_bytes, subject.disk_is_full, subject.allows(1)) == (0, False, False)
-    subject.retry(wal_is_full=False)
+    disk.store_is_full = True
+    subject.reject_at(DiskState.EXHAUSTED)
     assert subject.allows(1)
+    disk.drops_appends = True
+    subject.update()
+    assert not subject.allows(1)
 
 
 def test_headroom_is_never_negative(disk: Disk) -> None:

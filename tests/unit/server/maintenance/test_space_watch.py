@@ -7,23 +7,19 @@ from typing import Any
 import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.server.maintenance.quota import Allowance, Quota
 from raftkv.server.maintenance.space_watch import INTERVAL_S, SpaceWatch
 from raftkv.state.apply import NOSPACE, Kind, Response
+from tests.unit.server.maintenance import support
 
 ME = 7
 
 
-class Disk:
-    """Acts as the quota, the alarms and the other members. Its view of the disk is as old as the last check."""
+class Disk(support.Disk):
+    """Also acts as the alarms and the other members."""
 
     def __init__(self, *, auto_disarm: bool = True) -> None:
-        self.full = False
-        self.log_is_full = False
-        """The result of the last attempt to allocate the next segment."""
-        self.has_full_disk = False
-        self.headroom_bytes = 1 << 30
-        self.in_use_bytes = 0
-        self.has_enough_headroom = False
+        super().__init__()
         self.alarms: list[tuple[int, int]] = []
         self.raised_automatically = True
         self.proposed: list[Any] = []
@@ -32,43 +28,15 @@ class Disk:
         self.majority_has_space = True
         """Used if there are several voters."""
         self.reported: list[int] = []
-        self.lags = False
-        self.rejects_when_full = True
-        anything: Any = self
-        self.watch = SpaceWatch(
-            ME,
-            anything,
-            anything,
-            anything,
-            self._is_log_full,
-            self._propose,
-            anything,
-            lambda: self.lags,
-            auto_disarm=auto_disarm,
-        )
-
-    def _is_log_full(self, *, space_was_freed: bool) -> bool:
-        return self.full if space_was_freed else self.log_is_full
-
-    def retry(self, *, wal_is_full: bool) -> None:
-        self.has_full_disk = self.full or wal_is_full
-        self.reject_on_full_disk(self.rejects_when_full)
-
-    def reject_on_full_disk(self, rejects: bool) -> None:
-        self.rejects_when_full = rejects
-        self.headroom_bytes = 0 if self.has_full_disk and rejects else 1 << 30
+        self.quota = Quota(self, self.space, 1 << 30)
+        self.quota.update()
+        self.watch = SpaceWatch(ME, self, self.space, self.quota, self, self._propose, self, auto_disarm=auto_disarm)
 
     def has_majority_with_space(self, *, is_full: bool) -> bool:
         return not is_full if self.is_sole_voter else self.majority_has_space
 
     def is_dispensable(self, member_id: int) -> bool:
         return member_id in self.reported
-
-    def has_margin(self) -> bool:
-        return False
-
-    def measure(self) -> None:
-        self.has_enough_headroom = not (self.full or self.log_is_full)
 
     def active(self, _alarm_type: int = 0) -> list[tuple[int, int]]:
         return self.alarms
@@ -98,47 +66,47 @@ class Disk:
 def disk() -> Disk:
     """Full, and the alarm is raised."""
     disk = Disk()
-    disk.full = True
+    disk.store_is_full = True
     disk.watch.on_tick(100.0)
     disk.apply_alarm()
-    assert disk.headroom_bytes == 0
+    assert disk.quota.headroom_bytes == 0
     return disk
 
 
 def test_writes_succeed_immediately_after_freeing_space_and_disarming(disk: Disk) -> None:
     """AL-27."""
-    disk.full = False
+    disk.store_is_full = False
     disk.watch.on_tick(100.0 + INTERVAL_S / 2)
-    assert disk.headroom_bytes == 0, "not checked yet"
+    assert disk.quota.headroom_bytes == 0, "not checked yet"
     disk.disarm()
-    assert disk.headroom_bytes > 0
+    assert disk.quota.headroom_bytes > 0
     assert disk.proposed == []
 
 
 def test_stale_wal_failure_does_not_raise_alarm_again(disk: Disk) -> None:
     """AL-27: otherwise the alarm would have to be disarmed twice."""
-    disk.log_is_full = True
-    disk.full = False
+    disk.wal_is_full = True
+    disk.store_is_full = False
     disk.disarm()
-    assert (disk.headroom_bytes > 0, disk.proposed) == (True, [])
-    disk.log_is_full = False  # the next try has worked
+    assert (disk.quota.headroom_bytes > 0, disk.proposed) == (True, [])
+    disk.wal_is_full = False  # the next try has worked
     disk.watch.on_tick(200.0)
-    assert (disk.headroom_bytes > 0, disk.proposed) == (True, [])
+    assert (disk.quota.headroom_bytes > 0, disk.proposed) == (True, [])
 
 
 def test_wal_that_is_still_full_raises_alarm_at_next_check(disk: Disk) -> None:
     """AL-28. The file system did not know of a limit."""
-    disk.log_is_full = True
-    disk.full = False
+    disk.wal_is_full = True
+    disk.store_is_full = False
     disk.disarm()
     disk.watch.on_tick(200.0)
-    assert (disk.headroom_bytes, len(disk.proposed)) == (0, 1)
+    assert (disk.quota.headroom_bytes, len(disk.proposed)) == (0, 1)
 
 
 def test_disk_that_is_still_full_raises_alarm_at_first_write(disk: Disk) -> None:
     """AL-28."""
     disk.disarm()
-    assert (disk.headroom_bytes, disk.proposed) == (0, [])
+    assert (disk.quota.headroom_bytes, disk.proposed) == (0, [])
     disk.watch.raise_alarm()
     assert len(disk.proposed) == 1
 
@@ -146,12 +114,12 @@ def test_disk_that_is_still_full_raises_alarm_at_first_write(disk: Disk) -> None
 def test_alarm_is_disarmed_when_space_is_freed(disk: Disk) -> None:
     disk.watch.on_tick(200.0)
     assert disk.proposed == [], "still full"
-    disk.full = False
+    disk.store_is_full = False
     disk.watch.on_tick(300.0)
     disk.watch.on_tick(400.0)
     assert len(disk.proposed) == 1
     disk.apply_alarm()
-    assert (disk.alarms, disk.headroom_bytes > 0) == ([], True)
+    assert (disk.alarms, disk.quota.headroom_bytes > 0) == ([], True)
     disk.watch.on_tick(500.0)
     assert disk.proposed == []
 
@@ -166,7 +134,7 @@ def test_alarm_found_at_startup_is_disarmed() -> None:
 
 def test_alarm_raised_by_client_is_not_disarmed(disk: Disk) -> None:
     disk.raised_automatically = False
-    disk.full = False
+    disk.store_is_full = False
     disk.watch.on_tick(200.0)
     assert disk.proposed == []
 
@@ -174,10 +142,10 @@ def test_alarm_raised_by_client_is_not_disarmed(disk: Disk) -> None:
 def test_alarm_stays_without_auto_disarm() -> None:
     """AL-27."""
     disk = Disk(auto_disarm=False)
-    disk.full = True
+    disk.store_is_full = True
     disk.watch.on_tick(100.0)
     disk.apply_alarm()
-    disk.full = False
+    disk.store_is_full = False
     disk.watch.on_tick(200.0)
     assert (disk.alarms, disk.proposed) == ([(ME, NOSPACE)], [])
 
@@ -195,13 +163,13 @@ def one_of_three() -> Disk:
 
 def test_full_minority_member_raises_no_alarm(one_of_three: Disk) -> None:
     disk = one_of_three
-    disk.full = True
+    disk.store_is_full = True
     disk.watch.on_tick(200.0)
-    assert disk.headroom_bytes > 0, "reserved blocks can still be used"
+    assert disk.quota.headroom_bytes > 0, "reserved blocks can still be used"
     disk.watch.raise_alarm()
-    disk.lags = True
+    disk.drops_appends = True
     disk.watch.on_tick(300.0)
-    assert (disk.headroom_bytes, disk.watch.is_left_behind, disk.proposed) == (0, True, [])
+    assert (disk.quota.headroom_bytes, disk.watch.is_left_behind, disk.proposed) == (0, True, [])
 
 
 def test_alarm_follows_whether_quorum_has_space(one_of_three: Disk) -> None:
@@ -230,8 +198,8 @@ def test_leader_disarms_alarm_of_dispensable_member(one_of_three: Disk) -> None:
 
 @pytest.mark.parametrize("has_margin", [False, True])
 def test_a_check_that_finds_the_quota_reached_raises_the_alarm_only_without_a_margin(has_margin: bool) -> None:
-    disk: Any = Disk()
-    disk.has_margin = lambda: has_margin
-    disk.reject_on_full_disk = lambda _rejects: setattr(disk, "headroom_bytes", 0)
+    disk = Disk()
+    disk.quota.allow(Allowance(has_margin=has_margin))
+    disk.size_bytes = 1 << 30
     disk.watch.check()
     assert bool(disk.proposed) != has_margin

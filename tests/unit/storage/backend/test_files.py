@@ -12,7 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftkv.server.maintenance.quota import AHEAD_BYTES, Quota
+from raftkv.server.maintenance.disk_space import AHEAD_BYTES
 from raftkv.storage.backend import Backend, NoSpaceError, install
 from raftkv.storage.backend.pins import MAX_PINS
 from raftkv.storage.backend.space import copy_on_write, reader_table, volume
@@ -34,7 +34,7 @@ def length_bytes(directory: Path) -> int:
 def test_a_new_store_is_small(tmp_path: Path) -> None:
     """In length and in blocks, including the reservation."""
     backend = Backend.open(tmp_path)
-    Quota(backend, 2 << 30)
+    backend.ensure_headroom(AHEAD_BYTES)
     assert length_bytes(tmp_path) <= 16 * MIB
     assert used_bytes(tmp_path) <= 16 * MIB
     backend.close()
@@ -54,14 +54,13 @@ def test_files_are_readable_only_by_their_owner(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_the_file_grows_with_its_content(tmp_path: Path) -> None:
     backend = Backend.open(tmp_path)
-    quota = Quota(backend, 2 << 30)
     for n in range(40):
         backend.reserve_batch(4 * MIB, 100)
         txn = backend.begin_write()
         for part in range(3):
             backend.tables.current.put(txn, b"%03d %d" % (n, part), os.urandom(MIB))
         backend.commit()
-        quota.update()
+        backend.ensure_headroom(AHEAD_BYTES)
         assert backend.size_bytes < length_bytes(tmp_path) < 2 * backend.size_bytes + 160 * MIB
     assert backend.size_bytes > 120 * MIB
     backend.close()
