@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 import uvloop
 
 from raftkv.api import errors, listeners
+from raftkv.api.client_ports import ClientPorts
 from raftkv.api.gateway.gateway import Gateway
 from raftkv.api.gateway.requests import RequestParser
 from raftkv.api.http.metrics_page import MetricsPage
@@ -56,7 +57,6 @@ if TYPE_CHECKING:
     from raftkv.config import Config
     from raftkv.rpc.service import Routes, Service
     from raftkv.rpc.tls.contexts import Tls
-    from raftkv.server.conditions import Allowed, Conditions
     from raftkv.server.security.authenticator import SignedTokens
 
 _log = logging.getLogger(__name__)
@@ -100,7 +100,7 @@ async def _run(config: Config) -> int:
     opener = _Opener(config, tls)
     node = None
     try:
-        await opener.hold_clients()
+        await opener.update_client_ports()
         # After all validation of the settings, because etcd cannot start on a converted directory.
         opened = await _unless_stopping(stopping, opener.open()) if _convert_etcd_data(config) else None
         if opened is None:
@@ -124,6 +124,7 @@ async def _run(config: Config) -> int:
     services = Services(node, registry, metrics.excerpt, recorder)
     readiness = Readiness(loop.time(), config.election_timeout_ms / 1000, lambda: node.leader_id)
     node.on_tick(readiness.on_tick)
+    client_ports = ClientPorts(server, node.conditions, node.lifecycle, opener.update_client_ports)
 
     async def open_peers() -> None:
         await server.open_probes(pages.handle_probe)
@@ -131,15 +132,17 @@ async def _run(config: Config) -> int:
 
     async def open_clients(routes: Routes) -> None:
         warn_at_start(config, is_auth_enabled=node.auth.enabled)
-        _follow(server, node.conditions)
-        await server.open_clients(routes, partial(pages.handle, gateway=_gateway(node, routes, server)))
+        await client_ports.serve(routes, partial(pages.handle, gateway=_gateway(node, routes, server)))
         # Objects created during startup live until exit, so the garbage collector can skip them.
         gc.collect()
         gc.freeze()
         readiness.serves_clients()
 
-    sockets = Sockets(open_peers, open_clients, lambda briefly: server.drain(briefly=briefly))
-    return await serve(node, services, sockets, stopping, recorder, signals)
+    async def drain(briefly: bool) -> None:
+        await client_ports.stop()
+        await server.drain(briefly=briefly)
+
+    return await serve(node, services, Sockets(open_peers, open_clients, drain), stopping, recorder, signals)
 
 
 class Sockets(NamedTuple):
@@ -197,13 +200,16 @@ class _Opener:
         """Binds the listen URLs. Raises StartError."""
         self.server = listeners.Serving(asyncio.get_running_loop(), config, listeners.bind(config), tls)
         self._config = config
-        self._startup = Startup(config, tls.to_peers, self._serve_probes, self._serve_peers)
+        self._startup = Startup(config, tls.to_peers, self._on_busy, self._serve_peers)
         self._starting = Starting(config, self._startup)
         self._serves_probes = False
 
-    async def hold_clients(self) -> None:
-        await self.server.hold_clients(self._starting.must_wait, self._starting.routes(), self._starting.handle)
-        _follow(self.server, self._startup.conditions)
+    async def update_client_ports(self) -> None:
+        """Raises StartError."""
+        if self._startup.conditions.allowed.ports:
+            await self.server.hold_clients(self._starting.must_wait, self._starting.routes(), self._starting.handle)
+        else:
+            await self.server.close_clients()
 
     async def open(self) -> Booted:
         """Raises StartError."""
@@ -221,30 +227,22 @@ class _Opener:
             record_crashes(crash_file)
         booted = await self._startup.open(crashed=bool(crash))
         self._starting.has_store = True
+        await self.update_client_ports()
         if not has_run:
             record_crashes(crash_file)
         forget_crash(crash_file)
         running_resolver().save_with(partial(write_durably, guarded(addresses_file, addresses_file.parent)))
         return booted
 
-    async def _serve_probes(self) -> None:
+    async def _on_busy(self) -> None:
         notify(f"STATUS=Offline, {self._startup.activity}")
+        await self.update_client_ports()
         if not self._serves_probes:
             self._serves_probes = True
             await self.server.open_probes(self._starting.handle)
 
     async def _serve_peers(self, service: Service) -> None:
         await self.server.open_peers(service, self._starting.handle)
-
-
-def _follow(server: listeners.Serving, conditions: Conditions) -> None:
-    """Shed the connections of clients whenever the conditions allow none."""
-
-    def on_changed(allowed: Allowed) -> None:
-        server.shed_clients(not allowed.clients)
-
-    conditions.changed.subscribe(on_changed)
-    on_changed(conditions.allowed)
 
 
 def new_node(config: Config, booted: Booted, signed_tokens: SignedTokens | None, to_peers: Tls | None) -> Node:

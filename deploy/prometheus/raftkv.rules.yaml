@@ -57,6 +57,14 @@ groups:
       # Earlier releases, and etcd, do not say whether they serve.
       - record: instance:up:and_serving
         expr: raftkv_serving{job=~".*(etcd|raftkv).*"} or on (job, instance) up{job=~".*(etcd|raftkv).*"}
+      # A member that has closed its client ports cannot be scraped there, so its peers report the cause. Its name
+      # stands in for its address.
+      - record: instance_cause:raftkv_peer_not_serving:unscraped
+        expr: >-
+          max without (peer) (label_replace(
+            max by (job, peer, cause) (raftkv_peer_not_serving)
+              unless on (job, peer) label_replace(raftkv_member_info, "peer", "$1", "member", "(.*)"),
+            "instance", "$1", "peer", "(.*)"))
       - record: instance_port:raftkv_abuse:rate5m
         expr: >-
           rate(raftkv_http2_floods_total[5m]) + rate(raftkv_http2_ping_strikes_total[5m])
@@ -75,12 +83,14 @@ groups:
           runbook: docs/operations/alerts.md#raftkvmemberdown
       # Where etcd exits, raftkv stays up. So this waits as long as RaftkvMemberDown.
       - alert: RaftkvMemberNotServing
-        expr: raftkv_serving == 0
+        expr: raftkv_serving == 0 or instance_cause:raftkv_peer_not_serving:unscraped
         for: 3m
         labels: {severity: critical}
         annotations:
           summary: A member runs, but does not serve.
-          description: "{{ $labels.instance }} of {{ $labels.job }} has not served for three minutes. Its /readyz says why."
+          description: >-
+            {{ $labels.instance }} of {{ $labels.job }} has not served for three minutes.
+            {{ with $labels.cause }}Its peers report the cause: {{ . }}.{{ else }}Its /readyz says why.{{ end }}
           runbook: docs/operations/alerts.md#raftkvmembernotserving
       - alert: RaftkvQuorumLost
         expr: sum by (job) (instance:up:and_serving) < (count by (job) (instance:up:and_serving) + 1) / 2
@@ -335,7 +345,7 @@ groups:
             for it. The machine may have too little memory for the store.
           runbook: docs/operations/alerts.md#raftkvcommitslow
       - alert: RaftkvDiskFull
-        expr: raftkv_disk_full == 1
+        expr: raftkv_disk_full == 1 or instance_cause:raftkv_peer_not_serving:unscraped{cause="full"}
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -345,7 +355,7 @@ groups:
             the cluster accepts no writes.
           runbook: docs/operations/alerts.md#raftkvdiskfull
       - alert: RaftkvDiskStalled
-        expr: raftkv_disk_stalled == 1
+        expr: raftkv_disk_stalled == 1 or instance_cause:raftkv_peer_not_serving:unscraped{cause="stalled"}
         for: 15s
         labels: {severity: critical}
         annotations:

@@ -25,7 +25,7 @@ from raftkv.api.errors import (
 )
 from raftkv.api.identity import NAMELESS
 from raftkv.api.leader_watch import Member
-from raftkv.api.methods import Access, Audience, MethodRow, OnLearner, OnStall, method_rows
+from raftkv.api.methods import Access, MethodRow, OnLearner, OnStall, method_rows
 from raftkv.api.readers import GuardedCall
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.service import Method, MethodKind
@@ -59,9 +59,8 @@ class Admission:
     ) -> None:
         self._context = context
         self._member = member
-        self.closed_to: tuple[Audience, ...] = ()
-        """Their calls are rejected now: see `Allowed.calls` and `Allowed.clients`."""
-        self.why_closed: Callable[[], str] = str
+        self.why_closed = ""
+        """If set, all calls but probes are rejected: see `Allowed.clients`."""
         self.stalled: tuple[OnStall, ...] = ()
         """The methods that are rejected now: see `Allowed.streams`."""
         self.report_if_corrupt: Callable[[Exception], bool] = _never
@@ -108,7 +107,7 @@ class Admission:
         return handle
 
     def _send_away(self, call: Call) -> None:
-        reject(call, not_executed(call.metadata("user-agent"), self.why_closed()))
+        reject(call, not_executed(call.metadata("user-agent"), self.why_closed))
 
     def on_error(self, error: Exception) -> tuple[Code, str] | None:
         """See `Method.on_error`."""
@@ -123,12 +122,12 @@ class Admission:
             handler = _checked(row.check, handler)
         needs_identity = row.access is not Access.NONE
         needs_leader = row.wants_leader
-        audience = row.audience
+        is_probe = row.is_probe
         traffic = context.traffic
         tallies = traffic.tallies
 
         def admit(call: Call, message: bytes) -> None:
-            if self.closed_to and audience in self.closed_to:
+            if self.why_closed and not is_probe:
                 self._send_away(call)
                 return
             if not member.leader_id and needs_leader and _wants_leader(call):
@@ -163,7 +162,7 @@ class Admission:
         traffic = self._context.traffic
 
         def admit(call: Call) -> StreamReceiver:
-            if row.audience in self.closed_to:
+            if self.why_closed and not row.is_probe:
                 self._send_away(call)
                 return RejectedStream()
             if row.wants_leader and not self._member.leader_id and _wants_leader(call):

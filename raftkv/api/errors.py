@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.display.escape import visible_prefix
 from raftkv.display.units import counted
-from raftkv.rpc.causes import TEXT_NOT_SENT, not_sent
+from raftkv.rpc.causes import not_sent
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import TEXT_DEADLINE
 from raftkv.server import errors as node
@@ -217,11 +217,8 @@ def status_of(error: Exception) -> Status:
 
 
 def not_executed(user_agent: str | None, why: str) -> Status:
-    """The status after which a client sends its call to another member, even if it is a write."""
-    if user_agent == _UNVERSIONED_CLIENT:
-        return NO_LEADER
-    is_go = "grpc-go/" in (user_agent or "")
-    return Status(Code.UNAVAILABLE, TEXT_NOT_SENT if is_go else not_sent(why))  # etcd's client compares the whole text
+    """The status after which raftkv's own clients send a call to another member, even if it is a write."""
+    return NO_LEADER if user_agent == _UNVERSIONED_CLIENT else Status(Code.UNAVAILABLE, not_sent(why))
 
 
 def for_login(status: Status) -> Status:

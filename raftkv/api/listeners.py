@@ -5,7 +5,8 @@
     --listen-metrics-urls        metrics and probes, also while the member is joining
     --listen-peer-urls           calls from peers, also while the member is joining
 
-The first two accept connections from the start, and hold them until the member serves.
+The first two accept connections from the start, and hold them until the member serves. They may be closed and opened
+again while it runs.
 
 This module owns the sockets, and the order in which they are opened and closed. The caller supplies routes and
 handlers.
@@ -43,6 +44,7 @@ from raftkv.system.remedies import remedy_for
 if TYPE_CHECKING:
     from raftkv.config import Config
     from raftkv.rpc.http_exchange import HttpHandler
+    from raftkv.rpc.opening import Opening
     from raftkv.rpc.service import Routes, Service
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.security.tls import MemberTls
@@ -78,6 +80,9 @@ class Purpose(Enum):
     PEER = "--listen-peer-urls"
 
 
+_FOR_CLIENTS: Final = (Purpose.CLIENT, Purpose.HTTP)
+
+
 class BoundUrl(NamedTuple):
     """A listen URL with its bound socket, which accepts no connections yet."""
 
@@ -104,22 +109,27 @@ def bind(config: Config) -> list[BoundUrl]:
 
     Raises StartError.
     """
-    wanted = (
+    listed = (
         (Purpose.CLIENT, config.listen_client_urls),
         (Purpose.HTTP, config.listen_client_http_urls),
         (Purpose.PROBES, config.listen_metrics_urls),
         (Purpose.PEER, config.listen_peer_urls),
     )
-    all_urls = [url for _, urls in wanted for url in urls]
+    wanted = [(purpose, *merged) for purpose, urls in listed for merged in _merged(urls)]
+    return _bind(wanted, (), config.socket_reuse_port)
+
+
+def _bind(wanted: Sequence[tuple[Purpose, Url, bool]], bound: Iterable[BoundUrl], reuse_port: bool) -> list[BoundUrl]:
+    """`wanted`: the fields of each `BoundUrl` but its socket. `bound`: this member's other URLs."""
+    all_urls = [*(url for _, url, _ in wanted), *(each.url for each in bound)]
     bound_urls: list[BoundUrl] = []
-    for purpose, urls in wanted:
-        for url, allow_plaintext in _merged(urls):
-            try:
-                sock = _bound_socket(url, all_urls, config.socket_reuse_port)
-            except OSError as failure:
-                close(bound_urls)
-                raise _listen_error(purpose, url, failure) from failure
-            bound_urls.append(BoundUrl(purpose, _real_url(url, sock), sock, allow_plaintext))
+    for purpose, url, allow_plaintext in wanted:
+        try:
+            sock = _bound_socket(url, all_urls, reuse_port)
+        except OSError as failure:
+            close(bound_urls)
+            raise _listen_error(purpose, url, failure) from failure
+        bound_urls.append(BoundUrl(purpose, _real_url(url, sock), sock, allow_plaintext))
     return bound_urls
 
 
@@ -245,8 +255,12 @@ class Serving:
         self._bound_urls = bound_urls
         self._tls = tls
         self._limits = _limits(config)
-        self._servers: list[_Server] = []
+        self._closed_urls: list[BoundUrl] = []
+        """The client URLs, from `close_clients` until `hold_clients`."""
         self._listeners: dict[Purpose, Listener] = {}
+        self._grpcio: list[_Server] = []
+        """At most one."""
+        self.serves_clients = False
         self.stats = Stats(bounds("grpc_server_handling_seconds") if config.metrics == "extensive" else ())
         """For all client connections, on any URL."""
         self.peer_stats = Stats()
@@ -260,10 +274,17 @@ class Serving:
     def urls(self, purpose: Purpose) -> list[str]:
         return [str(url) for bound in self._bound_urls if bound.purpose is purpose for url in bound.urls]
 
-    async def hold_clients(self, must_wait: Callable[[bytes], bool], routes: Routes, handler: HttpHandler) -> None:
+    async def hold_clients(self, must_wait: Callable[[Opening], bool], routes: Routes, handler: HttpHandler) -> None:
         """Accept connections of clients. Those that `must_wait` names wait for `open_clients`, and the others get
-        `routes` and `handler`. This and the `open_` methods raise StartError if another server has taken the port
-        since `bind`."""
+        `routes` and `handler`. Connections that are being served are closed first. Does nothing if clients are held
+        already. This and the `open_` methods raise StartError if another server has taken a port."""
+        if self.serves_clients:
+            await self.close_clients()
+        if Purpose.CLIENT in self._listeners:
+            return
+        wanted = [(each.purpose, each.url, each.allow_plaintext) for each in self._closed_urls]
+        self._bound_urls += _bind(wanted, self._bound_urls, self._config.socket_reuse_port)
+        self._closed_urls = []
         await self._open_listener(Purpose.CLIENT, routes, handler, must_wait=must_wait)
         await self._open_listener(Purpose.HTTP, {}, handler, must_wait=must_wait)
 
@@ -289,12 +310,19 @@ class Serving:
         # With grpcio this serves only the connections that were held: grpcio cannot take them over.
         await self._open_listener(Purpose.CLIENT, routes, None if is_grpcio or self.urls(Purpose.HTTP) else handler)
         await self._open_listener(Purpose.HTTP, {}, handler)
+        self.serves_clients = True
         self._log_ready()
 
-    def shed_clients(self, is_on: bool) -> None:
-        """See `Listener.shed`. grpcio's server keeps its connections, so there only the calls are rejected."""
-        for purpose in (Purpose.CLIENT, Purpose.HTTP):
-            self._listeners[purpose].shed(is_on)
+    async def close_clients(self) -> None:
+        """Close the client URLs and their connections, as an exit would. `hold_clients` binds them again."""
+        listeners = [self._listeners.pop(each) for each in _FOR_CLIENTS if each in self._listeners]
+        servers = [*listeners, *self._grpcio]
+        self._grpcio, self.serves_clients = [], False
+        await _drain(servers, briefly=True)
+        closing = [each for each in self._bound_urls if each.purpose in _FOR_CLIENTS]
+        close(closing)
+        self._closed_urls += closing
+        self._bound_urls = [each for each in self._bound_urls if each not in closing]
 
     def _log_addresses(self, message: str, purpose: Purpose) -> None:
         for url in map(Url.parse, self.urls(purpose)):
@@ -325,13 +353,7 @@ class Serving:
     async def drain(self, *, briefly: bool = False) -> None:
         """Stop accepting, wait for the calls in flight, then close. `briefly`: those calls cannot succeed, so wait only
         until their errors are sent."""
-        drained = asyncio.gather(*(server.drain() for server in self._servers))
-        if briefly:
-            await asyncio.wait((drained,), timeout=BRIEF_DRAIN_S)
-            for server in self._servers:
-                if (closed := server.close()) is not None:
-                    await closed
-        await drained
+        await _drain([*self._listeners.values(), *self._grpcio], briefly=briefly)
         close(self._bound_urls)
 
     async def _open_listener(
@@ -340,7 +362,7 @@ class Serving:
         routes: Routes,
         handler: HttpHandler | None,
         limits: Limits | None = None,
-        must_wait: Callable[[bytes], bool] | None = None,
+        must_wait: Callable[[Opening], bool] | None = None,
     ) -> None:
         stats = self.stats if purpose is not Purpose.PEER else self.peer_stats
         scheduler = None if purpose is Purpose.PEER else self.scheduler
@@ -350,7 +372,6 @@ class Serving:
         endpoint = "peer" if purpose is Purpose.PEER else "client"
         listener = Listener(self._loop, routes, handler, limits or self._limits, stats, scheduler, endpoint, must_wait)
         self._listeners[purpose] = listener
-        self._servers.append(listener)
         for bound in self._bound_urls:
             if bound.purpose is not purpose:
                 continue
@@ -370,7 +391,7 @@ class Serving:
         from raftkv.rpc.grpcio.server import GrpcioServer  # an optional dependency
 
         server = GrpcioServer(routes, self._limits, self.stats, reuse_port=self._config.socket_reuse_port)
-        self._servers.append(server)
+        self._grpcio.append(server)
         bound_urls = [each for each in self._bound_urls if each.purpose is Purpose.CLIENT]
         # grpcio binds its own sockets, and the addresses refuse connections until then: nothing slow may come between.
         self._listeners[Purpose.CLIENT].retire()
@@ -378,6 +399,16 @@ class Serving:
         for bound in bound_urls:
             server.add_port(f"unix:{bound.url.path}" if bound.url.is_unix else bound.url.address, self._tls_of(bound))
         await server.start()
+
+
+async def _drain(servers: Sequence[_Server], *, briefly: bool) -> None:
+    drained = asyncio.gather(*(server.drain() for server in servers))
+    if briefly:
+        await asyncio.wait((drained,), timeout=BRIEF_DRAIN_S)
+        for server in servers:
+            if (closed := server.close()) is not None:
+                await closed
+    await drained
 
 
 def _connections(wanted: int, open_files: int) -> int:

@@ -64,20 +64,9 @@ class OnStall(Enum):
 
     SERVED = "served"
     REJECTED = "rejected"
-    """It would wait for changes that this member cannot apply."""
-    IF_DISK_WORKS = "if disk works"
-    """It needs no new entries, but reads the whole store."""
+    """It would wait for changes that this member cannot apply, or for its disk."""
     IF_ONLY_MEMBER = "if only member"
     """Lease renewals need no disk. If no other member can serve them, rejecting them would only expire leases."""
-
-
-class Audience(Enum):
-    """Who needs a call from this very member. That decides until when it is served: see `conditions.Allowed`."""
-
-    CLIENT = "client"
-    """Any member will do."""
-    OPERATOR = "operator"
-    PROBE = "probe"
 
 
 class MethodRow(NamedTuple):
@@ -96,7 +85,8 @@ class MethodRow(NamedTuple):
     on_stall: OnStall = OnStall.SERVED
     is_charged: bool = True
     """Each request counts against the caller's rate limit."""
-    audience: Audience = Audience.CLIENT
+    is_probe: bool = False
+    """It is served even while the member takes no clients."""
 
 
 def served_rows(config: Config) -> Mapping[str, MethodRow]:
@@ -113,17 +103,14 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
 
     def inspect_row(request: type[Message], access: Access = Access.ROOT) -> MethodRow:
         """Also served by a partitioned member or a learner."""
-        return MethodRow(
-            unary, request, read, access, on_learner=OnLearner.SERVED, wants_leader=False, audience=operator
-        )
+        return MethodRow(unary, request, read, access, on_learner=OnLearner.SERVED, wants_leader=False)
 
     def health_row(kind: MethodKind, request: type[Message]) -> MethodRow:
-        return MethodRow(kind, request, read, none, is_charged=False, audience=Audience.PROBE)
+        return MethodRow(kind, request, read, none, is_charged=False, is_probe=True)
 
     unary, server_stream, bidi = MethodKind.UNARY, MethodKind.SERVER_STREAM, MethodKind.BIDI
     read, write = False, True
     none, name, user, root = Access.NONE, Access.NAME, Access.USER, Access.ROOT
-    operator = Audience.OPERATOR
     return {
         "etcdserverpb.KV/Range": MethodRow(
             unary,
@@ -151,7 +138,7 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         ),
         "etcdserverpb.Lease/LeaseTimeToLive": MethodRow(unary, rpc_pb2.LeaseTimeToLiveRequest, read, name),
         "etcdserverpb.Lease/LeaseLeases": MethodRow(unary, rpc_pb2.LeaseLeasesRequest, read),
-        "etcdserverpb.Cluster/MemberList": MethodRow(unary, rpc_pb2.MemberListRequest, read, audience=operator),
+        "etcdserverpb.Cluster/MemberList": MethodRow(unary, rpc_pb2.MemberListRequest, read),
         "etcdserverpb.Cluster/MemberAdd": MethodRow(unary, rpc_pb2.MemberAddRequest, write, root, check_peer_urls),
         "etcdserverpb.Cluster/MemberRemove": MethodRow(unary, rpc_pb2.MemberRemoveRequest, write, root),
         "etcdserverpb.Cluster/MemberUpdate": MethodRow(
@@ -159,26 +146,21 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         ),
         "etcdserverpb.Cluster/MemberPromote": MethodRow(unary, rpc_pb2.MemberPromoteRequest, write, root),
         "etcdserverpb.Maintenance/Status": MethodRow(
-            unary, rpc_pb2.StatusRequest, read, name, on_learner=OnLearner.SERVED, audience=operator
+            unary, rpc_pb2.StatusRequest, read, name, on_learner=OnLearner.SERVED
         ),
         "etcdserverpb.Maintenance/Alarm": MethodRow(unary, rpc_pb2.AlarmRequest, write),
-        "etcdserverpb.Maintenance/Defragment": MethodRow(
-            unary, rpc_pb2.DefragmentRequest, write, root, audience=operator
-        ),
-        "etcdserverpb.Maintenance/Hash": MethodRow(unary, rpc_pb2.HashRequest, read, root, audience=operator),
-        "etcdserverpb.Maintenance/HashKV": MethodRow(unary, rpc_pb2.HashKVRequest, read, root, audience=operator),
+        "etcdserverpb.Maintenance/Defragment": MethodRow(unary, rpc_pb2.DefragmentRequest, write, root),
+        "etcdserverpb.Maintenance/Hash": MethodRow(unary, rpc_pb2.HashRequest, read, root),
+        "etcdserverpb.Maintenance/HashKV": MethodRow(unary, rpc_pb2.HashKVRequest, read, root),
         "etcdserverpb.Maintenance/Snapshot": MethodRow(
             server_stream,
             rpc_pb2.SnapshotRequest,
             read,
             root,
             on_learner=OnLearner.SERVED,
-            on_stall=OnStall.IF_DISK_WORKS,
-            audience=operator,
+            on_stall=OnStall.REJECTED,
         ),
-        "etcdserverpb.Maintenance/MoveLeader": MethodRow(
-            unary, rpc_pb2.MoveLeaderRequest, write, root, audience=operator
-        ),
+        "etcdserverpb.Maintenance/MoveLeader": MethodRow(unary, rpc_pb2.MoveLeaderRequest, write, root),
         "etcdserverpb.Maintenance/Downgrade": MethodRow(unary, rpc_pb2.DowngradeRequest, write, root),
         "etcdserverpb.Auth/Authenticate": MethodRow(unary, rpc_pb2.AuthenticateRequest, read, none),
         "etcdserverpb.Auth/AuthEnable": MethodRow(unary, rpc_pb2.AuthEnableRequest, write),
@@ -236,9 +218,9 @@ def method_rows(max_txn_ops: int) -> Mapping[str, MethodRow]:
         "grpc.health.v1.Health/List": health_row(unary, health_pb2.HealthListRequest),
         "grpc.health.v1.Health/Watch": health_row(server_stream, health_pb2.HealthCheckRequest),
         "grpc.reflection.v1.ServerReflection/ServerReflectionInfo": MethodRow(
-            bidi, reflection_pb2.ServerReflectionRequest, read, wants_leader=False, audience=operator
+            bidi, reflection_pb2.ServerReflectionRequest, read, wants_leader=False
         ),
         "grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo": MethodRow(
-            bidi, reflection_pb2.ServerReflectionRequest, read, wants_leader=False, audience=operator
+            bidi, reflection_pb2.ServerReflectionRequest, read, wants_leader=False
         ),
     }

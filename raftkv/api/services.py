@@ -35,7 +35,7 @@ from raftkv.api.grpc.watch import WatchService
 from raftkv.api.identity import Identifier
 from raftkv.api.inspect.service import Inspect
 from raftkv.api.leader_watch import LeaderWatch
-from raftkv.api.methods import Audience, OnStall
+from raftkv.api.methods import OnStall
 from raftkv.api.rate_limits import RateLimiter
 from raftkv.api.write_window import WriteWindows
 from raftkv.display import units
@@ -154,7 +154,6 @@ class Services:
             self._streaming.append(reflection)
         self._admission = Admission(context, node, config.max_txn_ops, *services, limiter=limiter)
         local.bind(self._admission.for_inner_calls)
-        self._admission.why_closed = partial(node.conditions.why_not, attrgetter("clients"))
         self._admission.report_if_corrupt = node.lifecycle.report_if_corrupt
         peer_methods = self.peer_service.methods  # they read the store too
         peer_methods[:] = [each._replace(on_error=self._admission.on_error) for each in peer_methods]
@@ -164,8 +163,7 @@ class Services:
 
     def _on_conditions_changed(self, allowed: Allowed) -> None:
         admission = self._admission
-        columns = ((Audience.CLIENT, allowed.clients), (Audience.OPERATOR, allowed.calls))
-        admission.closed_to = tuple(audience for audience, is_served in columns if not is_served)
+        admission.why_closed = self._node.conditions.why_not(attrgetter("clients"))
         self._health.set_serving(is_serving=allowed.ready)
         had_streams, admission.stalled = not admission.stalled, self._stalled_methods(allowed)
         if allowed.streams == had_streams:
@@ -176,7 +174,7 @@ class Services:
             return
         # Not `Condition.STALLED`, which is set only after the OUT_OF_ROTATION that a stall causes.
         cannot_apply = DISK_STALLED if self._node.disk_stall.reason else OUT_OF_ROTATION
-        status = cannot_apply if allowed.calls else STOPPED
+        status = cannot_apply if allowed.data else STOPPED
         if OnStall.IF_ONLY_MEMBER in admission.stalled:
             self._lease.end_streams(status)
         for each in self._waiting_for_changes:
@@ -185,12 +183,7 @@ class Services:
     def _stalled_methods(self, allowed: Allowed) -> tuple[OnStall, ...]:
         if allowed.streams:
             return ()
-        rejected = {
-            OnStall.REJECTED: True,
-            OnStall.IF_DISK_WORKS: Condition.STALLED in self._node.conditions,
-            OnStall.IF_ONLY_MEMBER: not self._node.raft.is_only_member(),
-        }
-        return tuple(each for each, is_rejected in rejected.items() if is_rejected)
+        return (OnStall.REJECTED,) if self._node.raft.is_only_member() else (OnStall.REJECTED, OnStall.IF_ONLY_MEMBER)
 
     def routes(self) -> Routes:
         """Every method of every service. Call again after startup: a learner gets different routes."""

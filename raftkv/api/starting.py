@@ -1,7 +1,7 @@
 """What a connection to a client URL sees until the member serves.
 
 It waits without a response, as with etcd. raftkv's own clients try one endpoint at a time and would wait with it, so
-they are told at once that the member is starting. So is every client once the listener sheds them.
+they are told at once that the member is starting.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
     from raftkv.config import Config
     from raftkv.rpc.http_exchange import HttpExchange
+    from raftkv.rpc.opening import Opening
     from raftkv.rpc.service import Routes
     from raftkv.server.repair.startup import Startup
 
@@ -30,7 +31,13 @@ _OWN_REQUEST: Final = re.compile(
     rb"\S+ \S+ HTTP/1\.1\r\n(?:.+\r\n)*?(?:User-Agent: raftkv-client/|(?i:x-raftkv-client):)"
 )
 """From a subcommand, or from the console, which cannot choose its user agent."""
-_PROBE: Final = re.compile(f"(?:GET|HEAD) (?:{'|'.join(PROBE_PATHS)})[ /?]".encode())
+_PROBE: Final = re.compile(f"(?:{'|'.join(PROBE_PATHS)})(?:[/?]|$)".encode())
+
+
+def must_wait(opening: Opening, *, answers_probes: bool) -> bool:
+    """Whether a connection that has sent this gets no response yet."""
+    is_own = opening.data.startswith(OWN_OPENING) or _OWN_REQUEST.match(opening.head)
+    return not (is_own or (answers_probes and _PROBE.match(opening.path)))
 
 
 class Starting:
@@ -46,12 +53,9 @@ class Starting:
             return "waiting for a quorum, or catching up"
         return self._startup.activity or "waiting for its peers"
 
-    def must_wait(self, received: bytes) -> bool:
-        """Whether a connection that has sent this gets no response yet. During a check or a repair probes get one, so
-        that no supervisor interrupts it."""
-        is_offline = bool(self._startup.activity) and not self.has_store
-        is_own = received.startswith(OWN_OPENING) or _OWN_REQUEST.match(received)
-        return not (is_own or (is_offline and _PROBE.match(received)))
+    def must_wait(self, opening: Opening) -> bool:
+        """During a check or a repair probes get a response, so that no supervisor interrupts it."""
+        return must_wait(opening, answers_probes=bool(self._startup.activity) and not self.has_store)
 
     def routes(self) -> Routes:
         """Every method, with a rejection."""

@@ -277,6 +277,26 @@ Global___ProbeRequest: _TypeAlias = ProbeRequest  # noqa: Y015
 class ProbeResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class NotServingEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     VERSION_FIELD_NUMBER: _builtins.int
     LEADER_FIELD_NUMBER: _builtins.int
     TERM_FIELD_NUMBER: _builtins.int
@@ -291,6 +311,7 @@ class ProbeResponse(_message.Message):
     IS_HISTORY_EXPENDABLE_FIELD_NUMBER: _builtins.int
     BULK_RECEIVED_S_FIELD_NUMBER: _builtins.int
     CANNOT_APPLY_FIELD_NUMBER: _builtins.int
+    NOT_SERVING_FIELD_NUMBER: _builtins.int
     version: _builtins.str
     leader: _builtins.int
     term: _builtins.int
@@ -320,6 +341,10 @@ class ProbeResponse(_message.Message):
     def links(self) -> Global___ProbedLinks:
         """Absent from earlier releases."""
 
+    @_builtins.property
+    def not_serving(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """If the member does not serve: its conditions, as on its page /raftkv/member. Absent from earlier releases."""
+
     def __init__(
         self,
         *,
@@ -337,10 +362,11 @@ class ProbeResponse(_message.Message):
         is_history_expendable: _builtins.bool = ...,
         bulk_received_s: _builtins.float | None = ...,
         cannot_apply: _builtins.bool = ...,
+        not_serving: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_bulk_received_s", b"_bulk_received_s", "_console_url", b"_console_url", "bulk_received_s", b"bulk_received_s", "console_url", b"console_url", "links", b"links"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bulk_received_s", b"_bulk_received_s", "_console_url", b"_console_url", "bulk_received_s", b"bulk_received_s", "can_lead", b"can_lead", "cannot_apply", b"cannot_apply", "clock_ms", b"clock_ms", "cluster_version", b"cluster_version", "console_url", b"console_url", "is_history_expendable", b"is_history_expendable", "last_index", b"last_index", "leader", b"leader", "leader_priority", b"leader_priority", "links", b"links", "pins_leader", b"pins_leader", "term", b"term", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bulk_received_s", b"_bulk_received_s", "_console_url", b"_console_url", "bulk_received_s", b"bulk_received_s", "can_lead", b"can_lead", "cannot_apply", b"cannot_apply", "clock_ms", b"clock_ms", "cluster_version", b"cluster_version", "console_url", b"console_url", "is_history_expendable", b"is_history_expendable", "last_index", b"last_index", "leader", b"leader", "leader_priority", b"leader_priority", "links", b"links", "not_serving", b"not_serving", "pins_leader", b"pins_leader", "term", b"term", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__bulk_received_s: _TypeAlias = _typing.Literal["bulk_received_s"]  # noqa: Y015
     _WhichOneofArgType__bulk_received_s: _TypeAlias = _typing.Literal["_bulk_received_s", b"_bulk_received_s"]  # noqa: Y015

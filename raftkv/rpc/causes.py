@@ -9,8 +9,8 @@ from enum import Enum, auto
 from typing import Final
 
 TEXT_NOT_SENT: Final = "there is no connection available"
-"""The start of the error of a call that no server has executed. etcd's clients retry even a put after it, and a proxy
-or a member that forwards a call passes it on."""
+"""The start of the error of a call that no server has executed. Released clients of raftkv retry even a put after it,
+and a member that forwards a call passes it on."""
 TEXT_RESET: Final = "stream terminated by RST_STREAM with error code"
 """The start of the error of a call whose stream was reset. gRPC for Go has the same, so etcd's proxy passes it on."""
 

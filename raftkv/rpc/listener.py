@@ -50,9 +50,6 @@ SPARE_CONNECTIONS: Final = 32
 """Beyond Limits.max_connections, for probes. The newest ones are kept, so that idle clients cannot hold them."""
 WRITE_HIGH_BYTES: Final = 512 * 1024
 """A transport that buffers more than this pauses its connection."""
-SHED_DELAY_S: Final = 1.0
-"""How long a gRPC client waits for a listener that sheds. Longer than the 0.5 s after which etcd's Go client reopens
-its stream of lease renewals, and shorter than etcdctl's dial timeout of 2 s."""
 
 
 class _Connection(Protocol):
@@ -94,17 +91,17 @@ class Listener:
         stats: Stats | None = None,
         scheduler: Scheduler | None = None,
         endpoint: str = "client",
-        must_wait: Callable[[bytes], bool] | None = None,
+        must_wait: Callable[[Opening], bool] | None = None,
     ) -> None:
         """With a `scheduler`, connections take turns to receive and to send. Without one, nothing is deferred.
-        `endpoint`: who connects here, for the logs. `must_wait`: gets the start of what a new connection has sent.
-        While it returns True the connection is *held*: it gets no response and has no time limit, until `switch`."""
+        `endpoint`: who connects here, for the logs. `must_wait`: gets what a new connection has sent. While it returns
+        True the connection is *held*: it gets no response and has no time limit, until `switch`. Any other connection
+        is drained after its first request, since its next one might have to wait."""
         self._endpoint: Final = endpoint
         self._loop: Final = loop
         self.scheduler = scheduler
         self.must_wait = must_wait
         self.is_retired = False
-        self.is_shedding = False
         self.unanswered_bytes = 0
         """Received on connections that have had no response yet. Bounded by Limits.max_partial_bytes."""
         self.limits: Final = limits
@@ -166,19 +163,6 @@ class Listener:
         self._probe_context = probe_context(self._context, self._request_sweep)
         for protocol in list(self._protocols):
             protocol.switch(self._probe_context if protocol in self._spares else self._context)
-
-    def shed(self, is_on: bool) -> None:
-        """Make clients leave as if nothing listened here, but still respond to probes and operators.
-
-        A connection is drained after its first request, so that a load balancer can choose again. A gRPC library
-        uses a connection only once it has our SETTINGS. It waits SHED_DELAY_S, and is then closed, because most would
-        stay with a server that rejects their calls. Only Go's is served then: etcd's client retries elsewhere, and
-        etcdctl needs to get through. `must_wait` does not apply meanwhile.
-        """
-        if is_on != self.is_shedding:
-            self.is_shedding = is_on
-            for protocol in list(self._protocols):
-                protocol.on_shedding_changed()
 
     def retire(self) -> None:
         """Close the listening sockets, for another server to take their addresses. Connections that have had no
@@ -349,7 +333,6 @@ class _ServerProtocol(asyncio.Protocol):
         "_accepted_at",
         "_connection",
         "_context",
-        "_delay",
         "_flow",
         "_flush_due",
         "_had_turn",
@@ -375,8 +358,6 @@ class _ServerProtocol(asyncio.Protocol):
         self._opening = Opening()
         """The bytes received so far, while the connection is held or they are a prefix of the HTTP/2 preface."""
         self._accepted_at = loop.time()
-        self._delay: asyncio.TimerHandle | None = None
-        """Ends the wait for a listener that sheds."""
         self._flush_due = False
         self._is_scheduled = False
         self._flow: Flow | None = None
@@ -464,7 +445,7 @@ class _ServerProtocol(asyncio.Protocol):
             self._settle_in_flight()
             self._connection.on_tick(now)
             self._close_if_finished()
-        elif self._opening.data and (self._listener.must_wait is not None or self._delay is not None):
+        elif self._opening.data and self._listener.must_wait is not None:
             self.data_received(b"")  # it may have to wait no longer
         elif now - self._accepted_at > self._context.limits.handshake_timeout_s:
             self._context.stats.handshake_timeouts += 1
@@ -480,13 +461,6 @@ class _ServerProtocol(asyncio.Protocol):
         self._accepted_at = now
         if self._opening.data:
             self.data_received(b"")
-
-    def on_shedding_changed(self) -> None:
-        if self._connection is None:
-            if self._opening.data:
-                self.data_received(b"")
-        elif self._listener.is_shedding:
-            self.drain(self._loop.time())
 
     def drain(self, now: float) -> None:
         self._listener.agenda.wake(self)
@@ -527,12 +501,7 @@ class _ServerProtocol(asyncio.Protocol):
         listener, opening, limits = self._listener, self._opening, self._context.limits
         if self._transport.is_closing():
             return True
-        if listener.is_shedding:
-            if not opening.awaits_greeting:
-                return False
-            if self._delay is None:
-                self._delay = self._loop.call_later(SHED_DELAY_S, self._end_delay)
-        elif listener.must_wait is None or not listener.must_wait(opening.head):
+        if listener.must_wait is None or not listener.must_wait(opening):
             return False
         if (
             opening.has_cancelled
@@ -543,15 +512,6 @@ class _ServerProtocol(asyncio.Protocol):
             self._transport.abort()
         return True
 
-    def _end_delay(self) -> None:
-        self._delay = None
-        if self._connection is not None or not self._listener.is_shedding or self._transport.is_closing():
-            return
-        if self._opening.is_go_client:
-            self._begin()
-        else:
-            self._transport.abort()
-
     def _begin(self) -> None:
         """Serve the connection, if its protocol is known by now."""
         connection = self._choose(self._opening.head)
@@ -559,7 +519,7 @@ class _ServerProtocol(asyncio.Protocol):
             return
         if self._listener.is_retired:
             self._loop.call_soon(self.drain, self._loop.time())
-        elif self._listener.is_shedding and isinstance(connection, Http1Connection):
+        elif self._listener.must_wait is not None and isinstance(connection, Http1Connection):
             connection.drain(self._loop.time())  # now, so that the response announces it
         self.data_received(self._take_opening())
 
@@ -667,7 +627,7 @@ class _ServerProtocol(asyncio.Protocol):
             return
         if self._is_spare and not self.has_request:
             return  # a gRPC client waits for our SETTINGS, and meanwhile sends its calls to other members
-        if self._listener.is_shedding and self.has_request:
+        if self._listener.must_wait is not None and self.has_request:
             connection.drain(self._loop.time())
         self._settle_in_flight()
         parts = connection.take_parts()

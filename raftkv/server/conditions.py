@@ -4,7 +4,8 @@ The parts that detect a condition report it here. Admission, probes, leadership 
 so they cannot disagree, and the end of one condition cannot lift the restrictions of another.
 
 Where etcd exits, this member stays up, so that it can recover by itself. The rule is that clients and operators are no
-worse off than after an exit: clients move to the others (`clients`), and every view and alert shows it (`ready`).
+worse off than after an exit: it looks like an etcd that has exited (`ports`) or that is starting (`clients`), and every
+view and alert shows it (`ready`).
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ class Condition(Enum):
     FULL = "the disk of this member is full"
     REPLACING = "the store of this member is about to be replaced"
     STALLED = "the disk of this member is stalled"
-    OUT_OF_ROTATION = "this member sends its clients to the other members"
+    OUT_OF_ROTATION = "this member has closed its client ports"
     """It comes with the condition that keeps the member from applying entries, if the others can serve instead."""
     OUTVOTED = "the data of this member differs from that of most members"
     SALVAGED = "this member is about to compact history that was lost to corruption"
@@ -38,10 +39,12 @@ class Condition(Enum):
 class Allowed(NamedTuple):
     """What a condition leaves to the member. A row names what it takes away."""
 
-    calls: bool = True
-    """Otherwise even an operator's are rejected."""
+    data: bool = True
+    """Otherwise its data is in doubt, and /readyz says so."""
     clients: bool = True
-    """Otherwise their calls are rejected so that they retry elsewhere, and their connections are closed."""
+    """Otherwise no call is executed. Open connections are closed, and new ones wait, as with a starting etcd."""
+    ports: bool = True
+    """Otherwise the client URLs refuse connections. A supervisor may restart it for that, which must do no harm."""
     streams: bool = True
     """Otherwise open streams and waiting locks end, and new ones are rejected."""
     ready: bool = True
@@ -55,7 +58,7 @@ class Allowed(NamedTuple):
 
 
 _NOT_READY: Final = Allowed(ready=False, leadership=False)
-"""Until a member has started, its clients wait, as with etcd."""
+"""Until a member has started, its clients wait anyway."""
 _NO_CLIENTS: Final = _NOT_READY._replace(clients=False, streams=False)
 
 ALLOWED: Final[Mapping[Condition, Allowed]] = {
@@ -68,13 +71,13 @@ ALLOWED: Final[Mapping[Condition, Allowed]] = {
     Condition.FULL: Allowed(leadership=False),
     Condition.REPLACING: Allowed(leadership=False, snapshots=False),
     Condition.STALLED: _NOT_READY._replace(streams=False, live=False),
-    Condition.OUT_OF_ROTATION: _NO_CLIENTS,
-    # It stays live, because a restart would abort the verification that decides the vote.
-    Condition.OUTVOTED: _NO_CLIENTS._replace(calls=False, snapshots=False),
+    Condition.OUT_OF_ROTATION: _NO_CLIENTS._replace(ports=False),
+    # It stays live and keeps its ports, because a restart would abort the verification that decides the vote.
+    Condition.OUTVOTED: _NO_CLIENTS._replace(data=False, snapshots=False),
     # A peer may need its snapshot before the compaction can be committed. The snapshot brings the condition along.
-    Condition.SALVAGED: _NO_CLIENTS._replace(calls=False, leadership=True),
+    Condition.SALVAGED: _NO_CLIENTS._replace(data=False, leadership=True),
     # It may be found in the middle of a stream's read. So that is left to the shutdown, which follows at once.
-    Condition.CORRUPT: _NO_CLIENTS._replace(calls=False, streams=True, snapshots=False),
+    Condition.CORRUPT: _NO_CLIENTS._replace(data=False, streams=True, snapshots=False),
 }
 
 

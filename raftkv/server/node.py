@@ -528,6 +528,7 @@ class Node:
             pins_leader=self.leadership.is_pinned(),
             is_history_expendable=self.store.is_history_expendable,
             cannot_apply=bool(self._why_not_applying()),
+            not_serving={} if self.conditions.allowed.ready else self.conditions.describe(),
         )
 
     def _prepare_repairs(self, booted: Booted) -> None:

@@ -1,8 +1,9 @@
 """One member's disk is full: the others keep serving, and no data is lost (AL-20 to AL-28, RF-73).
 
-The full member sends its clients away, and catches up once it has disk space. An etcd member exits instead.
+The full member closes its client port, and catches up once it has disk space. An etcd member exits instead.
 """
 
+import json
 import os
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
@@ -10,14 +11,15 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from random import Random
+from urllib.request import urlopen
 
 import pytest
 
-from raftkv.client import Client, EtcdError
 from raftkv.pb import rpc_pb2
 from tests.cluster.load import value_of
 from tests.support.cluster import Cluster, Member
-from tests.support.member_client import NO_SPACE, TIMEOUT_S, outcome
+from tests.support.endpoints import is_open
+from tests.support.member_client import NO_SPACE, outcome
 from tests.support.small_disk import small_file_system
 from tests.support.waiting import wait_until
 
@@ -48,16 +50,14 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
         yield tmp_path
 
 
-def _errors(member: Member) -> str:
-    """Those of its status. grpcio's client cannot connect to a member that sends its clients away."""
-    status = (rpc_pb2.StatusRequest(), rpc_pb2.StatusResponse)
-    with Client(member.endpoint, timeout=TIMEOUT_S) as client, suppress(EtcdError):
-        return " ".join(client.call("etcdserverpb.Maintenance/Status", *status).errors)
-    return ""
+def _why_not_serving(member: Member, peer: Member) -> str:
+    """According to a peer, since the member's own port may be closed."""
+    with urlopen(f"{peer.client_url}/raftkv/member", timeout=_LONG_WAIT_S) as page:
+        return next(str(each["not_serving"]) for each in json.load(page)["peers"] if each["name"] == member.name)
 
 
-def _has_full_disk(member: Member) -> bool:
-    return not member.is_running() or "disk" in _errors(member)
+def _has_full_disk(member: Member, peer: Member) -> bool:
+    return not member.is_running() or (member.program.kind == "raftkv" and "disk" in _why_not_serving(member, peer))
 
 
 class _Writer:
@@ -85,14 +85,17 @@ class _Writer:
 
     def fill(self, victim: Member) -> None:
         """Put until the victim's disk is full, and then more than fits in its WAL."""
-        while self._count % 10 or not _has_full_disk(victim):
+        while self._count % 10 or not _has_full_disk(victim, self._members[0]):
             self.put()
         for _ in range(_FURTHER_PUTS):
             self.put()
 
 
-def _wait_out_of_rotation(victim: Member) -> None:
-    wait_until("the full member sends its clients away", lambda: "to the others" in _errors(victim), _LONG_WAIT_S)
+def _wait_out_of_rotation(victim: Member, peer: Member) -> None:
+    def is_closed() -> bool:
+        return "closed" in _why_not_serving(victim, peer) and not is_open(victim.endpoint)
+
+    wait_until("the full member has closed its port", is_closed, _LONG_WAIT_S)
 
 
 def _check_all_there(member: Member, acknowledged: dict[bytes, int]) -> None:
@@ -122,7 +125,7 @@ def test_full_disk_on_the_leader_does_not_stop_the_cluster(small_cluster: Cluste
     wait_until("another member is the leader", lambda: other.status().leader not in {0, victim_id})
     wait_until("there is no alarm", lambda: not other.alarms())
     if cluster.program.kind == "raftkv":
-        _wait_out_of_rotation(victim)
+        _wait_out_of_rotation(victim, cluster.others(victim)[0])
     for member in cluster.others(victim):
         _check_all_there(member, writer.acknowledged)
 
@@ -148,8 +151,8 @@ def test_follower_restarts_on_its_full_disk(small_cluster: Cluster, small_disk: 
     term = cluster.members[0].client.status().raftTerm
     victim.kill9()
     victim.spawn()
-    _wait_out_of_rotation(victim)  # after its attempt to publish itself has timed out
-    assert "disk" in _errors(victim)
+    _wait_out_of_rotation(victim, cluster.members[0])
+    assert "disk" in _why_not_serving(victim, cluster.members[0])
     cluster.members[0].client.put(b"meanwhile")
     assert cluster.members[0].client.status().raftTerm == term
     _check_all_there(cluster.members[0], writer.acknowledged)
@@ -187,7 +190,7 @@ def test_disk_is_repeatedly_filled_and_freed(small_cluster: Cluster, small_disk:
     for value, leader in ((b"1", others[0]), (b"2", victim)):
         cluster.let_lead(leader)
         _fill_disk(small_disk / "filler")
-        while not _has_full_disk(victim):
+        while not _has_full_disk(victim, others[0]):
             writer.put()
         wait_until("the others accept a write", partial(others[1].client.put, b"round", value))
         (small_disk / "filler").unlink()

@@ -119,10 +119,10 @@ def test_store_and_wal_are_repaired_without_an_operator(
     assert victim.terminate() == 0
     victim.spawn()
     wait_until("the repair has resumed", lambda: "repairing a corrupt WAL" in _get(victim, "/readyz")[1])
-    with closing(HTTPConnection(victim.endpoint, timeout=START_S)) as sent_away:
-        sent_away.request("POST", "/v3/kv/put", json.dumps({"key": "aGVsZA=="}))
-        assert sent_away.getresponse().status == 503
-    absent.spawn()
+    with closing(HTTPConnection(victim.endpoint, timeout=START_S)) as held:
+        held.request("POST", "/v3/kv/put", json.dumps({"key": "aGVsZA=="}))
+        absent.spawn()
+        assert held.getresponse().status == 200
     assert [each["part"] for each in _wait_repaired(victim, 2)] == ["store", "wal"]
     assert victim.client.value(b"acknowledged", serializable=True) == b"yes"
     assert 'raftkv_repairs_total{part="wal"} 1' in _get(victim, "/metrics")[1]

@@ -5,6 +5,7 @@ This lets all clients and checks in this package work with TLS.
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -49,3 +50,10 @@ def client_of(endpoints: Sequence[str], timeout_s: float) -> Client:
     from raftkv.client import Client  # lazy: `processes` must not load the generated messages
 
     return Client(endpoints, timeout=timeout_s, **tls_files(endpoints[0]))
+
+
+def is_open(endpoint: str) -> bool:
+    """Whether `host:port` accepts connections."""
+    host, _, port = endpoint.rpartition(":")
+    with socket.socket() as probe:
+        return probe.connect_ex((host, int(port))) == 0

@@ -43,6 +43,21 @@ tests:
           - {labels: '{alertname="RaftkvQuorumLost", severity="critical"}', value: 1}
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 40m, exp_samples: []}
 
+  - name: peers name the cause for a member that cannot be scraped, and only for that
+    interval: 30s
+    input_series:
+      - {series: 'raftkv_peer_not_serving{job="etcd", instance="a", peer="db2", cause="full"}', values: 1x20 stale}
+      - {series: 'raftkv_peer_not_serving{job="etcd", instance="c", peer="db2", cause="full"}', values: 1x20 stale}
+      - {series: 'raftkv_member_info{job="etcd", instance="b", member="db2"}', values: 1x9 stale}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 4m30s, exp_samples: []}
+      - expr: count by (alertname, instance, cause) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="RaftkvDiskFull", instance="db2", cause="full"}', value: 1}
+          - {labels: '{alertname="RaftkvMemberNotServing", instance="db2", cause="full"}', value: 1}
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 12m, exp_samples: []}
+
   - name: a brief and a long loss of the leader
     interval: 30s
     input_series:

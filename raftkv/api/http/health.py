@@ -160,7 +160,7 @@ class HealthPages:
 
     def _data_corruption(self, report: Report) -> None:
         """Fails while the CORRUPT alarm is active, or this member rejects calls because its data is in doubt."""
-        in_doubt = self._conditions.why_not(lambda allowed: allowed.calls)
+        in_doubt = self._conditions.why_not(lambda allowed: allowed.data)
         report("alarm activated: CORRUPT" if self._alarms.active(CORRUPT) else in_doubt)
 
     def _serializable_read(self, report: Report) -> None:

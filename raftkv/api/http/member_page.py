@@ -115,6 +115,7 @@ def _peer(node: Node, link: Link, progress: PeerStatus | None) -> dict[str, Any]
         "rtt_s": round(link.rtt_s, 6) if link.up and link.rtt_s is not None else None,
         "mean_rtt_s": round(link.mean_rtt_s, 6) if link.up and link.rtt_s is not None else None,
         "fault": link.fault,
+        "not_serving": link.not_serving,
         "disconnects": link.disconnects,
         "lost_messages": link.lost,
         "sent_bytes": link.sent_bytes,

@@ -17,6 +17,7 @@ from raftkv.api.methods import MethodRow, served_rows
 from raftkv.api.registry_counts import METHODS, READS
 from raftkv.config.tables import FEATURE_GATES
 from raftkv.display.escape import visible_prefix
+from raftkv.observability.health.conditions import explain
 from raftkv.observability.histogram import Histogram
 from raftkv.observability.limit_hits import HITS
 from raftkv.observability.logging import setup
@@ -209,6 +210,11 @@ def _network(node: Node) -> dict[str, Reader]:
             ((node.config.name, f"{peer.id:x}", peer.name or f"{peer.id:x}"), 1)
             for peer in node.members
             if peer.id != node.member_id
+        ),
+        "raftkv_peer_not_serving": lambda: (
+            ((peer.name or f"{peer.id:x}", explain(link.not_serving).condition), 1)
+            for peer in node.members
+            if (link := peer_manager.links.get(peer.id)) is not None and link.not_serving
         ),
         "etcd_network_active_peers": per_link(lambda link: int(link.is_connected)),
         "etcd_network_known_peers": lambda: (((own, f"{member.id:x}"), 1) for member in node.members),

@@ -29,7 +29,7 @@ from raftkv.observability.health.readings import (
     version_of,
 )
 from raftkv.observability.health.summary import LEVEL_NAMES, level_of, state_of, verdict
-from raftkv.observability.health.view import REPAIRING, WITHOUT_DATA, ClusterView, MemberView, Outage, Pages, Report
+from raftkv.observability.health.view import REPAIRING, ClusterView, MemberView, Outage, Pages, Report
 from raftkv.pb import inspect_pb2, peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.repair import history
@@ -75,7 +75,6 @@ FAMILIES: Final = (
 
 MetricsExcerpt: TypeAlias = "Callable[[Iterable[str]], str]"
 """Returns these families of /metrics."""
-_OFFLINE: Final = {REPAIRING: Outage.REPAIRING, WITHOUT_DATA: Outage.STARTING}
 _OUTAGES: Final = {Code.DEADLINE_EXCEEDED: Outage.TIMED_OUT, Code.UNIMPLEMENTED: Outage.OLDER_RELEASE}
 
 
@@ -144,7 +143,7 @@ class ClusterCheck:
 
     def _on_report(self, context: tuple[Collector, rpc_pb2.Member], code: Code, text: str, response: bytes) -> None:
         collector, member = context
-        outage = _OFFLINE.get(text) or _OUTAGES.get(code, Outage.OTHER)
+        outage = Outage.REPAIRING if text == REPAIRING else _OUTAGES.get(code, Outage.OTHER)
         collector.add(member.ID, _decode(member, response) if code is Code.OK else text, outage)
         if collector.pending:
             return

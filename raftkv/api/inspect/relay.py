@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftkv.api.errors import MEMBER_NOT_FOUND, TOO_MANY_REQUESTS, Status, reject
 from raftkv.fair_queue import Caller, FairQueue, Ticket
-from raftkv.observability.health.view import OLDER_RELEASE, REPAIRING, WITHOUT_DATA
+from raftkv.observability.health.view import OLDER_RELEASE, REPAIRING
 from raftkv.pb import inspect_pb2, peer_pb2
 from raftkv.rpc.codes import Code
 from raftkv.server.transport.protocol import INSPECT
@@ -78,8 +78,6 @@ class Relay:
         link = self._links.get(member_id)
         if link is None or not link.up:
             text = REPAIRING if self._is_repairing(member_id) else "not connected to that member"
-            if link is not None and link.has_no_data:
-                text = WITHOUT_DATA
             on_response(context, Code.UNAVAILABLE, text, b"")
             return
 

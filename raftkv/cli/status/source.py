@@ -73,4 +73,5 @@ def _no_response(session: Session, unreachable: Sequence[Unreachable]) -> Comman
         command = start_command(session)
         start = f" with `{command}`" if command else " (a new one with `raftkv serve`)"
         hint = f"No member is listening there. Start the members{start}, or set --endpoints"
+        hint += ". A running member closes its client port while its disk is full or stalled: ask another one"
     return CommandError(f"no member responded. {reasons}", hint)

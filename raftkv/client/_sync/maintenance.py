@@ -120,7 +120,7 @@ class Maintenance:
         self, endpoint: str | None = None, *, own_format: bool = False, allow_stale: bool = False
     ) -> Generator[rpc_pb2.SnapshotResponse]:
         """Stream a snapshot in chunks, each with a `blob` and the `remaining_bytes`. The last 32 bytes are the SHA-256
-        of the rest, which the caller must verify. `allow_stale`: even from a member that sends its clients away."""
+        of the rest, which the caller must verify. `allow_stale`: even from a member of 0.6.0 that does not serve."""
         member = self._member(endpoint)
         # This finds a member that responds.
         if allow_stale:

@@ -13,6 +13,7 @@ from functools import reduce
 from operator import or_
 from typing import TYPE_CHECKING, Final, Protocol
 
+from raftkv.observability.health.conditions import WITHOUT_DATA
 from raftkv.observability.health.view import Alarm, ClusterView, MemberView, Outage, Report, Unreachable
 
 if TYPE_CHECKING:
@@ -45,17 +46,27 @@ class Collector:
 
     def view(self) -> ClusterView:
         connected = self._connected()
-        members = tuple(
-            MemberView(
-                each,
-                self._reports.get(each.ID),
-                self._errors.get(each.ID, ""),
-                f"{each.ID:x}" in connected,
-                self._outages.get(each.ID, Outage.OTHER),
-            )
-            for each in self._members
-        )
+        members = tuple(self._member_view(each, f"{each.ID:x}" in connected) for each in self._members)
         return ClusterView(self._cluster_id, members, self._leader(connected), self._alarms())
+
+    def _member_view(self, member: rpc_pb2.Member, is_connected: bool) -> MemberView:
+        report, outage = self._reports.get(member.ID), self._outages.get(member.ID, Outage.OTHER)
+        view = MemberView(member, report, self._errors.get(member.ID, ""), is_connected, outage)
+        if report is not None or outage & (Outage.STARTING | Outage.REPAIRING):  # it has spoken for itself
+            return view
+        conditions = self._told_to_peers(member.ID)
+        if WITHOUT_DATA in conditions:
+            return view._replace(error=conditions[WITHOUT_DATA], outage=Outage.STARTING)
+        return view._replace(by_peers=conditions)
+
+    def _told_to_peers(self, member_id: int) -> dict[str, str]:
+        """Why a member does not serve, according to the pages of its peers. Its own client ports may be closed."""
+        for report in self._reports.values():
+            for peer in (report.pages and report.pages.member.get("peers")) or ():
+                match peer:
+                    case {"id": peer_id, "not_serving": dict(conditions)} if conditions and peer_id == f"{member_id:x}":
+                        return {name: str(reason) for name, reason in conditions.items()}
+        return {}
 
     def _leader(self, connected: Set[str]) -> int:
         """A partitioned or paused member may still name an old leader, so the highest term wins."""

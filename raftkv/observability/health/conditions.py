@@ -1,10 +1,11 @@
-"""Why a running member does not serve, and what to do, from the conditions on its page /raftkv/member."""
+"""Why a running member does not serve, and what to do, from the conditions that it or its peers report."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
+WITHOUT_DATA: Final = "without_data"
 _RECOVERS: Final = "It recovers by itself. If this lasts, read its log."
 REMEDIES: Final = {
     "stalled": (
@@ -19,10 +20,11 @@ REMEDIES: Final = {
     "salvaged": _RECOVERS,
     "stopping": "Start it again when it has exited.",
     "full": "Free disk space there, and it will catch up.",
+    WITHOUT_DATA: "Its log says why it waits, and what to do.",
     "starting": "If this lasts, read its log, and check that it can reach its peers.",
     "out_of_rotation": _RECOVERS,
 }
-"""By the name of the condition. A cause comes before its consequences."""
+"""What the operator should do, by the name of the condition. A cause comes before its consequences."""
 
 
 class NotServing(NamedTuple):
@@ -35,8 +37,12 @@ def why_not_serving(page: Mapping[str, Any]) -> NotServing | None:
     """None if the member serves, or does not say: etcd, or an earlier release."""
     if page.get("is_serving") is not False:
         return None
-    listed = page.get("conditions")
-    conditions = listed if isinstance(listed, dict) else {}
+    conditions = page.get("conditions")
+    return explain(conditions if isinstance(conditions, dict) else {})
+
+
+def explain(conditions: Mapping[str, Any]) -> NotServing:
+    """`conditions`: the reasons of a member that does not serve, by the names of its conditions."""
     name = next((each for each in REMEDIES if each in conditions), "")
     reason = conditions.get("out_of_rotation") or conditions.get(name) or "it gives no reason"
     return NotServing(name, str(reason), REMEDIES.get(name, "Read its log."))

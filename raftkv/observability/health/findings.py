@@ -409,9 +409,18 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
             remedy += f" Or remove it: `{commands.client('member', 'remove', f'{member.id:x}')}`"
         yield Finding(attention, f"Member {name} at {peer} was added, but has never started.", remedy, "", name)
         return
+    if has_full_disk(member):
+        yield Finding(
+            attention,
+            f"The disk on {name} is full, so it {'does not serve' if not_serving(member) else 'is falling behind'}.",
+            REMEDIES["full"],
+            commands.disk_usage(name),
+            name,
+            is_there=True,
+        )
     if report is None:
         # A corrupt member stops by itself, and starting it does not help. The alarm has the remedy.
-        if (member.id, "CORRUPT") not in view.alarms:
+        if (member.id, "CORRUPT") not in view.alarms and not member.by_peers:
             yield _unreachable(view, member, commands)
         return
     status = report.status
@@ -443,15 +452,6 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
             "Wait if the number is falling. Otherwise its disk or CPU is too slow.",
             commands.client("status"),
             name,
-        )
-    if has_full_disk(member):
-        yield Finding(
-            attention,
-            f"The disk on {name} is full, so it {'does not serve' if not_serving(member) else 'is falling behind'}.",
-            REMEDIES["full"],
-            commands.disk_usage(name),
-            name,
-            is_there=True,
         )
     if not view.alarms:
         yield from _filling(view, member, report, commands)

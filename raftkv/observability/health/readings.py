@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.observability.health.conditions import NotServing, why_not_serving
+from raftkv.observability.health.conditions import NotServing, explain, why_not_serving
 from raftkv.observability.health.view import BUILD, DISK_FULL, DISK_STALLED, Outage
 
 if TYPE_CHECKING:
@@ -67,7 +67,9 @@ def _field(member: MemberView, name: str) -> Any:
 
 
 def not_serving(member: MemberView) -> NotServing | None:
-    """For a member that has sent a report."""
+    """Why a running member does not serve, according to itself or its peers. None if none of them says so."""
+    if member.by_peers:
+        return explain(member.by_peers)
     return why_not_serving(member.pages.member) if member.pages is not None else None
 
 
@@ -84,12 +86,13 @@ def twin_members(member: MemberView) -> list[str]:
 
 def has_full_disk(member: MemberView) -> bool:
     errors = member.report.status.errors if member.report is not None else ()
-    return any(DISK_FULL in each for each in errors) or metric(member, "raftkv_disk_full") == 1
+    is_reported = any(DISK_FULL in each for each in errors) or "full" in member.by_peers
+    return is_reported or metric(member, "raftkv_disk_full") == 1
 
 
 def has_stalled_disk(member: MemberView) -> bool:
     errors = member.report.status.errors if member.report is not None else ()
-    is_reported = any(DISK_STALLED in each for each in errors)
+    is_reported = any(DISK_STALLED in each for each in errors) or "stalled" in member.by_peers
     return is_reported or metric(member, "raftkv_disk_stalled") == 1
 
 

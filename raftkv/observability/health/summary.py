@@ -79,11 +79,11 @@ def state_of(view: ClusterView, member: MemberView) -> str:
         return "repairing"
     if member.report is None and Outage.STARTING in member.outage:
         return "starting"
+    if why := not_serving(member):
+        return "starting" if why.condition == "starting" else "not serving"
     if member.report is None:
         may_serve = member.is_connected or (not is_stopped(view, member) and may_have_quorum_elsewhere(view))
         return "unreachable" if may_serve else "down"
-    if why := not_serving(member):
-        return "starting" if why.condition == "starting" else "not serving"
     if view.leader_id == member.id:
         return "leader"
     return "learner" if member.info.isLearner else "follower" if member.report.status.leader else "no leader"

@@ -16,8 +16,6 @@ OLDER_RELEASE: Final = "it runs an older release of raftkv, which does not repor
 """The error for a peer that does not implement the Inspect RPC."""
 REPAIRING: Final = "it is offline to repair corrupt data"
 """The error for a member that serves only its probes and a few metrics."""
-WITHOUT_DATA: Final = "it is waiting without data. Its /readyz and its log say why, and what to do"
-"""The error for such a peer."""
 DISK_FULL: Final = "the disk of this member is full"
 DISK_STALLED: Final = "the disk of this member is stalled"
 """The starts of errors in a StatusResponse. Other releases send and recognize the same."""
@@ -92,6 +90,8 @@ class MemberView(NamedTuple):
     is_connected: bool
     """A peer is connected to it."""
     outage: Outage = Outage.OTHER
+    by_peers: Mapping[str, str] = {}
+    """Without a report: the conditions for which it has told its peers that it does not serve."""
 
     @property
     def id(self) -> int:

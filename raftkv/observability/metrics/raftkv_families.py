@@ -24,6 +24,11 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
         "The names at both ends of the link to the peer with the id in To; always 1.",
         ("member", "To", "peer"),
     ),
+    gauge(
+        "raftkv_peer_not_serving",
+        "1 for a peer that reports that it does not serve, with the cause, such as full, stalled or without_data.",
+        ("peer", "cause"),
+    ),
     histogram(
         "raftkv_loop_lag_seconds",
         "Event loop lag, measured ten times a second.",

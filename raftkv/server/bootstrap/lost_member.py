@@ -58,6 +58,9 @@ class _Wait(NamedTuple):
     text: str
     hint: str = ""
 
+    def __str__(self) -> str:
+        return ". ".join(filter(None, self))
+
 
 class _Survey(NamedTuple):
     responses: list[peer_pb2.MembersResponse]
@@ -82,7 +85,7 @@ class LostMember:
 
     def __init__(self, config: Config, tls: Tls | None, on_wait: Callable[[str, bool], Awaitable[None]]) -> None:
         """`tls`: for calling members over https. `on_wait` gets the reason for waiting whenever that changes, and
-        whether this may be the first start of a new cluster."""
+        whether the others have a leader."""
         self._config = config
         self._tls = tls
         self._on_wait = on_wait
@@ -96,7 +99,7 @@ class LostMember:
         self._warned_s = asyncio.get_running_loop().time()
 
     def service(self) -> Service:
-        """Tells every caller that this member has no data."""
+        """Tells every caller that this member has no data. Peers also learn why it waits, for their operators."""
 
         def members(call: Call, _message: bytes) -> None:
             call.fail(Code.UNAVAILABLE, self._status)
@@ -104,7 +107,8 @@ class LostMember:
         def messages(call: Call) -> UnaryWaiter:
             if (urls := protocol.caller_urls(call)) and len(self._callers) < MAX_MEMBERS:
                 self._callers[f"the member at {urls[0]}"] = urls
-            call.fail(Code.UNAVAILABLE, self._status)
+            reason = f": {self._wait}" if self._wait and self._status == protocol.TEXT_NO_DATA else ""
+            call.fail(Code.UNAVAILABLE, self._status + reason)
             return UnaryWaiter(lambda: None)
 
         return Service(protocol.SERVICE).unary("Members", members).bidi("Messages", messages)
@@ -134,14 +138,13 @@ class LostMember:
         wait = await self._replace(found) if decision is Decision.REPLACE else self._explain(decision, found)
         if wait is None:
             return
-        is_founding = decision is Decision.WAIT_FOR_ALL
-        if is_founding:
+        if decision is Decision.WAIT_FOR_ALL:
             notify(READY)  # the service manager may start the other members after this one
         now_s, fields = asyncio.get_running_loop().time(), {"reason": wait.text, "hint": wait.hint}
         if wait != self._wait:
             self._wait = wait
             _log.info("this member has no data, waiting", extra={"kv": fields})
-            await self._on_wait(". ".join(filter(None, wait)), is_founding)
+            await self._on_wait(str(wait), found.facts.has_leader)
         elif now_s - self._warned_s >= WARN_EVERY_S:
             self._warned_s = now_s
             _log.warning("this member has no data, still waiting", extra={"kv": fields})

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import logging
 from enum import IntEnum
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from raftkv.state.apply import Kind, batch_growth
 from raftkv.storage.backend import NoSpaceError
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from raftkv.raft import Entry, RawNode
-    from raftkv.server.consensus.log_writer import LogWriter
     from raftkv.state.apply import Growth
     from raftkv.storage.backend import Backend
 
@@ -45,9 +44,17 @@ class DiskState(IntEnum):
     EXHAUSTED = 3
 
 
+class Log(Protocol):
+    """The part of `LogWriter` that tells how full the WAL's disk is."""
+
+    drops_appends: bool
+
+    def is_full(self, *, space_was_freed: bool) -> bool: ...
+
+
 class DiskSpace:
     def __init__(
-        self, backend: Backend, log: LogWriter, growth: Growth, core: RawNode, rejects_snapshot: Callable[[], bool]
+        self, backend: Backend, log: Log, growth: Growth, core: RawNode, rejects_snapshot: Callable[[], bool]
     ) -> None:
         """`rejects_snapshot`: whether the leader's snapshot does not fit."""
         self._backend = backend

@@ -153,11 +153,11 @@ class Startup:
     async def _find_cluster_as_lost(self) -> InitialCluster | None:
         """See `LostMember.find_cluster`."""
 
-        async def on_wait(reason: str, is_founding: bool) -> None:
-            await self._begin(Condition.WITHOUT_DATA, f"{WAITING}: {reason}", others_serve=not is_founding)
+        async def on_wait(reason: str, others_serve: bool) -> None:
+            await self._begin(Condition.WITHOUT_DATA, f"{WAITING}: {reason}", others_serve=others_serve)
 
         lost = LostMember(self._config, self._tls, on_wait)
-        await on_wait("it is looking for the other members", is_founding=True)
+        await on_wait("it is looking for the other members", others_serve=False)
         await self._open_peers(lost.service())
         initial = await lost.find_cluster()
         self._end(Condition.WITHOUT_DATA)
@@ -195,7 +195,7 @@ class Startup:
             lock.release()
 
     async def _begin(self, condition: Condition, activity: str, *, others_serve: bool = False) -> None:
-        """`others_serve`: clients should not wait for this member, where etcd would have exited."""
+        """`others_serve`: close the client ports, because the others serve and a restart would do no harm."""
         self.activity = activity
         self.conditions.set(condition, True)
         self.conditions.set(Condition.OUT_OF_ROTATION, others_serve)
@@ -227,7 +227,7 @@ class Startup:
                 found = rebuild.found or found
                 text = "data is corrupt, repairing from peers" if urls else "data is corrupt, salvaging it"
                 _log.error(text, extra={"kv": {"part": found.part, "reason": str(found)}})
-                await self._begin(Condition.REPAIRING, f"repairing a corrupt {found.name}", others_serve=bool(urls))
+                await self._begin(Condition.REPAIRING, f"repairing a corrupt {found.name}")
                 with closing(SelfSalvage(config, rebuild, urls, self._tls)) as salvage:
                     await (self._repair_with_peers(rebuild, salvage, urls) if urls else self._repair_alone(salvage))
         except Unrepairable as failure:

@@ -15,6 +15,7 @@ from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from raftkv.config import Url
+from raftkv.observability.health.conditions import WITHOUT_DATA
 from raftkv.observability.metrics import new_histogram
 from raftkv.pb import peer_pb2
 from raftkv.raft import MessageType
@@ -37,7 +38,7 @@ from raftkv.server.transport.protocol import (
 from raftkv.version import FIRST_CLUSTER_VERSION
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
     from raftkv.raft import Message
     from raftkv.rpc.grpc.client_call import OnDone, StreamCall
@@ -167,8 +168,8 @@ class Link:
         """The peer does not report that it applies no entries. False while it is disconnected."""
         self.last_index = 0
         """The end of the peer's Raft log, as of its last response. 0 for an earlier release."""
-        self.has_no_data = False
-        """The last attempt to connect has found a member that waits without data."""
+        self.not_serving: Mapping[str, str] = {}
+        """Why the peer reports that it does not serve: reasons by the names of its conditions."""
         self.pins = False
         """The peer reports that an operator chose the current leader. False while it is disconnected."""
         self.reaches: tuple[int, ...] | None = None
@@ -373,6 +374,7 @@ class Link:
                 self._reject()
                 return
             self.up_since_s = self._loop.time()
+            self.not_serving = {}
             self._addresses.found(self.url)
             self._bulk.open()
             # etcd's wording: startup scripts wait for it.
@@ -394,7 +396,9 @@ class Link:
         was_up, self.up_since_s = self.up, None
         self.cluster_version = self.says_it_leads = self.reaches = None
         self.can_lead = self.can_apply = self.pins = self._is_reached = False
-        self.has_no_data = text == TEXT_NO_DATA
+        self.not_serving = {}
+        if text.startswith(TEXT_NO_DATA):
+            self.not_serving = {WITHOUT_DATA: f"it is waiting without data{text.removeprefix(TEXT_NO_DATA)}"}
         if self._closed:
             return
         if self._channel is not None and self._channel.refused:
@@ -434,6 +438,7 @@ class Link:
                 self.says_it_leads = probe.leader == self.peer_id
                 self.can_lead, self.pins = probe.can_lead, probe.pins_leader
                 self.can_apply = not probe.cannot_apply
+                self.not_serving = dict(probe.not_serving)
                 self.last_index = probe.last_index
                 self.reaches = tuple(probe.links.mutual) if probe.HasField("links") else None
                 self._is_reached = self.reaches is None or self._own_id in probe.links.outgoing

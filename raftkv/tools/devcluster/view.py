@@ -14,7 +14,8 @@ from raftkv.observability.health.collector import collect
 from raftkv.observability.health.conditions import why_not_serving
 from raftkv.observability.health.member_page import PATH, report_from_page
 from raftkv.observability.health.metrics import Metrics
-from raftkv.observability.health.view import ClusterView, Pages, Report, Unreachable
+from raftkv.observability.health.readings import not_serving
+from raftkv.observability.health.view import ClusterView, MemberView, Outage, Pages, Report, Unreachable
 from raftkv.system.launcher.ports import HOST
 from raftkv.tools.devcluster.directory import LocalCluster, LocalMember, read_faults
 from raftkv.tools.devcluster.hints import how_to_undo
@@ -69,7 +70,7 @@ class Row:
             return "stopped"
         if self.why_not_serving is None:
             return self.state
-        if self.page is not None:
+        if self.state == State.RUNNING.value:
             return "not serving"
         return "repairing" if self.why_not_serving.startswith("it is repairing") else self.state
 
@@ -142,6 +143,9 @@ def make_view(cluster: LocalCluster, health: ClusterView) -> View:
     ids = {each.name: f"{each.id:x}" for each in health.members}
     names = {each.id: each.name for each in health.members}
     states = {each.endpoint: each.error for each in health.unreachable}
+    for each in health.members:
+        if states.get(each.name) == STARTING:  # the process runs, and its client port is closed
+            states[each.name] = _state_by_peers(each)
     faults = tuple(read_faults(cluster.faults_file).lines())
     # A member that was removed from the cluster cannot start again.
     stopped = [name for name, state in states.items() if state == State.DEAD.value and (name in ids or not ids)]
@@ -157,6 +161,13 @@ def make_view(cluster: LocalCluster, health: ClusterView) -> View:
         faults=faults,
         advice=tuple(how_to_undo(cluster.directory, stopped, paused, bool(faults))),
     )
+
+
+def _state_by_peers(member: MemberView) -> str:
+    """In the form of `_PageSource`'s errors."""
+    if (why := not_serving(member)) and why.condition != STARTING:
+        return f"{State.RUNNING.value}: {why.reason}. {why.remedy}"
+    return f"{STARTING}: {member.error}" if Outage.STARTING in member.outage else STARTING
 
 
 def _row(

@@ -178,7 +178,7 @@ class OnlineSave:
     async def _read(self, target: Target, why_stale: str) -> _Source:
         """Raises EtcdError."""
         client = await self._clients.enter_async_context(not_waiting_for_start(target.client(self._request_s)))
-        if why_stale:  # a member that sends its clients away still tells its status
+        if why_stale:  # a member of 0.6.0 that does not serve still tells its status
             revision = (await client.maintenance.status()).header.revision
         else:
             revision = (await client.range(b"\0", count_only=True)).header.revision

@@ -28,7 +28,6 @@ class FakeLink:
     """Holds each call until `respond`."""
 
     up = True
-    has_no_data = False
     clock_ahead_s: float | None = None
 
     def __init__(self) -> None:
@@ -163,7 +162,7 @@ def test_disconnected_peer_is_not_waited_for(check: ClusterCheck, link: FakeLink
 
 def test_peer_that_waits_without_data_is_not_shown_as_down(check: ClusterCheck, link: FakeLink) -> None:
     link.up = False
-    link.has_no_data = True
+    check._page = lambda: {"peers": [{"id": f"{OTHER:x}", "not_serving": {"without_data": "it is waiting"}}]}
     assert response_of(query(check)).members[1].state == "starting"
 
 

@@ -1,4 +1,4 @@
-"""A listener that holds connections until it gets its real routes, or sheds them."""
+"""A listener that holds connections until it gets its real routes."""
 
 from __future__ import annotations
 
@@ -10,12 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.rpc import listener
 from raftkv.rpc.http2 import frames
 from raftkv.rpc.http_exchange import HttpExchange
 from raftkv.rpc.limits import MIB, Limits
 from raftkv.rpc.listener import Listener
-from raftkv.rpc.opening import GO_OPENING, OWN_OPENING
+from raftkv.rpc.opening import Opening
 from raftkv.rpc.tls.contexts import server_tls
 from raftkv.scheduler import Scheduler
 from tests.support.async_waiting import until
@@ -25,7 +24,7 @@ from tests.unit.rpc.tls_kit import context_of, settings
 EVENT_LOOPS = ["asyncio", "uvloop"]
 H2_REQUEST = frames.frame(frames.HEADERS, frames.END_HEADERS | frames.END_STREAM, 1, b"\x82\x86\x84\x01\x01h")
 """GET /"""
-JAVA_OPENING = frames.PREFACE + frames.settings({frames.SETTINGS_INITIAL_WINDOW_SIZE: 1 << 20})
+H2_OPENING = frames.PREFACE + frames.settings({})
 Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
@@ -35,7 +34,7 @@ class Port:
     def __init__(self, authority: Authority | None) -> None:
         self.seen: list[bytes] = []
         self.served: list[str] = []
-        self.exempt = b"POST /exempt "
+        self.exempt = b"/exempt"
         self._loop = asyncio.get_running_loop()
         limits = Limits(drain_timeout_s=600.0, max_partial_bytes=8 * MIB)
         self.listener = Listener(self._loop, {}, lambda each: each.respond(503, ()), limits, must_wait=self._must_wait)
@@ -45,9 +44,9 @@ class Port:
         self.h2_context = authority and context_of(authority, alpn=("h2",))
         self.writers: list[asyncio.StreamWriter] = []
 
-    def _must_wait(self, received: bytes) -> bool:
-        self.seen.append(received)
-        return not received.startswith(self.exempt)
+    def _must_wait(self, opening: Opening) -> bool:
+        self.seen.append(opening.head)
+        return opening.path != self.exempt
 
     def open(self) -> None:
         def handle(exchange: HttpExchange) -> None:
@@ -112,7 +111,7 @@ async def test_the_request_of_a_client_that_gave_up_is_not_executed(port: Port, 
 
 
 async def test_a_request_that_was_cancelled_on_an_open_connection_is_not_executed(port: Port) -> None:
-    _, writer = await port.send(GO_OPENING + H2_REQUEST)
+    _, writer = await port.send(H2_OPENING + H2_REQUEST)
     await until(lambda: port.seen)
     writer.write(frames.rst_stream(1, frames.ErrorCode.CANCEL))
     await until(lambda: port.listener.connections == 0)
@@ -142,7 +141,7 @@ async def test_a_held_connection_has_no_time_limit(port: Port) -> None:
 
 async def test_a_connection_that_becomes_exempt_gets_its_response(port: Port) -> None:
     held = await port.post("/probe")
-    port.exempt = b"POST /probe "
+    port.exempt = b"/probe"
     assert await status(held) == 503
 
 
@@ -166,9 +165,6 @@ async def test_retiring_frees_the_address_and_keeps_what_the_kernel_has_accepted
     assert await stream[0].read() == b""
 
 
-# --- shedding
-
-
 async def frame_types(stream: Stream, last: int) -> list[int]:
     """Those that arrive up to the first of this type, or up to the end of the connection."""
     types: list[int] = []
@@ -180,46 +176,35 @@ async def frame_types(stream: Stream, last: int) -> list[int]:
     return types
 
 
-@pytest.fixture
-def shedding(port: Port, monkeypatch: pytest.MonkeyPatch) -> Port:
-    """Its delay does not end by itself."""
-    monkeypatch.setattr(listener, "SHED_DELAY_S", 1e6)
-    port.open()
-    port.listener.shed(True)
-    return port
-
-
-async def end_delays(port: Port, count: int) -> None:
-    await until(lambda: sum(each._delay is not None for each in port.listener._protocols) == count)
-    for protocol in list(port.listener._protocols):
-        protocol._end_delay()
-
-
-async def test_only_go_clients_get_through_after_the_delay_and_only_for_one_call(shedding: Port) -> None:
-    go, java = await shedding.send(GO_OPENING), await shedding.send(JAVA_OPENING)
-    await end_delays(shedding, 2)
-    assert await frame_types(java, frames.SETTINGS) == []
-    assert await frame_types(go, frames.SETTINGS) == [frames.SETTINGS]
-    go[1].write(H2_REQUEST)
-    assert {frames.HEADERS, frames.GOAWAY} <= set(await frame_types(go, frames.GOAWAY))
-
-
-@pytest.mark.parametrize("opening", [OWN_OPENING, JAVA_OPENING + H2_REQUEST], ids=["own client", "probe"])
-async def test_own_clients_and_probes_do_not_wait(shedding: Port, opening: bytes) -> None:
-    assert await frame_types(await shedding.send(opening), frames.SETTINGS) == [frames.SETTINGS]
-
-
-async def test_an_http_response_announces_the_end_of_its_connection(shedding: Port) -> None:
-    reader, writer = await asyncio.open_connection(*shedding.address, ssl=shedding.context)
-    shedding.writers.append(writer)
-    writer.write(request("/page"))
+async def test_an_exempt_connection_ends_after_one_request(port: Port) -> None:
+    """Its next request may be one that has to wait."""
+    reader, _ = await port.post("/exempt")
     assert b"connection: close" in (await reader.read()).lower()
 
 
-async def test_open_connections_are_drained_and_waiting_ones_are_served_afterwards(shedding: Port) -> None:
-    waiting = await shedding.send(JAVA_OPENING)
-    await until(lambda: shedding.listener.unanswered_bytes)
-    shedding.listener.shed(False)
-    assert await frame_types(waiting, frames.SETTINGS) == [frames.SETTINGS]
-    shedding.listener.shed(True)
-    assert frames.GOAWAY in await frame_types(waiting, frames.GOAWAY)
+async def test_a_request_over_http2_can_be_exempt(port: Port) -> None:
+    """With TLS, kubelets and Prometheus probe that way."""
+    port.exempt = b"/"
+    held, probe = await port.send(H2_OPENING), await port.send(H2_OPENING + H2_REQUEST)
+    assert {frames.HEADERS, frames.GOAWAY} <= set(await frame_types(probe, frames.GOAWAY))
+    await until(lambda: port.listener.unanswered_bytes == len(H2_OPENING))
+    port.open()
+    assert await frame_types(held, frames.SETTINGS) == [frames.SETTINGS]
+
+
+@pytest.mark.parametrize(
+    ("sent", "path"),
+    [
+        (b"GET /livez?verbose HTTP/1.1\r\n", b"/livez?verbose"),
+        (b"GET /live", b""),
+        (H2_OPENING, b""),
+        (H2_OPENING + H2_REQUEST, b"/"),
+        (H2_OPENING + H2_REQUEST[:-1], b""),
+        (H2_OPENING + frames.frame(frames.HEADERS, frames.PADDED, 1, b"\xff\x84"), b""),
+        (H2_OPENING + frames.frame(frames.HEADERS, 0, 1, b"\xfe"), b""),
+    ],
+)
+async def test_the_path_of_the_first_request(sent: bytes, path: bytes) -> None:
+    opening = Opening()
+    opening.data += sent
+    assert opening.path == path

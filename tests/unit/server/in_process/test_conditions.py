@@ -41,7 +41,8 @@ async def observe(member: InProcessMember, api: Api, watch: FakeCall) -> Allowed
     [health] = api.call("grpc.health.v1.Health/Check").replies
     assert (health_pb2.HealthCheckResponse.FromString(health).status == SERVING) == await passes(member, "/readyz")
     return Allowed(
-        calls=is_served(api.call("etcdserverpb.Maintenance/Status")),
+        data=await passes(member, "/readyz/data_corruption"),
+        ports=member.node.conditions.allowed.ports,  # this member has no sockets: see tests/e2e/conditions
         clients=is_served(api.call("etcdserverpb.KV/Range", rpc_pb2.RangeRequest(key=b"k", serializable=True))),
         streams=watch.failure is None,
         ready=await passes(member, "/readyz"),
@@ -52,7 +53,9 @@ async def observe(member: InProcessMember, api: Api, watch: FakeCall) -> Allowed
 
 
 def test_ready_member_serves_calls_and_streams() -> None:
-    assert all(row.calls and row.clients and row.streams and row.live for row in ALLOWED.values() if row.ready)
+    assert all(
+        row.data and row.ports and row.clients and row.streams and row.live for row in ALLOWED.values() if row.ready
+    )
 
 
 @pytest.mark.parametrize("flag", ["--rate-limit=0", "--rate-limit=100000"])

@@ -1,4 +1,4 @@
-"""A member sends its clients away while it cannot apply entries and a majority can, and at no other time."""
+"""A member closes its client ports while it cannot apply entries and a majority can, and at no other time."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.api import errors
 from raftkv.pb import lock_pb2, rpc_pb2
-from raftkv.rpc.causes import TEXT_NOT_SENT, not_sent
+from raftkv.rpc.causes import not_sent
 from raftkv.server.cluster.rotation import CATCHING_UP
 from raftkv.server.conditions import Condition
 from raftkv.state.apply import Kind
@@ -51,22 +51,23 @@ async def test_calls_that_wait_end_and_new_ones_are_sent_elsewhere(make_cluster:
 
     assert [each.failure for each in (*streams, read)] == [errors.OUT_OF_ROTATION] * 3
     assert write.failure == errors.TIMED_OUT, "it may still be applied, so no client may be told to repeat it"
-    why = "the disk of this member is full, so it sends its clients to the others"
+    why = "the disk of this member is full, so it has closed its client ports"
     assert api.call(*LOCAL_READ).failure == (errors.Code.UNAVAILABLE, not_sent(why))
-    assert api.call("etcdserverpb.Maintenance/Status").failure is None
+    assert api.call("etcdserverpb.Maintenance/Snapshot").failure == (errors.Code.UNAVAILABLE, not_sent(why))
+    link = leader.node.peer_manager.links.get(victim.id)
+    assert await until(lambda: link.not_serving.get("out_of_rotation"), "its peers know") == why
 
 
 @pytest.mark.parametrize(
     ("user_agent", "text"),
     [
-        ("grpc-go/1.75.0", TEXT_NOT_SENT),
-        ("kube-apiserver grpc-go/1.75.0", TEXT_NOT_SENT),
+        ("grpc-go/1.75.0", not_sent("why")),
         ("raftkv-client", errors.NO_LEADER.text),
         ("raftkv-client/0.5.0", not_sent("why")),
         (None, not_sent("why")),
     ],
 )
-def test_each_client_gets_the_error_after_which_it_retries_a_write(user_agent: str | None, text: str) -> None:
+def test_only_our_first_client_gets_an_error_of_its_own(user_agent: str | None, text: str) -> None:
     assert errors.not_executed(user_agent, "why") == (errors.Code.UNAVAILABLE, text)
 
 

@@ -1,4 +1,4 @@
-"""A member whose disk does not respond says so, sends its clients away, and recovers by itself."""
+"""A member whose disk does not respond says so, gets out of rotation, and recovers by itself."""
 
 from __future__ import annotations
 
