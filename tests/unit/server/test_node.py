@@ -241,8 +241,9 @@ async def test_writers_paused_by_defragmentation_stay_paused_on_stop(
     copying, ended = threading.Event(), threading.Event()
 
     def run_slowly(_job: Defragmentation) -> None:
-        copying.set()
-        ended.wait(PATIENCE_S)
+        if node.apply_queue.is_paused:  # only in the last round
+            copying.set()
+            ended.wait(PATIENCE_S)
 
     node = await _start(tmp_path)
     monkeypatch.setattr(Defragmentation, "sync", run_slowly)

@@ -56,8 +56,7 @@ async def test_append_of_any_size_is_delivered(tmp_path: Path, scheme: str) -> N
     snapshots: Any = SimpleNamespace(read=None, close=None)
     await serving.open_peers(peer_service(host, snapshots).service(no_inspection), no_pages)
     link = Link(loop, PEERS, ME, serving.urls(Purpose.PEER), (), Owner(), tls.to_peers)
-    link.on_tick(loop.time())
-    await until(lambda: link.up)
+    await until(lambda: link.up or link.on_tick(loop.time()))  # on a busy machine the first attempt may time out
     entries = [Entry(4, 7, data=b"x" * ENTRY_BYTES)]
     assert link.send(Message(MessageType.APP, ME, sender=PEER, term=4, index=6, log_term=4, entries=entries))
     assert link.send(Message(MessageType.HEARTBEAT, ME, sender=PEER, term=4))
