@@ -199,6 +199,7 @@ class QuotaKeeper:
         return Step.WAIT if must_wait else step
 
     def _take(self, step: Step, now: float) -> None:
+        assert not self._is_busy, "one compaction or defragmentation at a time"
         meter = self._meter
         self._is_busy = step in (Step.COMPACT, Step.DEFRAGMENT)
         if step is Step.BEGIN_SHORTAGE:
@@ -209,6 +210,7 @@ class QuotaKeeper:
             self._lifecycle.spawn(self._try_defragmentation())
         elif step is Step.COMPACT:
             revision = self._revision(now)
+            assert revision > meter.store.compacted_revision, "`_step` has found history to free"
             fields = {"revision": revision, "history_bytes": meter.sizes.total_bytes, "free_bytes": meter.free_bytes}
             request = rpc_pb2.CompactionRequest(revision=revision).SerializeToString()
             self._propose(Kind.COMPACT, request, self._on_compacted, fields)
