@@ -8,17 +8,19 @@ import pytest
 
 from tests.support.cli import run_cli
 from tests.support.cluster import Cluster, Member
-from tests.support.processes import RAFTKV, START_S
+from tests.support.old_releases import FORMAT_1, Releases
+from tests.support.processes import RAFTKV, START_S, Program
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
 NewCluster = Callable[..., Cluster]
+_PEER_CONNECTIONS = 'raftkv_connections_accepted_total{port="peer"}'
 
 
-def _grown(new_cluster: NewCluster) -> Cluster:
+def _grown(new_cluster: NewCluster, program: Program = RAFTKV) -> Cluster:
     """The --initial-cluster of its first member lists no other, as with kubeadm."""
-    cluster = new_cluster(1, "--strict-reconfig-check=false", program=RAFTKV, failover=True).start()
+    cluster = new_cluster(1, "--strict-reconfig-check=false", program=program, failover=True).start()
     cluster.members[0].client.put(b"kept")
     for name in ("second", "third"):
         cluster.restart(cluster.add(name, cluster.members[0])[0])
@@ -33,6 +35,14 @@ def _found_again(cluster: Cluster) -> Member:
     first.start()
     first.client.put(b"meanwhile")
     return first
+
+
+def _wait_until_asked_repeatedly(member: Member) -> None:
+    """Fails if it stops."""
+    member.wait_logged("a member of an earlier cluster", START_S)
+    calls = member.metric(_PEER_CONNECTIONS)
+    wait_until("it is called again", lambda: member.metric(_PEER_CONNECTIONS) > calls + 1)
+    member.client.put(b"still")
 
 
 def _replace(cluster: Cluster, member: Member) -> None:
@@ -73,15 +83,23 @@ def test_it_stops_for_good_when_the_others_return_and_can_rejoin(
     _replace(cluster, first)
 
 
+def test_a_majority_of_the_first_release_stops_it(new_cluster: NewCluster, releases: Releases) -> None:
+    cluster = _grown(new_cluster, releases(FORMAT_1))
+    first, *others = cluster.members
+    first.program = RAFTKV
+    _found_again(cluster)
+    for each in others:
+        each.spawn()
+    assert first.wait_exit(START_S) == 1
+    assert "another cluster has the same id" in first.log_text()
+
+
 def test_one_leftover_member_does_not_stop_it_and_its_side_can_be_kept(new_cluster: NewCluster) -> None:
     cluster = _grown(new_cluster)
     first = _found_again(cluster)
     _, second, third = cluster.members
     second.spawn()
-    first.wait_logged("a member of an earlier cluster", START_S)
-    calls = first.metric('raftkv_connections_accepted_total{port="peer"}')
-    wait_until("it is called again", lambda: first.metric('raftkv_connections_accepted_total{port="peer"}') > calls + 1)
-    first.client.put(b"still")
+    _wait_until_asked_repeatedly(first)
     status = ("status", f"--endpoints={first.endpoint}")
     wait_until("status says so", lambda: b"An earlier cluster with the same id" in run_cli(status).stdout, START_S)
 
@@ -93,3 +111,21 @@ def test_one_leftover_member_does_not_stop_it_and_its_side_can_be_kept(new_clust
     marker.unlink()
     first.start()
     assert first.client.value(b"still") == b"v"
+
+
+@pytest.mark.parametrize("role", ["learner", "follower", "leader"])
+def test_a_leftover_member_that_still_names_a_leader_does_not_stop_it(new_cluster: NewCluster, role: str) -> None:
+    """The election timeout is so long that a voter keeps its leader, as a learner always does."""
+    flags = ("--strict-reconfig-check=false", "--election-timeout=50000")
+    cluster = new_cluster(1, *flags, program=RAFTKV, failover=True).start()
+    first = cluster.members[0]
+    leftover = cluster.add("second", first, learner=role == "learner")[0]
+    cluster.restart(leftover)
+    if role == "leader":
+        cluster.let_lead(leftover)
+    leftover.pause()  # so that it does not see the other one go
+    first.kill9()
+    first.wipe()
+    first.start()
+    leftover.resume()
+    _wait_until_asked_repeatedly(first)

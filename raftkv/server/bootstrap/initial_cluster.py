@@ -21,7 +21,7 @@ from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.bootstrap.discovery import discovered
 from raftkv.server.transport.link import peer_channel
-from raftkv.server.transport.protocol import MEMBERS
+from raftkv.server.transport.protocol import MEMBERS, PROBE
 from raftkv.state.membership import Member, cluster_id, member_id
 from raftkv.storage.wal import LogPosition
 
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
     from raftkv.config import Config
     from raftkv.rpc.tls.contexts import Tls
+    from raftkv.server.transport import Identity
 
 _log = logging.getLogger(__name__)
 
@@ -252,3 +253,31 @@ async def fetch_members(
         return peer_pb2.MembersResponse.FromString(response)
     except DecodeError:
         raise RpcError(Code.INTERNAL, "the server at this URL is not a raftkv member") from None
+
+
+class Reply(NamedTuple):
+    probe: peer_pb2.ProbeResponse
+    cluster: peer_pb2.MembersResponse
+
+
+async def ask_member(identity: Identity, member: peer_pb2.MemberRecord, tls: Tls | None) -> Reply | str:
+    """The responses of that member, and of no other at its address; or why there are none."""
+    reason = "it has no peer URL"
+    for url in member.peerURLs:
+        try:
+            channel = peer_channel(asyncio.get_running_loop(), url, tls=tls)
+        except ValueError as failure:
+            reason = str(failure)
+            continue
+        try:
+            await channel.look_up()
+            probe = await channel.unary_future(PROBE, b"", REQUEST_TIMEOUT_S, identity.metadata(member.ID))
+            cluster = await channel.unary_future(MEMBERS, b"", REQUEST_TIMEOUT_S)
+            return Reply(peer_pb2.ProbeResponse.FromString(probe), peer_pb2.MembersResponse.FromString(cluster))
+        except RpcError as failure:
+            reason = failure.text
+        except DecodeError:
+            reason = "its response is malformed"
+        finally:
+            channel.close()
+    return reason

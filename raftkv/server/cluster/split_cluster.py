@@ -2,28 +2,36 @@
 
 The first member of a grown cluster lists only itself in --initial-cluster. If it starts empty while the others are
 down, it founds that cluster again. When they return, both sides would acknowledge writes. They keep calling its peer
-URL, so it asks each caller that it does not know what that one knows of it.
+URL, so it asks each caller that it does not know what that one knows of it. A *witness* is a caller that knows it with
+other data.
 
-It stops only for a cluster that can acknowledge writes. A single member that is left from before a restore, or from an
-earlier installation, must not take this one down.
+A few members that are left from before a restore, or from an earlier installation, must not take this one down. So it
+stops only on evidence that the other cluster has a majority:
+
+- most of its voters respond together, or
+- a witness has applied an entry that it did not have when it first responded. This covers voters that are out of reach.
+
+That a witness names a leader is no evidence. A learner never forgets its last one, and a follower or a deposed leader
+does so only after an election timeout.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
+from raftkv.pb import peer_pb2
 from raftkv.raft import NOBODY
-from raftkv.rpc.codes import RpcError
-from raftkv.server.bootstrap.initial_cluster import fetch_members
+from raftkv.server.bootstrap.initial_cluster import Reply, ask_member
 from raftkv.server.errors import DataDirectoryMismatch
+from raftkv.server.transport import Identity
 from raftkv.server.transport.link import BACKOFF_MAX_S, REJECTED_RETRY_S
 from raftkv.server.transport.transfers import MAX_MEMBERS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from raftkv.pb import peer_pb2
     from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.cluster.peer_manager import PeerManager
     from raftkv.server.consensus.raft_node import RaftNode
@@ -32,6 +40,14 @@ _log = logging.getLogger(__name__)
 
 RUNNING_S: Final = 2 * (REJECTED_RETRY_S + BACKOFF_MAX_S)
 """A running member calls at least twice within this time."""
+
+
+class _Witness(NamedTuple):
+    member: peer_pb2.MemberRecord
+    responded_s: float
+    """Loop time of the witness's latest response."""
+    first_last_index: int
+    """The end of the witness's log at its first response. 0 if its release does not tell."""
 
 
 class SplitCluster:
@@ -43,54 +59,58 @@ class SplitCluster:
         self._record = record
         self._tls = tls
         self._asking: set[int] = set()
-        self._witnessed_s: dict[int, float] = {}
-        """Member of the other cluster -> when it last said so (loop time)."""
+        self._witnesses: dict[int, _Witness] = {}
 
     def witnesses(self) -> list[int]:
-        """The members of the other cluster that are running."""
-        return [each for each, at_s in self._witnessed_s.items() if self._raft.loop.time() - at_s < RUNNING_S]
+        """The ids of the other cluster's members that are running."""
+        now_s = self._raft.loop.time()
+        return [member_id for member_id, each in self._witnesses.items() if now_s - each.responded_s < RUNNING_S]
 
     def on_unknown_caller(self, member_id: int, urls: Sequence[str]) -> None:
         """A member that has this cluster's id, but is not in the member list, has called."""
         # Without a leader this member is no second cluster, but perhaps an outdated one that must catch up.
         if self._raft.core.lead != NOBODY and member_id not in self._asking and len(self._asking) < MAX_MEMBERS:
             self._asking.add(member_id)
-            self._raft.lifecycle.spawn(self._ask(member_id, urls))
+            self._raft.lifecycle.spawn(self._ask(peer_pb2.MemberRecord(ID=member_id, peerURLs=urls)))
 
-    async def _ask(self, member_id: int, urls: Sequence[str]) -> None:
+    async def _ask(self, caller: peer_pb2.MemberRecord) -> None:
+        """Ask the caller, and the other witnesses again: they may have stopped since they responded."""
+        self._witnesses = {each: self._witnesses[each] for each in self.witnesses()}
+        members = [caller, *(each.member for each in self._witnesses.values() if each.member.ID != caller.ID)]
+        anonymous = Identity(self._identity.cluster_id, NOBODY, 0)  # a witness rejects this member's own ids
         try:
-            for url in urls:
-                try:
-                    view = await fetch_members(url, tls=self._tls)
-                except RpcError:
-                    continue
-                self._on_view(member_id, view)
-                return
+            replies = await asyncio.gather(*(ask_member(anonymous, each, self._tls) for each in members))
         finally:
-            self._asking.discard(member_id)
-
-    def _on_view(self, member_id: int, view: peer_pb2.MembersResponse) -> None:
-        if self._raft.lifecycle.stopped.done() or not self._disowns(view):
-            return
-        self._witnessed_s = {each: self._witnessed_s[each] for each in self.witnesses()}
-        is_news = member_id not in self._witnessed_s
-        self._witnessed_s[member_id] = self._raft.loop.time()
-        voters = {each.ID for each in view.members if not each.isLearner}
-        # A running majority is about to elect a leader.
-        if view.leader != NOBODY or 2 * len(voters.intersection(self._witnessed_s)) > len(voters):
+            self._asking.discard(caller.ID)
+        views = {}
+        for member, reply in zip(members, replies, strict=True):
+            if isinstance(reply, Reply) and self._knows_other_data(reply.cluster):
+                self._note_witness(member, reply.probe.last_index)
+                views[member.ID] = reply.cluster
+        if views and self._shows_majority(views) and not self._raft.lifecycle.stopped.done():
             self._raft.lifecycle.end(DataDirectoryMismatch(self._record()))
-        elif is_news:
+
+    def _note_witness(self, member: peer_pb2.MemberRecord, last_index: int) -> None:
+        if member.ID in self._witnesses:
+            last_index = self._witnesses[member.ID].first_last_index
+        else:
             _log.error(
                 "a member of an earlier cluster with the same id is running. This member stops if a majority of that "
                 "cluster returns",
-                extra={"kv": {"peer": f"{member_id:x}"}},
+                extra={"kv": {"peer": f"{member.ID:x}"}},
             )
+        self._witnesses[member.ID] = _Witness(member, self._raft.loop.time(), last_index)
 
-    def _disowns(self, view: peer_pb2.MembersResponse) -> bool:
-        """Whether that cluster has this one's id, and knows this member with other data or has replaced it."""
-        cluster_id, own_id, data_id = self._identity
-        if view.cluster_id != cluster_id:
-            return False
+    def _shows_majority(self, views: dict[int, peer_pb2.MembersResponse]) -> bool:
+        """`views`: by witness, what each has just responded."""
+        newest = max(views.values(), key=lambda each: each.committed)
+        voters = {each.ID for each in newest.members if not each.isLearner}
+        has_committed = any(0 < self._witnesses[each].first_last_index < views[each].committed for each in views)
+        return has_committed or 2 * len(voters.intersection(views)) > len(voters)
+
+    def _knows_other_data(self, view: peer_pb2.MembersResponse) -> bool:
+        """Whether that cluster knows this member with another data directory, or has replaced it."""
+        _, own_id, data_id = self._identity
         if own_id in view.removed:
             return any(url in each.peerURLs for each in view.members for url in self._own_urls())
         return any(own_id == each.ID and each.data_id not in (0, data_id) for each in view.members)

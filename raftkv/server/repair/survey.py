@@ -15,9 +15,9 @@ from google.protobuf.message import DecodeError
 from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import RpcError
-from raftkv.server.bootstrap.initial_cluster import REQUEST_TIMEOUT_S
+from raftkv.server.bootstrap.initial_cluster import REQUEST_TIMEOUT_S, Reply, ask_member
 from raftkv.server.transport.link import peer_channel
-from raftkv.server.transport.protocol import BALLOT, MEMBERS, PROBE
+from raftkv.server.transport.protocol import BALLOT
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -47,11 +47,6 @@ class Promises(NamedTuple):
     """The ids of the members that responded."""
 
 
-class _Reply(NamedTuple):
-    probe: peer_pb2.ProbeResponse
-    cluster: peer_pb2.MembersResponse
-
-
 def name_of(member: peer_pb2.MemberRecord) -> str:
     return member.name or f"{member.ID:x}"
 
@@ -59,7 +54,7 @@ def name_of(member: peer_pb2.MemberRecord) -> str:
 async def survey(identity: Identity, members: Iterable[peer_pb2.MemberRecord], tls: Tls | None) -> Promises:
     """Ask these members, and all that they know of. Raises StartError unless all respond and the highest term has a
     leader."""
-    replies: dict[int, _Reply] = {}
+    replies: dict[int, Reply] = {}
     known = {each.ID: each for each in members}
     while unasked := [each for each in known.values() if each.ID not in (identity.member_id, *replies)]:
         results = await asyncio.gather(*(_ask(identity, each, tls) for each in unasked))
@@ -69,7 +64,7 @@ async def survey(identity: Identity, members: Iterable[peer_pb2.MemberRecord], t
                 f"Start that member, or remove it from the cluster. Otherwise {REPLACE[0].lower()}{REPLACE[1:]}",
             )
         for member, reply in zip(unasked, results, strict=True):
-            assert isinstance(reply, _Reply)
+            assert isinstance(reply, Reply)
             replies[member.ID] = reply
             known |= {each.ID: each for each in reply.cluster.members}
     if replies and not any(_has_quorum_without(identity.member_id, each.cluster) for each in replies.values()):
@@ -101,26 +96,10 @@ async def members_known_to(
     return reply.cluster.members
 
 
-async def _ask(identity: Identity, member: peer_pb2.MemberRecord, tls: Tls | None) -> _Reply | str:
+async def _ask(identity: Identity, member: peer_pb2.MemberRecord, tls: Tls | None) -> Reply | str:
     """Its responses, or why there are none."""
-    reason = "it has no peer URL"
-    for url in member.peerURLs:
-        try:
-            channel = peer_channel(asyncio.get_running_loop(), url, tls=tls)
-        except ValueError as failure:
-            reason = str(failure)
-            continue
-        try:
-            probe = await channel.unary_future(PROBE, b"", REQUEST_TIMEOUT_S, identity.metadata(member.ID))
-            cluster = await channel.unary_future(MEMBERS, b"", REQUEST_TIMEOUT_S)
-            return _Reply(peer_pb2.ProbeResponse.FromString(probe), peer_pb2.MembersResponse.FromString(cluster))
-        except RpcError as failure:
-            reason = failure.text
-        except DecodeError:
-            reason = "its response is malformed"
-        finally:
-            channel.close()
-    return f"{name_of(member)} does not: {reason}"
+    reply = await ask_member(identity, member, tls)
+    return f"{name_of(member)} does not: {reply}" if isinstance(reply, str) else reply
 
 
 async def verify_peer(identity: Identity, peer_id: int, url: str, index: int, tls: Tls | None) -> str:
