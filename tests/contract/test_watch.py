@@ -402,6 +402,24 @@ def test_a_compacted_start(client: Client, prefix: bytes, physical: bool) -> Non
         assert [event.kv.value for event in stream.events(2)] == [b"2", b"3"]
 
 
+@pytest.mark.direct_only("the proxy forgets a compacted watcher")
+def test_first_cancel_of_a_compacted_watcher_gets_a_response(client: Client, prefix: bytes) -> None:
+    """W-43: Erlang's eetcd waits for it."""
+    client.put(prefix)
+    now = client.put(prefix).header.revision
+    client.compact(now)
+    with client.watch() as stream:
+        watch_id = stream.create(prefix, start_revision=1).watch_id
+        assert stream.next().compact_revision == now
+        stream.cancel(watch_id)
+        stream.cancel(watch_id)
+        stream.request_create(prefix)
+        response = stream.next()
+        assert (response.watch_id, response.canceled, response.compact_revision) == (watch_id, True, 0)
+        assert (response.header.revision, response.cancel_reason) == (now, "")
+        assert stream.next().created
+
+
 @pytest.mark.beyond_etcd("W-43: etcd keeps the id until the client cancels it")
 @pytest.mark.direct_only("the proxy assigns its own watch ids")
 def test_compacted_watcher_frees_its_id(client: Client, prefix: bytes) -> None:

@@ -7,14 +7,14 @@ routes events to watchers and tracks the unsynced ones; each stream is a Sink of
 from __future__ import annotations
 
 import math
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 from raftkv.api.errors import COMPACTED, STOPPED, TOO_MANY_REQUESTS, USER_EMPTY, Status, reject, status_of
 from raftkv.api.forwarded_call import ObservedCall
-from raftkv.api.grpc.watch_limits import WatchUsage, weight
+from raftkv.api.grpc.watch_limits import MAX_ENDED, WatchUsage, weight
 from raftkv.api.long_call import run_for
 from raftkv.api.per_connection import PerConnection
 from raftkv.api.registry_counts import ROOT
@@ -119,6 +119,7 @@ class WatchStream:
         "_closed",
         "_context",
         "_delay",
+        "_ended",
         "_fragmented",
         "_full",
         "_held",
@@ -146,6 +147,9 @@ class WatchStream:
         self._call = call
         self._unregister = unregister
         self._ids: dict[int, Watcher] = {}
+        self._ended: OrderedDict[int, None] = OrderedDict()
+        """Ids of watchers that a compaction or a revoked permission has ended, oldest first. Some clients cancel them
+        all the same, and wait for the response."""
         self._next_id = 0
         self._full = False
         """The call's queue has passed its high-water mark, and accepts no events until `on_writable`. So it never holds
@@ -320,6 +324,7 @@ class WatchStream:
             self._reject_creation(self.usage.reason)
             return
         watch_id = watch_id or self._pick_id()
+        self._release(watch_id)
         start, header = create.start_revision, self._context.header_now()
         if not start and self._arrived_at < self._hub.revision:
             # It was held: "now" is when it arrived. Clients resume from the revision in the header.
@@ -340,7 +345,7 @@ class WatchStream:
 
     def _pick_id(self) -> int:
         """A free id. It is used up only when the watcher exists, so a rejected create leaves no gap."""
-        while self._next_id in self._ids:
+        while self._next_id in self._ids or self._next_id in self._ended:
             self._next_id += 1
         return self._next_id
 
@@ -352,12 +357,27 @@ class WatchStream:
 
     def _cancel(self, request: rpc_pb2.WatchRequest) -> None:
         watch_id = request.cancel_request.watch_id
-        watcher = self._ids.get(watch_id)
-        if watcher is None:
+        if watch_id in self._ids:
+            self._forget(watch_id)
+        elif watch_id in self._ended:
+            self._release(watch_id)
+        else:
             return  # etcd does not respond either
-        self._drop(watch_id)
-        self._hub.cancel(watcher)
         self._send(self._context.header_now(), rpc_pb2.WatchResponse(watch_id=watch_id, canceled=True))
+
+    def _await_cancel(self, watch_id: int) -> None:
+        """Keep the id of a watcher that this member has ended. At the limit, the stream's oldest one makes way."""
+        if self._closed:
+            return  # its watchers are forgotten in steps, and a compaction came between
+        self._ended[watch_id] = None
+        self.usage.ended += 1
+        if self.usage.ended > MAX_ENDED:
+            self._release(next(iter(self._ended)))
+
+    def _release(self, watch_id: int) -> None:
+        if watch_id in self._ended:
+            del self._ended[watch_id]
+            self.usage.ended -= 1
 
     def _drop(self, watch_id: int) -> None:
         self.usage.remove(self._ids.pop(watch_id).interval)
@@ -383,6 +403,8 @@ class WatchStream:
         self._end_delay()
         self.usage.watchers -= sum(weight(len(message)) for message, _ in self._held or ())
         self._held = None
+        self.usage.ended -= len(self._ended)
+        self._ended.clear()
         self._unregister(self)
         self._context.readers.leave(self._reader)
         self.usage.watchers -= 1
@@ -449,6 +471,7 @@ class WatchStream:
         for count, (watcher, status) in enumerate(denied, 1):
             if not self._closed and self._ids.get(watcher.watch_id) is watcher:
                 self._forget(watcher.watch_id)
+                self._await_cancel(watcher.watch_id)
                 reason = _as_reason(status)
                 response = rpc_pb2.WatchResponse(watch_id=watcher.watch_id, canceled=True, cancel_reason=reason)
                 self._deny(watcher, partial(self._send, self._context.header_now(), response))
@@ -535,6 +558,7 @@ class WatchStream:
         """As in etcd the header has revision 0, and `compact_revision` takes the place of a reason."""
         if self._ids.get(watcher.watch_id) is watcher:
             self._drop(watcher.watch_id)
+            self._await_cancel(watcher.watch_id)
         self._send(
             self._context.header(0),
             rpc_pb2.WatchResponse(watch_id=watcher.watch_id, canceled=True, compact_revision=compact_revision),

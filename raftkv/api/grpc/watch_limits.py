@@ -13,6 +13,9 @@ if TYPE_CHECKING:
 
 WATCHER_BYTES: Final = 1024
 """About the memory of one watcher. Keys and waiting requests count as one more for each of these."""
+MAX_ENDED: Final = 250_000
+"""Ids of watchers that the member has ended, which are kept until the client cancels them too: as many as a connection
+may have by default. Some clients never cancel them, so they do not count as watchers."""
 
 
 class WatchUsage:
@@ -21,6 +24,7 @@ class WatchUsage:
         "_max_watchers",
         "_unread_bytes",
         "_unread_streams",
+        "ended",
         "is_congested",
         "paused",
         "watchers",
@@ -33,6 +37,8 @@ class WatchUsage:
         self._max_watchers = max_watchers
         self.watchers = 0
         """Also streams, and requests that wait until their caller is identified or for the rate limit."""
+        self.ended = 0
+        """Ids of ended watchers that the streams keep: at most MAX_ENDED."""
         self._unread_bytes = 0
         """Size of the responses that have filled their streams' queues, one for each of `_unread_streams`."""
         self._unread_streams = 0

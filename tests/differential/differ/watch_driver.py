@@ -150,10 +150,16 @@ class WatchDriver:
         """A watcher below the compacted revision is cancelled by the server (W-40)."""
         await self._await_cancelled(slot, watch_id)
         await self._compare_cancelled(slot, watch_id, "cancelled by compaction", exact=True)
-        # etcd keeps the id until the client cancels it too (W-43). raftkv does not respond to that cancel.
+        # etcd keeps the id until the client cancels it too, and both respond to that (W-43).
         await slot.send(cancel_request={"watch_id": watch_id})
-        etcd, _raftkv = slot.received(watch_id)
-        await slot.streams[0].until(lambda: etcd.released, PATIENCE_S)
+        responses = []
+        for stream, received in zip(slot.streams, slot.received(watch_id), strict=True):
+            if await stream.until(lambda received=received: received.released is not None, PATIENCE_S):
+                normalise.normalise_header(received.released, stream.target)
+            responses.append([] if received.released is None else [received.released])
+        differences = compare_lists("released", *responses, self._runner.targets)
+        texts = [" ".join(str(each).split()) for each in responses]
+        self._runner.check_finding(self._runner.finding("cancelled after a compaction", differences, *texts))
 
     async def cancel(self, op: WatchCancel) -> None:
         slot = await self._slot(op.slot)

@@ -34,8 +34,8 @@ class WatcherState:
         """mod_revision of the last event."""
         self.in_fragments = False
         self.cancelled: Any = None
-        self.released = False
-        """The client's cancel was confirmed after a compaction had already cancelled the watcher (W-43)."""
+        self.released: Any = None
+        """The response to the client's cancel, after a compaction had already cancelled the watcher (W-43)."""
 
 
 class WatchStream:
@@ -114,8 +114,9 @@ class WatchStream:
             and response.canceled
             and watcher_state.cancelled is not None
             and watcher_state.cancelled.compact_revision
+            and watcher_state.released is None
         ):
-            watcher_state.released = True
+            watcher_state.released = response
         elif watcher_state is None or watcher_state.cancelled is not None:
             self.problems.append(f"W-08, W-30: response for watcher {watch_id}, which does not exist: {response}")
         elif response.canceled:

@@ -216,6 +216,17 @@ def test_permitted_watchers_of_the_stream_miss_nothing(member: Member) -> None:
     assert (call.failure, _cancelled(call)) == (None, [(0, DENIED_REASON)])
 
 
+def test_cancel_of_a_denied_watcher_gets_a_response(member: Member) -> None:
+    """As in etcd, where that watcher would still exist."""
+    member.grant(READ, b"x")
+    call = member.watch(token="alice")
+    call.receiver.on_message(raw(_create(b"x")))
+    member.apply(change.forbid("r", b"a", b"c"))
+    member.settle()
+    call.receiver.on_message(raw(rpc_pb2.WatchRequest(cancel_request=rpc_pb2.WatchCancelRequest(watch_id=0))))
+    assert _cancelled(call) == [(0, DENIED_REASON), (0, "")]
+
+
 def test_revocation_during_the_check_is_checked_too(member: Member) -> None:
     member.grant(READ, b"x")
     call = member.watch(token="alice")

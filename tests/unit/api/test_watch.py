@@ -8,6 +8,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from raftkv.api.grpc import watch
 from raftkv.api.grpc.watch import NO_WATCH_ID, WatchService, WatchStream
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.pb.splice import framed
@@ -76,6 +77,43 @@ def test_a_closed_stream_leaves_nothing_in_the_hub(fake_node: FakeNode, client: 
     statistics = fake_node.hub.statistics()
     assert (statistics.streams, statistics.watchers) == (0, 0)
     assert client.service._streams == {}
+
+
+# --- watchers that a compaction has ended -----------------------------------------------------------------------------
+
+
+def create_compacted(client: Client, *watch_ids: int) -> None:
+    node = client.node
+    node.put(b"k", b"k")
+    node.apply((Kind.COMPACT, raw(rpc_pb2.CompactionRequest(revision=node.store.current_revision))))
+    for watch_id in watch_ids:
+        client.create(start_revision=1, watch_id=watch_id)
+        node.catch_up()
+        assert client.received()[-1].compact_revision
+
+
+@pytest.mark.sources
+def test_only_the_newest_compacted_ids_are_kept(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    """W-43: a client that never cancels them neither fills the memory nor runs into the limit of watchers."""
+    monkeypatch.setattr(watch, "MAX_ENDED", 2)
+    create_compacted(client, 1, 2, 3, 4)
+    assert (client.stream.usage.watchers, client.stream.usage.ended) == (1, 2)
+    for watch_id in (1, 2, 3):
+        client.cancel(watch_id)
+    assert [each.watch_id for each in client.received()] == [3]
+    client.stream.on_closed()
+    assert client.stream.usage.ended == 0
+
+
+def test_compacted_id_is_used_again_only_on_request(client: Client) -> None:
+    """W-43: otherwise the client's cancel of the old watcher would end a new one."""
+    create_compacted(client, 1, 2)
+    for watch_id in (0, 0, 2):
+        client.create(watch_id=watch_id)
+    assert client.created_ids() == [0, 3, 2]
+    for watch_id in (2, 2, 1):
+        client.cancel(watch_id)
+    assert [each.watch_id for each in client.received()] == [2, 1]
 
 
 # --- events -----------------------------------------------------------------------------------------------------------
