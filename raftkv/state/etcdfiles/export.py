@@ -95,7 +95,10 @@ class KeyBucket:
 
 
 class LeaseBucket:
-    """All leases. There may be millions."""
+    """All leases. There may be millions.
+
+    Their checkpoints are left out. Without its gate LeaseCheckpoint, etcd never clears RemainingTTL: it would confirm
+    the whole TTL at each renewal, and end the lease after the checkpoint's time."""
 
     name = buckets.LEASE
     longest_key = 8
@@ -111,8 +114,8 @@ class LeaseBucket:
 
     def items(self) -> Iterator[Item]:
         for key, value in self._leases.items(self._txn):
-            ttl_s, remaining_s = unpack_lease(value)
-            yield key, Lease(ID=unpack_lease_id(key), TTL=ttl_s, RemainingTTL=remaining_s).SerializeToString()
+            ttl_s, _ = unpack_lease(value)
+            yield key, Lease(ID=unpack_lease_id(key), TTL=ttl_s).SerializeToString()
 
 
 def _meta(txn: ReadTxn, meta: Table) -> Iterator[Item]:

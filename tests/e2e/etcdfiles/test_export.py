@@ -64,12 +64,12 @@ def test_a_new_store_has_all_buckets(tmp_path: Path) -> None:
     assert found[b"auth"] == {b"authEnabled": b"\0", b"authRevision": pack_u64(1)}
 
 
-def test_leases_keep_their_remaining_ttl(tmp_path: Path) -> None:
+def test_leases_lose_their_checkpoints(tmp_path: Path) -> None:
     table = {pack_lease_id(7): pack_lease(60, 0), pack_lease_id(-9): pack_lease(600, 41)}
     leases = export(tmp_path, {"leases": table})[b"lease"]
     assert [etcdfiles_pb2.Lease.FromString(leases[pack_lease_id(each)]) for each in (7, -9)] == [
         etcdfiles_pb2.Lease(ID=7, TTL=60),
-        etcdfiles_pb2.Lease(ID=-9, TTL=600, RemainingTTL=41),
+        etcdfiles_pb2.Lease(ID=-9, TTL=600),
     ]
 
 

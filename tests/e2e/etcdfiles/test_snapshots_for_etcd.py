@@ -11,12 +11,16 @@ from pathlib import Path
 import pytest
 
 from bench.etcd import VERSION
+from raftkv.storage.backend import Backend
+from raftkv.storage.backend.schema import pack_lease, pack_lease_id
+from raftkv.system.member_paths import MemberPaths
 from tests.e2e.etcdfiles.support import changes
 from tests.e2e.etcdfiles.workload import disable_auth, first_part, second_part
 from tests.support.etcd_tools import OLDER, ToolMissingError, program_of
 from tests.support.member_client import MemberClient
-from tests.support.processes import Program, Server
+from tests.support.processes import RAFTKV, Program, Server
 from tests.support.state_dump import dump_state
+from tests.support.waiting import wait_until
 
 
 class Etcd:
@@ -90,6 +94,29 @@ def test_etcd_restored_from_a_snapshot_has_the_same_state(etcd: Etcd, raftkv_ser
         other.delete(b"key/", b"key0")
         other.compact(other.revision())
     client.close()
+
+
+@pytest.mark.slow
+def test_etcd_renews_a_checkpointed_lease_for_its_whole_ttl(etcd: Etcd, tmp_path: Path) -> None:
+    """L-54. With its defaults, etcd would use a checkpoint in place of the TTL for good."""
+    ttl_s = 3600
+    server = Server(RAFTKV, tmp_path / "raftkv")
+    try:
+        client = MemberClient(server.start().endpoint)
+        lease = client.grant(ttl_s)
+        client.close()
+        server.terminate()
+        backend = Backend.open(MemberPaths(server.data_dir).store, map_size_bytes=64 << 20)
+        backend.tables.leases.put(backend.begin_write(), pack_lease_id(lease), pack_lease(ttl_s, ttl_s // 4))
+        backend.close()
+        client = MemberClient(server.start().endpoint)
+        wait_until("raftkv counts from the checkpoint", lambda: 0 < client.time_to_live(lease).TTL < ttl_s / 2)
+        client.close()
+        with restored_by(etcd, server, tmp_path) as other:
+            other.keep_alive(lease)
+            assert ttl_s / 2 < other.time_to_live(lease).TTL <= ttl_s
+    finally:
+        server.stop()
 
 
 def nothing(_client: MemberClient) -> None: ...
