@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import AsyncClient
+from raftkv.state.lease.checkpoints import LONG_STEP_S, MAX_INTERVAL_S
 from tests.sim import simulation
 from tests.sim.faults import Nemesis
 from tests.sim.machine import Machine
@@ -139,5 +140,21 @@ def test_time_without_a_quorum_does_not_count(play) -> None:
         assert leader.node.rawnode.last_index > leader.node.applier.index
         await asyncio.sleep(TTL_S)
         assert await held.lasts_s() > TTL_S
+
+    play(story)
+
+
+def test_idle_long_leases_share_a_round_a_minute(play, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(simulation, "END_S", 2 * MAX_INTERVAL_S)
+
+    async def story(held: Held) -> None:
+        leases = range(100, 130)
+        for lease in leases:
+            await held.client.leases.grant(86400, id=lease)
+            await asyncio.sleep(2.0)
+        index = held.leader.node.applier.index
+        await asyncio.sleep(MAX_INTERVAL_S + LONG_STEP_S)
+        assert all(held.leader.node.lessor.has_checkpoint(each) for each in leases)
+        assert held.leader.node.applier.index - index <= 2 * 3  # two rounds, each with a timestamp
 
     play(story)

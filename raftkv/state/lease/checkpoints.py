@@ -2,6 +2,9 @@
 
 A checkpoint is due whenever half of the stored time has passed without a renewal. Clients renew at a third of the TTL,
 so this concerns the leases of dead holders, and each of them only a few times.
+
+A long lease often has no holder, and only limits the life of its keys. Thousands of those would keep the member
+writing, so their checkpoints wait for the next whole minute of the leader's clock, and share an entry.
 """
 
 from __future__ import annotations
@@ -17,21 +20,27 @@ RECONNECT_S: Final = 5
 """No checkpoint is shorter. A holder that has lost its member together with the leader needs time to reach another."""
 MAX_INTERVAL_S: Final = 300.0
 """As in etcd. Few leaders would last for half of a lease of days."""
+LONG_TTL_S: Final = 2 * MAX_INTERVAL_S
+"""A lease with a greater TTL is *long*: MAX_INTERVAL_S passes before half of it has."""
+LONG_STEP_S: Final = MAX_INTERVAL_S / 5
+"""Checkpoints of long leases are due at multiples of this time."""
 GAP_MARGIN: Final = 1.25
 """A holder that renews rarely is not taken for dead until it is this much later than it has ever been. Otherwise each
 of its renewals would have to wait for a write."""
 CHECKS_PER_STEP: Final = 5000
-"""Heap entries that one call looks at: about 15 ms. Most belong to leases that were renewed since."""
+"""Entries of a heap that one call looks at: about 15 ms. Most belong to leases that were renewed since."""
 
 
 class CheckpointSchedule:
     """The next checkpoint of each lease, for one term as leader."""
 
-    __slots__ = ("_heap", "_is_enabled")
+    __slots__ = ("_is_enabled", "_long", "_short")
 
     def __init__(self, *, is_enabled: bool) -> None:
         self._is_enabled = is_enabled
-        self._heap = DeadlineHeap()
+        self._short = DeadlineHeap()
+        self._long = DeadlineHeap()
+        """Long leases are due in crowds, which must not hold up the short ones."""
 
     def plan(self, lease: Lease, stored_s: int) -> None:
         """Plan the next checkpoint of a lease to which the next leader would give `stored_s`."""
@@ -41,17 +50,22 @@ class CheckpointSchedule:
             max(stored_s / 2, stored_s - MAX_INTERVAL_S),
             lease.ttl_s - GAP_MARGIN * lease.longest_gap_s,
         )
-        if stored_s <= RECONNECT_S or due_at_remaining_s <= 0:
+        due_s = lease.expires_at_s - due_at_remaining_s
+        if lease.ttl_s > LONG_TTL_S:
+            due_s = math.ceil(due_s / LONG_STEP_S) * LONG_STEP_S
+        if stored_s <= RECONNECT_S or due_s >= lease.expires_at_s:
             self.discard(lease)
             return
-        due_s = lease.expires_at_s - due_at_remaining_s
         if due_s < lease.checkpoint_at_s:
-            self._heap.push(due_s, lease)
+            self._heap_of(lease).push(due_s, lease)
         lease.checkpoint_at_s = due_s
 
     def discard(self, lease: Lease) -> None:
         lease.checkpoint_at_s = math.inf
-        self._heap.discard(lease)
+        self._heap_of(lease).discard(lease)
+
+    def _heap_of(self, lease: Lease) -> DeadlineHeap:
+        return self._long if lease.ttl_s > LONG_TTL_S else self._short
 
     def has_due(self, now_s: float) -> bool:
         return next(self._due(now_s), None) is not None
@@ -67,13 +81,14 @@ class CheckpointSchedule:
         return due
 
     def _due(self, now_s: float) -> Iterator[Lease]:
-        """Yield the first lease of the heap for as long as it is due. The caller removes it."""
-        for _ in range(CHECKS_PER_STEP):
-            first = self._heap.first()
-            if first is None or first[0] > now_s:
-                return
-            lease = first[1]
-            if lease.checkpoint_at_s <= now_s:
-                yield lease
-            else:
-                self._heap.push(lease.checkpoint_at_s, lease)
+        """Yield the first lease of each heap for as long as it is due. The caller removes it."""
+        for heap in (self._short, self._long):
+            for _ in range(CHECKS_PER_STEP):
+                first = heap.first()
+                if first is None or first[0] > now_s:
+                    break
+                lease = first[1]
+                if lease.checkpoint_at_s <= now_s:
+                    yield lease
+                else:
+                    heap.push(lease.checkpoint_at_s, lease)

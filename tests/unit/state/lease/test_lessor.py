@@ -242,7 +242,7 @@ def test_stale_heap_entries_are_removed(disk: Disk, lessor: Lessor) -> None:
         revoke_lease(lessor, disk.txn, lease_id)
     assert lessor._clock is not None
     assert len(lessor._clock._deadlines._heap) < 200
-    assert len(lessor._clock.checkpoints._heap._heap) < 200
+    assert len(lessor._clock.checkpoints._long._heap) < 200
 
 
 def test_new_leader_starts_many_lease_timers_in_steps(
@@ -311,7 +311,8 @@ def checkpoints_of(disk: Disk, lessor: Lessor, ttl_s: int, renewals_s: range = r
         (6, [(3, 5)]),
         (20, [(10, 10), (15, 5)]),
         (60, [(30, 30), (45, 15), (53, 7), (57, 5)]),
-        (920, [(300, 620), (600, 320), (760, 160), (840, 80), (880, 40), (900, 20), (910, 10), (915, 5)]),
+        (600, [(300, 300), (450, 150), (525, 75), (563, 37), (582, 18), (591, 9), (596, 5)]),
+        (920, [(300, 620), (600, 320), (780, 140), (900, 20)]),
     ],
 )
 def test_checkpoint_is_due_when_half_of_the_stored_time_has_passed(disk: Disk, lessor: Lessor, ttl_s, expected) -> None:
@@ -331,6 +332,35 @@ def test_holder_that_renews_rarely_is_taken_for_dead_only_once(disk: Disk, lesso
     found = checkpoints_of(disk, lessor, ttl_s, range(0, 5 * gap_s, gap_s))
     assert found[0][0] <= gap_s
     assert not [at_s for at_s, _ in found if gap_s < at_s <= 5 * gap_s]
+
+
+@pytest.mark.parametrize("ttl_s", [601, 1000, 3600])
+def test_long_leases_are_due_together_once_a_minute_until_they_end(disk: Disk, lessor: Lessor, ttl_s: int) -> None:
+    lessor.promote(0.0, 1.0, checkpoints=True)
+    saved_s = {}
+    for now_s in range(1, ttl_s + 300):
+        if now_s < 300:
+            lessor.grant(disk.txn, now_s, ttl_s)
+            saved_s[now_s] = now_s
+        for lease_id in lessor.expired(float(now_s)):
+            assert now_s - saved_s.pop(lease_id) <= 120
+            revoke_lease(lessor, disk.txn, lease_id)
+        for lease_id, remaining_s in lessor.due_checkpoints(float(now_s), 1000):
+            assert now_s % 60 == 0
+            assert now_s - saved_s[lease_id] <= 360
+            assert remaining_s == max(lease_id + ttl_s - now_s, 5)
+            saved_s[lease_id] = now_s
+    assert not saved_s
+
+
+def test_short_lease_does_not_wait_behind_a_crowd_of_long_ones(disk: Disk, lessor: Lessor) -> None:
+    lessor.promote(0.0, 1.0, checkpoints=True)
+    for lease_id in (1, 2, 3):
+        lessor.grant(disk.txn, lease_id, 3600)
+    lessor.expired(0.0)
+    lessor.grant(disk.txn, 4, 20)
+    lessor.expired(291.0)
+    assert lessor.due_checkpoints(301.0, 2) == [(4, 10), (1, 3299)]
 
 
 def test_new_leader_halves_the_checkpoint_that_it_inherits(disk: Disk, lessor: Lessor) -> None:
