@@ -118,6 +118,22 @@ def test_late_renewal_does_not_wait_for_a_leader_that_applies_nothing(play) -> N
     play(story)
 
 
+@pytest.mark.parametrize(("sync_s", "is_saved"), [(0.2, True), (2.0, False), (4.0, False)])
+def test_late_renewal_does_not_wait_for_slow_disks(play, sync_s: float, is_saved: bool) -> None:
+    """etcd's clients give a lease up when its TTL has passed without a response."""
+
+    async def story(held: Held) -> None:
+        for each in held.voters():
+            each.disk.sync_s = (sync_s, sync_s)
+        await asyncio.sleep(TTL_S - 1)
+        assert held.leader.node.lessor.has_checkpoint(LEASE) == is_saved
+        assert await held.client.with_timeout(1.0).leases.keep_alive(LEASE) == TTL_S
+        for each in held.voters():
+            each.disk.sync_s = (0.001, 0.001)
+
+    play(story, (LEASE_CHECKPOINTS, "--election-timeout=5000"))
+
+
 def test_holder_has_time_to_reconnect_to_a_new_leader(play) -> None:
     async def story(held: Held) -> None:
         await asyncio.sleep(TTL_S - 1)

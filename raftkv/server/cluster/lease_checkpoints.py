@@ -2,7 +2,7 @@
 
 A round of checkpoints begins with an empty one, which takes the route of any write. Once that is applied, the leader
 knows that it had a quorum when the round began, and saves what was due then. So time without a working leader is never
-saved.
+saved. If the empty one was slow, the round saves nothing: a late renewal would have to wait for two such writes.
 
 A renewal waits for its reset, and must not wait for a long delete or a defragmentation. So resets go straight into the
 log, and count once they are committed: every later leader applies them before it starts any timer. Checkpoints go the
@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 
 LEASES_PER_ENTRY: Final = 500
 """With two rounds a second, leases are saved as fast as they can expire."""
+MAX_WRITE_S: Final = 1.0
+"""A write is slow if it takes longer than the unit in which holders count their TTL."""
 
 
 @dataclass(slots=True)
@@ -93,7 +95,9 @@ class LeaseCheckpoints:
             return
         due = self._lessor.due_checkpoints(heard_s, LEASES_PER_ENTRY)
         message = self._encode(due)
-        if not due or not self._space.fits_request(Kind.LEASE_CHECKPOINT, message):
+        # Slow or not, these are no longer due. Otherwise a slow disk would get one empty checkpoint after the other.
+        is_slow = self._raft.loop.time() - heard_s > MAX_WRITE_S
+        if not due or is_slow or not self._space.fits_request(Kind.LEASE_CHECKPOINT, message):
             return
         index = self._append(message)
         if index is not None:

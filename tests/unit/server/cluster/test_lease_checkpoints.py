@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.pb import peer_pb2
 from raftkv.raft import Entry, EntryType, ProposalDropped
-from raftkv.server.cluster.lease_checkpoints import LEASES_PER_ENTRY, LeaseCheckpoints
+from raftkv.server.cluster.lease_checkpoints import LEASES_PER_ENTRY, MAX_WRITE_S, LeaseCheckpoints
 from raftkv.server.cluster.lease_keeper import SCAN_INTERVAL_S, LeaseKeeper
 from raftkv.server.errors import RequestTimedOut
 from raftkv.state.apply import Kind, Response
@@ -127,8 +127,17 @@ def leader(backend: Backend) -> Leader:
 
 
 def test_round_saves_the_time_that_remained_when_it_began(leader: Leader) -> None:
-    leader.tick_until(16.0)
+    leader.tick_until(leader.now + MAX_WRITE_S)
     assert leader.apply_all() == [{}, {LEASE: 10}]
+
+
+def test_slow_round_saves_nothing_and_is_not_repeated_before_the_next_checkpoint(leader: Leader) -> None:
+    leader.tick_until(leader.now + MAX_WRITE_S + SCAN_INTERVAL_S)
+    assert leader.apply_all() == [{}]
+    leader.tick_until(14.5)
+    assert leader.apply_all() == []
+    leader.tick_until(15.0)
+    assert leader.apply_all() == [{}, {LEASE: 5}]
 
 
 def test_leader_that_cannot_commit_saves_nothing_and_renews_at_once(leader: Leader) -> None:
