@@ -83,18 +83,18 @@ class EntryStream:
         """The last entry that was sent, or that the caller had before."""
         self._is_writable = True
         self._is_sending = False
-        """`_send_chunks` waits for the connection's turn."""
+        """A call of `_send_chunks` waits for the connection's turn."""
         self._is_confirming = False
         self._confirmed_s = 0.0
+        """When the latest confirmation that was sent to the caller was requested."""
 
     def on_message(self, message: bytes) -> None:
         request = self._service.context.parse(self.call, backup_pb2.EntriesRequest.FromString, message)
         if request is not None:
             # Catch up first: otherwise an entry may be missing only because this member is behind.
-            self._service.linearizable(self._start, (self.call, request))
+            self._service.linearizable(self._start, request)
 
-    def _start(self, pending: tuple[Call, backup_pb2.EntriesRequest], error: Exception | None) -> None:
-        _, request = pending
+    def _start(self, request: backup_pb2.EntriesRequest, error: Exception | None) -> None:
         if self.call.cancelled:
             return
         if error is not None:
@@ -106,12 +106,13 @@ class EntryStream:
             self._index, self._term = applier.index, applier.term
         elif not self._has_entry(request.index, request.term):
             return
+        assert self not in self._service.streams, "a call has one request"
         self._service.streams[self] = None
         self._service.readers.enter()
         self._send_up_to_date(self._service.now())
 
     def _has_entry(self, index: int, term: int) -> bool:
-        """Rejects the call if not."""
+        """Whether this member has applied that entry, and its log continues from there. Rejects the call if not."""
         try:
             if index <= self._service.applier.index and self._service.log.term(index) == term:
                 return True
@@ -129,8 +130,6 @@ class EntryStream:
         return context.permits(self.call, context.auth.check_root)
 
     def on_tick(self, now_s: float) -> None:
-        if not self._is_permitted():
-            return
         self._send_new()
         is_idle = self._index == self._service.applier.index and self._is_writable
         if is_idle and not self._is_confirming and now_s - self._confirmed_s >= CONFIRM_EVERY_S:
@@ -139,15 +138,11 @@ class EntryStream:
 
     def _on_confirmed(self, requested_s: float, error: Exception | None) -> None:
         self._is_confirming = False
-        if self not in self._service.streams:
-            return
         if error is not None:
             reject(self.call, status_of(error))  # the client can retry on another member
             return
-        if not self._is_permitted():
-            return
         self._send_new()  # under load there are always new ones
-        if self._index == self._service.applier.index:
+        if self._index == self._service.applier.index and self._is_permitted():
             self._send_up_to_date(requested_s)
 
     def _send_up_to_date(self, now_s: float) -> None:
@@ -155,7 +150,7 @@ class EntryStream:
         self._send(b"", self._index)
 
     def _send_new(self) -> None:
-        if not self._is_sending and self._is_writable and self._index < self._service.applier.index:
+        if not self._is_sending:
             self._is_sending = True
             run_for(self.call, self._send_chunks)
 
@@ -172,6 +167,8 @@ class EntryStream:
             except Compacted:
                 reject(self.call, LOG_TOO_SHORT)
                 return
+            assert entries[0].index == self._index + 1, "a backup has no gaps"
+            assert entries[-1].index <= applied, "only applied entries are sent"
             self._send(encode_entries(entries), entries[-1].index)
             self._index, self._term = entries[-1].index, entries[-1].term
 
