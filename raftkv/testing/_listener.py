@@ -1,6 +1,6 @@
 """One port of a program's link, with its faults and their counts. `raftkv.testing` and `raftkv link` both run it.
 
-program <-> Link, which cuts and delays <-> ResponseDropper <-> member
+program <-> FaultyRoute, which cuts and delays <-> ResponseDropper <-> member
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from raftkv.config.urls import Url
-from raftkv.system.launcher.links import Link
+from raftkv.system.launcher.links import FaultyRoute
 from raftkv.testing._faults import LinkCounts
 from raftkv.testing._responses import ResponseDropper
 
@@ -33,12 +33,12 @@ class Listener:
         self.is_cut = False
         self.delay_s = 0.0
         self.drops_responses = False
-        self._link = Link()
+        self._link = FaultyRoute()
         self._dropper = ResponseDropper(target, tls, warn)
         self._relays: dict[asyncio.Task[None], set[str]] = {}
         """The open connections, each with the faults that have hit it."""
         self._hits: Counter[str] = Counter()
-        """Connections by fault: "cut" or "delay"."""
+        """The number of connections that each fault has hit: "cut" or "delay"."""
 
     async def listen(self, address: str, port: int, *, reuse_port: bool = False) -> None:
         """Starts to accept connections at an IP address. Raises OSError."""

@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.config.urls import Url
-from raftkv.system.launcher.links import Connect, Link
+from raftkv.system.launcher.links import Connect, FaultyRoute
 from raftkv.system.launcher.ports import HOST
 from raftkv.testing._listener import Listener, raise_file_limit
 
@@ -28,7 +28,7 @@ class _Routes:
 
     def __init__(self, tls: ProxyTls | None) -> None:
         self._tls = tls
-        self._peers: dict[str, Link] = {}
+        self._peers: dict[str, FaultyRoute] = {}
         self._peer_relays: set[asyncio.Task[None]] = set()
         self.programs: dict[int, Listener] = {}
 
@@ -48,13 +48,13 @@ class _Routes:
     async def _update_peer(self, route: dict[str, Any]) -> None:
         path = route["listen"]
         if path not in self._peers:
-            self._peers[path] = Link()
+            self._peers[path] = FaultyRoute()
             connect = partial(asyncio.open_unix_connection, route["target"])
             await asyncio.start_unix_server(partial(self._accept_peer, self._peers[path], connect), path)
         self._peers[path].configure(route["is_cut"], route["delay_s"])
 
     def _accept_peer(
-        self, link: Link, connect: Connect, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        self, link: FaultyRoute, connect: Connect, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         relay = asyncio.create_task(link.relay(connect, reader, writer))
         self._peer_relays.add(relay)

@@ -32,7 +32,7 @@ _LENGTH: Final = Struct("<I")
 """The length prefix of each batch."""
 
 
-class Link:
+class SocketEnd:
     """One end of the socket. `send` buffers a message until the end of the loop iteration, or until `flush`."""
 
     def __init__(

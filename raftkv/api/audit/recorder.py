@@ -19,7 +19,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from raftkv.api.audit.link import FORMAT, Link, Message
+from raftkv.api.audit.link import FORMAT, Message, SocketEnd
 from raftkv.api.audit.subprocesses import EXIT_TIMEOUT_S, python_command, wait_for
 from raftkv.api.audit.writer import LOST, RECORDS, STDOUT
 from raftkv.errors import StartError
@@ -59,7 +59,7 @@ class AuditRecorder:
         self._closed = False
         if config.file != STDOUT:
             _check(config.file)
-        self._link: Link | None = None
+        self._link: SocketEnd | None = None
         self._process: subprocess.Popen[bytes] | None = None
         self._start()
         if config.file != STDOUT and not (config.rotation.max_backups or config.rotation.max_age_days):
@@ -128,7 +128,7 @@ class AuditRecorder:
             _log.error("failed to start the audit log writer, retrying", extra={"kv": {"problem": str(failure)}})
             self._loop.call_later(RESTART_S, self._start)
 
-    def _start_process(self) -> Link:
+    def _start_process(self) -> SocketEnd:
         config = self._config.file, json.dumps(asdict(self._config.rotation))
         ours, theirs = socket.socketpair()
         with theirs:
@@ -140,7 +140,7 @@ class AuditRecorder:
             except OSError:
                 ours.close()
                 raise
-        return Link(self._loop, ours, self._on_batch, self._on_lost, may_block=False)
+        return SocketEnd(self._loop, ours, self._on_batch, self._on_lost, may_block=False)
 
     def _on_batch(self, batch: list[Message]) -> None:
         """The writer reports lines that it failed to write."""

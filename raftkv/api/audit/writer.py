@@ -14,7 +14,7 @@ from json.encoder import encode_basestring as encode_text
 from time import monotonic, time
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.api.audit.link import Link, Message
+from raftkv.api.audit.link import Message, SocketEnd
 from raftkv.api.audit.rejections import SUMMARY_INTERVAL_S, Rejections, Source
 from raftkv.config.model import LogRotation
 from raftkv.display.escape import visible_json
@@ -178,7 +178,7 @@ def main(descriptor: str, file: str, rotation: str) -> None:
     )
     loop = asyncio.new_event_loop()
     writer = Writer(output, lambda lost: link.send((LOST, lost, None)))
-    link = Link(loop, socket.socket(fileno=int(descriptor)), writer.write, loop.stop, may_block=True)
+    link = SocketEnd(loop, socket.socket(fileno=int(descriptor)), writer.write, loop.stop, may_block=True)
 
     def summarise() -> None:
         writer.write_summaries()

@@ -13,7 +13,7 @@ from raftkv.display import units
 from raftkv.observability.health.collector import Collector
 from raftkv.observability.health.commands import COMPOSE, Caller, supervisor_of
 from raftkv.observability.health.findings import Finding, findings
-from raftkv.observability.health.links import Link, is_replicating, links, may_have_quorum_elsewhere
+from raftkv.observability.health.links import LinkReport, is_replicating, links, may_have_quorum_elsewhere
 from raftkv.observability.health.metrics import Metrics
 from raftkv.observability.health.quotas import QUOTA_FAMILIES, prefix_quotas
 from raftkv.observability.health.readings import (
@@ -252,7 +252,7 @@ def _finding(found: Finding) -> inspect_pb2.Finding:
     )
 
 
-def _link(link: Link) -> inspect_pb2.LinkState:
+def _link(link: LinkReport) -> inspect_pb2.LinkState:
     return inspect_pb2.LinkState(
         source=link.source.id, target=link.target.id, state=link.state, round_trip_s=link.round_trip_s or 0.0
     )

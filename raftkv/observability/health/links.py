@@ -27,7 +27,7 @@ _Graph: TypeAlias = Mapping[int, Set[int]]
 """Member id -> the ids of the peers that it can exchange messages with."""
 
 
-class Link(NamedTuple):
+class LinkReport(NamedTuple):
     source: MemberView
     target: MemberView
     state: str
@@ -38,29 +38,29 @@ class Link(NamedTuple):
     """Why writes may fail although it is up: `unstable` or `congested`."""
 
 
-def links(view: ClusterView) -> list[Link]:
+def links(view: ClusterView) -> list[LinkReport]:
     """One for each ordered pair of members."""
     return [link_between(source, target) for source, target in permutations(view.members, 2)]
 
 
-def link_between(source: MemberView, target: MemberView) -> Link:
+def link_between(source: MemberView, target: MemberView) -> LinkReport:
     pages, target_id = source.pages, f"{target.id:x}"
     if pages is None:
-        return Link(source, target, UNKNOWN)
+        return LinkReport(source, target, UNKNOWN)
     peers = pages.metrics.all("etcd_network_active_peers")
     active = next((each.value for each in peers if each.labels.get("Remote") == target_id), None)
     if not active:
-        return Link(source, target, UNKNOWN if active is None else DOWN)
+        return LinkReport(source, target, UNKNOWN if active is None else DOWN)
     listed = pages.member.get("peers")
     described = [each for each in listed if isinstance(each, dict)] if isinstance(listed, list) else []
     peer = next((each for each in described if each.get("id") == target_id), {})
     trip_s = peer.get("mean_rtt_s")
     if not isinstance(trip_s, float):
         trip_s = pages.metrics.quantile("etcd_network_peer_round_trip_time_seconds", 0.5, 1, To=target_id)
-    return Link(source, target, UP, trip_s, peer["fault"] if peer.get("fault") in FAULTS else "")
+    return LinkReport(source, target, UP, trip_s, peer["fault"] if peer.get("fault") in FAULTS else "")
 
 
-def broken_links(view: ClusterView) -> list[Link]:
+def broken_links(view: ClusterView) -> list[LinkReport]:
     """Those between members that are known to run."""
     return [each for each in links(view) if each.state == DOWN and is_up(each.target) and each.target.info.name]
 

@@ -18,7 +18,7 @@ _POLL_S = 0.05
 Connect = Callable[[], Awaitable[tuple[asyncio.StreamReader, asyncio.StreamWriter]]]
 
 
-class Link:
+class FaultyRoute:
     """Carries the connections that one member or program opens to a member."""
 
     def __init__(self) -> None:

@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from raftkv.system.launcher.links import Link
+from raftkv.system.launcher.links import FaultyRoute
 from raftkv.system.launcher.ports import HOST
 from raftkv.tools.devcluster.directory import BEHIND_PROXY, LocalCluster, LocalMember, read_faults, write_faults
 from raftkv.tools.devcluster.faults import pair_of
@@ -25,7 +25,7 @@ _TABLE_READS: Final = 3
 
 
 async def serve(cluster: LocalCluster, member: LocalMember) -> None:
-    links = {each.name: Link() for each in cluster.members}
+    links = {each.name: FaultyRoute() for each in cluster.members}
     connect = partial(asyncio.open_connection, BEHIND_PROXY, member.peer_port)
 
     async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

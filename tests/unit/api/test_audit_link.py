@@ -3,18 +3,18 @@
 import asyncio
 import socket
 
-from raftkv.api.audit.link import BUFFER_BYTES, Link, Message
+from raftkv.api.audit.link import BUFFER_BYTES, Message, SocketEnd
 from tests.support.async_waiting import until
 
 
-def ends() -> tuple[Link, Link, list[list[Message]], list[str]]:
+def ends() -> tuple[SocketEnd, SocketEnd, list[list[Message]], list[str]]:
     """Two links, what the second one receives, and the names of those that were disconnected."""
     loop = asyncio.get_running_loop()
     received: list[list[Message]] = []
     lost: list[str] = []
     ours, theirs = socket.socketpair()
-    left = Link(loop, ours, lambda _batch: None, lambda: lost.append("left"), may_block=False)
-    right = Link(loop, theirs, received.append, lambda: lost.append("right"), may_block=False)
+    left = SocketEnd(loop, ours, lambda _batch: None, lambda: lost.append("left"), may_block=False)
+    right = SocketEnd(loop, theirs, received.append, lambda: lost.append("right"), may_block=False)
     return left, right, received, lost
 
 
