@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 MAX_PASSWORD_BYTES: Final = 72
-"""bcrypt ignores the rest."""
+"""bcrypt ignores what a password has beyond this length."""
 NOT_UTF8: Final = "it is not UTF-8 text"
 
 

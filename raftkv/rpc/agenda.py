@@ -1,4 +1,4 @@
-"""Tells a periodic check which of many open things to visit, so that the idle ones cost it nothing."""
+"""Tells a periodic check which connections or streams to visit, so that the idle ones cost it nothing."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ class Agenda(Generic[T]):
     def __init__(self) -> None:
         self._awake: dict[T, None] = {}
         self._resting: Final[dict[T, int]] = {}
-        """With the serial number of that rest."""
+        """Each resting item, with the serial number of its rest."""
         self._sleepers: Final[dict[int, T]] = {}
-        """The inverse of `_resting`."""
+        """The resting items by serial number."""
         self._alarms: list[tuple[float, int]] = []
         """A heap of (time, serial number). An entry may outlast its rest, so it must not keep the item in memory."""
         self._serial = 0

@@ -11,7 +11,7 @@ MAX_DELAY_S: Final = 60
 
 
 class LinkCounts(NamedTuple):
-    """What the faults of a link have hit. An idle connection is not hit, and each counts once for each kind."""
+    """What the faults of a link have hit. A connection counts once for each fault, and not while idle."""
 
     cut_connections: int = 0
     """Connections on which a cut has held data back, in either direction."""

@@ -1,4 +1,4 @@
-"""The TLS contexts of a link that decrypts its connections. It is slow to import, so only such links do that."""
+"""The TLS contexts of a link that decrypts its connections. Only such a link imports this slow module."""
 
 from __future__ import annotations
 
@@ -28,4 +28,4 @@ class ProxyTls:
             protocol: client_tls(as_client._replace(alpn=(protocol,) if protocol else ())).loaded.context
             for protocol in (*_PROTOCOLS, None)
         }
-        """By the protocol that the program has negotiated."""
+        """The contexts for connections to a member, by the protocol that the program has negotiated."""

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from raftkv.client import Child
 
 SCREEN_ROWS: Final = 1000
-"""The default limit on a terminal, where nothing is printed until the table is complete."""
+"""The default of --limit on a terminal, where nothing is printed until the table is complete."""
 
 
 def ls(session: Session) -> None:

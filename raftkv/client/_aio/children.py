@@ -22,7 +22,7 @@ from raftkv.prefix_tree import folder_of
 from raftkv.rpc.codes import Code
 
 PAGE_SIZE: Final = 500
-"""Children in a response of Inspect.Children, and keys in one of Range."""
+"""The most children in a response of Inspect.Children, and the most keys in one of Range."""
 
 
 class AsyncChildren:
@@ -31,7 +31,7 @@ class AsyncChildren:
     def __init__(self, calls: AsyncCalls, prefix: bytes, serializable: bool) -> None:
         self._namespace = calls.namespace
         self._calls = AsyncCalls(calls.cluster, calls.timeout_s)
-        """Without the namespace, because permissions name whole keys."""
+        """These calls add no namespace, because permissions name whole keys."""
         self._prefix = calls.namespace + prefix
         self._start, self._end = interval_in(calls.namespace, *interval(None, prefix, None, None))
         self._serializable = serializable
@@ -61,7 +61,7 @@ class AsyncChildren:
         return Child(name.removeprefix(self._namespace), is_prefix, keys)
 
     async def _with_range(self, start: bytes) -> AsyncIterator[Child]:
-        """Yield the children from `start` on, by adding up the parts of each."""
+        """Yield the children from `start` on. `_parts` may yield one several times, so its counts are added up."""
         child: Child | None = None
         for readable in await self._readable(start):
             async for part in self._parts(*readable):

@@ -23,7 +23,7 @@ from raftkv.prefix_tree import folder_of
 from raftkv.rpc.codes import Code
 
 PAGE_SIZE: Final = 500
-"""Children in a response of Inspect.Children, and keys in one of Range."""
+"""The most children in a response of Inspect.Children, and the most keys in one of Range."""
 
 
 class Children:
@@ -32,7 +32,7 @@ class Children:
     def __init__(self, calls: Calls, prefix: bytes, serializable: bool) -> None:
         self._namespace = calls.namespace
         self._calls = Calls(calls.cluster, calls.timeout_s)
-        """Without the namespace, because permissions name whole keys."""
+        """These calls add no namespace, because permissions name whole keys."""
         self._prefix = calls.namespace + prefix
         self._start, self._end = interval_in(calls.namespace, *interval(None, prefix, None, None))
         self._serializable = serializable
@@ -62,7 +62,7 @@ class Children:
         return Child(name.removeprefix(self._namespace), is_prefix, keys)
 
     def _with_range(self, start: bytes) -> Iterator[Child]:
-        """Yield the children from `start` on, by adding up the parts of each."""
+        """Yield the children from `start` on. `_parts` may yield one several times, so its counts are added up."""
         child: Child | None = None
         for readable in self._readable(start):
             for part in self._parts(*readable):

@@ -64,9 +64,9 @@ class _Wait(NamedTuple):
 
 class _Survey(NamedTuple):
     responses: list[peer_pb2.MembersResponse]
-    """From the members of this member's cluster."""
+    """The responses of the members of this member's cluster."""
     leader: peer_pb2.MembersResponse | None
-    """One of those."""
+    """The response of their leader, if it has given one."""
     unknown: list[str]
     """Why the others may have data of this cluster, one reason each."""
 
@@ -119,23 +119,23 @@ class LostMember:
         try:
             self._config = await discovered(self._config)
             while not self._config.has_data():
-                found = await self._look()
-                decision = decide(found.facts)
-                if decision is Decision.FOUND:
+                findings = await self._look()
+                decision = decide(findings.facts)
+                if decision is Decision.BOOTSTRAP:
                     return static_initial_cluster(self._config)
                 if decision is Decision.JOIN:
-                    return joining(found.own.ID, found.view)
-                await self._proceed(decision, found)
+                    return joining(findings.own.ID, findings.view)
+                await self._proceed(decision, findings)
             return None
         finally:
             self._status = TEXT_STARTING  # `service` is still in use while the data is opened
 
-    async def _proceed(self, decision: Decision, found: _Findings) -> None:
+    async def _proceed(self, decision: Decision, findings: _Findings) -> None:
         """Carry out a decision after which the others are asked again."""
         if decision is Decision.ASK_AGAIN:
             await asyncio.sleep(self._called_by_s - asyncio.get_running_loop().time())
             return
-        wait = await self._replace(found) if decision is Decision.REPLACE else self._explain(decision, found)
+        wait = await self._replace(findings) if decision is Decision.REPLACE else self._explain(decision, findings)
         if wait is None:
             return
         if decision is Decision.WAIT_FOR_ALL:
@@ -144,14 +144,14 @@ class LostMember:
         if wait != self._wait:
             self._wait = wait
             _log.info("this member has no data, waiting", extra={"kv": fields})
-            await self._on_wait(str(wait), found.facts.has_leader)
+            await self._on_wait(str(wait), findings.facts.has_leader)
         elif now_s - self._warned_s >= WARN_EVERY_S:
             self._warned_s = now_s
             _log.warning("this member has no data, still waiting", extra={"kv": fields})
         await asyncio.sleep(RETRY_S)
 
-    def _explain(self, decision: Decision, found: _Findings) -> _Wait:
-        unknown = found.survey.unknown
+    def _explain(self, decision: Decision, findings: _Findings) -> _Wait:
+        unknown = findings.survey.unknown
         if _SEVERAL_CLUSTERS in unknown:
             return _Wait(
                 _SEVERAL_CLUSTERS, "Stop those that are left from an earlier cluster, or correct --initial-cluster"
@@ -173,13 +173,13 @@ class LostMember:
                 "Start the other members, or repair the network to them. If most members have lost their data, see "
                 "docs/operations/recovery.md, 'When the majority is gone'",
             )
-        if found.facts.place is Place.OTHER_MEMBER:
-            name = found.own.name
+        if findings.facts.place is Place.OTHER_MEMBER:
+            name = findings.own.name
             return _Wait(
                 f"its peer URL belongs to the member {name}",
                 f"Correct --name or --initial-advertise-peer-urls. To replace {name}: raftkv member replace",
             )
-        for each in found.view.members:
+        for each in findings.view.members:
             if each.name == self._config.name:
                 return _Wait(
                     f"the member {each.name} has the peer URL {','.join(each.peerURLs)}",
@@ -219,7 +219,8 @@ class LostMember:
     def _place(
         self, listed: peer_pb2.MemberRecord | None, view: peer_pb2.MembersResponse, survey: _Survey
     ) -> tuple[Place, peer_pb2.MemberRecord]:
-        """The second value is `_Findings.own`."""
+        """What the cluster has at this member's peer URLs, and that member's record, which is empty if there is none.
+        `listed`: the entry of the member list with those URLs."""
         if not survey.responses:
             return Place.NO_CLUSTER, _NO_MEMBER
         if listed is None:
@@ -233,7 +234,8 @@ class LostMember:
         return Place.USED, peer_pb2.MemberRecord(ID=listed.ID, peerURLs=listed.peerURLs, isLearner=stays_learner)
 
     async def _survey(self, cluster_id: int | None) -> _Survey:
-        """`cluster_id`: what the settings result in. None accepts any cluster, as for every member that joins."""
+        """Ask the members of --initial-cluster, and those that have called. `cluster_id`: what the settings result in.
+        None accepts any cluster, as for every member that joins."""
         config = self._config
         others = {name: list(map(str, urls)) for name, urls in config.initial_cluster.items() if name != config.name}
         listed = {url for urls in others.values() for url in urls}
@@ -257,7 +259,7 @@ class LostMember:
         return _Survey([*responses, leader] if leader else responses, leader, unknown)
 
     async def _ask_leader(self, responses: Iterable[peer_pb2.MembersResponse]) -> peer_pb2.MembersResponse | None:
-        """The leader may have joined after --initial-cluster was written."""
+        """The response of the leader that these name. It may have joined after --initial-cluster was written."""
         named = {
             (view.cluster_id, each.ID): each for view in responses for each in view.members if view.leader == each.ID
         }
@@ -290,9 +292,9 @@ class LostMember:
         is_interrupted = cluster_id == view.cluster_id and lost.ID in view.removed and new_id not in view.removed
         return lost if is_interrupted else None
 
-    async def _replace(self, found: _Findings) -> _Wait | None:
+    async def _replace(self, findings: _Findings) -> _Wait | None:
         """Have the lost member removed, and a learner added in its place. Returns why that has not happened."""
-        view, request = found.view, peer_pb2.ReplaceRequest(lost=found.own)
+        view, request = findings.view, peer_pb2.ReplaceRequest(lost=findings.own)
         is_first = self._record(view.cluster_id, request)
         others = [each for each in view.members if each.ID != request.lost.ID and not each.isLearner]
         wait = _Wait(
@@ -330,7 +332,7 @@ class LostMember:
     async def _call(
         self, cluster_id: int, member: peer_pb2.MemberRecord, request: peer_pb2.ReplaceRequest
     ) -> RpcError | None:
-        """Returns the error of the last URL that was tried."""
+        """Send the request to that member. Returns None, or the error of the last URL that was tried."""
         error, metadata = None, protocol.Identity(cluster_id, NOBODY, 0).metadata(member.ID)
         for url in member.peerURLs:
             try:

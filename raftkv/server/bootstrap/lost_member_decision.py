@@ -13,8 +13,8 @@ For example, n3 of three members starts empty:
 
     n1                      n2                      decision
     does not respond        has no data             WAIT_FOR_ALL: n1 may have the data
-    has no data             has no data             FOUND
-    founder, never met n3   has no data             FOUND
+    has no data             has no data             BOOTSTRAP
+    founder, never met n3   has no data             BOOTSTRAP
     restored, never met n3  has no data             JOIN: n3 needs n1's snapshot
     has met n3, no leader   does not respond        WAIT_FOR_LEADER
     has met n3, leads       has met n3              REPLACE, and then JOIN
@@ -38,14 +38,15 @@ class Place(Enum):
     OTHER_MEMBER = auto()
     """A member with another name."""
     USED = auto()
-    """A member that has published its name, or that a peer has met."""
+    """A member that has published its name, or that a peer has *met*: it has recorded the member's data id."""
     UNUSED = auto()
+    """A member that was added, but has not run as far as those that responded know."""
 
 
 class Facts(NamedTuple):
     place: Place
     is_new: bool
-    """--initial-cluster-state=new."""
+    """The member was started with --initial-cluster-state=new."""
     has_heard_callers: bool
     """Running members that --initial-cluster lacks have had the time to call this one, and all callers were asked."""
     have_all_responded: bool
@@ -58,14 +59,18 @@ class Facts(NamedTuple):
 
 
 class Decision(Enum):
-    FOUND = auto()
+    BOOTSTRAP = auto()
+    """Start as a founder, with the members of --initial-cluster."""
     JOIN = auto()
-    """Under the listed id, with the leader's snapshot."""
+    """Join under the id that the cluster lists, with the leader's snapshot."""
     REPLACE = auto()
+    """Have the lost member removed, and a learner added in its place."""
     ASK_AGAIN = auto()
+    """Ask again when running members have had the time to call this one."""
     WAIT_FOR_ANY = auto()
-    """For a member with data."""
+    """Wait until any member with data responds."""
     WAIT_FOR_ALL = auto()
+    """Wait until all other members respond."""
     WAIT_FOR_LEADER = auto()
     WAIT_FOR_OPERATOR = auto()
 
@@ -76,11 +81,11 @@ def decide(facts: Facts) -> Decision:
             return Decision.WAIT_FOR_ANY
         if not facts.have_all_responded:
             return Decision.WAIT_FOR_ALL
-        return Decision.FOUND if facts.has_heard_callers else Decision.ASK_AGAIN
+        return Decision.BOOTSTRAP if facts.has_heard_callers else Decision.ASK_AGAIN
     if facts.place in (Place.NOBODY, Place.OTHER_MEMBER):
         return Decision.WAIT_FOR_OPERATOR
     if facts.place in (Place.USED, Place.VACATED):
         return Decision.REPLACE if facts.has_leader else Decision.WAIT_FOR_LEADER
     if not (facts.has_leader or facts.have_all_responded):
         return Decision.WAIT_FOR_ALL
-    return Decision.FOUND if facts.is_new and facts.is_same_founding else Decision.JOIN
+    return Decision.BOOTSTRAP if facts.is_new and facts.is_same_founding else Decision.JOIN

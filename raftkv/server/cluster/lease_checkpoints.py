@@ -1,6 +1,6 @@
 """As leader, writes the remaining time of leases to the log, and resets it when they are renewed after all.
 
-A round of checkpoints begins with an empty one, which takes the route of any write. Once that is applied, the leader
+A *round* of checkpoints begins with an empty one, which takes the route of any write. Once that is applied, the leader
 knows that it had a quorum when the round began, and saves what was due then. So time without a working leader is never
 saved. If the empty one was slow, the round saves nothing: a late renewal would have to wait for two such writes.
 
@@ -35,26 +35,28 @@ if TYPE_CHECKING:
     from raftkv.state.lease import Lessor
 
 LEASES_PER_ENTRY: Final = 500
-"""With two rounds a second, leases are saved as fast as they can expire."""
+"""Checkpoints or resets in one entry. With two rounds a second, leases are saved as fast as they can expire."""
 MAX_WRITE_S: Final = 1.0
 """A write is slow if it takes longer than the unit in which holders count their TTL."""
 
 
 @dataclass(slots=True)
 class _Reset:
+    """Undoes the checkpoint of a lease, by saving a remaining time of 0."""
+
     lease_id: int
     since_s: float
     finish: Callable[[Exception | None], None]
     index: int | None = None
-    """Of its entry, once that is in the log."""
+    """The index of the entry with this reset. None until that is appended."""
 
 
 class LeaseCheckpoints:
     def __init__(
         self, raft: RaftNode, lessor: Lessor, log: LogWriter, space: DiskSpace, *, timeout_s: float, is_enabled: bool
     ) -> None:
-        """`timeout_s`: for a reset. `is_enabled`: the feature gate. Without it, the checkpoints of an earlier leader
-        are still reset."""
+        """`timeout_s`: how long a reset may take. `is_enabled`: the feature gate. Without it, the checkpoints of an
+        earlier leader are still reset."""
         self._raft = raft
         self._core = raft.core
         self._lessor = lessor
@@ -64,11 +66,12 @@ class LeaseCheckpoints:
         self.is_enabled: Final = is_enabled
         self._term = 0
         self._is_confirming = False
+        """The empty checkpoint that begins a round is not applied yet."""
         self._unapplied: set[int] = set()
         """Leases whose checkpoints are in the entry at `_saved_index`, until that is applied."""
         self._saved_index = 0
         self._resets: deque[_Reset] = deque()
-        """Oldest first."""
+        """The resets that have not finished, oldest first."""
 
     def begin_term(self, term: int) -> None:
         """This member leads, and has applied all that remains of earlier terms."""
@@ -82,21 +85,21 @@ class LeaseCheckpoints:
 
     # --- saving -------------------------------------------------------------------------------------------------------
 
-    def save_due(self, heard_s: float) -> None:
-        """Begin a round if one is needed. `heard_s`: all renewals that arrived before this time have been handled."""
-        if not self._is_confirming and not self._unapplied and self._lessor.has_due_checkpoints(heard_s):
+    def save_due(self, handled_until_s: float) -> None:
+        """Begin a round if one is needed. All renewals that arrived before `handled_until_s` have been handled."""
+        if not self._is_confirming and not self._unapplied and self._lessor.has_due_checkpoints(handled_until_s):
             self._is_confirming = True
-            self._raft.propose(Kind.LEASE_CHECKPOINT, self._encode(()), self._on_confirmed, heard_s)
+            self._raft.propose(Kind.LEASE_CHECKPOINT, self._encode(()), self._on_confirmed, handled_until_s)
 
-    def _on_confirmed(self, heard_s: float, result: Result) -> None:
-        """Save what was due. If that fails, the next leader only gives these leases more time."""
+    def _on_confirmed(self, handled_until_s: float, result: Result) -> None:
+        """Save the checkpoints that were due. If that fails, the next leader only gives these leases more time."""
         self._is_confirming = False
         if isinstance(result, Exception):
             return
-        due = self._lessor.due_checkpoints(heard_s, LEASES_PER_ENTRY)
+        due = self._lessor.due_checkpoints(handled_until_s, LEASES_PER_ENTRY)
         message = self._encode(due)
         # Slow or not, these are no longer due. Otherwise a slow disk would get one empty checkpoint after the other.
-        is_slow = self._raft.loop.time() - heard_s > MAX_WRITE_S
+        is_slow = self._raft.loop.time() - handled_until_s > MAX_WRITE_S
         if not due or is_slow or not self._space.fits_request(Kind.LEASE_CHECKPOINT, message):
             return
         index = self._append(message)

@@ -110,13 +110,13 @@ class LeaseKeeper:
         self._last_scan_s = now
         self._suspended_s = math.inf
         capacity = MAX_IN_FLIGHT - self._in_flight
-        for lease_id in self._lessor.expired(now, capacity, self._heard_s) if capacity else ():
+        for lease_id in self._lessor.expired(now, capacity, self._handled_until_s) if capacity else ():
             # With the term: if another member leads by the time this is applied, it is ignored (see apply).
             message = peer_pb2.LeaseExpiry(ID=lease_id, term=self._leader_term).SerializeToString()
             if self._has_space_for(Kind.LEASE_EXPIRE, message):  # otherwise the lessor returns it again later
                 self._in_flight += 1
                 self._propose(Kind.LEASE_EXPIRE, message, self._on_revoked, None)
-        self._checkpoints.save_due(min(now, self._heard_s))
+        self._checkpoints.save_due(min(now, self._handled_until_s))
 
     def _note_suspension(self, since_s: float, now: float) -> None:
         """After a suspension, handle the renewals that wait before the next scan. Not twice in a row: otherwise a
@@ -126,7 +126,7 @@ class LeaseKeeper:
             self._last_scan_s = now
 
     @property
-    def _heard_s(self) -> float:
+    def _handled_until_s(self) -> float:
         """All renewals that arrived before this time have been handled, so only earlier deadlines have passed."""
         arrival_s = self._arrivals_s[0] if self._arrivals_s else math.inf
         return min(self._suspended_s, arrival_s, self._checkpoints.waiting_since_s)
@@ -152,7 +152,7 @@ class LeaseKeeper:
         A remaining TTL that was checkpointed, or is being checkpointed, predates the renewal, so it is reset.
         """
         self._note_suspension(self._last_tick_s, now)
-        ttl_s = self._lessor.renew(lease_id, now, self._heard_s)
+        ttl_s = self._lessor.renew(lease_id, now, self._handled_until_s)
         if lease_id in self._checkpoints:
             self._checkpoints.reset(lease_id, now, partial(self._on_reset, lease_id, now, partial(finish, context)))
         else:
@@ -166,7 +166,7 @@ class LeaseKeeper:
         now = self._clock()
         self._note_suspension(since_s, now)
         try:
-            ttl_s = self._lessor.restart_timer(lease_id, now, min(since_s, self._heard_s))
+            ttl_s = self._lessor.restart_timer(lease_id, now, min(since_s, self._handled_until_s))
         except LeaseError as failure:
             finish(error or detached(failure))
         else:

@@ -24,7 +24,7 @@ _CAUSE: Final = (
 
 
 def record_split(config: Config) -> str:
-    """Returns what happened and what to do. It blocks, which is harmless because the member is about to stop."""
+    """Write the record, and return what happened and what to do. It blocks, but the member is about to stop."""
     text, path = f"{SPLIT}. {_CAUSE}", MemberPaths(config.data_dir).split
     try:
         write_durably(path, b"")
@@ -34,7 +34,7 @@ def record_split(config: Config) -> str:
 
 
 def reject_split(config: Config) -> None:
-    """Raises StartError if this member was stopped for that reason."""
+    """Raises StartError if the record exists."""
     if exists(MemberPaths(config.data_dir).split):
         raise StartError(f"{SPLIT}. {_CAUSE}", _hint(config))
 

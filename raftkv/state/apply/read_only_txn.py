@@ -71,7 +71,7 @@ class ReadOnlyTxn:
         self._responses: list[list[bytes]] = []
         """For each complete range, the chunks of its RangeResponse after the header."""
         self._done: list[tuple[RangeQuery, int]] = []
-        """Their queries and sizes."""
+        """For each complete range, its query and the size of its response."""
         self._done_bytes = 0
         self._scans, self._step_end_bytes = 0, BYTES_PER_STEP
         """The step ends at SCANS_PER_STEP, or when the responses have this size."""

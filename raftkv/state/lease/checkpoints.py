@@ -1,7 +1,8 @@
 """When the leader saves the remaining time of a lease, so that the next leader does not give it the whole TTL again.
 
-A checkpoint is due whenever half of the stored time has passed without a renewal. Clients renew at a third of the TTL,
-so this concerns the leases of dead holders, and each of them only a few times.
+The *stored time* is what the next leader would give a lease: its last checkpoint, or else its TTL. A checkpoint is due
+whenever half of that has passed without a renewal. Clients renew at a third of the TTL, so this concerns the leases of
+dead holders, and each of them only a few times.
 
 A long lease often has no holder, and only limits the life of its keys. Thousands of those would keep the member
 writing, so their checkpoints wait for the next whole minute of the leader's clock, and share an entry.
@@ -17,16 +18,17 @@ from typing import Final
 from raftkv.state.lease.deadlines import DeadlineHeap, Lease
 
 RECONNECT_S: Final = 5
-"""No checkpoint is shorter. A holder that has lost its member together with the leader needs time to reach another."""
+"""The least time that a checkpoint leaves. A holder that has lost its member together with the leader needs time to
+reach another."""
 MAX_INTERVAL_S: Final = 300.0
-"""As in etcd. Few leaders would last for half of a lease of days."""
+"""A checkpoint is also due after this time, as in etcd. Few leaders would last for half of a lease of days."""
 LONG_TTL_S: Final = 2 * MAX_INTERVAL_S
 """A lease with a greater TTL is *long*: MAX_INTERVAL_S passes before half of it has."""
 LONG_STEP_S: Final = MAX_INTERVAL_S / 5
 """Checkpoints of long leases are due at multiples of this time."""
-GAP_MARGIN: Final = 1.25
-"""A holder that renews rarely is not taken for dead until it is this much later than it has ever been. Otherwise each
-of its renewals would have to wait for a write."""
+GAP_FACTOR: Final = 1.25
+"""No checkpoint is due until this multiple of the longest gap between a lease's renewals has passed. Otherwise a holder
+that renews rarely would have to wait for a write each time."""
 CHECKS_PER_STEP: Final = 5000
 """Entries of a heap that one call looks at: about 15 ms. Most belong to leases that were renewed since."""
 
@@ -48,7 +50,7 @@ class CheckpointSchedule:
             return
         due_at_remaining_s = min(
             max(stored_s / 2, stored_s - MAX_INTERVAL_S),
-            lease.ttl_s - GAP_MARGIN * lease.longest_gap_s,
+            lease.ttl_s - GAP_FACTOR * lease.longest_gap_s,
         )
         due_s = lease.expires_at_s - due_at_remaining_s
         if lease.ttl_s > LONG_TTL_S:

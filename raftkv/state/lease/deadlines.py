@@ -22,7 +22,7 @@ class Lease:
         self.remaining_s = remaining_s
         """Remaining time at the last checkpoint. The next leader starts from it. 0: the whole TTL."""
         self.expires_at_s = math.inf
-        """Deadline on the leader's clock. inf: not counted, or not yet."""
+        """Deadline on the leader's clock. inf: this member does not lead, or has not started the timer yet."""
         self.checkpoint_at_s = math.inf
         """When the leader next saves the remaining time, unless the lease is renewed first. inf: never."""
         self.longest_gap_s = 0.0

@@ -253,21 +253,22 @@ class Lessor:
         for lease in self._leases.values():
             lease.stop_timers()
 
-    def renew(self, lease_id: int, now_s: float, heard_s: float = math.inf) -> int:
+    def renew(self, lease_id: int, now_s: float, handled_until_s: float = math.inf) -> int:
         """Restart the lease's timer and return its TTL. If `has_checkpoint`, the caller must commit a checkpoint of 0
-        before it responds. `heard_s`: a lease that expired after this time may still be renewed.
+        before it responds. `handled_until_s`: renewals that arrived after this time may still be waiting, so a lease
+        that expired since may be renewed.
 
         Raises NotPrimaryLessor, LeaseNotFound (the response is then TTL 0) or LeaseExpired.
         """
-        ttl_s = self.restart_timer(lease_id, now_s, heard_s)
+        ttl_s = self.restart_timer(lease_id, now_s, handled_until_s)
         self.renewed += 1
         return ttl_s
 
-    def restart_timer(self, lease_id: int, now_s: float, heard_s: float) -> int:
+    def restart_timer(self, lease_id: int, now_s: float, handled_until_s: float) -> int:
         """Like `renew`, for a renewal that is already counted."""
         clock = self._started_clock(now_s)
         lease = self._lease(lease_id)
-        if heard_s < lease.expires_at_s <= now_s:
+        if handled_until_s < lease.expires_at_s <= now_s:
             lease.expires_at_s = math.inf
         if not clock.renew(lease, now_s):
             raise LeaseExpired(f"lease {lease_id:x} has expired and is about to be revoked")
@@ -287,12 +288,12 @@ class Lessor:
         left_s = clock.deadline_s(self._lease(lease_id)) - now_s
         return math.ceil(left_s) - 1 if left_s > 0 else int(left_s)
 
-    def expired(self, now_s: float, limit: int = EXPIRED_LIMIT, heard_s: float = math.inf) -> list[int]:
+    def expired(self, now_s: float, limit: int = EXPIRED_LIMIT, handled_until_s: float = math.inf) -> list[int]:
         """Expired leases, whose revoke the caller must propose. Those that still exist after 7 s are returned again.
-        Empty on members that do not lead. `heard_s`: as for `renew`."""
+        Empty on members that do not lead. `handled_until_s`: as for `renew`."""
         if self._clock is None:
             return []
-        return self._started_clock(now_s).expired(min(now_s, heard_s), limit)
+        return self._started_clock(now_s).expired(min(now_s, handled_until_s), limit)
 
     def next_deadline_s(self, now_s: float) -> float | None:
         """When `expired` can next return something. None: not before a lease is granted or this member leads."""

@@ -1,7 +1,7 @@
 """Reads an interval in key order, a chunk at a time, from the list cache or else from the tables.
 
-Range (scan.py) and RangeStream (pages.py) both use it. It alone decides which cached runs a read may take, and which
-parts of a read may be cached.
+Range (scan.py) and RangeStream (pages.py) both use it. A *run* is a stretch of consecutive keys in the cache
+(range_cache.py). This module alone decides which runs a read may take, and which parts of a read may be cached.
 """
 
 from __future__ import annotations
@@ -123,7 +123,7 @@ class ChunkReader:
         return keys_left
 
     def _continue_from(self, key: bytes | None) -> None:
-        """Notes that the keys before `key` are read, or with None all keys, unless the limit came first."""
+        """Notes that the keys before `key` are read; None: all keys. Ends the read if it needs no more."""
         end = self._query.end
         if self.last_key is not None or key is None or (end is not None and key >= end):
             self.is_done = True

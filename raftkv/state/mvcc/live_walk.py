@@ -4,8 +4,9 @@ A deleted key stays in `current` as a tombstone until it is compacted. A lock or
 many users never compact. So the walk skips blocks without live keys, and looks up the few live keys of a sparse block
 (blocks.py). It reads the other blocks completely, where at least one entry in SPARSE is live.
 
-Blocks describe the newest state. What they say holds for an older revision too, and for a pinned snapshot, unless a key
-of the block was created or deleted since. Such a block is read completely.
+A *block* is a range of neighboring keys with a count of its live ones. It describes the newest state. That
+holds for an older revision too, and for a pinned snapshot, unless a key of the block was created or deleted since. Such
+a block is read completely.
 """
 
 from __future__ import annotations
@@ -44,7 +45,10 @@ def walk_overhead(start: bytes, end: bytes | None) -> int:
 
 
 def newest_change(state: StoreState, start: bytes, end: bytes | None, revision: int, record: bytes) -> bytes:
-    """`Run.newest` for an interval that `walk_live` has just read. `record`: the greatest one that it has yielded."""
+    """The newest revision, packed, that has changed an interval which `walk_live` has just read: its `Run.newest`.
+
+    `record`: the greatest record that the walk has yielded.
+    """
     return max(record[:8], pack_u64(state.blocks.newest_skipped(start, end, revision)))
 
 

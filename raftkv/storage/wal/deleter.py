@@ -13,14 +13,14 @@ _log = logging.getLogger(__name__)
 
 
 class Deleter:
-    """For one thread at a time."""
+    """Deletes files in order, each in a thread of its own. Only one thread at a time may call it."""
 
     __slots__ = ("_count", "_thread")
 
     def __init__(self) -> None:
         self._count = 0
         self._thread: threading.Thread | None = None
-        """That of the last file. Each waits for the one before."""
+        """The thread that deletes the last file. Each thread waits for the one before."""
 
     def delete(self, path: Path) -> None:
         """Remove the file's name now, and its blocks later. After a crash a `.tmp` file may be left. Raises OSError."""

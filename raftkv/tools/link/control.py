@@ -19,12 +19,12 @@ _PARAMETERS: Final = {
     "/heal": (),
     "/reset": (),
 }
-"""By path."""
+"""The query parameters that each path accepts."""
 
 
 class Control:
     def __init__(self, listeners: Sequence[Listener], port: int, host_names: Iterable[str]) -> None:
-        """`port` is that of these requests. They may address the link by `host_names`, localhost or an IP address."""
+        """`port` is the control port. Requests may address the link by `host_names`, localhost or an IP address."""
         self._listeners = {str(number): each for number, each in enumerate(listeners, 1)}
         self._port = port
         self._host_names = {"localhost", *(name.lower() for name in host_names)}
@@ -66,7 +66,7 @@ class Control:
         }
 
     def _admit(self, headers: dict[str, str]) -> str:
-        """Rejects the requests of web pages, and returns the host that any other names."""
+        """Returns the host that a request names. Raises RequestError for the request of a web page."""
         # Browsers send Origin with every POST, and only a POST changes anything.
         if "origin" in headers:
             raise RequestError(403, "web pages may not control a link; send the request without an Origin header")

@@ -51,7 +51,7 @@ async def serve(
 
 
 def _ports_of(listeners: Sequence[Listener], address: Url) -> Sequence[int]:
-    """Returns the ports that follow that of `address`, or zeros for free ones. Raises UsageError."""
+    """Returns a port for each listener: those after the control port, or zeros for free ones. Raises UsageError."""
     if not address.port:
         return [0] * len(listeners)
     ports = range(address.port + 1, address.port + 1 + len(listeners))

@@ -69,4 +69,4 @@ def checkpoint_kept_after_renewal() -> Iterator[Replacement]:
 
 @bug("each new leader gives a dead holder's lease its whole TTL", workloads="late-lease", symptom="still exists")
 def lease_never_checkpointed() -> Iterator[Replacement]:
-    yield LeaseCheckpoints, "save_due", lambda _checkpoints, _heard_s: None
+    yield LeaseCheckpoints, "save_due", lambda _checkpoints, _handled_until_s: None

@@ -21,13 +21,13 @@ ALL_FACTS = [Facts(place, *flags) for place in Place for flags in product((False
 @pytest.mark.parametrize(
     ("facts", "decision"),
     [
-        (FIRST_START, Decision.FOUND),
+        (FIRST_START, Decision.BOOTSTRAP),
         (FIRST_START._replace(has_heard_callers=False), Decision.ASK_AGAIN),
         (FIRST_START._replace(have_all_responded=False), Decision.WAIT_FOR_ALL),
         (FIRST_START._replace(is_new=False), Decision.WAIT_FOR_ANY),
-        (LATE_FOUNDER, Decision.FOUND),
+        (LATE_FOUNDER, Decision.BOOTSTRAP),
         (LATE_FOUNDER._replace(have_all_responded=False), Decision.WAIT_FOR_ALL),
-        (LATE_FOUNDER._replace(have_all_responded=False, has_leader=True), Decision.FOUND),
+        (LATE_FOUNDER._replace(have_all_responded=False, has_leader=True), Decision.BOOTSTRAP),
         (LATE_FOUNDER._replace(is_same_founding=False), Decision.JOIN),
         (LATE_FOUNDER._replace(is_new=False), Decision.JOIN),
         (FIRST_START._replace(place=Place.USED), Decision.WAIT_FOR_LEADER),
@@ -44,13 +44,13 @@ def test_decisions(facts: Facts, decision: Decision) -> None:
 
 def test_a_member_starts_only_under_an_id_that_is_known_to_be_unused() -> None:
     for facts in ALL_FACTS:
-        if decide(facts) in (Decision.FOUND, Decision.JOIN):
+        if decide(facts) in (Decision.BOOTSTRAP, Decision.JOIN):
             assert facts.place in (Place.NO_CLUSTER, Place.UNUSED)
             assert facts.have_all_responded or (facts.has_leader and facts.place is Place.UNUSED)
 
 
 def test_no_cluster_is_founded_beside_other_data() -> None:
     for facts in ALL_FACTS:
-        if decide(facts) is Decision.FOUND:
+        if decide(facts) is Decision.BOOTSTRAP:
             assert facts.is_new
             assert facts.has_heard_callers if facts.place is Place.NO_CLUSTER else facts.is_same_founding

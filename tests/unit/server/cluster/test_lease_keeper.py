@@ -37,7 +37,7 @@ class Lessor:
         self.is_primary = False
         self.calls.append(("demote",))
 
-    def expired(self, now: float, limit: int, _heard_s: float) -> list[int]:
+    def expired(self, now: float, limit: int, _handled_until_s: float) -> list[int]:
         self.calls.append(("expired", now, limit))
         found, self.out = self.out[:limit], self.out[limit:]
         return found

@@ -186,8 +186,8 @@ def test_lease_that_expired_while_the_leader_was_paused_can_be_renewed(disk: Dis
     lessor.grant(disk.txn, 7, 5)
     assert lessor.expired(0.0) == []
     with pytest.raises(LeaseExpired):
-        lessor.renew(7, 9.0, heard_s=5.0)
-    assert lessor.renew(7, 9.0, heard_s=4.9) == 5
+        lessor.renew(7, 9.0, handled_until_s=5.0)
+    assert lessor.renew(7, 9.0, handled_until_s=4.9) == 5
     assert lessor.expired(13.9) == []
     assert lessor.expired(14.0) == [7]
 
