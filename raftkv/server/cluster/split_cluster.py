@@ -8,8 +8,8 @@ other data.
 A few members that are left from before a restore, or from an earlier installation, must not take this one down. So it
 stops only on evidence that the other cluster has a majority:
 
-- most of its voters respond together, or
-- a witness has applied an entry that it did not have when it first responded. This covers voters that are out of reach.
+- most of its voters respond together, or keep their links to those that do;
+- a witness has applied an entry that it did not have when it first responded.
 
 That a witness names a leader is no evidence. A learner never forgets its last one, and a follower or a deposed leader
 does so only after an election timeout.
@@ -26,7 +26,7 @@ from raftkv.raft import NOBODY
 from raftkv.server.bootstrap.initial_cluster import Reply, ask_member
 from raftkv.server.errors import DataDirectoryMismatch
 from raftkv.server.transport import Identity
-from raftkv.server.transport.link import BACKOFF_MAX_S, REJECTED_RETRY_S
+from raftkv.server.transport.link import BACKOFF_MAX_S, PROBE_TIMEOUT_S, REJECTED_RETRY_S
 from raftkv.server.transport.transfers import MAX_MEMBERS
 
 if TYPE_CHECKING:
@@ -40,12 +40,16 @@ _log = logging.getLogger(__name__)
 
 RUNNING_S: Final = 2 * (REJECTED_RETRY_S + BACKOFF_MAX_S)
 """A running member calls at least twice within this time."""
+LINKED_S: Final = 2 * PROBE_TIMEOUT_S
+"""A link to a member that has stopped or hangs is down within this time."""
 
 
 class _Witness(NamedTuple):
     member: peer_pb2.MemberRecord
     responded_s: float
     """Loop time of the witness's latest response."""
+    first_s: float
+    """Loop time of its first response."""
     first_last_index: int
     """The end of the witness's log at its first response. 0 if its release does not tell."""
 
@@ -82,31 +86,37 @@ class SplitCluster:
             replies = await asyncio.gather(*(ask_member(anonymous, each, self._tls) for each in members))
         finally:
             self._asking.discard(caller.ID)
-        views = {}
+        views: dict[int, Reply] = {}
         for member, reply in zip(members, replies, strict=True):
             if isinstance(reply, Reply) and self._knows_other_data(reply.cluster):
                 self._note_witness(member, reply.probe.last_index)
-                views[member.ID] = reply.cluster
+                views[member.ID] = reply
         if views and self._shows_majority(views) and not self._raft.lifecycle.stopped.done():
             self._raft.lifecycle.end(DataDirectoryMismatch(self._record()))
 
     def _note_witness(self, member: peer_pb2.MemberRecord, last_index: int) -> None:
-        if member.ID in self._witnesses:
-            last_index = self._witnesses[member.ID].first_last_index
-        else:
+        now_s = self._raft.loop.time()
+        if member.ID not in self._witnesses:
             _log.error(
                 "a member of an earlier cluster with the same id is running. This member stops if a majority of that "
                 "cluster returns",
                 extra={"kv": {"peer": f"{member.ID:x}"}},
             )
-        self._witnesses[member.ID] = _Witness(member, self._raft.loop.time(), last_index)
+        known = self._witnesses.get(member.ID, _Witness(member, now_s, now_s, last_index))
+        self._witnesses[member.ID] = known._replace(member=member, responded_s=now_s)
 
-    def _shows_majority(self, views: dict[int, peer_pb2.MembersResponse]) -> bool:
+    def _shows_majority(self, views: dict[int, Reply]) -> bool:
         """`views`: by witness, what each has just responded."""
-        newest = max(views.values(), key=lambda each: each.committed)
+        running = set(views)
+        for member_id, (probe, cluster) in views.items():
+            witness = self._witnesses[member_id]
+            if 0 < witness.first_last_index < cluster.committed:
+                return True
+            if witness.responded_s - witness.first_s > LINKED_S:
+                running.update(probe.links.mutual)
+        newest = max((each.cluster for each in views.values()), key=lambda each: each.committed)
         voters = {each.ID for each in newest.members if not each.isLearner}
-        has_committed = any(0 < self._witnesses[each].first_last_index < views[each].committed for each in views)
-        return has_committed or 2 * len(voters.intersection(views)) > len(voters)
+        return 2 * len(voters & running) > len(voters)
 
     def _knows_other_data(self, view: peer_pb2.MembersResponse) -> bool:
         """Whether that cluster knows this member with another data directory, or has replaced it."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -29,6 +30,14 @@ def reply(
     )
 
 
+def linked_to(*members: int) -> Reply:
+    made = reply()
+    made.probe.links.mutual.extend(members)
+    return made
+
+
+_LONG = int(split_cluster.LINKED_S) + 2
+"""Phases, of which each takes a second."""
 _GROWN = reply((ME, A, B, C), applied=30, last=30)
 _CASES: dict[str, tuple[list[dict[int, Reply]], bool]] = {
     "a learner that names a leader": ([{LEARNER: reply()}] * 2, False),
@@ -41,6 +50,9 @@ _CASES: dict[str, tuple[list[dict[int, Reply]], bool]] = {
     "a learner that applies what it had": ([{LEARNER: reply(applied=10)}, {LEARNER: reply()}], False),
     "a release that does not tell its last index": ([{LEARNER: reply(last=0)}] * 2, False),
     "new members of this member's own cluster": ([{A: reply(data_id=OWN_DATA), B: reply(data_id=OWN_DATA)}], False),
+    "a link to a voter that has just hung": ([{A: linked_to(B)}] * (_LONG - 1) + [{A: linked_to()}], False),
+    "a link to a learner": ([{A: linked_to(LEARNER)}] * _LONG, False),
+    "an idle majority of which one voter responds": ([{A: linked_to(B)}] * _LONG, True),
     "a majority": ([{A: reply(), B: reply()}], True),
     "a majority that has no leader yet": ([{A: reply(leader=0), B: reply(leader=0)}], True),
     "a majority of a release that does not tell its last index": ([{A: reply(last=0), B: reply(last=0)}], True),
@@ -66,11 +78,12 @@ async def test_only_evidence_of_a_majority_stops_a_member(
     asked: list[Any] = []
     ended: list[Exception] = []
     lifecycle = SimpleNamespace(spawn=asked.append, end=ended.append, stopped=asyncio.Future())
-    raft: Any = SimpleNamespace(loop=SimpleNamespace(time=float), core=SimpleNamespace(lead=ME), lifecycle=lifecycle)
+    clock = SimpleNamespace(time=float)
+    raft: Any = SimpleNamespace(loop=clock, core=SimpleNamespace(lead=ME), lifecycle=lifecycle)
     peers: Any = SimpleNamespace(identity=Identity(7, ME, OWN_DATA), own_urls=tuple)
     split = split_cluster.SplitCluster(raft, peers, str, None)
-    for phase in phases:
-        running = phase
+    for second, phase in enumerate(phases):
+        running, clock.time = phase, partial(float, second)
         for member_id in running:
             split.on_unknown_caller(member_id, ())
             await asked.pop()
