@@ -22,7 +22,7 @@ import resource
 import socket
 import stat
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from enum import Enum
 from pathlib import Path
@@ -257,6 +257,8 @@ class Serving:
         self._limits = _limits(config)
         self._closed_urls: list[BoundUrl] = []
         """The client URLs, from `close_clients` until `hold_clients`."""
+        self._socket_files: dict[str, os.stat_result] = {}
+        """The Unix sockets among them, by path. An operator may have changed their owners and modes."""
         self._listeners: dict[Purpose, Listener] = {}
         self._grpcio: list[_Server] = []
         """At most one."""
@@ -285,6 +287,11 @@ class Serving:
         wanted = [(each.purpose, each.url, each.allow_plaintext) for each in self._closed_urls]
         self._bound_urls += _bind(wanted, self._bound_urls, self._config.socket_reuse_port)
         self._closed_urls = []
+        while self._socket_files:
+            path, before = self._socket_files.popitem()
+            with suppress(OSError):  # only root may give a file away
+                os.chmod(path, stat.S_IMODE(before.st_mode))
+                os.chown(path, before.st_uid, before.st_gid)
         await self._open_listener(Purpose.CLIENT, routes, handler, must_wait=must_wait)
         await self._open_listener(Purpose.HTTP, {}, handler, must_wait=must_wait)
 
@@ -318,8 +325,11 @@ class Serving:
         listeners = [self._listeners.pop(each) for each in _FOR_CLIENTS if each in self._listeners]
         servers = [*listeners, *self._grpcio]
         self._grpcio, self.serves_clients = [], False
-        await _drain(servers, briefly=True)
         closing = [each for each in self._bound_urls if each.purpose in _FOR_CLIENTS]
+        for path in (each.url.path for each in closing if each.url.is_unix):
+            with suppress(OSError):
+                self._socket_files[path] = os.stat(path)
+        await _drain(servers, briefly=True)
         close(closing)
         self._closed_urls += closing
         self._bound_urls = [each for each in self._bound_urls if each not in closing]

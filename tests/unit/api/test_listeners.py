@@ -258,3 +258,16 @@ def test_lim_01_several_large_requests_may_be_in_flight(size: str) -> None:
 )
 def test_connections_leave_file_descriptors_for_the_wal(open_files: int, connections: int) -> None:
     assert _connections(16384, open_files) == connections
+
+
+async def test_a_reopened_unix_socket_keeps_its_mode(tmp_path: Path) -> None:
+    path = tmp_path / "client.sock"
+    config = load([ADVERTISED, f"--listen-peer-urls={ANY}", f"--listen-client-urls=unix://{path}"], {})
+    serving = Serving(asyncio.get_running_loop(), config, listeners.bind(config), MemberTls())
+    await serving.hold_clients(bool, {}, print)
+    path.chmod(0o660)
+    await serving.close_clients()
+    assert not path.exists()
+    await serving.hold_clients(bool, {}, print)
+    assert path.stat().st_mode & 0o777 == 0o660
+    await serving.drain()
