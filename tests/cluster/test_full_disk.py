@@ -5,6 +5,7 @@ The full member closes its client port, and catches up once it has disk space. A
 
 import json
 import os
+import shutil
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -17,6 +18,7 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from tests.cluster.load import value_of
+from tests.support.cli import run_cli
 from tests.support.cluster import Cluster, Member
 from tests.support.endpoints import is_open
 from tests.support.member_client import NO_SPACE, outcome
@@ -141,8 +143,21 @@ def test_full_disk_on_the_leader_does_not_stop_the_cluster(small_cluster: Cluste
         cluster.wait_same_hash()
 
 
+def _save_as_the_manual_says(stopped: Member, disk: Path, other_disk: Path) -> None:
+    save = ("snapshot", "save", str(other_disk / "saved.db"))
+    _fill_disk(disk / "filler")
+    in_place = run_cli((*save, f"--data-dir={stopped.data_dir}"))
+    (disk / "filler").unlink()
+    assert in_place.returncode == 0 or b"cp -a" in in_place.stderr, in_place.stderr
+    subprocess.run(["cp", "-a", stopped.data_dir, other_disk / "copy"], check=True)
+    assert run_cli((*save, f"--data-dir={other_disk / 'copy'}")).returncode == 0
+    shutil.rmtree(other_disk)
+
+
 @pytest.mark.beyond_etcd("a crashed etcd 3.5.1 may lose applied entries (pull request 13908)")
-def test_follower_restarts_on_its_full_disk(small_cluster: Cluster, small_disk: Path) -> None:
+def test_follower_restarts_on_its_full_disk(
+    small_cluster: Cluster, small_disk: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
     """RF-73: it says why it does not serve, and causes no election."""
     cluster, victim = small_cluster, small_cluster.members[2]
     cluster.let_lead(cluster.members[0])
@@ -150,6 +165,7 @@ def test_follower_restarts_on_its_full_disk(small_cluster: Cluster, small_disk: 
     writer.fill(victim)
     term = cluster.members[0].client.status().raftTerm
     victim.kill9()
+    _save_as_the_manual_says(victim, small_disk, tmp_path_factory.mktemp("other-disk"))
     victim.spawn()
     _wait_out_of_rotation(victim, cluster.members[0])
     assert "disk" in _why_not_serving(victim, cluster.members[0])

@@ -30,7 +30,7 @@ from raftkv.state.etcdfiles.snapshot import (
 from raftkv.state.etcdfiles.snapshot_pipe import SnapshotPipeParser
 from raftkv.state.mvcc import Store
 from raftkv.steps import run_to_end
-from raftkv.storage.backend import BackendError, Meta
+from raftkv.storage.backend import BackendError, Meta, NoSpaceError
 from raftkv.storage.backend.snapshot.saved_store import SavedStore, check_saved
 from raftkv.storage.backend.snapshot.snapshot_file import CHUNK_BYTES, SnapshotWriter, open_snapshot, verify_snapshot
 from raftkv.system.member_paths import MemberPaths
@@ -79,7 +79,7 @@ def save_offline(
     """Save the store of a stopped member, with all entries of its log that are known to be committed.
 
     `path` may be a file descriptor. Raises StartError if the member could not start either, CorruptionError,
-    NoSpaceError, OSError.
+    OSError.
     """
     flags = [f"--data-dir={data_dir}", *([f"--wal-dir={wal_dir}"] if wal_dir else [])]
     config = load(flags, {})
@@ -91,7 +91,13 @@ def save_offline(
         )
     _reject_if_unrepaired(config.data_dir)
     with keeping_owner(MemberPaths(config.data_dir).store, config.wal_dir):
-        return _save_offline(config, path, progress, format_, recipients)
+        try:
+            return _save_offline(config, path, progress, format_, recipients)
+        except NoSpaceError as failure:
+            raise StartError(
+                f"the disk of {config.data_dir} is too full to apply the last entries of the WAL: {failure}",
+                "Free disk space there, or copy the directory to another disk with `cp -a`, and save from the copy",
+            ) from failure
 
 
 def _reject_if_unrepaired(data_dir: Path) -> None:
