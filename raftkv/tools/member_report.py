@@ -79,6 +79,13 @@ def fetch_settings(client: Client) -> dict[str, str] | None:
         raise
 
 
+def fetch_diagnosis(client: Client) -> inspect_pb2.ClusterResponse | None:
+    """The cluster as that member's console shows it. None for etcd, and for any user but root."""
+    with suppress(EtcdError):
+        return client.call("raftkvpb.Inspect/Cluster", inspect_pb2.ClusterRequest(), inspect_pb2.ClusterResponse)
+    return None
+
+
 def fetch_pages(endpoint: Endpoint, tls: ssl.SSLContext | None, timeout_s: float) -> Pages | None:
     """None if the member does not serve them at this endpoint."""
     if endpoint.path and endpoint.is_tls:

@@ -9,15 +9,16 @@ from raftkv.cli.framework.connection import endpoints_of_member
 from raftkv.cli.framework.failures import CommandError
 from raftkv.cli.status.caller import caller_of, resume_command, start_command
 from raftkv.client._endpoints import load_tls, parse_endpoints
-from raftkv.observability.health.collector import collect
+from raftkv.observability.health.collector import collect, with_closed_ports
 from raftkv.observability.health.view import Outage
-from raftkv.tools.member_report import fetch_pages, fetch_report
+from raftkv.tools.member_report import fetch_diagnosis, fetch_pages, fetch_report
 from raftkv.tools.remedies import remedy
 
 if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
     from raftkv.client import Client
     from raftkv.observability.health.view import ClusterView, Pages, Report, Unreachable
+    from raftkv.pb import inspect_pb2
 
 EXIT_DOWN: Final = 7
 MAX_TIMEOUT_S: Final = 3.0
@@ -26,9 +27,10 @@ MAX_TIMEOUT_S: Final = 3.0
 
 def view_of(session: Session) -> ClusterView:
     """Raises CommandError if no voter responds, and PermissionDenied if a login is needed."""
-    view = collect(_ClientSource(session), session.endpoints)
+    source = _ClientSource(session)
+    view = collect(source, session.endpoints)
     if view.members:
-        return view._replace(is_from_member=bool(caller_of(session).service))
+        return with_closed_ports(view, source.diagnose)._replace(is_from_member=bool(caller_of(session).service))
     if len(view.unreachable) < len(set(session.endpoints)):
         raise CommandError(
             "only learners responded, and they do not serve the member list", "Specify a voter in --endpoints"
@@ -47,6 +49,10 @@ class _ClientSource:
     def fetch(self, endpoint: str) -> Report | Unreachable:
         with self._session.client_of(endpoint, waits=False).with_timeout(self._timeout_s) as client:
             return fetch_report(endpoint, client, lambda: self._pages(client), logs_in=bool(self._session.flag("user")))
+
+    def diagnose(self, endpoint: str) -> inspect_pb2.ClusterResponse | None:
+        with self._session.client_of(endpoint, waits=False).with_timeout(self._timeout_s) as client:
+            return fetch_diagnosis(client)
 
     def _pages(self, client: Client) -> Pages | None:
         flag = self._session.flag

@@ -7,17 +7,17 @@ some endpoints passes a `Source` to `collect`.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence, Set
+from collections.abc import Callable, Iterable, Sequence, Set
 from concurrent.futures import ThreadPoolExecutor
 from functools import reduce
 from operator import or_
 from typing import TYPE_CHECKING, Final, Protocol
 
-from raftkv.observability.health.conditions import WITHOUT_DATA
+from raftkv.observability.health.conditions import REMEDIES, WITHOUT_DATA
 from raftkv.observability.health.view import Alarm, ClusterView, MemberView, Outage, Report, Unreachable
 
 if TYPE_CHECKING:
-    from raftkv.pb import rpc_pb2
+    from raftkv.pb import inspect_pb2, rpc_pb2
 
 _ALARM: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(\w+)")
 _MAX_THREADS: Final = 16
@@ -128,6 +128,26 @@ def collect(source: Source, endpoints: Sequence[str]) -> ClusterView:
         collector.add(member.ID, text, reduce(or_, (each.outage for each in tried), Outage.OTHER))
     foreign = tuple(each for each in reports if each.cluster_id != cluster_id)
     return collector.view()._replace(foreign=foreign, unreachable=unreachable)
+
+
+def with_closed_ports(view: ClusterView, diagnose: Callable[[str], inspect_pb2.ClusterResponse | None]) -> ClusterView:
+    """Tell the members that have closed their client ports from those that are down, where the peers' pages do not:
+    because the client URLs serve only gRPC, or the peers run 0.6.0. `diagnose`: Inspect.Cluster at an endpoint."""
+    refused = {each.id for each in view.members if Outage.REFUSED in each.outage and not each.by_peers}
+    asked = next((each.report for each in view.members if each.report and each.report.settings is not None), None)
+    diagnosis = diagnose(asked.endpoint) if refused and asked else None
+    if diagnosis is None:
+        return view
+    members = {each.id: each for each in view.members}
+    for state in (each for each in diagnosis.members if each.ID in refused):
+        if state.state == "starting" and state.error:
+            members[state.ID] = members[state.ID]._replace(error=state.error, outage=Outage.STARTING)
+        elif state.state == "not serving":
+            is_full = any(each.member == state.name and REMEDIES["full"] in each.remedy for each in diagnosis.findings)
+            cause = "stalled" if state.is_disk_stalled else "full" if is_full else "out_of_rotation"
+            conditions = {cause: "its client ports are closed"}
+            members[state.ID] = members[state.ID]._replace(is_connected=True, by_peers=conditions)
+    return view._replace(members=tuple(members.values()))
 
 
 def _fetch_all(source: Source, endpoints: Sequence[str]) -> tuple[list[Report], tuple[Unreachable, ...]]:

@@ -72,7 +72,8 @@ def wait_serving(cluster: LocalCluster, started: Sequence[LocalMember], progress
             return view
         if time.monotonic() > deadline:
             missing = f"{', '.join(waiting)} did not start serving" if waiting else "no leader was elected"
-            reasons = "".join(f"\n{tail(each.log, 1)}" for each in started if each.name in waiting)
+            late = (each for each in started if each.name in waiting)
+            reasons = "".join(f"\n{view.row(each.name).why_not_serving or tail(each.log, 1)}" for each in late)
             raise StartError(f"{missing} within {WAIT_S:.0f} s{reasons}", f"See the logs in {cluster.directory}")
         progress(f"waiting for {', '.join(waiting)}" if waiting else "waiting for a leader")
         time.sleep(_POLL_S)

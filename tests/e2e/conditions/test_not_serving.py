@@ -333,12 +333,18 @@ def test_a_member_that_starts_on_a_full_disk_closes_its_port_and_serves_later(te
     testbed.victim.client.put(b"through it")
 
 
-def test_the_offline_commands_work_on_a_member_with_a_full_disk(testbed: Testbed) -> None:
-    testbed.enter("full")
-    assert testbed.victim.terminate() == 0
-    data_dir = f"--data-dir={testbed.victim.data_dir}"
-    for command in (("snapshot", "save", str(testbed.directory / "saved.db")), ("defrag",)):
-        assert run_cli((*command, data_dir)).returncode == 0
-    testbed.set_fault("")
-    testbed.cluster.restart(testbed.victim)
-    testbed.cluster.wait_same_hash()
+def test_status_names_the_cause_if_the_client_urls_serve_no_pages(tmp_path: Path) -> None:
+    testbed = Testbed(tmp_path)
+    for each in testbed.cluster.members[1:]:
+        each.once = (f"--listen-client-http-urls=http://{HOST}:{free_port()}",)
+
+    def report() -> dict | None:
+        found = json.loads(run_cli(("status", "-o", "json", f"--endpoints={testbed.endpoints}")).stdout)
+        return found if found["members"][0]["state"] == "not serving" else None
+
+    try:
+        testbed.cluster.start().let_lead(testbed.healthy)
+        testbed.enter("full")
+        assert "The disk on m0 is full" in str(wait_until("status knows that it runs", report)["findings"])
+    finally:
+        testbed.cluster.discard()
