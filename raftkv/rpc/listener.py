@@ -534,6 +534,8 @@ class _ServerProtocol(asyncio.Protocol):
         flow, unread = self._flow, self._unread
         self._had_turn = True
         assert flow is not None, "only a flow defers input"
+        if self._transport.is_closing():
+            return  # a request would take effect, and get no response
         while (connection := self._connection) is not None and (connection.has_backlog or unread):
             try:
                 connection.receive_data(b"" if connection.has_backlog else unread.popleft(), self._loop.time())

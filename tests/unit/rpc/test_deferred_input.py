@@ -53,3 +53,24 @@ async def test_client_is_not_timed_out_while_its_input_waits(monkeypatch: pytest
         protocol.on_tick(loop.time() + 60)
         writer.close()
         assert server.stats.handshake_timeouts == 0
+
+
+@pytest.mark.parametrize("end", ["drain", "close"])
+async def test_request_that_still_waits_when_its_connection_is_closed_does_not_run(
+    monkeypatch: pytest.MonkeyPatch, end: str
+) -> None:
+    """Its client would get no response to a write that has taken effect."""
+    turns, exchanges = [], []
+    monkeypatch.setattr(scheduler.Flow, "receive", lambda _flow, process_input: turns.append(process_input))
+    loop = asyncio.get_running_loop()
+    listener = Listener(loop, {}, exchanges.append, scheduler=scheduler.Scheduler(loop, print))
+    sock, port = bound_socket()
+    await listener.start(sock)
+    _, writer = await asyncio.open_connection("127.0.0.1", port)
+    writer.write(b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}")
+    await until(lambda: turns)
+    getattr(listener, end)()
+    turns[0]()
+    writer.close()
+    listener.close()
+    assert exchanges == []
