@@ -104,7 +104,7 @@ async def test_it_returns_only_when_it_has_caught_up(cluster: InProcessCluster) 
     [disk] = await fill(leader, victim)
     await until(lambda: is_out(victim), "it is out of rotation")
     link = victim.node.peer_manager.links.get(leader.id)
-    await until(lambda: link.last_index > victim.node.applier.index, "it knows what it lacks")
+    await until(lambda: link.last_index >= leader.node.rawnode.last_index, "it knows what it lacks")
     victim.stall_apply()
     victim.node.disk.holds_entries = False
     await until(lambda: CATCHING_UP in victim.node.conditions.why_not(lambda allowed: allowed.clients), "it says so")
