@@ -83,8 +83,7 @@ async def test_stuck_wal(cluster: InProcessCluster, role: str) -> None:
         assert [each.failure for each in streams] == [DISK_STALLED] * len(streams)
         for name in LONG_CALLS:
             assert "the disk of this member is stalled" in api.call(name).failure[1], name
-        status = rpc_pb2.StatusResponse.FromString(api.call("etcdserverpb.Maintenance/Status").replies[0])
-        assert any(each.startswith(member.node.disk_stall.reason) for each in status.errors)
+        await until(lambda: not member.node.conditions.allowed.ports, "it is out of rotation")
         assert Health.FromString(api.call("grpc.health.v1.Health/Check").replies[0]).status == Health.NOT_SERVING
         await until(lambda: other.node.leader_id not in (0, member.id), "another member leads")
         await other.put(b"k", b"meanwhile")
@@ -125,7 +124,7 @@ async def test_idle_leader_transfers_leadership_and_ends_waiting_locks(cluster: 
     assert waiter.failure is None
 
 
-async def test_only_member_keeps_renewing_leases(make_cluster: MakeCluster) -> None:
+async def test_only_member_keeps_renewing_leases_and_reports_its_stall(make_cluster: MakeCluster) -> None:
     [member] = (await make_cluster(size=1).start()).members
     api = Api(member)
     await member.apply(Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=1, TTL=600))
@@ -137,6 +136,8 @@ async def test_only_member_keeps_renewing_leases(make_cluster: MakeCluster) -> N
         await until(lambda: renewal.sent)
         assert rpc_pb2.LeaseKeepAliveResponse.FromString(renewal.sent[0]).TTL == 600
         assert opened_before.failure is None
+        status = rpc_pb2.StatusResponse.FromString(api.call("etcdserverpb.Maintenance/Status").replies[0])
+        assert any(each.startswith(member.node.disk_stall.reason) for each in status.errors)
 
 
 async def test_stuck_checkpoint_counts_once_entries_wait_for_it(
