@@ -53,6 +53,9 @@ async def compare(context: Context, file: Path) -> int:
     maintenance = context.admin.client.maintenance
     original = await context.admin.until_done(lambda: maintenance.hash_kv(revision), REQUEST_TIMEOUT_S)
     assert original is not None
+    if original.compact_revision < restored.compact_revision == revision:
+        # As in etcd, a member that has compacted at a revision responds with the hash that it had there before.
+        raise GaveUpError(f"revision {revision} is the compact revision, so its hashes cannot be compared")
     if (restored.hash, restored.compact_revision) != (original.hash, original.compact_revision):
         context.backup_violations.append(
             f"a backup at revision {revision} was restored: its hash is {restored.hash:#010x} (compacted at"
