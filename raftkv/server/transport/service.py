@@ -248,7 +248,7 @@ class PeerService:
         response, caller = self._inbox.probed(), caller_of(call)
         bulk = [each.last_received_at for each in self._streams if each.is_bulk and each.sender == caller]
         response.bulk_received_s = max(bulk, default=0.0)
-        call.reply(response.SerializeToString())
+        call.reply(response.SerializeToString(deterministic=True))  # it has a map, and a simulation must repeat
 
     def _members(self, call: Call, message: bytes) -> None:
         """The caller is not checked: a joining member does not know the cluster ID yet."""
