@@ -304,7 +304,7 @@ def test_older_members_need_the_manual_steps(new_cluster: NewCluster, releases: 
     lost.spawn()
     _waits(lost, "Replace it by hand")
     status = run_cli(("status", f"--endpoints={other.endpoint}")).stdout.decode()
-    assert "it is waiting without data: the other members run a release" in " ".join(status.split())
+    assert "2 of 3 members are up" in " ".join(status.split()), "these peers do not pass on why its ports are closed"
 
     done = run_cli(("member", "replace", lost.name, lost.peer_url, f"--endpoints={other.endpoint}"))
     assert done.returncode == 0, done.stderr
