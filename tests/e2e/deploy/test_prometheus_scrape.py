@@ -31,6 +31,8 @@ WINDOW = "15s"
 MIXIN = Path(__file__).with_name("mixin_queries.toml")
 ACTIVE_ALARMS = "count by (alarm_type) (etcd_debugging_server_alarms == 1)"
 POD = b"/registry/pods/default/web"
+OF_CLOSED_PORTS = "instance_cause:raftkv_peer_not_serving:unscraped"
+"""This series exists only while a member is out. `test_not_serving.py` fires its alerts with real members."""
 
 
 class Load:
@@ -59,11 +61,11 @@ class Load:
             self._error = error
 
     def _work(self, calls: Calls) -> None:
-        lease = calls.Lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=60), timeout=PATIENCE_S).ID
+        lease = calls.Lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=3600), timeout=PATIENCE_S).ID
         watching = calls.Watch.Watch(self._until_stopped(watch_request()))
         keeping = calls.Lease.LeaseKeepAlive(self._until_stopped(rpc_pb2.LeaseKeepAliveRequest(ID=lease)))
         assert next(watching).created
-        assert next(keeping).TTL == 60
+        assert next(keeping).TTL == 3600
         assert list(calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=60))
         pods = rpc_pb2.RangeRequest(key=b"/registry/pods/", range_end=b"/registry/pods0")
         for number in itertools.count():
@@ -192,7 +194,7 @@ def test_every_query_of_the_dashboard(prometheus: Prometheus) -> None:
 
 
 def test_every_recording_rule_returns_data(prometheus: Prometheus) -> None:
-    check_all(prometheus, {name: name for name in records()})
+    check_all(prometheus, {name: name for name in records() if name != OF_CLOSED_PORTS})
 
 
 def test_queries_in_the_manual_return_data(prometheus: Prometheus) -> None:
@@ -204,7 +206,8 @@ def test_queries_in_the_manual_return_data(prometheus: Prometheus) -> None:
 
 def test_operands_of_every_alert_return_data(prometheus: Prometheus) -> None:
     """An alert on a series that does not exist would never fire."""
-    check_all(prometheus, {f"{alert['alert']} {part}": part for alert in alerts() for part in operands(alert["expr"])})
+    parts = {f"{alert['alert']} {part}": part for alert in alerts() for part in operands(alert["expr"])}
+    check_all(prometheus, {what: part for what, part in parts.items() if not part.startswith(OF_CLOSED_PORTS)})
 
 
 def operands(expression: str) -> list[str]:
