@@ -178,7 +178,7 @@ def _rot_wal(three: Three) -> None:
 
 
 def _malformed(*_args: object) -> Any:
-    return SimpleNamespace(SerializeToString=lambda: b"\xff")
+    return SimpleNamespace(SerializeToString=lambda **_options: b"\xff")
 
 
 def _os_error(code: int) -> Mock:
