@@ -308,4 +308,5 @@ def test_older_members_need_the_manual_steps(new_cluster: NewCluster, releases: 
 
     done = run_cli(("member", "replace", lost.name, lost.peer_url, f"--endpoints={other.endpoint}"))
     assert done.returncode == 0, done.stderr
+    wait_until("it has applied its promotion", lambda: lost.name in _ids(lost))
     _rejoins(cluster, lost)
