@@ -40,7 +40,7 @@ from raftkv.server.maintenance.loop_watchdog import LoopWatchdog
 from raftkv.server.maintenance.prefetcher import Prefetcher
 from raftkv.server.repair.marker import write_marker
 from raftkv.server.repair.startup import Startup, record
-from raftkv.server.security.tls import MemberTls, load_tls, renew_self_signed
+from raftkv.server.security.tls import MemberTls, load_tls, renew_self_signed, watch_files
 from raftkv.server.start_warnings import warn_at_start
 from raftkv.state.etcdfiles.recognition import is_etcd_directory
 from raftkv.state.mvcc.children import has_entries
@@ -114,6 +114,7 @@ async def _run(config: Config) -> int:
                 await recorder.close()
     _watch_disks(node, booted)
     node.lifecycle.spawn(renew_self_signed(config))
+    node.lifecycle.spawn(watch_files(tls))
     server = opener.server
     server.scheduler = node.scheduler
     if recorder is not None:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Container, Iterator, Sequence
-from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import pairwise
 from typing import Final, TypeVar
@@ -19,7 +18,6 @@ from typing import Final, TypeVar
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from cryptography.x509 import Certificate
 from cryptography.x509.oid import ExtendedKeyUsageOID, ExtensionOID
 
@@ -56,24 +54,6 @@ def parse_pem(pem: bytes) -> list[Certificate]:
     return x509.load_pem_x509_certificates(pem)
 
 
-def next_ca_expiry_s(trusted_ders: Sequence[bytes], own_pem: bytes) -> float | None:
-    """When the next of the trusted CAs, or of those in our own chain, expires, as Unix time.
-
-    Old CAs stay in bundles for years. So one does not count if it was renewed with the same key. Nor does one that has
-    already expired, unless it has signed our own chain, or all have expired."""
-    chain: list[Certificate] = []
-    with suppress(*UNREADABLE):
-        chain = parse_pem(own_pem)
-    newest: dict[tuple[x509.Name, bytes], Certificate] = {}
-    for der in (*trusted_ders, *(each.public_bytes(Encoding.DER) for each in chain[1:])):
-        with suppress(*UNREADABLE):
-            ca = parse(der)
-            name = ca.subject, ca.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
-            newest[name] = max(ca, newest.get(name, ca), key=lambda each: each.not_valid_after_utc)
-    counted = [ca for ca in newest.values() if _is_current(ca) or any(_signed(ca, each) for each in chain)]
-    return min((ca.not_valid_after_utc.timestamp() for ca in counted or newest.values()), default=None)
-
-
 class Authorities:
     """The trusted CAs, in the order of their file. A bundle may have hundreds, so they are parsed on demand."""
 
@@ -96,12 +76,12 @@ def overlooked_issuer(
 ) -> Certificate | None:
     """The trusted CA that signed `leaf`, if OpenSSL would not find it, and if to trust `leaf` itself grants nothing
     that the CA has not granted. So `leaf` must be unable to sign, and the CA must have no constraints to enforce."""
-    candidates = [each for each in authorities.named(leaf.issuer) if _is_current(each)]
+    candidates = [each for each in authorities.named(leaf.issuer) if is_current(each)]
     if any(_identifies(leaf, each) and not _looks_self_signed(leaf, each) for each in candidates):
         return None
     if _can_sign(leaf) or not _has_strong_hash(leaf):
         return None
-    usable = [each for each in candidates if _is_plain_ca(each) and each not in revoked and _signed(each, leaf)]
+    usable = [each for each in candidates if _is_plain_ca(each) and each not in revoked and signed(each, leaf)]
     return max(usable, key=lambda each: each.not_valid_after_utc, default=None)
 
 
@@ -114,11 +94,11 @@ def trusted_issuer(
     `any_date`: also a CA that has expired since."""
     reached, rest = [chain[0]], [each for each in chain[1:MAX_CHAIN] if _can_sign(each)]
     for child in reached:
-        candidates = [each for each in authorities.named(child.issuer) if any_date or _is_current(each)]
-        signers = [each for each in candidates if _signed(each, child)]
+        candidates = [each for each in authorities.named(child.issuer) if any_date or is_current(each)]
+        signers = [each for each in candidates if signed(each, child)]
         if signers:
             return min(signers, key=lambda each: each in revoked)
-        reached += [each for each in rest if each not in reached and _signed(each, child)]
+        reached += [each for each in rest if each not in reached and signed(each, child)]
     return None
 
 
@@ -192,10 +172,10 @@ def _differences(chain: Sequence[Certificate], authorities: Authorities, usage: 
 def _path(chain: Sequence[Certificate], authorities: Authorities) -> list[Certificate]:
     """From the leaf to a trusted CA, or else the leaf alone. Only good for explanations: links within `chain` go by
     name, because a stranger chooses those keys, and could make them slow to use."""
-    path, rest = [chain[0]], [each for each in chain[1:] if _is_current(each)]
+    path, rest = [chain[0]], [each for each in chain[1:] if is_current(each)]
     while True:
         last = path[-1]
-        signers = [each for each in authorities.named(last.issuer) if _is_current(each) and _signed(each, last)]
+        signers = [each for each in authorities.named(last.issuer) if is_current(each) and signed(each, last)]
         if signers:
             return path if last in signers else [*path, max(signers, key=lambda each: _identifies(last, each))]
         parents = [each for each in rest if each.subject == last.issuer and each not in path]
@@ -217,8 +197,8 @@ def _issuer_differences(child: Certificate, parent: Certificate, authorities: Au
         )
     trusted = authorities.named(child.issuer)
     matching = [each for each in trusted if _identifies(child, each)]
-    chosen = next(filter(_is_current, matching), None)
-    if chosen is not None and not _signed(chosen, child):
+    chosen = next(filter(is_current, matching), None)
+    if chosen is not None and not signed(chosen, child):
         yield (
             f"several CAs have the same subject {_name(parent)}, and {_name(child)} has no authority key identifier "
             "to choose one. Reissue it with that extension"
@@ -265,7 +245,7 @@ def _looks_self_signed(child: Certificate, parent: Certificate) -> bool:
     return child.subject == child.issuer and _identifies(child, child) and same_algorithm
 
 
-def _signed(ca: Certificate, certificate: Certificate) -> bool:
+def signed(ca: Certificate, certificate: Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(ca)
     except (InvalidSignature, *UNREADABLE):
@@ -273,7 +253,7 @@ def _signed(ca: Certificate, certificate: Certificate) -> bool:
     return True
 
 
-def _is_current(certificate: Certificate) -> bool:
+def is_current(certificate: Certificate) -> bool:
     return certificate.not_valid_before_utc <= datetime.now(UTC) < certificate.not_valid_after_utc
 
 

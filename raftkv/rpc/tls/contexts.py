@@ -28,7 +28,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat,
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from raftkv.rpc.tls.bundles import certificates_in
-from raftkv.rpc.tls.chains import UNREADABLE, USAGES, Authorities, difference, next_ca_expiry_s, parse_pem, short_key
+from raftkv.rpc.tls.chains import UNREADABLE, USAGES, Authorities, difference, parse_pem, short_key
+from raftkv.rpc.tls.expiry import Validity, most_urgent, needed_cas, validity_of
 from raftkv.rpc.tls.names import ALPN_HTTP2
 from raftkv.rpc.tls.revocation import RevocationList, Revoked, parse_lists
 from raftkv.rpc.tls.trust import Trust
@@ -123,15 +124,36 @@ class Loaded(NamedTuple):
     """Those that open connections may rely on: also the ones that were removed in the last SETTLE_S."""
     kept_authorities: Authorities
     revoked: Revoked
-    not_after_s: float | None
-    """Unix time at which our own certificate expires. None without a certificate that can be parsed."""
+    validity: Validity | None
+    """Of our own certificate. None without a certificate that can be parsed."""
     serial: int | None
     """Serial number of our own certificate."""
-    ca_not_after_s: float | None
-    """Unix time at which the next CA expires: of the CA file, or in our own chain. None without either."""
+    ca_validities: tuple[Validity, ...]
+    """Of the CAs whose expiry would hurt: in the CA file, or in our own chain."""
     crl_next_update_s: float | None
     """Unix time at which the next revocation list is due. The old one stays in use until it is replaced. None without a
     list, or if it does not say."""
+
+    @property
+    def not_after_s(self) -> float | None:
+        """Unix time at which our own certificate expires."""
+        return None if self.validity is None else self.validity.not_after_s
+
+    @property
+    def lifetime_s(self) -> float | None:
+        return None if self.validity is None else self.validity.lifetime_s
+
+    @property
+    def ca_not_after_s(self) -> float | None:
+        """Unix time at which the CA expires that must be renewed first."""
+        ca = most_urgent(self.ca_validities)
+        return None if ca is None else ca.not_after_s
+
+    @property
+    def ca_lifetime_s(self) -> float | None:
+        """Of the same CA as `ca_not_after_s`."""
+        ca = most_urgent(self.ca_validities)
+        return None if ca is None else ca.lifetime_s
 
 
 class _Bundle(Generic[_Entry]):
@@ -199,6 +221,8 @@ class Tls:
         self.reloads = 0
         self.reload_failures = 0
         """Changed files that could not be used."""
+        self.problem = ""
+        """Why the files on disk are not the ones in use, as of the last call of `current`. Empty if they are."""
 
     @property
     def loaded(self) -> Loaded:
@@ -212,6 +236,7 @@ class Tls:
                 signature, now = _signature(self.settings), monotonic()
                 if self._is_due(signature):
                     failures = self._reload(now)
+                    self.problem = failures[0].text if failures else ""
                     self._reload_at_pinned = len(self._loaded.trust.pinned) + MAX_PINNED
                     retry_at_s = now + SETTLE_S if failures else math.inf  # a read error may pass without a change
                     self._reload_at_s = min([retry_at_s, *self._cas.missing.values(), *self._lists.missing.values()])
@@ -257,10 +282,10 @@ class Tls:
             context.load_verify_locations(cadata=b"".join(cas))
         revoked = Revoked(self._lists.in_force)
         trust = Trust(context, revoked)
-        not_after_s, serial = None, None
+        validity, serial = None, None
         if pair is not None and pair.certificate is not None:
             _warn_about_differences(settings, pair, trust)
-            not_after_s, serial = pair.certificate.not_valid_after_utc.timestamp(), pair.certificate.serial_number
+            validity, serial = validity_of(pair.certificate), pair.certificate.serial_number
         kept_cas = frozenset((*cas, *self._cas.missing))
         due_s = _next_update_s(self._lists.entries)
         self._built_from = self._content()
@@ -272,9 +297,9 @@ class Tls:
             kept_cas,
             Authorities(list(kept_cas)),
             revoked,
-            not_after_s,
+            validity,
             serial,
-            next_ca_expiry_s(cas, pair.cert if pair is not None else b""),
+            needed_cas(cas, pair.cert if pair is not None else b""),
             due_s,
         )
 

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
+FILE_CHECK_S: Final = 1.0
+
 
 class MemberTls(NamedTuple):
     """None: connections of that kind are not encrypted."""
@@ -41,6 +43,15 @@ def load_tls(config: Config) -> MemberTls:
         _for_peers(config) if _any_tls(config.listen_peer_urls) else None,
         _to_peers(config),
     )
+
+
+async def watch_files(tls: MemberTls) -> None:
+    """Reload changed files also while nobody connects, so that the log and the metrics describe those on disk."""
+    sides = [each for each in tls if each is not None]
+    while sides:
+        await asyncio.sleep(FILE_CHECK_S)
+        for each in sides:
+            each.current()
 
 
 def _client_urls(config: Config) -> Sequence[Url]:

@@ -522,6 +522,44 @@ def test_the_ca_that_expires_next_is_one_that_matters(
     assert round((expiry_s - datetime.datetime.now(datetime.UTC).timestamp()) / 86400) == days
 
 
+def test_a_superseded_ca_counts_only_while_our_chain_uses_it(authority: Authority) -> None:
+    """SPIRE and trust-manager keep it in the bundle until it expires."""
+    day, pair = datetime.timedelta(days=1), authority.server()
+    old, new = create_ca("old", 2 * day, backdate=88 * day), create_ca("new", 60 * day, backdate=30 * day)
+    write(authority.ca, old.cert_pem + new.cert_pem)
+    for issuer in (old, new):
+        issue(issuer, "server", ["localhost"], day, backdate=day).save(pair.cert, pair.key)
+        loaded = server_tls(settings(authority, pair)).loaded
+        assert loaded.ca_not_after_s == issuer.cert.not_valid_after_utc.timestamp()
+        assert (loaded.lifetime_s, loaded.ca_lifetime_s) == (2 * 86400, 90 * 86400)
+
+
+@pytest.mark.parametrize(("root_days", "intermediate_days", "lifetime_days"), [(20, 1, 3020), (40, 1, 2), (20, -1, 1)])
+def test_a_short_lived_intermediate_ca_does_not_hide_its_root(
+    authority: Authority, root_days: int, intermediate_days: int, lifetime_days: int
+) -> None:
+    day, pair = datetime.timedelta(days=1), authority.server()
+    root = create_ca("root", root_days * day, path_length=None, backdate=3000 * day)
+    intermediate = create_ca("intermediate", intermediate_days * day, issuer=root, backdate=day)
+    leaf = issue(intermediate, "server", ["localhost"], day)
+    leaf.save(pair.cert, pair.key)
+    write(pair.cert, leaf.cert_pem + intermediate.cert_pem)
+    write(authority.ca, root.cert_pem)
+    assert server_tls(settings(authority, pair)).loaded.ca_lifetime_s == lifetime_days * 86400
+
+
+def test_a_problem_lasts_as_long_as_its_cause(authority: Authority, server_pair: Pair, tls_clock: Any) -> None:
+    tls, key = server_tls(settings(authority, server_pair)), server_pair.key.read_bytes()
+    write(server_pair.key, authority.client("other").key.read_bytes())
+    for _ in range(3):
+        tls.current()
+        assert tls.problem == f"--key-file {server_pair.key} does not match --cert-file {server_pair.cert}"
+        tls_clock.now += 3600
+    write(server_pair.key, key)
+    tls.current()
+    assert (tls.problem, tls.reload_failures) == ("", 1)
+
+
 # --- files that cannot be used (TLS-01) -------------------------------------------------------------------------------
 
 Breakage = Callable[[Authority, Pair], dict[str, Any]]

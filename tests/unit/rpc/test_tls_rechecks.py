@@ -144,7 +144,7 @@ async def test_connections_of_an_expired_ca_end_only_when_that_ca_is_removed(
         holding(server, caller(authority, other.client("lost"))) as (_, ended),
         holding(server, caller(authority, authority.client("expired"))) as (channel, kept),
     ):
-        monkeypatch.setattr("raftkv.rpc.tls.chains._is_current", lambda each: each.serial_number != authority.serial)
+        monkeypatch.setattr("raftkv.rpc.tls.chains.is_current", lambda each: each.serial_number != authority.serial)
 
         async def trust(*trusted: Authority) -> None:
             write(cas, b"".join(each.ca.read_bytes() for each in trusted))

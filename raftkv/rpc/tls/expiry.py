@@ -1,0 +1,78 @@
+"""The validity periods that a member reports: of its own certificate, and of the CAs whose expiry would hurt."""
+
+from __future__ import annotations
+
+import time
+import warnings
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from raftkv.rpc.tls.chains import UNREADABLE, is_current, parse, parse_pem, signed
+
+# `cryptography` warns about the serial number 0, which kubeadm gives to its CAs.
+warnings.filterwarnings("ignore", module=__name__)
+
+CA_WARNING_S: Final = 30 * 86400.0
+CA_WARNING_SHARE: Final = 0.15
+"""The alerts warn when a CA has less than CA_WARNING_S left, and less than this share of its lifetime."""
+
+
+class Validity(NamedTuple):
+    """The validity period of a certificate, as Unix times."""
+
+    not_before_s: float
+    not_after_s: float
+
+    @property
+    def lifetime_s(self) -> float:
+        return self.not_after_s - self.not_before_s
+
+
+def validity_of(certificate: x509.Certificate) -> Validity:
+    return Validity(certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp())
+
+
+def needed_cas(trusted_ders: Sequence[bytes], own_pem: bytes) -> tuple[Validity, ...]:
+    """The CAs of our own chain, and those of the CA file that others may rely on.
+
+    Old CAs stay in bundles until they expire, or for years. So one never counts if it was renewed with the same key.
+    Outside our own chain, neither does one that has expired, or that has a successor: a CA in the file that was issued
+    later and lasts longer. A member that still uses the old one reports it."""
+    chain: list[x509.Certificate] = []
+    with suppress(*UNREADABLE):
+        chain = parse_pem(own_pem)
+    sent_ders = [each.public_bytes(Encoding.DER) for each in chain[1:]]
+    own = [ca for ca in _newest((*trusted_ders, *sent_ders)) if any(signed(ca, each) for each in chain)]
+    trusted = {ca: validity_of(ca) for ca in _newest(trusted_ders)}
+    latest = [ca for ca, old in trusted.items() if not any(_succeeds(new, old) for new in trusted.values())]
+    return tuple(map(validity_of, [*own, *filter(is_current, latest)] or latest))
+
+
+def most_urgent(cas: Iterable[Validity]) -> Validity | None:
+    """The next CA to expire. Those that are due for a warning come first, so that a short-lived intermediate CA does
+    not hide its root."""
+    now_s = time.time()
+
+    def urgency(ca: Validity) -> tuple[bool, float]:
+        return ca.not_after_s - now_s >= min(CA_WARNING_S, CA_WARNING_SHARE * ca.lifetime_s), ca.not_after_s
+
+    return min(cas, key=urgency, default=None)
+
+
+def _newest(ders: Iterable[bytes]) -> list[x509.Certificate]:
+    """For each subject and key, the certificate that lasts longest."""
+    newest: dict[tuple[x509.Name, bytes], x509.Certificate] = {}
+    for der in ders:
+        with suppress(*UNREADABLE):
+            ca = parse(der)
+            name = ca.subject, ca.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+            newest[name] = max(ca, newest.get(name, ca), key=lambda each: each.not_valid_after_utc)
+    return list(newest.values())
+
+
+def _succeeds(new: Validity, old: Validity) -> bool:
+    return new.not_before_s > old.not_before_s and new.not_after_s > old.not_after_s
