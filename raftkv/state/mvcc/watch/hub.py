@@ -79,13 +79,16 @@ class WatchHub:
         return self._revision
 
     def statistics(self) -> WatchStatistics:
-        oldest = self._catchup.oldest_position()
+        # Of each stream only the watcher that has been parked longest, since it may have very many.
+        positions = [next(iter(each.parked)).next_revision for each in self._streams.values() if each.parked]
+        if (scanned := self._catchup.oldest_position()) is not None:
+            positions.append(scanned)
         return WatchStatistics(
             streams=len(self._streams),
             watchers=self._watchers,
             slow=self._watchers - len(self._live),
             events_sent=self._events_sent,
-            backlog_revisions=0 if oldest is None else self._revision + 1 - oldest,
+            backlog_revisions=max(0, self._revision + 1 - min(positions)) if positions else 0,
         )
 
     def streams(self) -> list[Stream]:

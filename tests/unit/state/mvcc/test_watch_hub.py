@@ -123,7 +123,7 @@ def test_slow_sink_loses_nothing_and_blocks_no_other_w91(history: WatchedHistory
     assert len(quick.seen(quick_watcher)) == 5
     assert len(slow.seen(slow_watcher)) == 1
     assert slow.rejections == 1, "a full sink is not retried until it reports that it is ready"
-    assert hub.statistics().slow == 1
+    assert (hub.statistics().slow, hub.statistics().backlog_revisions) == (1, 4)
     assert catch_up(history, hub) is False, "a watcher that cannot be served does not count as work"
     slow.capacity = None
     hub.sink_ready(slow)
