@@ -115,7 +115,7 @@ class LinkState(_message.Message):
     state: _builtins.str
     """up, down, or unknown if the source did not respond."""
     round_trip_s: _builtins.float
-    """The recent mean; 0: unknown."""
+    """The recent median; 0: unknown."""
     def __init__(
         self,
         *,

@@ -86,6 +86,7 @@ class Raft:
         "election_elapsed",
         "heartbeat_elapsed",
         "id",
+        "is_transferee",
         "lead",
         "lead_transferee",
         "log",
@@ -145,6 +146,8 @@ class Raft:
         it may still lead."""
         self.lead_transferee: NodeId = NOBODY
         """Leader only: the member that leadership is being transferred to. Proposals are rejected meanwhile."""
+        self.is_transferee = False
+        """The leader asked this node to start its latest election."""
         self.pending_conf_index: Index = 0
         """Leader only: the log holds no membership change after this index. The next change may enter the log once
         this index is applied (thesis §4.1)."""
@@ -427,6 +430,7 @@ class Raft:
     def _start_election(self, transfer: bool) -> None:
         """Enter a new term as its candidate. `on_saved` counts our own vote once it is on disk."""
         self.become_candidate()
+        self.is_transferee = transfer
         self._request_votes(MessageType.VOTE, transfer)
 
     def _request_votes(self, kind: MessageType, transfer: bool) -> None:

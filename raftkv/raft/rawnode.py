@@ -299,6 +299,11 @@ class RawNode:
         return raft.pending_conf_index <= raft.log.applied and not raft.tracker.conf.voters_outgoing
 
     @property
+    def is_transferee(self) -> bool:
+        """As leader: the previous leader transferred its leadership to this node."""
+        return self._raft.is_transferee
+
+    @property
     def pending_snapshot(self) -> Snapshot | None:
         """Received and not yet reported as installed."""
         return self._raft.log.unstable.snapshot

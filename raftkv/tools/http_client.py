@@ -8,6 +8,7 @@ from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Final, Self
 
+from raftkv.observability.health.view import Expiry
 from raftkv.version import USER_AGENT
 
 MAX_BODY_BYTES: Final = 16 << 20
@@ -61,12 +62,14 @@ class HttpClient:
             raise BadResponse(f"GET {path} returned more than {MAX_BODY_BYTES:,} bytes")
         return body
 
-    def certificate_expiry_s(self) -> float | None:
-        """When the server's certificate expires, as Unix time. None without TLS, or if it was not verified."""
+    def certificate_expiry(self) -> Expiry | None:
+        """Of the server's certificate. None without TLS, or if it was not verified."""
         connected = self._connection.sock
         certificate = connected.getpeercert() if isinstance(connected, ssl.SSLSocket) else None
-        not_after = certificate.get("notAfter") if certificate else None
-        return ssl.cert_time_to_seconds(not_after) if isinstance(not_after, str) else None
+        if not certificate:
+            return None
+        from_s, until_s = (ssl.cert_time_to_seconds(str(certificate[each])) for each in ("notBefore", "notAfter"))
+        return Expiry(until_s, until_s - from_s)
 
 
 class _UnixConnection(HTTPConnection):

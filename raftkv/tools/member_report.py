@@ -92,14 +92,14 @@ def fetch_pages(endpoint: Endpoint, tls: ssl.SSLContext | None, timeout_s: float
         return None
     try:
         with HttpClient(endpoint.host, endpoint.port, timeout_s, tls, endpoint.path) as http:
-            expiry_s = http.certificate_expiry_s()
+            expiry = http.certificate_expiry()
             metrics = Metrics(http.get("/metrics").decode(errors="replace"))
             page = None
             with suppress(BadResponse):  # etcd has no such page
                 page = json.loads(http.get(PATH) or "{}")
     except (*HTTP_ERRORS, ValueError):
         return None
-    return Pages(metrics, page if isinstance(page, dict) else {}, expiry_s)
+    return Pages(metrics, page if isinstance(page, dict) else {}, expiry)
 
 
 def _call(client: Client, method: Method[R], request: Message) -> R:

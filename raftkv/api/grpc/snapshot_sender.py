@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from time import perf_counter
+from time import perf_counter, time
 from typing import TYPE_CHECKING, Final, Protocol
 
 from raftkv.fair_queue import FairQueue, Ticket
@@ -41,6 +41,7 @@ SNAPSHOT_FAILED: Final = "failed to create snapshot"
 class Counters(Protocol):
     backups: int
     """Snapshots that clients have received in full."""
+    last_snapshot_s: float
 
 
 class SnapshotSender:
@@ -129,6 +130,7 @@ class SnapshotSender:
     def _note_sent(self, started_s: float, size_bytes: int) -> None:
         took_s = perf_counter() - started_s
         self.counters.backups += 1
+        self.counters.last_snapshot_s = time()
         self.sent.emit(size_bytes)
         self.durations.observe(took_s)
         if took_s > SLOW_S:

@@ -113,7 +113,8 @@ def _peer(node: Node, link: Link, progress: PeerStatus | None) -> dict[str, Any]
         "connected_for_s": None if link.up_since_s is None else round(node.now() - link.up_since_s, 3),
         # Only while connected: old round-trip times would look current.
         "rtt_s": round(link.rtt_s, 6) if link.up and link.rtt_s is not None else None,
-        "mean_rtt_s": round(link.mean_rtt_s, 6) if link.up and link.rtt_s is not None else None,
+        # Earlier releases read the typical round trip under this name.
+        "mean_rtt_s": round(link.median_rtt_s, 6) if link.up and link.rtt_s is not None else None,
         "fault": link.fault,
         "not_serving": link.not_serving,
         "disconnects": link.disconnects,

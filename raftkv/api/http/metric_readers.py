@@ -117,6 +117,8 @@ def _server(node: Node, health: HealthPages) -> dict[str, Reader]:
         "etcd_server_is_leader": lambda: int(node.leader_id == node.member_id),
         "etcd_server_is_learner": lambda: int(node.is_learner),
         "etcd_server_leader_changes_seen_total": lambda: counters.leader_changes,
+        "raftkv_failovers_total": lambda: counters.failovers,
+        "raftkv_election_timeout_seconds": lambda: config.election_timeout_ms / 1000,
         "etcd_server_learner_promote_successes": lambda: promotions.promoted,
         "etcd_server_learner_promote_failures": lambda: _promotions_failed(promotions.failed.values()),
         "etcd_server_heartbeat_send_failures_total": lambda: counters.late_heartbeats,
@@ -216,6 +218,12 @@ def _network(node: Node) -> dict[str, Reader]:
             for peer in node.members
             if (link := peer_manager.links.get(peer.id)) is not None and link.not_serving
         ),
+        "raftkv_peer_round_trip_seconds": lambda: (
+            ((f"{link.peer_id:x}",), link.median_rtt_s) for link in peer_manager.links if link.up and link.rtt_s
+        ),
+        "raftkv_peer_behind_entries": lambda: _entries_behind(node),
+        "raftkv_voters": lambda: sum(not each.is_learner for each in node.members),
+        "raftkv_voters_serving": lambda: sum(not each.is_learner and _serves(node, each.id) for each in node.members),
         "etcd_network_active_peers": per_link(lambda link: int(link.is_connected)),
         "etcd_network_known_peers": lambda: (((own, f"{member.id:x}"), 1) for member in node.members),
         "etcd_network_disconnected_peers_total": per_link(lambda link: link.disconnects),
@@ -232,6 +240,22 @@ def _network(node: Node) -> dict[str, Reader]:
         found[f"etcd_network_snapshot_{direction}_inflights_total"] = transfers(table, "in_flight")
         found[f"etcd_network_snapshot_{direction}_total_duration_seconds"] = transfers(table, "durations")
     return found
+
+
+def _serves(node: Node, member_id: int) -> bool:
+    if member_id == node.member_id:
+        return node.conditions.allowed.ready
+    link = node.peer_manager.links.get(member_id)
+    return link is not None and link.up and not link.not_serving
+
+
+def _entries_behind(node: Node) -> Series:
+    status = node.raft_status()
+    for peer in node.members:
+        progress, link = status.progress.get(peer.id), node.peer_manager.links.get(peer.id)
+        if progress is not None and link is not None and link.up:
+            # A new leader knows no match until the peer has accepted an append, which may take a snapshot.
+            yield (peer.name or f"{peer.id:x}",), max(status.committed - (progress.match or link.last_index), 0)
 
 
 def _by_member(counts: Mapping[int, int]) -> Series:
@@ -412,16 +436,21 @@ def _own(node: Node, server: Serving) -> dict[str, Reader]:
         "raftkv_log_lines_lost_total": setup.lost_lines,
         "raftkv_state_hash_checks_total": lambda: node.divergence.checked,
         "raftkv_state_hash_differences_total": lambda: node.divergence.differed,
+        "raftkv_hash_mismatch_timestamp_seconds": lambda: node.divergence.last_mismatch_s,
         "raftkv_content_hash_checks_total": lambda: node.content_checks.checked,
         "raftkv_content_hash_differences_total": lambda: node.content_checks.differed,
         "raftkv_content_hash_last_check_timestamp_seconds": lambda: node.content_checks.last_s,
         "raftkv_content_hash_overdue_seconds": lambda: node.content_checks.overdue_s,
         "raftkv_backups_total": lambda: node.counters.backups,
+        "raftkv_last_backup_timestamp_seconds": lambda: max(
+            node.counters.last_snapshot_s, node.peer_manager.log_readers.last_read_s
+        ),
         "raftkv_list_bytes_in_flight": lambda: budget.in_flight_bytes,
         "raftkv_store_format": lambda: node.backend.version,
         **repair_readers(node.repairs, is_repairing=False),
         "raftkv_scrub_passes_total": lambda: node.scrubber.passes,
         "raftkv_scrub_bad_pages_total": lambda: node.scrubber.bad_pages,
+        "raftkv_scrub_bad_page_timestamp_seconds": lambda: node.scrubber.last_bad_page_s,
         "raftkv_scrub_records_total": lambda: node.scrubber.records,
         "raftkv_scrub_last_success_timestamp_seconds": lambda: node.scrubber.last_finished_s,
         "raftkv_scrub_last_duration_seconds": lambda: node.scrubber.last_duration_s,
@@ -432,9 +461,14 @@ def _own(node: Node, server: Serving) -> dict[str, Reader]:
         "raftkv_workers": lambda: 0,
         "raftkv_worker_restarts_total": lambda: 0,
         "raftkv_connections": per_port(lambda stats: stats.connections_accepted - stats.connections_closed),
-        "raftkv_tls_certificate_expiry_timestamp_seconds": lambda: _expiries(server, "not_after_s"),
-        "raftkv_tls_ca_expiry_timestamp_seconds": lambda: _expiries(server, "ca_not_after_s"),
-        "raftkv_tls_crl_expiry_timestamp_seconds": lambda: _expiries(server, "crl_next_update_s"),
+        "raftkv_tls_certificate_expiry_timestamp_seconds": lambda: _per_side(server, "not_after_s"),
+        "raftkv_tls_certificate_lifetime_seconds": lambda: _per_side(server, "lifetime_s"),
+        "raftkv_tls_ca_expiry_timestamp_seconds": lambda: _per_side(server, "ca_not_after_s"),
+        "raftkv_tls_ca_lifetime_seconds": lambda: _per_side(server, "ca_lifetime_s"),
+        "raftkv_tls_crl_expiry_timestamp_seconds": lambda: _per_side(server, "crl_next_update_s"),
+        "raftkv_tls_files_unusable": lambda: [
+            ((side,), int(bool(tls.problem))) for side, tls in server.tls_sides().items()
+        ],
         "raftkv_tls_reloads_total": lambda: [((side,), tls.reloads) for side, tls in server.tls_sides().items()],
         "raftkv_tls_reload_failures_total": lambda: [
             ((side,), tls.reload_failures) for side, tls in server.tls_sides().items()
@@ -445,10 +479,10 @@ def _own(node: Node, server: Serving) -> dict[str, Reader]:
     return found
 
 
-def _expiries(server: Serving, field: str) -> Series:
+def _per_side(server: Serving, field: str) -> Series:
     """`field`: an attribute of `Loaded`."""
     sides = ((side, getattr(tls.loaded, field)) for side, tls in server.tls_sides().items())
-    return [((side,), until_s) for side, until_s in sides if until_s is not None]
+    return [((side,), seconds) for side, seconds in sides if seconds is not None]
 
 
 def _registry(node: Node, counts: RegistryCounts) -> dict[str, Reader]:

@@ -6,9 +6,11 @@ It is alive, so that no supervisor interrupts the repair, and it is not ready.
 from __future__ import annotations
 
 import json
+import time
 from typing import TYPE_CHECKING
 
 from raftkv.api.http.request import JSON, TEXT
+from raftkv.observability.health.thresholds import REPAIR_DAYS
 from raftkv.observability.metrics import ALL_FAMILIES
 from raftkv.observability.metrics.exposition import CONTENT_TYPE, Exposition, Reader
 from raftkv.server.repair.startup import WAITING
@@ -25,6 +27,9 @@ def repair_readers(history: History, *, is_repairing: bool) -> dict[str, Reader]
     """The metrics that need no store."""
     return {
         "raftkv_repairs_total": lambda: [((part,), count) for part, count in history.counts.items()],
+        "raftkv_recent_repairs": lambda: sum(
+            time.time() - each.time_s < REPAIR_DAYS * 86400 for each in history.recent
+        ),
         "raftkv_repair_last_timestamp_seconds": lambda: history.recent[-1].time_s if history.recent else 0,
         "raftkv_repair_lost_history_timestamp_seconds": lambda: max(
             (each.time_s for each in history.recent if each.lost_history_before), default=0

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.output.quotas import print_quotas
 from raftkv.display.escape import visible_line
-from raftkv.display.units import size
+from raftkv.display.units import rough_duration, size
 from raftkv.observability.health.links import UNKNOWN, is_replicating, link_between, links
 from raftkv.observability.health.quotas import prefix_quotas
 from raftkv.observability.health.readings import (
@@ -144,6 +144,8 @@ def _ago(time_s: float | None, now_s: float) -> str:
 
 
 def _days(days: float) -> str:
+    if 0 <= days < 1:
+        return rough_duration(days * 86400)
     return "expired" if days < 0 else "1 day" if round(days) == 1 else f"{days:.0f} days"
 
 

@@ -5,6 +5,7 @@
    commands  the commands to suggest, for systemd, Compose or `raftkv cluster`
       drift  settings that differ between members
       links  the links between members, and how many failures they tolerate
+ thresholds  the limits that the findings share with the alerts
    readings  values derived from a member's report
   collector  combines the reports of all members into a view
 member_page  a report from /raftkv/member, which needs no login

@@ -1,7 +1,6 @@
 """Lists the problems of a cluster, worst first, each with its remedy.
 
 A command changes something only if the cause is known. Otherwise it finds the cause.
-The thresholds are those of the alerts in deploy/prometheus/raftkv.rules.yaml.
 """
 
 from __future__ import annotations
@@ -20,8 +19,8 @@ from raftkv.observability.health.drift import QUOTA, drifts
 from raftkv.observability.health.links import broken_links, leader_has_quorum, links, may_have_quorum_elsewhere, sides
 from raftkv.observability.health.quotas import prefix_quotas
 from raftkv.observability.health.readings import (
-    ca_expiry_s,
-    certificate_expiry_s,
+    cas,
+    certificates,
     entries_behind,
     has_full_disk,
     has_only_totals,
@@ -38,24 +37,28 @@ from raftkv.observability.health.readings import (
     quota_fraction,
     repairs,
     round_trip_s,
+    sides_with_unusable_files,
+    timeout_factor,
     twin_members,
     version_of,
+)
+from raftkv.observability.health.thresholds import (
+    CA_DAYS,
+    CERTIFICATE_DAYS,
+    MAX_ENTRIES_BEHIND,
+    OVERDUE_S,
+    QUOTA_FRACTION,
+    REPAIR_DAYS,
+    SETTLED_LINK_S,
+    SLOW_ROUND_TRIP_S,
+    SLOW_SYNC_S,
+    is_due,
 )
 from raftkv.observability.health.view import OLDER_RELEASE, Outage
 
 if TYPE_CHECKING:
     from raftkv.observability.health.view import ClusterView, MemberView, Report
 
-MAX_ENTRIES_BEHIND: Final = 5000
-"""Committed entries that a member has not applied yet."""
-QUOTA_FRACTION: Final = 0.8
-CERTIFICATE_DAYS: Final = 14
-CA_DAYS: Final = 30
-"""More, because every client needs the new CA."""
-REPAIR_DAYS: Final = 7
-OVERDUE_S: Final = 86400
-SLOW_SYNC_S: Final = 0.5
-SLOW_ROUND_TRIP_S: Final = 0.15
 MANUAL: Final = "docs/operations"
 EXPIRED: Final = "docs/operations/security.md, 'When certificates have expired'"
 _PREVENT_FULL: Final = "Members with --auto-compaction-on-quota compact the oldest history by themselves."
@@ -98,7 +101,7 @@ def findings(view: ClusterView, now_s: float, caller: Caller) -> list[Finding]:
         *_broken_links(view, commands),
         *_faulty_links(view, commands),
         *(finding for member in view.members for finding in _of_member(view, member, now_s, commands)),
-        *_recent_repairs(view, now_s),
+        *_recent_corruption(view, now_s),
         *_full_prefixes(view, commands),
         *_foreign_endpoints(view),
         *_unused_endpoints(view),
@@ -137,7 +140,12 @@ def _not_serving(view: ClusterView) -> Iterator[Finding]:
             yield Finding(Level.ATTENTION if any_serves else Level.DOWN, text, why.remedy, "", member.name)
 
 
-def _recent_repairs(view: ClusterView, now_s: float) -> Iterator[Finding]:
+def _recent_corruption(view: ClusterView, now_s: float) -> Iterator[Finding]:
+    mismatch_s = max((metric(each, "raftkv_hash_mismatch_timestamp_seconds") or 0 for each in view.members), default=0)
+    if now_s - mismatch_s < 86400 and not view.alarms:  # an alarm has its own finding
+        # The member that was wrong is repaired, or has a finding of its own.
+        text = f"The members found that their data differed, {rough_duration(now_s - mismatch_s)} ago."
+        yield Finding(Level.HEALTHY, text, f"Find the cause: {MANUAL}/alerts.md, 'RaftkvStateDiffers'.")
     for member in view.members:
         recent = [each for each in repairs(member) if now_s - each["time_s"] < REPAIR_DAYS * 86400]
         if lost := [each for each in recent if each.get("lost_history_before") and now_s - each["time_s"] < 86400]:
@@ -147,6 +155,11 @@ def _recent_repairs(view: ClusterView, now_s: float) -> Iterator[Finding]:
                 f"No live key was lost. Check its disk: {MANUAL}/alerts.md, 'RaftkvHistoryLost'.",
                 "",
                 member.name,
+            )
+        if now_s - (metric(member, "raftkv_scrub_bad_page_timestamp_seconds") or 0) < 86400:
+            text = f"{member.name} has found pages that were intact in memory, but corrupt on its disk."
+            yield Finding(
+                Level.ATTENTION, text, f"Check its disk: {MANUAL}/alerts.md, 'RaftkvBadPages'.", "", member.name
             )
         if (count := len(recent)) > 1:
             yield Finding(
@@ -410,9 +423,10 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
         yield Finding(attention, f"Member {name} at {peer} was added, but has never started.", remedy, "", name)
         return
     if has_full_disk(member):
+        effect = ", so it does not serve" if not_serving(member) else ""
         yield Finding(
             attention,
-            f"The disk on {name} is full, so it {'does not serve' if not_serving(member) else 'is falling behind'}.",
+            f"The disk on {name} is full{effect}.",
             REMEDIES["full"],
             commands.disk_usage(name),
             name,
@@ -425,10 +439,12 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
         return
     status = report.status
     if member.info.isLearner:
+        # Beside three or five voters it may be a read replica, and its vote would add no failure tolerance.
+        is_needed = len(view.voters) == 1 or len(view.voters) % 2 == 0
         yield Finding(
-            attention,
+            attention if is_needed else Level.HEALTHY,
             f"{name} is a learner: it replicates all data, but does not vote.",
-            "Promote it when it has caught up.",
+            f"{'Promote' if is_needed else 'If it should vote, promote'} it when it has caught up.",
             commands.client("member", "promote", f"{member.id:x}"),
             name,
         )
@@ -456,7 +472,7 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
     if not view.alarms:
         yield from _filling(view, member, report, commands)
     yield from _slow(view, member, commands)
-    yield from _expiring(member, now_s)
+    yield from _tls_files(member, now_s)
     if twins := twin_members(member):
         text = f"An earlier cluster with the same id knows {name} with other data, and still runs: {', '.join(twins)}."
         yield Finding(attention, text, f"Choose one: {MANUAL}/recovery.md, 'Two clusters have the same id'.", "", name)
@@ -465,25 +481,24 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
         yield Finding(attention, text, f"See {MANUAL}/alerts.md, 'RaftkvContentUnchecked'.", "", name)
 
 
-def _expiring(member: MemberView, now_s: float) -> Iterator[Finding]:
-    for what, expiry_s, days, remedy in (
-        ("A certificate", certificate_expiry_s(member), CERTIFICATE_DAYS, "Replace its file. No restart is needed"),
-        (
-            "A CA",
-            ca_expiry_s(member),
-            CA_DAYS,
-            "Give all members and clients a new one, or remove it if unused",
-        ),
+def _tls_files(member: MemberView, now_s: float) -> Iterator[Finding]:
+    manual = f"{MANUAL}/security.md, 'Renewing certificates'"
+    if unusable := sides_with_unusable_files(member):
+        yield Finding(
+            Level.ATTENTION,
+            f"{member.name} cannot use its new TLS files ({', '.join(unusable)}), and keeps the previous ones.",
+            f"Do not restart it: it would start with the new ones. Its log says what is wrong with them: {manual}.",
+            "",
+            member.name,
+        )
+    for what, expiries, days, remedy in (
+        ("A certificate", certificates(member), CERTIFICATE_DAYS, "Replace its file. No restart is needed"),
+        ("A CA", cas(member), CA_DAYS, "Give all members and clients a new one, or remove it if unused"),
     ):
-        if expiry_s is not None and expiry_s < now_s + days * 86400:
-            verb = "expires" if expiry_s > now_s else "expired"
-            yield Finding(
-                Level.ATTENTION,
-                f"{what} of {member.name} {verb} on {datetime.fromtimestamp(expiry_s, UTC):%Y-%m-%d}.",
-                f"{remedy}: {MANUAL}/security.md, 'Renewing certificates'.",
-                "",
-                member.name,
-            )
+        if due := [each.time_s for each in expiries if is_due(each.time_s - now_s, each.lifetime_s, days)]:
+            verb, when = "expires" if min(due) > now_s else "expired", datetime.fromtimestamp(min(due), UTC)
+            text = f"{what} of {member.name} {verb} on {when:%Y-%m-%d} at {when:%H:%M} UTC."
+            yield Finding(Level.ATTENTION, text, f"{remedy}: {manual}.", "", member.name)
 
 
 def _fails_with_tls(member: MemberView) -> bool:
@@ -580,8 +595,8 @@ def _filling(view: ClusterView, member: MemberView, report: Report, commands: Co
 
 
 def _slow(view: ClusterView, member: MemberView, commands: Commands) -> Iterator[Finding]:
-    sync_s, trip_s = latest_sync_p99_s(member), round_trip_s(member)
-    if sync_s is not None and sync_s >= SLOW_SYNC_S:
+    sync_s, trip_s = latest_sync_p99_s(member), round_trip_s(member, SETTLED_LINK_S)
+    if sync_s is not None and sync_s >= SLOW_SYNC_S * timeout_factor(member):
         when = " since its start" if has_only_totals(member) else ""
         yield Finding(
             Level.ATTENTION,
@@ -591,7 +606,7 @@ def _slow(view: ClusterView, member: MemberView, commands: Commands) -> Iterator
             member.name,
             is_there=True,
         )
-    if trip_s is not None and trip_s >= SLOW_ROUND_TRIP_S:
+    if trip_s is not None and trip_s >= SLOW_ROUND_TRIP_S * timeout_factor(member):
         text = f"A round trip from {member.name} to a peer takes {trip_s * 1000:.0f} ms."
         remedy = "Move the members closer together, or use longer timeouts. Measure from its machine."
         yield _network_fault(view, member, text, remedy, commands)

@@ -33,7 +33,7 @@ class LinkReport(NamedTuple):
     state: str
     """As the source reports it."""
     round_trip_s: float | None = None
-    """The recent mean for raftkv, the median since startup for etcd."""
+    """The median: of the last seconds for raftkv, since startup for etcd."""
     fault: str = ""
     """Why writes may fail although it is up: `unstable` or `congested`."""
 

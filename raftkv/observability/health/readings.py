@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.observability.health.conditions import NotServing, explain, why_not_serving
-from raftkv.observability.health.view import BUILD, DISK_FULL, DISK_STALLED, Outage
+from raftkv.observability.health.view import BUILD, DISK_FULL, DISK_STALLED, Expiry, Outage
 
 if TYPE_CHECKING:
     from raftkv.observability.health.view import ClusterView, MemberView, Report
 
 FSYNC: Final = "etcd_disk_wal_fsync_duration_seconds"
-CA_EXPIRY: Final = "raftkv_tls_ca_expiry_timestamp_seconds"
 MIN_FSYNCS: Final = 1000
 """Fewer samples give no meaningful p99."""
 _RECENT_SYNC: Final = "recent_sync_p99_s"
@@ -122,9 +122,19 @@ def version_of(member: MemberView) -> str:
 
 
 def entries_behind(view: ClusterView, member: MemberView) -> int | None:
-    """The distance from its applied index to the highest commit index of any member."""
+    """The committed entries that it has not stored, according to the leader, or not applied.
+
+    Only if the leader does not say is its index compared with those of the others, which were read at other moments.
+    """
     if member.report is None:
         return None
+    unapplied = max(0, member.report.status.raftIndex - member.report.status.raftAppliedIndex)
+    leader = view.member(view.leader_id)
+    if member is leader:
+        return unapplied
+    for each in leader.pages.metrics.all("raftkv_peer_behind_entries") if leader and leader.pages else ():
+        if each.labels.get("peer") == member.name and math.isfinite(each.value):
+            return max(unapplied, int(each.value))
     committed = max(each.report.status.raftIndex for each in view.members if each.report is not None)
     return max(0, committed - member.report.status.raftAppliedIndex)
 
@@ -158,28 +168,58 @@ def sync_mean_s(member: MemberView) -> float | None:
     return total_s / count if total_s and count else None
 
 
-def round_trip_s(member: MemberView) -> float | None:
-    """To the farthest peer: the recent mean for raftkv, the median since startup for etcd."""
+def round_trip_s(member: MemberView, connected_for_s: float = 0.0) -> float | None:
+    """The median to the farthest peer: of the last seconds for raftkv, since startup for etcd.
+
+    `connected_for_s`: skip younger links.
+    """
     pages = member.pages
     if pages is None:
         return None
     peers = pages.member.get("peers")
     if not isinstance(peers, list):
         return pages.metrics.quantile("etcd_network_peer_round_trip_time_seconds", 0.5, 10)
-    means = [each.get("mean_rtt_s") for each in peers if isinstance(each, dict)]
-    return max((float(mean) for mean in means if isinstance(mean, int | float)), default=None)
+    trips = []
+    for peer in peers:
+        match peer:
+            case {"connected_for_s": int(age_s) | float(age_s)} if age_s < connected_for_s:
+                pass
+            case {"mean_rtt_s": int(trip_s) | float(trip_s)}:
+                trips.append(float(trip_s))
+    return max(trips, default=None)
+
+
+def timeout_factor(member: MemberView) -> float:
+    """By how much the operator has raised the election timeout, to allow for a slow disk or network."""
+    return max(metric(member, "raftkv_election_timeout_seconds") or 0.0, 1.0)
 
 
 def certificate_expiry_s(member: MemberView) -> float | None:
     """When the first of the member's certificates expires, as Unix time."""
-    pages = member.pages
-    if pages is None:
-        return None
-    expiries = [each.value for each in pages.metrics.all("raftkv_tls_certificate_expiry_timestamp_seconds")]
-    return min((expiry for expiry in (*expiries, pages.certificate_expiry_s) if expiry), default=None)
+    return min((each.time_s for each in certificates(member)), default=None)
 
 
-def ca_expiry_s(member: MemberView) -> float | None:
-    """When the first of the CAs that the member relies on expires, as Unix time."""
-    found = member.pages.metrics.all(CA_EXPIRY) if member.pages is not None else ()
-    return min((each.value for each in found), default=None)
+def certificates(member: MemberView) -> list[Expiry]:
+    served = member.pages.certificate if member.pages is not None else None
+    return [*_expiries(member, "certificate"), *filter(None, [served])]
+
+
+def cas(member: MemberView) -> list[Expiry]:
+    """For each side, the CA that must be renewed first."""
+    return _expiries(member, "ca")
+
+
+def _expiries(member: MemberView, kind: str) -> list[Expiry]:
+    lifetimes = _by_side(member, f"raftkv_tls_{kind}_lifetime_seconds")
+    times = _by_side(member, f"raftkv_tls_{kind}_expiry_timestamp_seconds")
+    return [Expiry(time_s, lifetimes.get(side, math.inf)) for side, time_s in times.items() if time_s]
+
+
+def sides_with_unusable_files(member: MemberView) -> list[str]:
+    """`client`, `peer` and so on, if their TLS files on disk cannot replace the ones in use."""
+    return [side for side, is_unusable in _by_side(member, "raftkv_tls_files_unusable").items() if is_unusable]
+
+
+def _by_side(member: MemberView, name: str) -> dict[str, float]:
+    found = member.pages.metrics.all(name) if member.pages is not None else ()
+    return {each.labels.get("side", ""): each.value for each in found}

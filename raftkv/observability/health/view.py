@@ -21,14 +21,23 @@ DISK_STALLED: Final = "the disk of this member is stalled"
 """The starts of errors in a StatusResponse. Other releases send and recognize the same."""
 
 
+class Expiry(NamedTuple):
+    """When a certificate expires."""
+
+    time_s: float
+    """Unix time."""
+    lifetime_s: float
+    """Its whole validity period. Infinite if an earlier release does not report it."""
+
+
 class Pages(NamedTuple):
     """/metrics and /raftkv/member of one member. They have details that the gRPC API lacks."""
 
     metrics: Metrics
     member: dict[str, Any]
     """Empty if the server is not raftkv."""
-    certificate_expiry_s: float | None
-    """Unix time. None without TLS, or if the certificate was not verified."""
+    certificate: Expiry | None
+    """Of the certificate with which the pages were served. None without TLS, or if the certificate was not verified."""
 
 
 class Report(NamedTuple):

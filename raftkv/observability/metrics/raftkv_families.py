@@ -29,6 +29,20 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
         "1 for a peer that reports that it does not serve, with the cause, such as full, stalled or without_data.",
         ("peer", "cause"),
     ),
+    gauge(
+        "raftkv_peer_round_trip_seconds",
+        "Median of the last 16 round trips to a connected peer, which is probed once a second.",
+        ("To",),
+    ),
+    gauge(
+        "raftkv_peer_behind_entries",
+        "Committed entries that a connected peer has not stored yet. Only the leader exports it.",
+        ("peer",),
+    ),
+    gauge("raftkv_voters", "Voting members of the cluster."),
+    gauge("raftkv_voters_serving", "Voting members that serve: among this member, and the peers it is connected to."),
+    counter("raftkv_failovers_total", "Elections that this member has won. Transfers of leadership do not count."),
+    gauge("raftkv_election_timeout_seconds", "The value of --election-timeout."),
     histogram(
         "raftkv_loop_lag_seconds",
         "Event loop lag, measured ten times a second.",
@@ -100,6 +114,9 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
     gauge("raftkv_store_format", "The format of the store. From format 3 on, its records have checksums."),
     counter("raftkv_scrub_passes_total", "Background verifications of the whole store that found it intact."),
     counter("raftkv_scrub_bad_pages_total", "Pages of the store that differed between the disk and the page cache."),
+    gauge(
+        "raftkv_scrub_bad_page_timestamp_seconds", "When the last such page was found; 0 if none was since the start."
+    ),
     counter("raftkv_scrub_records_total", "Records verified in the background."),
     gauge(
         "raftkv_scrub_last_success_timestamp_seconds", "When the last such pass ended; 0 if none has since the start."
@@ -110,6 +127,7 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
         "Repairs of a corrupt `store` or `wal`. The count is kept in the data directory.",
         ("part",),
     ),
+    gauge("raftkv_recent_repairs", "Repairs of this data directory in the last seven days."),
     gauge("raftkv_repair_last_timestamp_seconds", "When the last repair ended; 0 if there was none."),
     gauge(
         "raftkv_repair_lost_history_timestamp_seconds",
@@ -118,11 +136,20 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
     gauge("raftkv_repair_in_progress", "1 during a repair, when the member exports only a few metrics."),
     counter("raftkv_state_hash_checks_total", "Comparisons of this member's state hash with a peer's."),
     counter("raftkv_state_hash_differences_total", "State hash mismatches: one of the two members is corrupt."),
+    gauge(
+        "raftkv_hash_mismatch_timestamp_seconds",
+        "When this member last learned that a peer has other data; 0 if it has not since the start.",
+    ),
     counter("raftkv_content_hash_checks_total", "Comparisons of this member's stored data with that of its peers."),
     counter("raftkv_content_hash_differences_total", "Comparisons of stored data that found a difference."),
     gauge("raftkv_content_hash_last_check_timestamp_seconds", "Time of the last such comparison; 0 if there was none."),
     gauge("raftkv_content_hash_overdue_seconds", "How long such a comparison has been due without a result."),
     counter("raftkv_backups_total", "Snapshots that clients have downloaded completely."),
+    gauge(
+        "raftkv_last_backup_timestamp_seconds",
+        "When a client last downloaded a snapshot, or `raftkv backup run` last read the log; 0 if neither has since "
+        "the start.",
+    ),
     gauge("raftkv_prefix_quota_used_bytes", "Size of the live keys and values under a prefix with a quota.", QUOTA),
     gauge("raftkv_prefix_quota_used_keys", "Number of live keys under a prefix with a quota.", QUOTA),
     gauge("raftkv_prefix_quota_max_bytes", "The limit on that size; absent if there is none.", QUOTA),
@@ -179,16 +206,19 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
         "Unix time at which the certificate in use expires.",
         ("side",),
     ),
+    gauge("raftkv_tls_certificate_lifetime_seconds", "The whole validity period of that certificate.", ("side",)),
     gauge(
         "raftkv_tls_ca_expiry_timestamp_seconds",
-        "Unix time at which the next CA expires: of the CA file, or in this member's own chain.",
+        "Unix time at which the CA expires that must be renewed first: of the CA file, or in this member's own chain.",
         ("side",),
     ),
+    gauge("raftkv_tls_ca_lifetime_seconds", "The whole validity period of that CA.", ("side",)),
     gauge(
         "raftkv_tls_crl_expiry_timestamp_seconds",
         "Unix time at which the revocation list in use expires.",
         ("side",),
     ),
+    gauge("raftkv_tls_files_unusable", "1 while the TLS files on disk cannot replace the ones in use.", ("side",)),
     counter("raftkv_tls_reloads_total", "Successful reloads of TLS files.", ("side",)),
     counter("raftkv_tls_reload_failures_total", "Failed reloads of TLS files.", ("side",)),
     counter("raftkv_registry_requests_total", "Requests for keys under /registry/.", REGISTRY, REGISTRY_HERE),

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.pb import peer_pb2, rpc_pb2
@@ -109,6 +110,9 @@ class Divergence:
         """Number of comparisons of state hashes."""
         self.differed = 0
         """Comparisons that found a difference."""
+        self.last_mismatch_s = 0.0
+        """The Unix time of the latest vote; 0 if there was none. Only one side may have made the comparison, and that
+        member restarts if it is wrong."""
 
     def check(self, sender: int, index: int, state_hash: int) -> None:
         own = self._applier.hashes.at(index)
@@ -183,7 +187,7 @@ class Divergence:
             if subject.kind == BallotRequest.CONTENT and subject != self.won:
                 self.undecided.emit()  # unlike a state hash, it does not come again with the next message
         else:
-            self._investigating, self.deciding = True, subject
+            self._investigating, self.deciding, self.last_mismatch_s = True, subject, time.time()
             fields = {"other": f"{other:x}", "index": subject.entry}
             if subject.kind == BallotRequest.STATE:
                 _log.error("state hash mismatch with peer, checking with all members", extra={"kv": fields})

@@ -54,6 +54,8 @@ class LeaderChanges:
             self._leases.demote()
         if is_new:
             self._counters.leader_changes += 1
+            if soft_state.role is Role.LEADER and not self._rawnode.is_transferee:
+                self._counters.failovers += 1
             self._reads.on_leader_changed(LeaderChanged(), now)
             self._leadership.on_leader(soft_state.lead)
         self._reconfiguration.on_leader_changed()

@@ -75,6 +75,8 @@ class Scrubber:
         self.passes = 0
         self.records = 0
         self.bad_pages = 0
+        self.last_bad_page_s = 0.0
+        """Unix time; 0 if none was found since the start."""
         self.last_finished_s = 0.0
         """Unix time; 0 if no pass has finished since the start."""
         self.last_duration_s = 0.0
@@ -168,6 +170,7 @@ class Scrubber:
 
     def _rewrite(self, bad: dict[int, bytes]) -> Generator[float, None, None]:
         self.bad_pages += len(bad)
+        self.last_bad_page_s = time.time()
         # The memory may be what is wrong.
         with closing(Scrub(self._backend)) as scrub:
             yield from self._steps(scrub, is_urgent=True)

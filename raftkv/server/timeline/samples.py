@@ -63,6 +63,6 @@ class Samples:
         if self._slot:  # the first tick only reads the totals, which include the replay of the WAL
             write_rate = round((writes - old_writes) / (now - then), 1)
             read_rate = round((reads - old_reads) / (now - then), 1)
-            trip_s = round(max((link.mean_rtt_s for link in self._links if link.up), default=0.0), 6)
+            trip_s = round(max((link.median_rtt_s for link in self._links if link.up), default=0.0), 6)
             self._samples.append(Sample(slot, write_rate, read_rate, write_s, read_s, sync_s, trip_s))
         self._slot, self._totals = slot, (now, writes, reads)

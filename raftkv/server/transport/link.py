@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import logging
+import statistics
 import time
 from collections import deque
 from time import perf_counter
@@ -60,8 +61,6 @@ REPORT_EVERY_S: Final = 30.0
 """How often a peer that cannot be reached is logged."""
 REJECTED_RETRY_S: Final = 1.0
 """After a rejection: the other member may not know this one yet."""
-RTT_WEIGHT: Final = 0.125
-"""Weight of the newest round trip in the mean, as in TCP (RFC 6298)."""
 
 PEER_LIMITS: Final = Limits(recv_window_bytes=8 * MIB, stream_high_bytes=8 * MIB, keepalive_interval_s=0.0)
 """Windows that hold a batch of entries, for networks with long round trips. Probes replace keepalive pings."""
@@ -146,7 +145,6 @@ class Link:
         """Loop time; None while there is no working connection."""
         self.rtt_s: float | None = None
         """The last round trip; None before the first."""
-        self.mean_rtt_s = 0.0
         self.round_trips = new_histogram("etcd_network_peer_round_trip_time_seconds")
         self._recent_rtt_s: deque[float] = deque(maxlen=RTT_SAMPLES)
         self.version = ""
@@ -236,6 +234,11 @@ class Link:
     def min_rtt_s(self) -> float:
         """The shortest of the last round trips: the network latency without the peer's load. 0 before the first."""
         return min(self._recent_rtt_s, default=0.0)
+
+    @property
+    def median_rtt_s(self) -> float:
+        """The median of the last round trips, which a pause of either member does not move. 0 before the first."""
+        return statistics.median_low(self._recent_rtt_s or (0.0,))
 
     @property
     def url(self) -> str:
@@ -449,7 +452,6 @@ class Link:
                 self.clock_ahead_s = probe.clock_ms / 1000 + self.rtt_s / 2 - time.time()
             self._recent_rtt_s.append(self.rtt_s)
             self.round_trips.observe(self.rtt_s)
-            self.mean_rtt_s += (self.rtt_s - self.mean_rtt_s) * (RTT_WEIGHT if self.mean_rtt_s else 1.0)
         elif code is Code.DEADLINE_EXCEEDED and self._stream is not None:
             fields = {"peer": f"{self.peer_id:x}", "after_s": PROBE_TIMEOUT_S}
             _log.warning("peer is not responding, reconnecting", extra={"kv": fields})

@@ -19,6 +19,7 @@ HEALTHY_S: Final = 120.0
 _FAMILIES: Final = (
     gauge("raftkv_backup_confirmed_timestamp_seconds", "The backup is complete up to this time."),
     gauge("raftkv_backup_behind_seconds", "Age of the newest point in time that can be restored."),
+    gauge("raftkv_backup_interval_seconds", "Interval between writes to the target (--every)."),
     gauge("raftkv_backup_revision", "Newest revision in the backup."),
     gauge("raftkv_backup_base_timestamp_seconds", "When the last base snapshot was taken."),
     gauge("raftkv_backup_waiting_bytes", "Log entries that are not in the target yet."),
@@ -37,6 +38,7 @@ class Health:
         readers: dict[str, Reader] = {
             "raftkv_backup_confirmed_timestamp_seconds": lambda: self.confirmed_s,
             "raftkv_backup_behind_seconds": lambda: round(self.behind_s, 3),
+            "raftkv_backup_interval_seconds": lambda: self.every_s,
             "raftkv_backup_revision": lambda: self.revision,
             "raftkv_backup_base_timestamp_seconds": lambda: self.base_s,
             "raftkv_backup_waiting_bytes": lambda: self.waiting_bytes,

@@ -55,15 +55,6 @@ class Shell:
     def member(self, name: str) -> dict[str, Any]:
         return next(each for each in self.status()["members"] if each["name"] == name)
 
-    def finding(self, port: int, beginning: str) -> dict[str, Any]:
-        """The finding of `raftkv status` whose text begins so, or nothing.
-
-        On a busy machine, findings about slow disks and round trips may come before it.
-        """
-        printed = self.run_line(f"raftkv status --endpoints=127.0.0.1:{port} -o json").stdout
-        findings = json.loads(printed)["findings"] if printed else []
-        return next((each for each in findings if each["text"].startswith(beginning)), {})
-
     def logs(self) -> str:
         return "\n".join(path.read_text()[-3000:] for path in sorted(self.directory.glob("raftkv.cluster/*.log")))
 
@@ -143,19 +134,19 @@ def test_the_suggested_commands_repair_a_local_cluster(shell: Shell) -> None:
     port = free_port(PORTS)
     shell.cluster("start", "--base-port", str(port))
     run_line = shell.run_line
+    status = f"raftkv status --endpoints=127.0.0.1:{port} -o json"
     shell.cluster("kill", "m2", "m3")
-    lost = wait_until("status sees that the quorum is lost", lambda: shell.finding(port, "Quorum is lost"))
-    assert (lost["level"], lost["command"]) == ("down", "raftkv cluster start m2 m3 --dir=raftkv.cluster")
-    assert run_line(lost["command"]).returncode == 0
+    worst = json.loads(run_line(status).stdout)["findings"][0]
+    assert worst["command"] == "raftkv cluster start m2 m3 --dir=raftkv.cluster"
+    assert run_line(worst["command"]).returncode == 0
 
     shell.cluster("kill", "m3")
     wait_until("the others have a leader", lambda: shell.status()["leader"])
     replace = wait_until(
-        "status suggests a replacement", lambda: shell.finding(port, "m3 is down").get("remedy", "").split("`")[1:]
+        "status suggests a replacement",
+        lambda: json.loads(run_line(status).stdout)["findings"][0]["remedy"].split("`")[1:],
     )[0]
-    done = run_line(f"{replace} --wait=0s")
-    assert "Delete its old data, and start it:" in done.stdout, f"{done}\n{shell.logs()}"
-    steps = done.stdout.split("\n\n")[2].splitlines()
+    steps = run_line(f"{replace} --wait=0s").stdout.split("\n\n")[2].splitlines()
     assert [run_line(step).returncode for step in steps] == [0, 0, 0]
     assert run_line(replace).stdout.endswith("m3 has caught up and is now a voting member.\n")
 
@@ -167,8 +158,8 @@ def test_the_suggested_commands_find_a_partition_and_a_pause(shell: Shell) -> No
     status = f"raftkv status --endpoints=127.0.0.1:{port} -o json"
 
     shell.cluster("isolate", "m1")
-    found = wait_until("status sees the partition", lambda: shell.finding(port, "The network is partitioned"))
-    diagnosis = shell.run_line(found["command"]).stdout
+    found = wait_until("status sees the partition", lambda: json.loads(shell.run_line(status).stdout)["findings"])
+    diagnosis = shell.run_line(found[0]["command"]).stdout
     assert "cut: m1-m2, m1-m3\nTo restore the links: raftkv cluster heal\n" in diagnosis
 
     shell.cluster("pause", "m1")

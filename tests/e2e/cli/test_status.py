@@ -7,6 +7,7 @@ import os
 import re
 import subprocess
 import sys
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -62,14 +63,15 @@ def test_status_is_readable_at_60_columns(member: Server) -> None:
 
 
 def test_status_over_tls_reports_certificate_expiry(tmp_path: Path) -> None:
-    server = SecureServer(RAFTKV, tmp_path)  # its certificate expires tomorrow
+    server = SecureServer(RAFTKV, tmp_path)
+    server.authority.server(valid=timedelta(hours=3))  # it was issued a day ago
     server.start()
     try:
         flags = ctl_flags(server.authority, server.authority.client("admin"))
         done = run_cli(("status", f"--endpoints={server.endpoint}", *flags))
         assert done.returncode == 6, done.stderr
         assert b"- A certificate of default expires on " in done.stdout
-        assert b"1 day   raftkv " in done.stdout
+        assert b"3 hours   raftkv " in done.stdout
     finally:
         server.stop()
 
@@ -88,7 +90,7 @@ def test_status_while_members_fail(tmp_path: Path) -> None:
         cluster.start()
         first, second, third = cluster.members
         argv = ("status", f"--endpoints={first.endpoint}")
-        wait_until("it is healthy", lambda: run_cli(argv).returncode == 0)  # a busy machine has slow round trips
+        wait_until("it is healthy", lambda: run_cli(argv).returncode == 0)
         cluster.kill9(third)
         cluster.leader()
         done = run_cli(argv)

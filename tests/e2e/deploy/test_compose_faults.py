@@ -125,8 +125,7 @@ def test_compose_takes_over_the_members_of_the_script(checkout):
     done = checkout.run(f"{checkout.compose} up -d --wait")
     assert done.returncode == 0, done.stdout
     assert checkout.members() == before
-    # On a busy machine, the first round trips are slow enough for a finding.
-    wait_until("it is healthy", lambda: checkout.run("deploy/cluster.sh status").returncode == 0, COMPOSE_WAIT_S)
+    checkout.cluster("status")
 
 
 @pytest.mark.parametrize("fresh_checkout", [3], ids=["three"], indirect=True)

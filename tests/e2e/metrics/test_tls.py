@@ -41,14 +41,15 @@ def test_certificate_expiry(secured: tuple[SecureServer, int]) -> None:
     assert expiry(port) == old.not_valid_after_utc.timestamp()
     ca = x509.load_pem_x509_certificate(server.authority.ca.read_bytes())
     assert expiry(port, "ca") == ca.not_valid_after_utc.timestamp()
-    server.pause()  # a reload between the two files would find that they do not match
     server.authority.server(valid=timedelta(days=400))
-    server.resume()
     new = x509.load_pem_x509_certificate(server.pair.cert.read_bytes())
     assert new.not_valid_after_utc > old.not_valid_after_utc
     wait_until("the certificate is reloaded", lambda: expiry(port) == new.not_valid_after_utc.timestamp())
-    assert scrape(port).value("raftkv_tls_reloads_total", side="client") >= 1
-    assert scrape(port).value("raftkv_tls_reload_failures_total", side="client") == 0
+    page = scrape(port)
+    assert page.value("raftkv_tls_reloads_total", side="client") >= 1
+    assert page.samples["raftkv_tls_files_unusable"] == {(("side", "client"),): 0}
+    lifetime = new.not_valid_after_utc - new.not_valid_before_utc
+    assert page.value("raftkv_tls_certificate_lifetime_seconds", side="client") == lifetime.total_seconds()
 
 
 def test_handshakes(secured: tuple[SecureServer, int]) -> None:

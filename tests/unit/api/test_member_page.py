@@ -28,7 +28,7 @@ def link(peer_id: int, **fields: Any) -> SimpleNamespace:
         "version": "0.1.0",
         "console_url": "http://m2:2379/console",
         "rtt_s": 0.0004321987,
-        "mean_rtt_s": 0.0005,
+        "median_rtt_s": 0.0005,
         "fault": "unstable",
         "not_serving": {},
         "disconnects": 1,
@@ -197,7 +197,7 @@ def test_a_follower_without_a_leader() -> None:
 
 def test_a_link_that_has_not_measured_yet() -> None:
     member = node()
-    member.peer_manager.links = [link(OTHER, rtt_s=None, mean_rtt_s=0.0)]
+    member.peer_manager.links = [link(OTHER, rtt_s=None, median_rtt_s=0.0)]
     [peer] = fetch(member)[1]["peers"]
     assert (peer["rtt_s"], peer["mean_rtt_s"]) == (None, None)
 

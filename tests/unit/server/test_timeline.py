@@ -76,7 +76,7 @@ class Sampled:
         self.now, self.wall_s = 0, EPOCH_S
         self.store: Any = SimpleNamespace(puts=1_000_000, deletes=0, ranges=0)
         self.writes, self.syncs = RecentLatency(), RecentLatency()
-        links: Any = [SimpleNamespace(up=up, mean_rtt_s=rtt_s) for up, rtt_s in ((1, 0.001), (1, 0.002), (0, 9))]
+        links: Any = [SimpleNamespace(up=up, median_rtt_s=rtt_s) for up, rtt_s in ((1, 0.001), (1, 0.002), (0, 9))]
         self.samples = Samples(self.store, links, self.writes, RecentLatency(), self.syncs)
         monkeypatch.setattr(samples_module, "time", SimpleNamespace(time=lambda: self.wall_s))
         self.run(1, step_s=1)

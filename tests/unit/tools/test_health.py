@@ -9,11 +9,18 @@ from raftkv.observability.health.collector import Collector
 from raftkv.observability.health.commands import Caller
 from raftkv.observability.health.findings import Level, findings
 from raftkv.observability.health.metrics import Metrics
-from raftkv.observability.health.readings import CA_EXPIRY
+from raftkv.observability.health.readings import entries_behind
 from raftkv.observability.health.summary import as_json
 from raftkv.observability.health.view import OLDER_RELEASE, Alarm, ClusterView, MemberView, Outage, Pages, Unreachable
 from raftkv.pb import rpc_pb2
 from tests.support.health_views import NOW_S, down, healthy, only, view
+
+
+def expiring(kind: str, left_days: float, lifetime_days: float) -> str:
+    return (
+        f'raftkv_tls_{kind}_expiry_timestamp_seconds{{side="peer"}} {NOW_S + left_days * 86400}\n'
+        f'raftkv_tls_{kind}_lifetime_seconds{{side="peer"}} {lifetime_days * 86400}\n'
+    )
 
 
 def test_a_healthy_cluster() -> None:
@@ -49,7 +56,14 @@ def test_a_healthy_cluster() -> None:
             "The disk on n3 is slow: fsync p99 is up to 1.2 s.",
             "raftkv doctor disk",
         ),
-        (healthy(3, metrics=f'{CA_EXPIRY}{{side="peer"}} {NOW_S + 29 * 86400}\n'), "A CA of n3 expires on", ""),
+        (healthy(3, metrics=expiring("ca", 29, 365)), "A CA of n3 expires on", ""),
+        (healthy(3, metrics=expiring("certificate", 0.1, 1)), "A certificate of n3 expires on", ""),
+        (
+            healthy(3, metrics='raftkv_tls_files_unusable{side="peer"} 1\n'),
+            "n3 cannot use its new TLS files (peer)",
+            "",
+        ),
+        (healthy(3, metrics=f"raftkv_scrub_bad_page_timestamp_seconds {NOW_S}\n"), "n3 has found pages", ""),
         (healthy(3, metrics="raftkv_content_hash_overdue_seconds 2e5\n"), "The comparison of the data of n3", ""),
         (healthy(3, metrics="raftkv_disk_stalled 1.0\n"), "The disk on n3 is stalled", ""),
         (
@@ -73,7 +87,7 @@ def test_a_healthy_cluster() -> None:
         ),
         (
             healthy(3, metrics=f'raftkv_tls_certificate_expiry_timestamp_seconds{{side="peer"}} {NOW_S + 86400}\n'),
-            "A certificate of n3 expires on 2027-01-16.",
+            "A certificate of n3 expires on 2027-01-16 at 08:00 UTC.",
             "",
         ),
         (
@@ -92,6 +106,33 @@ def test_each_member_problem_has_a_description_and_a_remedy(member: MemberView, 
     assert found.text.startswith(text)
     assert found.remedy
     assert found.command.startswith(command)
+
+
+@pytest.mark.parametrize(
+    "member",
+    [
+        healthy(3, metrics=expiring("certificate", 0.2, 1) + expiring("ca", 15, 90)),
+        healthy(3, metrics=expiring("certificate", 15, 365)),
+        healthy(3, metrics=f"raftkv_scrub_bad_page_timestamp_seconds {NOW_S - 86400}\n"),
+        healthy(3, page={"peers": [{"mean_rtt_s": 0.2, "connected_for_s": 3}]}),
+        healthy(3, metrics="raftkv_election_timeout_seconds 3\n", page={"peers": [{"mean_rtt_s": 0.4}]}),
+        healthy(3, metrics="raftkv_election_timeout_seconds 3\n", page={"recent_sync_p99_s": 1.2}),
+    ],
+)
+def test_what_is_ordinary_or_intended_is_no_finding(member: MemberView) -> None:
+    assert findings(view(healthy(1), healthy(2), member), NOW_S, Caller()) == []
+
+
+def test_a_learner_beside_three_voters_may_be_intended() -> None:
+    members = (healthy(1), healthy(2), healthy(3), healthy(4, isLearner=True))
+    assert only(findings(view(*members), NOW_S, Caller())).level is Level.HEALTHY
+
+
+def test_the_leader_knows_who_is_behind_although_reports_are_read_in_turn() -> None:
+    behind = 'raftkv_peer_behind_entries{peer="n2"} 0\nraftkv_peer_behind_entries{peer="n3"} 7000\n'
+    later = {"raftIndex": 20000, "raftAppliedIndex": 20000}
+    cluster = view(healthy(1, metrics=behind), healthy(2), healthy(3, **later), healthy(4))
+    assert [entries_behind(cluster, each) for each in cluster.members] == [0, 0, 7000, 11000]
 
 
 def test_unparsable_peer_url_is_shown_as_is() -> None:

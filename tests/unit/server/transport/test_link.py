@@ -493,12 +493,14 @@ def test_round_trips_are_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     harness.tick()
     probed(harness, 0.016)
     link: Any = harness.link
-    assert (link.rtt_s, link.mean_rtt_s) == (pytest.approx(0.016), pytest.approx(0.016))
+    assert (link.rtt_s, link.median_rtt_s) == (pytest.approx(0.016), pytest.approx(0.016))
     harness.tick(module.PROBE_INTERVAL_S)
     probed(harness, 0.024)
     assert (link.rtt_s, link.version) == (pytest.approx(0.024), "v")
     assert link.min_rtt_s == pytest.approx(0.016), "latency without load"
-    assert link.mean_rtt_s == pytest.approx(0.017), "an eighth of the way to the newest"
+    harness.tick(module.PROBE_INTERVAL_S)
+    probed(harness, 3.5)
+    assert link.median_rtt_s == pytest.approx(0.024), "a pause of the peer is no slow network"
 
 
 def test_probes_are_sent_one_at_a_time_every_second() -> None:

@@ -16,7 +16,7 @@ export function linkSection({ members = [], links = [] }) {
   const cell = ({ state, round_trip_s: seconds }) => h("span", { class: `link-${state}` }, seconds ? milliseconds(seconds) : state);
   return [
     h("h2", null, "Links"),
-    table("Mean round trip from each member to its peers. Unknown: that member did not respond.",
+    table("Median round trip from each member to its peers. Unknown: that member did not respond.",
       [{ title: "From" }, ...members.map((each) => ({ title: `to ${nameOf(each)}`, number: true }))],
       members.map((from) => [nameOf(from), ...members.map((to) => (from === to ? "" : cell(linkOf(links, from, to))))])),
   ];

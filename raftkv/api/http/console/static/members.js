@@ -25,7 +25,7 @@ const FSYNC = "etcd_disk_wal_fsync_duration_seconds";
 const COLUMNS = [
   { title: "Apply lag", cell: lag, explanation: "Committed entries that this member has not applied yet" },
   { title: "WAL fsync", cell: fsync, explanation: "Every write waits for it. Below 10 ms is good. Without recent writes: the mean since the member started" },
-  { title: "Round trip", cell: roundTrip, explanation: "The recent mean, to the farthest connected peer", needsPeers: true },
+  { title: "Round trip", cell: roundTrip, explanation: "The recent median, to the farthest connected peer", needsPeers: true },
   { title: "Store", cell: store, explanation: "At the quota, the cluster rejects puts" },
 ];
 

@@ -14,7 +14,7 @@ const MEASURES = {
   sync_p99_s: { ...LATENCY, title: "WAL fsync, p99", explanation: "Every write waits for it. Below 10 ms is good." },
   reads_per_s: { ...RATE, title: "Reads per second", explanation: "By the member that served them." },
   read_p99_s: { ...LATENCY, title: "Read latency, p99", explanation: "The wait for the leader to confirm a read.", needsPeers: true },
-  round_trip_s: { ...LATENCY, title: "Round trip", explanation: "The recent mean, to the farthest peer.", needsPeers: true },
+  round_trip_s: { ...LATENCY, title: "Round trip", explanation: "The recent median, to the farthest peer.", needsPeers: true },
 };
 const PERIODS = [["5 min", 300], ["15 min", 900], ["1 hour", 3600]];
 const MIN_PERIOD_S = 60;
