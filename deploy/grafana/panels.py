@@ -85,8 +85,8 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
         Stat(
             "Firing alerts",
             "none",
-            {"alerts": 'count(ALERTS{job="$cluster", alertstate="firing"})' + OR_ZERO},
-            "Alerts of deploy/prometheus/raftkv.rules.yaml.",
+            {"alerts": 'count(ALERTS{job="$cluster", alertstate="firing", severity!="info"})' + OR_ZERO},
+            "Critical alerts and warnings of deploy/prometheus/raftkv.rules.yaml.",
             is_bad_above_zero=True,
         ),
         Panel("Leader over time", "none", each("instance", "etcd_server_is_leader{$S}"), "1 for the leader."),
@@ -144,12 +144,13 @@ ROWS: dict[str, tuple[Panel | Stat, ...]] = {
         Panel(
             "Entries behind",
             "none",
-            each(
-                "instance",
-                "max(etcd_server_proposals_committed_total{$S})"
-                " - on () group_right () etcd_server_proposals_applied_total{$S}",
-            ),
-            "Committed entries that a member has not applied yet. Not exact, because members are scraped in turn.",
+            {
+                "not stored by {{peer}}": 'max by (peer) (raftkv_peer_behind_entries{job="$cluster"})',
+                "not applied by {{instance}}": (
+                    "etcd_server_proposals_committed_total{$S} - etcd_server_proposals_applied_total{$S}"
+                ),
+            },
+            "Committed entries that a member has not stored, according to the leader, or has not applied.",
         ),
         Panel(
             "Requests per log entry",

@@ -2,8 +2,11 @@
 # `promtool test rules tests/*.yaml`.
 #
 # Each cluster needs its own job, with `etcd` or `raftkv` in the name: the rules find members that are down by the name
-# of their job. Severity: critical needs immediate action, warning can wait until the morning. docs/operations/alerts.md explains
-# every alert, under its name in lower case.
+# of their job. Severity: critical means that somebody must get up now, warning can wait until the morning, and info is no
+# fault of the server. docs/operations/alerts.md explains every alert, under its name in lower case.
+#
+# An alert reads a present state, and holds for scrape intervals up to a minute. Targets are scraped at different
+# moments, so no rule subtracts the samples of one from those of another. tests/e2e/alerts runs them on real members.
 
 groups:
   - name: raftkv.records
@@ -37,13 +40,12 @@ groups:
             (rate(grpc_server_handling_seconds_bucket{grpc_type="unary", grpc_method!~"Defragment|Lock|Campaign"}[5m])))
       - record: instance:raftkv_loop_lag_seconds:p99_rate5m
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(raftkv_loop_lag_seconds_bucket[5m])))
-      # Only codes that may be the server's fault; client errors have other codes. Waiting for a lock may legitimately
-      # exceed the client's deadline.
+      # The other codes report a client's mistake, its deadline, or a quota or rate limit. Long streams end with an error
+      # at every restart, and logins and membership changes use Unavailable for "try again".
       - record: instance_method:grpc_server_handled:failed_ratio_rate5m
         expr: >-
           sum by (job, instance, grpc_service, grpc_method) (rate(grpc_server_handled_total{
-          grpc_method!~"Lock|Campaign", grpc_code=~
-          "Unknown|DeadlineExceeded|ResourceExhausted|FailedPrecondition|Internal|Unavailable|DataLoss"}[5m]))
+          grpc_service=~"etcdserverpb.(KV|Lease)", grpc_type!="bidi_stream", grpc_code=~"Internal|Unavailable|DataLoss"}[5m]))
           / sum by (job, instance, grpc_service, grpc_method) (rate(grpc_server_handled_total[5m]))
       # No result without a quota, which the metric shows as -1.
       - record: instance:etcd_mvcc_db_total_size_in_use:ratio_of_quota
@@ -57,6 +59,25 @@ groups:
       # Earlier releases, and etcd, do not say whether they serve.
       - record: instance:up:and_serving
         expr: raftkv_serving{job=~".*(etcd|raftkv).*"} or on (job, instance) up{job=~".*(etcd|raftkv).*"}
+      # The cluster's members whose metrics are missing.
+      - record: job:members:unscraped
+        expr: >-
+          count by (job) (
+            group by (job, server_id) (label_replace(etcd_network_known_peers == 1, "server_id", "$1", "Remote", "(.*)"))
+            unless on (job, server_id) etcd_server_id)
+          or 0 * group by (job) (etcd_network_known_peers)
+      # By the leader's count of what a member has not stored, or by its own of what it has not applied.
+      - record: member:entries_behind
+        expr: >-
+          max by (job, member) (label_replace(raftkv_peer_behind_entries, "member", "$1", "peer", "(.*)")
+            or (etcd_server_proposals_committed_total - etcd_server_proposals_applied_total)
+              * on (job, instance) group_left (member) raftkv_member_info)
+      # An operator allows for a slow disk or network by raising the election timeout from its default of one second.
+      - record: instance:latency_limits:factor
+        expr: clamp_min(raftkv_election_timeout_seconds, 1) or on (job, instance) group by (job, instance) (etcd_server_id)
+      # Also for a backup service that is down, or has just restarted, as long as it is a target.
+      - record: instance:raftkv_backup_confirmed:age_seconds
+        expr: time() - max_over_time(raftkv_backup_confirmed_timestamp_seconds[2d]) and on (job, instance) up
       # A member that has closed its client ports cannot be scraped there, so its peers report the cause. Its name
       # stands in for its address.
       - record: instance_cause:raftkv_peer_not_serving:unscraped
@@ -73,8 +94,9 @@ groups:
 
   - name: raftkv.cluster
     rules:
+      # A target is no member if all members respond at other addresses: it was removed, or has moved.
       - alert: RaftkvMemberDown
-        expr: up{job=~".*(etcd|raftkv).*"} == 0
+        expr: up{job=~".*(etcd|raftkv).*"} == 0 unless on (job) job:members:unscraped == 0
         for: 3m
         labels: {severity: critical}
         annotations:
@@ -92,13 +114,17 @@ groups:
             {{ $labels.instance }} of {{ $labels.job }} has not served for three minutes.
             {{ with $labels.cause }}Its peers report the cause: {{ . }}.{{ else }}Its /readyz says why.{{ end }}
           runbook: docs/operations/alerts.md#raftkvmembernotserving
+      # By the member that reaches the most voters. Targets are counted only if no member says, as when all are down.
       - alert: RaftkvQuorumLost
-        expr: sum by (job) (instance:up:and_serving) < (count by (job) (instance:up:and_serving) + 1) / 2
+        expr: >-
+          (max by (job) (raftkv_voters_serving / raftkv_voters) or avg by (job) (instance:up:and_serving)) <= 0.5
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: The cluster has lost quorum.
-          description: "Only {{ $value }} members of {{ $labels.job }} serve, so the cluster accepts no writes."
+          description: >-
+            Only {{ $value | humanizePercentage }} of the voting members of {{ $labels.job }} serve and reach each other, so the
+            cluster accepts no writes.
           runbook: docs/operations/alerts.md#raftkvquorumlost
       - alert: RaftkvNoLeader
         expr: etcd_server_has_leader == 0 unless raftkv_serving == 0
@@ -108,28 +134,30 @@ groups:
           summary: A member has no leader.
           description: "{{ $labels.instance }} of {{ $labels.job }} has had no leader for a minute."
           runbook: docs/operations/alerts.md#raftkvnoleader
+      # After a leader change, the latest samples of both members may say so. Those of three minutes do not.
       - alert: RaftkvTwoLeaders
-        expr: sum by (job) (etcd_server_is_leader) > 1
+        expr: >-
+          count by (job) (group by (job, server_id) (
+            etcd_server_id and on (job, instance) min_over_time(etcd_server_is_leader[3m]) == 1)) > 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: More than one member claims to be the leader.
           description: "{{ $value }} members of {{ $labels.job }} claim leadership. Does the job contain two clusters?"
           runbook: docs/operations/alerts.md#raftkvtwoleaders
+      # A restart, move-leader and --leader-priority transfer leadership, which is no failover.
       - alert: RaftkvLeaderChanges
-        expr: max by (job) (increase(etcd_server_leader_changes_seen_total[15m])) >= 4
+        expr: sum by (job) (increase(raftkv_failovers_total[15m])) >= 4
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The leader changes too often.
           description: >-
-            The leader of {{ $labels.job }} changed {{ $value | humanize }} times in 15 minutes. Likely causes are a slow disk, a
+            {{ $labels.job }} lost its leader {{ $value | printf "%.0f" }} times in 15 minutes. Likely causes are a slow disk, a
             slow or broken network, or too little CPU.
           runbook: docs/operations/alerts.md#raftkvleaderchanges
       - alert: RaftkvMemberBehind
-        expr: >-
-          max by (job) (etcd_server_proposals_committed_total)
-          - on (job) group_right () etcd_server_proposals_applied_total > 5000
+        expr: raftkv_member_info * on (job, member) group_left () member:entries_behind > 5000
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -139,15 +167,17 @@ groups:
             no longer have all of them in memory, and then the member needs a snapshot.
           runbook: docs/operations/alerts.md#raftkvmemberbehind
       - alert: RaftkvMemberCutOff
-        expr: sum by (job, To) (rate(etcd_network_peer_sent_failures_total[5m])) > 0.01
+        expr: max by (job, To) (label_replace(etcd_network_active_peers, "To", "$1", "Remote", "(.*)")) == 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: Other members cannot reach a member.
-          description: "Messages from other members of {{ $labels.job }} to member {{ $labels.To }} are lost."
+          description: "No other member of {{ $labels.job }} is connected to member {{ $labels.To }}."
           runbook: docs/operations/alerts.md#raftkvmembercutoff
+      # It waits as long as the window, so that an operator's few restarts in a row do not fire it.
       - alert: RaftkvRestarts
         expr: changes(process_start_time_seconds{job=~".*(etcd|raftkv).*"}[15m]) > 2
+        for: 15m
         labels: {severity: critical}
         annotations:
           summary: A member restarts repeatedly.
@@ -166,7 +196,7 @@ groups:
             stopped. Rebuild its store from another member with `raftkv rebuild`, then disarm the alarm.
           runbook: docs/operations/alerts.md#raftkvcorrupt
       - alert: RaftkvRepeatedRepairs
-        expr: sum by (job, instance) (raftkv_repairs_total - min_over_time(raftkv_repairs_total[7d])) >= 2
+        expr: raftkv_recent_repairs >= 2
         labels: {severity: warning}
         annotations:
           summary: The data of a member keeps getting corrupt.
@@ -174,8 +204,9 @@ groups:
             {{ $labels.instance }} has repaired corrupt data {{ $value }} times within a week. Its disk or memory is probably
             failing.
           runbook: docs/operations/alerts.md#raftkvrepeatedrepairs
+      # The member forgets the time when it restarts.
       - alert: RaftkvBadPages
-        expr: increase(raftkv_scrub_bad_pages_total[1d]) > 0
+        expr: time() - (max_over_time(raftkv_scrub_bad_page_timestamp_seconds[1d]) > 0) < 86400
         labels: {severity: warning}
         annotations:
           summary: The disk of a member has corrupted its store.
@@ -197,14 +228,13 @@ groups:
           summary: A member is offline for a repair.
           description: "{{ $labels.instance }} has been repairing corrupt data for 15 minutes, and serves no clients."
           runbook: docs/operations/alerts.md#raftkvrepairslow
+      # The members that are right report the difference too. If no repair removes it, RaftkvCorrupt fires.
       - alert: RaftkvStateDiffers
-        expr: >-
-          increase(raftkv_state_hash_differences_total[1h]) > 0
-          or increase(raftkv_content_hash_differences_total[1h]) > 0
-        labels: {severity: critical}
+        expr: time() - (max by (job) (max_over_time(raftkv_hash_mismatch_timestamp_seconds[1d])) > 0) < 86400
+        labels: {severity: warning}
         annotations:
-          summary: Two members have different data.
-          description: "{{ $labels.instance }} of {{ $labels.job }} and another member do not have the same data."
+          summary: Two members had different data.
+          description: "Within the last day, the members of {{ $labels.job }} found that their data differed."
           runbook: docs/operations/alerts.md#raftkvstatediffers
       - alert: RaftkvStateUnchecked
         expr: >-
@@ -225,6 +255,7 @@ groups:
           runbook: docs/operations/alerts.md#raftkvcontentunchecked
       - alert: RaftkvNoSpace
         expr: max by (job, server_id) (etcd_debugging_server_alarms{alarm_type="NOSPACE"}) > 0
+        for: 1m
         labels: {severity: critical}
         annotations:
           summary: The cluster accepts no writes, because a member has no space left.
@@ -262,48 +293,56 @@ groups:
             The prefix {{ $labels.prefix }} of {{ $labels.job }} uses {{ $value | humanizePercentage }} of its quota. Writes
             beyond 100 % are rejected.
           runbook: docs/operations/alerts.md#raftkvprefixnearquota
+      # It waits for longer than the window, which an import or the time between two compactions does not last. Below half
+      # of the quota a member does not measure the history that it would discard.
       - alert: RaftkvDatabaseGrows
         expr: >-
-          predict_linear(etcd_mvcc_db_total_size_in_use_in_bytes[4h], 4 * 3600) > (etcd_server_quota_backend_bytes > 0)
-        for: 10m
+          instance:raftkv_db_retained:ratio_of_quota + 8 * delta(instance:raftkv_db_retained:ratio_of_quota[30m]) > 1
+          and delta(instance:raftkv_db_retained:ratio_of_quota[30m]) > 0
+          unless (raftkv_auto_compaction_on_quota == 1 and instance:etcd_mvcc_db_total_size_in_use:ratio_of_quota <= 0.5)
+        for: 1h
         labels: {severity: warning}
         annotations:
           summary: The store will reach its quota in less than four hours.
           description: >-
-            If the store of {{ $labels.instance }} keeps growing as in the last four hours, it will have
-            {{ $value | humanize1024 }}B in another four hours, which is more than its quota.
+            If the store of {{ $labels.instance }} keeps growing as in the last half hour, it will need
+            {{ $value | humanizePercentage }} of its quota in four hours.
           runbook: docs/operations/alerts.md#raftkvdatabasegrows
       - alert: RaftkvDatabaseFragmented
         expr: >-
           etcd_mvcc_db_total_size_in_use_in_bytes / etcd_mvcc_db_total_size_in_bytes < 0.5
-          and etcd_mvcc_db_total_size_in_use_in_bytes > 100 * 1024 * 1024
-        for: 10m
-        labels: {severity: warning}
+          and etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.25
+        for: 6h
+        labels: {severity: info}
         annotations:
           summary: More than half of the store is free pages.
           description: >-
-            Only {{ $value | humanizePercentage }} of the store of {{ $labels.instance }} is in use. New data will use the free
-            pages. Defragment only if the disk needs the space.
+            Only {{ $value | humanizePercentage }} of the store of {{ $labels.instance }} has been in use for six hours. New data
+            will use the free pages. Defragment only if the disk needs the space.
           runbook: docs/operations/alerts.md#raftkvdatabasefragmented
+      # Only for a cluster that still exists, and is older than that.
       - alert: RaftkvBackupMissing
         expr: >-
-          sum by (job) (increase(raftkv_backups_total[26h])) == 0
-          and on (job) group by (job) (raftkv_build_info offset 26h)
+          time() - max by (job) (max_over_time(raftkv_last_backup_timestamp_seconds[26h])) > 26 * 3600
+          and on (job) raftkv_last_backup_timestamp_seconds
+          and on (job) last_over_time(raftkv_last_backup_timestamp_seconds[1d] offset 26h)
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: There was no backup for a day.
-          description: "No snapshot of {{ $labels.job }} was saved in the last 26 hours."
+          description: "In the last 26 hours, no snapshot of {{ $labels.job }} was saved, and no backup service read its log."
           runbook: docs/operations/alerts.md#raftkvbackupmissing
+      # The second part is for a service that has left service discovery, unless it has come back at another address.
       - alert: RaftkvBackupBehind
         expr: >-
-          raftkv_backup_behind_seconds > 600
-          or (last_over_time(raftkv_backup_behind_seconds[1d]) unless raftkv_backup_behind_seconds)
-        for: 5m
+          (instance:raftkv_backup_confirmed:age_seconds > 300
+            unless instance:raftkv_backup_confirmed:age_seconds <= 300 + last_over_time(raftkv_backup_interval_seconds[2d]))
+          or (last_over_time(raftkv_backup_behind_seconds[1d]) unless on (job) instance:raftkv_backup_confirmed:age_seconds)
+        for: 10m
         labels: {severity: warning}
         annotations:
           summary: A scheduled backup has stopped.
-          description: "{{ $labels.instance }} has written nothing for ten minutes, or no longer responds."
+          description: "{{ $labels.instance }} is a quarter of an hour late with its next write, or no longer responds."
           runbook: docs/operations/alerts.md#raftkvbackupbehind
       - alert: RaftkvBackupUnverified
         expr: >-
@@ -319,7 +358,7 @@ groups:
   - name: raftkv.disk
     rules:
       - alert: RaftkvFsyncSlow
-        expr: instance:etcd_disk_wal_fsync_duration_seconds:p99_rate5m > 0.5
+        expr: instance:etcd_disk_wal_fsync_duration_seconds:p99_rate5m > on (job, instance) 0.5 * instance:latency_limits:factor
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -327,7 +366,7 @@ groups:
           description: "The p99 latency of WAL fsyncs is {{ $value | humanizeDuration }} on {{ $labels.instance }}."
           runbook: docs/operations/alerts.md#raftkvfsyncslow
       - alert: RaftkvFsyncSlow
-        expr: instance:etcd_disk_wal_fsync_duration_seconds:p99_rate5m > 1
+        expr: instance:etcd_disk_wal_fsync_duration_seconds:p99_rate5m > on (job, instance) instance:latency_limits:factor
         for: 10m
         labels: {severity: critical}
         annotations:
@@ -356,7 +395,7 @@ groups:
           runbook: docs/operations/alerts.md#raftkvdiskfull
       - alert: RaftkvDiskStalled
         expr: raftkv_disk_stalled == 1 or instance_cause:raftkv_peer_not_serving:unscraped{cause="stalled"}
-        for: 15s
+        for: 1m
         labels: {severity: critical}
         annotations:
           summary: The disk of a member does not respond.
@@ -387,35 +426,41 @@ groups:
           runbook: docs/operations/alerts.md#raftkvrequestsfail
       - alert: RaftkvRequestsFail
         expr: instance_method:grpc_server_handled:failed_ratio_rate5m > 0.05
-        for: 5m
+        for: 10m
         labels: {severity: critical}
         annotations:
           summary: More than 5 % of requests fail.
           description: "{{ $labels.instance }} fails {{ $value | humanizePercentage }} of {{ $labels.grpc_method }}."
           runbook: docs/operations/alerts.md#raftkvrequestsfail
-      - alert: RaftkvRequestsSlow # needs --metrics=extensive
-        expr: instance_method:grpc_server_handling_seconds:p99_rate5m > 0.15
+      # Needs --metrics=extensive. A login, a compaction or a large list takes long by its nature.
+      - alert: RaftkvRequestsSlow
+        expr: >-
+          instance_method:grpc_server_handling_seconds:p99_rate5m{grpc_method=~"Put|Txn|LeaseGrant"}
+          > on (job, instance) group_left () 0.15 * instance:latency_limits:factor
         for: 10m
-        labels: {severity: critical}
+        labels: {severity: warning}
         annotations:
-          summary: Requests are slow.
+          summary: Writes are slow.
           description: >-
             The p99 latency of {{ $labels.grpc_method }} is {{ $value | humanizeDuration }} on {{ $labels.instance }}.
           runbook: docs/operations/alerts.md#raftkvrequestsslow
       - alert: RaftkvSlowRequests
-        expr: rate(raftkv_slow_requests_total[5m]) > 1
+        expr: >-
+          rate(raftkv_slow_requests_total[5m]) > 1
+          and on (job, instance) rate(raftkv_slow_requests_total[5m])
+          > on (job, instance) 0.01 * sum by (job, instance) (rate(grpc_server_started_total{grpc_type="unary"}[5m]))
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Many requests take longer than --warning-unary-request-duration.
+          summary: More than 1 % of requests take longer than --warning-unary-request-duration.
           description: "{{ $labels.instance }} has {{ $value | humanize }} slow requests per second. See its logs for details."
           runbook: docs/operations/alerts.md#raftkvslowrequests
       - alert: RaftkvProposalsFail
-        expr: rate(etcd_server_proposals_failed_total[15m]) > 5
-        for: 15m
+        expr: rate(etcd_server_proposals_failed_total[5m]) > 0.01 * rate(raftkv_batch_requests_sum[5m])
+        for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Many writes fail.
+          summary: More than 1 % of writes time out.
           description: "{{ $value | humanize }} writes per second fail on {{ $labels.instance }}."
           runbook: docs/operations/alerts.md#raftkvproposalsfail
       - alert: RaftkvHandlerErrors
@@ -428,7 +473,7 @@ groups:
       - alert: RaftkvWatchersBehind
         expr: raftkv_watch_lag_revisions > 10000
         for: 10m
-        labels: {severity: warning}
+        labels: {severity: info}
         annotations:
           summary: Watchers cannot keep up.
           description: >-
@@ -438,10 +483,10 @@ groups:
 
   - name: raftkv.network
     rules:
-      # Followers send each other no Raft messages until an election, so RaftkvMemberCutOff misses a link between them.
+      # A peer that has stopped counts as running until its next scrape has failed.
       - alert: RaftkvLinkDown
         expr: member:peer_link:up == 0 and on (job, peer) label_replace(raftkv_member_info, "peer", "$1", "member", "(.*)")
-        for: 1m
+        for: 2m
         labels: {severity: warning}
         annotations:
           summary: The link between two running members is down.
@@ -449,14 +494,15 @@ groups:
             {{ $labels.member }} of {{ $labels.job }} cannot reach {{ $labels.peer }}, although both are running. The cluster
             may tolerate fewer failures than its size suggests.
           runbook: docs/operations/alerts.md#raftkvlinkdown
+      # Not the p99, which shows the pauses of the two members rather than the network.
       - alert: RaftkvPeerSlow
-        expr: instance_to:etcd_network_peer_round_trip_time_seconds:p99_rate5m > 0.15
+        expr: raftkv_peer_round_trip_seconds > on (job, instance) group_left () 0.15 * instance:latency_limits:factor
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: The network between two members is slow.
           description: >-
-            The p99 round-trip time from {{ $labels.instance }} to member {{ $labels.To }} is
+            The median round-trip time from {{ $labels.instance }} to member {{ $labels.To }} is
             {{ $value | humanizeDuration }}.
           runbook: docs/operations/alerts.md#raftkvpeerslow
       - alert: RaftkvConnectionsRefused
@@ -469,7 +515,7 @@ groups:
       - alert: RaftkvAbuse
         expr: instance_port:raftkv_abuse:rate5m > 1
         for: 10m
-        labels: {severity: warning}
+        labels: {severity: info}
         annotations:
           summary: Clients flood the server or violate the protocol.
           description: >-
@@ -477,59 +523,79 @@ groups:
             {{ $labels.port }} port. See its logs for the reason.
           runbook: docs/operations/alerts.md#raftkvabuse
       - alert: RaftkvHandshakesFail
-        expr: rate(raftkv_tls_handshakes_failed_total[5m]) > 0.1
+        expr: rate(raftkv_tls_handshakes_failed_total{port="client"}[5m]) > 0.1
+        for: 10m
+        labels: {severity: info}
+        annotations:
+          summary: TLS handshakes of clients fail.
+          description: >-
+            {{ $value | humanize }} handshakes per second fail on the client port of {{ $labels.instance }}: a client has an
+            expired or unknown certificate, or does not use TLS.
+          runbook: docs/operations/alerts.md#raftkvhandshakesfail
+      - alert: RaftkvHandshakesFail
+        expr: rate(raftkv_tls_handshakes_failed_total{port="peer"}[5m]) > 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: TLS handshakes fail.
+          summary: TLS handshakes of peers fail.
           description: >-
-            {{ $value | humanize }} handshakes per second fail on the {{ $labels.port }} port of {{ $labels.instance }}: the
-            other side has an expired or unknown certificate, or does not use TLS.
+            {{ $value | humanize }} handshakes per second fail on the peer port of {{ $labels.instance }}: one side has an
+            expired or unknown certificate, or does not use TLS.
           runbook: docs/operations/alerts.md#raftkvhandshakesfail
+      # Some certificates are issued for an hour or a day, so the limits in days count only late in a lifetime.
       - alert: RaftkvCertificateEnds
-        expr: raftkv_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: >-
+          raftkv_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+          unless raftkv_tls_certificate_expiry_timestamp_seconds - time() >= 0.15 * raftkv_tls_certificate_lifetime_seconds
         labels: {severity: warning}
         annotations:
-          summary: A certificate expires within two weeks.
+          summary: A certificate is due for renewal.
           description: >-
             The {{ $labels.side }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
             Replace the file; no restart is needed.
           runbook: docs/operations/alerts.md#raftkvcertificateends
       - alert: RaftkvCertificateEnds
-        expr: raftkv_tls_certificate_expiry_timestamp_seconds - time() < 2 * 86400
+        expr: >-
+          raftkv_tls_certificate_expiry_timestamp_seconds - time() < 2 * 86400
+          unless raftkv_tls_certificate_expiry_timestamp_seconds - time() >= 0.05 * raftkv_tls_certificate_lifetime_seconds
         labels: {severity: critical}
         annotations:
-          summary: A certificate expires within two days.
+          summary: A certificate is about to expire.
           description: "The {{ $labels.side }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
           runbook: docs/operations/alerts.md#raftkvcertificateends
       - alert: RaftkvCaEnds
-        expr: raftkv_tls_ca_expiry_timestamp_seconds - time() < 30 * 86400
+        expr: >-
+          raftkv_tls_ca_expiry_timestamp_seconds - time() < 30 * 86400
+          unless raftkv_tls_ca_expiry_timestamp_seconds - time() >= 0.15 * raftkv_tls_ca_lifetime_seconds
         labels: {severity: warning}
         annotations:
-          summary: A CA expires within 30 days.
+          summary: A CA is due for renewal.
           description: "A {{ $labels.side }} CA of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
           runbook: docs/operations/alerts.md#raftkvcaends
       - alert: RaftkvCaEnds
-        expr: raftkv_tls_ca_expiry_timestamp_seconds - time() < 2 * 86400
+        expr: >-
+          raftkv_tls_ca_expiry_timestamp_seconds - time() < 2 * 86400
+          unless raftkv_tls_ca_expiry_timestamp_seconds - time() >= 0.05 * raftkv_tls_ca_lifetime_seconds
         labels: {severity: critical}
         annotations:
-          summary: A CA expires within two days.
+          summary: A CA is about to expire.
           description: "A {{ $labels.side }} CA of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
           runbook: docs/operations/alerts.md#raftkvcaends
       - alert: RaftkvCertificateUnusable
-        expr: increase(raftkv_tls_reload_failures_total[1h]) > 0
-        labels: {severity: critical}
+        expr: raftkv_tls_files_unusable == 1
+        for: 5m
+        labels: {severity: warning}
         annotations:
           summary: New TLS files cannot be loaded.
           description: >-
-            {{ $labels.instance }} keeps using the old {{ $labels.side }} certificate. See its logs for what is wrong with the
-            new one.
+            {{ $labels.instance }} keeps using its previous {{ $labels.side }} TLS files, but would start with the new ones. See
+            its logs for what is wrong with them.
           runbook: docs/operations/alerts.md#raftkvcertificateunusable
 
   - name: raftkv.process
     rules:
       - alert: RaftkvLoopLag
-        expr: instance:raftkv_loop_lag_seconds:p99_rate5m > 0.1
+        expr: instance:raftkv_loop_lag_seconds:p99_rate5m > on (job, instance) 0.1 * instance:latency_limits:factor
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -539,8 +605,8 @@ groups:
             little CPU, or requests are too large.
           runbook: docs/operations/alerts.md#raftkvlooplag
       - alert: RaftkvLoopLag
-        expr: instance:raftkv_loop_lag_seconds:p99_rate5m > 0.5
-        for: 5m
+        expr: instance:raftkv_loop_lag_seconds:p99_rate5m > on (job, instance) 0.5 * instance:latency_limits:factor
+        for: 10m
         labels: {severity: critical}
         annotations:
           summary: The event loop is so delayed that the leader may be lost.

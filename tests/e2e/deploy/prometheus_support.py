@@ -27,7 +27,7 @@ RULES = DEPLOY / "prometheus" / "raftkv.rules.yaml"
 RULE_TESTS = sorted((DEPLOY / "prometheus" / "tests").glob("*.yaml"))
 DASHBOARD = DEPLOY / "grafana" / "dashboards" / "raftkv.json"
 JOB = "etcd"
-_NAME = re.compile(r"\b(?:etcd|raftkv|grpc|process|os|instance|member)[a-z0-9_:]*[_:][a-z0-9_]+")
+_NAME = re.compile(r"\b(?:etcd|raftkv|grpc|process|os|instance|member|job)[a-z0-9_:]*[_:][a-z0-9_]+")
 _IN_BRACES = re.compile(r"\{[^}]*\}|\b(?:by|on|group_left|group_right|without|ignoring) \([^)]*\)|\"[^\"]*\"")
 
 OF_PROMETHEUS_CLIENT = {

@@ -204,25 +204,6 @@ def test_queries_in_the_manual_return_data(prometheus: Prometheus) -> None:
     check_all(prometheus, {query: query for query in queries})
 
 
-def test_operands_of_every_alert_return_data(prometheus: Prometheus) -> None:
-    """An alert on a series that does not exist would never fire."""
-    parts = {f"{alert['alert']} {part}": part for alert in alerts() for part in operands(alert["expr"])}
-    check_all(prometheus, {what: part for what, part in parts.items() if not part.startswith(OF_CLOSED_PORTS)})
-
-
-def operands(expression: str) -> list[str]:
-    """The operands of the set operators. `bool` makes comparisons return the series that they would filter out."""
-    parts = re.split(r" (?:and|unless|or) (?:on \([a-z, ]*\) )?", expression)
-    operands_as_bool = [re.sub(r" (==|>=|<=|<|>) ", r" \1 bool ", part) for part in parts]
-    return [balanced(re.sub(r" offset \w+", "", part)) for part in operands_as_bool]
-
-
-def balanced(part: str) -> str:
-    """Without the brackets of a group that was split."""
-    unclosed = part.count("(") - part.count(")")
-    return part[unclosed:] if unclosed > 0 else part[: len(part) + unclosed]
-
-
 def test_prometheus_evaluates_every_rule_and_a_healthy_cluster_is_quiet(prometheus: Prometheus) -> None:
     def evaluated() -> list[dict[str, Any]] | None:
         found = [rule for group in prometheus.get("rules")["groups"] for rule in group["rules"]]
