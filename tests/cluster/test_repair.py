@@ -57,15 +57,6 @@ def _wait_repaired(member: Member, count: int) -> list[dict[str, Any]]:
     return found
 
 
-def _rot(member: Member) -> None:
-    """Change the value in the data file. A running member sees that through its memory map."""
-    with (member.data_dir / "member" / "snap" / "data.mdb").open("r+b") as file:
-        content, at = file.read(4 << 20), -1
-        assert VALUE in content
-        while (at := content.find(VALUE, at + 1)) >= 0:
-            os.pwrite(file.fileno(), WRONG, at)
-
-
 def _open_files(member: Member) -> list[str]:
     paths = (os.path.realpath(each) for each in Path(f"/proc/{member.pid}/fd").iterdir())
     # The reader table is in a new temporary directory at each start.
@@ -89,7 +80,7 @@ def test_store_and_wal_are_repaired_without_an_operator(
     cluster.wait_same_hash()
     files = _open_files(victim)
 
-    _rot(victim)
+    victim.rot(VALUE, WRONG)
     with pytest.raises(grpc.RpcError) as rejected:
         victim.client.value(KEY)
     assert rejection_of(rejected.value)[0] is grpc.StatusCode.UNAVAILABLE
@@ -138,7 +129,7 @@ def test_repair_with_tls_and_the_grpcio_server(subject_program: Program, tmp_pat
         victim = cluster.start().followers()[0]
         victim.client.put(KEY, VALUE)
         cluster.wait_same_hash()
-        _rot(victim)
+        victim.rot(VALUE, WRONG)
         with pytest.raises(grpc.RpcError) as rejected:
             victim.client.value(KEY)
         assert rejection_of(rejected.value)[0] is grpc.StatusCode.UNAVAILABLE
@@ -161,7 +152,7 @@ def test_a_single_member_stops_until_its_files_are_intact(new_cluster: NewCluste
     cluster.restart(member)
     assert "the last process crashed" not in member.wait_logged("ready to serve client requests")
 
-    _rot(member)
+    member.rot(VALUE, WRONG)
     with pytest.raises(grpc.RpcError):
         member.client.value(KEY)
     assert member.wait_exit() == 1
@@ -191,7 +182,7 @@ def test_the_printed_command_saves_all_but_the_lost_key(
     for key, value in ((KEY, b"outdated"), (KEY, VALUE), (b"other", b"intact")):
         member.client.put(key, value)
     assert member.terminate() == 0
-    _rot(member)
+    member.rot(VALUE, WRONG)
     member.spawn()
     assert member.wait_exit() == 1
     command = shlex.split(member.tail().rsplit("`", 2)[1])[1:]
@@ -215,7 +206,7 @@ def test_history_that_is_corrupt_on_all_members_is_compacted(subject_program: Pr
         cluster.wait_same_hash()
         for member in cluster.members:
             assert member.terminate() == 0
-            _rot(member)
+            member.rot(VALUE, WRONG)
         for member in cluster.members:
             member.spawn()
         for member in cluster.members:

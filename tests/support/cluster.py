@@ -5,6 +5,7 @@ Also checks that members agree on the leader, the member list and the hash of th
 
 from __future__ import annotations
 
+import os
 import shutil
 import signal
 from collections.abc import Callable, Iterable, Sequence
@@ -119,6 +120,14 @@ class Member(Server):
         if self.data_dir.exists():
             shutil.rmtree(self.data_dir)
         self._id = 0
+
+    def rot(self, value: bytes, wrong: bytes) -> None:
+        """Change a value in the data file. A running member sees that through its memory map."""
+        with (self.data_dir / "member" / "snap" / "data.mdb").open("r+b") as file:
+            content, at = file.read(4 << 20), -1
+            assert value in content
+            while (at := content.find(value, at + 1)) >= 0:
+                os.pwrite(file.fileno(), wrong, at)
 
     def end(self) -> None:
         """Teardown: kill the process if it is running, and close the client."""
