@@ -95,6 +95,34 @@ def test_tls_02_certificate_rotation_under_load_loses_nothing(secure_cluster: Ne
     check_all_members_have(cluster, load.history)
 
 
+@pytest.mark.beyond_etcd("etcd reads its CA file only once")
+def test_a_ca_with_a_new_key_waits_for_the_members_certificates(secure_cluster: NewSecureCluster) -> None:
+    """As cert-manager does it: the CA file changes first, and the members follow one by one."""
+    cluster = secure_cluster("--election-timeout=1000")
+    successor = Authority(cluster.directory / "next")
+    old_ca = cluster.start().authority.ca.read_bytes()
+    write(cluster.authority.ca, successor.ca.read_bytes())
+    for member in cluster.members:
+        member.wait_logged("does not accept the member's own certificate")
+    first, *rest = map(secure, cluster.members)
+    first.kill9()
+    _renew(first.peer_pair, successor, "first", first.name)
+    wait_until("the two others take a write", lambda: rest[0].client.put(b"k"))
+    assert [member.log_text().count("failed to reload TLS files") for member in rest] == [1, 1]
+
+    for member in rest:
+        _renew(member.peer_pair, successor, "next", member.name)
+    first.spawn()
+    wait_until("connections of the old CA end", lambda: any("no longer accepted" in m.log_text() for m in rest))
+    _renew(cluster.admin, successor, "admin", "admin")
+    trusted = cluster.directory / "both.pem"
+    write(trusted, old_ca + successor.ca.read_bytes())
+    flags = f"--cacert={trusted}", f"--cert={cluster.admin.cert}", f"--key={cluster.admin.key}"
+    for member in cluster.members:
+        put = ("put", "k", "v", f"--endpoints={member.client_url}", *flags)
+        wait_until(f"{member.name} takes a write", lambda: run_cli(put).returncode == 0)  # noqa: B023
+
+
 def test_member_of_another_ca_is_kept_out_until_its_certificate_is_replaced(secure_cluster: NewSecureCluster) -> None:
     """TLS-03 between members: the other two form a quorum and keep serving."""
     cluster = secure_cluster()

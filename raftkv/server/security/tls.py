@@ -38,11 +38,10 @@ class MemberTls(NamedTuple):
 def load_tls(config: Config) -> MemberTls:
     """Raises StartError for files that cannot be used."""
     client_urls = _client_urls(config)
-    return MemberTls(
-        _for_clients(config, client_urls) if _any_tls(client_urls) else None,
-        _for_peers(config) if _any_tls(config.listen_peer_urls) else None,
-        _to_peers(config),
-    )
+    clients = _for_clients(config, client_urls) if _any_tls(client_urls) else None
+    # If clients have the peers' CA file, a renewal that is half done must not lock them out either.
+    peers = _for_peers(config, clients) if _any_tls(config.listen_peer_urls) else None
+    return MemberTls(clients, peers, _to_peers(config, peers))
 
 
 async def watch_files(tls: MemberTls) -> None:
@@ -74,7 +73,7 @@ def _for_clients(config: Config, urls: Sequence[Url]) -> Tls:
     return _load(lambda: server_tls(settings))
 
 
-def _for_peers(config: Config) -> Tls:
+def _for_peers(config: Config, beside: Tls | None) -> Tls:
     from raftkv.rpc.tls.contexts import server_tls
 
     files = config.peer_tls
@@ -83,12 +82,13 @@ def _for_peers(config: Config) -> Tls:
     )._replace(
         wants_client_cert=files.wants_client_cert,
         checks_address=not files.skip_client_san_verification,
+        is_peer=True,
         usages=("serverAuth",),
     )
-    return _load(lambda: server_tls(settings))
+    return _load(lambda: server_tls(settings, beside))
 
 
-def _to_peers(config: Config) -> Tls | None:
+def _to_peers(config: Config, beside: Tls | None) -> Tls | None:
     files = config.peer_tls
     listens = _any_tls(config.listen_peer_urls)
     required = listens or any(_any_tls(urls) for urls in config.initial_cluster.values())
@@ -106,10 +106,11 @@ def _to_peers(config: Config) -> Tls | None:
         # As in etcd: a member with a self-signed certificate does not know those of the others.
         skips_verification=_is_self_signed(files),
         rechecks_servers=True,
+        is_peer=True,
         usages=("clientAuth",),
     )
     try:
-        return _load(lambda: client_tls(settings))
+        return _load(lambda: client_tls(settings, beside))
     except StartError as failure:
         if required:
             raise
@@ -167,7 +168,8 @@ def _load(make: Callable[[], Tls]) -> Tls:
 
 FIXTURES: Final = "fixtures"
 """Directory below the data directory, as in etcd."""
-RENEWAL_CHECK_S: Final = 3600.0
+RENEWAL_CHECK_S: Final = 60.0
+"""Short, because a corrected clock can make a certificate invalid at any time."""
 
 
 async def renew_self_signed(config: Config) -> None:

@@ -11,7 +11,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from raftkv.rpc.tls import contexts
+from raftkv.rpc.tls import files
 from raftkv.rpc.tls.bundles import certificates_in
 from raftkv.rpc.tls.contexts import SETTLE_S, TlsFilesError, server_tls
 from raftkv.rpc.tls.revocation import Revoked, parse_lists
@@ -143,7 +143,7 @@ def test_a_failed_read_is_repeated(authority: Authority, server_pair: Pair, tls_
     tls = server_tls(settings(authority, server_pair, crl_file=str(authority.revoke())))
     authority.revoke(1)
     with monkeypatch.context() as patch:
-        patch.setattr(contexts, "_read", fail)
+        patch.setattr(files, "_read", fail)
         assert not tls.current().revoked
     tls_clock.now += SETTLE_S
     assert tls.current().revoked

@@ -1,0 +1,124 @@
+"""Which of a member's changed TLS files must wait, because its peers would reject it with them.
+
+The files of a renewal arrive one by one, and members usually have the same CA file. So a CA file that rejects the
+member's own certificate means that the renewal is half done, not that all peers are to be distrusted. Nothing waits
+unless the files in use do better: members may have a CA each, and an expired certificate is not worth keeping.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Sequence
+from contextlib import suppress
+from enum import IntEnum
+from functools import cache
+from typing import Final, NamedTuple
+
+from raftkv.rpc.tls.chains import UNREADABLE, Authorities, parse_pem, trusted_issuer
+from raftkv.rpc.tls.files import OwnPair
+from raftkv.rpc.tls.loading import client_context, present, server_context
+from raftkv.rpc.tls.revocation import Revoked
+from raftkv.rpc.tls.settings import TlsFilesError, TlsSettings, reason_of
+from raftkv.rpc.tls.trust import Trust
+
+_Cas = tuple[bytes, ...]
+_ROUND_TRIPS: Final = 3
+"""Enough for any handshake."""
+
+
+class Change(NamedTuple):
+    """A certificate that the member presents to its peers."""
+
+    settings: TlsSettings
+    in_use: OwnPair
+    on_disk: OwnPair
+    """`in_use` if the files are unchanged, or cannot be used."""
+
+
+class Waiting(NamedTuple):
+    why: TlsFilesError
+    keeps_cas: bool
+    """The CAs that have left the CA file stay trusted."""
+    cert_files: frozenset[str]
+    """The certificates that stay as they are."""
+
+
+class _Standing(IntEnum):
+    """What the CAs make of a certificate."""
+
+    UNKNOWN = 0
+    SIGNED = 1
+    """A handshake fails, for example after an expiry. But open connections may rely on its CA."""
+    ACCEPTED = 2
+
+
+def must_wait(cas_in_use: _Cas, cas_on_disk: _Cas, changes: Sequence[Change]) -> Waiting | None:
+    """None if all files can take effect."""
+    if cas_in_use == cas_on_disk and all(each.on_disk == each.in_use for each in changes):
+        return None
+    rejected = cache(rejection)
+
+    def standing(cas: _Cas, change: Change, pair: OwnPair) -> _Standing:
+        if rejected(cas, change.settings, pair) is None:
+            return _Standing.ACCEPTED
+        return _Standing.SIGNED if _is_signed(cas, pair) else _Standing.UNKNOWN
+
+    def stays(cas: _Cas, change: Change) -> bool:
+        settings, in_use, on_disk = change
+        return rejected(cas, settings, on_disk) is not None and rejected(cas, settings, in_use) is None
+
+    def needs_old_cas(change: Change) -> bool:
+        pair = change.in_use if stays(cas_on_disk, change) else change.on_disk
+        return standing(cas_on_disk, change, pair) < standing(cas_in_use, change, change.in_use)
+
+    needy = list(filter(needs_old_cas, changes)) if cas_in_use != cas_on_disk else []
+    staying = [each for each in changes if stays(cas_in_use if needy else cas_on_disk, each)]
+    if not (needy or staying):
+        return None
+    settings, _, pair = (needy or staying)[0]
+    why = TlsFilesError(
+        f"{settings.names.ca} {settings.ca_file} does not accept the member's own certificate, "
+        f"{settings.names.cert} {settings.cert_file}: {rejected(cas_on_disk, settings, pair)}",
+        "Install a valid certificate from a CA in that file, or add its CA to the file. "
+        "Do not restart the member before that, unless its peers trust a CA that it does not",
+    )
+    return Waiting(why, bool(needy), frozenset(each.settings.cert_file for each in staying))
+
+
+def rejection(cas: _Cas, settings: TlsSettings, pair: OwnPair) -> str | None:
+    """Why a peer with these CAs would reject the certificate, or None. Only a handshake applies all of OpenSSL's rules,
+    so this does one in memory."""
+    is_client = "clientAuth" in settings.usages
+    if is_client:  # the suites name the kind of the server's key, and here the client's stands in for it
+        settings = settings._replace(cipher_suites=())
+    server = server_context(settings._replace(wants_client_cert=is_client))
+    client = client_context(settings._replace(skips_verification=is_client))
+    client.check_hostname = False
+    verifier = server if is_client else client
+    try:
+        verifier.load_verify_locations(cadata=b"".join(cas))
+        Trust(verifier, Revoked(()))
+        for context in (server, client):
+            present(context, settings, pair)
+        _shake_hands(server, client)
+    except ssl.SSLError as failure:
+        return reason_of(failure)
+    except TlsFilesError as failure:
+        return failure.text
+    return None
+
+
+def _shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> None:
+    """Raises SSLError."""
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    ends = client.wrap_bio(to_client, to_server), server.wrap_bio(to_server, to_client, server_side=True)
+    for end in ends * _ROUND_TRIPS:
+        with suppress(ssl.SSLWantReadError):
+            end.do_handshake()
+
+
+def _is_signed(cas: _Cas, pair: OwnPair) -> bool:
+    try:
+        return trusted_issuer(parse_pem(pair.cert), Authorities(cas), (), any_date=True) is not None
+    except UNREADABLE:
+        return False

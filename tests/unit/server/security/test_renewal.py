@@ -1,0 +1,212 @@
+"""A member takes new TLS files only as a set that works, in whatever order they arrive."""
+
+from __future__ import annotations
+
+import logging
+import ssl
+from collections.abc import Sequence
+from datetime import timedelta
+from itertools import count, permutations
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from cryptography import x509
+
+from raftkv.config import load
+from raftkv.rpc.tls.contexts import SETTLE_S, Loaded
+from raftkv.server.security.tls import load_tls
+from raftkv.system.certificates import CLIENT_AUTH, SERVER_AUTH, KeyPair, create_ca, issue, key_pem
+from tests.support.certificates import Authority
+
+DAY = timedelta(days=1)
+OLD, NEW, OTHER = create_ca("ca", DAY, path_length=None), create_ca("ca", DAY, path_length=None), create_ca("x", DAY)
+Files = dict[str, bytes]
+
+
+def pair(ca: KeyPair, prefix: str = "", lifetime: timedelta = DAY, **options) -> Files:
+    issued = issue(ca, "member", ["127.0.0.1"], lifetime, **options)
+    return {f"{prefix}cert": issued.cert_pem, f"{prefix}key": key_pem(issued.key)}
+
+
+def trusting(*cas: KeyPair, file: str = "trusted-ca") -> Files:
+    return {file: b"".join(each.cert_pem for each in cas)}
+
+
+def ders(*cas: KeyPair) -> set[bytes]:
+    return {ssl.PEM_cert_to_DER_cert(each.cert_pem.decode()) for each in cas}
+
+
+class Member:
+    """The TLS sides of a member. Each file NAME is its --peer-NAME-file, laid out as in a Kubernetes Secret."""
+
+    def __init__(self, directory: Path, files: Files, flags: Sequence[str] = ()) -> None:
+        self._directory, self._versions, self.files = directory, count(), {}
+        self._swap(files)
+        for name in files:
+            (directory / name).symlink_to(f"..data/{name}")
+        url = "https://127.0.0.1:2380"
+        urls = f"--listen-peer-urls={url}", f"--initial-advertise-peer-urls={url}", f"--initial-cluster=default={url}"
+        own = [f"--peer-{name}-file={directory / name}" for name in files]
+        self.tls = load_tls(load([f"--data-dir={directory / 'data'}", *urls, *own, *flags], {}))
+
+    def receive(self, files: Files, how: str = "swap") -> None:
+        if how == "swap":
+            self._swap(files)
+        else:
+            self.files |= files
+            for name, content in files.items():
+                for size in (0, len(content) // 2, len(content)):
+                    (self._directory / name).write_bytes(content[:size])
+                    self.look()
+        self.look()
+
+    def look(self) -> list[Loaded]:
+        return [each.current() for each in self.tls if each is not None]
+
+    @property
+    def problems(self) -> set[str]:
+        return {each.problem for each in self.tls if each is not None} - {""}
+
+    @property
+    def certs(self) -> set[bytes]:
+        return {each.pair.cert for each in self.look()}
+
+    @property
+    def cas(self) -> set[bytes]:
+        [cas] = {each.cas for each in self.look()}
+        return set(cas)
+
+    def _swap(self, files: Files) -> None:
+        self.files |= files
+        version = self._directory / f"..{next(self._versions)}"
+        version.mkdir(parents=True)
+        for name, content in self.files.items():
+            (version / name).write_bytes(content)
+        (self._directory / "..new").symlink_to(version.name)
+        (self._directory / "..new").replace(self._directory / "..data")
+
+
+@pytest.fixture(autouse=True)
+def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    clock = SimpleNamespace(now=0.0)
+    monkeypatch.setattr("raftkv.rpc.tls.contexts.monotonic", lambda: clock.now)
+    return clock
+
+
+@pytest.mark.parametrize("how", ["cp", "swap"])
+@pytest.mark.parametrize("cas", [(NEW,), (OLD, NEW)], ids=["replaced", "bundle"])
+@pytest.mark.parametrize("order", list(permutations(["trusted-ca", "cert", "key"])), ids=",".join)
+def test_the_old_set_stays_until_the_new_one_is_whole(tmp_path, clock, order, cas, how) -> None:
+    old, new = pair(OLD) | trusting(OLD), pair(NEW) | trusting(*cas)
+    member = Member(tmp_path, old)
+    for name in order[:-1]:
+        member.receive({name: new[name]}, how)
+        clock.now += 2 * SETTLE_S
+        assert (member.certs, ders(OLD) <= member.cas) == ({old["cert"]}, True)
+        assert bool(member.problems) is not (OLD in cas and name == order[0] == "trusted-ca")
+    member.receive({order[-1]: new[order[-1]]}, how)
+    assert (member.certs, member.cas, member.problems) == ({new["cert"]}, ders(*cas), set())
+    clock.now += SETTLE_S
+    assert {each.kept_cas for each in member.look()} == {frozenset(ders(*cas))}, "open connections end too"
+
+
+def test_waiting_is_logged_once_and_ends_when_the_old_file_is_back(tmp_path, clock, caplog) -> None:
+    member = Member(tmp_path, pair(OLD) | trusting(OLD))
+    member.receive(trusting(NEW))
+    for _ in range(3):
+        clock.now += SETTLE_S
+        assert member.cas == ders(OLD, NEW), "peers may have their new certificates already"
+    [problem] = member.problems
+    assert problem.startswith(f"--peer-trusted-ca-file {tmp_path}/trusted-ca does not accept the member's own cert")
+    assert [each.kv["problem"] for each in caplog.records if each.levelno >= logging.WARNING] == [problem]
+    member.receive(trusting(OTHER))
+    assert member.cas == ders(OLD, OTHER)
+    member.receive(trusting(OLD))
+    assert (member.cas, member.problems) == (ders(OLD), set())
+
+
+@pytest.mark.parametrize("first", ["", "client-"])
+def test_a_separate_client_certificate_belongs_to_the_set(tmp_path, first) -> None:
+    usages = {"": [SERVER_AUTH], "client-": [CLIENT_AUTH]}
+    old, new = ({prefix: pair(ca, prefix, usages=usages[prefix]) for prefix in usages} for ca in (OLD, NEW))
+    member = Member(tmp_path, old[""] | old["client-"] | trusting(OLD))
+    before = member.certs
+    member.receive(new[first] | trusting(NEW))
+    assert (member.certs, member.cas, len(member.problems)) == (before, ders(OLD, NEW), 1)
+    member.receive(new[""] | new["client-"])
+    assert (member.certs & before, member.cas, member.problems) == (set(), ders(NEW), set())
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"usages": [SERVER_AUTH]}, {"usages": [CLIENT_AUTH]}, {"lifetime": -DAY}, {"backdate": -DAY / 2}],
+    ids=["no clientAuth", "no serverAuth", "expired", "not valid yet"],
+)
+def test_a_certificate_that_peers_would_reject_waits(tmp_path, options) -> None:
+    old = pair(OLD)
+    member = Member(tmp_path, old | trusting(OLD))
+    member.receive(pair(OLD, **options))
+    assert (member.certs, len(member.problems)) == ({old["cert"]}, 1)
+
+
+def test_a_certificate_waits_for_its_intermediate_ca(tmp_path) -> None:
+    intermediate = create_ca("intermediate", DAY, issuer=OLD)
+    member, new = Member(tmp_path, pair(OLD) | trusting(OLD)), pair(intermediate)
+    member.receive(new)
+    assert member.problems
+    for whole in ({"cert": new["cert"] + intermediate.cert_pem}, new | trusting(intermediate)):
+        member.receive(whole)
+        assert (member.certs, member.problems) == ({whole["cert"]}, set())
+
+
+def test_the_old_ca_may_renew_a_certificate_while_the_new_ca_waits(tmp_path) -> None:
+    member, renewed = Member(tmp_path, pair(OLD) | trusting(OLD)), pair(OLD)
+    member.receive(trusting(NEW) | renewed)
+    assert (member.certs, member.cas) == ({renewed["cert"]}, ders(OLD, NEW))
+
+
+def test_an_expired_certificate_keeps_its_ca_but_holds_up_no_new_certificate(tmp_path) -> None:
+    """Open connections may be all that keeps the cluster running."""
+    member = Member(tmp_path / "ca first", pair(OLD, lifetime=-DAY) | trusting(OLD))
+    member.receive(trusting(NEW))
+    assert member.cas == ders(OLD, NEW)
+    member.receive(pair(NEW))
+    assert (member.certs, member.cas, member.problems) == ({member.files["cert"]}, ders(NEW), set())
+
+    member = Member(tmp_path / "pair first", pair(OLD, lifetime=-DAY) | trusting(OLD))
+    member.receive(pair(NEW))
+    assert member.certs == {member.files["cert"]}
+
+
+def test_nothing_waits_on_a_member_that_does_not_trust_its_own_ca(tmp_path) -> None:
+    member = Member(tmp_path / "own CA", pair(OTHER) | trusting(OLD))
+    member.receive(pair(OTHER) | trusting(NEW))
+    assert (member.certs, member.cas, member.problems) == ({member.files["cert"]}, ders(NEW), set())
+
+    member = Member(tmp_path / "self-signed", trusting(OLD), ["--peer-auto-tls"])
+    member.receive(trusting(NEW))
+    assert (set(member.tls.peers.loaded.cas), member.problems) == (ders(NEW), set())
+
+
+def test_a_set_that_is_not_whole_holds_up_no_revocation_and_no_other_ca(tmp_path) -> None:
+    revoker = Authority(tmp_path / "revoker")
+    lost = revoker.client("lost")
+    member = Member(tmp_path, pair(OLD) | trusting(OLD, OTHER) | {"crl": revoker.revoke().read_bytes()})
+    member.receive({"key": b""} | trusting(OLD))
+    assert member.cas == ders(OLD)
+    member.receive(trusting(NEW) | {"crl": revoker.revoke(lost.serial).read_bytes()})
+    assert all(x509.load_pem_x509_certificate(lost.cert.read_bytes()) in each.revoked for each in member.look())
+
+
+@pytest.mark.parametrize("is_shared", [True, False], ids=["the peers' file", "their own file"])
+def test_clients_wait_only_if_they_have_the_peers_ca_file(tmp_path, is_shared) -> None:
+    ca_file = tmp_path / ("trusted-ca" if is_shared else "..data/trusted-ca")
+    flags = [f"--{name}-client-urls=https://127.0.0.1:2379" for name in ("listen", "advertise")]
+    flags += [f"--cert-file={tmp_path}/cert", f"--key-file={tmp_path}/key", f"--trusted-ca-file={ca_file}"]
+    member = Member(tmp_path, pair(OLD) | trusting(OLD), flags)
+    clients = member.tls.clients
+    member.receive(trusting(NEW))
+    assert (ders(OLD) <= set(clients.loaded.cas), bool(clients.problem)) == (is_shared, is_shared)
+    member.receive(pair(NEW))
+    assert (set(clients.loaded.cas), clients.loaded.pair.cert, clients.problem) == (ders(NEW), member.files["cert"], "")
