@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final
 
@@ -35,7 +35,7 @@ def keep_self_signed(directory: Path, hosts: Sequence[str], years: int) -> tuple
     cert, key = directory / CERT, directory / KEY
     fields = {"directory": str(directory)}
     if exists(cert) and exists(key):
-        if not _is_due(cert, timedelta(0)):
+        if not _has_expired(cert):
             renew_if_due(directory, hosts, years)
             return str(cert), str(key)
         _log.warning("self-signed certificate expired, creating a new one", extra={"kv": fields})
@@ -49,9 +49,9 @@ def renew_if_due(directory: Path, hosts: Sequence[str], years: int) -> None:
     """Keeps the key, so that one file changes and a reload never sees half of a pair. A failure is only logged."""
     cert, fields = directory / CERT, {"directory": str(directory)}
     try:
-        if not _is_due(cert, RENEW_BEFORE):
+        old = _certificate_in(cert)
+        if old is None or not _is_due(old):
             return
-        old = x509.load_pem_x509_certificate(cert.read_bytes())
         key = load_pem_private_key((directory / KEY).read_bytes(), None)
         if old.issuer.rfc4514_string() not in _MAKERS or not isinstance(key, ec.EllipticCurvePrivateKey):
             return  # an operator has put it there
@@ -62,9 +62,18 @@ def renew_if_due(directory: Path, hosts: Sequence[str], years: int) -> None:
     _log.warning("renewed self-signed certificate; give it to clients that trust the old one", extra={"kv": fields})
 
 
-def _is_due(cert: Path, margin: timedelta) -> bool:
+def _is_due(certificate: x509.Certificate) -> bool:
+    """One that is not valid yet was made while the clock was ahead, perhaps by years."""
+    return remaining_lifetime(certificate) <= RENEW_BEFORE or certificate.not_valid_before_utc > datetime.now(UTC)
+
+
+def _has_expired(cert: Path) -> bool:
+    certificate = _certificate_in(cert)
+    return certificate is not None and remaining_lifetime(certificate) <= timedelta(0)
+
+
+def _certificate_in(cert: Path) -> x509.Certificate | None:
     try:
-        certificate = x509.load_pem_x509_certificate(cert.read_bytes())
+        return x509.load_pem_x509_certificate(cert.read_bytes())
     except ValueError:
-        return False  # the error is reported when the certificate is loaded
-    return remaining_lifetime(certificate) <= margin
+        return None  # the error is reported when the certificate is loaded

@@ -199,6 +199,17 @@ def test_a_certificate_is_renewed_with_its_key_before_any_warning(
     assert [each in (cert, key) for each in _contents(tmp_path / "own")] == [not is_renewed, True]
 
 
+def test_a_certificate_from_the_future_is_made_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as wrong_clock:
+        wrong_clock.setattr("raftkv.system.certificates.CLOCK_SKEW", datetime.timedelta(days=-100))
+        _own_files(tmp_path / "own", 465)
+    _, key = _contents(tmp_path / "own")
+    keep_self_signed(tmp_path / "own", ["localhost"], 1)
+    cert, kept_key = _contents(tmp_path / "own")
+    assert x509.load_pem_x509_certificate(cert).not_valid_before_utc < datetime.datetime.now(datetime.UTC)
+    assert kept_key == key
+
+
 def test_the_certificate_of_an_operator_is_not_renewed(tmp_path: Path) -> None:
     create_ca("own", datetime.timedelta(days=3)).save(tmp_path / "cert.pem", tmp_path / "key.pem")
     before = _contents(tmp_path)
