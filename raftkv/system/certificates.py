@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import pkcs12
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 SERVER_AUTH: Final = ExtendedKeyUsageOID.SERVER_AUTH
@@ -74,6 +75,25 @@ def issue(
     key = generate_key()
     builder = _leaf(_builder(subject(common_name), key, ca, hosts, lifetime, backdate), usages)
     return KeyPair(builder.sign(ca.key, hashes.SHA256()), key)
+
+
+def issue_for_browser(ca: KeyPair, label: str, lifetime: timedelta) -> KeyPair:
+    """A client certificate without a common name, so that it identifies no user. The label is its organization."""
+    key, name = generate_key(), x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, label)])
+    builder = _leaf(_builder(name, key, ca, (), lifetime, CLOCK_SKEW), (CLIENT_AUTH,))
+    return KeyPair(builder.sign(ca.key, hashes.SHA256()), key)
+
+
+def pkcs12_of(pair: KeyPair, label: str, password: bytes) -> bytes:
+    """The form in which browsers import a certificate with its key."""
+    # The keychains of older macOS and Android versions cannot read the default, which is AES.
+    encryption = (
+        serialization.PrivateFormat.PKCS12.encryption_builder()
+        .key_cert_algorithm(pkcs12.PBES.PBESv1SHA1And3KeyTripleDESCBC)
+        .hmac_hash(hashes.SHA1())
+        .build(password)
+    )
+    return pkcs12.serialize_key_and_certificates(label.encode(), pair.key, pair.cert, None, encryption)
 
 
 def self_signed(hosts: Sequence[str], years: int, key: ec.EllipticCurvePrivateKey | None = None) -> KeyPair:

@@ -2,6 +2,7 @@
 
     ca/      cert.pem, key.pem
     NAME/    cert.pem, key.pem, and ca.pem, a copy of the CA's certificate
+             for a browser also browser.p12, which has the first two, and its password in browser.password
 
 Everything is checked before the first write, so a rejected command changes nothing.
 """
@@ -11,6 +12,7 @@ from __future__ import annotations
 import ipaddress
 import os
 import re
+import secrets
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from pathlib import Path
@@ -30,6 +32,8 @@ CA_DIRECTORY: Final = "ca"
 CERT: Final = "cert.pem"
 KEY: Final = "key.pem"
 TRUSTED: Final = "ca.pem"
+ARCHIVE: Final = "browser.p12"
+ARCHIVE_PASSWORD: Final = "browser.password"
 
 _CA_NAME: Final = "raftkv authority"
 _CA_LIFETIME: Final = timedelta(days=3650)
@@ -45,6 +49,8 @@ class Request(NamedTuple):
     """The common name, and the name of the directory."""
     hosts: tuple[str, ...]
     """Host names and IP addresses. Empty for a client."""
+    is_browser: bool = False
+    """The certificate has no common name: the console logs in with a password, which the gateway accepts only then."""
 
 
 class _Change(NamedTuple):
@@ -54,7 +60,7 @@ class _Change(NamedTuple):
     writes_trusted: bool
 
 
-def parse_requests(arguments: Sequence[str]) -> list[Request]:
+def parse_requests(arguments: Sequence[str], *, for_browsers: bool = False) -> list[Request]:
     """Parses arguments of the form NAME or NAME=HOST,HOST. Raises UsageError."""
     requests: dict[str, Request] = {}
     for argument in arguments:
@@ -63,9 +69,11 @@ def parse_requests(arguments: Sequence[str]) -> list[Request]:
         _check_name(name)
         if equals and not hosts:
             raise UsageError(f"{argument!r} lists no hosts", f"For a client certificate, write only {name}")
+        if hosts and for_browsers:
+            raise UsageError(f"--browser: {argument!r} is a member", "Create its certificate with a separate command")
         for host in hosts:
             _check_host(host)
-        if requests.setdefault(name, Request(name, hosts)).hosts != hosts:
+        if requests.setdefault(name, Request(name, hosts, for_browsers)).hosts != hosts:
             raise UsageError(f"{name} is given twice", f"List all its hosts in one argument: {name}=HOST,HOST")
     return list(requests.values())
 
@@ -179,10 +187,9 @@ def _conflict(directory: Path, request: Request, ca: KeyPair) -> str:
         names = list(cert.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
     except x509.ExtensionNotFound:
         names = []
-    if set(names) != set(map(certificates.alternative_name, request.hosts)):
-        return (
-            f"{cert_path} is for {_describe([str(name.value) for name in names])}, not for {_describe(request.hosts)}"
-        )
+    found = Request(request.name, tuple(str(name.value) for name in names), exists(directory / ARCHIVE))
+    if set(names) != set(map(certificates.alternative_name, request.hosts)) or found.is_browser != request.is_browser:
+        return f"{cert_path} is for {_describe(found)}, not for {_describe(request)}"
     try:
         is_matching = load_pem_private_key(key_path.read_bytes(), None).public_key() == cert.public_key()
     except TypeError:
@@ -211,10 +218,21 @@ def _apply(directory: Path, change: _Change, ca: KeyPair, owner: int | None) -> 
     if change.writes_trusted:  # first, so that whoever reads the new certificate can already verify it
         certificates.write_private(directory / TRUSTED, ca.cert_pem, owner)
     if change.action != "kept":
+        _issue(directory, request, ca, owner)
+    yield f"{change.action} the certificate in {directory}, for {_describe(request)}"
+
+
+def _issue(directory: Path, request: Request, ca: KeyPair, owner: int | None) -> None:
+    if request.is_browser:
+        pair, password = certificates.issue_for_browser(ca, request.name, _LIFETIME), secrets.token_hex(12).encode()
+        certificates.write_private(directory / ARCHIVE_PASSWORD, password + b"\n", owner)
+        certificates.write_private(directory / ARCHIVE, certificates.pkcs12_of(pair, request.name, password), owner)
+    else:
         pair = certificates.issue(ca, request.name, request.hosts, _LIFETIME)
-        pair.save(directory / CERT, directory / KEY, owner=owner)
-    yield f"{change.action} the certificate in {directory}, for {_describe(request.hosts)}"
+        for name in (ARCHIVE, ARCHIVE_PASSWORD):
+            (directory / name).unlink(missing_ok=True)
+    pair.save(directory / CERT, directory / KEY, owner=owner)
 
 
-def _describe(hosts: Sequence[str]) -> str:
-    return ", ".join(hosts) or "a client"
+def _describe(request: Request) -> str:
+    return "a browser" if request.is_browser else ", ".join(request.hosts) or "a client"

@@ -46,7 +46,7 @@ _METADATA: Final = "grpc-metadata-"
 _TEXT: Final = ("content-type", "text/plain; charset=utf-8")
 _IGNORED_NAME: Final = (
     b"The JSON gateway does not identify users by their client certificate. Send a token (/v3/auth/authenticate) "
-    b"over a connection whose certificate has no common name, or call over gRPC.\n"
+    b"over a connection whose certificate has no common name (raftkv certs --browser), or call over gRPC.\n"
 )
 
 

@@ -11,7 +11,17 @@ from typing import TYPE_CHECKING, Final
 from raftkv.cli.output.stdio import write_stdout
 from raftkv.errors import StartError, UsageError
 from raftkv.system.remedies import remedy_for
-from raftkv.tools.certs import CA_DIRECTORY, CERT, KEY, TRUSTED, Request, parse_requests, provision
+from raftkv.tools.certs import (
+    ARCHIVE,
+    ARCHIVE_PASSWORD,
+    CA_DIRECTORY,
+    CERT,
+    KEY,
+    TRUSTED,
+    Request,
+    parse_requests,
+    provision,
+)
 
 if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
@@ -25,7 +35,7 @@ def run(session: Session) -> None:
     first, *arguments = args.positional
     if not first or ("=" in first and not os.path.isdir(first)):
         raise UsageError(f"the first argument must be the output directory, not {first!r}")
-    directory, requests = Path(first), parse_requests(arguments)
+    directory, requests = Path(first), parse_requests(arguments, for_browsers=args["browser"])
     owner = args["owner"] if args.has("owner") else None
     if owner is not None and owner not in _USER_IDS:
         raise UsageError(f"--owner: {owner} is not a user id")
@@ -55,7 +65,12 @@ def _next_steps(directory: Path, requests: Sequence[Request]) -> Iterator[str]:
         names = shlex.quote(",".join(request.name for request in requests if request.hosts))
         yield "The CA signs clients too. To keep them off the peer port, name all members, future ones included:"
         yield f"  --peer-cert-allowed-cn={names}"
-    if client := next((request for request in requests if not request.hosts), None):
+    if browser := next((request for request in requests if request.is_browser), None):
+        own = directory / browser.name
+        yield "\nTo open the console, import into the browser:"
+        yield f"  {own / TRUSTED} as an authority"
+        yield f"  {own / ARCHIVE} as your certificate; its password is in {own / ARCHIVE_PASSWORD}"
+    elif client := next((request for request in requests if not request.hosts), None):
         cert, key, ca = files(client)
         yield f"\nTo connect as {client.name}, use https:// endpoints and:"
         yield f"  --cacert={ca} --cert={cert} --key={key}"

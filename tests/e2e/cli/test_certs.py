@@ -125,6 +125,20 @@ def test_expiring_certificate_is_renewed(certs, days):
     assert certificates.remaining_lifetime(load("alice").cert) > 364 * DAY
 
 
+def test_a_certificate_for_a_browser_is_renewed_only_as_one(certs):
+    certs("console", "--browser")
+    archive = Path("tls/console/browser.p12")
+    before = archive.read_bytes()
+    assert certs("console", "--browser").startswith("kept the certificate in tls/console, for a browser")
+    save("console", certificates.issue_for_browser(load("ca"), "console", DAY))
+    assert "is for a browser, not for a client" in certs("console", code=1)
+    assert certs("console", "--browser").startswith("renewed")
+    assert (load("console").cert.subject.rfc4514_string(), archive.read_bytes() != before) == ("O=console", True)
+    assert {path.stat().st_mode & 0o777 for path in files()} == {0o600}
+    certs("console", "--force")
+    assert sorted(os.listdir("tls/console")) == ["ca.pem", "cert.pem", "key.pem"]
+
+
 def foreign():
     return certificates.create_ca("other", DAY)
 
@@ -200,6 +214,7 @@ def test_ca_without_key_usage_is_renewed_only_if_an_earlier_release_created_it(c
             for host in ("https://db1", "db1:2379", "10.0.0.256", "[::1]", "a b", "a..b", "bücher.example")
         ),
         (["m1=a", "m1=b"], "m1 is given twice"),
+        (["m1=a", "--browser"], "is a member"),
         (["m1", "--owner=-1"], "is not a user id"),
     ],
 )

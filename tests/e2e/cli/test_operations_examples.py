@@ -1,16 +1,22 @@
 """The examples of docs/operations that need one member at most, run as they are printed."""
 
+import json
 import shutil
+import ssl
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from http.client import HTTPSConnection
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives.serialization import pkcs12
 
+from raftkv.system.certificates import KeyPair
 from raftkv.system.launcher.ports import free_port
 from tests.support.cli import raftkv_script
 from tests.support.manual import Example, blocks, examples, section
+from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server, clean_environment
 from tests.support.waiting import wait_until
 
@@ -50,6 +56,42 @@ def check(shown: list[Example], directory: Path, server: Server | None = None) -
 def test_certificates_are_created_and_kept_until_they_are_due(tmp_path: Path) -> None:
     check(examples(section(SECURITY, "TLS")), tmp_path)
     check(examples(section(SECURITY, "Renewing certificates")), tmp_path)
+
+
+def test_the_certificate_for_the_console_allows_a_login_with_a_password(tmp_path: Path) -> None:
+    check([Example("raftkv certs tls local=127.0.0.1 root", "...")], tmp_path)
+    check(examples(section(SECURITY, "A certificate for the console")), tmp_path)
+    tls = tmp_path / "tls"
+    password = (tls / "console/browser.password").read_bytes().strip()
+    key, cert, _ = pkcs12.load_key_and_certificates((tls / "console/browser.p12").read_bytes(), password)
+    KeyPair(cert, key).save(tmp_path / "imported.pem", tmp_path / "imported.key")
+    (tmp_path / "root-password").write_text("secret")
+    flags = [f"--cert-file={tls}/local/cert.pem", f"--key-file={tls}/local/key.pem", "--client-cert-auth"]
+    flags += [f"--trusted-ca-file={tls}/local/ca.pem", f"--initial-root-password-file={tmp_path}/root-password"]
+    server = Server(RAFTKV, tmp_path, flags)
+    server.client_url = f"https://{server.endpoint}"
+
+    def request(path: str, body: bytes | None, pair: tuple[Path, Path], token: str = "") -> tuple[int, bytes]:
+        context = ssl.create_default_context(cafile=tls / "console/ca.pem")
+        context.load_cert_chain(*pair)
+        with closing(HTTPSConnection(server.endpoint, timeout=PATIENCE_S, context=context)) as connection:
+            connection.request("POST" if body else "GET", path, body, {"Authorization": token} if token else {})
+            response = connection.getresponse()
+            return response.status, response.read()
+
+    browser = tmp_path / "imported.pem", tmp_path / "imported.key"
+    login = b'{"name": "root", "password": "secret"}'
+    server.spawn()
+    try:
+        server.wait_logged("ready to serve client requests")
+        assert request("/console", None, browser)[0] == 200
+        assert request("/v3/inspect/cluster", b"{}", browser)[0] != 200, "the certificate alone is nobody"
+        token = json.loads(request("/v3/auth/authenticate", login, browser)[1])["token"]
+        assert request("/v3/inspect/cluster", b"{}", browser, token)[0] == 200
+        named = tls / "root/cert.pem", tls / "root/key.pem"
+        assert b"raftkv certs --browser" in request("/v3/auth/authenticate", login, named)[1]
+    finally:
+        server.stop()
 
 
 def test_users_are_added_and_a_certificate_resets_the_root_password(tmp_path: Path) -> None:

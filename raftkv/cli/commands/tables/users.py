@@ -96,6 +96,7 @@ CERTS: Final = Command(
     "Create a CA and TLS certificates for members and clients",
     "certs:run",
     (
+        Flag("browser", "create certificates for the console: without a user name, and as a file that browsers import"),
         Flag("force", "replace certificates that are for other hosts or from another CA"),
         Flag("owner", "numeric user and group id to own the files, except the CA's (needs root)", NUMBER, metavar="ID"),
     ),
@@ -105,7 +106,11 @@ its NAME is its user name under --client-cert-auth.
 
 Certificates are valid for a year, and the CA for ten. Run the command again to add certificates, or to renew those that
 expire within 30 days. Other existing files are kept.""",
-    ("raftkv certs tls db1=db1.example,10.0.0.1 db2=10.0.0.2 db3=10.0.0.3 alice", "raftkv certs tls bob"),
+    (
+        "raftkv certs tls db1=db1.example,10.0.0.1 db2=10.0.0.2 db3=10.0.0.3 alice",
+        "raftkv certs tls bob",
+        "raftkv certs tls console --browser",
+    ),
     takes=("file", ""),
     is_admin=True,
 )
