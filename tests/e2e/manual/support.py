@@ -37,6 +37,7 @@ _TRY_AGAIN = re.compile("unhealthy cluster|in sync with leader|database space ex
 _RETRY_S = 0.5
 """Each attempt costs a process."""
 _DATA_DIR = "/var/lib/raftkv"
+_TLS_DIR = "/etc/raftkv/tls"
 
 
 def section(page, heading=None):
@@ -74,6 +75,8 @@ class Machines:
         self.settings = {name: _founder_settings(name) for name in FOUNDERS}
         """The file /etc/raftkv/raftkv.env of each machine, with the addresses of the manual."""
         self.processes = {}
+        self.exported = {}
+        """The variables that the reader has set, with real addresses."""
         self._ports = {port: str(free_port()) for port in ("2379", "2380", "2381", "2390", "3679", "3680")}
         self._ids = {}
         """The real id for each one that the manual has shown."""
@@ -94,12 +97,16 @@ class Machines:
     def data_dir(self, name):
         return self.directory / name
 
+    def tls_dir(self, name):
+        return self.directory / f"{name}-tls"
+
     def start(self, name):
         """Starts a member as its unit would, without waiting for it."""
         # Each machine has a localhost of its own.
         localhost = f"127.0.2.{name[-1]}"
         settings = {
-            key: self._real(value).replace("127.0.0.1", localhost) for key, value in self.settings[name].items()
+            key: self._real(value).replace("127.0.0.1", localhost).replace(_TLS_DIR, str(self.tls_dir(name)))
+            for key, value in self.settings[name].items()
         }
         self._spawn(name, [*SERVE, STABLE_LEADER, f"--data-dir={self.data_dir(name)}"], settings)
 
@@ -130,6 +137,11 @@ class Machines:
                 self._systemctl(example.command.split(), names)
             elif example.command.startswith("raftkv"):
                 self._raftkv(example, *names, varying)
+            elif example.command.startswith("export"):
+                self.exported |= dict(word.split("=", 1) for word in self._words(example.command, on)[1:])
+            elif example.command.startswith(("for ", "cat ")):
+                script = example.command.replace("scp -q", "cp -f").replace(f":{_TLS_DIR}", "-tls")
+                subprocess.run(("bash", "-ec", script), check=True, cwd=self.directory)
             else:
                 for name in names:
                     subprocess.run(self._words(example.command, name), check=True)
@@ -158,6 +170,12 @@ class Machines:
             for name in names:
                 self.processes[name].stop(START_S)
             return
+        if words[1] == "restart":
+            for name in names:
+                self.processes[name].stop(START_S)
+                self.start(name)
+                self.wait_serving(name)
+            return
         assert words[1] == "start" or words[1:3] == ["enable", "--now"]
         for name in names:
             self.start(name)
@@ -168,7 +186,7 @@ class Machines:
         """Runs a command. It is repeated only if it reads, or is rejected for a reason that passes with time."""
         is_read = _READS.match(example.command)
         command = [*_RAFTKV, *self._words(example.command, name)[1:]]
-        environ = clean_environment() | {"ETCDCTL_ENDPOINTS": self.endpoints}
+        environ = clean_environment() | {"ETCDCTL_ENDPOINTS": self.endpoints} | self.exported
         # Advice names the program by its whole path unless it is installed.
         environ["PATH"] = f"{os.path.dirname(sys.executable)}:{environ['PATH']}"
         if not is_read and "--command-timeout" not in example.command:
@@ -201,7 +219,8 @@ class Machines:
         """Returns the arguments with which a command of the manual runs on a machine."""
         command = self._real(self._with_real_ids(command))
         command = command.replace(" /backup/", f" {self.directory}/backup/")
-        command = command.replace(_DATA_DIR, str(self.data_dir(name)))
+        command = command.replace(_DATA_DIR, str(self.data_dir(name))).replace(_TLS_DIR, str(self.tls_dir(name)))
+        command = command.replace("chgrp -R raftkv", f"chgrp -R {os.getgid()}")
         command = command.replace("-o raftkv -g raftkv", f"-o {os.getuid()} -g {os.getgid()}")
         return shlex.split(command.replace("\\\n", ""), comments=True)
 
