@@ -5,6 +5,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -177,7 +178,8 @@ def test_tls_08_peer_auto_tls(subject_program: Program, tmp_path_factory: pytest
         cluster.discard()
 
 
-def test_a_running_member_renews_its_own_certificates(tmp_path: Path) -> None:
+def test_a_running_member_renews_its_own_certificates(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """One is about to expire, and the other is not valid yet."""
     script = tmp_path / "hurried.py"
     script.write_text(
         "import sys, raftkv.__main__, raftkv.server.security.tls as tls\n"
@@ -192,9 +194,10 @@ def test_a_running_member_renews_its_own_certificates(tmp_path: Path) -> None:
         cluster.use_initial_cluster(cluster.members)
         first, second = cluster.start().members
         untouched = {path: path.read_bytes() for path in second.data_dir.glob("fixtures/*/*.pem")}
-        for side in ("client", "peer"):
+        for side, years, backdate in (("client", 3 / 365, timedelta(hours=1)), ("peer", 2, timedelta(days=-365))):
+            monkeypatch.setattr("raftkv.system.certificates.CLOCK_SKEW", backdate)
             cert, key = (first.data_dir / "fixtures" / side / name for name in ("cert.pem", "key.pem"))
-            old = self_signed([HOST], 3 / 365, load_pem_private_key(key.read_bytes(), None))
+            old = self_signed([HOST], years, load_pem_private_key(key.read_bytes(), None))
             write(cert, old.cert_pem)
             wait_until(f"the {side} certificate is renewed", lambda: cert.read_bytes() != old.cert_pem)  # noqa: B023
         wait_until("it is healthy", lambda: run_cli(("status", f"--endpoints={first.endpoint}")).returncode == 0)

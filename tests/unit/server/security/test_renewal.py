@@ -94,7 +94,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
     return clock
 
 
-@pytest.mark.parametrize("how", ["cp", "swap"])
+@pytest.mark.parametrize("how", [pytest.param("cp", marks=pytest.mark.slow), "swap"])
 @pytest.mark.parametrize("cas", [(NEW,), (OLD, NEW)], ids=["replaced", "bundle"])
 @pytest.mark.parametrize("order", list(permutations(["trusted-ca", "cert", "key"])), ids=",".join)
 def test_the_old_set_stays_until_the_new_one_is_whole(tmp_path, clock, order, cas, how) -> None:
