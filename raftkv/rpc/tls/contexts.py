@@ -21,7 +21,7 @@ from typing import Final
 
 from raftkv.rpc.tls.files import SETTLE_S, Bundle, OwnPair, checked_pair, file_signature, parse_cas, parse_crls
 from raftkv.rpc.tls.loading import Loaded, client_context, load, server_context
-from raftkv.rpc.tls.renewal import Change, Waiting, must_wait
+from raftkv.rpc.tls.renewal import Change, Renewal, Waiting
 from raftkv.rpc.tls.settings import FileNames, TlsFilesError, TlsSettings, reason_of
 
 __all__ = [
@@ -183,6 +183,7 @@ class _Group:
         self.cas.use(self.cas.on_disk, now)
         self._complete_cas = self.cas.on_disk
         """The content of the CA file when it last took full effect."""
+        self._renewal: Final = Renewal()
         self._reload_at_s = math.inf
 
     def refresh(self) -> None:
@@ -235,9 +236,9 @@ class _Group:
         changes = [
             Change(each.settings, each.loaded.pair, each.on_disk)
             for each in self.sides
-            if each.settings.is_peer and each.loaded.pair and each.on_disk
+            if self.cas.path and each.settings.is_peer and each.loaded.pair and each.on_disk
         ]
-        return must_wait(tuple(self._complete_cas), tuple(self.cas.on_disk), changes) if self.cas.path else None
+        return self._renewal.must_wait(tuple(self._complete_cas), tuple(self.cas.on_disk), changes)
 
 
 def _failures_of(sides: Iterable[_Side]) -> dict[str, str]:

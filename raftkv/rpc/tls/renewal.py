@@ -14,7 +14,7 @@ from enum import IntEnum
 from functools import cache
 from typing import Final, NamedTuple
 
-from raftkv.rpc.tls.chains import UNREADABLE, Authorities, parse_pem, trusted_issuer
+from raftkv.rpc.tls.chains import UNREADABLE, Authorities, is_current, parse, parse_pem, trusted_issuer
 from raftkv.rpc.tls.files import OwnPair
 from raftkv.rpc.tls.loading import client_context, present, server_context
 from raftkv.rpc.tls.revocation import Revoked
@@ -52,11 +52,41 @@ class _Standing(IntEnum):
     ACCEPTED = 2
 
 
-def must_wait(cas_in_use: _Cas, cas_on_disk: _Cas, changes: Sequence[Change]) -> Waiting | None:
-    """None if all files can take effect."""
-    if cas_in_use == cas_on_disk and all(each.on_disk == each.in_use for each in changes):
-        return None
-    rejected = cache(rejection)
+class Renewal:
+    """Remembers its last decision: that takes several handshakes on the event loop, and files may wait for days."""
+
+    def __init__(self) -> None:
+        self._decided_for: object = None
+        self._waiting: Waiting | None = None
+
+    def must_wait(self, cas_in_use: _Cas, cas_on_disk: _Cas, changes: Sequence[Change]) -> Waiting | None:
+        """None if all files can take effect."""
+        if not changes or (cas_in_use == cas_on_disk and all(each.on_disk == each.in_use for each in changes)):
+            return None
+        facts = cas_in_use, cas_on_disk, changes, _valid_now(cas_in_use + cas_on_disk, changes)
+        if facts != self._decided_for:
+            try:
+                self._decided_for, self._waiting = facts, _decide(cas_in_use, cas_on_disk, changes)
+            except TlsFilesError as failure:  # it may pass, so it is not remembered
+                return Waiting(failure, True, frozenset(each.settings.cert_file for each in changes))
+        return self._waiting
+
+
+def _valid_now(cas: _Cas, changes: Sequence[Change]) -> list[bool]:
+    """For each certificate. A decision depends on the clock only through this."""
+    certificates = []
+    for der in cas:
+        with suppress(*UNREADABLE):
+            certificates.append(parse(der))
+    for pem in (pair.cert for each in changes for pair in (each.in_use, each.on_disk)):
+        with suppress(*UNREADABLE):
+            certificates += parse_pem(pem)
+    return [is_current(each) for each in certificates]
+
+
+def _decide(cas_in_use: _Cas, cas_on_disk: _Cas, changes: Sequence[Change]) -> Waiting | None:
+    """Raises TlsFilesError."""
+    rejected = cache(_rejection)
 
     def standing(cas: _Cas, change: Change, pair: OwnPair) -> _Standing:
         if rejected(cas, change.settings, pair) is None:
@@ -69,7 +99,8 @@ def must_wait(cas_in_use: _Cas, cas_on_disk: _Cas, changes: Sequence[Change]) ->
 
     def needs_old_cas(change: Change) -> bool:
         pair = change.in_use if stays(cas_on_disk, change) else change.on_disk
-        return standing(cas_on_disk, change, pair) < standing(cas_in_use, change, change.in_use)
+        after = standing(cas_on_disk, change, pair)
+        return after is not _Standing.ACCEPTED and after < standing(cas_in_use, change, change.in_use)
 
     needy = list(filter(needs_old_cas, changes)) if cas_in_use != cas_on_disk else []
     staying = [each for each in changes if stays(cas_in_use if needy else cas_on_disk, each)]
@@ -85,9 +116,9 @@ def must_wait(cas_in_use: _Cas, cas_on_disk: _Cas, changes: Sequence[Change]) ->
     return Waiting(why, bool(needy), frozenset(each.settings.cert_file for each in staying))
 
 
-def rejection(cas: _Cas, settings: TlsSettings, pair: OwnPair) -> str | None:
+def _rejection(cas: _Cas, settings: TlsSettings, pair: OwnPair) -> str | None:
     """Why a peer with these CAs would reject the certificate, or None. Only a handshake applies all of OpenSSL's rules,
-    so this does one in memory."""
+    so this does one in memory. Raises TlsFilesError."""
     is_client = "clientAuth" in settings.usages
     if is_client:  # the suites name the kind of the server's key, and here the client's stands in for it
         settings = settings._replace(cipher_suites=())
@@ -103,8 +134,6 @@ def rejection(cas: _Cas, settings: TlsSettings, pair: OwnPair) -> str | None:
         _shake_hands(server, client)
     except ssl.SSLError as failure:
         return reason_of(failure)
-    except TlsFilesError as failure:
-        return failure.text
     return None
 
 

@@ -14,10 +14,11 @@ import pytest
 from cryptography import x509
 
 from raftkv.config import load
-from raftkv.rpc.tls.contexts import SETTLE_S, Loaded
+from raftkv.rpc.tls.contexts import SETTLE_S, Loaded, TlsFilesError
 from raftkv.server.security.tls import load_tls
 from raftkv.system.certificates import CLIENT_AUTH, SERVER_AUTH, KeyPair, create_ca, issue, key_pem
 from tests.support.certificates import Authority
+from tests.support.waiting import wait_until
 
 DAY = timedelta(days=1)
 OLD, NEW, OTHER = create_ca("ca", DAY, path_length=None), create_ca("ca", DAY, path_length=None), create_ca("x", DAY)
@@ -148,6 +149,34 @@ def test_a_certificate_that_peers_would_reject_waits(tmp_path, options) -> None:
     member = Member(tmp_path, old | trusting(OLD))
     member.receive(pair(OLD, **options))
     assert (member.certs, len(member.problems)) == ({old["cert"]}, 1)
+
+
+@pytest.mark.slow
+def test_a_certificate_is_taken_once_it_is_valid(tmp_path, clock) -> None:
+    """The CA's clock may be ahead of the member's."""
+    member = Member(tmp_path, pair(OLD) | trusting(OLD))
+    member.receive(pair(OLD, backdate=timedelta(seconds=-2)))
+
+    def is_taken() -> bool:
+        clock.now += SETTLE_S
+        return member.certs == {member.files["cert"]}
+
+    wait_until("the certificate is in use", is_taken)
+    assert not member.problems
+
+
+def test_an_error_during_the_check_only_delays_a_renewal(tmp_path, clock, monkeypatch) -> None:
+    def fail(*_: object) -> None:
+        raise TlsFilesError("too many open files", "")
+
+    old = pair(OLD)
+    member = Member(tmp_path, old | trusting(OLD))
+    with monkeypatch.context() as patch:
+        patch.setattr("raftkv.rpc.tls.renewal.present", fail)
+        member.receive(pair(NEW) | trusting(NEW))
+    assert (member.certs, member.cas, member.problems) == ({old["cert"]}, ders(OLD, NEW), {"too many open files"})
+    clock.now += SETTLE_S
+    assert (member.certs, member.cas, member.problems) == ({member.files["cert"]}, ders(NEW), set())
 
 
 def test_a_certificate_waits_for_its_intermediate_ca(tmp_path) -> None:
