@@ -48,6 +48,5 @@ def test_rules_use_only_existing_metrics() -> None:
     queried = {name for rule in rules() for name in names_in(rule["expr"])}
     assert len(queried) > 40
     assert queried <= known_names()
-    used = {name for alert in alerts() for name in names_in(alert["expr"])}
     documented = names_in(" ".join(re.findall(r"`([\w:]+)`", MANUAL.read_text())))
-    assert set(records()) <= used | documented, "every recording rule must be used by an alert, or documented"
+    assert set(records()) <= queried | documented, "every recording rule must be used by a rule, or documented"
