@@ -6,19 +6,16 @@ import time
 import warnings
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from raftkv.observability.health.thresholds import CA_DAYS, is_due
 from raftkv.rpc.tls.chains import UNREADABLE, is_current, parse, parse_pem, signed
 
 # `cryptography` warns about the serial number 0, which kubeadm gives to its CAs.
 warnings.filterwarnings("ignore", module=__name__)
-
-CA_WARNING_S: Final = 30 * 86400.0
-CA_WARNING_SHARE: Final = 0.15
-"""The alerts warn when a CA has less than CA_WARNING_S left, and less than this share of its lifetime."""
 
 
 class Validity(NamedTuple):
@@ -40,15 +37,23 @@ def needed_cas(trusted_ders: Sequence[bytes], own_pem: bytes) -> tuple[Validity,
     """The CAs of our own chain, and those of the CA file that others may rely on.
 
     Old CAs stay in bundles until they expire, or for years. So one never counts if it was renewed with the same key.
-    Outside our own chain, neither does one that has expired, or that has a successor: a CA in the file that was issued
-    later and lasts longer. A member that still uses the old one reports it."""
+    Outside our own chain, neither does one that has expired, or that has a successor: a CA of the same name that was
+    issued later and lasts longer. A member that still uses the old one reports it."""
     chain: list[x509.Certificate] = []
     with suppress(*UNREADABLE):
         chain = parse_pem(own_pem)
     sent_ders = [each.public_bytes(Encoding.DER) for each in chain[1:]]
     own = [ca for ca in _newest((*trusted_ders, *sent_ders)) if any(signed(ca, each) for each in chain)]
-    trusted = {ca: validity_of(ca) for ca in _newest(trusted_ders)}
-    latest = [ca for ca, old in trusted.items() if not any(_succeeds(new, old) for new in trusted.values())]
+    by_name: dict[frozenset[x509.NameAttribute[str | bytes]], dict[x509.Certificate, Validity]] = {}
+    for ca in _newest(trusted_ders):
+        name = frozenset(each for each in ca.subject if each.oid != x509.NameOID.SERIAL_NUMBER)  # SPIRE changes that
+        by_name.setdefault(name, {})[ca] = validity_of(ca)
+    latest = [
+        ca
+        for namesakes in by_name.values()
+        for ca, old in namesakes.items()
+        if not any(_succeeds(new, old) for new in namesakes.values())
+    ]
     return tuple(map(validity_of, [*own, *filter(is_current, latest)] or latest))
 
 
@@ -58,7 +63,7 @@ def most_urgent(cas: Iterable[Validity]) -> Validity | None:
     now_s = time.time()
 
     def urgency(ca: Validity) -> tuple[bool, float]:
-        return ca.not_after_s - now_s >= min(CA_WARNING_S, CA_WARNING_SHARE * ca.lifetime_s), ca.not_after_s
+        return not is_due(ca.not_after_s - now_s, ca.lifetime_s, CA_DAYS), ca.not_after_s
 
     return min(cas, key=urgency, default=None)
 

@@ -525,13 +525,17 @@ def test_the_ca_that_expires_next_is_one_that_matters(
 def test_a_superseded_ca_counts_only_while_our_chain_uses_it(authority: Authority) -> None:
     """SPIRE and trust-manager keep it in the bundle until it expires."""
     day, pair = datetime.timedelta(days=1), authority.server()
-    old, new = create_ca("old", 2 * day, backdate=88 * day), create_ca("new", 60 * day, backdate=30 * day)
+    old, new = create_ca("ca", 2 * day, backdate=88 * day), create_ca("ca", 60 * day, backdate=30 * day)
     write(authority.ca, old.cert_pem + new.cert_pem)
     for issuer in (old, new):
         issue(issuer, "server", ["localhost"], day, backdate=day).save(pair.cert, pair.key)
         loaded = server_tls(settings(authority, pair)).loaded
         assert loaded.ca_not_after_s == issuer.cert.not_valid_after_utc.timestamp()
         assert (loaded.lifetime_s, loaded.ca_lifetime_s) == (2 * 86400, 90 * 86400)
+    of_clients = create_ca("clients", 2 * day, backdate=88 * day)
+    write(authority.ca, of_clients.cert_pem + new.cert_pem)
+    loaded = server_tls(settings(authority, pair)).loaded
+    assert loaded.ca_not_after_s == of_clients.cert.not_valid_after_utc.timestamp(), "another name is no successor"
 
 
 @pytest.mark.parametrize(("root_days", "intermediate_days", "lifetime_days"), [(20, 1, 3020), (40, 1, 2), (20, -1, 1)])
