@@ -26,7 +26,8 @@ LAGS = "raftkv_loop_lag_seconds_bucket"
 SLOW_REQUESTS = "raftkv_slow_requests_total"
 FAILOVERS = "raftkv_failovers_total"
 _TIMED = (FSYNCS, COMMITS, REQUESTS, LAGS, SLOW_REQUESTS, FAILOVERS)
-"""A busy machine decides these, so they rise only once unless a step names them."""
+"""A busy machine decides these, so they rise only in a step that names them."""
+_ROUND_TRIPS = "raftkv_peer_round_trip_seconds"
 _SLOW_BY_DESIGN = {("grpc_method", each) for each in ("Authenticate", "Compact", "Defragment", "Range")}
 _START = "process_start_time_seconds"
 _GROUPS = [each["name"] for each in yaml.safe_load(RULES.read_text())["groups"]]
@@ -86,6 +87,8 @@ class Recording:
         tool("promtool")  # skip before anything is started
         self.targets: dict[Target, int] = {}
         """The port of each target. Change it as service discovery would."""
+        self.has_round_trips = False
+        """A busy machine decides these too, unless the network is delayed."""
         self.steps: list[Step] = []
         self._directory = directory
         self._latest: dict[Target, dict[Series, tuple[float, float]]] = {}
@@ -103,9 +106,9 @@ class Recording:
         every_s: float | None = None,
         rising: Collection[str] = (),
         accepts: Callable[[Page], bool] = lambda _: True,
-    ) -> Step:
-        """`every_s`: what has happened since the last step repeats at this interval. `rising`: gauges and _TIMED
-        that keep rising then. `accepts`: a target is scraped until its page passes."""
+    ) -> None:
+        """`every_s`: what has happened since the last step repeats at this interval. `rising`: the gauges that
+        keep rising then, and those of _TIMED that count. `accepts`: a target is scraped until its page passes."""
         step = Step(name, self.now_s, self.now_s + lasts_s, every_s, {})
         for target, port in self.targets.items():
             page = wait_until(f"{target} has a page for {name!r}", lambda port=port: _pages(port, accepts))[0]
@@ -113,10 +116,10 @@ class Recording:
             if page is not None:
                 step.curves[target] |= self._curves(step, target, page, rising)
         self.steps.append(step)
-        return step
 
     def _curves(self, step: Step, target: Target, page: Page, rising: Collection[str]) -> dict[Series, Curve]:
-        real = {(name, labels): each for name in _USED for labels, each in page.samples.get(name, {}).items()}
+        names = _USED if self.has_round_trips else _USED - {_ROUND_TRIPS}
+        real = {(name, labels): each for name in names for labels, each in page.samples.get(name, {}).items()}
         counters = {each for each in real if page.types.get(each[0], "histogram") != "gauge"}
         latest = self._latest.get(target, {})
         if any(_has_restarted(each, each in counters, latest[each][0], real[each]) for each in latest.keys() & real):
@@ -125,8 +128,9 @@ class Recording:
         for series, value in real.items():
             (name, labels), (old, replayed) = series, latest.get(series, (0.0, 0.0))
             if series in counters:
-                repeats = name in rising or name not in _TIMED or not _SLOW_BY_DESIGN.isdisjoint(labels)
-                curves[series] = Curve(replayed + value - old, (value - old) * repeats)
+                counts = name in rising or name not in _TIMED or not _SLOW_BY_DESIGN.isdisjoint(labels)
+                increase = (value - old) * counts
+                curves[series] = Curve(replayed + increase, increase)
             elif name != _START and not name.endswith("_timestamp_seconds"):
                 curves[series] = Curve(value, (value - old) * (name in rising))
             elif series in latest and value == old:

@@ -255,6 +255,7 @@ def test_the_network_is_slow(trial: Trial) -> None:
     with testing.Cluster(2, flags=flags) as cluster, cluster.client(timeout=PATIENCE_S) as client:
         trial.watch(cluster.members)
         cluster.delay("200ms")
+        trial.has_round_trips = True
         for each in cluster.members:
             wait_until(
                 "the median rises", lambda each=each: scrape(each.port).value("raftkv_peer_round_trip_seconds") > 0.4
@@ -325,8 +326,7 @@ def test_a_member_applies_too_slowly(trial: Trial) -> None:
 
     def write() -> None:
         testbed.healthy.client.put(b"k")
-        for port in trial.targets.values():
-            wait_for_metric(port, COMMITTED, testbed.healthy.client.status().raftIndex)
+        wait_until("all know of it", lambda: len({each.metric(COMMITTED) for each in testbed.cluster.members}) == 1)
         wait_for_heartbeats(ports(*testbed.cluster.members[1:]))
 
     write()
@@ -350,8 +350,12 @@ def test_a_member_stores_entries_too_slowly(trial: Trial) -> None:
     trial.has_begun()
     for _ in range(2):
         testbed.healthy.client.put(b"k")
-    wait_for_metric(testbed.healthy.client_port, BEHIND, 3, peer="m0")
-    wait_until("status agrees", lambda: [each["entries_behind"] for each in trial.status()["members"]] == [3, 0, 0])
+
+    def is_reported() -> bool:
+        behind = scrape(testbed.healthy.client_port).value(BEHIND, peer="m0")
+        return behind >= 3 and [each["entries_behind"] for each in trial.status().get("members", ())] == [behind, 0, 0]
+
+    wait_until("status agrees with the leader", is_reported)
     wait_for_heartbeats(ports(*testbed.cluster.members[1:]))
     trial.persists(every_s=0.1, rising=[BEHIND])
     testbed.set_fault("")
@@ -371,7 +375,7 @@ def test_a_machine_lacks_disk_speed_memory_and_cpu(trial: Trial, tmp_path: Path)
     set_faults("no_kernel_sync")
     [member] = trial.start(1, program=set_faults.program()).members
     set_faults("slow_fsync page_faults slow_checkpoint")
-    member.client.put(b"k")
+    wait_until("status agrees", lambda: member.client.put(b"k") and "The disk on m0 is slow" in str(trial.status()))
     wait_until("a checkpoint begins", lambda: scrape(member.client_port).value(AGE) > INTERVAL_S + 1)
     trial.has_begun()
     member.client.put(b"k")
@@ -380,7 +384,7 @@ def test_a_machine_lacks_disk_speed_memory_and_cpu(trial: Trial, tmp_path: Path)
     time.sleep(0.7)
     member.resume()
     wait_for_increase(member.client_port, "raftkv_loop_lag_seconds_count")
-    trial.persists(every_s=5, rising=(FSYNCS, COMMITS, LAGS, AGE), finding="The disk on m0 is slow")
+    trial.persists(every_s=5, rising=(FSYNCS, COMMITS, LAGS, AGE))
     set_faults("")
     wait_for_increase(member.client_port, "raftkv_checkpoint_duration_seconds_count")
     trial.has_ended(is_healthy=False)

@@ -21,7 +21,7 @@ from raftkv.client import Client, EtcdError
 from raftkv.pb import rpc_pb2
 from raftkv.system.certificates import KeyPair, key_pem, write_private
 from raftkv.system.launcher.ports import HOST, free_port
-from tests.e2e.alerts.recording import HOUR, MINUTE, Recording, Target
+from tests.e2e.alerts.recording import FAILOVERS, HOUR, MINUTE, Recording, Target
 from tests.e2e.alerts.support import (
     is_in_step,
     new_ca,
@@ -147,7 +147,7 @@ def restart_each(day: Day, name: str, *, moves: bool = False) -> None:
         for other in site.serving():
             wait_for_metric(site.port(other), "etcd_network_active_peers", 1)
         site.leader()
-        day.step(f"{name}: {member.name} is down", MINUTE)
+        day.step(f"{name}: {member.name} is down", MINUTE, rising=[FAILOVERS])
         member.program = RAFTKV
         site.restart(member)
         if moves:
