@@ -142,7 +142,7 @@ def _not_serving(view: ClusterView) -> Iterator[Finding]:
 
 def _recent_corruption(view: ClusterView, now_s: float) -> Iterator[Finding]:
     mismatch_s = max((metric(each, "raftkv_hash_mismatch_timestamp_seconds") or 0 for each in view.members), default=0)
-    if now_s - mismatch_s < 86400 and not view.alarms:  # an alarm has its own finding
+    if mismatch_s and now_s - mismatch_s < 86400 and not view.alarms:  # an alarm has its own finding
         # The member that was wrong is repaired, or has a finding of its own.
         text = f"The members found that their data differed, {rough_duration(now_s - mismatch_s)} ago."
         yield Finding(Level.HEALTHY, text, f"Find the cause: {MANUAL}/alerts.md, 'RaftkvStateDiffers'.")
@@ -156,7 +156,7 @@ def _recent_corruption(view: ClusterView, now_s: float) -> Iterator[Finding]:
                 "",
                 member.name,
             )
-        if now_s - (metric(member, "raftkv_scrub_bad_page_timestamp_seconds") or 0) < 86400:
+        if (found_s := metric(member, "raftkv_scrub_bad_page_timestamp_seconds")) and now_s - found_s < 86400:
             text = f"{member.name} has found pages that were intact in memory, but corrupt on its disk."
             yield Finding(
                 Level.ATTENTION, text, f"Check its disk: {MANUAL}/alerts.md, 'RaftkvBadPages'.", "", member.name
