@@ -20,7 +20,7 @@ from time import monotonic
 from typing import Final
 
 from raftkv.rpc.tls.files import SETTLE_S, Bundle, OwnPair, checked_pair, file_signature, parse_cas, parse_crls
-from raftkv.rpc.tls.loading import Loaded, client_context, load, server_context
+from raftkv.rpc.tls.loading import Loaded, client_context, load, present, server_context
 from raftkv.rpc.tls.renewal import Change, Renewal, Waiting
 from raftkv.rpc.tls.settings import FileNames, TlsFilesError, TlsSettings, reason_of
 
@@ -127,7 +127,12 @@ class _Side:
         self.failures, self.on_disk = [], self.loaded.pair
         if self.on_disk is not None:
             with self._noting_failure():
-                self.on_disk = self._last_read = checked_pair(self.settings, self._last_read)
+                self._last_read = checked_pair(self.settings, self._last_read)
+                if self._last_read != self.on_disk:  # OpenSSL may reject it for good, and then no CA must wait for it
+                    present(
+                        server_context(self.settings._replace(wants_client_cert=False)), self.settings, self._last_read
+                    )
+                self.on_disk = self._last_read
         with self._noting_failure():
             self.lists.read(now)
         self.lists.use(self.lists.on_disk, now)

@@ -153,7 +153,14 @@ def checked_pair(settings: TlsSettings, known: OwnPair | None = None) -> OwnPair
     if certificate is None:
         return OwnPair(raw_cert, raw_key, None)
     form = Encoding.DER, PublicFormat.SubjectPublicKeyInfo
-    if key.public_key().public_bytes(*form) != certificate.public_key().public_bytes(*form):
+    try:
+        certified = certificate.public_key().public_bytes(*form)
+    except UNREADABLE as failure:
+        raise TlsFilesError(
+            f"{names.cert} {settings.cert_file} has a public key that cannot be used: {failure}",
+            "Request a certificate for an RSA, ECDSA P-256 or P-384, or Ed25519 key",
+        ) from failure
+    if key.public_key().public_bytes(*form) != certified:
         raise TlsFilesError(
             f"{names.key} {settings.key_file} does not match {names.cert} {settings.cert_file}",
             "Use the key with which the certificate was requested, or request a new certificate",

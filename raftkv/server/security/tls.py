@@ -47,10 +47,16 @@ def load_tls(config: Config) -> MemberTls:
 async def watch_files(tls: MemberTls) -> None:
     """Reload changed files also while nobody connects, so that the log and the metrics describe those on disk."""
     sides = [each for each in tls if each is not None]
+    logged = ""
     while sides:
         await asyncio.sleep(FILE_CHECK_S)
-        for each in sides:
-            each.current()
+        try:
+            for each in sides:
+                each.current()
+        except Exception as failure:  # all members get the same files, so stopping would stop the cluster
+            if repr(failure) != logged:
+                logged = repr(failure)
+                _log.exception("failed to reload TLS files; keeping the previous ones")
 
 
 def _client_urls(config: Config) -> Sequence[Url]:

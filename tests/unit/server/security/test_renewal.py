@@ -228,6 +228,27 @@ def test_a_set_that_is_not_whole_holds_up_no_revocation_and_no_other_ca(tmp_path
     assert all(x509.load_pem_x509_certificate(lost.cert.read_bytes()) in each.revoked for each in member.look())
 
 
+def with_unknown_curve(files: Files) -> Files:
+    """prime239v1 has the number before that of P-256."""
+    der = ssl.PEM_cert_to_DER_cert(files["cert"].decode())
+    der = der.replace(bytes.fromhex("2a8648ce3d030107"), bytes.fromhex("2a8648ce3d030104"))
+    return files | {"cert": ssl.DER_cert_to_PEM_cert(der).encode()}
+
+
+def with_truncated_chain(files: Files) -> Files:
+    return files | {"cert": files["cert"] + OLD.cert_pem[:-200]}
+
+
+@pytest.mark.parametrize("damage", [with_unknown_curve, with_truncated_chain])
+def test_a_certificate_that_cannot_be_loaded_holds_up_no_removal_of_a_ca(tmp_path, damage) -> None:
+    old = pair(OLD)
+    member = Member(tmp_path, old | trusting(OLD, OTHER))
+    member.receive(damage(pair(OLD)))
+    member.receive(trusting(OLD))
+    assert (member.certs, member.cas) == ({old["cert"]}, ders(OLD))
+    assert member.problems
+
+
 @pytest.mark.parametrize("is_shared", [True, False], ids=["the peers' file", "their own file"])
 def test_clients_wait_only_if_they_have_the_peers_ca_file(tmp_path, is_shared) -> None:
     ca_file = tmp_path / ("trusted-ca" if is_shared else "..data/trusted-ca")
