@@ -37,23 +37,13 @@ def needed_cas(trusted_ders: Sequence[bytes], own_pem: bytes) -> tuple[Validity,
     """The CAs of our own chain, and those of the CA file that others may rely on.
 
     Old CAs stay in bundles until they expire, or for years. So one never counts if it was renewed with the same key.
-    Outside our own chain, neither does one that has expired, or that has a successor: a CA of the same name that was
-    issued later and lasts longer. A member that still uses the old one reports it."""
+    Outside our own chain, neither does one that has expired, or from which our chain has moved to a successor."""
     chain: list[x509.Certificate] = []
     with suppress(*UNREADABLE):
         chain = parse_pem(own_pem)
     sent_ders = [each.public_bytes(Encoding.DER) for each in chain[1:]]
     own = [ca for ca in _newest((*trusted_ders, *sent_ders)) if any(signed(ca, each) for each in chain)]
-    by_name: dict[frozenset[x509.NameAttribute[str | bytes]], dict[x509.Certificate, Validity]] = {}
-    for ca in _newest(trusted_ders):
-        name = frozenset(each for each in ca.subject if each.oid != x509.NameOID.SERIAL_NUMBER)  # SPIRE changes that
-        by_name.setdefault(name, {})[ca] = validity_of(ca)
-    latest = [
-        ca
-        for namesakes in by_name.values()
-        for ca, old in namesakes.items()
-        if not any(_succeeds(new, old) for new in namesakes.values())
-    ]
+    latest = [ca for ca in _newest(trusted_ders) if not any(_succeeds(each, ca) for each in own)]
     return tuple(map(validity_of, [*own, *filter(is_current, latest)] or latest))
 
 
@@ -79,5 +69,7 @@ def _newest(ders: Iterable[bytes]) -> list[x509.Certificate]:
     return list(newest.values())
 
 
-def _succeeds(new: Validity, old: Validity) -> bool:
-    return new.not_before_s > old.not_before_s and new.not_after_s > old.not_after_s
+def _succeeds(new: x509.Certificate, old: x509.Certificate) -> bool:
+    """Whether it has the same name, was issued later and lasts longer. SPIRE changes a serial number in the name."""
+    is_later = new.not_valid_before_utc > old.not_valid_before_utc and new.not_valid_after_utc > old.not_valid_after_utc
+    return is_later and all(each.oid == x509.NameOID.SERIAL_NUMBER for each in set(new.subject) ^ set(old.subject))

@@ -536,6 +536,9 @@ def test_a_superseded_ca_counts_only_while_our_chain_uses_it(authority: Authorit
     write(authority.ca, of_clients.cert_pem + new.cert_pem)
     loaded = server_tls(settings(authority, pair)).loaded
     assert loaded.ca_not_after_s == of_clients.cert.not_valid_after_utc.timestamp(), "another name is no successor"
+    write(authority.ca, old.cert_pem + new.cert_pem)
+    loaded = server_tls(settings(authority, authority.server())).loaded
+    assert loaded.ca_not_after_s == old.cert.not_valid_after_utc.timestamp(), "the clients may not have moved on"
 
 
 @pytest.mark.parametrize(("root_days", "intermediate_days", "lifetime_days"), [(20, 1, 3020), (40, 1, 2), (20, -1, 1)])
