@@ -77,7 +77,9 @@ groups:
         expr: clamp_min(raftkv_election_timeout_seconds, 1) or on (job, instance) group by (job, instance) (etcd_server_id)
       # Also for a backup service that is down, or has just restarted, as long as it is a target.
       - record: instance:raftkv_backup_confirmed:age_seconds
-        expr: time() - max_over_time(raftkv_backup_confirmed_timestamp_seconds[2d]) and on (job, instance) up
+        expr: >-
+          time() - max by (job, instance) (max_over_time(raftkv_backup_confirmed_timestamp_seconds[2d]))
+          and on (job, instance) up
       # A member that has closed its client ports cannot be scraped there, so its peers report the cause. Its name
       # stands in for its address.
       - record: instance_cause:raftkv_peer_not_serving:unscraped
@@ -320,24 +322,27 @@ groups:
             Only {{ $value | humanizePercentage }} of the store of {{ $labels.instance }} has been in use for six hours. New data
             will use the free pages. Defragment only if the disk needs the space.
           runbook: docs/operations/alerts.md#raftkvdatabasefragmented
-      # Only for a cluster that still exists, and is older than that.
+      # Only for a cluster that still exists, and is older than that. RaftkvBackupBehind watches a backup service.
       - alert: RaftkvBackupMissing
         expr: >-
           time() - max by (job) (max_over_time(raftkv_last_backup_timestamp_seconds[26h])) > 26 * 3600
           and on (job) raftkv_last_backup_timestamp_seconds
           and on (job) last_over_time(raftkv_last_backup_timestamp_seconds[1d] offset 26h)
+          unless on (job) (raftkv_cluster_info and on (cluster_id) raftkv_backup_info)
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: There was no backup for a day.
-          description: "In the last 26 hours, no snapshot of {{ $labels.job }} was saved, and no backup service read its log."
+          description: "No snapshot of {{ $labels.job }} was saved in the last 26 hours, and no backup service of it responds."
           runbook: docs/operations/alerts.md#raftkvbackupmissing
       # The second part is for a service that has left service discovery, unless it has come back at another address.
       - alert: RaftkvBackupBehind
         expr: >-
           (instance:raftkv_backup_confirmed:age_seconds > 300
-            unless instance:raftkv_backup_confirmed:age_seconds <= 300 + last_over_time(raftkv_backup_interval_seconds[2d]))
-          or (last_over_time(raftkv_backup_behind_seconds[1d]) unless on (job) instance:raftkv_backup_confirmed:age_seconds)
+            unless instance:raftkv_backup_confirmed:age_seconds
+              <= 300 + max by (job, instance) (last_over_time(raftkv_backup_interval_seconds[2d])))
+          or max by (job, instance) (last_over_time(raftkv_backup_info[1d])
+            unless on (cluster_id, target) raftkv_backup_info unless on (job, instance) up)
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -47,7 +47,8 @@ class Backup:
     def metrics(self) -> dict[str, float]:
         with urllib.request.urlopen(f"http://{self.address}/metrics", timeout=PATIENCE_S) as response:
             lines = response.read().decode().splitlines()
-        return {name: float(value) for name, value in (line.split() for line in lines if not line.startswith("#"))}
+        samples = (line.rsplit(" ", 1) for line in lines if not line.startswith("#"))
+        return {name: float(value) for name, value in samples}
 
     def wait_for(self, revision: int, timeout_s: float = 60.0) -> None:
         def has_it() -> bool:

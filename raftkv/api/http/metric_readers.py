@@ -208,6 +208,7 @@ def _network(node: Node) -> dict[str, Reader]:
 
     found: dict[str, Reader] = {
         "raftkv_member_info": lambda: (((node.config.name,), 1),),
+        "raftkv_cluster_info": lambda: (((f"{node.cluster_id:x}",), 1),),
         "raftkv_peer_info": lambda: (
             ((node.config.name, f"{peer.id:x}", peer.name or f"{peer.id:x}"), 1)
             for peer in node.members
@@ -442,9 +443,7 @@ def _own(node: Node, server: Serving) -> dict[str, Reader]:
         "raftkv_content_hash_last_check_timestamp_seconds": lambda: node.content_checks.last_s,
         "raftkv_content_hash_overdue_seconds": lambda: node.content_checks.overdue_s,
         "raftkv_backups_total": lambda: node.counters.backups,
-        "raftkv_last_backup_timestamp_seconds": lambda: max(
-            node.counters.last_snapshot_s, node.peer_manager.log_readers.last_read_s
-        ),
+        "raftkv_last_backup_timestamp_seconds": lambda: node.counters.last_snapshot_s,
         "raftkv_list_bytes_in_flight": lambda: budget.in_flight_bytes,
         "raftkv_store_format": lambda: node.backend.version,
         **repair_readers(node.repairs, is_repairing=False),

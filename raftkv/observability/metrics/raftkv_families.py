@@ -19,6 +19,7 @@ REGISTRY_HERE: Final = (
 OWN_FAMILIES: Final[tuple[Family, ...]] = (
     gauge("raftkv_build_info", "The version of raftkv; always 1.", ("version",)),
     gauge("raftkv_member_info", "The name of this member; always 1.", ("member",)),
+    gauge("raftkv_cluster_info", "The id of this member's cluster; always 1.", ("cluster_id",)),
     gauge(
         "raftkv_peer_info",
         "The names at both ends of the link to the peer with the id in To; always 1.",
@@ -145,11 +146,7 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
     gauge("raftkv_content_hash_last_check_timestamp_seconds", "Time of the last such comparison; 0 if there was none."),
     gauge("raftkv_content_hash_overdue_seconds", "How long such a comparison has been due without a result."),
     counter("raftkv_backups_total", "Snapshots that clients have downloaded completely."),
-    gauge(
-        "raftkv_last_backup_timestamp_seconds",
-        "When a client last downloaded a snapshot, or `raftkv backup run` last read the log; 0 if neither has since "
-        "the start.",
-    ),
+    gauge("raftkv_last_backup_timestamp_seconds", "When the last of them was; 0 if there was none since the start."),
     gauge("raftkv_prefix_quota_used_bytes", "Size of the live keys and values under a prefix with a quota.", QUOTA),
     gauge("raftkv_prefix_quota_used_keys", "Number of live keys under a prefix with a quota.", QUOTA),
     gauge("raftkv_prefix_quota_max_bytes", "The limit on that size; absent if there is none.", QUOTA),

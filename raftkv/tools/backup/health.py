@@ -8,6 +8,7 @@ import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Final
 
+from raftkv.display.escape import visible
 from raftkv.observability.metrics import CONTENT_TYPE, Exposition, Reader
 from raftkv.observability.metrics.family import counter, gauge
 from raftkv.tools.backup.errors import BackupError
@@ -17,6 +18,7 @@ HEALTHY_S: Final = 120.0
 
 
 _FAMILIES: Final = (
+    gauge("raftkv_backup_info", "Which cluster is backed up to which target; always 1.", ("cluster_id", "target")),
     gauge("raftkv_backup_confirmed_timestamp_seconds", "The backup is complete up to this time."),
     gauge("raftkv_backup_behind_seconds", "Age of the newest point in time that can be restored."),
     gauge("raftkv_backup_interval_seconds", "Interval between writes to the target (--every)."),
@@ -36,6 +38,7 @@ class Health:
 
     def __init__(self) -> None:
         readers: dict[str, Reader] = {
+            "raftkv_backup_info": lambda: [((self.cluster_id, visible(self.target)), 1)] if self.cluster_id else [],
             "raftkv_backup_confirmed_timestamp_seconds": lambda: self.confirmed_s,
             "raftkv_backup_behind_seconds": lambda: round(self.behind_s, 3),
             "raftkv_backup_interval_seconds": lambda: self.every_s,
@@ -49,6 +52,9 @@ class Health:
             "raftkv_backup_verify_failed": lambda: int(self.verify_failed),
         }
         self._exposition: Final = Exposition(_FAMILIES, readers)
+        self.cluster_id = ""
+        """In hex. Empty until a member has responded."""
+        self.target = ""
         self.confirmed_s = 0
         """The backup is complete up to this time, by the clock of a member."""
         self.heartbeat_s = time.monotonic()

@@ -108,7 +108,7 @@ class Service:
         self._target = target
         self._schedule = schedule
         self._health = health
-        health.every_s = schedule.write_every_s
+        health.every_s, health.target = schedule.write_every_s, str(target)
         self._work_dir = work_dir
         self._recipients = recipients
         self._cluster_id = ""
@@ -328,7 +328,7 @@ class Service:
                 f"{self._target} has the backup of cluster {self._cluster_id}, but the members belong to {cluster_id}",
                 "Give each cluster a directory or a prefix of its own",
             )
-        self._cluster_id = cluster_id
+        self._cluster_id = self._health.cluster_id = cluster_id
 
     async def _receive(self, chunk: backup_pb2.LogPiece) -> None:
         after = position_after(chunk)
