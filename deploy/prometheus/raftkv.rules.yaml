@@ -40,8 +40,8 @@ groups:
             (rate(grpc_server_handling_seconds_bucket{grpc_type="unary", grpc_method!~"Defragment|Lock|Campaign"}[5m])))
       - record: instance:raftkv_loop_lag_seconds:p99_rate5m
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(raftkv_loop_lag_seconds_bucket[5m])))
-      # The other codes report a client's mistake, its deadline, or a quota or rate limit. Long streams end with an error
-      # at every restart, and logins and membership changes use Unavailable for "try again".
+      # The other codes report a client's mistake, its deadline, or a limit. Long streams end with an error at every
+      # restart, and logins and membership changes use Unavailable for "try again".
       - record: instance_method:grpc_server_handled:failed_ratio_rate5m
         expr: >-
           sum by (job, instance, grpc_service, grpc_method) (rate(grpc_server_handled_total{
@@ -71,10 +71,10 @@ groups:
         expr: >-
           max by (job, member) (label_replace(raftkv_peer_behind_entries, "member", "$1", "peer", "(.*)")
             or (etcd_server_proposals_committed_total - etcd_server_proposals_applied_total)
-              * on (job, instance) group_left (member) raftkv_member_info)
+              * ignoring (member) group_left (member) raftkv_member_info)
       # An operator allows for a slow disk or network by raising the election timeout from its default of one second.
       - record: instance:latency_limits:factor
-        expr: clamp_min(raftkv_election_timeout_seconds, 1) or on (job, instance) group by (job, instance) (etcd_server_id)
+        expr: max by (job, instance) (clamp_min(raftkv_election_timeout_seconds, 1) or etcd_server_id)
       # Also for a backup service that is down, or has just restarted, as long as it is a target.
       - record: instance:raftkv_backup_confirmed:age_seconds
         expr: >-
@@ -136,11 +136,12 @@ groups:
           summary: A member has no leader.
           description: "{{ $labels.instance }} of {{ $labels.job }} has had no leader for a minute."
           runbook: docs/operations/alerts.md#raftkvnoleader
-      # After a leader change, the latest samples of both members may say so. Those of three minutes do not.
+      # After a leader change, the latest samples of both members may say so. Those of three minutes do not. The start
+      # time tells two processes, which may have the same id, from one that is scraped twice.
       - alert: RaftkvTwoLeaders
         expr: >-
-          count by (job) (group by (job, server_id) (
-            etcd_server_id and on (job, instance) min_over_time(etcd_server_is_leader[3m]) == 1)) > 1
+          count by (job) (count_values by (job) ("start",
+            process_start_time_seconds and on (job, instance) min_over_time(etcd_server_is_leader[3m]) == 1)) > 1
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -168,18 +169,21 @@ groups:
             {{ $labels.instance }} of {{ $labels.job }} is {{ $value | humanize }} committed entries behind. The leader may
             no longer have all of them in memory, and then the member needs a snapshot.
           runbook: docs/operations/alerts.md#raftkvmemberbehind
+      # etcd keeps the series of a removed member.
       - alert: RaftkvMemberCutOff
-        expr: max by (job, To) (label_replace(etcd_network_active_peers, "To", "$1", "Remote", "(.*)")) == 0
+        expr: >-
+          max by (job, To) (label_replace(
+            etcd_network_active_peers unless etcd_network_known_peers == 0, "To", "$1", "Remote", "(.*)")) == 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: Other members cannot reach a member.
           description: "No other member of {{ $labels.job }} is connected to member {{ $labels.To }}."
           runbook: docs/operations/alerts.md#raftkvmembercutoff
-      # It waits as long as the window, so that an operator's few restarts in a row do not fire it.
+      # It waits for longer than the window, so that an operator's few restarts in a row do not fire it.
       - alert: RaftkvRestarts
-        expr: changes(process_start_time_seconds{job=~".*(etcd|raftkv).*"}[15m]) > 2
-        for: 15m
+        expr: changes(process_start_time_seconds{job=~".*(etcd|raftkv).*"}[15m]) >= 2
+        for: 20m
         labels: {severity: critical}
         annotations:
           summary: A member restarts repeatedly.
@@ -452,8 +456,8 @@ groups:
       - alert: RaftkvSlowRequests
         expr: >-
           rate(raftkv_slow_requests_total[5m]) > 1
-          and on (job, instance) rate(raftkv_slow_requests_total[5m])
-          > on (job, instance) 0.01 * sum by (job, instance) (rate(grpc_server_started_total{grpc_type="unary"}[5m]))
+          and on (job, instance) sum by (job, instance) (rate(raftkv_slow_requests_total[5m]))
+          > 0.01 * sum by (job, instance) (rate(grpc_server_started_total{grpc_type="unary"}[5m]))
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -461,11 +465,14 @@ groups:
           description: "{{ $labels.instance }} has {{ $value | humanize }} slow requests per second. See its logs for details."
           runbook: docs/operations/alerts.md#raftkvslowrequests
       - alert: RaftkvProposalsFail
-        expr: rate(etcd_server_proposals_failed_total[5m]) > 0.01 * rate(raftkv_batch_requests_sum[5m])
+        expr: >-
+          rate(etcd_server_proposals_failed_total[5m]) > 0.01 * rate(raftkv_batch_requests_sum[5m])
+          or sum without (limit) (rate(raftkv_limit_rejections_total{limit=~"writes|write_bytes"}[5m]))
+            > 0.01 * rate(raftkv_batch_requests_sum[5m])
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: More than 1 % of writes time out.
+          summary: More than 1 % of writes time out, or find the member's queues full.
           description: "{{ $value | humanize }} writes per second fail on {{ $labels.instance }}."
           runbook: docs/operations/alerts.md#raftkvproposalsfail
       - alert: RaftkvHandlerErrors

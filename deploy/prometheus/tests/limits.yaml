@@ -41,21 +41,77 @@ tests:
   - name: leadership moves twice, each time right after the old leader was scraped
     interval: 20s
     input_series:
-      - {series: 'etcd_server_id{job="etcd", instance="a", server_id="a"}', values: 1x30}
-      - {series: 'etcd_server_id{job="etcd", instance="b", server_id="b"}', values: 1x30}
-      - {series: 'etcd_server_id{job="etcd", instance="c", server_id="c"}', values: 1x30}
+      - {series: 'process_start_time_seconds{job="etcd", instance="a"}', values: 97x30}
+      - {series: 'process_start_time_seconds{job="etcd", instance="b"}', values: 98x30}
+      - {series: 'process_start_time_seconds{job="etcd", instance="c"}', values: 99x30}
       - {series: 'etcd_server_is_leader{job="etcd", instance="a"}', values: _ _ 1 _ _ 1 _ _ 1 _ _ 0 _ _ 0 _ _ 0}
       - {series: 'etcd_server_is_leader{job="etcd", instance="b"}', values: 0 _ _ 0 _ _ 0 _ _ 1 _ _ 1 _ _ 0 _ _ 0}
       - {series: 'etcd_server_is_leader{job="etcd", instance="c"}', values: 0 _ _ 0 _ _ 0 _ _ 0 _ _ 1 _ _ 1 _ _ 1}
     promql_expr_test:
       - {expr: 'count_over_time(ALERTS[10m])', eval_time: 8m, exp_samples: []}
 
-  - name: three restarts in a row are the operator's
+  - name: three restarts in a row are the operator's, and one every seven minutes is not
     interval: 1m
     input_series:
       - {series: 'process_start_time_seconds{job="etcd", instance="a"}', values: 1000x10 2000 2060 2120x30}
+      - {series: 'process_start_time_seconds{job="etcd", instance="b"}', values: 0x6 1x6 2x6 3x6 4x6 5x6}
     promql_expr_test:
-      - {expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 40m, exp_samples: []}
+      - expr: count by (alertname, instance) (count_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 40m
+        exp_samples: [{labels: '{alertname="RaftkvRestarts", instance="b"}', value: 1}]
+
+  - name: a member that two Services select is one leader, and its alerts still work
+    interval: 1m
+    input_series:
+      - {series: 'process_start_time_seconds{job="etcd", instance="a", service="one"}', values: 7x15}
+      - {series: 'process_start_time_seconds{job="etcd", instance="a", service="two"}', values: 7x15}
+      - {series: 'etcd_server_is_leader{job="etcd", instance="a", service="one"}', values: 1x15}
+      - {series: 'etcd_server_is_leader{job="etcd", instance="a", service="two"}', values: 1x15}
+      - {series: 'raftkv_election_timeout_seconds{job="etcd", instance="a", service="one"}', values: 1x15}
+      - {series: 'raftkv_election_timeout_seconds{job="etcd", instance="a", service="two"}', values: 1x15}
+      - {series: 'raftkv_peer_round_trip_seconds{job="etcd", instance="a", service="one", To="7"}', values: 0.2x15}
+      - {series: 'raftkv_peer_round_trip_seconds{job="etcd", instance="a", service="two", To="7"}', values: 0.2x15}
+      - {series: 'raftkv_slow_requests_total{job="etcd", instance="a", service="one"}', values: 0+120x15}
+      - {series: 'raftkv_slow_requests_total{job="etcd", instance="a", service="two"}', values: 0+120x15}
+      - {series: 'grpc_server_started_total{job="etcd", instance="a", grpc_type="unary"}', values: 0+6000x15}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="RaftkvPeerSlow"}', value: 1}
+          - {labels: '{alertname="RaftkvSlowRequests"}', value: 1}
+
+  - name: etcd has removed one peer, and lost another
+    interval: 1m
+    input_series:
+      - {series: 'etcd_network_active_peers{job="etcd", instance="a", Remote="7"}', values: 0x15}
+      - {series: 'etcd_network_known_peers{job="etcd", instance="a", Remote="7"}', values: 0x15}
+      - {series: 'etcd_network_active_peers{job="etcd", instance="a", Remote="8"}', values: 0x15}
+      - {series: 'etcd_network_known_peers{job="etcd", instance="a", Remote="8"}', values: 1x15}
+    promql_expr_test:
+      - expr: count by (alertname, To) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="RaftkvMemberCutOff", To="8"}', value: 1}]
+
+  - name: an overloaded member rejects writes
+    interval: 1m
+    input_series:
+      - {series: 'raftkv_limit_rejections_total{job="etcd", instance="a", limit="writes"}', values: 0+200x15}
+      - {series: 'raftkv_batch_requests_sum{job="etcd", instance="a"}', values: 0+10000x15}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="RaftkvProposalsFail"}', value: 1}]
+
+  - name: one of two backup services in a job leaves service discovery
+    interval: 1m
+    input_series:
+      - {series: 'raftkv_backup_info{job="backup", instance="a", cluster_id="c", target="/local"}', values: 1x20}
+      - {series: 'raftkv_backup_info{job="backup", instance="b", cluster_id="c", target="s3://far"}', values: 1x3 stale}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="RaftkvBackupBehind", instance="b"}', value: 1}]
 
   - name: a longer election timeout allows for a slower network, and a shorter one asks for no faster
     interval: 1m
