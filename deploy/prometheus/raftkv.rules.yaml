@@ -24,15 +24,15 @@ groups:
       - record: member:wal_fsync_seconds:p99
         expr: >-
           max by (job, member) (instance:etcd_disk_wal_fsync_duration_seconds:p99_rate5m
-            * on (job, instance) group_left (member) raftkv_member_info)
+            * on (job, instance) group_left (member) group by (job, instance, member) (raftkv_member_info))
       - record: member:peer_rtt_seconds:p99
         expr: >-
           max by (job, member, peer) (instance_to:etcd_network_peer_round_trip_time_seconds:p99_rate5m
-            * on (job, instance, To) group_left (member, peer) raftkv_peer_info)
+            * on (job, instance, To) group_left (member, peer) group by (job, instance, To, member, peer) (raftkv_peer_info))
       - record: member:peer_link:up
         expr: >-
           min by (job, member, peer) (label_replace(etcd_network_active_peers, "To", "$1", "Remote", "(.*)")
-            * on (job, instance, To) group_left (member, peer) raftkv_peer_info)
+            * on (job, instance, To) group_left (member, peer) group by (job, instance, To, member, peer) (raftkv_peer_info))
       # Clients may wait for a lock, or to be elected, as long as they like.
       - record: instance_method:grpc_server_handling_seconds:p99_rate5m
         expr: >-

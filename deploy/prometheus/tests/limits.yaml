@@ -71,6 +71,9 @@ tests:
       - {series: 'raftkv_election_timeout_seconds{job="etcd", instance="a", service="two"}', values: 1x15}
       - {series: 'raftkv_peer_round_trip_seconds{job="etcd", instance="a", service="one", To="7"}', values: 0.2x15}
       - {series: 'raftkv_peer_round_trip_seconds{job="etcd", instance="a", service="two", To="7"}', values: 0.2x15}
+      - {series: 'raftkv_peer_info{job="etcd", instance="a", service="one", To="7", member="a", peer="b"}', values: 1x15}
+      - {series: 'raftkv_peer_info{job="etcd", instance="a", service="two", To="7", member="a", peer="b"}', values: 1x15}
+      - {series: 'etcd_network_active_peers{job="etcd", instance="a", service="one", Remote="7"}', values: 1x15}
       - {series: 'raftkv_slow_requests_total{job="etcd", instance="a", service="one"}', values: 0+120x15}
       - {series: 'raftkv_slow_requests_total{job="etcd", instance="a", service="two"}', values: 0+120x15}
       - {series: 'grpc_server_started_total{job="etcd", instance="a", grpc_type="unary"}', values: 0+6000x15}
