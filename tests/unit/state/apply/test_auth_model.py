@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeAlias
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from raftkv.pb import rpc_pb2
@@ -52,8 +52,8 @@ from tests.unit.state.apply.auth_requests import (
 from tests.unit.state.apply.support import Machine, Request, delete, entry, machines, outcome, plain, put, txn
 
 KEYS = [b"a", b"b", b"c", b"d"]
-BEYOND = b"e"
-"""Stands for all keys after them."""
+BETWEEN = [each + b"+" for each in KEYS]
+"""Each stands for all keys from one of KEYS to the next, which a permission for a single key does not cover."""
 NAMES = [ROOT, "u", "v"]
 
 
@@ -80,7 +80,7 @@ class Model:
 def keys_in(key: bytes, range_end: bytes) -> set[bytes]:
     if not range_end:
         return {key}
-    return {each for each in [*KEYS, BEYOND] if each >= key and (range_end == b"\x00" or each < range_end)}
+    return {each for each in [*KEYS, *BETWEEN] if each >= key and (range_end == b"\x00" or each < range_end)}
 
 
 class Step(NamedTuple):
@@ -342,6 +342,12 @@ def state(machine: Machine) -> tuple[bool, int, dict[str, set[str]], dict[str, d
 
 @settings(max_examples=examples(150))
 @given(logs)
+@example(
+    [
+        SETUP,
+        [_allow("r", WRITE, b"a", b""), Step(enable(), _enable), _keyed("u", NEVER_STALE, _delete(b"a", b"b", False))],
+    ]
+)
 def test_every_result_follows_the_rules(log: list[list[Step]]) -> None:
     """AU-03, AU-10 to AU-35, AU-37, AU-40, AU-41, AU-49, AU-51, AU-70 to AU-76; in memory and after a restart."""
     model = Model()
