@@ -9,8 +9,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
 
+from raftkv.observability.health.view import Expiry
 from raftkv.rpc.tls.chains import UNREADABLE, Authorities, difference, parse_pem, short_key
-from raftkv.rpc.tls.expiry import Validity, most_urgent, needed_cas, validity_of
+from raftkv.rpc.tls.expiry import expiry_of, most_urgent, needed_cas
 from raftkv.rpc.tls.files import Bundle, OwnPair, is_on_disk
 from raftkv.rpc.tls.revocation import RevocationList, Revoked
 from raftkv.rpc.tls.settings import TlsFilesError, TlsSettings, reason_of
@@ -34,11 +35,11 @@ class Loaded(NamedTuple):
     """Those that open connections may rely on: also the ones that were removed in the last SETTLE_S."""
     kept_authorities: Authorities
     revoked: Revoked
-    validity: Validity | None
+    expiry: Expiry | None
     """Of our own certificate. None without a certificate that can be parsed."""
     serial: int | None
     """Serial number of our own certificate."""
-    ca_validities: tuple[Validity, ...]
+    ca_expiries: tuple[Expiry, ...]
     """Of the CAs whose expiry would hurt: in the CA file, or in our own chain."""
     crl_next_update_s: float | None
     """Unix time at which the next revocation list is due. The old one stays in use until it is replaced. None without a
@@ -47,22 +48,22 @@ class Loaded(NamedTuple):
     @property
     def not_after_s(self) -> float | None:
         """Unix time at which our own certificate expires."""
-        return None if self.validity is None else self.validity.not_after_s
+        return None if self.expiry is None else self.expiry.time_s
 
     @property
     def lifetime_s(self) -> float | None:
-        return None if self.validity is None else self.validity.lifetime_s
+        return None if self.expiry is None else self.expiry.lifetime_s
 
     @property
     def ca_not_after_s(self) -> float | None:
         """Unix time at which the CA expires that must be renewed first."""
-        ca = most_urgent(self.ca_validities)
-        return None if ca is None else ca.not_after_s
+        ca = most_urgent(self.ca_expiries)
+        return None if ca is None else ca.time_s
 
     @property
     def ca_lifetime_s(self) -> float | None:
         """Of the same CA as `ca_not_after_s`."""
-        ca = most_urgent(self.ca_validities)
+        ca = most_urgent(self.ca_expiries)
         return None if ca is None else ca.lifetime_s
 
 
@@ -81,10 +82,10 @@ def load(
         context.load_verify_locations(cadata=b"".join(cas))
     revoked = Revoked(lists.in_force)
     trust = Trust(context, revoked)
-    validity, serial = None, None
+    expiry, serial = None, None
     if pair is not None and pair.certificate is not None:
         _warn_about_differences(settings, pair, trust)
-        validity, serial = validity_of(pair.certificate), pair.certificate.serial_number
+        expiry, serial = expiry_of(pair.certificate), pair.certificate.serial_number
     kept_cas = frozenset((*cas, *missing))
     return Loaded(
         context,
@@ -94,7 +95,7 @@ def load(
         kept_cas,
         Authorities(list(kept_cas)),
         revoked,
-        validity,
+        expiry,
         serial,
         needed_cas(cas, pair.cert if pair is not None else b""),
         _next_update_s(lists.entries),
