@@ -116,7 +116,7 @@ groups:
             {{ $labels.instance }} of {{ $labels.job }} has not served for three minutes.
             {{ with $labels.cause }}Its peers report the cause: {{ . }}.{{ else }}Its /readyz says why.{{ end }}
           runbook: docs/operations/alerts.md#raftkvmembernotserving
-      # By the member that reaches the most voters. Targets are counted only if no member says, as when all are down.
+      # The member that reaches the most voters decides. If no member exports that count, the rule counts the targets.
       - alert: RaftkvQuorumLost
         expr: >-
           (max by (job) (raftkv_voters_serving / raftkv_voters) or avg by (job) (instance:up:and_serving)) <= 0.5
@@ -299,8 +299,8 @@ groups:
             The prefix {{ $labels.prefix }} of {{ $labels.job }} uses {{ $value | humanizePercentage }} of its quota. Writes
             beyond 100 % are rejected.
           runbook: docs/operations/alerts.md#raftkvprefixnearquota
-      # It waits for longer than the window, which an import or the time between two compactions does not last. Below half
-      # of the quota a member does not measure the history that it would discard.
+      # The growth must last for an hour, so an import or the rise between two compactions does not fire it. Below half of
+      # the quota a member does not measure the history that it would discard.
       - alert: RaftkvDatabaseGrows
         expr: >-
           instance:raftkv_db_retained:ratio_of_quota + 8 * delta(instance:raftkv_db_retained:ratio_of_quota[30m]) > 1

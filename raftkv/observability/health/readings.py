@@ -124,7 +124,7 @@ def version_of(member: MemberView) -> str:
 def entries_behind(view: ClusterView, member: MemberView) -> int | None:
     """The committed entries that it has not stored, according to the leader, or not applied.
 
-    Only if the leader does not say is its index compared with those of the others, which were read at other moments.
+    Without the leader's count, this compares the indexes of the members, which were read at different moments.
     """
     if member.report is None:
         return None

@@ -146,7 +146,10 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
     gauge("raftkv_content_hash_last_check_timestamp_seconds", "Time of the last such comparison; 0 if there was none."),
     gauge("raftkv_content_hash_overdue_seconds", "How long such a comparison has been due without a result."),
     counter("raftkv_backups_total", "Snapshots that clients have downloaded completely."),
-    gauge("raftkv_last_backup_timestamp_seconds", "When the last of them was; 0 if there was none since the start."),
+    gauge(
+        "raftkv_last_backup_timestamp_seconds",
+        "When a client last downloaded a snapshot; 0 if none has since the start.",
+    ),
     gauge("raftkv_prefix_quota_used_bytes", "Size of the live keys and values under a prefix with a quota.", QUOTA),
     gauge("raftkv_prefix_quota_used_keys", "Number of live keys under a prefix with a quota.", QUOTA),
     gauge("raftkv_prefix_quota_max_bytes", "The limit on that size; absent if there is none.", QUOTA),

@@ -20,7 +20,7 @@ from time import monotonic
 from typing import Final
 
 from raftkv.rpc.tls.files import SETTLE_S, Bundle, OwnPair, checked_pair, file_signature, parse_cas, parse_crls
-from raftkv.rpc.tls.loading import Loaded, client_context, load, present, server_context
+from raftkv.rpc.tls.loading import Loaded, check_loadable, client_context, load, server_context
 from raftkv.rpc.tls.renewal import Change, Renewal, Waiting
 from raftkv.rpc.tls.settings import FileNames, TlsFilesError, TlsSettings, reason_of
 
@@ -128,10 +128,8 @@ class _Side:
         if self.on_disk is not None:
             with self._noting_failure():
                 self._last_read = checked_pair(self.settings, self._last_read)
-                if self._last_read != self.on_disk:  # OpenSSL may reject it for good, and then no CA must wait for it
-                    present(
-                        server_context(self.settings._replace(wants_client_cert=False)), self.settings, self._last_read
-                    )
+                if self._last_read != self.on_disk:  # the removal of a CA must not wait for a pair that never loads
+                    check_loadable(self.settings, self._last_read)
                 self.on_disk = self._last_read
         with self._noting_failure():
             self.lists.read(now)

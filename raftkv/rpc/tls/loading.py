@@ -169,6 +169,11 @@ def present(context: ssl.SSLContext, settings: TlsSettings, pair: OwnPair) -> No
         ) from failure
 
 
+def check_loadable(settings: TlsSettings, pair: OwnPair) -> None:
+    """Raises TlsFilesError if OpenSSL rejects the pair, for example for a truncated chain or a short key."""
+    present(server_context(settings._replace(wants_client_cert=False)), settings, pair)
+
+
 @contextmanager
 def _piped(content: bytes) -> Iterator[str]:
     """A path from which a few kilobytes can be read once, without putting them on a disk. Raises OSError."""

@@ -173,7 +173,7 @@ def put_load(day: Day) -> None:
 
 
 def grow_and_shrink(day: Day) -> None:
-    """Nobody deletes the targets of the removed members."""
+    """Prometheus keeps scraping the two removed members, as it does with a static list of targets."""
     site = day.site
     site.program = RAFTKV
     for name in ("m3", "m4"):
