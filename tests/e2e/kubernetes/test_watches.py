@@ -72,8 +72,8 @@ def test_compaction_while_a_watch_is_disconnected(shared_subject: Subject, store
         steady.consistent_list(revision)
         store.compact(revision)
         away.reconnect()
-        away.wait("listed again", lambda: away.lists == 2 and away.watches == 2)
-        assert away.compacted == revision
+        away.wait("watches again after the cancelled watch", lambda: away.watches == 3)
+        assert (away.lists, away.compacted) == (2, revision)
         revision = store.put(key, b"last", revision).revision
         for cache in (steady, away):
             assert cache.consistent_list(revision).objects == {key: store.get(key).kvs[0]}
