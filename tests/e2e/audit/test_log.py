@@ -49,9 +49,10 @@ def watch_rejected(client: Client, key: bytes) -> None:
     stream.cancel()
 
 
-@pytest.fixture(scope="module")
-def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
-    member = Member(tmp_path_factory.mktemp("audit"))
+@pytest.fixture
+def member(tmp_path: Path) -> Iterator[Member]:
+    """One for each test, since the lines of a test's last calls may be written after its end."""
+    member = Member(tmp_path)
     member.server.start()
     try:
         yield member
