@@ -159,6 +159,8 @@ class Applier:
             if entry.index <= self.index:
                 continue
             assert entry.index == self.index + 1, "entries are applied in order, each once"
+            if not budget.may_start_entry:
+                break
             if entry.type is EntryType.CONF_CHANGE:
                 applied.append(self._apply_conf_change(entry, txn))
                 continue

@@ -46,6 +46,11 @@ class WorkBudget:
         self.limit: Final = limit
         self.used = 0
 
+    @property
+    def may_start_entry(self) -> bool:
+        """An entry that exceeds the budget midway becomes long, which takes a commit. So each gets most of it."""
+        return self.limit is None or self.used <= self.limit // 4
+
     def charge(self, work: int) -> None:
         """Call this before a request changes anything. Raises OverBudget."""
         self.used += work

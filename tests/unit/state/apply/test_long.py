@@ -183,6 +183,14 @@ def test_values_of_an_interval_are_compared_in_steps(monkeypatch: pytest.MonkeyP
         assert rpc_pb2.TxnResponse.FromString(b"".join(reading.chunks())).succeeded
 
 
+def test_short_entries_do_not_become_long_because_they_are_applied_together(machine: Machine) -> None:
+    """As in a replay. Each long entry takes a commit, after which the pages of the index are copied again."""
+    puts = [rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"%d" % number)) for number in range(10)]
+    entries = [entry(index, [txn(rpc_pb2.TxnRequest(success=puts))] * (1 + index % 7)) for index in range(1, 30)]
+    while machine.applier.index < entries[-1].index:
+        assert machine.applier.apply(entries, Policy(200)).long_entry is None
+
+
 def test_transaction_is_long_if_only_all_its_parts_together_are() -> None:
     compare = rpc_pb2.Compare(key=b"a", range_end=b"z", target=rpc_pb2.Compare.MOD, result=rpc_pb2.Compare.GREATER)
     delete_all = rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=b"a", range_end=b"z"))
