@@ -87,6 +87,11 @@ class ApplyStage:
         value_bytes, pages = batch_growth(entries)
         self._backend.reserve_batch(value_bytes, pages)
         progress = self._applier.apply(entries, self._policy)
+        if progress.long_entry is None and self.index < entries[-1].index:
+            # The next call reserves these again.
+            later_bytes, later_pages = batch_growth([each for each in entries if each.index > self.index])
+            self._backend.unreserve(later_bytes, later_pages)
+            value_bytes -= later_bytes
         self._respond(progress.applied)
         self._watchers.publish(progress.events)
         self._announce()

@@ -50,6 +50,7 @@ from raftkv.storage.backend.space import reader_table
 from raftkv.storage.backend.space.copy_on_write import CopyOnWrite
 from raftkv.storage.backend.space.extents import blocks_end
 from raftkv.storage.backend.space.map_size import choose_map_size
+from raftkv.storage.backend.space.open_size import measure_open
 from raftkv.storage.backend.space.reservation import RESERVE_STEP_BYTES, Reservation, SpaceTracker
 from raftkv.system.claims import Claim, guarded
 from raftkv.system.sparse import can_be_sparse
@@ -479,6 +480,9 @@ class Backend:
         """Reads the newest state, uncommitted changes included. Valid until the next commit; do not close it."""
         if self._write is not None:
             return self._write
+        return self._committed()
+
+    def _committed(self) -> ReadTxn:
         read = self._read
         if read is None:
             read = self._read = self._open.begin()
@@ -516,11 +520,14 @@ class Backend:
         self._space.ensure_headroom(headroom_bytes)
 
     def reserve_batch(self, value_bytes: int, pages: int) -> None:
-        """Before every batch: reserves space for its values, and for copies of the pages that it changes.
+        """Directly before every batch: reserves space for its values, and for copies of the pages that it changes.
 
         A transaction copies each page at most once, so there are never more copies than pages in the file. Raises
         NoSpaceError. On a full disk, a transaction that outgrows its reservation kills the process.
         """
+        if self._write is not None and self._space.is_measurement_due:
+            size = measure_open(self.tables, self._committed(), self._write, self.in_use_bytes, self.page_size)
+            self._space.note_measured(size)
         self.check_batch(value_bytes, pages)
         self._note(value_bytes, pages)
 
@@ -540,6 +547,10 @@ class Backend:
         self._space.check(value_bytes, pages)
         self._note(value_bytes, pages)
 
+    def unreserve(self, value_bytes: int, pages: int) -> None:
+        """Directly after a batch: takes back the part of its `reserve_batch` for which nothing was written."""
+        self._note(-value_bytes, -pages)
+
     def _note(self, value_bytes: int, pages: int) -> None:
         self._space.note(value_bytes, pages)
         self.rewritten_bytes += pages * self.page_size
@@ -557,7 +568,7 @@ class Backend:
 
     @property
     def open_bytes(self) -> int:
-        """Bytes of values in the open transaction, which `size_bytes` does not include yet."""
+        """About what the open transaction adds, which `size_bytes` does not include yet."""
         return self._space.open_bytes
 
     @property

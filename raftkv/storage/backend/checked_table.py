@@ -269,6 +269,7 @@ class CheckedEvents(Events):
         super().add_all(cursor, sealed, previous)
 
     def put(self, txn: WriteTxn, key: bytes, value: bytes) -> None:
+        self.is_rewritten = True
         revision_crc = crc(self.salt, key)
         if txn.put(key, seal_event(revision_crc, value, UNKNOWN_PREVIOUS), True, False, False, self.db):
             self.account(key, revision_crc)

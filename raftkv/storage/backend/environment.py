@@ -187,6 +187,7 @@ class OpenTables:
             txn.put(DIGESTS_KEY, digests, db=self._header)
         txn.commit()
         self._committed = digests
+        self.tables.events.is_rewritten = False
 
     def verify_header(self) -> None:
         """For a store with checksums. Nothing else reads all of the header while it is open, but the next start

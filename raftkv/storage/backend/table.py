@@ -95,6 +95,11 @@ class Table:
         stat = txn.stat(self.db)
         return stat["psize"] * (stat["leaf_pages"] + stat["overflow_pages"])
 
+    def pages(self, txn: ReadTxn) -> int:
+        """Including the branch pages."""
+        stat = txn.stat(self.db)
+        return stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
+
     def editor(self, txn: WriteTxn) -> Editor:
         return Editor(self, txn.cursor(self.db))
 
@@ -140,6 +145,19 @@ class Editor:
 
 class Events(Table):
     """Revision -> event. A record never changes."""
+
+    def __init__(self, name: str, db: Db, report: Report) -> None:
+        super().__init__(name, db, report)
+        self.is_rewritten = False
+        """Since the last commit, more was done than appending."""
+
+    def put(self, txn: WriteTxn, key: bytes, value: bytes) -> None:
+        self.is_rewritten = True
+        super().put(txn, key, value)
+
+    def delete(self, txn: WriteTxn, key: bytes, duplicate: bytes = b"") -> bool:
+        self.is_rewritten = True
+        return super().delete(txn, key)
 
     def add(self, cursor: Cursor, revision: bytes, value: bytes, previous: bytes) -> None:
         """Appends the newest event. `previous`: the revision of the key's record until now, or NO_PREVIOUS."""

@@ -5,7 +5,7 @@ the end of the file. So blocks are reserved first, and a write is rejected if th
 rewriting a page needs a new block, so reserved blocks prove little (see copy_on_write.py). There, writes are rejected
 while the volume still has space for everything that is rewritten until the next checkpoint.
 
-All sizes are upper bounds that callers declare. This module does not inspect transactions.
+All sizes are upper bounds that callers declare or measure (open_size.py). This module does not inspect transactions.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftkv.storage.backend.errors import NoSpaceError
+from raftkv.storage.backend.space.open_size import OpenSize
 from raftkv.system.remedies import FULL_ERRNOS
 from raftkv.system.sparse import has_all_blocks, has_fallocate, reserve_by_length
 
@@ -31,6 +32,9 @@ that outgrows its reservation is safe as long as the disk has space."""
 MAX_OPEN_PAGES: Final = 100_000
 """LMDB fails (MDB_TXN_FULL) at 131,071 dirty pages in one transaction."""
 MAX_OPEN_BYTES: Final = 32 << 20
+"""Of values, unless the transaction has changed more bytes of pages: the next one would copy those again."""
+MEASURE_PAGES: Final = 4096
+"""A transaction is measured each time this many more pages were declared, about a thousand puts."""
 ENTRY_BYTES: Final = 64
 """Overhead of an entry beyond its key and value, if its table needs a new page. One page is declared for each entry."""
 SPLITS_BYTES: Final = 1 << 20
@@ -117,18 +121,22 @@ class Reservation:
 class SpaceTracker:
     """Compares what the open transaction may need with the reserved blocks.
 
-    It adds up two upper bounds: the bytes of new values, and the pages that may have been copied.
+    It adds up two upper bounds: the bytes of new values, and the pages that may have been changed. Writes declare their
+    pages as if no other write had the same ones, so a measurement lowers that sum from time to time.
     """
 
     __slots__ = (
         "_free_bytes",
+        "_grown_bytes",
         "_is_low",
+        "_measured_at_pages",
         "_open_pages",
+        "_overcounted_bytes",
         "_page_size",
         "_reservation",
         "_rewriting_takes_blocks",
         "_size_bytes",
-        "open_bytes",
+        "_value_bytes",
     )
 
     def __init__(
@@ -148,19 +156,43 @@ class SpaceTracker:
         self._size_bytes = 0
         """Size of the store as of the last commit."""
         self._open_pages = 0
-        """Pages that the open transaction may have changed."""
-        self.open_bytes = 0
+        """Pages that were declared for the open transaction."""
+        self._value_bytes = 0
         """Bytes of values that the open transaction may have written."""
+        self._measured_at_pages = 0
+        """`_open_pages` at the last measurement."""
+        self._overcounted_bytes = 0
+        """By how much a measurement has shown the declared pages to exceed those that were changed."""
+        self._grown_bytes = 0
+        """The most that its tables had grown at any measurement. Pages that it frees again stay allocated."""
 
     def note_end(self, size_bytes: int) -> None:
         """Call after a commit or an abort: nothing is open, and the store has `size_bytes`."""
         self._size_bytes = size_bytes
-        self.open_bytes = self._open_pages = 0
+        self._value_bytes = self._open_pages = 0
+        self._measured_at_pages = self._overcounted_bytes = self._grown_bytes = 0
 
     def note(self, value_bytes: int, pages: int) -> None:
         """Accounts for a write in the open transaction."""
-        self.open_bytes += value_bytes
+        self._value_bytes += value_bytes
         self._open_pages += pages
+
+    @property
+    def is_measurement_due(self) -> bool:
+        return self._open_pages >= self._measured_at_pages + MEASURE_PAGES
+
+    def note_measured(self, size: OpenSize) -> None:
+        """Call between batches, when all that was declared has been written."""
+        self._measured_at_pages = self._open_pages
+        self._grown_bytes = max(self._grown_bytes, size.grown_bytes)
+        if size.copied_bytes is not None:
+            changed_bytes = size.copied_bytes + self._grown_bytes
+            self._overcounted_bytes = max(self._overcounted_bytes, self._open_pages * self._page_size - changed_bytes)
+
+    @property
+    def open_bytes(self) -> int:
+        """About what the open transaction adds to the bytes in use. Small keys add more than their values."""
+        return max(self._value_bytes, self._grown_bytes)
 
     def check(self, value_bytes: int, pages: int) -> None:
         """Reserves blocks for such a write. Raises NoSpaceError."""
@@ -177,7 +209,7 @@ class SpaceTracker:
         blocks_bytes = min(headroom_bytes, max(self._size_bytes, MIN_STEP_BYTES))
         self.reserve(blocks_bytes)
         missing_bytes = headroom_bytes - blocks_bytes
-        rewritten_bytes = min(self._size_bytes, REWRITTEN_BYTES)
+        rewritten_bytes = min(self._size_bytes + self._grown_bytes, REWRITTEN_BYTES)
         free_bytes = self._free_bytes()
         if self._is_low:
             free_bytes -= free_bytes // 8  # hysteresis: other files come and go
@@ -199,18 +231,23 @@ class SpaceTracker:
 
     @property
     def commit_due(self) -> bool:
-        return self._growth(0, 0) >= MAX_OPEN_PAGES * self._page_size or self.open_bytes >= MAX_OPEN_BYTES
+        if self._value_bytes >= max(MAX_OPEN_BYTES, self._changed_bytes(0)):
+            return True
+        return self._growth(0, 0) >= MAX_OPEN_PAGES * self._page_size
 
     @property
     def reserved_bytes(self) -> int:
         return self._reservation.reserved_bytes
 
-    def _growth(self, value_bytes: int, pages: int) -> int:
-        copies_bytes = (self._open_pages + pages) * self._page_size
+    def _changed_bytes(self, pages: int) -> int:
+        copies_bytes = (self._open_pages + pages) * self._page_size - self._overcounted_bytes
         new_bytes = (self._open_pages + pages) * ENTRY_BYTES
-        changed_bytes = min(copies_bytes, self._size_bytes + SPLITS_BYTES + new_bytes)
+        return min(copies_bytes, self._size_bytes + SPLITS_BYTES + new_bytes)
+
+    def _growth(self, value_bytes: int, pages: int) -> int:
+        changed_bytes = self._changed_bytes(pages)
         common_bytes = COMMON_PAGES * self._page_size + changed_bytes // PAGES_PER_COMMON_PAGE
-        return self.open_bytes + value_bytes + changed_bytes + common_bytes
+        return self._value_bytes + value_bytes + changed_bytes + common_bytes
 
     def _require(self, growth_bytes: int) -> None:
         # Twice, because the pages may be rewritten while those of the last checkpoint are still being written.
