@@ -1,8 +1,11 @@
 """Decides when to take a durable checkpoint of the store, and releases the WAL before it.
 
-Every few seconds, or sooner when much was written, a snapshot is pinned on the loop and synced in a thread, and the
-older pin is released. Then the WAL only needs to reach back to that checkpoint. A page is synced once per checkpoint,
-however often it changed, so a longer interval means less disk work and more WAL to replay after a crash.
+A snapshot is pinned on the loop and synced in a thread, and the older pin is released. Then the WAL only needs to reach
+back to that checkpoint.
+
+A checkpoint writes each changed page once, however often it changed. With many small keys that is most of the index,
+and far more than their WAL. So a checkpoint must pay for itself: it is due when the log that it releases is as large as
+the pages that the last one replaced. The constants bound that.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final
 
 from raftkv.observability.metrics import new_histogram
+from raftkv.storage.wal import SEGMENT_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -25,23 +29,22 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 INTERVAL_S: Final = 5.0
-"""After a crash, the next start replays everything since the last checkpoint from the WAL."""
+"""A checkpoint is due after this long if waiting saves nothing: it costs nothing, or the writes have ended."""
 MAX_INTERVAL_S: Final = 25.0
-"""While one transaction stays open under load, it changes the same index pages again and again. The kernel writes them
-after 30 s in any case. After a commit, waiting would only keep the replaced pages from being reused."""
-BUSY_SHARE: Final = 0.01
-"""The share of the time spent applying that counts as load."""
+"""The kernel writes changed pages after 30 s in any case."""
 APPLIED_S: Final = 2.5
-"""A checkpoint is due earlier after this much time spent applying: replaying takes about as long."""
-LOG_BYTES: Final = 64 << 20
-"""A checkpoint is due earlier after this much WAL, one segment. Large values fill it in less than five seconds."""
+"""This much time spent applying counts as a segment of log: after a crash, replaying takes about as long."""
+MAX_SEGMENTS: Final = 2
+"""Bounds the WAL, and the time to replay it."""
 
 
 class Checkpoints:
     __slots__ = (
+        "_active_s",
         "_applied",
         "_applied_s",
         "_backend",
+        "_batches",
         "_checkpoint",
         "_last_s",
         "_log_floor",
@@ -91,11 +94,16 @@ class Checkpoints:
         self.durations = new_histogram("raftkv_checkpoint_duration_seconds")
         self.log_bytes = 0
         """WAL bytes written since the last checkpoint started; updated by the node."""
+        self._batches = applied.count
+        self._active_s = self._last_s
+        """When the number of applied batches was last seen to change (loop time)."""
 
     def on_tick(self, now: float) -> None:
+        if self._applied.count != self._batches:
+            self._batches, self._active_s = self._applied.count, now
         if self._paused or self._checkpoint is not None or self._backend.is_partially_applied:
             return
-        if not self._is_due(now - self._last_s) and not self._quota.needs_checkpoint:
+        if not self._is_due(now) and not self._quota.needs_checkpoint:
             return
         self._last_s = now
         self._applied_s = self._applied.total
@@ -113,11 +121,16 @@ class Checkpoints:
         """A number that identifies the checkpoint in flight, if there is one."""
         return None if self._checkpoint is None else self._started
 
-    def _is_due(self, waited_s: float) -> bool:
-        applied_s = self._applied.total - self._applied_s
-        saves_writes = applied_s > BUSY_SHARE * waited_s and self._backend.is_last_commit_durable
-        interval_s = MAX_INTERVAL_S if saves_writes else INTERVAL_S
-        return waited_s >= interval_s or self.log_bytes >= LOG_BYTES or applied_s >= APPLIED_S
+    def _is_due(self, now: float) -> bool:
+        # After a commit the pages are copied again anyway, and waiting would only keep the old ones from being reused.
+        cost_bytes = self._backend.replaced_bytes if self._backend.is_last_commit_durable else 0
+        waited_s, quiet_s = now - self._last_s, now - self._active_s
+        if waited_s >= (MAX_INTERVAL_S if cost_bytes and quiet_s < INTERVAL_S else INTERVAL_S):
+            return True
+        segments = max(self.log_bytes / SEGMENT_BYTES, (self._applied.total - self._applied_s) / APPLIED_S)
+        if segments < 1:  # the WAL is released in whole segments
+            return False
+        return segments >= min(cost_bytes / SEGMENT_BYTES, MAX_SEGMENTS) or not self._wal.disk_has_space()
 
     def _on_synced(self, future: asyncio.Future[None]) -> None:
         checkpoint, self._checkpoint = self._checkpoint, None

@@ -6,7 +6,6 @@ background, and because its checkpoints let LMDB reuse the freed pages. Here `re
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
@@ -58,7 +57,7 @@ def reclaim(applier: Applier, backend: Backend) -> None:
     compaction, pages = applier.machines.store.compaction, PAGES_PER_EVENT * EVENTS_PER_STEP
     while compaction.pending:
         if backend.commit_due:
-            _checkpoint(backend)
+            backend.make_durable()
         try:
             backend.check_batch(RECLAIM_BYTES, pages)
         except NoSpaceError:
@@ -69,15 +68,6 @@ def reclaim(applier: Applier, backend: Backend) -> None:
         except Exception as failure:
             backend.poison(failure)
             raise
-    _checkpoint(backend)
-
-
-def _checkpoint(backend: Backend) -> None:
-    backend.commit()
-    # LMDB reuses only pages that were freed before the commit of the checkpoint, so that one should free next to none.
-    with suppress(NoSpaceError):
-        backend.reserve_batch(0, PAGES_PER_REQUEST)
-        backend.begin_write()
     backend.make_durable()
 
 

@@ -18,6 +18,7 @@ import logging
 import os
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import suppress
 from pathlib import Path
 from time import perf_counter
 from typing import Final
@@ -51,7 +52,7 @@ from raftkv.storage.backend.space.copy_on_write import CopyOnWrite
 from raftkv.storage.backend.space.extents import blocks_end
 from raftkv.storage.backend.space.map_size import choose_map_size
 from raftkv.storage.backend.space.open_size import measure_open
-from raftkv.storage.backend.space.reservation import RESERVE_STEP_BYTES, Reservation, SpaceTracker
+from raftkv.storage.backend.space.reservation import COMMON_PAGES, RESERVE_STEP_BYTES, Reservation, SpaceTracker
 from raftkv.system.claims import Claim, guarded
 from raftkv.system.sparse import can_be_sparse
 
@@ -103,6 +104,7 @@ class Backend:
         "page_size",
         "recovered",
         "reject_pins",
+        "replaced_bytes",
         "rewritten_bytes",
         "size_bytes",
         "tables",
@@ -152,6 +154,8 @@ class Backend:
         self.rewritten_bytes = 0
         """Of the pages that may have been copied since the last checkpoint began. Those that they replace can be reused
         only after further checkpoints."""
+        self.replaced_bytes = 0
+        """Of the pages of its predecessor that the last checkpoint has replaced, if they were more than a few."""
         self._defragmentation: Defragmentation | None = None
         self.before_commit: Callable[[WriteTxn], None] | None = None
         """Called with each write transaction before its commit, to write what only a commit needs."""
@@ -278,6 +282,8 @@ class Backend:
             if record.clean:
                 record = record._replace(consistent_index=index, term=term, clean=False)
                 write_checkpoint(self._directory, record)
+            else:  # the replay changes about as much
+                self.replaced_bytes = self._freed_bytes(self._txn_id - 1)
             self._durability = Durability(self._directory, self._fd, self._claim, record, pin)
             if self._open.is_outdated:
                 self._space.reserve(_NEW_TABLES_PAGES * self.page_size)
@@ -605,10 +611,26 @@ class Backend:
         if self._durability.distrusted:
             raise BackendError(f"{self._directory}: the kernel failed to write pages to disk; restart this member")
         self.commit()
+        is_needed = not (self.is_partially_applied or self.is_last_commit_durable)
+        if is_needed:
+            self.replaced_bytes = self._freed_bytes(self._durability.record.metas.newest.txn_id + 1)
+            if self.replaced_bytes and not self.is_held:
+                self._commit_again()
         self.rewritten_bytes = 0
-        if self.is_partially_applied or self.is_last_commit_durable:
-            return None
-        return self._new_checkpoint(clean=False)
+        return self._new_checkpoint(clean=False) if is_needed else None
+
+    def _freed_bytes(self, since_txn_id: int) -> int:
+        """Of the pages that this commit and the later ones have freed. 0: no more than any commit does."""
+        pages = count_free_pages(self._fd, self._metas().newest, self._path, since_txn_id)
+        return pages * self.page_size if pages > COMMON_PAGES else 0
+
+    def _commit_again(self) -> None:
+        """LMDB reuses only pages that were freed before the commit of the oldest pin. So the commit that a checkpoint
+        pins should free next to none: this one has only what `before_commit` writes."""
+        with suppress(NoSpaceError):
+            self.reserve_batch(0, 1)
+            self.begin_write()
+        self.commit()
 
     def _new_checkpoint(self, *, clean: bool) -> Checkpoint:
         txn = self._open.begin()

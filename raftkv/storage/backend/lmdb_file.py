@@ -173,10 +173,10 @@ _FREE_NODE: Final = Struct("<4xHHQQ")
 _U64: Final = Struct("<Q")
 
 
-def count_free_pages(fd: int, meta: MetaPage, path: Path) -> int:
-    """Pages on the free list of a snapshot: LMDB uses them before the file grows. There must be no commit while this
-    runs. Raises CorruptionError."""
-    return sum(count for count, _ in _free_lists(fd, meta, path))
+def count_free_pages(fd: int, meta: MetaPage, path: Path, since_txn_id: int = 0) -> int:
+    """Pages on the free list of a snapshot: LMDB uses them before the file grows. `since_txn_id`: only those that this
+    transaction and later ones have freed. There must be no commit while this runs. Raises CorruptionError."""
+    return sum(count for count, _ in _free_lists(fd, meta, path, since_txn_id))
 
 
 def free_pages(fd: int, meta: MetaPage, path: Path) -> Iterator[int]:
@@ -195,7 +195,7 @@ def _corrupt_list(path: Path) -> CorruptionError:
     return CorruptionError(path, "its free page list is corrupt", REBUILD)
 
 
-def _free_lists(fd: int, meta: MetaPage, path: Path) -> Iterator[tuple[int, int]]:
+def _free_lists(fd: int, meta: MetaPage, path: Path, since_txn_id: int = 0) -> Iterator[tuple[int, int]]:
     """Number of pages in each list, and where in the file their numbers start.
 
     Reads the free-list tree: transaction id -> (number of pages 8B, page numbers 8B each). It has one entry for each
@@ -218,16 +218,17 @@ def _free_lists(fd: int, meta: MetaPage, path: Path) -> Iterator[tuple[int, int]
         except (struct.error, TypeError):
             raise _corrupt_list(path) from None
         todo += children
-        for count, begin in lists:
+        for txn_id, count, begin in lists:
             pages_left -= count
             if pages_left < 0:
                 raise _corrupt_list(path)
-            yield count, begin
+            if txn_id >= since_txn_id:
+                yield count, begin
 
 
-def _read_free_page(fd: int, size: int, number: int, last_page: int) -> tuple[list[int], list[tuple[int, int]]]:
-    """The pages below a page of the free-list tree, and its lists as `_free_lists` returns them. Raises struct.error or
-    TypeError if it is not such a page."""
+def _read_free_page(fd: int, size: int, number: int, last_page: int) -> tuple[list[int], list[tuple[int, int, int]]]:
+    """The pages below a page of the free-list tree, and its lists as (transaction id, number of pages, offset). Raises
+    struct.error or TypeError if it is not such a page."""
     at = number * size
     page = os.pread(fd, size, at)
     _, _, flags, lower, _ = PAGE_HEADER.unpack_from(page)
@@ -237,12 +238,12 @@ def _read_free_page(fd: int, size: int, number: int, last_page: int) -> tuple[li
         return [low | middle << 16 | high << 32 for low, middle, high in parts], []
     lists = []
     for node in offsets:
-        node_flags, _, _, count = _FREE_NODE.unpack_from(page, node)
+        node_flags, _, txn_id, count = _FREE_NODE.unpack_from(page, node)
         begin = at + node + _FREE_NODE.size
         if node_flags & BIG_DATA:
             if count > last_page:
                 raise struct.error("the list is past the end of the file")
             begin = count * size + PAGE_HEADER.size + _U64.size
             (count,) = _U64.unpack(os.pread(fd, _U64.size, begin - _U64.size))
-        lists.append((count, begin))
+        lists.append((txn_id, count, begin))
     return [], lists

@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from raftkv.observability.histogram import Histogram
-from raftkv.server.maintenance.checkpoints import APPLIED_S, INTERVAL_S, LOG_BYTES, MAX_INTERVAL_S, Checkpoints
+from raftkv.server.maintenance.checkpoints import APPLIED_S, INTERVAL_S, MAX_INTERVAL_S, MAX_SEGMENTS, Checkpoints
+from raftkv.storage.wal import SEGMENT_BYTES
 from tests.support.patience import PATIENCE_S
 
 CATCH_UP = 10
@@ -37,7 +38,8 @@ class Harness:
     def __init__(self) -> None:
         self.durable_index = 100
         self.nothing_new = self.needs_checkpoint = False
-        self.is_last_commit_durable = True
+        self.is_last_commit_durable = self.has_space = True
+        self.replaced_bytes = 0
         self.is_partially_applied = False
         self.started: list[Checkpoint] = []
         self.ended: list[Checkpoint] = []
@@ -67,6 +69,15 @@ class Harness:
     def release_before(self, index: int) -> None:
         self.released.append(index)
 
+    def disk_has_space(self) -> bool:
+        return self.has_space
+
+    def write(self, after_s: float, size_bytes: int = 100) -> int:
+        """Logs and applies an entry just before a tick."""
+        self.checkpoints.log_bytes += size_bytes
+        self.applied.observe(0.0)
+        return self.tick(after_s)
+
     def tick(self, after_s: float) -> int:
         """Returns how many checkpoints have been started."""
         self.checkpoints.on_tick(self.start + after_s)
@@ -93,7 +104,7 @@ async def test_checkpoint_is_due_after_interval_or_much_wal(harness: Harness) ->
     assert harness.tick(INTERVAL_S) == 1
     await harness.end()
     assert harness.tick(2 * INTERVAL_S - 0.1) == 1
-    harness.checkpoints.log_bytes = LOG_BYTES
+    harness.checkpoints.log_bytes = SEGMENT_BYTES
     assert harness.tick(2 * INTERVAL_S - 0.1) == 2
     assert harness.checkpoints.log_bytes == 0
 
@@ -107,14 +118,42 @@ async def test_checkpoint_is_due_after_much_apply_time(harness: Harness) -> None
     assert harness.tick(0.3) == 1
 
 
-async def test_checkpoint_waits_while_one_transaction_stays_open_under_load(harness: Harness) -> None:
-    harness.applied.observe(APPLIED_S / 2)
-    assert harness.tick(MAX_INTERVAL_S - 0.1) == 0
-    assert harness.tick(MAX_INTERVAL_S + 0.1) == 1
-    await harness.end()
-    harness.applied.observe(APPLIED_S / 2)
-    harness.is_last_commit_durable = False
-    assert harness.tick(MAX_INTERVAL_S + INTERVAL_S + 0.2) == 2
+@pytest.mark.parametrize("by_time", [False, True], ids=["bytes", "time"])
+@pytest.mark.parametrize(("replaced", "segments"), [(0, 1), (0.5, 1), (1.5, 1.5), (100, MAX_SEGMENTS)])
+async def test_checkpoint_waits_until_the_log_outweighs_the_replaced_pages(
+    harness: Harness, replaced: float, segments: float, by_time: bool
+) -> None:
+    harness.replaced_bytes = int(replaced * SEGMENT_BYTES)
+    for share, started in ((0.99, 0), (0.02, 1)):
+        if by_time:
+            harness.applied.observe(share * segments * APPLIED_S)
+        else:
+            harness.checkpoints.log_bytes += int(share * segments * SEGMENT_BYTES)
+        assert harness.tick(0.1) == started
+
+
+async def test_costly_checkpoint_is_due_before_the_kernel_writes_the_pages(harness: Harness) -> None:
+    harness.replaced_bytes = 1 << 20
+    assert harness.write(MAX_INTERVAL_S - 0.1) == 0
+    assert harness.write(MAX_INTERVAL_S + 0.1) == 1
+
+
+async def test_costly_checkpoint_is_due_when_the_writes_have_ended(harness: Harness) -> None:
+    harness.replaced_bytes = 1 << 30
+    harness.write(2)
+    assert harness.tick(2 + INTERVAL_S - 0.1) == 0
+    assert harness.tick(2 + INTERVAL_S + 0.1) == 1
+
+
+async def test_checkpoint_does_not_wait_after_a_commit(harness: Harness) -> None:
+    harness.replaced_bytes, harness.is_last_commit_durable = 1 << 30, False
+    assert harness.write(INTERVAL_S + 0.1) == 1
+
+
+async def test_costly_checkpoint_does_not_let_the_wal_fill_its_disk(harness: Harness) -> None:
+    harness.replaced_bytes, harness.has_space = 1 << 30, False
+    assert harness.write(1, SEGMENT_BYTES - 1) == 0
+    assert harness.write(1, 1) == 1
 
 
 async def test_only_one_checkpoint_is_in_progress(harness: Harness) -> None:
