@@ -66,7 +66,7 @@ def _without_device(_scrubber: object) -> Generator[float, None, bool]:
     return True
 
 
-def small_limits(is_ordinary: bool) -> AbstractContextManager[None]:
+def small_limits(*, is_ordinary: bool, has_long_transactions: bool) -> AbstractContextManager[None]:
     """Small files and few calls, so that runs are fast. Correctness does not depend on these values.
 
     Compiled modules declare them as `int` or `float` rather than `Final`, which mypyc would inline.
@@ -81,10 +81,12 @@ def small_limits(is_ordinary: bool) -> AbstractContextManager[None]:
             (reservation, "SPARE_BYTES", 256 << 10),
             (reservation, "MIN_STEP_BYTES", 64 << 10),
             (reservation, "SPLITS_BYTES", 128 << 10),
-            (reservation, "MAX_OPEN_PAGES", 20),
+            (reservation, "MAX_OPEN_PAGES", 400 if has_long_transactions else 20),
+            (reservation, "MEASURE_PAGES", 1 if has_long_transactions else reservation.MEASURE_PAGES),
             (base, "THINK_S", (0.05, 0.3)),
             (watch, "PROGRESS_EVERY_S", 0.2),
             (checkpoints, "INTERVAL_S", 1.0),
+            (checkpoints, "MAX_INTERVAL_S", 3.0),
             (caching, "SMALL_BYTES", 1 << 60),  # a run must not depend on the real page cache
             (disk_stall, "REQUEST_TIMEOUTS", 0.3),
             (leader_priority, "STABLE_ELECTION_TIMEOUTS", 1),

@@ -108,6 +108,8 @@ RESIZINGS: Final = ("shrink", "change_concurrently")
 _DELAYS: Final = ("slow_down", "lose_messages", "hang_disk")
 """Faults that do not change which members are connected."""
 _LOSING_DATA: Final = ("ignore_syncs", "restore_volume")
+LONG_TRANSACTIONS: Final = 0.4
+"""The share of the mixed runs with `Scenario.has_long_transactions`."""
 OTHER_SIZES: Final = (2, 2, 5)
 """Replace the default of three in some runs: two members tolerate no failure, five tolerate two."""
 RECOVERIES: Final = ("rebuild", "force_new_cluster", "restore")
@@ -151,6 +153,8 @@ class Scenario:
     """The leader priorities of the first machines. Later ones have the default."""
     is_ordinary: bool = False
     """The clients are those of `ordinary_use`, and no safeguard may act."""
+    has_long_transactions: bool = False
+    """A write transaction spans many batches, and is measured after each. Otherwise each batch is committed."""
 
     @property
     def is_drill(self) -> bool:
@@ -193,6 +197,8 @@ def draw(seed: int, focus: Focus | None = None, bug: str = "") -> Scenario:
     if "lose_volumes" in wanted:
         return _without_operator(_draw_mixed(seed, focus._replace(operations="lose_disk"), bug))
     mixed = _draw_mixed(seed, focus, bug)
+    if not bug and Random(f"{seed} transactions").random() < LONG_TRANSACTIONS:
+        mixed = replace(mixed, has_long_transactions=True)
     return _without_operator(mixed) if not bug and Random(f"{seed} lost volumes").random() < REPLACED else mixed
 
 

@@ -338,7 +338,7 @@ def _run(scenario: Scenario, log_sink: LogSink | None) -> Outcome:
     world, outcome = simulation.world, Outcome(scenario)
     try:
         with (
-            small_limits(scenario.is_ordinary),
+            small_limits(is_ordinary=scenario.is_ordinary, has_long_transactions=scenario.has_long_transactions),
             planted(scenario.bug),
             capture_logs(world, log_sink),
             simulation.monitors.watch_commits(),
