@@ -21,8 +21,9 @@ CONVERTED_NOTE: Final = (
 """Never change it: stored directories are recognised by it."""
 LOG_FILE: Final = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 """Its sequence and the index of its first entry."""
-_FIRST_RECORD_PREFIX: Final = b"\x08\x04"
-"""Each WAL segment starts with a record of type 4, after its 8-byte length."""
+_SEGMENT_START: Final = re.compile(rb".\x00{6}.\x08\x04", re.DOTALL)
+"""Each of etcd's WAL segments starts with the length of a short record (7 bytes), its padding, and its type, 4.
+The type alone would not do: raftkv's segments have a checksum there."""
 
 
 def is_etcd_directory(data_dir: Path) -> bool:
@@ -52,7 +53,7 @@ def is_etcd_log(wal_dir: Path) -> bool:
             return False
         first = min(path for path in wal_dir.iterdir() if path.suffix == ".wal")
         with first.open("rb") as file:
-            return file.read(10)[8:] == _FIRST_RECORD_PREFIX
+            return _SEGMENT_START.match(file.read(10)) is not None
     except OSError:
         return False
 
