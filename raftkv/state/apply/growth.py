@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 COPIES_OF_VALUE: Final = 2
 """Space for a value, relative to its size. Each value is stored once, but a large one can waste as much at the end of
 its pages."""
-MIN_PAGE_BYTES: Final = 4096
 PAGES_PER_REQUEST: Final = 4
 """Leaf pages that a put copies: in `current`, `history`, `events`, and one for a block counter or a lease."""
 KEYS_PER_AUTH_CHANGE = 64
@@ -50,8 +49,9 @@ def reserve_bytes(backend: Backend, size_bytes: int) -> None:
 
 
 def reserve_record(backend: Backend, size_bytes: int) -> None:
-    """Reserve space for the record of a user or role. One request may change many of them."""
-    backend.reserve_more(PAGES_PER_REQUEST + COPIES_OF_VALUE * (size_bytes // MIN_PAGE_BYTES))
+    """Reserve space for the record of a user or role. One request may change many of them. It counts as a value,
+    because a record that grows gets new pages each time, however small the store is."""
+    backend.reserve_more(PAGES_PER_REQUEST, COPIES_OF_VALUE * size_bytes)
 
 
 class Growth:
