@@ -22,7 +22,7 @@ from raftkv.storage.backend.checksums import (
     value_of,
 )
 from raftkv.storage.backend.handles import Cursor, ReadTxn, WriteTxn
-from raftkv.storage.backend.table import CORRUPTION, Editor, Events, Record, Table
+from raftkv.storage.backend.table import CORRUPTION, HIDDEN_PAGES, Editor, Events, Record, Table
 
 _SMALL_RECORD_BYTES: Final = 1024
 """A larger value may have pages of its own, which the writer of its neighbor has not reserved."""
@@ -113,6 +113,7 @@ class CheckedTable(Table):
         editor = self.editor(txn)
         if editor.find(key) is None:
             return False
+        self.hidden_pages += HIDDEN_PAGES
         editor.remove(key)
         return True
 
@@ -269,7 +270,7 @@ class CheckedEvents(Events):
         super().add_all(cursor, sealed, previous)
 
     def put(self, txn: WriteTxn, key: bytes, value: bytes) -> None:
-        self.is_rewritten = True
+        self.hidden_pages += HIDDEN_PAGES
         revision_crc = crc(self.salt, key)
         if txn.put(key, seal_event(revision_crc, value, UNKNOWN_PREVIOUS), True, False, False, self.db):
             self.account(key, revision_crc)

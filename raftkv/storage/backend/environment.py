@@ -187,7 +187,8 @@ class OpenTables:
             txn.put(DIGESTS_KEY, digests, db=self._header)
         txn.commit()
         self._committed = digests
-        self.tables.events.is_rewritten = False
+        for table in self.tables:
+            table.hidden_pages = 0
 
     def verify_header(self) -> None:
         """For a store with checksums. Nothing else reads all of the header while it is open, but the next start

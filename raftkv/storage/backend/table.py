@@ -33,6 +33,9 @@ CORRUPTION: Final = (
 )
 """Errors that only corrupt pages cause."""
 
+HIDDEN_PAGES: Final = 3
+"""A write in the middle of a table may copy a leaf and its neighbor, and free a root."""
+
 
 class Table:
     """Valid until the environment is reopened (`Backend.finish_defragment`, `Backend.install`)."""
@@ -50,6 +53,9 @@ class Table:
         """While a scrub walks this table: the records before this one have been verified."""
         self.scrubbed_digest = 0
         """Their share of the digest."""
+        self.hidden_pages = 0
+        """Pages that the open transaction may have taken beyond what open_size.py can see: copies of old events, and
+        freed roots, which LMDB does not reuse before the commit."""
 
     def corrupt(self, found: object) -> CorruptionError:
         return self._report(f"table {self.name}: {found}")
@@ -111,6 +117,7 @@ class Table:
 
     def delete(self, txn: WriteTxn, key: bytes, duplicate: bytes = b"") -> bool:
         """Whether there was such a record. `duplicate`: its value, in a table with several for one key."""
+        self.hidden_pages += HIDDEN_PAGES
         try:
             return txn.delete(key, duplicate, self.db)
         except CORRUPTION as error:
@@ -146,18 +153,9 @@ class Editor:
 class Events(Table):
     """Revision -> event. A record never changes."""
 
-    def __init__(self, name: str, db: Db, report: Report) -> None:
-        super().__init__(name, db, report)
-        self.is_rewritten = False
-        """Since the last commit, more was done than appending."""
-
     def put(self, txn: WriteTxn, key: bytes, value: bytes) -> None:
-        self.is_rewritten = True
+        self.hidden_pages += HIDDEN_PAGES
         super().put(txn, key, value)
-
-    def delete(self, txn: WriteTxn, key: bytes, duplicate: bytes = b"") -> bool:
-        self.is_rewritten = True
-        return super().delete(txn, key)
 
     def add(self, cursor: Cursor, revision: bytes, value: bytes, previous: bytes) -> None:
         """Appends the newest event. `previous`: the revision of the key's record until now, or NO_PREVIOUS."""

@@ -1,7 +1,9 @@
 """Measures how many pages the open transaction can have changed, which LMDB does not tell.
 
 Applying entries only appends to `events`. So it copies at most the pages of the other tables, the *index*, and each of
-them once, however many keys it writes. All its other pages are new, and show in the sizes of the tables.
+them once, however many keys it writes. Its new pages show in the sizes of the tables. Deletes can take further pages,
+which each table counts (`Table.hidden_pages`). So can large records: they must be declared as values, which no
+measurement lowers.
 """
 
 from __future__ import annotations
@@ -16,12 +18,12 @@ if TYPE_CHECKING:
 class OpenSize(NamedTuple):
     grown_bytes: int
     """By how much the tables have grown."""
-    copied_bytes: int | None
-    """The most that it has changed besides. None: unknown, because it has changed old events, as a compaction does."""
+    other_bytes: int
+    """The most that it has changed besides."""
 
 
 def measure_open(tables: Tables, committed: ReadTxn, txn: ReadTxn, in_use_bytes: int, page_size: int) -> OpenSize:
     """`txn`: the open transaction. `committed` and `in_use_bytes`: the commit before it."""
     grown_bytes = page_size * sum(max(0, table.pages(txn) - table.pages(committed)) for table in tables)
     index_bytes = in_use_bytes - tables.events.size_bytes(committed)
-    return OpenSize(grown_bytes, None if tables.events.is_rewritten else index_bytes)
+    return OpenSize(grown_bytes, index_bytes + page_size * sum(table.hidden_pages for table in tables))

@@ -185,9 +185,8 @@ class SpaceTracker:
         """Call between batches, when all that was declared has been written."""
         self._measured_at_pages = self._open_pages
         self._grown_bytes = max(self._grown_bytes, size.grown_bytes)
-        if size.copied_bytes is not None:
-            changed_bytes = size.copied_bytes + self._grown_bytes
-            self._overcounted_bytes = max(self._overcounted_bytes, self._open_pages * self._page_size - changed_bytes)
+        changed_bytes = self._grown_bytes + size.other_bytes
+        self._overcounted_bytes = max(self._overcounted_bytes, self._open_pages * self._page_size - changed_bytes)
 
     @property
     def open_bytes(self) -> int:

@@ -7,12 +7,13 @@ from random import Random
 
 import pytest
 
-from raftkv.pb import rpc_pb2
+from raftkv.pb import auth_pb2, rpc_pb2
 from raftkv.state.apply import Kind, batch_growth
 from raftkv.state.mvcc.blocks import Blocks
 from raftkv.state.mvcc.compaction import PAGES_PER_EVENT
 from raftkv.storage.backend.space import reservation
 from tests.unit.state.apply.support import Machine, Request, delete, grant, put, raw, revoke
+from tests.unit.storage.backend.test_conversion import create_format_2
 
 KEYS = [b"%040d" % number for number in range(4000)]
 BATCH = 20
@@ -87,6 +88,37 @@ def test_pages_that_are_freed_again_stay_reserved(machine: Machine) -> None:
     assert commit(machine)[0] <= reserved_bytes
 
 
+def growing_role() -> Iterable[Request]:
+    yield Kind.ROLE_ADD, raw(rpc_pb2.AuthRoleAddRequest(name="role"))
+    for number in range(100):
+        permission = auth_pb2.Permission(key=b"%02000d" % number)
+        yield Kind.ROLE_GRANT_PERMISSION, raw(rpc_pb2.AuthRoleGrantPermissionRequest(name="role", perm=permission))
+
+
+@pytest.mark.parametrize("store_mb", [0, 8])
+def test_pages_that_a_growing_record_leaves_behind_are_reserved(machine: Machine, store_mb: int) -> None:
+    """Without free pages, LMDB reuses none of them before the commit."""
+    fill(machine, (put(key, Random(0).randbytes(1 << 20)) for key in KEYS[:store_mb]))
+    apply(machine, growing_role())
+    machine.backend.reserve_batch(0, 1)
+    reserved_bytes = machine.backend._space._growth(0, 0)
+    assert 4 << 20 < commit(machine)[0] <= reserved_bytes
+
+
+@pytest.mark.parametrize("keys", [0, 9], ids=["a table becomes empty", "a tree becomes lower"])
+def test_roots_that_are_freed_are_counted(machine: Machine, keys: int) -> None:
+    """Only tables of format 2 can be empty."""
+    if not keys:
+        machine.close()
+        create_format_2(machine.directory)
+        machine._open()
+    fill(machine, (put(key, Random(0).randbytes(1 << 20)) for key in KEYS[:8]))
+    for lease in range(1, 300):
+        apply(machine, [grant(lease), *(put(b"%0400d" % each, lease=lease) for each in range(keys)), revoke(lease)])
+    taken_bytes, reserved_bytes = commit(machine)
+    assert taken_bytes <= reserved_bytes
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("keys", "before", "more"), [(300, 160, 10), (1, 1, 20_000)], ids=["moved", "added"])
 def test_pages_of_keys_with_many_revisions_are_counted(machine: Machine, keys: int, before: int, more: int) -> None:
@@ -108,7 +140,7 @@ def test_pages_that_a_compaction_copies_are_counted(machine: Machine) -> None:
         machine.store.compaction.remove_batch(machine.backend.begin_write(), BATCH)
     taken_bytes, reserved_bytes = commit(machine)
     assert machine.backend.tables.events.size_bytes(machine.backend.read()) / 2 < taken_bytes <= reserved_bytes
-    assert not machine.backend.tables.events.is_rewritten, "the next transaction is measured again"
+    assert not machine.backend.tables.events.hidden_pages, "the next transaction starts anew"
 
 
 def test_updates_of_small_keys_reserve_the_index_and_not_the_store(
