@@ -188,7 +188,8 @@ class OpenTables:
         txn.commit()
         self._committed = digests
         for table in self.tables:
-            table.hidden_pages = 0
+            if table is not None:
+                table.hidden_pages = 0
 
     def verify_header(self) -> None:
         """For a store with checksums. Nothing else reads all of the header while it is open, but the next start

@@ -495,9 +495,9 @@ def test_space_is_reserved_before_a_large_role_is_written(machine: Machine) -> N
     """A small request writes the whole role again."""
     machine.apply(add_role("r"), allow("r", READ, b"k" * 400_000))
     space = machine.backend._space
-    before = space._open_pages
+    before = space._growth(0, 0)
     machine.apply(allow("r", READ, b"small"))
-    assert (space._open_pages - before) * 4096 > 2 * 400_000
+    assert space._growth(0, 0) - before > 2 * 400_000
 
 
 def test_state_hash_does_not_include_the_user() -> None:
