@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from random import Random
 
 import pytest
 
 from raftkv.pb import rpc_pb2
 from raftkv.server.maintenance import checkpoints
 from raftkv.state.apply import Kind
+from raftkv.storage.backend.space import reservation
 from tests.support.async_waiting import until
 from tests.unit.server.in_process.support import InProcessMember, MakeCluster
 
@@ -22,8 +24,8 @@ def no_checkpoint_by_the_clock(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(checkpoints, name, 600)
 
 
-async def write(member: InProcessMember, numbers: Iterable[int]) -> None:
-    puts = [rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"%040d" % number)) for number in numbers]
+async def write(member: InProcessMember, numbers: Iterable[int], value: bytes = b"") -> None:
+    puts = [rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"%040d" % each, value=value)) for each in numbers]
     await member.apply(Kind.TXN, rpc_pb2.TxnRequest(success=puts))
 
 
@@ -53,6 +55,23 @@ async def test_a_checkpoint_waits_only_if_it_rewrites_much(
 
     assert await is_due_after(SEGMENT_BYTES) != waits
     assert await is_due_after(checkpoints.MAX_SEGMENTS * SEGMENT_BYTES)
+
+
+async def test_updates_that_stay_within_the_index_are_not_committed(
+    make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They declare more pages than a transaction may have, and so has the store."""
+    member = (await make_cluster(size=1).start()).members[0]
+    backend = member.node.backend
+    for first in range(0, KEYS, 500):
+        await write(member, range(first, first + 500), Random(0).randbytes(1800))
+    backend.commit()
+    monkeypatch.setattr(reservation, "MAX_OPEN_PAGES", backend.size_bytes // backend.page_size // 2)
+    monkeypatch.setattr(reservation, "MEASURE_PAGES", 400)
+    commits = backend.commit_durations.count
+    for first in range(30):
+        await write(member, range(first, KEYS, 100))
+    assert backend.commit_durations.count == commits
 
 
 async def test_a_member_that_catches_up_counts_each_entry_once(make_cluster: MakeCluster) -> None:

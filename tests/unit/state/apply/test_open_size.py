@@ -8,11 +8,12 @@ from random import Random
 import pytest
 
 from raftkv.pb import auth_pb2, rpc_pb2
-from raftkv.state.apply import Kind, batch_growth
+from raftkv.state.apply import Kind
 from raftkv.state.mvcc.blocks import Blocks
 from raftkv.state.mvcc.compaction import PAGES_PER_EVENT
 from raftkv.storage.backend.space import reservation
-from tests.unit.state.apply.support import Machine, Request, delete, grant, put, raw, revoke
+from tests.unit.state.apply.support import Machine, Request, compact, delete, grant, put, raw, revoke
+from tests.unit.state.apply.test_reserved import apply as apply_entry
 from tests.unit.storage.backend.test_conversion import create_format_2
 
 KEYS = [b"%040d" % number for number in range(4000)]
@@ -29,9 +30,7 @@ def apply(machine: Machine, requests: Iterable[Request]) -> None:
     """Applies small batches as a member does, but commits none."""
     requests = list(requests)
     for at in range(0, len(requests), BATCH):
-        entry = machine.entry(*requests[at : at + BATCH])
-        machine.backend.reserve_batch(*batch_growth([entry]))
-        machine.applier.apply([entry])
+        apply_entry(machine, *requests[at : at + BATCH])
 
 
 def fill(machine: Machine, requests: Iterable[Request]) -> None:
@@ -134,7 +133,7 @@ def test_pages_that_a_compaction_copies_are_counted(machine: Machine) -> None:
     """It deletes an event from each page of `events`, which are most of the store."""
     fill(machine, (put(key, Random(0).randbytes(900)) for key in KEYS))
     apply(machine, (put(key, b"") for key in KEYS[::4]))
-    apply(machine, [(Kind.COMPACT, raw(rpc_pb2.CompactionRequest(revision=machine.store.current_revision)))])
+    apply(machine, [compact(machine.store.current_revision)])
     while machine.store.compaction.pending:
         machine.backend.reserve_batch(0, PAGES_PER_EVENT * BATCH)
         machine.store.compaction.remove_batch(machine.backend.begin_write(), BATCH)
