@@ -1,12 +1,22 @@
-"""The file with the first password of root."""
+"""The first password of root: its file, and the variables with which users ask for one."""
 
 from __future__ import annotations
 
+import re
+from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
+from typing import Final
 
 from raftkv.config.passwords import MAX_PASSWORD_BYTES, NOT_UTF8, read_password
 from raftkv.errors import ConfigError
+
+_PASSWORD_VARIABLE: Final = re.compile(r"(RAFTKV|ETCD)_(INITIAL_)?ROOT_PASSWORD(_FILE)?")
+
+
+def password_variables(environ: Mapping[str, str]) -> list[str]:
+    """The variables whose user expects a login to be required: ours, those of other images, and likely guesses."""
+    return sorted(name for name, value in environ.items() if value and _PASSWORD_VARIABLE.fullmatch(name))
 
 
 @dataclass(frozen=True)

@@ -6,6 +6,7 @@ import logging
 import os
 from typing import TYPE_CHECKING, Final
 
+from raftkv.config.root_password import password_variables
 from raftkv.storage.backend.space.volume import is_container_layer, mount_of
 
 if TYPE_CHECKING:
@@ -14,13 +15,6 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 _ENABLE_AUTH: Final = "raftkv user add root && raftkv user grant-role root root && raftkv auth enable"
-_PASSWORD_VARIABLES: Final = (
-    "ETCD_ROOT_PASSWORD",
-    "ETCD_ROOT_PASSWORD_FILE",
-    "ETCD_INITIAL_ROOT_PASSWORD",
-    "RAFTKV_ROOT_PASSWORD_FILE",
-)
-"""Members do not read these variables, but a user who sets one expects the cluster to require a login."""
 
 
 def warn_at_start(config: Config, *, is_auth_enabled: bool) -> None:
@@ -45,7 +39,7 @@ def _warn_of_unused_password(config: Config) -> None:
             f"run raftkv auth enable, or if there is no user root: {_ENABLE_AUTH}"
         )
     else:
-        settings = [name for name in _PASSWORD_VARIABLES if os.environ.get(name)]
+        settings = password_variables(os.environ)
         advice = (
             "a member does not read this variable. For a new cluster, use --initial-root-password-file. "
             f"To require a password in this one, run: {_ENABLE_AUTH}"
