@@ -11,6 +11,7 @@ COMPILED ?=
 LOCK   := deploy/requirements-dev.lock
 # Some locked versions have no wheel for Intel Macs.
 PINS   := $(if $(filter Darwin_x86_64,$(shell uname -s)_$(shell uname -m)),,-c $(LOCK))
+SCRIPTS := $(wildcard .ci/* deploy/*.sh deploy/*/*.sh tests/e2e/*/*.sh tests/e2e/*/*/*.sh) tests/e2e/platforms/arm64/init
 RULES  := .pytest_cache/rules.json
 
 # Members run compiled where that is possible (COMPILED=0: never), and tests only with COMPILED=1.
@@ -64,11 +65,14 @@ cluster-stop: linux setup ## Stop these members; their data is kept
 test: linux $(VENV)/.collected-quick ## Run the tests that are not marked slow: about 3 minutes (PYTEST="-k name" to choose, COMPILED=1: compiled)
 	@$(TESTS) -m "not slow" --hypothesis-profile=quick $(PYTEST)
 
-lint: setup     ## Check style, types and imports
+lint: setup     ## Check style, types, imports and the shell scripts
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 	@$(BIN)/mypy
 	@$(BIN)/lint-imports
+	@# SC2015 is `A && B || fail`, which is meant.
+	@if command -v shellcheck >/dev/null; then shellcheck --external-sources --exclude=SC2015 $(SCRIPTS); \
+	 else echo "SKIPPED [1] the shell scripts: needs shellcheck (Debian and Homebrew: shellcheck; Fedora: ShellCheck)"; fi
 
 ##@ Develop
 

@@ -16,6 +16,7 @@ record_of() {
 }
 
 # The stages seeds and bugs are also part of the release check, which must not change the checkout.
+# shellcheck disable=SC2154 # set by .ci/run
 write_flag() { if $is_recording; then echo "--write $RELIABILITY"; fi; }
 
 # Runs a comparison that writes to a page, and fails unless it has. If it has, its exit code only says that a result
@@ -40,11 +41,11 @@ stage_seeds() {
   local first seed
   # New ones each day. On the same day, an interrupted record resumes.
   first=$(($(date +%y%m%d) * 10000 + 1))
-  make sim SIM="--seeds $first..$((first + 1199)) $(write_flag)" | tee $LOGS/seeds.txt && return
-  grep -q '^seed [0-9]*:' $LOGS/seeds.txt
-  for seed in $(sed -n 's/^seed \([0-9]*\):.*/\1/p' $LOGS/seeds.txt | head -3); do
+  make sim SIM="--seeds $first..$((first + 1199)) $(write_flag)" | tee "$LOGS/seeds.txt" && return
+  grep -q '^seed [0-9]*:' "$LOGS/seeds.txt"
+  for seed in $(sed -n 's/^seed \([0-9]*\):.*/\1/p' "$LOGS/seeds.txt" | head -3); do
     make sim SIM="--seed $seed --save seed_$seed" >"$LOGS/seed_$seed.txt" 2>&1 || true
-    mv "tests/sim/regressions/seed_$seed.json" $LOGS
+    mv "tests/sim/regressions/seed_$seed.json" "$LOGS"
     echo "FAULT seed $seed fails: make sim SIM=\"--seed $seed\". Its scenario is $LOGS/seed_$seed.json"
   done
 }
@@ -55,8 +56,8 @@ stage_bugs() {
   # This bug shows only if a resumed leader handles a read before it hears from its successor, which may not happen for
   # a minute. The run stops after the first round that fails. A failure for another reason has caught nothing.
   make chaos CHAOS="--subject deposed_reads --plain --seed 1 --minutes 6 --faults pause --workloads register,append" |
-    tee $LOGS/deposed-reads.txt || true
-  grep -q '^FAILED: .*: every key is linearizable' $LOGS/deposed-reads.txt ||
+    tee "$LOGS/deposed-reads.txt" || true
+  grep -q '^FAILED: .*: every key is linearizable' "$LOGS/deposed-reads.txt" ||
     { echo "the member that serves reads after it was deposed was not caught"; return 1; }
 }
 

@@ -28,7 +28,7 @@ make_cgroups() {
         mkdir "$group" "$group/init"
         echo "$group" >>"$dir/cgroups"
         if [ "$controllers" = cpuset ]; then
-            for file in cpuset.{cpus,mems}; do tee "$group"/{,init/}$file <"$group/../$file" >/dev/null; done
+            for file in cpuset.{cpus,mems}; do tee "$group"/{,init/}"$file" <"$group/../$file" >/dev/null; done
         fi
     done </proc/self/cgroup
 }
@@ -75,7 +75,7 @@ mount_proc() {
 mount_dev() {
     local device
     mount -t tmpfs -o mode=755 tmpfs dev
-    for device in dev/{null,zero,full,random,urandom,tty}; do touch $device; mount --bind /$device $device; done
+    for device in dev/{null,zero,full,random,urandom,tty}; do touch "$device"; mount --bind "/$device" "$device"; done
     mkdir dev/pts dev/shm
     mount -t devpts -o newinstance,ptmxmode=666 devpts dev/pts
     ln -s pts/ptmx /proc/self/fd dev/

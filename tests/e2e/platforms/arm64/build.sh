@@ -32,6 +32,7 @@ build_kernel() {
     crc32c_generic virtio_pci virtio_blk virtio_net virtio_rng ext4 9pnet_virtio 9p >"$1/needed"
   # Numbered, because `init` must load each module after those that it depends on.
   mkdir "$1/modules"
+  # shellcheck disable=SC2013
   for file in $(awk '/^insmod/ && !seen[$2]++ {print $2}' "$1/needed"); do
     xz -dc "$file" >"$1/modules/$number.ko"
     number=$((number + 1))
