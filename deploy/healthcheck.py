@@ -1,50 +1,104 @@
-"""Checks the health of the member in this container: `healthcheck.py /livez`. Exit code 0 means healthy.
+"""Checks the health of this container. Exit code 0 means healthy.
 
-Finds the member's address as the member did: from the container's command, its environment and its configuration file.
+    healthcheck.py /livez           that page of its member. A container that runs something else passes
+    healthcheck.py --backup PORT    `raftkv backup run` with --listen-metrics on that port
+
+Finds the member's address as the member did: from its command, its environment and its configuration file.
 """
 
 import os
+import re
 import site
 import sys
+from contextlib import suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
 TIMEOUT_S = 9.0
 _LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}
+_PROGRAMS = ("raftkv", "etcd", "etcdctl", "etcdutl")
+_SHELL = re.compile(r"(^|[ /.])(ba|da)?sh( |$)")
+_A_COMMAND = re.compile(r"\b(raftkv|etcdctl|etcdutl) ")
+_A_MEMBER = re.compile(r"\b(raftkv +serve|etcd)( |$)")
 
 
-def member_flags(command: list[str]) -> list[str]:
-    """The words after `serve` or `etcd` in a command, which may start with an init or an interpreter."""
-    at = next((at for at, word in enumerate(command) if os.path.basename(word) in ("serve", "etcd")), len(command))
-    return command[at + 1 :]
+class UnhealthyError(Exception):
+    """Says why."""
 
 
-def problem_of(page: str, flags: list[str]) -> str:
-    """Why the check fails; empty if the member is healthy."""
+def running_commands() -> list[list[str]]:
+    """Of all processes, from process 1 on."""
+    commands = []
+    for pid in sorted(int(each) for each in os.listdir("/proc") if each.isdigit()):
+        with suppress(OSError):  # it has exited
+            commands.append(os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes()).rstrip("\0").split("\0"))
+    return commands
+
+
+def member_flags(commands: list[list[str]]) -> list[str] | None:
+    """The words after `raftkv serve` or `etcd`, which may follow an init or an interpreter. None: it is no member."""
+    for command in commands:
+        names = [os.path.basename(word) for word in command]
+        at = next((at for at, name in enumerate(names) if name in _PROGRAMS), len(names))
+        for start in (["etcd"], ["raftkv", "serve"]):
+            if names[at : at + len(start)] == start:
+                return command[at + len(start) :]
+    # A script may still start a member, unless its text shows that it is there for another command.
+    first = " ".join(commands[0])
+    return [] if _SHELL.search(first) and (_A_MEMBER.search(first) or not _A_COMMAND.search(first)) else None
+
+
+def get(host: str, port: int, page: str, url: str) -> str:
+    """Raises UnhealthyError, which calls the server `url`."""
+    connection = HTTPConnection(_LOOPBACK.get(host, host), port, timeout=TIMEOUT_S)
+    try:
+        connection.request("GET", page)
+        response = connection.getresponse()
+        body = response.read(1 << 16).decode(errors="replace")
+    except (OSError, HTTPException) as failure:
+        raise UnhealthyError(f"{url}{page}: {failure}") from None
+    finally:
+        connection.close()
+    if response.status != 200:
+        raise UnhealthyError(f"{url}{page}: {response.status} {' '.join(body.split())}")
+    return body
+
+
+def check_member(page: str, flags: list[str]) -> None:
+    """Raises UnhealthyError."""
     from raftkv.config import load
     from raftkv.errors import StartError
 
     try:
         config = load(flags, os.environ)
     except StartError as error:
-        return str(error)
+        raise UnhealthyError(str(error)) from None
     urls = (*config.listen_metrics_urls, *config.listen_client_http_urls, *config.listen_client_urls)
     url = next((each for each in urls if each.scheme == "http"), None)
     if url is None:
-        return "the health check needs an http:// URL in --listen-metrics-urls"
-    connection = HTTPConnection(_LOOPBACK.get(url.host, url.host), url.port, timeout=TIMEOUT_S)
+        raise UnhealthyError("the health check needs an http:// URL in --listen-metrics-urls")
+    get(url.host, url.port, page, str(url))
+
+
+def check_backup(port: int) -> None:
+    """Raises UnhealthyError. /health alone passes for the first two minutes, even if nothing is saved."""
+    get("127.0.0.1", port, "/health", "")
+    if not re.search(r"(?m)^raftkv_backup_confirmed_timestamp_seconds [1-9]", get("127.0.0.1", port, "/metrics", "")):
+        raise UnhealthyError("the backup has not caught up since its start")
+
+
+def main(arguments: list[str], commands: list[list[str]]) -> str | None:
+    """Returns why the check fails."""
     try:
-        connection.request("GET", page)
-        response = connection.getresponse()
-        body = response.read(4096).decode(errors="replace")
-    except (OSError, HTTPException) as failure:
-        return f"{url}{page}: {failure}"
-    finally:
-        connection.close()
-    return "" if response.status == 200 else f"{url}{page}: {response.status} {' '.join(body.split())}"
+        if arguments[0] == "--backup":
+            check_backup(int(arguments[1]))
+        elif (flags := member_flags(commands)) is not None:
+            site.main()  # Compose files run this with -S
+            check_member(arguments[0], flags)
+    except UnhealthyError as problem:
+        return str(problem)
+    return None
 
 
 if __name__ == "__main__":
-    site.main()  # Compose files run this with -S
-    command = os.fsdecode(Path("/proc/1/cmdline").read_bytes()).split("\0")[:-1]
-    sys.exit(problem_of(sys.argv[1], member_flags(command)) or 0)
+    sys.exit(main(sys.argv[1:], running_commands()))

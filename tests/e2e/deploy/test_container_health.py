@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -9,17 +10,20 @@ from pathlib import Path
 
 import pytest
 
+from deploy import healthcheck
+from raftkv.tools.backup.health import Health, serve_health
 from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server, clean_environment, free_port
 from tests.support.waiting import wait_until
 
 SCRIPT = Path(__file__).parents[3] / "deploy" / "healthcheck.py"
+IN_A_MEMBER = "import runpy, sys; sys.exit(runpy.run_path(sys.argv[1])['main'](sys.argv[2:], [['raftkv', 'serve']]))"
 
 
 def check(page: str, listen_urls: str) -> tuple[int, str]:
     """The exit code and stderr. It is run as in the image: without site-packages."""
     done = subprocess.run(
-        (sys.executable, "-I", "-S", SCRIPT, page),
+        (sys.executable, "-I", "-S", "-c", IN_A_MEMBER, SCRIPT, page),
         env=clean_environment() | {"ETCD_LISTEN_METRICS_URLS": listen_urls},
         capture_output=True,
         text=True,
@@ -70,3 +74,39 @@ def test_invalid_settings_are_reported() -> None:
     code, error = check("/livez", "2381")
     assert code == 1
     assert error.startswith("environment variable ETCD_LISTEN_METRICS_URLS: ")
+
+
+@pytest.mark.parametrize(
+    ("processes", "flags"),
+    [
+        ("/sbin/docker-init -- raftkv serve --name=a", ["--name=a"]),
+        ("/opt/raftkv/bin/python3 /usr/local/bin/etcd --name a", ["--name", "a"]),
+        ("supervisord; python3 -m raftkv serve --name=a", ["--name=a"]),
+        ("/bin/sh /start.sh; raftkv snapshot restore a.db", []),
+        ("bash -c 'raftkv snapshot restore a.db && exec raftkv serve'; raftkv snapshot restore a.db", []),
+        ("/sbin/docker-init -- raftkv link serve node1:2379", None),
+        ("/opt/raftkv/bin/python3 /opt/raftkv/bin/raftkv backup run /backup", None),
+        ("sh -c 'raftkv backup run /backup'; raftkv backup run /backup", None),
+        ("etcdctl watch etcd", None),
+        ("sleep infinity", None),
+    ],
+)
+def test_only_a_container_with_a_member_is_checked(processes: str, flags: list[str] | None) -> None:
+    commands = [shlex.split(each) for each in processes.split(";")]
+    assert healthcheck.member_flags(commands) == flags
+    assert flags is not None or healthcheck.main(["/livez"], commands) is None
+
+
+def test_a_backup_is_healthy_from_when_it_has_caught_up_until_it_lags() -> None:
+    health = Health()
+    server = serve_health(health, "127.0.0.1:0")
+    arguments = ["--backup", str(server.server_port)]
+    try:
+        assert healthcheck.main(arguments, []) == "the backup has not caught up since its start"
+        health.confirmed_s = 1_800_000_000
+        assert healthcheck.main(arguments, []) is None
+        health.heartbeat_s -= 3600
+        assert healthcheck.main(arguments, []).startswith("/health: 503 the backup is ")
+    finally:
+        server.shutdown()
+        server.server_close()

@@ -84,6 +84,17 @@ def test_it_serves_without_root_and_stops_on_sigterm(image, start):
     assert docker("inspect", "-f", "{{.State.ExitCode}}", container) == "0"
 
 
+def test_a_container_that_is_no_member_is_healthy(image, start):
+    start_healthy(start, image, "link", "serve", "127.0.0.1:2379")
+
+
+def test_a_member_that_does_not_respond_is_unhealthy(image, start):
+    container = start_healthy(start, "--init", image)
+    check = ("docker", "exec", "-e", "ETCD_LISTEN_METRICS_URLS=http://127.0.0.1:1", container, "python3")
+    done = subprocess.run((*check, "/opt/raftkv/share/healthcheck.py", "/livez"), capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == (1, "http://127.0.0.1:1/livez: [Errno 111] Connection refused\n")
+
+
 def test_both_images_serve_with_grpcio(image, etcd_image, start):
     for container in (
         start_healthy(start, image, "serve", "--rpc-server=grpcio"),
