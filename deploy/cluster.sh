@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Runs a cluster with Compose, and breaks it. Needs only Docker.
+# Runs a cluster with Compose, and breaks it. Needs only Docker or Podman, and Compose.
 #
 #   deploy/cluster.sh up [3|5]              start the members, Toxiproxy, Prometheus and Grafana; --build: a new image
 #   deploy/cluster.sh down [-v]             stop everything; -v also deletes the data
 #   deploy/cluster.sh status                the health of the cluster, and the faults in force
-#   deploy/cluster.sh logs [-f] [MEMBER...] their logs; also takes toxiproxy, prometheus, grafana and --tail=LINES
+#   deploy/cluster.sh logs [-f] [MEMBER...] their logs; also takes the other services, and --tail=LINES
+#   deploy/cluster.sh name                  the name of the Compose project that these commands act on
 #   deploy/cluster.sh leader                the name of the leader
 #   deploy/cluster.sh etcdctl ARGUMENT...   the image's etcdctl, in the first running member
 #   deploy/cluster.sh query PROMQL          ask Prometheus
@@ -24,10 +25,11 @@
 # Settings for all members go into deploy/members.env, as lines such as ETCD_ELECTION_TIMEOUT=2000; `up` applies them.
 #
 #   COMPOSE_PROJECT_NAME   default: the name in .env, or the one of raftkv, raftkv5 and raftkv-tls that is running
-#   COMPOSE_PROFILES       default `monitoring`. Empty: without Prometheus and Grafana
+#   COMPOSE_PROFILES       default `monitoring`: Prometheus and Grafana. Also continuous-backup and client-link
 #   NO_REGISTRY            if set, their images are not pulled
 #   RAFTKV_COMPILED        0: build the image uncompiled. The build is faster, and the members are slower
 #   RAFTKV_ROOT_PASSWORD_FILE   absolute path of a file with root's password: a new cluster then requires a login
+#                          While it is set, `up`, `start` and `status` fail if the cluster requires none
 #   COMPOSE, DOCKER        the commands; default `docker compose` and `docker`, or `podman` if there is no `docker`
 set -euo pipefail
 
@@ -43,10 +45,15 @@ A_RATE=instance:etcd_disk_wal_fsync_duration_seconds:p99_rate5m
 usage() { sed -n '2,/^set /s/^# \{0,1\}//p' "$0"; }
 misuse() { fail "$1. See $0 --help" 2; }
 address() { docker port "$(container "$1")" "$2" | sed -n 1p || true; } # an override file may publish several, or none
-is_current() { docker run --rm --pull never --network none "$1" cluster faults --help 2>/dev/null | grep toxiproxy >/dev/null; }
+
+is_current() { # IMAGE: whether it exists, and has the version of the sources, if they are here
+  local version
+  version=$(sed -n 's/^RAFTKV_VERSION.*"\(.*\)"$/\1/p' "$TOP/raftkv/version.py" 2>/dev/null)
+  docker run --rm --pull never --network none "$1" --version 2>/dev/null | grep -x "raftkv Version: ${version:-.*}" >/dev/null
+}
 
 build_image() { # from the sources of this checkout, even if the cluster was started from another one
-  if [ "$(configured node1 context)" -ef "$TOP" ]; then
+  if [ "$(configured context)" -ef "$TOP" ]; then
     compose_files build node1
   else
     compose -f "$DEPLOY/compose.yaml" build node1
@@ -65,7 +72,7 @@ name_project() { # [SIZE]: sets PROJECT for `up`, which may create it
 check_ports() {
   local other
   for other in $(projects); do
-    [ "$other" = "$PROJECT" ] || [[ $(PROJECT=$other address node1 2379 2>/dev/null) != *":$(configured node1 published)" ]] ||
+    [ "$other" = "$PROJECT" ] || [[ $(PROJECT=$other address node1 2379 2>/dev/null) != *":$(configured node1.port)" ]] ||
       fail "the cluster $other is running. To free its ports: COMPOSE_PROJECT_NAME=$other $0 down"
   done
 }
@@ -83,6 +90,9 @@ check_settings() { # a wrong one would stop all members at once
 
 wants_monitoring() { ! is_set COMPOSE_PROFILES || compose_files config --services | grep -x prometheus >/dev/null; }
 
+# Those that are asked for or running. A backup goes on for as long as its volume exists.
+optional_services() { { compose_files config --services; services; volumes; } | grep -xE "$OPTIONAL_SERVICES" | sort -u || true; }
+
 up() {
   local size='' build='' word endpoints='' urls=''
   for word in "$@"; do
@@ -98,32 +108,42 @@ up() {
   load_project "$size"
   check_ports
   report_unread_files
-  if [ -z "$(members -a)$(volumes)" ] && [[ $(configured_data node1) == "${PROJECT}_"* ]]; then
+  if [ -z "$(members -a)$(volumes)" ] && [[ -z $(configured shared) ]]; then
     echo "cluster: $PROJECT starts empty$(projects_with_data | sed 's/.*/. & keeps its own data/' | tr -d '\n')" >&2
   fi
-  if [ "$build" ] || { [ "$(configured node1 image)" = "$LOCAL_IMAGE" ] && ! is_current "$LOCAL_IMAGE"; }; then build_image; fi
+  if [ "$build" ]; then
+    build_image
+  elif [ "$(configured node1.image)" = "$LOCAL_IMAGE" ] && ! is_current "$LOCAL_IMAGE"; then
+    echo "cluster: building $LOCAL_IMAGE, because it does not have the version of this checkout" >&2
+    build_image
+  fi
   check_settings
   # shellcheck disable=SC2046
-  compose_files up -d --wait $(configured_members) ||
+  compose_files up -d --wait $(configured members) ||
     fail "the members are not ready. See '$(typed faults)' and '$(typed logs)'. If a port is taken, see Compose in docs/operations/troubleshooting.md"
+  check_login 30 || exit 1
+  for word in $(optional_services); do
+    compose_files up -d --wait --no-deps "$word" || fail "the members are running, but $word is not. Logs: $(typed logs "$word")"
+  done
   if wants_monitoring; then
     urls=$(monitor prometheus 9090 RAFTKV_PROMETHEUS_PORT && monitor grafana 3000 RAFTKV_GRAFANA_PORT)
     # Rates miss whatever happens before the first scrape, and leave out a member until its second.
     [ -z "$(container prometheus)" ] ||
-      (query "sum(up{job='etcd'} and on (instance) $A_RATE) >= $(configured_size)") >/dev/null 2>&1 ||
+      (query "sum(up{job='etcd'} and on (instance) $A_RATE) >= $(configured size)") >/dev/null 2>&1 ||
       echo "cluster: Prometheus does not reach all members yet. See: $(typed query up)" >&2
   fi
   for word in $(members); do endpoints+=,$(address "$word" 2379); done
   printf '\nendpoints   %s\n' "${endpoints#,}"
-  printf 'console     %s://%s/console\n' "$(configured node1 ETCD_ADVERTISE_CLIENT_URLS | cut -d: -f1)" "$(address node1 2379)"
+  printf 'console     %s://%s/console\n' "$(configured client-scheme)" "$(address node1 2379)"
   if has_toxiproxy; then printf 'toxiproxy   http://%s\n' "$(address toxiproxy 8474)"; fi
+  if is_running client-link; then printf 'link        http://127.0.0.1:%s\n' "$(configured client-link.port)"; fi
   echo "$urls"
 }
 
 # The cluster is useful without the monitoring, so neither an image that cannot be pulled nor a taken port is a failure.
 monitor() { # SERVICE PORT VARIABLE
   local image note='' start=(compose_files --profile monitoring up -d --no-deps)
-  image=$(configured "$1" image)
+  image=$(configured "$1.image")
   if has_foreign_monitoring; then
     printf '%-11s not started: another application in the project %s has its own\n' "$1" "$PROJECT"
     return
@@ -134,7 +154,7 @@ monitor() { # SERVICE PORT VARIABLE
   fi
   # With port 0 Docker picks a free one. If the port was not the cause, the second attempt shows the error.
   if ! "${start[@]}" "$1" >/dev/null 2>&1; then
-    note=" (port $(configured "$1" published) is taken; $3 chooses another)"
+    note=" (port $(configured "$1.port") is taken; $3 chooses another)"
     export "$3=0"
   fi
   "${start[@]}" --wait "$1" >&2 || fail "the members are running, but $1 is not. Logs: $(typed logs "$1")"
@@ -158,11 +178,19 @@ down() {
   if [ -z "$(foreign_parts)" ] && ! has_foreign_monitoring; then compose down "$@"; else down_shared "$@"; fi
   if [ "$(marked mounts)" ] && { [ "$mounts" ] || deletes_data "$@"; }; then docker volume rm "$(marker)" >/dev/null; fi
   if deletes_data "$@"; then
+    check_deleted "$@"
     [ -z "$elsewhere" ] || printf 'cluster: kept the data that is not in volumes of the project:\n%s\n' "$elsewhere" >&2
     return
   fi
   [ -z "$elsewhere" ] || docker volume create --label "raftkv.mounts=$mounts" --label "raftkv.start=$again" "$(marker)" >/dev/null
   [ -z "$again" ] || printf 'cluster: to start it again with the same files:\n  %s\n' "$again" >&2
+}
+
+check_deleted() { # ARGUMENT... of down. Compose succeeds although it keeps a volume that another container uses
+  local left
+  [[ " $* " != *" "[a-z]* ]] || return 0 # only the services that they name
+  left=$(volume_names | grep -E '_(data[1-5]|continuous-backup)$' | xargs) || true
+  [ -z "$left" ] || fail "these volumes were not deleted: $left. To see what uses one: ${DOCKER:-docker} ps -a --filter volume=${left%% *}"
 }
 
 data_elsewhere() { # the directories of the host and the external volumes that members write to
@@ -177,9 +205,9 @@ deletes_data() { [[ " $* " == *" -v "* || " $* " == *" --volumes "* ]] && [[ $* 
 down_shared() {
   local data kept volume profiles=''
   data=$(member_data)
-  if [ "$(container prometheus)" ] && ! has_foreign_monitoring; then profiles=monitoring; fi
+  if [ "$(container prometheus)" ] && ! has_foreign_monitoring; then profiles=,monitoring; fi
   use_our_files "$(data_size "$data")" "$data"
-  COMPOSE_PROFILES=$profiles compose_files down "$@"
+  COMPOSE_PROFILES=${OPTIONAL_SERVICES/|/,}$profiles compose_files down "$@"
   if deletes_data "$@"; then
     for volume in $(cluster_volumes); do docker volume rm "$volume" >/dev/null; done
     kept=$({ services -a; volumes; } | sort -u | xargs)
@@ -192,12 +220,10 @@ down_shared() {
 has_toxiproxy() { [[ $(inspect_members "$NETWORKS") == *"${PROJECT}_links"* ]]; }
 all_services() { if has_toxiproxy; then echo toxiproxy; fi; all_members; }
 
-in_state() { # STATE...: the members, and Toxiproxy, whose containers are in one of them
-  local state filters=()
-  for state in "$@"; do filters+=(--filter "status=$state"); done
-  services "${filters[@]}" | grep -xF "$(all_services)" || true
+in_state() { # PATTERN: the members, and Toxiproxy, whose containers are in such a state. Podman's filter rejects some
+  containers -a --format "{{.State}} {{.Label \"$LABEL.service\"}}" | sed -nE "s/^($1) //p" | sort | grep -xF "$(all_services)" || true
 }
-stopped() { in_state created exited; }
+stopped() { in_state 'created|exited|stopped'; }
 removed() { all_services | grep -vxF "$(services -a)" || true; }
 is_running() { [ "$(containers -q --filter status=running --filter "label=$LABEL.service=$1")" ]; }
 
@@ -227,6 +253,9 @@ container_faults() {
   list_fault stopped "$(stopped)" "To undo: $(typed start)"
   list_fault paused "$(in_state paused)" "To undo: $(typed resume)"
   list_fault restarting "$(in_state restarting)" "To see why: $(typed logs)"
+  if has_volume continuous-backup && ! services --filter status=running --filter health=healthy | grep -x continuous-backup >/dev/null; then
+    echo "not backing up: continuous-backup. See '$(typed logs continuous-backup)', or start it: $(typed_up)"
+  fi
 }
 
 faults() { # prints nothing if there are none
@@ -234,7 +263,7 @@ faults() { # prints nothing if there are none
   container_faults
   has_toxiproxy && is_running toxiproxy || return 0
   if ! found=$(links faults 2>&1); then
-    is_current "$(image)" || fail "the image is too old to list the faults of links. Run: $(typed_up --build)"
+    is_current "$(image)" || found+=$'\n'"The image has another version than this checkout. To update it: $(typed_up)"
     fail "$found"
   fi
   [[ $found == "no link "* ]] || echo "$found. To undo: $(typed heal)"
@@ -251,7 +280,7 @@ logs() {
   need_compose
   for word in "$@"; do
     case $word in
-      -* | toxiproxy | prometheus | grafana) ;;
+      -* | toxiproxy | prometheus | grafana | continuous-backup | client-link) ;;
       *) word=$(members_named "$word") || exit; need_containers "$word" ;;
     esac
     words+=("$word")
@@ -279,6 +308,7 @@ in_network() { # ENDPOINTS: replaces the members' addresses on the host with tho
   # Unlike `docker port`, this also knows the port of a stopped member.
   ports=$(inspect_members "{{index .Config.Labels \"$LABEL.service\"}} "'{{range index .HostConfig.PortBindings "2379/tcp"}}{{.HostPort}}{{end}}')
   while read -r member port; do
+    # shellcheck disable=SC2001
     list=$(sed -E "s#(^|[=,/])(127\.0\.0\.1|localhost):$port(/?,)#\1$member:2379\3#g" <<<"$list")
   done <<<"$ports"
   echo "${list%,}"
@@ -299,20 +329,12 @@ client() { # PROGRAM ARGUMENT...: runs it in the first running member
   docker exec $flags "$(container "$first")" "${words[@]}"
 }
 
-# Runs in a member, so that the password is on no command line.
-STATUS_AS_ROOT='import os, sys
-from contextlib import suppress
-from raftkv.config.passwords import read_password
-with suppress(KeyError, ValueError):
-    os.environ.setdefault("ETCDCTL_USER", "root:" + read_password(os.environ["ETCD_INITIAL_ROOT_PASSWORD_FILE"]))
-os.execvp("raftkv", ["raftkv", "status", *sys.argv[1:]])'
-
-status() { # FLAG...: logs in with the file of RAFTKV_ROOT_PASSWORD_FILE, unless the flags name a user
-  if [[ " $*" != *" --user"* && $(inspect_members '{{.Config.Env}}') == *ETCD_INITIAL_ROOT_PASSWORD_FILE=/* ]]; then
-    client python3 -c "$STATUS_AS_ROOT" "$@"
-  else
-    client raftkv status "$@"
-  fi
+status() { # FLAG...
+  local code=0
+  client python3 -Ic "$(cat "$DEPLOY/checks/status.py")" "$@" || code=$?
+  check_login 0 || [ $? != 3 ] || ((code)) || code=6 # needs attention
+  report_faults
+  return $code
 }
 
 members_named() { # WORD...
@@ -362,7 +384,7 @@ case $COMMAND in
   '') usage; exit 2 ;;
   kill | pause) (($# > 1)) || misuse "$COMMAND needs a member" ;;
   query) (($# == 2)) || misuse "query needs one PromQL expression" ;;
-  heal | faults) (($# == 1)) || misuse "$COMMAND takes no arguments" ;;
+  heal | faults | name) (($# == 1)) || misuse "$COMMAND takes no arguments" ;;
   start | resume) [[ " $* " != *" leader "* ]] || misuse "the leader is always running. To $COMMAND the former one, name no member" ;;
   up | down | status | logs | leader | etcdctl | isolate | split | cut | delay) ;;
   *) misuse "unknown command '$COMMAND'" ;;
@@ -380,16 +402,15 @@ fi
 [ "$PROJECT" ] && [ "$(members -a)" ] || fail "there is no cluster${PROJECT:+ $PROJECT}. Start one: $(typed_up)"
 case $COMMAND in kill | pause | start | resume) NAMES=$(members_named "$@") ;; esac
 
-CODE=0
 # shellcheck disable=SC2086
 case $COMMAND in
-  logs | query | heal) "$COMMAND" "$@" ;;
-  status) status "$@" || CODE=$?; report_faults; exit $CODE ;;
+  status | logs | query | heal) "$COMMAND" "$@" ;;
+  name) echo "$PROJECT" ;;
   etcdctl) client etcdctl "$@" || { CODE=$?; report_faults; exit $CODE; } ;;
   faults) FOUND=$(faults) || { echo "$FOUND"; exit 1; }; echo "${FOUND:-no faults}" ;;
   kill) control kill killed $NAMES ;;
   pause) control pause paused $NAMES ;;
-  start) start ${NAMES:-$(stopped; removed)} ;;
+  start) start ${NAMES:-$(stopped; removed)}; check_login 10 || [ $? != 3 ] ;; # a minority cannot tell
   resume) control unpause resumed ${NAMES:-$(in_state paused)} ;;
   *) links "$COMMAND" "$@" ;;
 esac

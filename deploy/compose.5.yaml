@@ -10,6 +10,8 @@ x-cluster: &cluster
     node4=http://node4.peer.internal:2384,\
     node5=http://node5.peer.internal:2385"
 
+x-endpoints: &endpoints node1:2379,node2:2379,node3:2379,node4:2379,node5:2379
+
 services:
   node1:
     extends: {file: compose.yaml, service: node1}
@@ -52,7 +54,7 @@ services:
 
   toxiproxy:
     extends: {file: compose.yaml, service: toxiproxy}
-    volumes: ["./toxiproxy/links.5.json:/etc/toxiproxy/links.json:ro"]
+    volumes: ["./toxiproxy/links.5.json:/etc/toxiproxy/links.json:ro,z"]
     networks:
       links1: {aliases: [node4.peer.internal, node5.peer.internal]}
       links2: {aliases: [node4.peer.internal, node5.peer.internal]}
@@ -62,9 +64,17 @@ services:
       links5:
         aliases: [from-node5.internal, node1.peer.internal, node2.peer.internal, node3.peer.internal, node4.peer.internal]
 
+  continuous-backup:
+    extends: {file: compose.yaml, service: continuous-backup}
+    environment: {ETCDCTL_ENDPOINTS: *endpoints}
+
+  client-link:
+    extends: {file: compose.yaml, service: client-link}
+    environment: {MEMBERS: *endpoints}
+
   prometheus:
     extends: {file: compose.yaml, service: prometheus}
-    volumes: ["./prometheus/targets/members.5.yaml:/etc/prometheus-targets/members.yaml:ro"]
+    volumes: ["./prometheus/targets/members.5.yaml:/etc/prometheus-targets/members.yaml:ro,z"]
 
   grafana:
     extends: {file: compose.yaml, service: grafana}
@@ -83,5 +93,6 @@ volumes:
   data3:
   data4:
   data5:
+  continuous-backup:
   prometheus:
   grafana:

@@ -30,4 +30,4 @@ services:
     profiles: [toxiproxy]
 
   prometheus:
-    volumes: ["./prometheus/targets/members.direct.yaml:/etc/prometheus-targets/members.yaml:ro"]
+    volumes: ["./prometheus/targets/members.direct.yaml:/etc/prometheus-targets/members.yaml:ro,z"]

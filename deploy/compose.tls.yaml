@@ -6,15 +6,19 @@
 # A separate project: members remember their URLs, so a cluster with TLS cannot use the data of one without.
 name: raftkv-tls
 
+x-endpoints: &endpoints https://node1:2379,https://node2:2379,https://node3:2379
+
+x-client: &client
+  ETCDCTL_CACERT: /etc/raftkv/ca.pem
+  ETCDCTL_CERT: /etc/raftkv/cert.pem
+  ETCDCTL_KEY: /etc/raftkv/key.pem
+
 x-tls: &tls
+  <<: *client # for `docker compose exec node1 raftkv ...`
   ETCD_INITIAL_CLUSTER: "node1=https://node1.peer.internal:2381,\
     node2=https://node2.peer.internal:2382,\
     node3=https://node3.peer.internal:2383"
   RAFTKV_MEMBER_URL: https://{name}:2379
-  # For `docker compose exec node1 raftkv ...`.
-  ETCDCTL_CACERT: /etc/raftkv/ca.pem
-  ETCDCTL_CERT: /etc/raftkv/cert.pem
-  ETCDCTL_KEY: /etc/raftkv/key.pem
   ETCD_LISTEN_CLIENT_URLS: https://0.0.0.0:2379
   ETCD_CERT_FILE: /etc/raftkv/cert.pem
   ETCD_KEY_FILE: /etc/raftkv/key.pem
@@ -79,6 +83,17 @@ services:
       ETCD_ADVERTISE_CLIENT_URLS: https://${RAFTKV_ADDRESS_3:-127.0.0.1:${RAFTKV_PORT_3:-32379}}
       ETCD_INITIAL_ADVERTISE_PEER_URLS: https://node3.peer.internal:2383
     volumes: ["tls3:/etc/raftkv:ro"]
+
+  continuous-backup:
+    depends_on: *certificates
+    environment:
+      <<: *client
+      ETCDCTL_ENDPOINTS: *endpoints
+    volumes: ["tls-client:/etc/raftkv:ro"]
+
+  # TLS passes through it.
+  client-link:
+    environment: {MEMBERS: *endpoints}
 
 volumes:
   authority:

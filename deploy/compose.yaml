@@ -2,8 +2,10 @@
 #   docker compose up
 # The same with Prometheus and Grafana:
 #   docker compose --profile monitoring up
+# Two more services, each of which starts when it is named:
+#   docker compose up continuous-backup client-link
 # The compose.yaml at the top of the checkout includes this file, so `-f deploy/compose.yaml` is the same cluster.
-# Variables in deploy/.env apply to both; with -f, Compose does not read the .env at the top.
+# Variables belong in deploy/.env, which applies to both. With -f, Compose does not read an .env at the top.
 # deploy/cluster.sh runs these commands, and cuts and delays the links.
 # Clients: 127.0.0.1:2379, :22379 and :32379. Toxiproxy's API :8474, Prometheus :9090, Grafana :3000. All on this machine
 # only; change them with RAFTKV_PORT_1 and the other variables below. See also docs/operations/containers.md.
@@ -35,16 +37,17 @@ x-variables: &variables
   raftkv.variable.RAFTKV_ROOT_PASSWORD_FILE: ${RAFTKV_ROOT_PASSWORD_FILE:-}
 
 # With this variable, a new cluster requires a login from its start. It is the absolute path of a file with root's
-# password, which the members' user (10001) must be able to read.
-x-root-password: &root-password "${RAFTKV_ROOT_PASSWORD_FILE:-/dev/null}:/run/raftkv-root/password:ro"
+# password, which the members' user (10001) must be able to read. The option z labels a file for SELinux, which must not
+# happen to /dev/null.
+x-root-password: &root-password
+  "${RAFTKV_ROOT_PASSWORD_FILE:-/dev/null}:/run/raftkv-root/password:ro${RAFTKV_ROOT_PASSWORD_FILE:+,z}"
 
 # By default Docker lets a container's log grow until the disk is full.
 x-logging: &logging
   driver: json-file
   options: {max-size: 20m, max-file: "5"}
 
-x-node: &node
-  labels: *variables
+x-raftkv: &raftkv
   logging: *logging
   # This image is in no registry. Only node1 builds it: Compose labels an image with the service that it was built for, so
   # three builds would be three different images, and each `up --build` would replace all members at once.
@@ -55,17 +58,21 @@ x-node: &node
   # Process 1 gets no SIGTERM until it has a handler. With an init as process 1, a member also stops while Python is still
   # starting.
   init: true
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+  # If the password's file was deleted, Docker mounts a directory instead, which fails on the former mount point.
+  tmpfs: [/run/raftkv-root]
+
+x-node: &node
+  <<: *raftkv
+  labels: *variables
   stop_grace_period: 30s
   env_file:
     # Your own settings, as lines such as ETCD_ELECTION_TIMEOUT=2000. Those under `environment` take precedence.
     - {path: "${RAFTKV_SETTINGS:-members.env}", required: false}
     # Without the variable this names no file. Under `environment`, its empty value would override your own setting.
     - {path: "root-password.${RAFTKV_ROOT_PASSWORD_FILE:+env}", required: false}
-  # If the password's file was deleted, Docker mounts a directory instead, which fails on the former mount point.
-  tmpfs: [/run/raftkv-root]
-  read_only: true
-  cap_drop: [ALL]
-  security_opt: ["no-new-privileges:true"]
   depends_on:
     toxiproxy: {condition: service_healthy}
   # Ready: the member has a leader and serves reads. The image's own check only tests liveness.
@@ -91,13 +98,22 @@ x-cluster: &cluster
   ETCD_DEFAULT_FEATURE_GATES: LeaseCheckpoint=true
   # For `docker compose exec node1 raftkv ...`: the advertised client URLs lead to the members only on the host.
   RAFTKV_MEMBER_URL: http://{name}:2379
-  # So that a member warns if an override of `env_file` has dropped the password.
-  RAFTKV_ROOT_PASSWORD_FILE: "${RAFTKV_ROOT_PASSWORD_FILE:-}"
+  # So that a member raises an alert if a password was asked for in vain: under a guessed name, or with an override of
+  # `env_file`. Under their own names, empty values would hide those of members.env.
+  RAFTKV_COMPOSE_VARIABLES: "${RAFTKV_ROOT_PASSWORD_FILE:+RAFTKV_ROOT_PASSWORD_FILE=set }\
+    ${RAFTKV_ROOT_PASSWORD:+RAFTKV_ROOT_PASSWORD=set }\
+    ${RAFTKV_INITIAL_ROOT_PASSWORD_FILE:+RAFTKV_INITIAL_ROOT_PASSWORD_FILE=set }\
+    ${RAFTKV_INITIAL_ROOT_PASSWORD:+RAFTKV_INITIAL_ROOT_PASSWORD=set }\
+    ${ETCD_ROOT_PASSWORD_FILE:+ETCD_ROOT_PASSWORD_FILE=set }\
+    ${ETCD_ROOT_PASSWORD:+ETCD_ROOT_PASSWORD=set }\
+    ${ETCD_INITIAL_ROOT_PASSWORD_FILE:+ETCD_INITIAL_ROOT_PASSWORD_FILE=set }\
+    ${ETCD_INITIAL_ROOT_PASSWORD:+ETCD_INITIAL_ROOT_PASSWORD=set }"
   # So that `raftkv status` suggests Compose commands.
   RAFTKV_SUPERVISOR: compose:${COMPOSE_PROJECT_NAME:-raftkv}
 
 # For services that mount files of the checkout. Under a umask such as 027 only the owner may read those, whose id is not
 # known here. So they run as root, with the one capability that overrides file modes; the mounts are read-only.
+# Their option z labels the files for SELinux.
 x-reads-checkout: &reads-checkout
   user: "0:0"
   cap_drop: [ALL]
@@ -161,7 +177,7 @@ services:
     environment: {LOG_LEVEL: info}
     restart: unless-stopped
     read_only: true
-    volumes: ["./toxiproxy/links.3.json:/etc/toxiproxy/links.json:ro"]
+    volumes: ["./toxiproxy/links.3.json:/etc/toxiproxy/links.json:ro,z"]
     ports: ["127.0.0.1:${RAFTKV_TOXIPROXY_PORT:-8474}:8474"]
     networks:
       clients:
@@ -175,6 +191,42 @@ services:
       timeout: 10s
       retries: 10
 
+  continuous-backup:
+    <<: *raftkv
+    profiles: [continuous-backup]
+    command: >-
+      backup run /var/lib/raftkv --work-dir=/var/lib/raftkv --listen-metrics=0.0.0.0:2389
+      ${RAFTKV_ROOT_PASSWORD_FILE:+--user=root --password-file=/run/raftkv-root/password}
+    environment:
+      ETCDCTL_ENDPOINTS: node1:2379,node2:2379,node3:2379
+    volumes: ["continuous-backup:/var/lib/raftkv", *root-password]
+    networks: [clients]
+    healthcheck:
+      test: ["CMD", "python3", "-I", "-S", "/opt/raftkv/share/healthcheck.py", "--backup", "2389"]
+      interval: 5s
+      timeout: 10s
+      start_period: 90s
+      retries: 3
+
+  # The first port controls the link, and the next ones lead to the members. They are the same inside and outside, so that
+  # the link names the endpoints that work on the host.
+  client-link:
+    <<: *raftkv
+    profiles: [client-link]
+    labels: {raftkv.variable.RAFTKV_LINK_PORTS: "${RAFTKV_LINK_PORTS:-}"}
+    entrypoint: [sh, -c, 'exec raftkv link serve "$$MEMBERS" --address="0.0.0.0:$${PORTS%-*}" --host-whitelist=client-link']
+    environment:
+      MEMBERS: node1:2379,node2:2379,node3:2379
+      PORTS: ${RAFTKV_LINK_PORTS:-2470-2475}
+    tmpfs: [/var/lib/raftkv] # or each container would leave an anonymous volume
+    ports: ["127.0.0.1:${RAFTKV_LINK_PORTS:-2470-2475}:${RAFTKV_LINK_PORTS:-2470-2475}"]
+    networks: [clients]
+    healthcheck:
+      test: ["CMD", "sh", "-c", 'raftkv link status --address="127.0.0.1:$${PORTS%-*}"']
+      interval: 5s
+      timeout: 10s
+      retries: 10
+
   prometheus:
     <<: *reads-checkout
     image: prom/prometheus:v3.13.5
@@ -185,8 +237,8 @@ services:
     restart: unless-stopped
     read_only: true
     volumes:
-      - ./prometheus:/etc/prometheus:ro
-      - ./prometheus/targets/members.3.yaml:/etc/prometheus-targets/members.yaml:ro
+      - ./prometheus:/etc/prometheus:ro,z
+      - ./prometheus/targets/members.3.yaml:/etc/prometheus-targets/members.yaml:ro,z
       - prometheus:/prometheus
     ports: ["127.0.0.1:${RAFTKV_PROMETHEUS_PORT:-9090}:9090"]
     networks: [clients]
@@ -216,8 +268,8 @@ services:
       HTTP_PROXY: ""
       http_proxy: ""
     volumes:
-      - ./grafana/provisioning:/etc/grafana/provisioning:ro
-      - ./grafana/dashboards:/etc/grafana/dashboards:ro
+      - ./grafana/provisioning:/etc/grafana/provisioning:ro,z
+      - ./grafana/dashboards:/etc/grafana/dashboards:ro,z
       - grafana:/var/lib/grafana
     ports: ["127.0.0.1:${RAFTKV_GRAFANA_PORT:-3000}:3000"]
     networks: [clients]
@@ -239,5 +291,6 @@ volumes:
   data1:
   data2:
   data3:
+  continuous-backup:
   prometheus:
   grafana:

@@ -9,15 +9,19 @@ PEER_URL='https?://node[0-9]+\.peer\.internal'
 LABEL=com.docker.compose
 LOCAL_IMAGE=raftkv:local${MYPYC_OPT_LEVEL:-} # as in compose.yaml
 PROJECT=${COMPOSE_PROJECT_NAME:-}
-DEFAULT_NAMES='raftkv(5|-tls)?'
+DEFAULT_NAMES='raftkv|raftkv5|raftkv-tls'
+OPTIONAL_SERVICES='continuous-backup|client-link'
 [ "${DOCKER:-}" ] || type -P docker >/dev/null || ! type -P podman >/dev/null || DOCKER=podman
+export PODMAN_COMPOSE_WARNING_LOGS=false # or Podman names its provider at every call
 unset COMPOSE_REMOVE_ORPHANS # they may be another application's containers
 if [ "${COMPOSE_FILE:-}" ] && ! (cd "$TOP" && [ -e "${COMPOSE_FILE%%:*}" ]); then unset COMPOSE_FILE; fi # another application's
 
 fail() { echo "$(basename "$0" .sh): $1" >&2; exit "${2:-1}"; }
 # Not `command`: if that fails, bash 3.2 exits under `set -e`, even in a condition.
+# shellcheck disable=SC2086
 docker() { env ${DOCKER:-docker} "$@"; }
 compose() { ${COMPOSE:-docker compose} -p "$PROJECT" "$@"; }
+compose_at_top() { (cd "$TOP" && compose "$@"); }
 # A command for the user to type, which acts on the same project.
 typed() { echo "${COMPOSE_PROJECT_NAME:+COMPOSE_PROJECT_NAME=$PROJECT }$DEPLOY/cluster.sh $*"; }
 typed_up() { # for a cluster that is down, a plain `up` means the project raftkv
@@ -48,7 +52,9 @@ need_compose() {
     fail "Docker Compose is missing ('${COMPOSE:-${DOCKER:-docker} compose} version' fails). Install the plugin, 2.24.4 or newer: https://docs.docker.com/compose/install/"
 }
 
-containers() { docker ps --filter "label=$LABEL.project=$PROJECT" --filter "label=$LABEL.oneoff=False" "$@"; }
+# A container of `docker run` inherits the project and the service from the image's labels, but not this one.
+of_services() { docker ps --filter "label=$LABEL.oneoff=False" "$@"; }
+containers() { of_services --filter "label=$LABEL.project=$PROJECT" "$@"; }
 container() { containers -aq --filter "label=$LABEL.service=$1"; }
 services() { containers "$@" --format "{{.Label \"$LABEL.service\"}}" | sort; }
 members() { services "$@" | grep -xE 'node[0-9]+' || true; }
@@ -62,30 +68,33 @@ volume_names() { docker volume ls -q --filter "label=$LABEL.project=$PROJECT" | 
 volumes() { volume_names | sed "s/^${PROJECT}_//"; }
 has_volume() { volumes | grep -x "$1" >/dev/null; }
 
-# The image of the members, which also runs our commands.
-image() { inspect_members '{{.Config.Image}}' | sed -n 1p | grep . || echo "$LOCAL_IMAGE"; }
-need_image() {
-  docker image inspect "$(image)" >/dev/null 2>&1 || compose -f "$DEPLOY/compose.yaml" build node1 >&2 ||
-    fail "the image cannot be built"
+# The image of the members, which also runs our commands. Without members, the one that they would get.
+image() {
+  local name
+  for name in $(inspect_members '{{.Config.Image}}') "$LOCAL_IMAGE"; do has_image "$name" && return; done
+  for name in $(top_images); do has_image "$name" && return; done
+  if top_images | grep -xF "$LOCAL_IMAGE" >/dev/null; then
+    compose_at_top build node1
+  else
+    compose -f "$DEPLOY/compose.yaml" build node1
+  fi >&2 || fail "the image cannot be built"
+  echo "$LOCAL_IMAGE"
 }
+has_image() { docker image inspect "$1" >/dev/null 2>&1 && echo "$1"; }
+top_images() { compose_at_top config --images node1 2>/dev/null | grep -v toxiproxy || true; }
 
-# `identity` has the peer URLs of the other members. Earlier releases and a restore write them only into the store.
-# shellcheck disable=SC2016
-READ_DATA='cd /volumes
-for volume in *; do
-  store=$volume/member/snap/data.mdb identity=$volume/member/identity
-  if [ -e "$identity" ] || [ -e "$store" ]; then
-    echo "$volume" $({ grep -saoE "$0" "$identity" || grep -saoE "$0" "$store"; } | sort -u)
-  fi
-done'
+# The text of a module in checks/ is an argument, because a container may be unable to read the checkout.
+run_check() { # MODULE ARGUMENT DOCKER_FLAG...
+  local name
+  name=$(image) || exit
+  docker run --rm --pull never --network none "${@:3}" --entrypoint python3 "$name" -Ic "$(cat "$DEPLOY/checks/$1.py")" "$2"
+}
 
 member_data() { # a line for each volume that has a member's data: its name, and the peer URLs in that data
   local volume mounts=()
   for volume in $(volume_names); do mounts+=(-v "$volume:/volumes/$volume:ro"); done
-  [ "${mounts[0]:-}" ] || return 0
-  need_image
-  docker run --rm --pull never --network none --user 0 "${mounts[@]}" --entrypoint sh "$(image)" -c "$READ_DATA" "$PEER_URL" |
-    awk 'NF > 1 || /_data[1-5]$/' || fail "the volumes of $PROJECT cannot be read, so nothing was changed"
+  [ -z "${mounts[0]:-}" ] || run_check volumes /volumes --user 0 "${mounts[@]}" ||
+    fail "the volumes of $PROJECT cannot be read, so nothing was changed"
 }
 cluster_volumes() { member_data | awk 'NF > 1 { print $1 }'; }
 
@@ -93,8 +102,11 @@ cluster_volumes() { member_data | awk 'NF > 1 { print $1 }'; }
 marker() { echo "${PROJECT}_data-is-elsewhere"; }
 marked() { docker volume inspect -f "{{index .Labels \"raftkv.$1\"}}" "$(marker)" 2>/dev/null || true; }
 
-projects() { docker ps "$@" --format "{{.Label \"$LABEL.project\"}}" | grep -xE "$DEFAULT_NAMES" | sort -u || true; }
-projects_with_data() { docker volume ls --format "{{.Label \"$LABEL.project\"}}" | grep -xE "$DEFAULT_NAMES" | sort -u || true; }
+projects() { of_services "$@" --format "{{.Label \"$LABEL.project\"}}" | sed -nE "/^($DEFAULT_NAMES)\$/p" | sort -u; }
+projects_with_data() {
+  local name
+  for name in ${DEFAULT_NAMES//|/ }; do PROJECT=$name volume_names | sed -n "1s/.*/$name/p" || return; done
+}
 
 read_project_name() { # sets PROJECT if .env, an override file or COMPOSE_FILE renames the project of this checkout
   local config
@@ -105,11 +117,13 @@ read_project_name() { # sets PROJECT if .env, an override file or COMPOSE_FILE r
     fail "Compose rejects the files of this checkout. Correct them, or name the cluster with COMPOSE_PROJECT_NAME"
   if [[ $config =~ $PEER_URL ]]; then PROJECT=$(project_name <<<"$config" | sed /^raftkv$/d); fi
 }
-project_name() { sed -n 's/^name: //p' | tr -d "\"'"; }
+project_name() { sed -n 's/^name: //p' | tr -d "\"'"; } # not in checks/, since there may be no image yet
 
 find_project() { # ARGUMENT...: the running one, or else one that is stopped, or else one that has left its data
   local name choices=''
-  : "${PROJECT:=$(projects)}" "${PROJECT:=$(projects -a)}" "${PROJECT:=$(projects_with_data)}"
+  [ "$PROJECT" ] || PROJECT=$(projects)
+  [ "$PROJECT" ] || PROJECT=$(projects -a)
+  [ "$PROJECT" ] || PROJECT=$(projects_with_data)
   [[ $PROJECT == *$'\n'* ]] || return 0
   for name in $PROJECT; do choices+=$'\n'"  COMPOSE_PROJECT_NAME=$name $0$(printf ' %q' "$@")"; done
   fail "there are several clusters. Choose one:$choices"
@@ -121,7 +135,7 @@ is_cluster() {
   settings=$(inspect_members '{{.Config.Env}}') || return 1
   if [ "$settings" ]; then grep -F //node1.peer.internal: <<<"$settings" >/dev/null; return; fi
   # What a failed `up`, a removal by hand or a `down` without the profile has left.
-  if { [[ $PROJECT =~ ^$DEFAULT_NAMES$ ]] || has_our_prometheus; } && [ -z "$(foreign_parts)" ]; then return 0; fi
+  if { [[ $PROJECT =~ ^($DEFAULT_NAMES)$ ]] || has_our_prometheus || has_volume continuous-backup; } && [ -z "$(foreign_parts)" ]; then return 0; fi
   [ "$(marked mounts)$(cluster_volumes)" ] || has_our_volume
 }
 
@@ -142,7 +156,7 @@ has_our_prometheus() {
 foreign_parts() {
   local parts
   parts=$({ services -a; volumes; } |
-    grep -vxE 'node[0-9]+|toxiproxy|prometheus|grafana|certificates|data[1-5]|tls[1-3]|tls-client|authority') || return 0
+    grep -vxE "node[0-9]+|toxiproxy|prometheus|grafana|$OPTIONAL_SERVICES|certificates|data[1-5]|tls[1-3]|tls-client|authority") || return 0
   comm -23 <(sort <<<"$parts") <(cluster_volumes | sed "s/^${PROJECT}_//" | sort) | xargs
 }
 
@@ -153,4 +167,19 @@ check_project() { # fails unless the project is a cluster, or does not exist yet
   [ "$parts" ] || return 0
   [ "$PROJECT" != "${COMPOSE_PROJECT_NAME:-}" ] || remedy="COMPOSE_PROJECT_NAME selects it. Run: unset COMPOSE_PROJECT_NAME"
   fail "the Compose project $PROJECT is not a raftkv cluster (it has $parts), so nothing was changed. $remedy"
+}
+
+# Returns 3 if a password was asked for and the cluster is open, and 4 if no member tells within SECONDS.
+check_login() { # SECONDS
+  local running file
+  running=$(members --filter status=running)
+  [ "$running" ] || { echo "cluster: no member is running. See: $(typed logs)" >&2; return 4; }
+  # shellcheck disable=SC2086
+  {
+    printf '\fthe shell\n%s\n' "$(env | grep -E '^(RAFTKV|ETCD)_')"
+    for file in "$TOP"/deploy/{.,members.}env "$TOP/members.env" "${TOP_FILES[@]}"; do
+      if [ -f "$file" ] && [ -r "$file" ]; then printf '\f%s\n' "$file" && cat "$file"; fi
+    done
+    printf '\fthe containers\n' && inspect_members '{{json .Config.Env}} {{json .Config.Cmd}}'
+  } | docker exec -i "$(container "${running%%$'\n'*}")" python3 -Ic "$(cat "$DEPLOY/checks/login.py")" "$1" "$(typed | sed 's/ $//')" $running
 }

@@ -5,7 +5,7 @@
 #   deploy/restore.sh backup.db FLAGS OF docker compose    for example -p blue -f deploy/compose.5.yaml
 #
 # First it creates the new data of every member, while the cluster keeps serving. Then it stops all members and starts
-# them with the new data. The old data stays in each volume, in a directory `before-...`.
+# them with the new data. The old data stays in each volume, in a directory `before-...`, and so does a continuous backup.
 #
 #   COMPOSE_PROJECT_NAME, COMPOSE, DOCKER   as for deploy/cluster.sh
 set -euo pipefail
@@ -30,7 +30,7 @@ choose_project() { # FLAG...: sets PROJECT, and reads its files
     find_project "$BACKUP"
     : "${PROJECT:=raftkv}"
     check_project
-    load_project
+    load_project ''
     return
   fi
   FLAGS=("$@")
@@ -43,7 +43,7 @@ choose_project() { # FLAG...: sets PROJECT, and reads its files
   COMPOSE_PROJECT_NAME=$PROJECT # for the commands that messages suggest
   if [[ $* =~ $ONLY_A_NAME ]]; then
     FLAGS=()
-    load_project
+    load_project ''
   else
     load_given_files
   fi
@@ -55,10 +55,10 @@ load_given_files() {
   read_config
   data=$(member_data)
   size=$(data_size "$data")
-  [ -z "$size" ] || [ "$size" = "$(configured_size)" ] ||
+  [ -z "$size" ] || [ "$size" = "$(configured size)" ] ||
     fail "$PROJECT has the data of $size members, but the files define another number. Omit the -f flags"
   # Without containers, only the user knows which data is meant, and has said so.
-  check_data_stays "$(started_mounts)"
+  [ -z "$(members -a)" ] || check_data_stays
 }
 
 in_volume() { # MEMBER SCRIPT: with the member's settings, in its data directory; $0 is STAMP
@@ -84,12 +84,18 @@ cd "${ETCD_DATA_DIR:-.}"
 if [ -e member ]; then mkdir "before-$0"; mv member "before-$0"; fi
 mv restored/member member
 rm -r restored'
+# A backup directory is for one cluster, and the restored one is new.
+# shellcheck disable=SC2016
+SET_BACKUP_ASIDE='set -e
+for history in [0-9]*Z-*; do
+  if [ -e "$history" ]; then mkdir -p "before-$0"; mv "$history" "before-$0"; fi
+done'
 
 [ -r "$BACKUP" ] || fail "$BACKUP cannot be read"
 need_docker
 need_compose
 choose_project "$@"
-MEMBERS=$(configured_members)
+MEMBERS=$(configured members)
 [ "$MEMBERS" ] || fail "the files define no members"
 for member in $MEMBERS; do
   in_volume "$member" "$PREPARE" <"$BACKUP" || {
@@ -99,15 +105,23 @@ for member in $MEMBERS; do
   }
   echo "$member: new data is ready"
 done
+BACKUP_SERVICE=$(volumes | grep -x continuous-backup || true)
 # shellcheck disable=SC2086
-compose_files stop $MEMBERS
+compose_files stop $MEMBERS $BACKUP_SERVICE
 for member in $MEMBERS; do
   in_volume "$member" "$SWAP" </dev/null || {
     echo "restore: $member cannot switch to its new data, and the cluster is stopped. Run this command again." >&2
     exit 1
   }
 done
+[ -z "$BACKUP_SERVICE" ] || in_volume "$BACKUP_SERVICE" "$SET_BACKUP_ASIDE" </dev/null ||
+  fail "the old backup cannot be set aside, and the cluster is stopped. Run this command again"
 # shellcheck disable=SC2086
 compose_files up -d --wait $MEMBERS ||
   fail "the members have the restored data, but are not ready. See '$(typed faults)' and '$(typed logs)'"
+CODE=0
+[ -z "$BACKUP_SERVICE" ] || compose_files up -d --wait --no-deps "$BACKUP_SERVICE" ||
+  { echo "restore: the restored cluster is not backed up. See: $(typed logs "$BACKUP_SERVICE")" >&2; CODE=1; }
 echo "All members of $PROJECT serve the restored data. The old data is in before-$STAMP in each volume."
+check_login 30 || CODE=1
+exit $CODE

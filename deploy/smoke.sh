@@ -45,7 +45,7 @@ for ((i = 1; i <= SIZE; i++)); do
   export "RAFTKV_PORT_$i=$((BASE_PORT + i))"
 done
 export RAFTKV_TOXIPROXY_PORT=$((BASE_PORT + 6)) RAFTKV_PROMETHEUS_PORT=$((BASE_PORT + 7)) RAFTKV_GRAFANA_PORT=$((BASE_PORT + 8))
-export RAFTKV_SETTINGS=none # not the developer's members.env
+export RAFTKV_SETTINGS=none RAFTKV_ROOT_PASSWORD_FILE='' # not the developer's
 
 log() { printf '[%4d s] %s\n' $((SECONDS - STARTED)) "$*"; }
 lines() { wc -l | tr -d ' '; } # BSD's pads the number
@@ -59,6 +59,7 @@ if [ "$TLS" ]; then
 fi
 for file in ${SMOKE_FILES:-}; do FILES+=(-f "$file"); done
 compose() { ${COMPOSE:-docker compose} -p $PROJECT "${FILES[@]}" "$@"; }
+# shellcheck disable=SC2086
 docker() { env ${DOCKER:-docker} "$@"; }
 
 ERROR=$(docker info 2>&1 >/dev/null) || cannot "no Docker daemon responds (docker info)${ERROR:+: $ERROR}"
@@ -96,8 +97,8 @@ dump() { # INDEX: all keys in this member's local store, in sorted lines of key,
 }
 status() { # INDEX: lines "leader 123"
   if [ "$ETCDCTL" ]; then ctl "$1" endpoint status -w fields | sed -n 's/^"\([A-Za-z]*\)" : /\1 /p'; else
-    gateway "$1" /v3/maintenance/status '{}' | tr '{,' '\n\n' | sed -n 's/^"\([a-z_A-Z]*\)":"\{0,1\}\([^"}]*\).*/\1 \2/p'
-  fi 2>>"$WORK/client.log" | tr A-Z a-z | sed 's/^member_id/memberid/'
+    gateway "$1" /v3/maintenance/status '{}' | tr '{' , | tr , '\n' | sed -n 's/^"\([a-z_A-Z]*\)":"\{0,1\}\([^"}]*\).*/\1 \2/p'
+  fi 2>>"$WORK/client.log" | tr '[:upper:]' '[:lower:]' | sed 's/^member_id/memberid/'
 }
 field() { awk -v name="$2" '$1 == name { print $2; exit }' <<<"$1"; }
 hash_of() { # INDEX

@@ -2,8 +2,37 @@
 # Its containers record all three. After `down` only its data is left, which names the members but not the files.
 # shellcheck shell=bash
 
-# shellcheck source=deploy/config.sh
-. "$DEPLOY/config.sh"
+FLAGS=()  # of Compose, which choose the files
+WORKDIR=. # where Compose runs, and so where it looks for files if there are no flags
+CONFIG='' # what checks/config.py says about these files
+
+compose_files() { (cd "$WORKDIR" && compose ${FLAGS[@]+"${FLAGS[@]}"} "$@"); }
+configured() { awk -v name="$1" '$1 == name { print substr($0, length(name) + 2) }' <<<"$CONFIG"; }
+
+# --- variables --------------------------------------------------------------------------------------------------------
+
+add_env_files() { # FILE...: those that exist
+  local file
+  for file in "$@"; do [ ! -f "$file" ] || FLAGS+=(--env-file "$file"); done
+}
+
+flag_values() { printf '%s\n' ${FLAGS[@]+"${FLAGS[@]}"} | awk -v flag="$1" 'previous == flag; { previous = $0 }'; }
+
+env_files() { # those that Compose reads
+  echo "$TOP/deploy/.env"
+  flag_values --env-file | grep . || echo "$(flag_values --project-directory | grep . || echo "$WORKDIR")/.env"
+}
+
+assigns() { grep -sqE "^[^#A-Z]*$1 *[=:]" "$2"; } # NAME FILE
+
+is_set() { # NAME: whether the environment or a file sets it
+  local file
+  [ -z "${!1+set}" ] || return 0
+  while read -r file; do
+    if assigns "$1" "$file"; then return 0; fi
+  done < <(env_files)
+  return 1
+}
 
 # --- what the containers record ---------------------------------------------------------------------------------------
 
@@ -90,11 +119,12 @@ use_new_files() { # SIZE DATA: those of a plain `docker compose` at the top of t
 }
 
 config_fits() { # SIZE DATA
-  [[ $CONFIG =~ $PEER_URL ]] && { [ -z "$1" ] || [ "$1" = "$(configured_size)" ]; } && config_fits_tls "$2"
-}
-
-config_fits_tls() { # DATA
-  if [[ $CONFIG == *https://node1.peer.* ]]; then [[ $1 != *http://* ]]; else ! data_has_tls "$1"; fi
+  [ -z "$1" ] || [ "$1" = "$(configured size)" ] || return 1
+  case $(configured peer-scheme) in
+    https) [[ $2 != *http://* ]] ;;
+    http) ! data_has_tls "$2" ;;
+    *) return 1 ;;
+  esac
 }
 
 # --- choosing and checking --------------------------------------------------------------------------------------------
@@ -108,7 +138,10 @@ $2}"
 }
 
 read_config() {
-  CONFIG=$(compose_files --profile monitoring config) || unknown "Compose rejects the files of $PROJECT"
+  local files
+  files=$(compose_files --profile '*' config --format json) || unknown "Compose rejects the files of $PROJECT"
+  CONFIG=$({ echo "$files"; started_mounts | grep . || marked mounts; } | run_check config "$PROJECT" -i) ||
+    fail "the files of $PROJECT cannot be checked, so nothing was changed"
 }
 
 missing_file() { # the first one
@@ -123,40 +156,20 @@ check_files_exist() {
     "Or use the files of this checkout: $(typed down) && $(typed_up)"
 }
 
-# A file may have been edited since the start, or may depend on a variable that this shell lacks.
-check_data_stays() { # MOUNTS [ANOTHER_WAY_OUT], from started_mounts
-  local member directory mounts source new_directory
-  while IFS='|' read -r member directory mounts; do
-    [ "$(section services "$member")" ] || continue
-    source=$(configured_data "$member")
-    new_directory=$(configured "$member" ETCD_DATA_DIR)
-    [ "${directory:=$DEFAULT_DATA_DIR}" = "${new_directory:=$DEFAULT_DATA_DIR}" ] ||
-      unknown "the data of $member is in $directory, but ETCD_DATA_DIR is now $new_directory" "${2:-}"
-    if [ "$source" ]; then
-      [[ $mounts == *"\"$source"[\":]* ]]
-    else
-      [[ $mounts != *":$directory:"* ]]
-    fi || unknown "the files of $PROJECT now put the data of $member into ${source:-no volume}, where it is not" "${2:-}"
-  done <<<"$1"
-}
+check_data_stays() { [ -z "$(configured moved)" ] || unknown "$(configured moved)" "$@"; } # [ANOTHER_WAY_OUT]
 
-# Only a volume that Compose names is separate for each project.
 check_data_is_own() {
-  local member source owner
-  [ "$WORKDIR" = "$TOP" ] || return 0
-  for member in $(configured_members); do
-    source=$(configured_data "$member")
-    [[ $source && $source != "${PROJECT}_"* ]] || continue
-    owner=$(cd "$TOP" && unset COMPOSE_PROJECT_NAME && ${COMPOSE:-docker compose} config | project_name)
-    [ "$owner" = "$PROJECT" ] || unknown "with the files of this checkout, $PROJECT would share $source with $owner" \
+  local owner
+  [ "$WORKDIR" = "$TOP" ] && [ "$(configured shared)" ] || return 0
+  owner=$(cd "$TOP" && unset COMPOSE_PROJECT_NAME && ${COMPOSE:-docker compose} config | project_name)
+  [ "$owner" = "$PROJECT" ] ||
+    unknown "with the files of this checkout, $PROJECT would share $(configured shared) with $owner" \
       "For a separate cluster, FILE is $DEPLOY/compose.yaml"
-  done
 }
 
 check_data_is_used() { # DATA
-  local member used unused
-  used=$(for member in $(configured_members); do configured_data "$member"; done)
-  unused=$(cut -d' ' -f1 <<<"$1" | grep -vxF "$used" | xargs || true)
+  local unused
+  unused=$(cut -d' ' -f1 <<<"$1" | grep -vxF "$(configured data)" | xargs || true)
   [ -z "$unused" ] || unknown "$PROJECT has data in volumes that its files do not use now" \
     "If that data is obsolete, delete it instead: ${DOCKER:-docker} volume rm $unused"
 }
@@ -167,12 +180,10 @@ check_size() { # WANTED ACTUAL: either may be empty
 }
 
 check_data() { # DATA: fails unless the files give each member the data that it has
-  local mounts
   if [ "$(members -a)" ]; then
-    mounts=$(started_mounts)
-    check_data_stays "$mounts"
+    check_data_stays
   elif [ "$(marked mounts)" ]; then
-    check_data_stays "$(marked mounts)" "If that data is obsolete, forget it instead: ${DOCKER:-docker} volume rm $(marker)"
+    check_data_stays "If that data is obsolete, forget it instead: ${DOCKER:-docker} volume rm $(marker)"
   else
     check_data_is_used "$1"
     check_data_is_own
@@ -189,7 +200,7 @@ load_project() { # [SIZE]: sets FLAGS, CONFIG and the variables
     check_files_exist
     use_started_variables
     read_config
-    check_size "${1:-}" "$(configured_size)"
+    check_size "${1:-}" "$(configured size)"
   else
     [ "${1:-$size}" ] || [ -z "$data" ] || unknown "the data of $PROJECT does not say how many members it has"
     use_new_files "${1:-$size}" "$data"

@@ -15,8 +15,11 @@ _PASSWORD_VARIABLE: Final = re.compile(r"(RAFTKV|ETCD)_(INITIAL_)?ROOT_PASSWORD(
 
 
 def password_variables(environ: Mapping[str, str]) -> list[str]:
-    """The variables whose user expects a login to be required: ours, those of other images, and likely guesses."""
-    return sorted(name for name, value in environ.items() if value and _PASSWORD_VARIABLE.fullmatch(name))
+    """The variables whose user expects a login to be required: ours, those of other images, and likely guesses.
+    deploy/compose.yaml lists in one variable those that only Compose has seen."""
+    of_compose = dict(word.partition("=")[::2] for word in environ.get("RAFTKV_COMPOSE_VARIABLES", "").split())
+    given = (*environ.items(), *of_compose.items())
+    return sorted({name for name, value in given if value and _PASSWORD_VARIABLE.fullmatch(name)})
 
 
 @dataclass(frozen=True)

@@ -27,8 +27,8 @@ PROJECTS: Final = {
 """Name -> the files given with -f."""
 
 Tree: TypeAlias = dict[str, Any]
-_VARIABLE: Final = re.compile(r"\$\{(\w+):-([^${}]*)\}")
-"""With its default. One default may hold another variable: the innermost matches first."""
+_VARIABLE: Final = re.compile(r"\$\{(\w+):([-+])([^${}]*)\}")
+"""With its default or its replacement. That may hold another variable: the innermost matches first."""
 
 
 class _Override(list[Any]):
@@ -52,8 +52,12 @@ _Loader.add_constructor("!override", _override)
 def with_variables(text: str, given: Mapping[str, str]) -> str:
     """Each variable replaced by what is given, or else by its default."""
     while _VARIABLE.search(text):
-        text = _VARIABLE.sub(lambda found: given.get(found[1], found[2]), text)
+        text = _VARIABLE.sub(lambda found: _value(given.get(found[1], ""), found[2], found[3]), text)
     return text
+
+
+def _value(given: str, operator: str, text: str) -> str:
+    return given or text if operator == "-" else given and text
 
 
 def read(file: str, given: Mapping[str, str] = MappingProxyType({})) -> Tree:

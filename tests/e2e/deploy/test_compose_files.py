@@ -16,6 +16,7 @@ from raftkv.config import load
 from raftkv.config.bootstrap import verify_bootstrap
 from raftkv.config.inputs import SPELLINGS
 from raftkv.config.model import Config
+from raftkv.config.root_password import password_variables
 from raftkv.config.settings import env_name
 from tests.e2e.deploy.compose_support import (
     DEPLOY,
@@ -27,11 +28,17 @@ from tests.e2e.deploy.compose_support import (
     image_environment,
     members,
     number_of,
+    of_files,
     project,
 )
 
 SIZES = {"three": 3, "five": 5, "tls": 3}
 ONE_SHOT = "certificates"
+BACKUP, LINK = "continuous-backup", "client-link"
+PASSWORD_VARIABLES = [
+    f"{program}_{initial}ROOT_PASSWORD{file}"
+    for program, initial, file in itertools.product(("RAFTKV", "ETCD"), ("", "INITIAL_"), ("", "_FILE"))
+]
 KNOWN = {env_name(name) for name in SPELLINGS}
 
 
@@ -94,10 +101,10 @@ def test_advertised_client_urls_can_be_overridden(name: str) -> None:
     assert (second.host, second.port) == ("127.0.0.1", 4002)
 
 
-def test_monitoring_is_optional(tree: Tree) -> None:
+def test_monitoring_and_the_other_services_are_optional(tree: Tree) -> None:
     """An image that cannot be pulled keeps everything of the same `up` from starting."""
     extras = {name for name, service in tree["services"].items() if "profiles" in service}
-    assert extras == {"prometheus", "grafana"}
+    assert extras == {"prometheus", "grafana", BACKUP, LINK}
     for name, service in tree["services"].items():
         if name not in extras:
             assert not extras & set(service.get("depends_on", ()))
@@ -136,16 +143,17 @@ def test_members_cannot_bypass_the_proxies(tree: Tree) -> None:
 
 
 def test_published_ports_are_unique_and_on_loopback(tree: Tree) -> None:
-    published = [port for service in long_running(tree).values() for port in service["ports"]]
-    matches = [re.fullmatch(r"127\.0\.0\.1:(\d+):(\d+)", port) for port in published]
+    published = [port for service in tree["services"].values() for port in service.get("ports", ())]
+    matches = [re.fullmatch(r"127\.0\.0\.1:(\d+)(?:-(\d+))?:[\d-]+", port) for port in published]
     assert all(matches), published
-    outside = [match[1] for match in matches if match]
-    assert len(set(outside)) == len(outside) == len(long_running(tree))
+    outside = [port for match in matches if match for port in range(int(match[1]), int(match[2] or match[1]) + 1)]
+    assert len(set(outside)) == len(outside)
+    assert len(published) == len(long_running(tree).keys() - {BACKUP})
 
 
 def test_images_are_pinned_or_built_here(tree: Tree) -> None:
     for name, service in tree["services"].items():
-        if name.startswith("node") or name == ONE_SHOT:
+        if name.startswith("node") or name in (ONE_SHOT, BACKUP, LINK):
             assert service["image"] == "raftkv:local"
         else:
             assert re.search(r".:.*\d+\.\d+\.\d+$", service["image"]), f"{name}: {service['image']}"
@@ -171,11 +179,40 @@ def test_logs_are_rotated(tree: Tree) -> None:
 
 
 def test_containers_record_the_variables_that_they_were_started_with(tree: Tree) -> None:
-    used = {name for file in DEPLOY.glob("compose*.yaml") for name in re.findall(r"\${(RAFTKV_\w+)", file.read_text())}
-    recorded = {label.rpartition(".")[2] for service in long_running(tree).values() for label in service["labels"]}
+    used = {
+        name
+        for file in DEPLOY.glob("compose*.yaml")
+        for name in re.findall(r"\${((?:RAFTKV|ETCD)_\w+)", file.read_text())
+    }
+    recorded = {
+        label.rpartition(".")[2] for service in long_running(tree).values() for label in service.get("labels", ())
+    }
     for_the_image = {"RAFTKV_BASE", "RAFTKV_COMPILED"}
     for_the_first_start = {"RAFTKV_CLUSTER_STATE", "RAFTKV_GRAFANA_PASSWORD"}
-    assert used - recorded == for_the_image | for_the_first_start
+    guessed = set(PASSWORD_VARIABLES) - {"RAFTKV_ROOT_PASSWORD_FILE"}
+    assert used - recorded == for_the_image | for_the_first_start | guessed
+
+
+@pytest.mark.parametrize("variable", PASSWORD_VARIABLES)
+def test_members_learn_the_name_of_a_variable_for_the_password_and_not_its_value(name: str, variable: str) -> None:
+    for given in ({}, {variable: "/secret"}):
+        for service in members(project(name, given)).values():
+            assert password_variables(service["environment"]) == list(given)
+            assert "/secret" not in str(service["environment"])
+
+
+@pytest.mark.parametrize("files", [*PROJECTS.values(), ("compose.yaml", "compose.direct.yaml")], ids=" ".join)
+@pytest.mark.parametrize("given", [{}, {"RAFTKV_ROOT_PASSWORD_FILE": "/secret"}], ids=["open", "password"])
+def test_bind_mounts_are_labelled_for_selinux(files: tuple[str, ...], given: dict[str, str]) -> None:
+    for service in of_files(files, given)["services"].values():
+        for mount in service.get("volumes", ()):
+            assert mount.endswith(",z") == (mount[0] in "./" and not mount.startswith("/dev/null:")), mount
+
+
+def test_the_optional_services_reach_every_member(tree: Tree, name: str) -> None:
+    endpoints = ",".join(f"{'https://' * (name == 'tls')}{member}:2379" for member in members(tree))
+    assert tree["services"][BACKUP]["environment"]["ETCDCTL_ENDPOINTS"] == endpoints
+    assert tree["services"][LINK]["environment"]["MEMBERS"] == endpoints
 
 
 def test_members_are_locked_down(tree: Tree) -> None:
@@ -207,7 +244,7 @@ def test_each_member_sees_its_own_key_alone() -> None:
 
 
 def test_mounts_exist_and_volumes_and_networks_are_used(tree: Tree) -> None:
-    mounts = [mount.split(":")[0] for service in tree["services"].values() for mount in service["volumes"]]
+    mounts = [mount.split(":")[0] for service in tree["services"].values() for mount in service.get("volumes", ())]
     for source in mounts:
         if source.startswith("."):
             assert (DEPLOY / source).exists(), source
@@ -277,13 +314,9 @@ def test_compose_reads_the_files_as_these_tests_do(name: str, tree: Tree) -> Non
         assert set(read.get("networks", ())) == set(ours.get("networks", ()))
         for network in read.get("networks", ()):
             assert set((read["networks"][network] or {}).get("aliases", ())) == set(aliases(ours, network))
-        assert sorted(f"{each['host_ip']}:{each['published']}:{each['target']}" for each in read.get("ports", ())) == (
-            sorted(ours.get("ports", ()))
-        )
-        assert sorted(each["target"] for each in read["volumes"]) == sorted(
-            mount.split(":")[1] for mount in ours["volumes"]
-        )
-        assert sorted(Path(each["source"]).name for each in read["volumes"]) == sorted(
-            Path(mount.split(":")[0]).name for mount in ours["volumes"]
-        )
+        ports = [f"{each['host_ip']}:{each['published']}:{each['target']}" for each in read.get("ports", ())]
+        assert service == LINK or sorted(ports) == sorted(ours.get("ports", ()))  # Compose spells out its range
+        mounts = sorted((each["target"], Path(each["source"]).name) for each in read.get("volumes", ()))
+        parts = (mount.split(":") for mount in ours.get("volumes", ()))
+        assert mounts == sorted((target, Path(source).name) for source, target, *_ in parts)
         assert set(read.get("depends_on", ())) == set(ours.get("depends_on", ()))

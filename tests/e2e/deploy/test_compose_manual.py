@@ -7,7 +7,9 @@ import pytest
 
 from tests.e2e.deploy.checkout import COMPOSE_WAIT_S, Checkout, copy_sources
 from tests.e2e.deploy.compose_support import skip_without_docker
+from tests.support.etcd_tools import distro_program
 from tests.support.manual import blocks, examples, section
+from tests.support.processes import free_port
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(1200)]
@@ -89,6 +91,32 @@ def test_an_application_in_another_project_connects(three):
     finally:
         three.output(f"{as_application} docker compose -f compose.app.yaml down")
     check(three, get)
+
+
+def test_a_test_on_the_host_breaks_the_link(three, tmp_path):
+    first = free_port(6)
+    three.environment["RAFTKV_LINK_PORTS"] = f"{first}-{first + 5}"
+    text = re.sub(
+        r":247(\d)", lambda port: f":{first + int(port[1])}", read(three, CONTAINERS, "Break a client's connection")
+    )
+    text = text.replace("$ etcdctl", f"$ {distro_program('etcdctl', tmp_path)}").replace("Error: ", "...Error: ")
+    for example in examples(text):
+        done = three.run(example.command)
+        assert example.shows(done.stdout), f"{example.command}\n{done.stdout}"
+    assert f"link        http://127.0.0.1:{first}" in three.output("COMPOSE_PROFILES= deploy/cluster.sh up")
+
+
+def test_a_continuous_backup_undoes_a_mistake_and_goes_on(three):
+    try:
+        follow(three, CONTAINERS, "Back up continuously")
+        assert three.cluster("faults") == "no faults"
+        three.cluster("down -t 5")
+        three.output("COMPOSE_PROFILES= deploy/cluster.sh up")
+        verify = "docker compose exec continuous-backup sh -c 'raftkv backup verify --full {}'"
+        for directory in (".", "before-*"):
+            assert "the state hashes match" in three.output(verify.format(directory))
+    finally:
+        three.run("docker compose rm -sf continuous-backup; docker volume rm ${COMPOSE_PROJECT_NAME}_continuous-backup")
 
 
 def test_a_member_that_loses_its_volume_rejoins(three):

@@ -5,20 +5,24 @@ BASH32 may name a bash 3.2, the one of macOS, to run the scripts with.
 
 import os
 import subprocess
+import sys
 
 import pytest
 
+from deploy.checks import login
+from raftkv.version import RAFTKV_VERSION
 from tests.e2e.deploy.compose_support import DEPLOY, project
 from tests.support.processes import clean_environment
 
 pytestmark = pytest.mark.slow
 UP = "up -d --wait node1 node2 node3"
 DOCKER = r"""#!/bin/sh
-project=. service=. state= all=
+project=. service=. state= all= is_service=
 for word; do
   case $word in
     label=*.project=*) project="^${word##*=}$" ;;
     label=*.service=*) service="^${word##*=}$" ;;
+    label=*.oneoff=False) is_service=1 ;;
     status=*) state=${state:+$state|}${word#*=} all=1 ;;
     -a | -aq) all=1 ;;
   esac
@@ -27,11 +31,21 @@ done
 rows() { awk -v p="$project" -v s="$service" -v t="$state" '$1 ~ p && $2 ~ s && $3 ~ t { print '"$1"' }' containers; }
 publish() { ! grep -x "$2" taken && echo "$2" | sed 's/^0$/49152/' >"$1.port"; }
 peers() { seq -s , -f "$(cat "$1.scheme")://node%g.peer.internal:2380" "$(cat "$1.size")"; }
-case $* in *--no-recreate*) echo "$3 $word running" >>containers ;; esac
+case $* in
+  run*def?describe*) shift $(($# - 3)); exec "$PYTHON" "$@" ;;
+  run*def?member_data*) for word; do case $word in *:ro) grep -s "^${word%%:*} " data ;; esac; done; exit 0 ;;
+  exec*def?request_for*) cat >places; exit "${LOGIN_CHECK:-0}" ;;
+  exec*execvp*) exit 0 ;;
+esac
+case $* in
+  *--no-recreate*) echo "$3 $word running" >>containers ;;
+  *'--wait node1'*) grep -q "^$3 node" containers || echo "$3 node2 running" >>containers ;;
+esac
 case $* in
   'compose version') ;;
   ps*' -q'* | ps*-aq*) rows '$1 "/" $2' ;;
-  ps*'project"}}') rows '$1' ;;
+  ps*'project"}}') rows '$1'; [ "$is_service" ] || echo raftkv ;; # the label of the image, on `docker run`
+  ps*.State*) rows '$3, $2' ;;
   ps*config_files*) rows '$2' | sed "s|$| network $(cat files)|" ;;
   ps*working_dir*) rows '$2, "network deploy"' ;;
   ps*environment_file*) ;;
@@ -40,8 +54,8 @@ case $* in
   'volume inspect'*) exit 1 ;;
   inspect*Binds*)
     for word; do case $word in */node?) echo "${word#*/}||\"${word%/*}_data${word#*/node}\"" ;; esac; done ;;
-  volume*--format*) cut -d' ' -f1 volumes ;;
-  'volume rm'*) echo "$*" >>changes ;;
+  volume*--format*) exit 125 ;; # as Podman does
+  'volume rm'*) echo "$*" >>changes; sed -i "/^${word%_*} ${word#*_}$/d" volumes ;;
   volume*) awk -v p="$project" '$1 ~ p { print $1 "_" $2 }' volumes ;;
   inspect*Env*' shop/'*) echo '[A=b]' ;;
   inspect*Env*) peers "${word%/*}" ;;
@@ -49,9 +63,8 @@ case $* in
   inspect*PortBindings*) printf '%s\n' 'node1 2379' 'node2 22379' 'node3 32379' ;;
   inspect*Networks*blue/grafana) echo default ;;
   inspect*Networks*) printf '%s\n' "${word%/*}_clients" "${word%/*}_links1" ;;
-  run*/volumes/*) for word; do case $word in *:ro) grep -s "^${word%%:*} " data ;; esac; done; true ;;
   run*shop_data1*) exit 1 ;;
-  run*--help) echo toxiproxy ;;
+  run*--version) echo "raftkv Version: ${IMAGE_VERSION:-0.6.0}" ;;
   run*faults*) echo 'cut: node1-node2' ;;
   inspect*'{{.Mounts}} blue/'*) echo '[{bind /src/deploy/prometheus/targets/members.3.yaml}]' ;;
   port*/prometheus*) echo "127.0.0.1:$(cat prometheus.port)" ;;
@@ -60,13 +73,17 @@ case $* in
   compose*--no-deps*grafana) publish grafana "${RAFTKV_GRAFANA_PORT:-3000}" ;;
   exec*promtool*) echo '{} => 3' ;;
   compose*--print-config) [ ! -s deploy/members.env ] || { echo 'raftkv: wrong setting' >&2; exit 2; } ;;
-  compose*--services) [ -z "$COMPOSE_PROFILES" ] || echo prometheus ;;
-  compose*'monitoring config')
+  compose*--services) echo "$COMPOSE_PROFILES" | sed 's/monitoring/prometheus/' | tr , '\n' ;;
+  compose*'--format json')
     numbers=$(case $* in *.5.yaml*) seq 5 ;; *) seq 3 ;; esac)
-    printf 'services:\n  grafana:\n    published: "3000"\n  prometheus:\n    published: "9090"\n'
-    for n in $numbers; do printf '  node%s:\n    source: data%s\n    target: /var/lib/raftkv\n' $n $n; done
-    echo volumes:
-    for n in $numbers; do printf '  data%s:\n    name: %s\n' $n "$3_${VOLUME:-data}$n"; done ;;
+    printf '{"services": {"grafana": {"ports": [{"published": "3000"}]}'
+    printf ', "prometheus": {"ports": [{"published": "9090"}]}'
+    for n in $numbers; do
+      printf ', "node%s": {"image": "raftkv:local", "volumes": [{"source": "%s", "target": "/var/lib/raftkv"}]}' \
+        $n "$3_${VOLUME:-data}$n"
+    done
+    echo '}}' ;;
+  "compose -p $3 down -v") echo "$*" >>changes; [ "$IN_USE" ] || sed -i "/^$3 /d" volumes ;;
   'compose -p blue'*config) echo 'name: blue' ;;
   compose*config) echo "name: ${COMPOSE_PROJECT_NAME:-raftkv}" ;;
   compose* | exec* | kill*) echo "${RAFTKV_PORT_3:+RAFTKV_PORT_3=$RAFTKV_PORT_3 }$*" >>changes ;;
@@ -87,7 +104,7 @@ class Host:
             "restore.sh",
             "project.sh",
             "started.sh",
-            "config.sh",
+            "checks",
             "compose.yaml",
             "compose.5.yaml",
         ):
@@ -115,6 +132,7 @@ class Host:
 
     def run(self, line, name="", code=0, **variables):
         own = {"DOCKER": "./docker", "COMPOSE": "", "COMPOSE_PROJECT_NAME": name, "COMPOSE_PROFILES": ""}
+        own |= {"PYTHON": sys.executable, "MYPYC_OPT_LEVEL": ""}
         done = subprocess.run(
             (os.environ.get("BASH32", "bash"), *f"deploy/{line}".split()),
             cwd=self.directory,
@@ -223,6 +241,54 @@ def test_two_stopped_clusters_need_a_choice(host):
     host.add_cluster("raftkv5", 5, is_down=True)
     assert "COMPOSE_PROJECT_NAME=raftkv5 deploy/cluster.sh down -v\n" in host.run("cluster.sh down -v", code=1)
     assert host.changes == []
+
+
+def test_a_container_of_docker_run_is_no_cluster(host):
+    host.add_cluster("raftkv5", 5)
+    assert host.run("cluster.sh name") == "raftkv5\n"
+
+
+def test_down_finds_the_data_of_a_cluster_that_is_down_and_checks_that_it_is_deleted(host):
+    host.add_cluster("raftkv", is_down=True)
+    assert "were not deleted: raftkv_data1 raftkv_data2" in host.run("cluster.sh down -v", code=1, IN_USE="yes")
+    host.run("cluster.sh down -v node3")
+    host.run("cluster.sh down -v")
+    assert host.run("cluster.sh down -v") == "there is no cluster\n"
+
+
+@pytest.mark.parametrize(
+    ("line", "if_open", "if_unknown"),
+    [("cluster.sh up", 1, 1), ("restore.sh backup.db", 1, 1), ("cluster.sh start", 1, 0), ("cluster.sh status", 6, 0)],
+)
+def test_an_open_cluster_fails_the_command(host, line, if_open, if_unknown):
+    host.add_cluster("raftkv")
+    files = (".env", "deploy/.env", "deploy/members.env", "members.env", "compose.override.yaml")
+    for name in files:
+        (host.directory / name).touch()
+    host.run(line, code=if_open, LOGIN_CHECK=str(login.OPEN), RAFTKV_ROOT_PASSWORD="guessed")
+    places = (host.directory / "places").read_text()
+    assert login.request_for_a_password(places) == "RAFTKV_ROOT_PASSWORD is set in the shell"
+    assert [name for name in files if f"\f{host.directory}/{name}\n" not in places] == []
+    host.run(line, code=if_unknown, LOGIN_CHECK=str(login.UNKNOWN))
+
+
+@pytest.mark.parametrize(("version", "builds"), [("0.6.0", False), ("0.5.0", True), ("0.6.01", True)])
+def test_up_builds_an_image_of_another_version_again(host, version, builds):
+    host.add_cluster("raftkv")
+    (host.directory / "raftkv").mkdir()
+    source = (DEPLOY.parent / "raftkv/version.py").read_text()
+    (host.directory / "raftkv/version.py").write_text(source.replace(f'"{RAFTKV_VERSION}"', '"0.6.0"'))
+    host.run("cluster.sh up", IMAGE_VERSION=version)
+    assert host.changes[0].endswith("build node1") == builds
+
+
+def test_up_starts_the_optional_services_that_are_asked_for_and_resumes_a_backup(host):
+    host.add_cluster("raftkv")
+    host.run("cluster.sh up", COMPOSE_PROFILES="client-link")
+    host.add("raftkv", volumes="continuous-backup")
+    assert host.run("cluster.sh faults").startswith("not backing up: ")
+    host.run("cluster.sh up")
+    assert [each.split()[-1] for each in host.changes] == ["node3", "client-link", "node3", "continuous-backup"]
 
 
 def test_restore_goes_to_the_running_cluster(host):

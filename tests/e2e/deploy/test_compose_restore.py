@@ -23,7 +23,8 @@ cd "$(dirname "$0")"
 while [ "$1" = -f ] || [ "$1" = -p ] || [ "$1" = --profile ] || [ "$1" = --env-file ]; do shift 2; done
 [ "$1" = version ] || echo "$1" >>calls
 case $1 in
-  config) printf 'name: raftkv\\nservices:\\n  node1:\\n  node2:\\n  node3:\\n  toxiproxy:\\n' ;;
+  config)
+    if [ "$2" ]; then echo '{"services": {"node1": {}, "node2": {}, "node3": {}}}'; else echo 'name: raftkv'; fi ;;
   run)
     while [ "$1" != --entrypoint ]; do shift; done
     program=$2 ETCD_NAME=$3
@@ -31,6 +32,14 @@ case $1 in
     export ETCD_NAME ETCD_DATA_DIR="$PWD/$ETCD_NAME" ETCD_INITIAL_ADVERTISE_PEER_URLS="http://$ETCD_NAME.internal:2380"
     export ETCD_INITIAL_CLUSTER=node1=http://node1.internal:2380,node2=http://node2.internal:2380,node3=http://node3.internal:2380
     exec "$program" "$@" ;;
+esac
+"""
+DOCKER = """\
+#!/bin/sh
+case $* in
+  run*) shift $(($# - 3)); exec python3 "$@" ;;
+  ps*status=running*) echo node1 ;;
+  exec*) cat >/dev/null ;;
 esac
 """
 
@@ -55,14 +64,15 @@ def project(tmp_path: Path) -> Path:
     for member in MEMBERS:
         (tmp_path / member / "member").mkdir(parents=True)
         (tmp_path / member / "member" / "old").touch()
-    (tmp_path / "compose").write_text(COMPOSE)
-    (tmp_path / "compose").chmod(0o755)
+    for name, script in (("compose", COMPOSE), ("docker", DOCKER)):
+        (tmp_path / name).write_text(script)
+        (tmp_path / name).chmod(0o755)
     return tmp_path
 
 
 def restore(project: Path, *words: str | Path) -> subprocess.CompletedProcess[str]:
     own = {
-        "DOCKER": "true",
+        "DOCKER": str(project / "docker"),
         "COMPOSE": str(project / "compose"),
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
     }
