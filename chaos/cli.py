@@ -223,7 +223,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         )
         _log(f"chaos: {options.program.subject} {options.program.version}, seed {seed}")
         if options.workloads != arguments.workloads:
-            _log("chaos: skipping the permission workload, because this cluster has no authentication")
+            _log("chaos: skipping the permission workload, because this run adds no users")
         result = new_report(options)
         # Outside the event loop, whose end waits for the threads that are still injecting a fault.
         with compose.borrowed() if compose else nullcontext():

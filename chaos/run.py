@@ -20,7 +20,7 @@ from chaos.faults.nemesis import Nemesis, leader_of
 from chaos.faults.operations import Context
 from chaos.faults.operator import Operator
 from chaos.harness import hosts, toxiproxy_server
-from chaos.harness.access import access_of, connector, make_users, without_tls
+from chaos.harness.access import CLIENT, VISITOR, Access, access_of, connector, make_users, without_tls
 from chaos.harness.admin import ROOT, TIMEOUT_S, Admin, GaveUpError
 from chaos.harness.clock import FairClock
 from chaos.harness.cluster import Cluster
@@ -80,6 +80,8 @@ async def run(options: Options, log: Log, report: Report, publish: Publish) -> N
     """Fills the report. Raises CannotRunError if a run is not possible here."""
     if (compose := options.compose) is not None:
         config = _cluster_config(options, (), options.members)
+        access = compose.access
+        report.security = f"{'TLS' if access.ca else 'plaintext'}, {'as ' + access.user if access.user else 'no login'}"
         await _Run(options, compose, compose.links, config, log, report).execute(publish)
         return
     namespace = hosts.namespace_prefix(options.directory)
@@ -129,7 +131,7 @@ class _Run:
         self._report = report
         self._started_s = monotonic()
         self._fair = FairClock()
-        root = access_of(config, ROOT)
+        root = self._access(ROOT)
         endpoints = [slot.endpoint for slot in cluster.slots]
         self._admin = Admin(root.client(endpoints, TIMEOUT_S), self._fair.now_s)
         self._observer = without_tls(config, root).client(endpoints, TIMEOUT_S)
@@ -148,6 +150,11 @@ class _Run:
         )
         self._operator = Operator(context, self._nemesis, self._clock, self._log_timed)
         self._soak = Soak(context, options.seconds, self._clock) if options.soak else None
+
+    def _access(self, user: str) -> Access:
+        """A run adds no users to a Compose cluster."""
+        compose = self._options.compose
+        return compose.access if compose else access_of(self._config, user)
 
     def _clock(self) -> float:
         return monotonic() - self._started_s
@@ -200,9 +207,9 @@ class _Run:
             self._nemesis,
             None if self._options.compose else self._operator,
             self._admin,
-            connector(self._cluster, self._config, "client"),
-            connector(self._cluster, self._config, ROOT),
-            None if self._options.plain else connector(self._cluster, self._config, "permission"),
+            connector(self._cluster, self._config, self._access(CLIENT)),
+            connector(self._cluster, self._config, self._access(ROOT)),
+            None if self._options.plain else connector(self._cluster, self._config, self._access(VISITOR)),
             self._clock,
             self._fair.now_s,
             self._log_timed,

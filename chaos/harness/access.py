@@ -25,14 +25,21 @@ class Access(NamedTuple):
 
     ca: Path | None = None
     user: str | None = None
+    password: str | None = None
+    """Default: the one that a run gives its own users."""
+    cert: Path | None = None
+    key: Path | None = None
+    """For members that require a client certificate. They have no plaintext beside TLS."""
 
     def client(self, endpoints: str | Iterable[str], timeout_s: float, *, require_leader: bool = True) -> AsyncClient:
         """The caller must close it."""
         return AsyncClient(
             endpoints,
             user=self.user,
-            password=self.user and password_of(self.user),
+            password=self.user and (self.password or password_of(self.user)),
             ca=str(self.ca) if self.ca else None,
+            cert=str(self.cert) if self.cert else None,
+            key=str(self.key) if self.key else None,
             timeout=timeout_s,
             require_leader=require_leader,
         )
@@ -51,13 +58,12 @@ def access_of(config: ClusterConfig, user: str) -> Access:
 
 def without_tls(config: ClusterConfig, access: Access) -> Access:
     """If the members allow that."""
-    return access._replace(ca=None) if config.program.has_plaintext_beside_tls else access
+    return access._replace(ca=None) if config.program.has_plaintext_beside_tls and not access.cert else access
 
 
-def connector(cluster: Cluster, config: ClusterConfig, user: str) -> Connect:
-    """A factory for this user's clients, each connected to one member. Half of them use TLS, if it is enabled.
+def connector(cluster: Cluster, config: ClusterConfig, access: Access) -> Connect:
+    """A factory for clients with this access, each connected to one member. Half of them use TLS, if it is enabled.
     Independently, half of them keep their requests and watches on a member that has no leader."""
-    access = access_of(config, user)
     endpoints = {slot.name: slot.endpoint for slot in cluster.slots}
     opened = itertools.count()
 

@@ -5,42 +5,53 @@ It belongs to the user. So a run keeps to a key prefix of its own, administers n
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import re
 import secrets
+import shutil
 import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 from chaos.errors import CannotRunError
+from chaos.harness.access import PLAIN, Access
+from chaos.harness.admin import ROOT, TIMEOUT_S
 from chaos.harness.cluster import Cluster
 from chaos.harness.links import START_TIMEOUT_S, Links
 from chaos.harness.member import LOG_TAIL_LINES, Member, State
-from chaos.harness.programs import Program
-from raftkv.client import Client, EtcdError
+from chaos.harness.programs import REPOSITORY, Program
+from raftkv.client import EtcdError, Refused
+from raftkv.config.passwords import read_password
 
-_PROJECTS: Final = ("raftkv", "raftkv5", "raftkv-tls")
 _LABEL: Final = "com.docker.compose"
 _DOCKER_TIMEOUT_S: Final = 60.0
 _DELETE_TIMEOUT_S: Final = 30.0
 _POLL_S: Final = 0.1
 
 
-def _docker(*words: str) -> str:
+def _run(*command: str) -> subprocess.CompletedProcess[str]:
     """In its own session, so that Ctrl-C does not leave a change half done. Raises CannotRunError."""
     try:
-        done = subprocess.run(
-            ("docker", *words), capture_output=True, text=True, timeout=_DOCKER_TIMEOUT_S, start_new_session=True
+        return subprocess.run(
+            command, cwd=REPOSITORY, capture_output=True, text=True, timeout=_DOCKER_TIMEOUT_S, start_new_session=True
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        raise CannotRunError(f"cannot run docker: {error}") from error
+        raise CannotRunError(f"cannot run {command[0]}: {error}") from error
+
+
+def _docker(*words: str) -> str:
+    """With the command that deploy/project.sh chooses. Raises CannotRunError."""
+    docker = os.environ.get("DOCKER", "").split() or ["docker" if shutil.which("docker") else "podman"]
+    done = _run(*docker, *words)
     if done.returncode:
-        raise CannotRunError(f"`docker {' '.join(words)}` failed: {done.stderr.strip()}")
+        raise CannotRunError(f"`{' '.join((*docker, *words))}` failed: {done.stderr.strip()}")
     return done.stdout + (done.stderr if words[0] == "logs" else "")
 
 
@@ -117,6 +128,8 @@ class ComposeCluster(Cluster):
         super().__init__(self._containers, len(self._containers))
         self._toxiproxy = services["toxiproxy"]
         self._log = log
+        self.access = PLAIN
+        """Set while the cluster is borrowed."""
         self.prefix: Final = f"raftkv-chaos/{secrets.token_hex(4)}/"
         names = {each.number: each.name for each in self._containers}
         self.links: Final = Links(names, _port(self._toxiproxy, 8474), self._restart_toxiproxy, log)
@@ -138,29 +151,46 @@ class ComposeCluster(Cluster):
     def borrowed(self) -> Iterator[None]:
         """Heals the links first. However the block ends, undoes all faults and deletes the run's keys."""
         self._log(f"chaos: Compose project {self.project}, with keys under {self.prefix}")
-        self.links.heal()
-        try:
-            yield
-        finally:
-            with ExitStack() as steps:  # in reverse order, each even if another one fails
-                for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-                    steps.callback(signal.signal, number, signal.signal(number, signal.SIG_IGN))
-                steps.callback(self._delete_keys)
-                steps.callback(self.revive)
-                steps.callback(self.links.heal)
+        with TemporaryDirectory() as private:  # the run's own directory may be kept and shared
+            self.access = _access_of(self._containers[0].id, Path(private))
+            self.links.heal()
+            asyncio.run(self._check_login())
+            try:
+                yield
+            finally:
+                with ExitStack() as steps:  # in reverse order, each even if another one fails
+                    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+                        steps.callback(signal.signal, number, signal.signal(number, signal.SIG_IGN))
+                    steps.callback(lambda: asyncio.run(self._delete_keys()))
+                    steps.callback(self.revive)
+                    steps.callback(self.links.heal)
 
-    def _delete_keys(self) -> None:
+    async def _check_login(self) -> None:
+        """Raises CannotRunError."""
+        async with self.access.client([each.endpoint for each in self.members], _DELETE_TIMEOUT_S) as client:
+            try:
+                await client.delete(prefix=self.prefix)
+            except Refused as error:
+                raise CannotRunError(
+                    f"{self.project} rejects the run ({error}). Set ETCDCTL_USER=root:PASSWORD"
+                ) from error
+            except EtcdError as error:
+                raise CannotRunError(
+                    f"{self.project} does not serve ({error}). See deploy/cluster.sh status"
+                ) from error
+
+    async def _delete_keys(self) -> None:
         give_up_s = time.monotonic() + _DELETE_TIMEOUT_S
-        with Client([each.endpoint for each in self.members]) as client:
+        async with self.access.client([each.endpoint for each in self.members], TIMEOUT_S) as client:
             while True:
                 try:
-                    client.delete(prefix=self.prefix)
+                    await client.delete(prefix=self.prefix)
                     return
                 except EtcdError as error:
                     if time.monotonic() > give_up_s:
                         self._log(f"chaos: keys may be left ({error}). Delete them: etcdctl del --prefix {self.prefix}")
                         return
-                time.sleep(_POLL_S)
+                await asyncio.sleep(_POLL_S)
 
     def _restart_toxiproxy(self) -> None:
         _docker("restart", "-t", "1", self._toxiproxy)
@@ -169,28 +199,42 @@ class ComposeCluster(Cluster):
             time.sleep(_POLL_S)
 
 
+def _access_of(container: str, directory: Path) -> Access:
+    """That of `cluster.sh status` in this member, with files in the directory. Raises CannotRunError."""
+    settings = dict(each.partition("=")[::2] for each in _inspect(container)["Config"]["Env"])
+    files = {}
+    for name in ("CACERT", "CERT", "KEY"):
+        if path := settings.get(f"ETCDCTL_{name}"):
+            files[name] = directory / name
+            files[name].write_text(_docker("exec", container, "cat", path))
+    user, _, password = os.environ.get("ETCDCTL_USER", "").partition(":")
+    if not user and (path := settings.get("ETCD_INITIAL_ROOT_PASSWORD_FILE")):
+        with suppress(CannotRunError):  # the file is gone, and the members say whether it is needed
+            (directory / ROOT).write_text(_docker("exec", container, "cat", path), "utf-8")
+            user, password = ROOT, read_password(str(directory / ROOT))
+    password = password or os.environ.get("ETCDCTL_PASSWORD", "")
+    return Access(files.get("CACERT"), user or None, password, files.get("CERT"), files.get("KEY"))
+
+
 def _running_project() -> tuple[str, dict[str, str]]:
-    """Its name, and the container of each member and of Toxiproxy. Raises CannotRunError."""
-    columns = f'{{{{.Label "{_LABEL}.project"}}}} {{{{.Label "{_LABEL}.service"}}}} {{{{.State}}}} {{{{.ID}}}}'
-    listing = _docker("ps", "--all", f"--filter=label={_LABEL}.oneoff=False", f"--format={columns}")
-    rows = sorted(line.split() for line in listing.splitlines())
-    wanted = (chosen,) if (chosen := os.environ.get("COMPOSE_PROJECT_NAME")) else _PROJECTS
-    projects = sorted({project for project, _, state, _ in rows if project in wanted and state == "running"})
-    if len(projects) > 1:
-        raise CannotRunError(f"{' and '.join(projects)} are running. Choose one with COMPOSE_PROJECT_NAME")
-    rows = [row for row in rows if row[0] in projects and re.fullmatch(r"node\d+|toxiproxy", row[1])]
-    services = {service: id_ for _, service, _, id_ in rows}
+    """The name of the one that cluster.sh acts on, and the container of each member and of Toxiproxy. Raises
+    CannotRunError."""
+    named = _run("deploy/cluster.sh", "name")
+    if named.returncode:
+        advice = named.stderr.strip().removeprefix("cluster: ")
+        raise CannotRunError(advice.replace("deploy/cluster.sh name", "make chaos CHAOS=--compose"))
+    project = named.stdout.strip()
+    filters = (f"--filter=label={_LABEL}.oneoff=False", f"--filter=label={_LABEL}.project={project}")
+    listing = _docker("ps", "--all", *filters, f'--format={{{{.Label "{_LABEL}.service"}}}} {{{{.State}}}} {{{{.ID}}}}')
+    rows = sorted(line.split() for line in listing.splitlines() if re.match(r"(node\d+|toxiproxy) ", line))
+    services = {service: id_ for service, _, id_ in rows}
     members = sorted(services.keys() - {"toxiproxy"})
-    if not members:
-        raise CannotRunError("no Compose cluster is running. Start one: deploy/cluster.sh up")
-    if idle := [f"{service} is {state}" for _, service, state, _ in rows if state != "running"]:
+    if idle := [f"{service} is {state}" for service, state, _ in rows if state != "running"]:
         raise CannotRunError(f"{', '.join(idle)}. First run deploy/cluster.sh up, or deploy/cluster.sh resume")
     first = _inspect(services[members[0]])
-    if not any(each.startswith(f"{projects[0]}_links") for each in first["NetworkSettings"]["Networks"]):
+    if not any(each.startswith(f"{project}_links") for each in first["NetworkSettings"]["Networks"]):
         raise CannotRunError("the members run without Toxiproxy. To add it: deploy/cluster.sh down, and then up")
     started = {"toxiproxy", *re.findall(r"//(node\d+)\.peer\.internal", " ".join(first["Config"]["Env"]))}
     if removed := sorted(started - services.keys()):
         raise CannotRunError(f"there is no container of {', '.join(removed)}. First run deploy/cluster.sh start")
-    if any(each.startswith("ETCD_CERT_FILE=") for each in first["Config"]["Env"]):
-        raise CannotRunError("--compose needs a cluster without TLS. A run without --compose tests TLS")
-    return projects[0], services
+    return project, services

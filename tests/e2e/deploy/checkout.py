@@ -3,34 +3,39 @@
 import json
 import os
 import subprocess
+import sys
 import urllib.request
 
+from chaos.checkers.verdict import Result
 from raftkv.client import Client, EtcdError
 from tests.e2e.deploy.compose_support import DEPLOY
 from tests.support.processes import clean_environment, free_port
 from tests.support.waiting import wait_until
 
+CHAOS = (sys.executable, "-m", "chaos", "--compose", "--seed=1", "--output=json")
 CALL_EXPIRES_S = 2
 COMPOSE_WAIT_S = 90
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
-def copy_sources(directory):
+def copy_sources(directory, docker="docker"):
     """Copies them so that other users cannot read them, and builds the image if there is none."""
     sources = ("compose.yaml", "deploy", "raftkv", "pyproject.toml", "README.md", "LICENSE")
     subprocess.run(("cp", "-r", *sources, directory), cwd=DEPLOY.parent, umask=0o027, check=True)
     if os.getuid() == 0:
         subprocess.run(("chown", "-R", "1000:1000", directory), check=True)
-    build = "docker image inspect raftkv:local$MYPYC_OPT_LEVEL >/dev/null || docker compose build"
+    build = f"{docker} image inspect raftkv:local$MYPYC_OPT_LEVEL >/dev/null || {docker} compose build"
     subprocess.run(build, shell=True, cwd=directory)
 
 
 class Checkout:
     """Has its own project and ports, so that a developer's cluster is left alone."""
 
+    docker = "docker"
+
     def __init__(self, directory, size):
         self.directory, self.size = directory, size
-        self.compose = "docker compose" if size == 3 else "docker compose -f deploy/compose.5.yaml"
+        self.compose = f"{self.docker} compose{' -f deploy/compose.5.yaml' if size == 5 else ''}"
         self.started = ""
         self.ports = [free_port() for _ in range(size)]
         self.environment = clean_environment() | {
@@ -52,9 +57,19 @@ class Checkout:
     def cluster(self, words, code=0):
         return self.output(f"deploy/cluster.sh {words}", code)
 
+    def chaos(self):
+        """Checks that a short run passes. Returns its report."""
+        command = (*CHAOS, "--seconds=8", "--faults=partition,kill", f"--report={self.directory}/report.html")
+        done = subprocess.run(command, cwd=DEPLOY.parent, env=self.environment, capture_output=True, text=True)
+        assert done.stdout, done.stderr
+        report = json.loads(done.stdout)
+        assert report["timeline"]
+        assert [each for each in report["verdicts"] if each["result"] == Result.FAILED] == []
+        return report
+
     def members(self):
         """The ids of their running containers."""
-        listed = self.run('docker ps --filter "name=^$COMPOSE_PROJECT_NAME-node" --quiet')
+        listed = self.run(f'{self.docker} ps --filter "name=^$COMPOSE_PROJECT_NAME-node" --quiet')
         return set(listed.stdout.split())
 
     def client(self, number):

@@ -9,20 +9,17 @@ import re
 import shutil
 import socket
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-from chaos.checkers.verdict import Result
-from tests.e2e.deploy.checkout import COMPOSE_WAIT_S, DIRECT, Checkout, copy_sources
+from tests.e2e.deploy.checkout import CHAOS, COMPOSE_WAIT_S, DIRECT, Checkout, copy_sources
 from tests.e2e.deploy.compose_support import DEPLOY, skip_without_docker
 from tests.support.etcd_tools import distro_program
 from tests.support.manual import examples, section
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(1200)]
-CHAOS = (sys.executable, "-m", "chaos", "--compose", "--seed=1", "--output=json")
 
 
 def first_screen():
@@ -69,8 +66,9 @@ def checkout(fresh_checkout):
 
 def as_typed(checkout, command, etcdctl):
     """The README's command for this checkout's ports and size, and for this etcdctl."""
+    command = command.replace("docker compose", checkout.compose)
     if checkout.size == 5:
-        command = command.replace("docker compose", checkout.compose).replace("cluster.sh up", "cluster.sh up 5")
+        command = command.replace("cluster.sh up", "cluster.sh up 5")
     command = command.replace(":22379", f":{checkout.ports[1]}")
     if "cluster.sh" not in etcdctl:
         command = re.sub("^etcdctl (?!--endpoints)", f"etcdctl --endpoints=127.0.0.1:{checkout.ports[0]} ", command)
@@ -89,11 +87,15 @@ def pattern_of(checkout, shown):
 
 @pytest.mark.parametrize("has_etcdctl", [True, False], ids=["etcdctl", "no-etcdctl"])
 def test_the_readme_works_as_typed(fresh_checkout, has_etcdctl, tmp_path):
-    """From no containers and no data, each command once, right after the one before."""
-    checkout, etcdctl = fresh_checkout, "deploy/cluster.sh etcdctl"
+    etcdctl = "deploy/cluster.sh etcdctl"
     assert f"type `{etcdctl}` in its place" in first_screen()
     if has_etcdctl:
         etcdctl = shutil.which("etcdctl") or str(distro_program("etcdctl", tmp_path))
+    type_first_screen(fresh_checkout, etcdctl)
+
+
+def type_first_screen(checkout, etcdctl):
+    """From no containers and no data, each command once, right after the one before."""
     assert "`deploy/cluster.sh up 5`" in first_screen()
     run, test, *steps = examples(first_screen())
     assert run.command.startswith("make run ")
@@ -151,18 +153,13 @@ def test_faults_add_up_until_they_are_healed(checkout):
     assert checkout.cluster("faults") == "no faults"
 
 
-def test_chaos_checks_the_cluster_and_leaves_its_keys_alone(checkout, tmp_path):
+def test_chaos_checks_the_cluster_and_leaves_its_keys_alone(checkout):
     wait_until(
         "a put works", lambda: checkout.run("deploy/cluster.sh etcdctl put mine 1").stdout == "OK\n", COMPOSE_WAIT_S
     )
     before = checkout.keys()
-    command = (*CHAOS, "--seconds=8", "--faults=partition,kill", f"--report={tmp_path}/report.html")
-    done = subprocess.run(command, cwd=DEPLOY.parent, env=checkout.environment, capture_output=True, text=True)
-    assert done.stdout, done.stderr
-    report = json.loads(done.stdout)
-    assert report["timeline"]
-    assert [each for each in report["verdicts"] if each["result"] == Result.FAILED] == []
-    assert "<svg" in (tmp_path / "report.html").read_text()
+    checkout.chaos()
+    assert "<svg" in (checkout.directory / "report.html").read_text()
     assert checkout.keys() == before
 
 

@@ -3,9 +3,12 @@
 import pytest
 
 from tests.e2e.deploy.compose_support import skip_without_docker
+from tests.e2e.deploy.test_compose_manual import CONTAINERS, check
 from tests.e2e.deploy.test_compose_started import Started
+from tests.support.manual import examples, section
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(1200)]
+UNHEALTHY = 6
 PASSWORD = "open $esame"
 LOGIN = f"--user='root:{PASSWORD}'"
 
@@ -54,3 +57,46 @@ def test_life_of_a_cluster_with_a_root_password(checkout, tmp_path):
     checkout.cluster("start")
     check_secure(checkout)
     checkout.eventually(f"status {LOGIN}", "The cluster is healthy")
+
+
+def test_the_manual_ends_with_a_login_or_an_error_although_there_are_old_volumes(checkout, tmp_path):
+    checkout.start("")
+    checkout.cluster("down -t 5")
+    checkout.environment |= dict(each.split("=") for each in checkout.variables.split())
+    text = section(CONTAINERS, "Require a password").replace("~/", "$HOME/").replace("$HOME", str(tmp_path))
+    create, configure, up, rejected, accepted = examples(text)
+    checkout.output(f"{create.command} && {configure.command}")
+    assert "deploy/.env, but the cluster is running and requires NO login" in checkout.output(up.command, 1)
+    assert "Authentication is off" in checkout.output("docker compose exec node1 raftkv status", UNHEALTHY)
+
+    checkout.cluster("down -v -t 5")
+    file = tmp_path / "raftkv-secrets/root"
+    file.write_text(f"\ufeff{file.read_text()}", newline="\r\n")
+    for example in (up, rejected, accepted):
+        check(checkout, example)
+
+
+@pytest.mark.parametrize(
+    ("file", "name"), [(".env", "RAFTKV_ROOT_PASSWORD_FILE"), ("deploy/.env", "RAFTKV_ROOT_PASSWORD")]
+)
+def test_a_password_that_the_members_do_not_get_fails_each_command_until_it_is_removed(checkout, tmp_path, file, name):
+    (tmp_path / file).write_text(f"{name}=/dev/null\n")
+    checkout.start("-f deploy/compose.yaml")
+    for verb in ("up", "start", "status"):
+        assert f"{name} is set in {tmp_path / file}, but" in checkout.cluster(
+            verb, UNHEALTHY if verb == "status" else 1
+        )
+    (tmp_path / file).unlink()
+    checkout.output("RAFTKV_ROOT_PASSWORD_FILE= deploy/cluster.sh up")
+    checkout.eventually("status", "The cluster is healthy")
+
+
+def test_chaos_and_the_backup_use_the_certificate_and_the_password(checkout, tmp_path):
+    (tmp_path / "root").write_text(f"\ufeff{PASSWORD}\r\n")
+    (tmp_path / "root").chmod(0o644)
+    files = "COMPOSE_FILE=deploy/compose.yaml:deploy/compose.tls.yaml COMPOSE_PROFILES=continuous-backup"
+    checkout.output(f"{checkout.variables} {files} RAFTKV_ROOT_PASSWORD_FILE={tmp_path}/root deploy/cluster.sh up")
+    assert checkout.chaos()["security"] == "TLS, as root"
+    checkout.eventually("faults", "no faults")
+    backup = f"docker exec {checkout.project}-continuous-backup-1 raftkv backup"
+    assert "the state hashes match" in checkout.output(f"{backup} verify --full .")
