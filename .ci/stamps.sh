@@ -25,7 +25,7 @@ inputs() {
   cluster) with_tests_of "${CLUSTER_FOLDERS[@]}" ;;
   upgrade) with_tests_of "${UPGRADE_FOLDERS[@]}" ;;
   compiled) with_tests_of "${CLUSTER_FOLDERS[@]}" tests/sim ;;
-  smoke | compose) with_tests_of tests/e2e/deploy ;;
+  smoke | compose | podman) with_tests_of tests/e2e/deploy ;;
   arm64) with_tests_of tests/e2e/platforms ;;
   kubeadm) with_tests_of tests/e2e/kubeadm ;;
   *) files ;;

@@ -2,6 +2,7 @@
 # Runs a command where Docker and Compose work.
 #
 #   deploy/with-docker.sh COMMAND...      exit code: the command's; 77: there is no Docker, and none can be set up
+#   deploy/with-docker.sh --podman COMMAND...     the same with a temporary Podman, and Docker's Compose as its provider
 #
 # If the machine has a running Docker, the command uses it. Otherwise, as root on Debian, this starts a temporary daemon
 # in its own network namespace, and runs the command there. That daemon has no registry and no route out. It gets
@@ -10,8 +11,10 @@
 # ~/.cache/raftkv-docker. The stand-in base trusts that server, so it is only for tests: its name is in RAFTKV_BASE.
 set -euo pipefail
 
+ENGINE=docker
+if [ "${1:-}" = --podman ]; then ENGINE=podman && shift; fi
 [ $# != 0 ] || { sed -n '2,/^set /s/^# \{0,1\}//p' "$0"; exit 2; }
-if docker info >/dev/null 2>&1 && docker compose version >/dev/null 2>&1; then exec "$@"; fi
+if [ $ENGINE = docker ] && docker info >/dev/null 2>&1 && docker compose version >/dev/null 2>&1; then exec "$@"; fi
 
 DEPLOY=$(cd "$(dirname "$0")" && pwd)
 CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/raftkv-docker
@@ -22,7 +25,9 @@ STAND_IN=raftkv-stand-in-for-tests:${BASE#*:}
 BRIDGE=172.17.0.1 # the daemon's own address on its default network
 
 log() { echo "with-docker: $*" >&2; }
-cannot() { log "skipped: no Docker with Compose is running, and setting one up $*"; exit 77; }
+cannot() { log "skipped: setting up $ENGINE with Compose $*"; exit 77; }
+engine() { "${INSIDE[@]}" $ENGINE "$@"; }
+spawn() { "${INSIDE[@]}" "$@" </dev/null 9>&- & PIDS+=($!); }
 
 download() {
   if ! hash dockerd mmdebstrap dpkg-scanpackages iptables ip prometheus promtool 2>/dev/null; then
@@ -63,42 +68,81 @@ download() {
   done
 }
 
+start_docker() {
+  # Debian's client can use the daemon's own BuildKit; newer clients need a plugin for that.
+  ln -s /usr/bin/docker "$RUN/bin"
+  export DOCKER_BUILDKIT=1
+  # With these DNS flags an unknown name fails immediately.
+  spawn dockerd --host "$DOCKER_HOST" --data-root "$CACHE/data" --exec-root "$RUN/exec" \
+    --pidfile "$RUN/pid" --bip $BRIDGE/16 --dns 127.0.0.1 --dns-opt timeout:1 --dns-opt attempts:1 >docker.log 2>&1
+}
+
+start_podman() {
+  local prefix=$CACHE/podman
+  [ -e "$prefix/bin/podman" ] || micromamba create -qy -p "$prefix" -c conda-forge podman=5.8 aardvark-dns >/dev/null
+  # It reads its policy for images only from /etc and from the home directory.
+  install -D "$prefix/etc/containers/policy.json" "$RUN/.config/containers/policy.json"
+  printf '#!/bin/sh\nHOME=%q exec %q "$@"\n' "$RUN" "$prefix/bin/podman" | install /dev/stdin "$RUN/bin/podman"
+  export PODMAN_IGNORE_CGROUPSV1_WARNING=1 CONTAINERS_CONF=$RUN/containers.conf CONTAINERS_STORAGE_CONF=$RUN/storage.conf
+  printf '[storage]\ndriver = "overlay"\ngraphroot = "%s"\nrunroot = "%s"\n' "$CACHE/podman-data" "$RUN/storage" >"$RUN/storage.conf"
+  # Podman's default limits may exceed those of a machine that is itself a container.
+  cat >"$RUN/containers.conf" <<EOF
+[containers]
+default_ulimits = ["nofile=$(ulimit -Hn):$(ulimit -Hn)", "nproc=$(ulimit -Hu):$(ulimit -Hu)"]
+dns_servers = ["127.0.0.1"]
+init_path = "$(command -v docker-init)"
+seccomp_profile = "$prefix/share/containers/seccomp.json"
+[network]
+network_backend = "netavark"
+network_config_dir = "$RUN/networks"
+firewall_driver = "iptables"
+[engine]
+cgroup_manager = "cgroupfs"
+events_logger = "file"
+events_logfile_path = "$RUN/events"
+compose_providers = ["$CACHE/config/cli-plugins/docker-compose"]
+conmon_path = ["$prefix/bin/conmon"]
+helper_binaries_dir = ["$prefix/bin", "$prefix/lib/podman", "$prefix/libexec/podman"]
+runtime = "runc"
+runtimes = {runc = ["$prefix/bin/runc"]}
+EOF
+  ip -n "$NAMESPACE" address add $BRIDGE dev lo
+  spawn podman system service --time=0 "$DOCKER_HOST" >podman.log 2>&1
+  # Podman leaves the timing of health checks to systemd, which may not run here.
+  spawn sh -c 'while sleep 2; do podman ps -q | xargs -rn1 podman healthcheck run; done' >/dev/null 2>&1
+}
+
 start() {
   ip netns add "$NAMESPACE"
   ip -n "$NAMESPACE" link set lo up
-  # With these DNS flags an unknown name fails immediately.
-  "${INSIDE[@]}" dockerd --host "$DOCKER_HOST" --data-root "$CACHE/data" --exec-root "$RUN/exec" \
-    --pidfile "$RUN/pid" --bip $BRIDGE/16 --dns 127.0.0.1 --dns-opt timeout:1 --dns-opt attempts:1 \
-    >dockerd.log 2>&1 </dev/null 9>&- &
-  PIDS+=($!)
+  start_$ENGINE
   until docker info >/dev/null 2>&1; do
-    kill -0 $! 2>/dev/null || cannot "failed: $(tail -1 dockerd.log)"
+    kill -0 "${PIDS[0]}" 2>/dev/null || cannot "failed: $(tail -1 $ENGINE.log)"
     sleep 0.5
   done
-  "${INSIDE[@]}" python3 -m http.server -b $BRIDGE -d packages 8000 >/dev/null 2>&1 </dev/null 9>&- &
-  PIDS+=($!)
+  spawn python3 -m http.server -b $BRIDGE -d packages 8000 >/dev/null 2>&1
 }
 
 import_stand_ins() {
-  if docker image inspect "$BASE" >/dev/null 2>&1; then # an older cache has the stand-in under the real name
-    docker tag "$BASE" "$STAND_IN"
-    docker rmi "$BASE" >/dev/null
+  if engine image inspect "$BASE" >/dev/null 2>&1; then # an older cache has the stand-in under the real name
+    engine tag "$BASE" "$STAND_IN"
+    engine rmi "$BASE" >/dev/null
   fi
-  if ! docker image inspect "$STAND_IN" >/dev/null 2>&1; then
-    docker import base.tar raftkv-debian >/dev/null
-    docker build -q -t "$STAND_IN" - >/dev/null <<EOF
+  if ! engine image inspect "$STAND_IN" >/dev/null 2>&1; then
+    engine import base.tar raftkv-debian >/dev/null
+    engine build -q -t "$STAND_IN" -f - "$RUN/bin" >/dev/null <<EOF
 FROM raftkv-debian
 ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
     PIP_NO_INDEX=1 PIP_FIND_LINKS=http://$BRIDGE:8000/wheels/ PIP_TRUSTED_HOST=$BRIDGE
 RUN rm -f /etc/apt/sources.list.d/* && echo 'deb [trusted=yes] http://$BRIDGE:8000/debs ./' >/etc/apt/sources.list
 EOF
   fi
-  docker image inspect "$TOXIPROXY" >/dev/null 2>&1 ||
+  engine image inspect "$TOXIPROXY" >/dev/null 2>&1 ||
     tar -C "toxiproxy/${TOXIPROXY##*:}" -c --transform 's/server/toxiproxy/;s/cli/toxiproxy-cli/' server cli |
-    docker import --change 'ENTRYPOINT ["/toxiproxy"]' - "$TOXIPROXY" >/dev/null
-  if ! docker image inspect "$PROMETHEUS" >/dev/null 2>&1; then
+    engine import --change 'ENTRYPOINT ["/toxiproxy"]' - "$TOXIPROXY" >/dev/null
+  if ! engine image inspect "$PROMETHEUS" >/dev/null 2>&1; then
     install -D -t "$RUN/prometheus" "$(command -v prometheus)" "$(command -v promtool)"
-    docker build -q -t "$PROMETHEUS" -f - "$RUN/prometheus" >/dev/null <<EOF
+    engine build -q -t "$PROMETHEUS" -f - "$RUN/prometheus" >/dev/null <<EOF
 FROM $STAND_IN
 COPY prometheus promtool /usr/bin/
 RUN install -d -o nobody /prometheus
@@ -109,6 +153,7 @@ EOF
 }
 
 stop() {
+  if [ $ENGINE = podman ]; then engine rm -fat 0 >/dev/null || true; fi # no daemon stops them
   kill "${PIDS[@]}" 2>/dev/null || true
   wait "${PIDS[@]}" 2>/dev/null || true
   umount "$RUN/exec/netns/default" 2>/dev/null || true
@@ -120,19 +165,18 @@ stop() {
 for program in apt-get go micromamba; do command -v $program >/dev/null || cannot "needs $program"; done
 mkdir -p "$CACHE"
 pushd "$CACHE" >/dev/null
-exec 9>lock
+exec 9>$ENGINE.lock
 flock -n 9 || { log "waiting for another user of $CACHE"; flock 9; }
 download
 RUN=$(mktemp -d) NAMESPACE=raftkv-docker-$$ PIDS=()
 INSIDE=(nsenter --net="/run/netns/$NAMESPACE")
 trap stop EXIT
 trap 'exit 130' INT TERM
-# Debian's client can use the daemon's own BuildKit; newer clients need a plugin for that.
-mkdir "$RUN/bin" && ln -s /usr/bin/docker "$RUN/bin"
-export DOCKER_HOST=unix://$RUN/docker.sock DOCKER_CONFIG=$CACHE/config DOCKER_BUILDKIT=1 PATH=$RUN/bin:$PATH
+mkdir "$RUN/bin"
+export DOCKER_HOST=unix://$RUN/docker.sock DOCKER_CONFIG=$CACHE/config PATH=$RUN/bin:$PATH
 export NO_REGISTRY=1 RAFTKV_BASE=$STAND_IN # for cluster.sh, and for builds
 start
 import_stand_ins
-docker system prune --force --filter until=24h >/dev/null || true # fails after an interrupted build
+engine system prune --force --filter until=24h >/dev/null || true # fails after an interrupted build
 popd >/dev/null
 "${INSIDE[@]}" "$@" 9>&-
