@@ -132,7 +132,7 @@ async def _run(config: Config) -> int:
         await server.open_peers(services.peer_service, pages.handle_peer)
 
     async def open_clients(routes: Routes) -> None:
-        warn_at_start(config, is_auth_enabled=node.auth.enabled)
+        warn_at_start(config, node.unenforced_password_settings())
         await client_ports.serve(routes, partial(pages.handle, gateway=_gateway(node, routes, server)))
         # Objects created during startup live until exit, so the garbage collector can skip them.
         gc.collect()

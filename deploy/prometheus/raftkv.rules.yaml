@@ -603,6 +603,17 @@ groups:
             {{ $labels.instance }} keeps using its previous {{ $labels.side }} TLS files, but would start with the new ones. See
             its logs for what is wrong with them.
           runbook: docs/operations/alerts.md#raftkvcertificateunusable
+      # The delay is for installers that enable authentication after the start, as Bitnami's does.
+      - alert: RaftkvAuthenticationOff
+        expr: raftkv_root_password_unenforced == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A root password is set, but authentication is off.
+          description: >-
+            {{ $labels.instance }} serves every client without a login. `raftkv status` names the setting, and says how to
+            enable authentication.
+          runbook: docs/operations/alerts.md#raftkvauthenticationoff
 
   - name: raftkv.process
     rules:

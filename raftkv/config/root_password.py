@@ -11,6 +11,8 @@ from typing import Final
 from raftkv.config.passwords import MAX_PASSWORD_BYTES, NOT_UTF8, read_password
 from raftkv.errors import ConfigError
 
+FILE_FLAG: Final = "--initial-root-password-file"
+FILE_VARIABLE: Final = "ETCD_INITIAL_ROOT_PASSWORD_FILE"
 _PASSWORD_VARIABLE: Final = re.compile(r"(RAFTKV|ETCD)_(INITIAL_)?ROOT_PASSWORD(_FILE)?")
 
 
@@ -20,6 +22,10 @@ def password_variables(environ: Mapping[str, str]) -> list[str]:
     of_compose = dict(word.partition("=")[::2] for word in environ.get("RAFTKV_COMPOSE_VARIABLES", "").split())
     given = (*environ.items(), *of_compose.items())
     return sorted({name for name, value in given if value and _PASSWORD_VARIABLE.fullmatch(name)})
+
+
+def is_password_setting(name: str) -> bool:
+    return name == FILE_FLAG or _PASSWORD_VARIABLE.fullmatch(name) is not None
 
 
 @dataclass(frozen=True)
@@ -34,7 +40,7 @@ class RootPasswordFile:
             return self._password
         except ValueError as failure:
             raise ConfigError(
-                f"cannot use --initial-root-password-file {self.path}: {failure}",
+                f"cannot use {FILE_FLAG} {self.path}: {failure}",
                 "A new cluster needs it. Put the password on the first line of a file that the member's user can read.",
             ) from None
 

@@ -7,6 +7,7 @@ ones through a `Hook`. All state belongs to the event loop. Nothing here knows g
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 import secrets
 import sys
@@ -14,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftkv.config.console_url import advertised_console_url
+from raftkv.config.root_password import FILE_FLAG, FILE_VARIABLE, password_variables
 from raftkv.display import units
 from raftkv.observability.recent_latency import RecentLatency
 from raftkv.pb import peer_pb2
@@ -786,6 +788,15 @@ class Node:
 
     def raft_status(self) -> RaftStatus:
         return self.rawnode.status()
+
+    def unenforced_password_settings(self) -> list[str]:
+        """The names of the settings that ask for a root password, if this member serves without authentication."""
+        # Until it serves, it may not have applied the entry that enables authentication.
+        if not self.conditions.allowed.ready or self.auth.enabled:
+            return []
+        variables = password_variables(os.environ)
+        has_flag = self.config.initial_root_password_file is not None and FILE_VARIABLE not in variables
+        return [FILE_FLAG, *variables] if has_flag else variables
 
     @property
     def has_peers(self) -> bool:

@@ -1,6 +1,7 @@
 """--initial-root-password-file with real members. tests/sim/test_initial_root.py has the crashes and races."""
 
 import json
+import re
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from pathlib import Path
@@ -12,8 +13,10 @@ import pytest
 
 from raftkv.client import Client, EtcdError
 from raftkv.pb import rpc_pb2
+from raftkv.system.launcher.ports import HOST, free_port
 from tests.cluster.conftest import NewCluster
 from tests.cluster.test_starting import start_until_open
+from tests.e2e.metrics.scrape_support import scrape
 from tests.support.backup_service import Backup
 from tests.support.cli import run_cli
 from tests.support.cluster import Member
@@ -21,12 +24,14 @@ from tests.support.endpoints import open_channel
 from tests.support.grpc_calls import Calls
 from tests.support.old_releases import Releases
 from tests.support.processes import START_S, Program, Server
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.beyond_etcd("etcd has no --initial-root-password-file")]
 
 PASSWORD: Final = "correct hörse"
 NO_USER: Final = "user name is empty"
 IS_OFF: Final = "--initial-root-password-file is set, but authentication is off"
+UNENFORCED: Final = "raftkv_root_password_unenforced"
 RELEASE_WITHOUT_FLAG: Final = "0.5.0"
 
 
@@ -65,6 +70,26 @@ def assert_open(member: Member) -> None:
     with Client(member.endpoint) as anonymous:
         assert not anonymous.auth.is_enabled()
     member.wait_logged(IS_OFF)
+
+
+def status(member: Member, *flags: str) -> tuple[int, list[dict[str, str]]]:
+    done = run_cli(["status", "-o", "json", f"--endpoints={member.endpoint}", *flags])
+    return done.returncode, json.loads(done.stdout)["findings"]
+
+
+def assert_reported(member: Member, setting: str) -> str:
+    """Returns the remedy."""
+    code, [finding] = status(member)
+    assert (code, finding["text"]) == (6, f"Authentication is off, although {setting} is set on m0.")
+    assert scrape(member.client_port).value(UNENFORCED) == 1
+    for probe in ("livez", "readyz", "health"):
+        urlopen(f"{member.client_url}/{probe}", timeout=START_S).close()
+    return finding["remedy"]
+
+
+def assert_not_reported(member: Member, *flags: str) -> None:
+    assert status(member, *flags) == (0, [])
+    assert scrape(member.client_port).value(UNENFORCED) == 0
 
 
 def restore_flags(member: Member) -> list[str]:
@@ -212,10 +237,53 @@ def test_an_existing_cluster_stays_open(new_cluster: NewCluster, flag: str, tmp_
     member.once = (flag, f"--force-new-cluster={how == 'force'}")
     start(member)
     assert_open(member)
-    status = run_cli(["status", "-o", "json", f"--endpoints={member.endpoint}"])
-    levels = {each["text"]: each["level"] for each in json.loads(status.stdout)["findings"]}
-    assert levels == {"Authentication is off, although --initial-root-password-file is set on m0.": "healthy"}
-    assert status.returncode == 0
+    assert_reported(member, "--initial-root-password-file")
+
+
+@pytest.mark.parametrize("variable", ["ETCD_INITIAL_ROOT_PASSWORD_FILE", "RAFTKV_ROOT_PASSWORD"])
+def test_an_open_member_is_reported_until_either_advice_is_followed(new_cluster: NewCluster, variable: str) -> None:
+    (member,) = new_cluster(1).start().members
+    plain = member.program
+
+    def restart(value: str) -> None:
+        member.kill9()
+        member.program = Program("raftkv", ("env", f"{variable}={value}", *plain.command))
+        start(member)
+
+    restart("hunter2")
+    add, change, enable = re.findall(r"`\S*raftkv (.*?)`", assert_reported(member, variable))
+    assert run_cli([*add.split(), "--interactive=false"], b"first").returncode == 0
+    assert run_cli([*change.split(), "--interactive=false"], b"second").returncode == 0
+    assert run_cli(enable.split()).returncode == 0
+    assert_not_reported(member, "--user=root:second")
+
+    with root(member, "second") as client:
+        client.auth.disable()
+    assert_reported(member, variable)
+    restart("")
+    assert_not_reported(member)
+
+
+def test_a_member_that_has_not_caught_up_is_not_reported(new_cluster: NewCluster, flag: str) -> None:
+    """Its own data says that authentication is off. Without the others, it cannot learn more."""
+    cluster = new_cluster(3).start()
+    *others, behind = cluster.members
+    cluster.let_lead(others[0])
+    assert behind.terminate() == 0
+    with Client(others[0].endpoint, timeout=START_S) as client:
+        client.auth.add_user("root", PASSWORD)
+        client.auth.grant_role("root", "root")
+        client.auth.enable()
+    for each in others:
+        each.kill9()
+    port = free_port()
+    behind.once = (flag, f"--listen-metrics-urls=http://{HOST}:{port}")
+    start_until_open(behind)
+    assert wait_until("it has read its data", lambda: scrape(port).samples.get(UNENFORCED)) == {(): 0}
+    start(*others)
+    Server.wait_serving(behind)
+    assert_secure(behind)
+    assert scrape(port).value(UNENFORCED) == 0
 
 
 def test_a_point_in_time_restore_keeps_its_password(new_cluster: NewCluster, flag: str, tmp_path: Path) -> None:

@@ -36,6 +36,7 @@ def serve(node: Node, request: Request) -> None:
 def describe(node: Node) -> dict[str, Any]:
     """The page as a dictionary. Sizes in bytes, times in seconds. None (null in JSON) means unknown or absent."""
     status = node.raft_status()
+    unenforced = node.unenforced_password_settings()
     return {
         "name": node.config.name,
         "id": _hex(node.member_id),
@@ -75,7 +76,8 @@ def describe(node: Node) -> dict[str, Any]:
         "members_of_twin_cluster": [_hex(each) for each in node.split_cluster.witnesses()],
         "recent_sync_p99_s": node.samples.recent_sync_p99_s(),
         "defragmentation_error": node.quota_keeper.obstacle,
-        "is_open_despite_root_password": _is_open_despite_root_password(node),
+        "is_open_despite_root_password": bool(unenforced),
+        "unenforced_password_settings": unenforced,
         "supervisor": supervisor(),
         "last_scrub_time_s": round(node.scrubber.last_finished_s, 3) or None,
         "repairs": [each._asdict() for each in node.repairs.recent],
@@ -95,11 +97,6 @@ def supervisor() -> str | None:
     except OSError:
         return None
     return f"{SYSTEMD}:{unit[1]}" if unit else None
-
-
-def _is_open_despite_root_password(node: Node) -> bool:
-    has_flag = node.config.initial_root_password_file is not None
-    return has_flag and not node.auth.enabled and bool(node.applier.cluster_version)
 
 
 def _peer(node: Node, link: Link, progress: PeerStatus | None) -> dict[str, Any]:

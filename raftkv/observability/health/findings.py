@@ -12,11 +12,13 @@ from enum import IntEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import urlsplit
 
+from raftkv.config.root_password import FILE_FLAG
 from raftkv.display.units import rough_duration, size
 from raftkv.observability.health.commands import Caller, Commands, legend, supervisor_of
 from raftkv.observability.health.conditions import REMEDIES
 from raftkv.observability.health.drift import QUOTA, drifts
 from raftkv.observability.health.links import broken_links, leader_has_quorum, links, may_have_quorum_elsewhere, sides
+from raftkv.observability.health.open_cluster import are_set, password_remedies
 from raftkv.observability.health.quotas import prefix_quotas
 from raftkv.observability.health.readings import (
     cas,
@@ -40,6 +42,7 @@ from raftkv.observability.health.readings import (
     sides_with_unusable_files,
     timeout_factor,
     twin_members,
+    unenforced_password_settings,
     version_of,
 )
 from raftkv.observability.health.thresholds import (
@@ -107,7 +110,7 @@ def findings(view: ClusterView, now_s: float, caller: Caller) -> list[Finding]:
         *_unused_endpoints(view),
         *_versions(view),
         *_settings(view),
-        *_authentication_off(view),
+        *_authentication_off(view, commands),
     ]
     return sorted((_completed(each, commands) for each in found), key=lambda each: each.level)
 
@@ -671,14 +674,15 @@ def _settings(view: ClusterView) -> Iterator[Finding]:
         )
 
 
-def _authentication_off(view: ClusterView) -> Iterator[Finding]:
-    names = [each.name for each in view.members if is_open_despite_root_password(each)]
-    if names:
+def _authentication_off(view: ClusterView, commands: Commands) -> Iterator[Finding]:
+    if members := [each for each in view.members if is_open_despite_root_password(each)]:
+        named = sorted({setting for each in members for setting in unenforced_password_settings(each)})
+        settings = named or [FILE_FLAG]
         yield Finding(
-            Level.HEALTHY,
-            f"Authentication is off, although --initial-root-password-file is set on {', '.join(names)}.",
-            "The cluster first started without this flag, or authentication was disabled later. Remove the flag, or "
-            f"enable authentication: {MANUAL}/security.md, 'Users and permissions'.",
+            # A member of 0.6.0 names no setting, and also reports this before it has caught up.
+            Level.ATTENTION if named else Level.HEALTHY,
+            f"Authentication is off, although {are_set(settings)} on {_names(members)}.",
+            " ".join(password_remedies(commands, settings, [each.name for each in members])),
         )
 
 

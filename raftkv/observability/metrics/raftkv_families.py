@@ -221,6 +221,10 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
     gauge("raftkv_tls_files_unusable", "1 while the TLS files on disk cannot replace the ones in use.", ("side",)),
     counter("raftkv_tls_reloads_total", "Successful reloads of TLS files.", ("side",)),
     counter("raftkv_tls_reload_failures_total", "Failed reloads of TLS files.", ("side",)),
+    gauge(
+        "raftkv_root_password_unenforced",
+        "1 while this member serves without authentication, although a flag or variable asks for a root password.",
+    ),
     counter("raftkv_registry_requests_total", "Requests for keys under /registry/.", REGISTRY, REGISTRY_HERE),
     counter("raftkv_registry_received_bytes_total", "Bytes of requests for keys under /registry/.", REGISTRY),
     counter(

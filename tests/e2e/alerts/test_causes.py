@@ -54,7 +54,7 @@ from tests.support.cluster import Cluster, Member
 from tests.support.elections import STABLE_LEADER
 from tests.support.member_client import HAS_LEADER, NO_LEADER, NO_SPACE, outcome
 from tests.support.patience import PATIENCE_S
-from tests.support.processes import RAFTKV, Program
+from tests.support.processes import RAFTKV, Program, Server
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.sources
@@ -664,3 +664,20 @@ def test_a_renewal_fails_halfway_and_strangers_connect(trial: Trial, tmp_path: P
     )
     renew()
     trial.has_ended()
+
+
+@fires("AuthenticationOff warning")
+def test_authentication_is_disabled_while_a_password_is_set(trial: Trial, tmp_path: Path) -> None:
+    (tmp_path / "password").write_text("secret")
+    cluster = trial.owning(Cluster(RAFTKV, tmp_path, 1))
+    [member] = cluster.members
+    member.once = (f"--initial-root-password-file={tmp_path}/password",)
+    member.spawn()
+    Server.wait_serving(member)  # a Member would ask for its id without a login
+    trial.watch([member])
+    raftkv(member, "auth", "disable", "--user=root:secret")
+    trial.has_begun()
+    trial.persists(finding="--initial-root-password-file is set on m0")
+    raftkv(member, "auth", "enable")
+    assert status(trial.endpoints, "--user=root:secret")["verdict"] == "healthy"
+    trial.has_ended(is_healthy=False)

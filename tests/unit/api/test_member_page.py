@@ -63,13 +63,12 @@ def node(**status: Any) -> Any:
     }
     links = [link(OTHER), link(AWAY, up=False, up_since_s=None, version="")]
     return SimpleNamespace(
-        config=SimpleNamespace(
-            name="m1", initial_root_password_file=None, quota_backend_bytes=None, console="off", request_timeout_s=7.0
-        ),
+        config=SimpleNamespace(name="m1", quota_backend_bytes=None, console="off", request_timeout_s=7.0),
         loop=None,
         member_id=OWN,
         cluster_id=0xC,
         is_learner=False,
+        unenforced_password_settings=list,
         conditions=Conditions(),
         applier=SimpleNamespace(index=120),
         store=SimpleNamespace(current_revision=77),
@@ -131,6 +130,7 @@ def test_page_of_a_leader() -> None:
         "db": {"size_bytes": 8192, "in_use_bytes": 4096, "quota_bytes": None},
         "members_of_twin_cluster": [],
         "is_open_despite_root_password": False,
+        "unenforced_password_settings": [],
         "recent_sync_p99_s": 0.004,
         "defragmentation_error": None,
         "alarms": [{"member": "b2", "alarm": "CORRUPT"}],

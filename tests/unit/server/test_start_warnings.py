@@ -9,8 +9,8 @@ from raftkv.server.start_warnings import warn_at_start
 from raftkv.storage.backend.space import volume
 
 
-def advice(caplog: pytest.LogCaptureFixture, *flags: str, is_auth_enabled: bool = False) -> list[str]:
-    warn_at_start(load(flags, {}), is_auth_enabled=is_auth_enabled)
+def advice(caplog: pytest.LogCaptureFixture, *flags: str) -> list[str]:
+    warn_at_start(load(flags, {}), ())
     return [each.kv["advice"] for each in caplog.records]
 
 
@@ -20,7 +20,6 @@ def container(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     mounts = tmp_path / "mountinfo"
     mounts.write_text("1 0 0:40 / / rw - overlay overlay rw\n2 1 8:1 /v /volume rw - ext4 /dev/sda1 rw\n")
     monkeypatch.setattr(volume, "_MOUNTS", mounts)
-    monkeypatch.delenv("ETCD_ROOT_PASSWORD", raising=False)
 
 
 @pytest.mark.parametrize(
@@ -33,17 +32,3 @@ def container(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 )
 def test_data_on_the_layer_of_a_container(caplog: pytest.LogCaptureFixture, flags: str, named: list[str]) -> None:
     assert [word for each in advice(caplog, *flags.split()) for word in each.split() if word[:2] == "--"] == named
-
-
-@pytest.mark.parametrize("variable", ["ETCD_ROOT_PASSWORD", "RAFTKV_ROOT_PASSWORD_FILE"])
-@pytest.mark.parametrize(("password", "is_enabled", "count"), [("x", False, 1), ("x", True, 0), ("", False, 0)])
-def test_a_root_password_without_authentication(
-    caplog: pytest.LogCaptureFixture,
-    monkeypatch: pytest.MonkeyPatch,
-    variable: str,
-    password: str,
-    is_enabled: bool,
-    count: int,
-) -> None:
-    monkeypatch.setenv(variable, password)
-    assert len(advice(caplog, "--data-dir=/volume/data", is_auth_enabled=is_enabled)) == count

@@ -350,3 +350,18 @@ def test_non_numeric_metrics_are_skipped() -> None:
 def test_history_that_a_member_compacts_by_itself_is_no_finding() -> None:
     member = healthy(1, dbSizeInUse=900, metrics="raftkv_history_bytes 400\nraftkv_auto_compaction_on_quota 1\n")
     assert findings(view(member), NOW_S, Caller()) == []
+
+
+@pytest.mark.parametrize(
+    ("named", "level"),
+    [
+        ({"unenforced_password_settings": ["ETCD_ROOT_PASSWORD", "$(reboot)"]}, Level.ATTENTION),
+        ({}, Level.HEALTHY),  # 0.6.0
+    ],
+)
+def test_a_password_that_is_not_in_force(named: dict[str, list[str]], level: Level) -> None:
+    member = healthy(3, page={"is_open_despite_root_password": True, **named})
+    [found] = findings(view(healthy(1), healthy(2), member), NOW_S, Caller())
+    assert found.level is level
+    assert "`systemctl restart raftkv`" in found.remedy
+    assert "reboot" not in found.text + found.remedy
