@@ -20,7 +20,7 @@ from raftkv.config.durations import parse_duration
 from raftkv.errors import StartError, UsageError, require_64_bits
 from raftkv.system.launcher.process import tail
 from raftkv.system.remedies import remedy_for
-from raftkv.tools.devcluster import launcher, proxies
+from raftkv.tools.devcluster import launcher, proxies, root_password
 from raftkv.tools.devcluster.directory import (
     DEFAULT_BASE_PORT,
     DEFAULT_SIZE,
@@ -91,6 +91,7 @@ def _create(args: ParsedArgs) -> LocalCluster:
     base_port = args["base-port"] if args.has("base-port") else DEFAULT_BASE_PORT
     cluster = LocalCluster.plan(args["dir"], int(args["size"] or DEFAULT_SIZE), base_port)
     reject_taken_ports(cluster.members, on_other_ports(cluster, cluster.directory))  # before there is a directory
+    root_password.check_before_first_start(cluster)
     with locked(args["dir"]):
         existing = LocalCluster.load(args["dir"])
         if existing is None:
@@ -113,6 +114,7 @@ def _start_members(
     cluster: LocalCluster, wanted: Sequence[LocalMember], join: bool = False, direct: bool = False
 ) -> None:
     with locked(cluster.directory):
+        root_password.check_before_first_start(cluster)
         dead = [each for each in wanted if each.process.state is State.DEAD]
         launcher.spawn(cluster, dead, _say, join, direct)
     for member in wanted:
@@ -122,17 +124,20 @@ def _start_members(
             _say(f"{member.name} is already running")
     if not launcher.can_elect(cluster):
         _say(f"No leader can be elected until {cluster.quorum} of {len(cluster.members)} members are running.")
+        root_password.confirm_login_required(cluster, view_of(cluster), _say)
         return
     if lines := proxies.LocalNetwork(cluster).faults().lines():
         _say("\n".join([*lines, f"Some members may not serve until: {typed(cluster.directory, 'heal')}"]))
+        root_password.confirm_login_required(cluster, view_of(cluster), _say)
         return
     with _progress() as progress:
         view = launcher.wait_serving(cluster, dead, progress)
     _say(f"{table.headline(view)}.")
+    needs_login = root_password.confirm_login_required(cluster, view, _say)
     if serving := next((row for row in view.rows if row.page is not None), None):
         _say(f"Console: {_named(cluster, [serving.name])[0].client_url}/console")
     if len(dead) == len(cluster.members):
-        _say(what_next(cluster))
+        _say(what_next(cluster, needs_login))
 
 
 @contextmanager

@@ -31,7 +31,7 @@ def on_other_ports(cluster: LocalCluster, directory: Path) -> str:
     return typed(directory, "start", *words)
 
 
-def what_next(cluster: LocalCluster) -> str:
+def what_next(cluster: LocalCluster, needs_login: bool = False) -> str:
     """Commands to try after the first start of a cluster."""
     directory = cluster.directory
     rows = {
@@ -42,7 +42,7 @@ def what_next(cluster: LocalCluster) -> str:
         typed(directory, "heal"): "restore all links",
         typed(directory, "stop"): "stop all members; data is kept",
         f'eval "$({typed(directory, "env")})"': "point clients at the members; then:",
-        f"{shlex.quote(program())} put greeting hello": "",
+        f"{shlex.quote(program())} put greeting hello{' --user root' if needs_login else ''}": "",
     }
     width = max(map(len, rows))
     return "\nTry:\n" + "\n".join(f"  {command:<{width}}   {what}".rstrip() for command, what in rows.items())

@@ -11,7 +11,7 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import Enum
 from functools import partial
 from pathlib import Path
@@ -46,13 +46,12 @@ class DetachedProcess:
         self._pid_file = pid_file
         self._child: subprocess.Popen[bytes] | None = None
 
-    def start(self, command: Sequence[str], log: Path) -> int:
+    def start(self, command: Sequence[str], log: Path, variables: Mapping[str, str] | None = None) -> int:
         """Starts it in its own session, so that it survives Ctrl-C and the exit of this command. Returns the pid.
 
-        Its output is appended to `log`. It does not inherit ETCD_* variables. Raises OSError.
+        Its output is appended to `log`. It gets `variables`, but inherits no ETCD_* variables. Raises OSError.
         """
-        environment = clean_environment(("ETCD_",))
-        environment[SUPERVISOR_VARIABLE] = LOCAL
+        environment = {**clean_environment(("ETCD_",)), **(variables or {}), SUPERVISOR_VARIABLE: LOCAL}
         with open(log, "ab", opener=partial(os.open, mode=0o600)) as output:
             self._child = subprocess.Popen(
                 command, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True

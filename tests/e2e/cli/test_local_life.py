@@ -2,7 +2,7 @@
 
 import json
 import os
-import shlex
+import re
 import shutil
 import signal
 import subprocess
@@ -27,7 +27,7 @@ class Shell:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
 
-    def cluster(self, *argv: str, code: int = 0) -> str:
+    def cluster(self, *argv: str, code: int = 0, **variables: str) -> str:
         """The output. The command must exit even though the members that it started keep running."""
         command = [sys.executable, "-m", "raftkv", "cluster", *argv]
         done = subprocess.run(
@@ -37,16 +37,16 @@ class Shell:
             timeout=90,
             check=False,
             cwd=self.directory,
-            env=clean_environment() | {"ETCD_NAME": "not-mine"},
+            env=clean_environment() | {"ETCD_NAME": "not-mine"} | variables,
         )
         assert done.returncode == code, done.stderr + self.logs()
         return done.stdout + done.stderr
 
-    def run_line(self, line: str) -> subprocess.CompletedProcess[str]:
+    def run_line(self, line: str, **variables: str) -> subprocess.CompletedProcess[str]:
         """Runs a command as it was suggested."""
         environment = clean_environment() | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-        options = {"capture_output": True, "text": True, "timeout": 90, "cwd": self.directory, "env": environment}
-        return subprocess.run(shlex.split(line), check=False, **options)
+        options = {"capture_output": True, "text": True, "timeout": 90, "cwd": self.directory}
+        return subprocess.run(("sh", "-c", line), check=False, env=environment | variables, **options)
 
     def status(self) -> dict[str, Any]:
         whole: dict[str, Any] = json.loads(self.cluster("status", "-o", "json"))
@@ -190,3 +190,86 @@ def test_network_faults_in_a_cluster_that_was_created_without_proxies(shell: She
     assert shell.status()["faults"] == ["cut: m1-m2", "delayed by 50 ms each way: m1-m3, m2-m3"]
     shell.cluster("kill", "1", "2", "3")
     assert "3 of 3 members serving" in shell.cluster("start")
+
+
+# --- a root password --------------------------------------------------------------------------------------------------
+
+REJECTED = "A login is required: a call without one was rejected."
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("variable", ["ETCD_INITIAL_ROOT_PASSWORD_FILE", "RAFTKV_ROOT_PASSWORD_FILE"])
+def test_a_root_password_is_in_force_from_any_shell(shell: Shell, variable: str) -> None:
+    (shell.directory / "password").write_bytes("\ufeffsecret\r\n".encode())
+    port = free_port(PORTS)
+    assert REJECTED in shell.cluster("start", f"--base-port={port}", **{variable: "password"})
+    put = f"raftkv put k v --endpoints=127.0.0.1:{port} --command-timeout=1m"
+    assert "user name is empty" in shell.run_line(put).stderr
+    assert shell.run_line(f"{put} --user=root:secret").stdout == "OK\n"
+
+    assert shell.cluster("leader").strip() in ("m1", "m2", "m3")
+    shell.cluster("isolate", "m3")
+    assert REJECTED in shell.cluster("restart", "m3")
+    shell.cluster("heal")
+    shell.cluster("stop")
+
+    for name in ("m1", "m2", "m3"):
+        shutil.rmtree(shell.directory / "raftkv.cluster" / name)
+    assert "No member serves yet" in shell.cluster("start", "m1")
+    elsewhere = shell.run_line(f"cd / && raftkv cluster start --dir {shell.directory}/raftkv.cluster")
+    assert REJECTED in elsewhere.stdout, elsewhere.stderr
+    shell.cluster("stop")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("variable", "value", "named"),
+    [
+        ("RAFTKV_ROOT_PASSWORD_FILE", "password", "RAFTKV_ROOT_PASSWORD_FILE"),
+        ("ETCD_ROOT_PASSWORD", "hunter2", "ETCD_ROOT_PASSWORD"),
+        ("RAFTKV_DEFAULTS", "--initial-root-password-file=password", "--initial-root-password-file"),
+    ],
+)
+def test_old_data_fails_the_start_until_either_advice_is_followed(
+    shell: Shell, variable: str, value: str, named: str
+) -> None:
+    (shell.directory / "password").write_text("hunter2")
+    asked = {variable: value}
+    assert REJECTED not in shell.cluster("start", f"--base-port={free_port(PORTS)}")
+    failure = shell.cluster("restart", "m2", code=1, **asked)
+    assert "running without authentication" in failure
+    assert named in failure
+    assert "hunter2" not in failure + shell.logs()
+    assert named in shell.cluster("start", code=1), "another shell is told too"
+    add, _, enable, remove = re.findall("`(.*?)`", failure)
+    assert shell.run_line(remove, **asked).returncode == 0
+    assert "authentication" not in shell.cluster("start")
+
+    shell.cluster("restart", "m2", code=1, **asked)
+    assert shell.run_line(f"echo secret | {add} --interactive=false && {enable}").returncode == 0
+    shell.cluster("start", **asked)
+    shell.cluster("stop")
+
+
+@pytest.mark.slow
+def test_an_open_member_fails_the_start_without_a_quorum_or_with_faults(shell: Shell) -> None:
+    shell.cluster("start", f"--base-port={free_port(PORTS)}")
+    shell.cluster("isolate", "m3")
+    assert "without authentication" in shell.cluster("start", code=1, ETCD_ROOT_PASSWORD="x")
+    shell.cluster("kill", "m2", "m3")
+    assert "without authentication" in shell.cluster("start", "m1", code=1, ETCD_ROOT_PASSWORD="x")
+    shell.cluster("stop")
+
+
+@pytest.mark.parametrize(
+    ("variable", "value", "reason"),
+    [
+        ("RAFTKV_ROOT_PASSWORD", "hunter2", "only from a file"),
+        ("RAFTKV_ROOT_PASSWORD_FILE", "missing", "missing, or not a regular file"),
+        ("ETCD_INITIAL_ROOT_PASSWORD_FILE", "empty", "its first line is empty"),
+    ],
+)
+def test_an_unusable_password_creates_no_cluster(shell: Shell, variable: str, value: str, reason: str) -> None:
+    (shell.directory / "empty").touch()
+    assert reason in shell.cluster("start", f"--base-port={free_port(PORTS)}", code=1, **{variable: value})
+    assert not (shell.directory / "raftkv.cluster").exists()
