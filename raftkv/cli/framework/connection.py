@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, ArgumentError, CommandError
 from raftkv.cli.framework.flags import DURATION, LIST, NUMBER, TEXT, Flag, ParsedArgs, by_name, store
 from raftkv.cli.framework.program import program_name
-from raftkv.cli.framework.stdin import read_hidden, read_prompted
+from raftkv.cli.framework.stdin import first_line_of_file, read_hidden, read_prompted
 from raftkv.cli.output.stdio import write_stderr
 from raftkv.config.env_files import client_value, client_warnings
 from raftkv.config.nearest import nearest
@@ -156,14 +156,18 @@ class Login(NamedTuple):
 
 
 def login_of(args: ParsedArgs) -> Login:
-    """Prompts for a missing password. Raises CommandError."""
+    """Takes a missing password from a file on stdin, or prompts for it. Raises CommandError."""
     name = args["user"]
     if not name or args["auth-jwt-token"]:
         return Login(None, None)
     if args["password"]:
         return Login(name, args["password"])
     name, colon, password = name.partition(":")
-    return Login(name, password if colon else ask_password("Password: ", f"write --user {name}:PASSWORD"))
+    if colon:
+        return Login(name, password)
+    if program_name() != "etcdctl" and (line := first_line_of_file()):  # etcdctl prints its prompt first
+        return Login(name, os.fsdecode(line))
+    return Login(name, ask_password("Password: ", f"write --user {name}:PASSWORD"))
 
 
 def read_password_file(file: str) -> str:

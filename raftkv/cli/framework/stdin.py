@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import stat
 import sys
+from codecs import BOM_UTF8
 from contextlib import suppress
 from typing import Final
 
@@ -37,6 +40,16 @@ def read_line() -> bytes:
     if len(line) > MAX_BYTES:
         raise _too_much()
     return line
+
+
+def first_line_of_file() -> bytes:
+    """Without a byte order mark and its line end. Empty unless stdin is a regular file that nothing has read yet: a
+    pipe may never end, and input that was read is a value."""
+    try:
+        is_unread_file = stat.S_ISREG(os.fstat(sys.stdin.fileno()).st_mode) and sys.stdin.buffer.tell() == 0
+    except OSError:
+        return b""
+    return b"".join(read_line().removeprefix(BOM_UTF8).splitlines()[:1]) if is_unread_file else b""
 
 
 def read_prompted(prompt: str) -> bytes:

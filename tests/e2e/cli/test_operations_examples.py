@@ -108,6 +108,24 @@ def test_users_are_added_and_a_certificate_resets_the_root_password(tmp_path: Pa
         check([Example("raftkv --user root:new-secret put key value", "OK")], tmp_path, server)
 
 
+@pytest.mark.parametrize("saved", [None, "\ufeffcorrect h\u00fbrse \r\n"], ids=["as shown", "by Windows"])
+def test_a_root_password_rejects_a_put_and_logs_in(tmp_path: Path, saved: str | None) -> None:
+    create, serve, *puts = examples(section(SECURITY, "A root password at the first start"))
+    check([create], tmp_path)
+    if saved is not None:
+        (tmp_path / "root-password").write_bytes(saved.encode())
+    flag, file = serve.command.split()[2:4]
+    with serving(Server(RAFTKV, tmp_path, [flag, str(tmp_path / file)])) as server:
+        check(puts, tmp_path, server)
+        (tmp_path / "values").write_text("first\nsecond\n")
+        rejected = [
+            Example("raftkv --user root put greeting hello <values", "...authentication failed..."),
+            Example("raftkv --user root put greeting <root-password", "...the password is missing..."),
+            Example("cat root-password | raftkv --user root put greeting hello", "...the password is missing..."),
+        ]
+        check(rejected, tmp_path, server)
+
+
 def test_a_write_appears_in_the_audit_log(tmp_path: Path) -> None:
     put, tail = examples(section(SECURITY, "Audit log"))
     with serving(Server(RAFTKV, tmp_path, ["--audit-log=audit.log"])) as server:
