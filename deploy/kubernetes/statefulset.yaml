@@ -53,12 +53,17 @@ spec:
           # Built from deploy/Dockerfile. Add your registry and your version.
           image: raftkv:VERSION
           # Kubernetes expands no variables in a ConfigMap, so the names in MEMBERS become URLs here.
+          # Nor can it set a variable only if a Secret exists. Any key of raftkv-root counts, so that a new cluster with a
+          # misnamed one stops instead of starting without a password.
           command:
             - sh
             - -c
             - |
               for name in ${MEMBERS:-raftkv-0 raftkv-1 raftkv-2}; do
                 cluster="$cluster,$name=$SCHEME://$name.$DOMAIN:2380"
+              done
+              for key in /etc/raftkv/root/*; do
+                [ ! -e "$key" ] || export ETCD_INITIAL_ROOT_PASSWORD_FILE="${ETCD_INITIAL_ROOT_PASSWORD_FILE:-/etc/raftkv/root/password}"
               done
               exec raftkv serve --initial-cluster="${cluster#,}"
           # Settings are environment variables. The ConfigMap has those that are the same for all members.
@@ -121,7 +126,7 @@ spec:
             - {name: tls, mountPath: /etc/raftkv/tls, readOnly: true}
             - {name: root, mountPath: /etc/raftkv/root, readOnly: true}
       volumes:
-        # For ETCD_INITIAL_ROOT_PASSWORD_FILE (docs/operations/statefulset.md). Only a new cluster needs it.
+        # If it exists, a new cluster requires a login (docs/operations/statefulset.md).
         - name: root
           secret:
             secretName: raftkv-root

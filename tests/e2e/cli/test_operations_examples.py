@@ -126,6 +126,16 @@ def test_a_root_password_rejects_a_put_and_logs_in(tmp_path: Path, saved: str | 
         check(rejected, tmp_path, server)
 
 
+def test_the_statefulsets_check_of_a_password_from_windows(tmp_path: Path) -> None:
+    (tmp_path / "password").write_bytes("\ufeffsecret\r\n".encode())
+    in_pod = [
+        Example(command.removeprefix("kubectl exec raftkv-0 -- ").replace("/etc/raftkv/root", str(tmp_path)), output)
+        for command, output in examples(section("docs/operations/statefulset.md", "Check the password"))
+    ]
+    with serving(Server(RAFTKV, tmp_path, [f"--initial-root-password-file={tmp_path}/password"])) as server:
+        check(in_pod, tmp_path, server)
+
+
 def test_a_write_appears_in_the_audit_log(tmp_path: Path) -> None:
     put, tail = examples(section(SECURITY, "Audit log"))
     with serving(Server(RAFTKV, tmp_path, ["--audit-log=audit.log"])) as server:

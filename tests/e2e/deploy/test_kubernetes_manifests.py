@@ -18,9 +18,12 @@ from raftkv.config.inputs import SPELLINGS
 from raftkv.config.model import Config
 from raftkv.config.root_password import RootPasswordFile
 from raftkv.config.settings import env_name
+from raftkv.errors import ConfigError
+from tests.support.manual import examples, section
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
 HERE = DEPLOY / "kubernetes"
+MANUAL = "docs/operations/statefulset.md"
 NAMESPACE = "stores"
 SETTINGS = ("settings.yaml", "settings-tls.yaml")
 REFERENCE = re.compile(r"\$\(([A-Z_]+)\)")
@@ -52,6 +55,11 @@ def container() -> Object:
     return only
 
 
+def root_mount() -> str:
+    (mount,) = (each for each in container()["volumeMounts"] if each["name"] == "root")
+    return str(mount["mountPath"])
+
+
 def named_ports() -> dict[str, int]:
     return {port["name"]: port["containerPort"] for port in container()["ports"]}
 
@@ -81,16 +89,18 @@ def environment(pod_name: str, settings_file: str, **patched: str) -> dict[str, 
     return settings | own
 
 
-def config(pod_name: str, settings_file: str, **patched: str) -> Config:
-    """Runs the container's script, up to the program that it starts. `patched`: keys added to the ConfigMap."""
+def config(pod_name: str, settings_file: str, secret: Path | None = None, **patched: str) -> Config:
+    """Runs the container's script, up to the program that it starts. `secret`: in place of the volume of raftkv-root.
+    `patched`: keys added to the ConfigMap."""
     *shell, script = container()["command"]
     assert "$(" not in script, "the kubelet would expand it"
     assert "$$" not in script, "the kubelet would make one $ of it"
     variables = environment(pod_name, settings_file, **patched)
-    printed = subprocess.check_output([*shell, script.replace("exec ", "echo ")], env=variables, text=True)
-    program, command, *flags = printed.split()
+    script = script.replace(root_mount(), str(secret or HERE / "no-secret")).replace("exec ", "env && echo ")
+    *exported, started = subprocess.check_output([*shell, script], env=variables, text=True).splitlines()
+    program, command, *flags = started.split()
     assert (program, command) == ("raftkv", "serve")
-    return load(flags, variables)
+    return load(flags, dict(line.split("=", 1) for line in exported))
 
 
 def pods() -> list[str]:
@@ -158,19 +168,47 @@ def test_members_listen_on_the_container_ports(settings_file: str) -> None:
     }
 
 
+def mount_secret(directory: Path, **keys: str) -> Path:
+    """As the kubelet does. The volume of an optional Secret that is missing has the hidden entries too."""
+    (directory / "..version").mkdir()
+    (directory / "..data").symlink_to("..version")
+    for key, value in keys.items():
+        (directory / "..data" / key).write_text(value)
+        (directory / key).symlink_to(f"..data/{key}")
+    return directory
+
+
 @pytest.mark.parametrize("settings_file", SETTINGS)
-def test_the_documented_root_password_reaches_the_members(settings_file: str) -> None:
-    manual = (DEPLOY.parent / "docs/operations/statefulset.md").read_text()
-    commands = re.search(r"secret generic (\S+) --from-file=(\S+)\n.* patch configmap raftkv -p '(.*)'", manual)
-    assert commands is not None
-    secret, key, patch = commands.groups()
-    (volume,) = (each for each in pod()["spec"]["volumes"] if each["secret"]["secretName"] == secret)
-    (mount,) = (each for each in container()["volumeMounts"] if each["name"] == volume["name"])
-    patched = config("raftkv-0", settings_file, **yaml.safe_load(patch)["data"])
-    assert patched.initial_root_password_file == RootPasswordFile(f"{mount['mountPath']}/{key}")
-    assert volume["secret"]["defaultMode"] & stat.S_IRGRP, "the member reads it through fsGroup"
-    assert volume["secret"]["optional"]
-    assert config("raftkv-0", settings_file).initial_root_password_file is None
+def test_the_documented_secret_reaches_the_members(settings_file: str, tmp_path: Path) -> None:
+    [create] = examples(section(MANUAL, "A root password"))
+    *_, name, source = create.command.split()
+    key = source.removeprefix("--from-file=")
+    (volume,) = (each["secret"] for each in pod()["spec"]["volumes"] if each["name"] == "root")
+    assert (volume["secretName"], volume["optional"]) == (name, True)
+    assert f"<{root_mount()}/{key}" in section(MANUAL, "Check the password")
+    assert volume["defaultMode"] & stat.S_IRGRP, "the member reads it through fsGroup"
+    settings = config("raftkv-0", settings_file, mount_secret(tmp_path, **{key: "hunter2"}))
+    assert settings.initial_root_password_file is not None
+    assert settings.initial_root_password_file.read() == "hunter2"
+    assert "hunter2" not in str(settings.given)
+
+
+def test_without_the_secret_no_password_is_set(tmp_path: Path) -> None:
+    assert config("raftkv-0", "settings.yaml", mount_secret(tmp_path)).initial_root_password_file is None
+
+
+def test_a_secret_with_another_key_stops_a_new_cluster(tmp_path: Path) -> None:
+    file = config("raftkv-0", "settings.yaml", mount_secret(tmp_path, other="hunter2")).initial_root_password_file
+    assert file is not None
+    with pytest.raises(ConfigError, match="No such file"):
+        file.read()
+
+
+@pytest.mark.parametrize("keys", [{}, {"other": "hunter2"}])
+def test_the_config_map_may_name_the_password_file(tmp_path: Path, keys: dict[str, str]) -> None:
+    path = f"{root_mount()}/other"
+    settings = config("raftkv-0", "settings.yaml", mount_secret(tmp_path, **keys), ETCD_INITIAL_ROOT_PASSWORD_FILE=path)
+    assert settings.initial_root_password_file == RootPasswordFile(path)
 
 
 def test_tls_is_all_that_differs() -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 from tests.e2e.kubeadm.cluster import DROP_IN, REGISTRY, documented, passed
 from tests.e2e.kubeadm.machines import WAIT_TIMEOUT_S
 from tests.e2e.kubeadm.supplies import ROOT
+from tests.support.manual import examples, section
 from tests.support.waiting import wait_until
 
 MAX_STALL_S = 15
@@ -45,13 +46,15 @@ def root_password(cluster):
     """The StatefulSet with a root password: bootstrap, and a lost volume after the Secret was deleted."""
     _set_up(cluster)
     first = cluster.nodes[0]
-    first.run(f"echo secret >{_DIRECTORY}/password")
+    first.run(rf"printf '\357\273\277secret\r\n' >{_DIRECTORY}/password")  # as Windows saves it
     _follow(cluster, "Settings without TLS")
     _follow(cluster, "A root password")
     as_root = "-- raftkv --user root:secret"
     bootstrap = documented("docs/operations/statefulset.md", "Bootstrap").replace("-- raftkv", as_root)
     first.run(f"cd {_DIRECTORY}\n{bootstrap}")
-    cluster.kubectl(f"exec raftkv-0 {as_root} put greeting hello")
+    for example in examples(section("docs/operations/statefulset.md", "Check the password")):
+        printed = cluster.kubectl(f"{example.command.removeprefix('kubectl ')} 2>&1 || true")
+        assert example.shows(printed), printed
     passed("bootstrap")
 
     cluster.kubectl("delete secret raftkv-root")
