@@ -300,6 +300,7 @@ query() { # A rate needs two scrapes, so just after the start or the first write
     ((SECONDS < ${until:=$((SECONDS + 30))})) || fail "no series matches. If the image is old: $(typed_up --build)"
     sleep 2
   done
+  # shellcheck disable=SC2001
   sed 's/ @\[.*//' <<<"$result" | sort
 }
 
@@ -308,7 +309,6 @@ in_network() { # ENDPOINTS: replaces the members' addresses on the host with tho
   # Unlike `docker port`, this also knows the port of a stopped member.
   ports=$(inspect_members "{{index .Config.Labels \"$LABEL.service\"}} "'{{range index .HostConfig.PortBindings "2379/tcp"}}{{.HostPort}}{{end}}')
   while read -r member port; do
-    # shellcheck disable=SC2001
     list=$(sed -E "s#(^|[=,/])(127\.0\.0\.1|localhost):$port(/?,)#\1$member:2379\3#g" <<<"$list")
   done <<<"$ports"
   echo "${list%,}"
