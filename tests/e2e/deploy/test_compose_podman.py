@@ -40,7 +40,8 @@ def checkout(tmp_path_factory):
     if checkout.volumes():
         pytest.skip("needs a Podman without a cluster, but it has volumes of raftkv")
     copy_sources(checkout.directory, "podman")
-    checkout.output("podman compose build")  # the image may be of other sources
+    # The image may be of other sources. With the caller's environment, which names the base.
+    subprocess.run(("podman", "compose", "build"), cwd=checkout.directory, check=True)
     yield checkout
     checkout.cluster("down -v -t 1")
 
