@@ -58,7 +58,7 @@ def read_prompted(prompt: str) -> bytes:
     line = read_line()
     write_stdout("\n")
     sys.stdout.flush()  # results bypass the text layer
-    return line
+    return line.removeprefix(BOM_UTF8)  # of a password file that Windows saved
 
 
 def read_hidden(prompt: str) -> bytes:

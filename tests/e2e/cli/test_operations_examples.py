@@ -4,6 +4,7 @@ import json
 import shutil
 import ssl
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from http.client import HTTPSConnection
@@ -117,6 +118,9 @@ def test_a_root_password_rejects_a_put_and_logs_in(tmp_path: Path, saved: str | 
     flag, file = serve.command.split()[2:4]
     with serving(Server(RAFTKV, tmp_path, [flag, str(tmp_path / file)])) as server:
         check(puts, tmp_path, server)
+        (tmp_path / "etcdctl").symlink_to(Path(sys.executable).with_name("raftkv"))
+        piped = Example("cat root-password | etcdctl --user root put greeting hello", "Password: OK")  # as in Compose
+        check([piped], tmp_path, server)
         (tmp_path / "values").write_text("first\nsecond\n")
         rejected = [
             Example("raftkv --user root put greeting hello <values", "...authentication failed..."),
