@@ -304,34 +304,19 @@ query() { # A rate needs two scrapes, so just after the start or the first write
   sed 's/ @\[.*//' <<<"$result" | sort
 }
 
-in_network() { # ENDPOINTS: replaces the members' addresses on the host with those that work in a container
-  local member port ports list=$1,
-  # Unlike `docker port`, this also knows the port of a stopped member.
-  ports=$(inspect_members "{{index .Config.Labels \"$LABEL.service\"}} "'{{range index .HostConfig.PortBindings "2379/tcp"}}{{.HostPort}}{{end}}')
-  while read -r member port; do
-    list=$(sed -E "s#(^|[=,/])(127\.0\.0\.1|localhost):$port(/?,)#\1$member:2379\3#g" <<<"$list")
-  done <<<"$ports"
-  echo "${list%,}"
-}
-
-client() { # PROGRAM ARGUMENT...: runs it in the first running member
-  local first flags=-i word previous='' words=()
+client() { # etcdctl|status ARGUMENT...: runs it in the first running member
+  local first ports flags=-i
   first=$(members --filter status=running | head -1)
   [ "$first" ] || fail "no member is running. Run '$(typed start)' or '$(typed resume)'"
-  for word in "$@"; do
-    if [ "$previous" != -- ]; then # after --, words are keys and values
-      if [ "$previous" = --endpoints ] || [[ $word == --endpoints=* ]]; then word=$(in_network "$word"); fi
-      previous=$word
-    fi
-    words+=("$word")
-  done
+  # Unlike `docker port`, this also knows the port of a stopped member.
+  ports=$(inspect_members "{{index .Config.Labels \"$LABEL.service\"}} "'{{range index .HostConfig.PortBindings "2379/tcp"}}{{.HostPort}}{{end}}')
   if [ -t 0 ] && [ -t 1 ]; then flags=-it; fi
-  docker exec $flags "$(container "$first")" "${words[@]}"
+  docker exec $flags "$(container "$first")" python3 -Ic "$(module client)" "$ports" "$@"
 }
 
 status() { # FLAG...
   local code=0
-  client python3 -Ic "$(cat "$DEPLOY/checks/status.py")" "$@" || code=$?
+  client status "$@" || code=$?
   check_login 0 || [ $? != 3 ] || ((code)) || code=6 # needs attention
   report_faults
   return $code

@@ -83,17 +83,19 @@ image() {
 has_image() { docker image inspect "$1" >/dev/null 2>&1 && echo "$1"; }
 top_images() { compose_at_top config --images node1 2>/dev/null | grep -v toxiproxy || true; }
 
-# The text of a module in checks/ is an argument, because a container may be unable to read the checkout.
-run_check() { # MODULE ARGUMENT DOCKER_FLAG...
+# Its text is an argument of python3, because a container may be unable to read the checkout.
+module() { cat "$DEPLOY/in_image/$1.py"; }
+
+run_module() { # MODULE ARGUMENT DOCKER_FLAG...
   local name
   name=$(image) || exit
-  docker run --rm --pull never --network none "${@:3}" --entrypoint python3 "$name" -Ic "$(cat "$DEPLOY/checks/$1.py")" "$2"
+  docker run --rm --pull never --network none "${@:3}" --entrypoint python3 "$name" -Ic "$(module "$1")" "$2"
 }
 
 member_data() { # a line for each volume that has a member's data: its name, and the peer URLs in that data
   local volume mounts=()
   for volume in $(volume_names); do mounts+=(-v "$volume:/volumes/$volume:ro"); done
-  [ -z "${mounts[0]:-}" ] || run_check volumes /volumes --user 0 "${mounts[@]}" ||
+  [ -z "${mounts[0]:-}" ] || run_module volumes /volumes --user 0 "${mounts[@]}" ||
     fail "the volumes of $PROJECT cannot be read, so nothing was changed"
 }
 cluster_volumes() { member_data | awk 'NF > 1 { print $1 }'; }
@@ -117,7 +119,7 @@ read_project_name() { # sets PROJECT if .env, an override file or COMPOSE_FILE r
     fail "Compose rejects the files of this checkout. Correct them, or name the cluster with COMPOSE_PROJECT_NAME"
   if [[ $config =~ $PEER_URL ]]; then PROJECT=$(project_name <<<"$config" | sed /^raftkv$/d); fi
 }
-project_name() { sed -n 's/^name: //p' | tr -d "\"'"; } # not in checks/, since there may be no image yet
+project_name() { sed -n 's/^name: //p' | tr -d "\"'"; } # not in in_image/, since there may be no image yet
 
 find_project() { # ARGUMENT...: the running one, or else one that is stopped, or else one that has left its data
   local name choices=''
@@ -181,5 +183,5 @@ check_login() { # SECONDS
       if [ -f "$file" ] && [ -r "$file" ]; then printf '\f%s\n' "$file" && cat "$file"; fi
     done
     printf '\fthe containers\n' && inspect_members '{{json .Config.Env}} {{json .Config.Cmd}}'
-  } | docker exec -i "$(container "${running%%$'\n'*}")" python3 -Ic "$(cat "$DEPLOY/checks/login.py")" "$1" "$(typed | sed 's/ $//')" $running
+  } | docker exec -i "$(container "${running%%$'\n'*}")" python3 -Ic "$(module login)" "$1" "$(typed | sed 's/ $//')" $running
 }

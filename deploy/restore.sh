@@ -61,35 +61,9 @@ load_given_files() {
   [ -z "$(members -a)" ] || check_data_stays
 }
 
-in_volume() { # MEMBER SCRIPT: with the member's settings, in its data directory; $0 is STAMP
-  compose_files run --rm --no-deps -T --entrypoint sh "$1" -c "$2" "$STAMP"
+in_volume() { # SERVICE STEP: with the settings of the service
+  compose_files run --rm --no-deps -T --entrypoint python3 "$1" -Ic "$(module restore)" "$2" "$STAMP"
 }
-
-# The backup comes through a pipe, because the user in the container may not be able to read the file.
-# shellcheck disable=SC2016
-PREPARE='set -e
-cd "${ETCD_DATA_DIR:-.}"
-umask 077
-trap "rm -f restored.db" EXIT
-rm -rf restored
-cat >restored.db
-raftkv snapshot restore restored.db --data-dir=restored --name="$ETCD_NAME" \
-  --initial-advertise-peer-urls="$ETCD_INITIAL_ADVERTISE_PEER_URLS" --initial-cluster="$ETCD_INITIAL_CLUSTER" \
-  --initial-cluster-token="restored-$0" --bump-revision=1000000000 --mark-compacted >/dev/null'
-# shellcheck disable=SC2016
-CLEAN='rm -rf "${ETCD_DATA_DIR:-.}/restored"'
-# shellcheck disable=SC2016
-SWAP='set -e
-cd "${ETCD_DATA_DIR:-.}"
-if [ -e member ]; then mkdir "before-$0"; mv member "before-$0"; fi
-mv restored/member member
-rm -r restored'
-# A backup directory is for one cluster, and the restored one is new.
-# shellcheck disable=SC2016
-SET_BACKUP_ASIDE='set -e
-for history in [0-9]*Z-*; do
-  if [ -e "$history" ]; then mkdir -p "before-$0"; mv "$history" "before-$0"; fi
-done'
 
 [ -r "$BACKUP" ] || fail "$BACKUP cannot be read"
 need_docker
@@ -98,8 +72,8 @@ choose_project "$@"
 MEMBERS=$(configured members)
 [ "$MEMBERS" ] || fail "the files define no members"
 for member in $MEMBERS; do
-  in_volume "$member" "$PREPARE" <"$BACKUP" || {
-    for prepared in $MEMBERS; do in_volume "$prepared" "$CLEAN" </dev/null || true; done
+  in_volume "$member" prepare <"$BACKUP" || {
+    for prepared in $MEMBERS; do in_volume "$prepared" clean </dev/null || true; done
     echo "restore: $member cannot restore the backup. Nothing was changed, and the cluster keeps running." >&2
     exit 1
   }
@@ -109,12 +83,12 @@ BACKUP_SERVICE=$(volumes | grep -x continuous-backup || true)
 # shellcheck disable=SC2086
 compose_files stop $MEMBERS $BACKUP_SERVICE
 for member in $MEMBERS; do
-  in_volume "$member" "$SWAP" </dev/null || {
+  in_volume "$member" swap </dev/null || {
     echo "restore: $member cannot switch to its new data, and the cluster is stopped. Run this command again." >&2
     exit 1
   }
 done
-[ -z "$BACKUP_SERVICE" ] || in_volume "$BACKUP_SERVICE" "$SET_BACKUP_ASIDE" </dev/null ||
+[ -z "$BACKUP_SERVICE" ] || in_volume "$BACKUP_SERVICE" set_backup_aside </dev/null ||
   fail "the old backup cannot be set aside, and the cluster is stopped. Run this command again"
 # shellcheck disable=SC2086
 compose_files up -d --wait $MEMBERS ||

@@ -4,7 +4,7 @@
 
 FLAGS=()  # of Compose, which choose the files
 WORKDIR=. # where Compose runs, and so where it looks for files if there are no flags
-CONFIG='' # what checks/config.py says about these files
+CONFIG='' # what in_image/config.py says about these files
 
 compose_files() { (cd "$WORKDIR" && compose ${FLAGS[@]+"${FLAGS[@]}"} "$@"); }
 configured() { awk -v name="$1" '$1 == name { print substr($0, length(name) + 2) }' <<<"$CONFIG"; }
@@ -140,7 +140,7 @@ $2}"
 read_config() {
   local files
   files=$(compose_files --profile '*' config --format json) || unknown "Compose rejects the files of $PROJECT"
-  CONFIG=$({ echo "$files"; started_mounts | grep . || marked mounts; } | run_check config "$PROJECT" -i) ||
+  CONFIG=$({ echo "$files"; started_mounts | grep . || marked mounts; } | run_module config "$PROJECT" -i) ||
     fail "the files of $PROJECT cannot be checked, so nothing was changed"
 }
 

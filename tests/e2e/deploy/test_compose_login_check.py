@@ -1,11 +1,11 @@
-"""deploy/checks/login.py, run as cluster.sh runs it, but beside a member that is in no container."""
+"""deploy/in_image/login.py, run as cluster.sh runs it, but beside a member that is in no container."""
 
 import os
 import subprocess
 import sys
 from pathlib import Path
 
-from deploy.checks import login
+from deploy.in_image import login
 from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server, clean_environment, free_port
 

@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from deploy.checks import login
+from deploy.in_image import login
 from raftkv.version import RAFTKV_VERSION
 from tests.e2e.deploy.compose_support import DEPLOY, project
 from tests.support.processes import clean_environment
@@ -35,7 +35,8 @@ case $* in
   run*def?describe*) shift $(($# - 3)); exec "$PYTHON" "$@" ;;
   run*def?member_data*) for word; do case $word in *:ro) grep -s "^${word%%:*} " data ;; esac; done; exit 0 ;;
   exec*def?request_for*) cat >places; exit "${LOGIN_CHECK:-0}" ;;
-  exec*execvp*) exit 0 ;;
+  exec*execvp*) member=$3; shift 4; MEMBER=$member PATH=$PWD/bin:$PATH exec "$PYTHON" "$@" ;;
+  compose*def?swap*) echo "${RAFTKV_PORT_3:+RAFTKV_PORT_3=$RAFTKV_PORT_3 }$*" | head -1 >>changes; exit ;;
 esac
 case $* in
   *--no-recreate*) echo "$3 $word running" >>containers ;;
@@ -98,13 +99,17 @@ class Host:
             (directory / name).touch()
         (directory / "docker").write_text(DOCKER)
         (directory / "docker").chmod(0o755)
+        (directory / "bin").mkdir()
+        for name in ("raftkv", "etcdctl"):
+            (directory / "bin" / name).write_text(f'#!/bin/sh\necho "$MEMBER {name} $*" >>changes\n')
+            (directory / "bin" / name).chmod(0o755)
         (directory / "deploy").mkdir()
         for name in (
             "cluster.sh",
             "restore.sh",
             "project.sh",
             "started.sh",
-            "checks",
+            "in_image",
             "compose.yaml",
             "compose.5.yaml",
         ):
@@ -415,7 +420,7 @@ def test_a_wrong_setting_restarts_no_member(host):
 def test_endpoints_of_the_host_are_translated(host, given, passed):
     host.add_cluster("raftkv")
     host.run(f"cluster.sh etcdctl {given}")
-    assert host.changes == [f"exec -i raftkv/node1 etcdctl {passed or given}"]
+    assert host.changes == [f"raftkv/node1 etcdctl {passed or given}"]
 
 
 @pytest.mark.parametrize("command", ["faults", "status"])

@@ -1,10 +1,10 @@
-"""deploy/checks/config.py: where the Compose files put the members' data, and whether it is there."""
+"""deploy/in_image/config.py: where the Compose files put the members' data, and whether it is there."""
 
 import json
 
 import pytest
 
-from deploy.checks.config import describe
+from deploy.in_image.config import describe
 
 DATA_DIR = "/var/lib/raftkv"
 PASSWORD = {"type": "bind", "source": "/dev/null", "target": "/run/raftkv-root/password"}

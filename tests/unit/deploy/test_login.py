@@ -1,8 +1,8 @@
-"""deploy/checks/login.py: where a user may ask for a password. test_compose_login_check.py has its call to a member."""
+"""deploy/in_image/login.py: where a user may ask for a password."""
 
 import pytest
 
-from deploy.checks import login
+from deploy.in_image import login
 from raftkv.config import root_password
 
 NAME = "RAFTKV_ROOT_PASSWORD_FILE"

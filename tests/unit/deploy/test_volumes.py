@@ -1,6 +1,6 @@
-"""deploy/checks/volumes.py: which volumes have a member's data, and of which peers."""
+"""deploy/in_image/volumes.py: which volumes have a member's data, and of which peers."""
 
-from deploy.checks.volumes import member_data
+from deploy.in_image.volumes import member_data
 from raftkv.server.bootstrap.data_dir import Ids
 from raftkv.server.repair.identity import SavedIdentity, write_identity
 from raftkv.state.membership import Member

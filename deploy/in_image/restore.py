@@ -1,0 +1,66 @@
+"""Runs a step of restore.sh in a container of the service whose volume it changes: `restore.py STEP STAMP`.
+
+Nothing old is deleted: it moves to the directory `before-STAMP`.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Final
+
+_NEW: Final = Path("restored")
+_MEMBER_FLAGS: Final = ("name", "initial-advertise-peer-urls", "initial-cluster")
+
+
+def prepare(stamp: str) -> None:
+    """Creates the member's new data beside its old. The backup is on stdin, since this user may not read its file."""
+    snapshot = Path("restored.db")
+    clean(stamp)
+    flags = [f"--{name}={os.environ['ETCD_' + name.upper().replace('-', '_')]}" for name in _MEMBER_FLAGS]
+    flags += [f"--initial-cluster-token=restored-{stamp}", "--bump-revision=1000000000", "--mark-compacted"]
+    try:
+        with snapshot.open("wb") as file:
+            shutil.copyfileobj(sys.stdin.buffer, file)
+        command = ("raftkv", "snapshot", "restore", snapshot.name, f"--data-dir={_NEW}", *flags)
+        subprocess.run(command, stdout=subprocess.DEVNULL, check=True)
+    finally:
+        snapshot.unlink(missing_ok=True)
+
+
+def clean(_stamp: str) -> None:
+    if _NEW.exists():
+        shutil.rmtree(_NEW)
+
+
+def swap(stamp: str) -> None:
+    new = (_NEW / "member").resolve(strict=True)
+    _set_aside("member", stamp)
+    new.rename("member")
+    clean(stamp)
+
+
+def set_backup_aside(stamp: str) -> None:
+    """A backup directory is for one cluster, and the restored one is new."""
+    _set_aside("[0-9]*Z-*", stamp)
+
+
+def _set_aside(pattern: str, stamp: str) -> None:
+    for each in sorted(Path().glob(pattern)):
+        Path(f"before-{stamp}").mkdir(exist_ok=True)
+        each.rename(f"before-{stamp}/{each}")
+
+
+if __name__ == "__main__":
+    steps = {each.__name__: each for each in (prepare, clean, swap, set_backup_aside)}
+    os.umask(0o077)
+    try:
+        os.chdir(os.environ.get("ETCD_DATA_DIR") or ".")
+        steps[sys.argv[1]](sys.argv[2])
+    except subprocess.CalledProcessError as failure:  # raftkv has said why
+        sys.exit(failure.returncode)
+    except OSError as failure:
+        sys.exit(f"restore: {failure}")
