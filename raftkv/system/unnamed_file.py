@@ -15,7 +15,9 @@ NAMED_PREFIX: Final = "raftkv-scratch-"
 @contextmanager
 def unnamed_file(directory: Path | None) -> Iterator[Path]:
     """Yields the path of an empty, private file. `directory` selects the file system; None means the default temporary
-    directory. Where a deleted file cannot be used, as in a Windows folder, it has a name there. Raises OSError."""
+    directory. Where a deleted file cannot be used, as in a Windows folder or under gVisor, it has a name there.
+
+    Raises OSError."""
     with tempfile.TemporaryFile(dir=directory) as file:
         path = Path(f"/proc/{os.getpid()}/fd/{file.fileno()}")  # not /proc/self: child processes open it too
         if _is_usable(path):
@@ -30,6 +32,6 @@ def _is_usable(path: Path) -> bool:
         with path.open("wb") as file:
             file.truncate(0)
             os.fstat(file.fileno())
-    except FileNotFoundError:
+    except OSError:  # ENOENT in a Windows folder, EINVAL under gVisor
         return False
     return True
