@@ -17,6 +17,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
+from raftkv.storage.backend.durability.datadir import make_directory
 from raftkv.system.certificates import remaining_lifetime, self_signed, write_private
 from raftkv.system.paths import exists
 
@@ -39,7 +40,7 @@ def keep_self_signed(directory: Path, hosts: Sequence[str], years: int) -> tuple
             renew_if_due(directory, hosts, years)
             return str(cert), str(key)
         _log.warning("self-signed certificate expired, creating a new one", extra={"kv": fields})
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_directory(directory)  # at the first start, the data directory too
     self_signed(hosts, years).save(cert, key)
     _log.info("created self-signed certificate", extra={"kv": fields | {"hosts": ",".join(hosts), "years": str(years)}})
     return str(cert), str(key)

@@ -70,9 +70,10 @@ class DirectoryLock:
 
 
 def make_directory(directory: Path) -> None:
-    """Creates the directory and its parents, durably. Does nothing if it exists."""
+    """Creates the directory and its parents, durably, and as etcd does with mode 700. Existing ones keep theirs."""
     missing = [path for path in (directory, *directory.parents) if not exists(path)]
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    for path in reversed(missing or [directory]):  # `parents=True` would apply the mode only to the last one
+        path.mkdir(mode=0o700, exist_ok=True)
     for path in missing:
         sync_directory(path.parent)
 
