@@ -17,5 +17,9 @@ class TargetFull(TargetError):
     """The target has no space left. A retry may succeed after files are deleted."""
 
 
+class TargetForbidden(TargetError):
+    """The bucket's policy or the object's storage class forbids it."""
+
+
 class CorruptBackup(BackupError):
     """A file of the backup is not what was written."""

@@ -7,7 +7,8 @@ import os
 import re
 import ssl
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
+from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import NamedTuple
@@ -15,16 +16,20 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 from xml.sax.saxutils import escape
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
 
+from raftkv.system import certificates
 from raftkv.system.launcher.ports import free_port
-from raftkv.tools.backup.errors import BackupError, TargetError, TargetFull
+from raftkv.tools.backup.catalog import read_catalog
+from raftkv.tools.backup.errors import BackupError, TargetError, TargetForbidden, TargetFull
 from raftkv.tools.backup.targets import s3
 from raftkv.tools.backup.targets.s3_settings import read_settings
 from tests.support.backup_service import S3_KEYS
 from tests.support.certificates import Authority
 from tests.support.http_server import serving
 
-pytest.importorskip("obstore")
+obstore = pytest.importorskip("obstore")
 
 GENERATION = "20261221T160000Z-1f2e3d4c"
 FILE = f"{GENERATION}/status.json"
@@ -185,6 +190,14 @@ def failing(times: int, when: Callable[[Request], bool], response: Response) -> 
     return lambda request: left.pop() if left and when(request) else None
 
 
+def is_presigned(request: Request) -> bool:
+    return "X-Amz-Signature" in request.query
+
+
+def forbids_presigned(request: Request) -> Response | None:
+    return error(403, "AccessDenied") if is_presigned(request) else None
+
+
 # --- outages ----------------------------------------------------------------------------------------------------------
 
 
@@ -245,7 +258,7 @@ def test_a_rejection_is_one_line_and_is_not_retried(bucket: Bucket, response: Re
     for call in (target.names, lambda: target.get(FILE), lambda: target.put(FILE, b"x")):
         with pytest.raises(TargetError, match=f"^cannot .* s3://backups/c1: 127.0.0.1:\\d+ responded .*{expected}"):
             call()
-    assert len(bucket.requests) == 3
+    assert len(bucket.requests) == 5, "the first listing checks the connection, and takes both of its routes"
 
 
 @pytest.mark.parametrize(
@@ -253,11 +266,15 @@ def test_a_rejection_is_one_line_and_is_not_retried(bucket: Bucket, response: Re
     [
         (403, "QuotaExceeded", TargetFull),  # Ceph
         (400, "XMinioAdminBucketQuotaExceeded", TargetFull),
-        (403, "AccessDenied", TargetError),
+        (403, "AccessDenied", TargetForbidden),
+        (403, "InvalidObjectState", TargetForbidden),
+        (403, "SignatureDoesNotMatch", TargetError),
     ],
 )
-def test_a_full_bucket_is_recognised(bucket: Bucket, status: int, code: str, expected: type[TargetError]) -> None:
-    """The service then deletes expired files. Otherwise the bucket would stay full."""
+def test_a_full_or_forbidden_bucket_is_recognised(
+    bucket: Bucket, status: int, code: str, expected: type[TargetError]
+) -> None:
+    """The service then deletes expired files, or does without reading back."""
     bucket.hook = lambda _request: error(status, code)
     with pytest.raises(TargetError, match=code) as failed:
         bucket.target().put(FILE, b"log")
@@ -283,6 +300,159 @@ def test_a_wrong_address_is_not_retried(bucket: Bucket, caplog: pytest.LogCaptur
     with pytest.raises(TargetError, match="does not speak TLS"):
         bucket.target(AWS_ENDPOINT_URL=bucket.url.replace("http", "https")).names()
     assert "Retrying" not in caplog.text
+
+
+# --- ranges -----------------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def large(bucket: Bucket, monkeypatch: pytest.MonkeyPatch) -> bytes:
+    """The content of FILE, which takes several ranges."""
+    monkeypatch.setattr(s3, "RANGE_BYTES", 100_000)
+    content = bucket.objects[f"c1/{FILE}"] = os.urandom(950_000)
+    return content
+
+
+def without_206(content: bytes, sends_range: bool) -> Callable[[Request], Response | None]:
+    def hook(request: Request) -> Response | None:
+        if not sends_range or "range" not in request.headers:
+            return Response(200, content)
+        first, last = map(int, request.headers["range"].removeprefix("bytes=").split("-"))
+        return Response(200, content[first : last + 1], {"Content-Range": f"bytes {first}-{last}/{len(content)}"})
+
+    return hook
+
+
+@pytest.mark.parametrize("start", [0, 100_000, 949_999])
+@pytest.mark.parametrize("sends_range", [True, False], ids=["rclone", "Range is ignored"])
+def test_a_range_may_have_status_200(bucket: Bucket, large: bytes, sends_range: bool, start: int) -> None:
+    bucket.hook = without_206(large, sends_range)
+    assert b"".join(bucket.target().chunks(FILE, start)) == large[start:]
+
+
+@pytest.mark.parametrize("sends_range", [True, False], ids=["rclone", "Range is ignored"])
+def test_a_download_without_ranges_survives_a_lost_connection(bucket: Bucket, large: bytes, sends_range: bool) -> None:
+    cut = Response(200, large[:700_000], {"Content-Length": str(len(large))})
+    cuts, whole = failing(3, lambda request: "range" not in request.headers, cut), without_206(large, sends_range)
+    bucket.hook = lambda request: cuts(request) or whole(request)
+    assert bucket.target().get(FILE) == large
+
+
+@pytest.mark.parametrize(
+    "response",
+    [error(200, "AccessDenied"), Response(206, b"short", {"Content-Range": "bytes 100000-199999/950000"})],
+    ids=["an error page", "a short range"],
+)
+def test_other_bytes_do_not_pass_for_a_range(bucket: Bucket, large: bytes, response: Response) -> None:
+    chunks = bucket.target().chunks(FILE)
+    assert next(chunks) == large[:100_000]
+    bucket.hook = lambda _request: response
+    with pytest.raises(TargetError, match="something other than"):
+        next(chunks)
+
+
+# --- failures with status 200 -----------------------------------------------------------------------------------------
+
+PAGES = [error(200, "AccessDenied"), Response(200, b"<!DOCTYPE html>\n<html><body>Log in</body></html>")]
+
+
+def page(key: str = "", is_truncated: str = "true", token: str = "") -> Response:
+    body = f"<IsTruncated>{is_truncated}</IsTruncated><NextContinuationToken>{escape(token)}</NextContinuationToken>"
+    body += key and f"<Contents><Key>c1/{key}</Key></Contents>"
+    xmlns = "http://s3.amazonaws.com/doc/2006-03-01/"
+    return Response(200, f'<ListBucketResult xmlns="{xmlns}">{body}</ListBucketResult>'.encode())
+
+
+@pytest.mark.parametrize("prefix", ["c1/", f"c1/{GENERATION}/"], ids=["histories", "files"])
+@pytest.mark.parametrize(
+    "response",
+    [
+        *PAGES,
+        Response(200),
+        Response(200, b"<ListAllMyBucketsResult><Buckets/></ListAllMyBucketsResult>"),
+        Response(200, b"<ListBucketResult><IsTruncated>false</IsTruncated>"),
+        page(),
+        page(token="same"),
+    ],
+    ids=["XML", "HTML", "empty", "another root", "cut off", "no token", "the same token"],
+)
+def test_an_incomplete_listing_is_an_error(bucket: Bucket, prefix: str, response: Response) -> None:
+    bucket.hook = lambda request: response if request.query.get("prefix") == prefix else None
+    with pytest.raises(TargetError, match=r"something other than a listing|is truncated"):
+        read_catalog(bucket.target())
+
+
+def test_a_listing_follows_its_tokens(bucket: Bucket) -> None:
+    odd, names = "a+b/= &#é", [f"{GENERATION}/{each}" for each in "ab"]
+    pages = {"": page(names[0], token=odd), odd: page(token="last"), "last": page(names[1], "false", "last")}
+    bucket.hook = lambda request: (
+        None if "delimiter" in request.query else pages[request.query.get("continuation-token", "")]
+    )
+    assert bucket.target().names() == names
+
+
+@pytest.mark.parametrize("response", PAGES, ids=["XML", "HTML"])
+def test_an_error_page_is_not_a_corrupt_file(bucket: Bucket, response: Response) -> None:
+    """A history with a corrupt manifest or status seems to end earlier, so it might expire."""
+    bucket.hook = lambda request: response if request.path.endswith(FILE) else None
+    with pytest.raises(TargetError, match="something other than the file"):
+        read_catalog(bucket.target())
+
+
+def test_a_transient_error_with_status_200_is_retried(bucket: Bucket) -> None:
+    target = bucket.target()
+    for call, expected in ((target.names, [FILE]), (lambda: target.get(FILE), b"{}")):
+        bucket.hook = failing(3, lambda _request: True, error(200, "InternalError"))
+        assert call() == expected
+
+
+def test_an_upload_that_ends_with_an_error_page_fails(bucket: Bucket, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(s3, "PART_BYTES", 1000)
+    bucket.hook = lambda request: PAGES[0] if request.method == "POST" and "uploadId" in request.query else None
+    with pytest.raises(TargetError):
+        bucket.target().put(FILE, bytes(3000))
+
+
+def test_a_bucket_that_forbids_presigned_urls_is_listed_with_a_warning(
+    bucket: Bucket, caplog: pytest.LogCaptureFixture
+) -> None:
+    bucket.hook, target = forbids_presigned, bucket.target()
+    assert target.names() == target.names() == [FILE]
+    assert caplog.text.count("with a presigned URL (status 403)") == 1
+
+
+@pytest.mark.parametrize(("has_listed", "failures"), [(False, 1), (True, 5)])
+def test_an_outage_does_not_end_the_checks_of_listings(bucket: Bucket, has_listed: bool, failures: int) -> None:
+    target = bucket.target()
+    if has_listed:
+        target.names()
+    outage = failing(failures, is_presigned, error(503, "SlowDown"))
+    bucket.hook = lambda request: outage(request) or PAGES[0]
+    with pytest.raises(TargetError, match="something other than a listing"):
+        target.names()
+
+
+def test_a_listing_takes_the_proxy_unless_its_network_is_exempt(
+    bucket: Bucket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with running() as proxy:
+        for no_proxy, used, unused in (("", proxy, bucket), ("example.com, 127.0.0.0/8", bucket, proxy)):
+            for name, value in (("http_proxy", proxy.url), ("no_proxy", no_proxy)):
+                monkeypatch.setenv(name, value)
+                monkeypatch.setenv(name.upper(), value)
+            used.requests, unused.requests = [], []
+            assert bucket.target().names() == [FILE]
+            assert not unused.requests
+
+
+@pytest.mark.parametrize("endpoint", ["", "https://s3.example.com/path"])
+@pytest.mark.parametrize("hosted", ["true", "false"])
+def test_a_listing_goes_where_the_library_sends_its_requests(bucket: Bucket, endpoint: str, hosted: str) -> None:
+    """No request is made."""
+    target = bucket.target(AWS_ENDPOINT_URL=endpoint, AWS_VIRTUAL_HOSTED_STYLE_REQUEST=hosted, AWS_REGION="eu-west-1")
+    expected, _, _ = obstore.sign(target._store, "GET", "file", timedelta(minutes=1)).partition("/c1/file?")
+    assert target._lister is not None
+    assert target._lister._sign("a=b").partition("?a=b&X-Amz-")[0].rstrip("/") == expected
 
 
 # --- Object Lock, and servers that lack a feature ---------------------------------------------------------------------
@@ -376,6 +546,22 @@ def test_a_private_ca_is_trusted_only_when_named(private_bucket: Bucket, tmp_pat
     assert private_bucket.target(AWS_CA_BUNDLE=f"{bundle}\n").names() == [FILE]
 
 
+@pytest.mark.parametrize("is_ca", [True, False])
+def test_a_self_signed_certificate_works_or_the_error_has_the_remedy(tmp_path: Path, is_ca: bool) -> None:
+    key, name, now = certificates.generate_key(), certificates.subject("s3"), datetime.now(UTC)
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now - timedelta(1), now + timedelta(1))
+    builder = builder.add_extension(x509.SubjectAlternativeName([certificates.alternative_name("127.0.0.1")]), False)
+    builder = builder.add_extension(x509.BasicConstraints(is_ca, None), True)
+    certificates.KeyPair(builder.sign(key, SHA256()), key).save(tmp_path / "cert", tmp_path / "key")
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "cert", tmp_path / "key")
+    with (
+        running(tls) as bucket,
+        pytest.raises(TargetError, match="certificate with CA:FALSE") if is_ca else nullcontext(),
+    ):
+        bucket.target(AWS_CA_BUNDLE=str(tmp_path / "cert")).names()
+
+
 @pytest.mark.parametrize("content", [None, "", "key", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"])
 def test_an_unusable_ca_bundle_is_named(bucket: Bucket, tmp_path: Path, content: str | None) -> None:
     if content is not None:
@@ -403,8 +589,8 @@ def test_values_are_read_as_secrets_and_env_files_deliver_them(
         monkeypatch.delenv(name)
     for name, value in (clean | {"AWS_ENDPOINT_URL_S3": "", "AWS_VIRTUAL_HOSTED_STYLE_REQUEST": ""}).items():
         monkeypatch.setenv(name, form.format(value))
-    before = dict(os.environ)
-    s3.S3Target("s3://backups/c1/\r\n").put(FILE, b"x")
+    target = s3.S3Target("s3://backups/c1/\r\n")
+    target.put(FILE, b"x")
     [request] = bucket.requests
     assert request.path == f"/backups/c1/{FILE}"
     assert "Credential=test-key/" in request.headers["authorization"]
@@ -412,7 +598,9 @@ def test_values_are_read_as_secrets_and_env_files_deliver_them(
     assert request.headers["x-amz-security-token"] == "token"
     assert request.headers["x-amz-server-side-encryption"] == "aws:kms"
     assert request.headers["x-amz-server-side-encryption-aws-kms-key-id"] == "alias/backups"
-    assert dict(os.environ) == before
+    assert read_settings(os.environ) == read_settings(clean), "a restore drill inherits them"
+    assert target.names() == [FILE]
+    assert re.fullmatch(r"test-key/\d+/eu-west-1/s3/aws4_request", bucket.requests[-1].query["X-Amz-Credential"])
 
 
 @pytest.mark.parametrize(
@@ -467,12 +655,21 @@ def test_an_invalid_prefix_is_rejected(bucket: Bucket, prefix: str) -> None:
     ],
     ids=["directory markers", "odd keys", "odd directories"],
 )
-def test_objects_of_other_programs_are_ignored(bucket: Bucket, prefix: str, keys: list[str]) -> None:
+@pytest.mark.parametrize("is_checked", [True, False])
+def test_objects_of_other_programs_are_ignored(bucket: Bucket, prefix: str, keys: list[str], is_checked: bool) -> None:
+    if not is_checked:
+        bucket.hook = forbids_presigned
     bucket.objects = dict.fromkeys([f"c10/{FILE}", "c1", *(prefix + key for key in (*keys, FILE) if prefix + key)], b"")
     assert bucket.target(f"s3://backups/{prefix}").names() == [FILE]
 
 
-def test_a_key_that_cannot_be_listed_is_named(bucket: Bucket) -> None:
+def test_a_control_character_does_not_spoil_a_listing(bucket: Bucket) -> None:
+    bucket.objects["c1/a\x01b"] = b""
+    assert bucket.target().names() == [FILE]
+
+
+def test_a_key_that_the_library_cannot_list_is_named(bucket: Bucket) -> None:
+    bucket.hook = forbids_presigned
     bucket.objects[f"c1/{GENERATION}//x"] = b""
     with pytest.raises(TargetError, match=f"the object key 'c1/{GENERATION}//x' cannot be listed"):
         bucket.target().names()
@@ -483,6 +680,9 @@ def test_a_key_that_cannot_be_listed_is_named(bucket: Bucket) -> None:
 
 def assert_signed_by_role(bucket: Bucket, target: s3.S3Target) -> None:
     assert target.names() == [FILE]
+    assert bucket.requests[-1].query["X-Amz-Credential"].startswith("role-key/")
+    assert bucket.requests[-1].query["X-Amz-Security-Token"] == "role-token"
+    target.get(FILE)
     assert "Credential=role-key/" in bucket.requests[-1].headers["authorization"]
     assert bucket.requests[-1].headers["x-amz-security-token"] == "role-token"
 

@@ -27,8 +27,8 @@ class Target(Protocol):
 
     def get(self, name: str) -> bytes: ...
 
-    def chunks(self, name: str) -> Iterator[bytes]:
-        """The content of a large file."""
+    def chunks(self, name: str, start: int = 0) -> Iterator[bytes]:
+        """The content of a large file, from this offset."""
 
     def delete(self, names: Iterable[str]) -> None:
         """Missing files are ignored."""

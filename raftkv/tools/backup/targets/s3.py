@@ -17,10 +17,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from urllib.parse import quote
 
-from raftkv.tools.backup.errors import BackupError, TargetError, TargetFull
+from raftkv.tools.backup.errors import BackupError, TargetError, TargetForbidden, TargetFull
 from raftkv.tools.backup.targets.names import is_generation
-from raftkv.tools.backup.targets.s3_failures import Failure, failure_of
-from raftkv.tools.backup.targets.s3_settings import read_settings
+from raftkv.tools.backup.targets.s3_failures import BadResponse, Failure, error_page, failure_of
+from raftkv.tools.backup.targets.s3_listing import Lister, NoListing
+from raftkv.tools.backup.targets.s3_settings import aws_variables, read_settings
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -31,7 +32,9 @@ T = TypeVar("T")
 
 _LOCATION: Final = re.compile(r"s3://(?!\.\.?(?:/|$))([^/\x00-\x1f]+)(?:/(.*))?")
 """The server decides which bucket names exist. But `.` and `..` would vanish from the URL, and never reach it."""
-TIMEOUT: Final = "60s"
+_PAGE: Final = re.compile(rb"\s*<(\?xml|!doctype|html|error)\b", re.IGNORECASE)
+"""No file of a backup begins like this."""
+TIMEOUT_S: Final = 60
 """For a whole request with its response."""
 RANGE_BYTES: Final = 16 << 20
 """A large file is fetched in ranges of this size, so that no request times out and a retry is cheap."""
@@ -80,21 +83,35 @@ class S3Target:
         self._library: Final[Any] = obstore
         self._has_responded = False
         """Until then a failed connection means a wrong address rather than an outage, and is not retried."""
-        options: Any = {"timeout": TIMEOUT, "allow_http": settings.is_plain_http}
+        options: Any = {"timeout": timedelta(seconds=TIMEOUT_S), "allow_http": settings.is_plain_http}
         if settings.ca_bundle is not None:
             options["root_certificate"] = settings.ca_bundle
-        store = partial(S3Store, bucket, prefix=(match[2] or "").strip("/") or None)
+        prefix = (match[2] or "").strip("/")
+        store: Callable[..., Any] = partial(S3Store, bucket, prefix=prefix or None)
         # These retries only bridge a connection that the server has closed while it was idle.
         few = {"max_retries": 2, "retry_timeout": timedelta(seconds=10)}
         many = {"max_retries": 100, "retry_timeout": timedelta(seconds=RETRY_S)}
 
         def opened(retries: Any, more_options: Any = None, **defaults: str) -> Any:
-            with _aws_variables(defaults | settings.variables):
+            variables = defaults | settings.variables
+            with _aws_variables(variables):
                 return store(retry_config=retries, client_options=options | (more_options or {}))
 
+        def signed(query: str) -> str:
+            try:
+                signer = store(config=settings.signing(bucket, query), retry_config=few, client_options=options)
+                return str(self._library.sign(signer, "GET", "-", timedelta(minutes=15))).partition("#")[0]
+            except obstore.exceptions.BaseError as why:
+                raise NoListing(failure_of(why, self._secrets).text) from None
+
+        self._lister: Lister | None = Lister(prefix, signed, settings.ca_bundle, TIMEOUT_S)
         try:
             self._store: Final = opened(few)
             self._single_delete_store: Final = opened(few, AWS_DISABLE_BULK_DELETE="true")
+            # A whole file may take any time. The library would resume it with a range.
+            self._stream_store: Final = opened(
+                {"max_retries": 0}, {"timeout": "1y", "read_timeout": options["timeout"]}
+            )
             summed = _Uploader(*(opened(each, AWS_CHECKSUM_ALGORITHM="SHA256") for each in (few, many)))
             # Not for multipart uploads: it would also be on their requests that have no checksum.
             named = {"default_headers": {"x-amz-sdk-checksum-algorithm": "SHA256"}}
@@ -118,9 +135,41 @@ class S3Target:
         """Two services do no harm: they write the same log, and their files are interchangeable."""
 
     def names(self) -> list[str]:
-        return self._retried("list", self._list)
+        paths = self._retried("list", self._list)
+        return sorted(
+            {each for each in paths if re.fullmatch("[^/]+/[^/]+", each) and is_generation(each.split("/")[0])}
+        )
 
     def _list(self) -> list[str]:
+        """If the lister gets no response, obstore shows whether the server is at fault, or only that route: a policy
+        may forbid presigned URLs, for example."""
+        if not self._has_responded:
+            self._connect()
+        lister, is_second_try = self._lister, False
+        while lister is not None:
+            try:
+                return lister.paths()
+            except NoListing as why:
+                self._list_unchecked()
+                if lister.has_worked:
+                    raise BadResponse(f"a presigned request failed: {why}", is_transient=True) from None
+                if is_second_try:
+                    _log.warning("cannot list %s with a presigned URL (%s), so a cut listing goes unnoticed", self, why)
+                    lister = self._lister = None
+                is_second_try = True
+        return self._list_unchecked()
+
+    def _connect(self) -> None:
+        """Any response will do. The lister accepts certificates that obstore rejects, so without this a listing would
+        succeed, and the first upload fail only after minutes of retries."""
+        try:
+            self._library.get(self._store, "connection-check")
+        except (self._library.exceptions.BaseError, OSError) as error:
+            if "HTTP error" in str(error):
+                raise
+        self._has_responded = True
+
+    def _list_unchecked(self) -> list[str]:
         """Objects of other programs are avoided, not just filtered: there may be millions, and obstore rejects a whole
         page for one key with `//`, `..` or a control character."""
         try:
@@ -128,8 +177,7 @@ class S3Target:
             listings = [self._library.list(self._store, each) for each in filter(is_generation, directories)]
         except self._library.exceptions.InvalidPathError:
             listings = [self._library.list(self._store, offset="0")]  # PREFIX//x and PREFIX/./x sort before that
-        paths = (str(each["path"]) for listing in listings for page in listing for each in page)
-        return sorted(path for path in paths if path.count("/") == 1 and is_generation(path.partition("/")[0]))
+        return [str(each["path"]) for listing in listings for page in listing for each in page]
 
     def put(self, name: str, data: bytes | Path) -> None:
         uploaders, reasons = self._uploaders, []
@@ -153,21 +201,58 @@ class S3Target:
     def get(self, name: str) -> bytes:
         return b"".join(self.chunks(name))
 
-    def chunks(self, name: str) -> Iterator[bytes]:
+    def chunks(self, name: str, start: int = 0) -> Iterator[bytes]:
         size_bytes, whole = self._retried("read", partial(self._get_if_small, name))
         if whole is not None:
-            yield whole
+            yield whole[start:]
             return
-        for at in range(0, size_bytes, RANGE_BYTES):
-            end = min(at + RANGE_BYTES, size_bytes)
-            yield bytes(self._retried("read", partial(self._library.get_range, self._store, name, start=at, end=end)))
+        download: Iterator[bytes] = iter(())
+
+        def next_chunk() -> bytes:
+            nonlocal download
+            if chunk := next(download, b""):
+                return chunk
+            download = self._download(name, start, size_bytes)  # the first one, or the last one has failed
+            return next(download)
+
+        while start < size_bytes:
+            chunk = self._retried("read", next_chunk)
+            start += len(chunk)
+            yield chunk
+
+    def _download(self, name: str, start: int, size_bytes: int) -> Iterator[bytes]:
+        try:
+            while start < size_bytes:
+                end = min(start + RANGE_BYTES, size_bytes)
+                chunk = bytes(self._library.get_range(self._store, name, start=start, end=end))
+                if len(chunk) != end - start:
+                    raise error_page(chunk, "the range")
+                yield chunk
+                start = end
+            return
+        except self._library.exceptions.BaseError as error:
+            if "non-partial response" not in str(error):
+                raise
+        # With status 200, rclone sends the range and others the whole file. obstore does not show which it is.
+        response = self._library.get(self._stream_store, name)
+        if response.meta["size"] != size_bytes:
+            raise error_page(b"", "the file")
+        for chunk in response.stream(RANGE_BYTES):
+            if start < len(chunk):
+                yield bytes(chunk)[start:]
+            start = max(0, start - len(chunk))
 
     def _get_if_small(self, name: str) -> tuple[int, bytes | None]:
         """Size and content. Not with HEAD: its response has no body, and so no error code."""
         response = self._library.get(self._store, name)
         self._has_responded = True
         size_bytes = response.meta["size"]
-        return size_bytes, bytes(response.bytes()) if size_bytes <= RANGE_BYTES else None
+        if size_bytes > RANGE_BYTES:
+            return size_bytes, None
+        content = bytes(response.bytes())
+        if _PAGE.match(content):  # the file would count as corrupt, and a restore or the retention go on without it
+            raise error_page(content, "the file")
+        return size_bytes, content
 
     def delete(self, names: Iterable[str]) -> None:
         """Continues after an object that is locked, and raises the first failure at the end."""
@@ -220,20 +305,21 @@ class S3Target:
         except BaseException as error:
             # A Rust panic is not an Exception, and its class cannot be imported.
             is_panic = type(error).__name__ == "PanicException"
-            if not (is_panic or isinstance(error, self._library.exceptions.BaseError | OSError)):
+            if not (is_panic or isinstance(error, self._library.exceptions.BaseError | OSError | BadResponse)):
                 raise
             return failure_of(error, self._secrets)
         self._has_responded = True
         return None
 
     def _error(self, doing: str, failure: Failure) -> TargetError:
-        kind = TargetFull if failure.is_full else TargetError
+        kind = TargetFull if failure.is_full else TargetForbidden if failure.is_forbidden else TargetError
         return kind(f"cannot {doing} {self}: {failure.text}", failure.hint)
 
 
 @contextmanager
 def _aws_variables(variables: Mapping[str, str]) -> Iterator[None]:
-    """obstore reads the environment when a store is created, and arguments cannot unset what it finds there."""
+    """obstore reads the environment when a store is created, and arguments cannot unset what it finds there. It is left
+    cleaned for the stores that sign listings: by then other threads run, so it must not change."""
     saved = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith("AWS_")}
     os.environ.update(variables)
     try:
@@ -241,4 +327,4 @@ def _aws_variables(variables: Mapping[str, str]) -> Iterator[None]:
     finally:
         for name in variables:
             del os.environ[name]
-        os.environ.update(saved)
+        os.environ.update(aws_variables(saved))

@@ -38,13 +38,33 @@ class Failure(NamedTuple):
     """There is no such object."""
     is_partial: bool = False
     """A bulk delete was carried out, except for some objects."""
+    is_forbidden: bool = False
+    """By a policy, or because the object is archived."""
+
+
+class BadResponse(Exception):
+    """A failure that obstore does not notice."""
+
+    def __init__(self, text: str, hint: str = "", *, is_transient: bool = False) -> None:
+        super().__init__(text)
+        self.failure: Final = Failure(text, hint, is_transient)
+
+
+def error_page(body: bytes, expected: str) -> BadResponse:
+    """For a response with a successful status."""
+    code = _search(r"<Code>([\w.]+)</Code>", body.decode(errors="replace"))
+    return BadResponse(
+        f"the server reported success, but sent something other than {expected}" + (f" ({code})" if code else ""),
+        _HINTS.get(code, "Check that AWS_ENDPOINT_URL is the S3 API, and any proxy in between"),
+        is_transient=code in ("InternalError", "ServiceUnavailable", "SlowDown"),
+    )
 
 
 def failure_of(error: BaseException, secrets: Iterable[str]) -> Failure:
     summary, _, debug = str(error).partition("\n\nDebug source:")
     # The query of a request to STS has the web identity token.
     summary = re.sub(r"(https?://[^\s?]*)\?\S*", r"\1", summary)
-    found = _classified(summary, debug)
+    found = error.failure if isinstance(error, BadResponse) else _classified(summary, debug)
     text = " ".join("".join(each if each.isprintable() else " " for each in found.text).split())
     for secret in secrets:  # a server may quote the key that it rejects
         text = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", "***", text)
@@ -67,6 +87,7 @@ def _classified(summary: str, debug: str) -> Failure:
             is_full=code.endswith(("QuotaExceeded", "StorageFull")),  # Ceph and MinIO; Amazon's S3 is never full
             is_unsupported=is_unsupported,
             is_missing=int(status[2]) == 404 and code != "NoSuchBucket",
+            is_forbidden=code in ("AccessDenied", "InvalidObjectState"),
         )
     if kept := re.search(r"DeleteObjects request failed for key (.*?): (.*) \(code: ([\w.]+)\)", summary, re.DOTALL):
         return Failure(f"the server kept {kept[1]}: {kept[3]} ({kept[2].rstrip('. ')})", is_partial=True)
@@ -77,10 +98,15 @@ def _classified(summary: str, debug: str) -> Failure:
         return Failure(f"the object key {key!r} cannot be listed", "Delete that object, or use another prefix")
     if "InvalidCertificate" in debug:
         reason = _search(r"InvalidCertificate\W+(?:Other\w*\W+)*(\w+)", debug)
-        return Failure(
-            f"the certificate of {server} is not trusted ({reason})",
-            "It must be valid for that name, and its CA must be in the file AWS_CA_BUNDLE or the system's trust store",
+        hint = (
+            "It must be valid for that name, and its CA must be in the file AWS_CA_BUNDLE or the system's trust store"
         )
+        if reason == "CaUsedAsEndEntity":  # no option of obstore accepts it, except one that accepts every certificate
+            hint = (
+                "It has CA:TRUE, so AWS_CA_BUNDLE does not help. Give the server a certificate with CA:FALSE, which "
+                "may be self-signed (docs/operations/s3.md#a-self-signed-certificate)"
+            )
+        return Failure(f"the certificate of {server} is not trusted ({reason})", hint)
     if "InvalidContentType" in debug:
         return Failure(f"{server} does not speak TLS", "Check the scheme and the port of AWS_ENDPOINT_URL")
     if "HTTP error" in summary:

@@ -12,6 +12,7 @@ import logging
 import re
 import ssl
 from collections.abc import Mapping
+from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
@@ -34,6 +35,7 @@ _S3_ENDPOINTS: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT
 _STS_ENDPOINTS: Final = ("AWS_ENDPOINT_URL_STS", "AWS_STS_ENDPOINT", "AWS_ENDPOINT_URL")
 _METADATA_ENDPOINTS: Final = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "AWS_METADATA_ENDPOINT")
 _REGIONS: Final = ("AWS_REGION", "AWS_DEFAULT_REGION")
+_FOR_SIGNING: Final = {*chain(*_SOURCES), *_TOKENS, *_REGIONS, "AWS_ENDPOINT_URL_STS", "AWS_METADATA_ENDPOINT"}
 _ENCRYPTIONS: Final = ("AES256", "aws:kms", "aws:kms:dsse", "sse-c")
 _URL: Final = re.compile(r"https?://([\w.-]+|\[[0-9a-f:.]+\])(:\d+)?(/[\w.~%/:@+=-]*)?", re.IGNORECASE | re.ASCII)
 
@@ -50,8 +52,20 @@ class Settings(NamedTuple):
     @property
     def puts_bucket_in_host(self) -> bool:
         """An endpoint is used as it is."""
-        is_on = self.variables.get("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "").lower() in ("1", "true", "on", "yes", "y")
-        return is_on and "AWS_ENDPOINT_URL" not in self.variables
+        return self._is_virtual_hosted and "AWS_ENDPOINT_URL" not in self.variables
+
+    @property
+    def _is_virtual_hosted(self) -> bool:
+        return self.variables.get("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "").lower() in ("1", "true", "on", "yes", "y")
+
+    def signing(self, bucket: str, query: str) -> dict[str, str]:
+        """The configuration of a store that presigns the bucket's URL with this query. obstore signs no query but that
+        of the endpoint, and the # cuts off the path that it appends."""
+        host = f"{bucket}." if self._is_virtual_hosted else ""
+        url = self.variables.get("AWS_ENDPOINT_URL", f"https://{host}s3.{self.variables['AWS_REGION']}.amazonaws.com")
+        url += "" if self._is_virtual_hosted else f"/{bucket}"
+        config = {name.lower(): value for name, value in self.variables.items() if name in _FOR_SIGNING}
+        return config | {"aws_endpoint_url_s3": f"{url}?{query}#", "aws_virtual_hosted_style_request": "true"}
 
     @property
     def secrets(self) -> list[str]:
@@ -60,8 +74,7 @@ class Settings(NamedTuple):
 
 def read_settings(environ: Mapping[str, str]) -> Settings:
     """Raises BackupError."""
-    values = {name: _cleaned(client_value(name, text)) for name, text in environ.items() if name.startswith("AWS_")}
-    given = {name: value for name, value in values.items() if value}
+    given = aws_variables(environ)
     for name in _IN_HEADERS:
         if not re.fullmatch("[ -~]*", given.get(name, "")):
             raise BackupError(f"{name} contains a line break or a non-ASCII character", "Set it to the value alone")
@@ -74,6 +87,12 @@ def read_settings(environ: Mapping[str, str]) -> Settings:
     variables |= {"AWS_REGION": _region(given), "AWS_ENDPOINT_URL": _url(given, _S3_ENDPOINTS)}
     variables["AWS_METADATA_ENDPOINT"] = _url(given, _METADATA_ENDPOINTS)
     return Settings({name: value for name, value in variables.items() if value}, _ca_bundle(given))
+
+
+def aws_variables(environ: Mapping[str, str]) -> dict[str, str]:
+    """Cleaned, and without the empty ones."""
+    values = {name: _cleaned(client_value(name, text)) for name, text in environ.items() if name.startswith("AWS_")}
+    return {name: value for name, value in values.items() if value}
 
 
 def _cleaned(value: str) -> str:
