@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import base64
+import hashlib
 import json
 import os
 import re
@@ -499,6 +501,23 @@ def test_the_checksum_algorithm_is_named_if_the_bucket_demands_it(bucket: Bucket
     assert header in headers["authorization"], "S3 rejects an x-amz header that is not signed"
 
 
+SSE_C = {"AWS_SERVER_SIDE_ENCRYPTION": "sse-c", "AWS_SSE_CUSTOMER_KEY_BASE64": base64.b64encode(bytes(32)).decode()}
+CUSTOMER_KEY = "x-amz-server-side-encryption-customer-key"
+
+
+@pytest.mark.parametrize("variables", [{}, {"AWS_CHECKSUM_ALGORITHM": "SHA256"}], ids=["demanded", "configured"])
+def test_an_upload_with_checksums_is_completed_with_the_customer_key(
+    bucket: Bucket, monkeypatch: pytest.MonkeyPatch, variables: dict[str, str]
+) -> None:
+    monkeypatch.setattr(s3, "PART_BYTES", 1000)
+    bucket.hook = by_checksum(None, NEEDS_CHECKSUM)
+    bucket.target(**SSE_C, **variables).put(FILE, bytes(3000))
+    headers = bucket.requests[-1].headers
+    assert headers[CUSTOMER_KEY] == SSE_C["AWS_SSE_CUSTOMER_KEY_BASE64"]
+    assert base64.b64decode(headers[f"{CUSTOMER_KEY}-md5"]) == hashlib.md5(bytes(32)).digest()
+    assert f"{CUSTOMER_KEY}-md5" in headers["authorization"]
+
+
 def test_a_bucket_that_rejects_both_forms_has_both_reasons_reported(bucket: Bucket) -> None:
     bucket.hook = by_checksum(REJECTS_CHECKSUM, NEEDS_CHECKSUM)
     with pytest.raises(TargetError, match=r"header is required.*Unsupported header"):
@@ -720,7 +739,7 @@ def test_web_identity(private_bucket: Bucket, tmp_path: Path) -> None:
     assert_signed_by_role(private_bucket, private_bucket.target(**variables))
 
 
-def test_pod_identity(bucket: Bucket, tmp_path: Path) -> None:
+def test_pod_identity(bucket: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "token").write_text("pod-token")
     granted = Response(200, json.dumps(ROLE | {"Token": "role-token"}).encode())
     bucket.hook = lambda request: granted if request.headers.get("authorization") == "pod-token" else None
@@ -729,6 +748,9 @@ def test_pod_identity(bucket: Bucket, tmp_path: Path) -> None:
         "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE": str(tmp_path / "token"),
     }
     assert_signed_by_role(bucket, bucket.target(**variables))
+    monkeypatch.setattr(s3, "PART_BYTES", 1000)
+    bucket.target(**variables, **SSE_C, AWS_CHECKSUM_ALGORITHM="SHA256").put(FILE, bytes(3000))
+    assert not any(CUSTOMER_KEY in each.headers for each in bucket.requests if each.path == "/v1/credentials")
 
 
 def test_instance_role(bucket: Bucket) -> None:

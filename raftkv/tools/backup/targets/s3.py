@@ -94,6 +94,9 @@ class S3Target:
 
         def opened(retries: Any, more_options: Any = None, **defaults: str) -> Any:
             variables = defaults | settings.variables
+            if retries is many and "AWS_CHECKSUM_ALGORITHM" in variables and settings.customer_key_headers:
+                # Completing an upload with checksums needs the key of SSE-C, and obstore omits it there.
+                more_options = {"default_headers": settings.customer_key_headers}
             with _aws_variables(variables):
                 return store(retry_config=retries, client_options=options | (more_options or {}))
 

@@ -7,6 +7,8 @@ secret in the wrong variable.
 
 from __future__ import annotations
 
+import base64
+import hashlib
 import ipaddress
 import logging
 import re
@@ -66,6 +68,16 @@ class Settings(NamedTuple):
         url += "" if self._is_virtual_hosted else f"/{bucket}"
         config = {name.lower(): value for name, value in self.variables.items() if name in _FOR_SIGNING}
         return config | {"aws_endpoint_url_s3": f"{url}?{query}#", "aws_virtual_hosted_style_request": "true"}
+
+    @property
+    def customer_key_headers(self) -> dict[str, str]:
+        """For SSE-C. None with a role: obstore would also send them to the service that issues its credentials."""
+        key = self.variables.get("AWS_SSE_CUSTOMER_KEY_BASE64")
+        if not key or self.variables.get("AWS_SERVER_SIDE_ENCRYPTION") != "sse-c" or _KEYS[0] not in self.variables:
+            return {}
+        digest = hashlib.md5(base64.b64decode(key), usedforsecurity=False).digest()
+        values = {"algorithm": "AES256", "key": key, "key-md5": base64.b64encode(digest).decode()}
+        return {f"x-amz-server-side-encryption-customer-{name}": value for name, value in values.items()}
 
     @property
     def secrets(self) -> list[str]:
