@@ -2,7 +2,7 @@
 
     20261221T160000Z-1f2e3d4c/                        a generation: one history, as a log without gaps
         base-<index>-<random>.db                      a base snapshot that includes the entries up to <index>
-        base-<index>-<random>.json                    its manifest; written last, so a base without it is incomplete
+        base-<index>-<random>.json                    its manifest; written once the base has been read back
         log-<first index>-<last index>                Raft log entries
         status-<number>.json                          up to when the backup is known to be complete; the highest counts
 

@@ -33,9 +33,9 @@ from raftkv.raft.codec import WireError
 from raftkv.storage.backend import BackendError
 from raftkv.system.unnamed_file import unnamed_file
 from raftkv.tools.backup import logfile
-from raftkv.tools.backup.bases import describe, encrypted, take_store
+from raftkv.tools.backup.bases import describe, encrypted, read_back, take_store
 from raftkv.tools.backup.catalog import Generation, Status, delete_expired, read_catalog, restorable, status_name
-from raftkv.tools.backup.errors import BackupError, CorruptBackup, TargetError, TargetFull
+from raftkv.tools.backup.errors import BackupError, CorruptBackup, TargetError, TargetForbidden, TargetFull
 from raftkv.tools.backup.position import Position, has_entry, has_state, open_log, position_after
 from raftkv.tools.backup.targets.names import generation_name, started_s
 
@@ -146,6 +146,8 @@ class Service:
         self._base_index = -1
         """The index of the last base in `_generation`; -1 if there is none yet."""
         self._base_due = asyncio.Event()
+        self._read_back_pause_s = FIRST_PAUSE_S
+        """Doubles up to `base_every_s`: each new base loads the cluster, and a bucket may keep the failed ones."""
         self._snapshotting = asyncio.Lock()
         """Held while a base snapshot is taken."""
         self._small: list[_Written] = []
@@ -475,7 +477,7 @@ class Service:
         _log.info("saved base snapshot", extra={"kv": fields})
 
     async def _upload_snapshot(self) -> Base | None:
-        """Take a snapshot and upload it. None if it must be retried."""
+        """Take a snapshot, upload it and read it back. None if it must be retried."""
         while not self._follows.is_set():
             await self._follows.wait()
         generation, stream, read_index = self._generation, self._streams, self._position.last_index
@@ -490,12 +492,37 @@ class Service:
                     self._recovered("take a snapshot")
                     if self._recipients:
                         base = await asyncio.to_thread(encrypted, base, path, ciphertext, self._recipients)
-                    await self._put(base.name, ciphertext if self._recipients else path)
-                    return base
+                    stored = ciphertext if self._recipients else path
+                    await self._put(base.name, stored)
+                    return base if await self._reads_back(base.name, stored) else None
         except (EtcdError, BackendError, OSError) as failure:
             reason = str(failure)
         self._failed("take a snapshot", reason)
         return None
+
+    async def _reads_back(self, name: str, path: Path) -> bool:
+        """Whether this base may get its manifest. If not, it is deleted."""
+        what = "read back the new snapshot"
+        for is_last in (False, True):  # a server may show a new object late
+            try:
+                await asyncio.to_thread(read_back, self._target, name, path)
+            except TargetForbidden as rejection:
+                # A host that can write backups but not read them may be intended, and must still get them.
+                fields = {"reason": rejection.text, "remedy": "run `raftkv backup verify` with access to it"}
+                _log.warning("base snapshot may not be read back, so it is unchecked", extra={"kv": fields})
+            except BackupError as failure:
+                if is_last or self._failures_left == 1:
+                    await self._once("delete an unreadable snapshot", partial(self._target.delete, [name]))
+                hint = failure.hint or "Repair the target, or back up to another one"
+                self._failed(what, f"{failure.text}. It does not count as a backup. {hint}")
+                if not is_last:
+                    await asyncio.sleep(self._read_back_pause_s)
+                    self._read_back_pause_s = min(2 * self._read_back_pause_s, self._schedule.base_every_s)
+                continue
+            self._read_back_pause_s = FIRST_PAUSE_S
+            self._recovered(what)
+            return True
+        return False
 
     async def _mismatch(self, base: Base, read_index: int) -> str:
         """Why this snapshot does not belong to the backup; empty if it does. Any member serves a snapshot, even one of
@@ -601,7 +628,7 @@ class Service:
             try:
                 result = await asyncio.to_thread(action)
             except TargetError as failure:
-                self._failed(what, failure.text)
+                self._failed(what, str(failure))
                 if isinstance(failure, TargetFull) and self._failures_left is None:
                     self._is_full.set()
                 elif isinstance(failure, TargetFull):  # further attempts would only use up the allowed failures

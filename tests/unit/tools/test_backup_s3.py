@@ -23,8 +23,9 @@ from cryptography.hazmat.primitives.hashes import SHA256
 
 from raftkv.system import certificates
 from raftkv.system.launcher.ports import free_port
+from raftkv.tools.backup.bases import read_back
 from raftkv.tools.backup.catalog import read_catalog
-from raftkv.tools.backup.errors import BackupError, TargetError, TargetForbidden, TargetFull
+from raftkv.tools.backup.errors import BackupError, CorruptBackup, TargetError, TargetForbidden, TargetFull
 from raftkv.tools.backup.targets import s3
 from raftkv.tools.backup.targets.s3_settings import read_settings
 from tests.support.backup_service import S3_KEYS
@@ -351,6 +352,34 @@ def test_other_bytes_do_not_pass_for_a_range(bucket: Bucket, large: bytes, respo
     bucket.hook = lambda _request: response
     with pytest.raises(TargetError, match="something other than"):
         next(chunks)
+
+
+def test_reading_back_downloads_only_both_ends(bucket: Bucket, large: bytes, tmp_path: Path) -> None:
+    (tmp_path / "base").write_bytes(large)
+    read_back(bucket.target(), FILE, tmp_path / "base")
+    ranges = [each.headers["range"] for each in bucket.requests if "range" in each.headers]
+    assert ranges == ["bytes=0-99999", "bytes=850000-949999"]
+
+
+@pytest.mark.parametrize(
+    "spoil",
+    [
+        lambda data: b"",
+        lambda data: data[:1000],
+        lambda data: data[:-1],
+        lambda data: data + b"x",
+        lambda data: bytes(100) + data[100:],
+        lambda data: data[:-100] + bytes(100),
+    ],
+    ids=["empty", "only its start", "a byte less", "a byte more", "another start", "another end"],
+)
+def test_reading_back_notices_another_object(
+    bucket: Bucket, large: bytes, tmp_path: Path, spoil: Callable[[bytes], bytes]
+) -> None:
+    (tmp_path / "base").write_bytes(large)
+    bucket.objects[f"c1/{FILE}"] = spoil(large)
+    with pytest.raises(CorruptBackup, match="other bytes"):
+        read_back(bucket.target(), FILE, tmp_path / "base")
 
 
 # --- failures with status 200 -----------------------------------------------------------------------------------------

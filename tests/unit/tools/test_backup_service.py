@@ -11,12 +11,13 @@ import threading
 import time
 import urllib.error
 import urllib.request
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import nullcontext
 from http.server import ThreadingHTTPServer
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -28,7 +29,7 @@ from raftkv.system.launcher.ports import free_port
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup import service as service_module
 from raftkv.tools.backup.catalog import Base, Status, expired, read_catalog, status_name
-from raftkv.tools.backup.errors import BackupError, TargetError, TargetFull
+from raftkv.tools.backup.errors import BackupError, TargetError, TargetForbidden, TargetFull
 from raftkv.tools.backup.health import HEALTHY_S, Health, serve_health
 from raftkv.tools.backup.position import Position
 from raftkv.tools.backup.service import Schedule, Service
@@ -482,6 +483,84 @@ async def test_once_deletes_expired_files(tmp_path: Path, monkeypatch: pytest.Mo
     assert [base.last_index for base in read_catalog(target)[0].bases] == [2, 3, 4]
 
 
+def _service_with_a_due_base(target: Any, monkeypatch: pytest.MonkeyPatch) -> Service:
+    """The target has the bases 1, which has expired, and 2. The service takes base 3."""
+    now_s = int(time.time())
+    for index in (1, 2):
+        put_base(target, index, now_s - (10 - index) * DAY_S)
+    entries = encode_entries([Entry(3, 2), Entry(3, 3)])
+    target.put(log_name(2, 3), encode_log([backup_pb2.LogPiece(index=1, entries=entries, state_hash=5)]))
+
+    async def log(index: int, term: int) -> AsyncIterator[backup_pb2.LogPiece]:
+        yield backup_pb2.LogPiece(cluster_id=12, index=index, term=term, state_hash=5, revision=8, time=now_s)
+        await asyncio.sleep(DAY_S)
+
+    _serve_snapshots(monkeypatch, make_generation(1, (3, 1)).bases[0])
+    service = make_service(target, 0.01)
+    service._client = SimpleNamespace(maintenance=SimpleNamespace(log=log))
+    service._schedule = Schedule(0.01, DAY_S, 7 * DAY_S)
+    return service
+
+
+@pytest.mark.parametrize("fault", ["an error", "other bytes"])
+async def test_a_base_that_cannot_be_read_back_does_not_count(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    def chunks(_name: str) -> Iterator[bytes]:
+        if fault == "an error":
+            raise TargetError("cannot read")
+        yield b"other"
+
+    target = open_target(str(tmp_path))
+    monkeypatch.setattr(target, "chunks", chunks)
+    with pytest.raises(BackupError, match=r"cannot read back .* does not count as a backup\. Repair the target"):
+        await _service_with_a_due_base(target, monkeypatch).run(once=True)
+    [found] = read_catalog(target)
+    assert found.bases[-1].last_index == found.stores[-1][0] == 2
+    assert found.can_restore(3)
+
+
+@pytest.mark.parametrize(
+    ("failures", "uploads"),
+    [([TargetError("not yet")], 1), ([TargetError("lost")] * 2, 2), ([TargetForbidden("AccessDenied")] * 9, 1)],
+    ids=["it appears late", "it is lost once", "reading is forbidden"],
+)
+async def test_reading_back_does_not_stop_a_working_backup(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    failures: list[TargetError],
+    uploads: int,
+) -> None:
+    target = open_target(str(tmp_path))
+    service = _service_with_a_due_base(target, monkeypatch)
+    put = Mock(wraps=target.put)
+    monkeypatch.setattr(target, "put", put)
+    monkeypatch.setattr(target, "chunks", Mock(side_effect=[*failures, iter([b"store"])]))
+    await service.run(once=True)
+    assert [base.last_index for base in read_catalog(target)[0].bases] == [2, 3]
+    assert sum(each.args[0].endswith(".db") for each in put.call_args_list) == uploads
+    assert ("it is unchecked" in caplog.text) == isinstance(failures[0], TargetForbidden)
+
+
+async def test_unreadable_bases_are_retried_ever_less_often(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Otherwise snapshots would load the cluster all the time, and fill a bucket that locks its objects."""
+    service, sleep = make_service(open_target(str(tmp_path))), AsyncMock()
+    service._schedule = Schedule(1, 10, 10)
+    monkeypatch.setattr(service_module, "read_back", Mock(side_effect=TargetError("cannot read")))
+    monkeypatch.setattr(asyncio, "sleep", sleep)
+    for _ in range(6):
+        assert not await service._reads_back(f"{GENERATION}/base", tmp_path)
+    assert [each.args[0] for each in sleep.call_args_list] == [1, 2, 4, 8, 10, 10]
+
+
+async def test_the_service_reports_the_remedy_of_a_failure() -> None:
+    service = make_service(SimpleNamespace(put=Mock(side_effect=TargetError("it failed", "Do this"))))
+    service._failures_left = 1
+    with pytest.raises(BackupError, match="Do this"):
+        await service._put(log_name(1, 1), b"log")
+
+
 @pytest.mark.parametrize("lost", ["", "log-", ".db"], ids=["everything", "the log after the base", "the base"])
 async def test_missing_files_trigger_a_new_snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lost: str) -> None:
     """A lifecycle rule or an operator deletes them. Until the next snapshot, nothing could be restored."""
@@ -520,7 +599,7 @@ async def test_no_slow_operation_delays_the_log(tmp_path: Path, monkeypatch: pyt
             is_released.wait()
 
     class Slow:
-        claim, get = target.claim, target.get
+        claim, get, chunks = target.claim, target.get, target.chunks
 
         def names(self) -> list[str]:
             wait_if(slow in ("listing", "no space"))
