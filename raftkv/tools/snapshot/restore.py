@@ -71,6 +71,9 @@ _SCRATCH_PREFIX: Final = "raftkv-restore-"
 _RESERVE_BYTES: Final = 1 << 20
 """For the pages that writing the new identity copies: a few in each table."""
 
+_PARENTS_MODE: Final = 0o777
+"""Less the umask. Root may restore for another user, and then give that user only the directories themselves."""
+
 
 class Restored(NamedTuple):
     """The new member."""
@@ -205,7 +208,7 @@ class _Directory:
     def claim(self) -> None:
         """From now on no member can start in the directory, and no other restore can begin."""
         if not exists(self._data_dir):
-            make_directory(self._data_dir)
+            make_directory(self._data_dir, _PARENTS_MODE)
             self._created.append(self._data_dir)
         self._create(self._member_dir)
         self._lock = DirectoryLock(self._member_dir)
@@ -222,7 +225,7 @@ class _Directory:
             self._uses_existing_wal_dir = True
             return
         self._above_wal = [path for path in self._wal_dir.parents if not exists(path)]
-        make_directory(self._wal_dir.parent)
+        make_directory(self._wal_dir.parent, _PARENTS_MODE)
         self._create(self._wal_dir)
 
     def _create(self, directory: Path) -> None:

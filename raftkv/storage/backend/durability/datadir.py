@@ -69,11 +69,11 @@ class DirectoryLock:
         os.close(self._fd)
 
 
-def make_directory(directory: Path) -> None:
+def make_directory(directory: Path, parents_mode: int = 0o700) -> None:
     """Creates the directory and its parents, durably, and as etcd does with mode 700. Existing ones keep theirs."""
     missing = [path for path in (directory, *directory.parents) if not exists(path)]
     for path in reversed(missing or [directory]):  # `parents=True` would apply the mode only to the last one
-        path.mkdir(mode=0o700, exist_ok=True)
+        path.mkdir(mode=0o700 if path == directory else parents_mode, exist_ok=True)
     for path in missing:
         sync_directory(path.parent)
 

@@ -40,9 +40,12 @@ def test_a_certificate_that_is_stored_before_the_first_start(volume: Path) -> No
     assert_only_new_directories_are_private(volume)
 
 
-def test_a_restore(volume: Path, tmp_path: Path) -> None:
+def test_a_restore_leaves_the_way_open_for_the_user_who_gets_the_directory(volume: Path, tmp_path: Path) -> None:
     with booted(config(tmp_path / "source")):
         pass
     save_offline(tmp_path / "source", None, tmp_path / "backup.db")
     restore(config(volume / "lib/raftkv/m1", wal_dir=volume / "logs/raftkv/m1"), tmp_path / "backup.db")
-    assert_only_new_directories_are_private(volume)
+    modes = [
+        (volume / each).stat().st_mode & 0o777 for each in ("lib/raftkv", "lib/raftkv/m1", "logs", "logs/raftkv/m1")
+    ]
+    assert modes == [0o755, 0o700, 0o755, 0o700]
