@@ -452,7 +452,7 @@ def test_a_bucket_that_forbids_presigned_urls_is_listed_with_a_warning(
     assert caplog.text.count("with a presigned URL (status 403)") == 1
 
 
-@pytest.mark.parametrize(("has_listed", "failures"), [(False, 1), (True, 5)])
+@pytest.mark.parametrize(("has_listed", "failures"), [(False, 5), (True, 5)])
 def test_an_outage_does_not_end_the_checks_of_listings(bucket: Bucket, has_listed: bool, failures: int) -> None:
     target = bucket.target()
     if has_listed:
@@ -463,12 +463,15 @@ def test_an_outage_does_not_end_the_checks_of_listings(bucket: Bucket, has_liste
         target.names()
 
 
+@pytest.mark.parametrize("variable", ["http_proxy", "all_proxy"])
 def test_a_listing_takes_the_proxy_unless_its_network_is_exempt(
-    bucket: Bucket, monkeypatch: pytest.MonkeyPatch
+    bucket: Bucket, monkeypatch: pytest.MonkeyPatch, variable: str
 ) -> None:
+    monkeypatch.delenv("http_proxy")
+    monkeypatch.delenv("HTTP_PROXY")
     with running() as proxy:
         for no_proxy, used, unused in (("", proxy, bucket), ("example.com, 127.0.0.0/8", bucket, proxy)):
-            for name, value in (("http_proxy", proxy.url), ("no_proxy", no_proxy)):
+            for name, value in ((variable, proxy.url), ("no_proxy", no_proxy)):
                 monkeypatch.setenv(name, value)
                 monkeypatch.setenv(name.upper(), value)
             used.requests, unused.requests = [], []

@@ -105,7 +105,9 @@ class S3Target:
                 signer = store(config=settings.signing(bucket, query), retry_config=few, client_options=options)
                 return str(self._library.sign(signer, "GET", "-", timedelta(minutes=15))).partition("#")[0]
             except obstore.exceptions.BaseError as why:
-                raise NoListing(failure_of(why, self._secrets).text) from None
+                if (failure := failure_of(why, self._secrets)).is_transient:  # of the service that issues credentials
+                    raise
+                raise NoListing(failure.text) from None
 
         self._lister: Lister | None = Lister(prefix, signed, settings.ca_bundle, TIMEOUT_S)
         try:

@@ -24,6 +24,7 @@ from raftkv.tools.backup.targets.s3_failures import BadResponse, error_page
 _ROOT: Final = re.compile(r"(\{.*\})?List(Bucket|Objects)(V2)?(Result|Response|Output)")
 _CONTROL: Final = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f]|&#(x0*1?[0-9a-f]|0*([12]?\d|3[01]));", re.IGNORECASE)
 """The key of another program may have such a character, although XML forbids it."""
+_TRANSIENT: Final = (408, 429, 500, 502, 503, 504)
 
 
 class NoListing(Exception):
@@ -48,13 +49,13 @@ class Lister:
         for directory in list(self._listed("{*}CommonPrefixes/{*}Prefix", self._prefix, delimiter="/")):
             if is_generation(directory.removesuffix("/")):
                 found += self._listed("{*}Contents/{*}Key", self._prefix + directory)
-        self.has_worked = True
         return found
 
     def _listed(self, element: str, prefix: str, **more: str) -> Iterator[str]:
         query, tokens = {"list-type": "2", **({"prefix": prefix} if prefix else {}), **more}, set()
         while True:
             page = _parsed(self._get(self._sign(urlencode(query, quote_via=quote))))
+            self.has_worked = True
             yield from ((each.text or "").removeprefix(self._prefix) for each in page.iterfind(element))
             is_truncated = page.findtext("{*}IsTruncated", "").strip().lower()
             token = page.findtext("{*}NextContinuationToken")
@@ -76,6 +77,8 @@ class Lister:
         opener.add_handler(urllib.request.UnknownHandler())
         try:
             with opener.open(url, timeout=self._timeout_s) as response:
+                if response.status in _TRANSIENT:  # it says nothing about presigned URLs
+                    raise BadResponse(f"a listing failed with status {response.status}", is_transient=True)
                 if response.status != HTTPStatus.OK:
                     raise NoListing(f"status {response.status}")
                 return bytes(response.read())
@@ -94,8 +97,10 @@ def _parsed(body: bytes) -> ElementTree.Element:
 
 
 def _proxies(url: str) -> dict[str, str]:
-    """Unlike obstore, urllib knows no networks in NO_PROXY."""
+    """Unlike obstore, urllib knows neither ALL_PROXY nor networks in NO_PROXY."""
     proxies = urllib.request.getproxies_environment()
+    if "all" in proxies:
+        proxies = {"http": proxies["all"], "https": proxies["all"]} | proxies
     for each in proxies.get("no", "").split(","):
         with suppress(ValueError):
             if ip_address(urlsplit(url).hostname or "") in ip_network(each.strip(), strict=False):
