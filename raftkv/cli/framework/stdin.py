@@ -49,7 +49,12 @@ def first_line_of_file() -> bytes:
         is_unread_file = stat.S_ISREG(os.fstat(sys.stdin.fileno()).st_mode) and sys.stdin.buffer.tell() == 0
     except OSError:
         return b""
-    return b"".join(read_line().removeprefix(BOM_UTF8).splitlines()[:1]) if is_unread_file else b""
+    if not is_unread_file:
+        return b""
+    # Not through the buffer, which would take the next lines from a child that inherits stdin.
+    line = b"".join(os.pread(sys.stdin.fileno(), _CHUNK_BYTES, 0).splitlines(keepends=True)[:1])
+    sys.stdin.buffer.seek(len(line))
+    return line.removeprefix(BOM_UTF8).rstrip(b"\r\n")
 
 
 def read_prompted(prompt: str) -> bytes:

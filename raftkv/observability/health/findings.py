@@ -116,8 +116,9 @@ def findings(view: ClusterView, now_s: float, caller: Caller) -> list[Finding]:
 
 
 def _completed(found: Finding, commands: Commands) -> Finding:
+    suggested = " ".join([found.command, *found.remedy.split("`")[1::2]])
     return found._replace(
-        remedy=f"{found.remedy} {legend(found.command)}".strip(),
+        remedy=f"{found.remedy} {legend(suggested)}".strip(),
         is_there=found.is_there and commands.is_remote and bool(found.command),
     )
 

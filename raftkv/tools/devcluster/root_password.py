@@ -12,7 +12,7 @@ from typing import Final
 
 from raftkv.client import Client, EtcdError
 from raftkv.config.environment import file_named
-from raftkv.config.root_password import FILE_VARIABLE, RootPasswordFile, password_variables
+from raftkv.config.root_password import FILE_FLAG, FILE_VARIABLE, RootPasswordFile, password_variables
 from raftkv.errors import StartError
 from raftkv.observability.health.commands import LOCAL, PASSWORD_PATH_NAME, Caller, Commands, Supervisor
 from raftkv.observability.health.open_cluster import are_set, password_remedies
@@ -69,6 +69,8 @@ def confirm_login_required(cluster: LocalCluster, view: View, output: Callable[[
     settings.update(password_variables(os.environ))
     if _file(cluster) is not None:
         settings.add(FILE_VARIABLE)
+    if FILE_FLAG in os.environ.get("RAFTKV_DEFAULTS", ""):
+        settings.add(FILE_FLAG)
     if not settings:
         return False
     if not serving:
@@ -85,7 +87,7 @@ def confirm_login_required(cluster: LocalCluster, view: View, output: Callable[[
     remedies = password_remedies(Commands(Supervisor(LOCAL), caller), sorted(settings), names)
     raise StartError(
         f"the cluster is running without authentication, although {are_set(sorted(settings))}",
-        " ".join(["The setting does not change a cluster that has data.", *remedies]),
+        " ".join([f"The setting, which {PASSWORD_PATH_NAME} keeps, applies only to a new cluster.", *remedies]),
     )
 
 

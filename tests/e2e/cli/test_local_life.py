@@ -236,6 +236,8 @@ def test_old_data_fails_the_start_until_either_advice_is_followed(
     (shell.directory / "password").write_text("hunter2")
     asked = {variable: value}
     assert REJECTED not in shell.cluster("start", f"--base-port={free_port(PORTS)}")
+    if variable == "RAFTKV_DEFAULTS":
+        shell.cluster("start", code=1, **asked)  # although no member gets it
     failure = shell.cluster("restart", "m2", code=1, **asked)
     assert "running without authentication" in failure
     assert named in failure

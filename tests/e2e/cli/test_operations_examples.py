@@ -121,6 +121,8 @@ def test_a_root_password_rejects_a_put_and_logs_in(tmp_path: Path, saved: str | 
         (tmp_path / "etcdctl").symlink_to(Path(sys.executable).with_name("raftkv"))
         piped = Example("cat root-password | etcdctl --user root put greeting hello", "Password: OK")  # as in Compose
         check([piped], tmp_path, server)
+        (tmp_path / "more").write_bytes((tmp_path / file).read_bytes() + b"for the child\n")
+        check([Example("raftkv --user root lock name cat <more", "for the child")], tmp_path, server)
         (tmp_path / "values").write_text("first\nsecond\n")
         rejected = [
             Example("raftkv --user root put greeting hello <values", "...authentication failed..."),

@@ -365,3 +365,9 @@ def test_a_password_that_is_not_in_force(named: dict[str, list[str]], level: Lev
     assert found.level is level
     assert "`systemctl restart raftkv`" in found.remedy
     assert "reboot" not in found.text + found.remedy
+
+
+def test_a_placeholder_in_a_remedy_is_explained() -> None:
+    member = healthy(1, page={"is_open_despite_root_password": True, "supervisor": "cluster"})
+    [found] = findings(view(member), NOW_S, Caller())
+    assert "--dir=DIR`. DIR is the directory" in found.remedy
