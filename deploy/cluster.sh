@@ -29,7 +29,7 @@
 #   NO_REGISTRY            if set, their images are not pulled
 #   RAFTKV_COMPILED        0: build the image uncompiled. The build is faster, and the members are slower
 #   RAFTKV_ROOT_PASSWORD_FILE   absolute path of a file with root's password: a new cluster then requires a login
-#                          While it is set, `up`, `start` and `status` fail if the cluster requires none
+#                          While it is set, the commands that start or check members fail if it requires none
 #   COMPOSE, DOCKER        the commands; default `docker compose` and `docker`, or `podman` if there is no `docker`
 set -euo pipefail
 
@@ -88,13 +88,12 @@ check_settings() { # a wrong one would stop all members at once
   fi
 }
 
-wants_monitoring() { ! is_set COMPOSE_PROFILES || compose_files config --services | grep -x prometheus >/dev/null; }
-
-# Those that are asked for or running. A backup goes on for as long as its volume exists.
-optional_services() { { compose_files config --services; services; volumes; } | grep -xE "$OPTIONAL_SERVICES" | sort -u || true; }
+is_enabled() { compose_files config --services | grep -x "$1" >/dev/null; } # SERVICE: by COMPOSE_PROFILES
+wants_monitoring() { ! is_set COMPOSE_PROFILES || is_enabled prometheus; }
+not_running() { fail "the members are running, but $1 is not. Logs: $(typed logs "$1")"; }
 
 up() {
-  local size='' build='' word endpoints='' urls=''
+  local size='' build='' is_new='' word endpoints='' urls=''
   for word in "$@"; do
     case $word in
       3 | 5) size=$word ;;
@@ -108,8 +107,9 @@ up() {
   load_project "$size"
   check_ports
   report_unread_files
-  if [ -z "$(members -a)$(volumes)" ] && [[ -z $(configured shared) ]]; then
-    echo "cluster: $PROJECT starts empty$(projects_with_data | sed 's/.*/. & keeps its own data/' | tr -d '\n')" >&2
+  if [ -z "$(members -a)$(configured shared)" ] && [ -z "$(member_data)" ]; then
+    is_new=yes
+    echo "cluster: $PROJECT starts empty$(projects_with_data | sed '/^'"$PROJECT"'$/d; s/.*/. & keeps its own data/' | tr -d '\n')" >&2
   fi
   if [ "$build" ]; then
     build_image
@@ -118,13 +118,13 @@ up() {
     build_image
   fi
   check_settings
+  if [ "$is_new" ] && has_backup; then set_backup_aside || fail "the backup of the former cluster cannot be set aside"; fi
   # shellcheck disable=SC2046
   compose_files up -d --wait $(configured members) ||
     fail "the members are not ready. See '$(typed faults)' and '$(typed logs)'. If a port is taken, see Compose in docs/operations/troubleshooting.md"
   check_login 30 || exit 1
-  for word in $(optional_services); do
-    compose_files up -d --wait --no-deps "$word" || fail "the members are running, but $word is not. Logs: $(typed logs "$word")"
-  done
+  if has_backup || is_enabled continuous-backup; then start_backup || not_running continuous-backup; fi
+  if is_running client-link || is_enabled client-link; then compose_files up -d --wait client-link || not_running client-link; fi
   if wants_monitoring; then
     urls=$(monitor prometheus 9090 RAFTKV_PROMETHEUS_PORT && monitor grafana 3000 RAFTKV_GRAFANA_PORT)
     # Rates miss whatever happens before the first scrape, and leave out a member until its second.
@@ -157,7 +157,7 @@ monitor() { # SERVICE PORT VARIABLE
     note=" (port $(configured "$1.port") is taken; $3 chooses another)"
     export "$3=0"
   fi
-  "${start[@]}" --wait "$1" >&2 || fail "the members are running, but $1 is not. Logs: $(typed logs "$1")"
+  "${start[@]}" --wait "$1" >&2 || not_running "$1"
   printf '%-11s http://%s%s\n' "$1" "$(address "$1" "$2")" "$note"
 }
 
@@ -188,7 +188,7 @@ down() {
 
 check_deleted() { # ARGUMENT... of down. Compose succeeds although it keeps a volume that another container uses
   local left
-  [[ " $* " != *" "[a-z]* ]] || return 0 # only the services that they name
+  [[ ! $* =~ node[0-9]|toxiproxy|prometheus|grafana|certificates|$OPTIONAL_SERVICES ]] || return 0 # only these services
   left=$(volume_names | grep -E '_(data[1-5]|continuous-backup)$' | xargs) || true
   [ -z "$left" ] || fail "these volumes were not deleted: $left. To see what uses one: ${DOCKER:-docker} ps -a --filter volume=${left%% *}"
 }
@@ -248,14 +248,14 @@ heal() {
 
 list_fault() { [ -z "$2" ] || echo "$1: $(xargs <<<"$2"). $3"; } # STATE NAMES ADVICE
 
+is_backed_up() { ! has_backup || services --filter status=running --filter health=healthy | grep -x continuous-backup >/dev/null; }
+
 container_faults() {
   list_fault removed "$(removed)" "To undo: $(typed start)"
   list_fault stopped "$(stopped)" "To undo: $(typed start)"
   list_fault paused "$(in_state paused)" "To undo: $(typed resume)"
   list_fault restarting "$(in_state restarting)" "To see why: $(typed logs)"
-  if has_volume continuous-backup && ! services --filter status=running --filter health=healthy | grep -x continuous-backup >/dev/null; then
-    echo "not backing up: continuous-backup. See '$(typed logs continuous-backup)', or start it: $(typed_up)"
-  fi
+  is_backed_up || echo "not backing up: continuous-backup. To start it again: $(typed_up). To see why: $(typed logs continuous-backup)"
 }
 
 faults() { # prints nothing if there are none
@@ -314,10 +314,12 @@ client() { # etcdctl|status ARGUMENT...: runs it in the first running member
   docker exec $flags "$(container "$first")" python3 -Ic "$(module client)" "$ports" "$@"
 }
 
+is_not_open() { check_login "$1" || [ $? != 3 ]; } # SECONDS. A minority cannot tell
+
 status() { # FLAG...
   local code=0
   client status "$@" || code=$?
-  check_login 0 || [ $? != 3 ] || ((code)) || code=6 # needs attention
+  { is_not_open 0 && is_backed_up; } || ((code)) || code=6 # needs attention
   report_faults
   return $code
 }
@@ -395,7 +397,8 @@ case $COMMAND in
   faults) FOUND=$(faults) || { echo "$FOUND"; exit 1; }; echo "${FOUND:-no faults}" ;;
   kill) control kill killed $NAMES ;;
   pause) control pause paused $NAMES ;;
-  start) start ${NAMES:-$(stopped; removed)}; check_login 10 || [ $? != 3 ] ;; # a minority cannot tell
+  start) start ${NAMES:-$(stopped; removed)} ;;
   resume) control unpause resumed ${NAMES:-$(in_state paused)} ;;
   *) links "$COMMAND" "$@" ;;
 esac
+case $COMMAND in start | resume | heal) is_not_open 10 ;; esac

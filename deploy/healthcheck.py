@@ -17,9 +17,8 @@ from pathlib import Path
 TIMEOUT_S = 9.0
 _LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 _PROGRAMS = ("raftkv", "etcd", "etcdctl", "etcdutl")
-_SHELL = re.compile(r"(^|[ /.])(ba|da)?sh( |$)")
-_A_COMMAND = re.compile(r"\b(raftkv|etcdctl|etcdutl) ")
-_A_MEMBER = re.compile(r"\b(raftkv +serve|etcd)( |$)")
+_A_SCRIPT = re.compile(r"\.sh( |$)|\b(ba|da)?sh [^-]")
+_STARTS_A_MEMBER = re.compile(r"\braftkv +serve\b|(-c|exec|[;&|]) +(\S*/)?etcd( |$)")
 
 
 class UnhealthyError(Exception):
@@ -43,9 +42,10 @@ def member_flags(commands: list[list[str]]) -> list[str] | None:
         for start in (["etcd"], ["raftkv", "serve"]):
             if names[at : at + len(start)] == start:
                 return command[at + len(start) :]
-    # A script may still start a member, unless its text shows that it is there for another command.
+    # A wrapper may be about to start a member, or its member may have exited.
     first = " ".join(commands[0])
-    return [] if _SHELL.search(first) and (_A_MEMBER.search(first) or not _A_COMMAND.search(first)) else None
+    has_data = Path(os.environ.get("ETCD_DATA_DIR") or "/var/lib/raftkv", "member").exists()
+    return [] if _A_SCRIPT.search(first) or _STARTS_A_MEMBER.search(first) or has_data else None
 
 
 def get(host: str, port: int, page: str, url: str) -> str:

@@ -179,7 +179,7 @@ check_login() { # SECONDS
   # shellcheck disable=SC2086
   {
     printf '\fthe shell\n%s\n' "$(env | grep -E '^(RAFTKV|ETCD)_')"
-    for file in "$TOP"/deploy/{.,members.}env "$TOP/members.env" "${TOP_FILES[@]}"; do
+    for file in "$TOP"{,/deploy}/{.env,.env.txt,members.env,{docker-,}compose.override.{yaml,yml}} "$PWD/.env"; do
       if [ -f "$file" ] && [ -r "$file" ]; then printf '\f%s\n' "$file" && cat "$file"; fi
     done
     printf '\fthe containers\n' && inspect_members '{{json .Config.Env}} {{json .Config.Cmd}}'

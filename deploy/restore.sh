@@ -21,7 +21,6 @@ fi
 BACKUP=$1
 shift
 ONLY_A_NAME='^(-p|--project-name)[ =]?[^ ]+$'
-STAMP=$(date -u +%Y%m%dT%H%M%SZ)
 
 choose_project() { # FLAG...: sets PROJECT, and reads its files
   local running
@@ -61,10 +60,6 @@ load_given_files() {
   [ -z "$(members -a)" ] || check_data_stays
 }
 
-in_volume() { # SERVICE STEP: with the settings of the service
-  compose_files run --rm --no-deps -T --entrypoint python3 "$1" -Ic "$(module restore)" "$2" "$STAMP"
-}
-
 [ -r "$BACKUP" ] || fail "$BACKUP cannot be read"
 need_docker
 need_compose
@@ -79,23 +74,22 @@ for member in $MEMBERS; do
   }
   echo "$member: new data is ready"
 done
-BACKUP_SERVICE=$(volumes | grep -x continuous-backup || true)
 # shellcheck disable=SC2086
-compose_files stop $MEMBERS $BACKUP_SERVICE
+compose_files stop $MEMBERS
 for member in $MEMBERS; do
   in_volume "$member" swap </dev/null || {
     echo "restore: $member cannot switch to its new data, and the cluster is stopped. Run this command again." >&2
     exit 1
   }
 done
-[ -z "$BACKUP_SERVICE" ] || in_volume "$BACKUP_SERVICE" set_backup_aside </dev/null ||
-  fail "the old backup cannot be set aside, and the cluster is stopped. Run this command again"
 # shellcheck disable=SC2086
 compose_files up -d --wait $MEMBERS ||
   fail "the members have the restored data, but are not ready. See '$(typed faults)' and '$(typed logs)'"
 CODE=0
-[ -z "$BACKUP_SERVICE" ] || compose_files up -d --wait --no-deps "$BACKUP_SERVICE" ||
-  { echo "restore: the restored cluster is not backed up. See: $(typed logs "$BACKUP_SERVICE")" >&2; CODE=1; }
+if has_backup && ! { set_backup_aside && start_backup; }; then
+  echo "restore: the restored cluster is not backed up. Has root another password now? See: $(typed logs continuous-backup)" >&2
+  CODE=1
+fi
 echo "All members of $PROJECT serve the restored data. The old data is in before-$STAMP in each volume."
 check_login 30 || CODE=1
 exit $CODE

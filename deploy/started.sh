@@ -208,6 +208,19 @@ load_project() { # [SIZE]: sets FLAGS, CONFIG and the variables
   check_data "$data"
 }
 
+# --- the data and the continuous backup -------------------------------------------------------------------------------
+
+STAMP=$(date -u +%Y%m%dT%H%M%SZ)
+
+in_volume() { # SERVICE STEP: with the settings of the service
+  compose_files run --rm --no-deps -T --entrypoint python3 "$1" -Ic "$(module restore)" "$2" "$STAMP"
+}
+
+has_backup() { [ "$(container continuous-backup)$(configured backup-elsewhere)" ] || has_volume continuous-backup; }
+set_backup_aside() { compose_files stop continuous-backup && in_volume continuous-backup set_backup_aside </dev/null; }
+# In a new container, which reads the password again, and is healthy only once it has caught up.
+start_backup() { compose_files up -d --wait --no-deps --force-recreate continuous-backup; }
+
 # --- messages ---------------------------------------------------------------------------------------------------------
 
 typed_compose() { echo "${COMPOSE:-${DOCKER:-docker} compose} -p $PROJECT$(printf ' %q' "$@")"; }

@@ -14,6 +14,8 @@ from pathlib import PurePosixPath
 from typing import Any, Final, NamedTuple
 
 DEFAULT_DATA_DIR: Final = "/var/lib/raftkv"
+_BACKUP: Final = "continuous-backup"
+"""The service and its volume."""
 _PEER_URL: Final = re.compile(r"(https?)://node\d+\.peer\.internal")
 _JSON_STRING: Final = re.compile(r'"(?:[^"\\]|\\.)*"')
 
@@ -65,6 +67,7 @@ def describe(project: str, text: str) -> dict[str, str]:
     first = services.get("node1", {})
     peer_url = _PEER_URL.search(json.dumps(first))
     sources = [each.source for each in members.values() if each.source]
+    backup = {each.get("source") for each in services.get(_BACKUP, {}).get("volumes", ()) if not each.get("read_only")}
     facts = {
         "members": " ".join(members),
         "size": "5" if "node5" in members else "3",
@@ -74,6 +77,7 @@ def describe(project: str, text: str) -> dict[str, str]:
         "data": "\n".join(sources),
         # Only a volume that Compose names is separate for each project.
         "shared": next((each for each in sources if not each.startswith(f"{project}_")), ""),
+        "backup-elsewhere": "yes" if backup - {_BACKUP} else "",
         "moved": next(moves(project, members, text[end:]), ""),
     }
     for name, service in services.items():

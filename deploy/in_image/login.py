@@ -25,19 +25,20 @@ VARIABLE: Final = r"(RAFTKV|ETCD)_(INITIAL_)?ROOT_PASSWORD(_FILE)?"
 _NAME: Final = rf"(?<![\w.])(?<!\$\{{)(?P<name>{VARIABLE}|--initial-root-password-file)"
 _ASSIGNMENT: Final = re.compile(_NAME + r"""["']?[ \t]*[=:][ \t]*["']?(?P<value>[^\s"']*)""")
 """In an environment, a file of variables, or YAML."""
-_NO_VALUE: Final = re.compile(r"(\$\{[^}]*\})?[,}\]]*")
-"""Nothing, or only another variable. If that has a value, the members have it too."""
+_NO_VALUE: Final = re.compile(r"(null|~|\$\{\w+:?-\})?[,}\]]*")
+"""Nothing, or only an optional variable. If that has a value, the members have it too."""
 _CLIENT_TLS: Final = ("ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY", "ETCDCTL_INSECURE_SKIP_TLS_VERIFY")
 _RETRY_S: Final = 0.5
 
 _OPEN_TEXT: Final = """\
 {request}, but the cluster is running and requires NO login.
 A password applies only to a new cluster, with an image of 0.6.0 or later, and only from RAFTKV_ROOT_PASSWORD_FILE.
-To keep the data and require a login (skip the first command if root exists):
+To keep the data and require a login, enter the password of that file (if root exists, with `user passwd root`):
   {script} etcdctl user add root
   {script} etcdctl user grant-role root root
   {script} etcdctl auth enable
-To DELETE the data instead, put RAFTKV_ROOT_PASSWORD_FILE=/PATH/OF/A/FILE into deploy/.env, and start again after:
+  {script} up
+To DELETE the data and its backup, put RAFTKV_ROOT_PASSWORD_FILE=/A/FILE into deploy/.env, and start again after:
   {script} down -v
 To stay without a login, remove the setting, and run:
   RAFTKV_ROOT_PASSWORD_FILE= {script} up"""
@@ -57,7 +58,9 @@ def request_for_a_password(places: str) -> str:
     shell = settings[0][1]
     for place, assigned in settings:
         for name, has_value in assigned.items():
-            if shell.get(name, has_value):
+            # Another service may have Bitnami's image. What the members get is also in their containers.
+            is_foreign = place.endswith((".yaml", ".yml")) and name.startswith("ETCD_ROOT_")
+            if shell.get(name, has_value) and not is_foreign:
                 return f"{name} is set in {place}"
     return ""
 

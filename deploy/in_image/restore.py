@@ -1,4 +1,4 @@
-"""Runs a step of restore.sh in a container of the service whose volume it changes: `restore.py STEP STAMP`.
+"""Runs a step of a restore in a container of the service whose volume it changes: `restore.py STEP STAMP`.
 
 Nothing old is deleted: it moves to the directory `before-STAMP`.
 """
@@ -44,14 +44,18 @@ def swap(stamp: str) -> None:
 
 
 def set_backup_aside(stamp: str) -> None:
-    """A backup directory is for one cluster, and the restored one is new."""
-    _set_aside("[0-9]*Z-*", stamp)
+    """For a new cluster. Its service would reject the backup, or hide it behind its own and let it expire."""
+    if _set_aside("[0-9]*Z-*", stamp):
+        print(f"The backup of the former cluster is now in before-{stamp}. To restore from it, see", file=sys.stderr)
+        print("'Back up continuously' in docs/operations/containers.md.", file=sys.stderr)
 
 
-def _set_aside(pattern: str, stamp: str) -> None:
-    for each in sorted(Path().glob(pattern)):
+def _set_aside(pattern: str, stamp: str) -> list[Path]:
+    found = sorted(Path().glob(pattern))
+    for each in found:
         Path(f"before-{stamp}").mkdir(exist_ok=True)
         each.rename(f"before-{stamp}/{each}")
+    return found
 
 
 if __name__ == "__main__":

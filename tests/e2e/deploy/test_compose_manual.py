@@ -2,6 +2,7 @@
 
 import re
 import secrets
+from contextlib import contextmanager
 
 import pytest
 
@@ -17,8 +18,8 @@ CONTAINERS = "docs/operations/containers.md"
 RECOVERY = "docs/operations/recovery.md"
 PARTITIONS = "docs/guide/partitions.md"
 PROJECT = re.compile(r"\braftkv5?(?=_data|_clients| serve the)")
-CLIENT = re.compile(r"cluster\.sh (etcdctl|status|query)|snapshot save|run --rm app")
-"""The commands that may be repeated, because their result depends on an election or a scrape."""
+CLIENT = re.compile(r"cluster\.sh (etcdctl|status|query)|snapshot save|backup restore|run --rm app")
+"""The commands that may be repeated, because their result depends on an election, a scrape or the backup."""
 VARYING = r"[\d,]+ bytes|revision \d+|node\d is the leader|=> \d[\d.e-]*"
 
 
@@ -51,8 +52,10 @@ def own_project(directory, size):
     """Yields a checkout with a new project, and deletes the project afterwards."""
     checkout = Checkout(directory, size)
     checkout.environment["COMPOSE_PROJECT_NAME"] = f"raftkv-manual-{secrets.token_hex(4)}"
-    yield checkout
-    checkout.cluster("down -v -t 1")
+    try:
+        yield checkout
+    finally:
+        checkout.cluster("down -v -t 1")
 
 
 @pytest.fixture(scope="module")
@@ -117,6 +120,22 @@ def test_a_continuous_backup_undoes_a_mistake_and_goes_on(three):
             assert "the state hashes match" in three.output(verify.format(directory))
     finally:
         three.run("docker compose rm -sf continuous-backup; docker volume rm ${COMPOSE_PROJECT_NAME}_continuous-backup")
+
+
+def test_a_backup_on_another_disk_outlives_all_volumes(tmp_path):
+    skip_without_docker()
+    copy_sources(tmp_path)
+    (tmp_path / "compose.override.yaml").write_text('services: {continuous-backup: {volumes: ["./b:/var/lib/raftkv"]}}')
+    with contextmanager(own_project)(tmp_path, 3) as checkout:
+        checkout.environment["COMPOSE_PROFILES"] = ""
+        checkout.output("mkdir -m 777 b && deploy/cluster.sh up && deploy/cluster.sh etcdctl put precious data")
+        checkout.cluster("up")  # until the backup has caught up
+        checkout.cluster("down -v -t 5")
+        before = re.search(r"former cluster is now in (before-\w+)", checkout.cluster("up"))[1]
+        checkout.output(f"docker compose run --rm -T continuous-backup backup restore {before} --snapshot=- >b.db")
+        checkout.output("deploy/restore.sh b.db")
+        assert checkout.cluster("etcdctl get precious") == "precious\ndata"
+        assert checkout.cluster("faults") == "no faults"
 
 
 def test_a_member_that_loses_its_volume_rejoins(three):

@@ -84,7 +84,8 @@ case $* in
         $n "$3_${VOLUME:-data}$n"
     done
     echo '}}' ;;
-  "compose -p $3 down -v") echo "$*" >>changes; [ "$IN_USE" ] || sed -i "/^$3 /d" volumes ;;
+  "compose -p $3 down -v" | "compose -p $3 down -v --rmi local")
+    echo "$*" >>changes; [ "$IN_USE" ] || sed -i "/^$3 /d" volumes ;;
   'compose -p blue'*config) echo 'name: blue' ;;
   compose*config) echo "name: ${COMPOSE_PROJECT_NAME:-raftkv}" ;;
   compose* | exec* | kill*) echo "${RAFTKV_PORT_3:+RAFTKV_PORT_3=$RAFTKV_PORT_3 }$*" >>changes ;;
@@ -256,6 +257,7 @@ def test_a_container_of_docker_run_is_no_cluster(host):
 def test_down_finds_the_data_of_a_cluster_that_is_down_and_checks_that_it_is_deleted(host):
     host.add_cluster("raftkv", is_down=True)
     assert "were not deleted: raftkv_data1 raftkv_data2" in host.run("cluster.sh down -v", code=1, IN_USE="yes")
+    host.run("cluster.sh down -v --rmi local", code=1, IN_USE="yes")
     host.run("cluster.sh down -v node3")
     host.run("cluster.sh down -v")
     assert host.run("cluster.sh down -v") == "there is no cluster\n"
@@ -263,7 +265,13 @@ def test_down_finds_the_data_of_a_cluster_that_is_down_and_checks_that_it_is_del
 
 @pytest.mark.parametrize(
     ("line", "if_open", "if_unknown"),
-    [("cluster.sh up", 1, 1), ("restore.sh backup.db", 1, 1), ("cluster.sh start", 1, 0), ("cluster.sh status", 6, 0)],
+    [
+        ("cluster.sh up", 1, 1),
+        ("restore.sh backup.db", 1, 1),
+        ("cluster.sh start", 1, 0),
+        ("cluster.sh heal", 1, 0),
+        ("cluster.sh status", 6, 0),
+    ],
 )
 def test_an_open_cluster_fails_the_command(host, line, if_open, if_unknown):
     host.add_cluster("raftkv")
@@ -292,8 +300,15 @@ def test_up_starts_the_optional_services_that_are_asked_for_and_resumes_a_backup
     host.run("cluster.sh up", COMPOSE_PROFILES="client-link")
     host.add("raftkv", volumes="continuous-backup")
     assert host.run("cluster.sh faults").startswith("not backing up: ")
+    host.run("cluster.sh status", code=6)
     host.run("cluster.sh up")
-    assert [each.split()[-1] for each in host.changes] == ["node3", "client-link", "node3", "continuous-backup"]
+    assert [each.split()[-1] for each in host.changes] == [
+        "node3",
+        "client-link",
+        "status",
+        "node3",
+        "continuous-backup",
+    ]
 
 
 def test_restore_goes_to_the_running_cluster(host):

@@ -98,5 +98,7 @@ def test_chaos_and_the_backup_use_the_certificate_and_the_password(checkout, tmp
     checkout.output(f"{checkout.variables} {files} RAFTKV_ROOT_PASSWORD_FILE={tmp_path}/root deploy/cluster.sh up")
     assert checkout.chaos()["security"] == "TLS, as root"
     checkout.eventually("faults", "no faults")
+    checkout.output(f"echo new | deploy/cluster.sh etcdctl {LOGIN} user passwd root --interactive=false")
+    checkout.output("echo new >root && deploy/cluster.sh up")
     backup = f"docker exec {checkout.project}-continuous-backup-1 raftkv backup"
     assert "the state hashes match" in checkout.output(f"{backup} verify --full .")

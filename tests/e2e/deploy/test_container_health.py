@@ -89,12 +89,21 @@ def test_invalid_settings_are_reported() -> None:
         ("sh -c 'raftkv backup run /backup'; raftkv backup run /backup", None),
         ("etcdctl watch etcd", None),
         ("sleep infinity", None),
+        ("bash", None),
+        ("sh -c 'echo waiting for etcd && sleep 60'", None),
+        ("sh -c 'sleep 60 && exec /usr/local/bin/etcd'", []),
     ],
 )
 def test_only_a_container_with_a_member_is_checked(processes: str, flags: list[str] | None) -> None:
     commands = [shlex.split(each) for each in processes.split(";")]
     assert healthcheck.member_flags(commands) == flags
     assert flags is not None or healthcheck.main(["/livez"], commands) is None
+
+
+def test_a_wrapper_whose_member_has_exited_is_checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "member").mkdir()
+    monkeypatch.setenv("ETCD_DATA_DIR", str(tmp_path))
+    assert healthcheck.member_flags([["supervisord"]]) == []
 
 
 def test_a_backup_is_healthy_from_when_it_has_caught_up_until_it_lags() -> None:

@@ -68,3 +68,10 @@ def test_data_stays_wherever_the_engine_records_its_path(path):
 )
 def test_data_that_would_be_left_behind_is_reported(now, before, reason):
     assert reason in describe("blue", now + before)["moved"]
+
+
+@pytest.mark.parametrize(("source", "is_elsewhere"), [("continuous-backup", False), ("/backup", True), ("nas", True)])
+def test_a_backup_in_another_place_is_noticed(source, is_elsewhere):
+    service = {"volumes": [{"source": source, "target": DATA_DIR}, PASSWORD | {"read_only": True}]}
+    facts = describe("blue", json.dumps({"services": {"continuous-backup": service}}))
+    assert bool(facts["backup-elsewhere"]) == is_elsewhere

@@ -19,6 +19,8 @@ def request(file, shell=""):
         f"A=b\n{NAME}=/secret",
         f"{NAME}=\n{NAME}=$HOME/secret # new\n",
         f"{NAME}=${{HOME}}/secret",
+        f"{NAME}=${{UNSET}}",
+        f"{NAME}=${{SECRET:-/secret}}",
         f"\ufeffexport {NAME} = '/my secret'\r\n",
         f"{NAME}=/secret\r\n".encode("utf-16"),
         f"    environment:\n      - {NAME}=#secret\n",
@@ -38,6 +40,7 @@ def test_a_setting_is_found(file):
         f"A=b # {NAME}=/secret",
         f"{NAME}=\r\nA=b",
         f'{NAME}=""',
+        f"{NAME}: null",
         f"{NAME}=/secret\n{NAME}=",
         f"MYSQL_ROOT_PASSWORD=a\nMY_{NAME}=b",
         f"environment: {{{NAME}: ${{SECRET:-}}}}",
@@ -58,3 +61,8 @@ def test_the_flag_and_guessed_names_count():
 def test_an_empty_variable_of_the_shell_overrides_only_its_own_name():
     assert request(f"{NAME}=/secret", shell=f"{NAME}=") == ""
     assert request("ETCD_ROOT_PASSWORD=a", shell=f"{NAME}=") == "ETCD_ROOT_PASSWORD is set in .env"
+
+
+def test_another_service_may_have_the_password_of_bitnamis_image():
+    assert login.request_for_a_password("\fthe shell\n\fcompose.override.yaml\nETCD_ROOT_PASSWORD: a") == ""
+    assert login.request_for_a_password(f"\fthe shell\n\fcompose.override.yaml\n{NAME}: a")
