@@ -24,9 +24,16 @@ def _search(file: Path, pattern: bytes) -> set[bytes]:
         return set(re.findall(pattern, content))
 
 
+def _member_directory(volume: Path) -> Path:
+    """ETCD_DATA_DIR may name a directory in the volume. Those of restore.sh do not count."""
+    below = (each for each in sorted(volume.glob("*/member")) if not re.match("before-|restored$", each.parent.name))
+    return volume / "member" if (volume / "member").exists() else next(below, volume / "member")
+
+
 def member_data(directory: Path) -> Iterator[str]:
     for volume in sorted(directory.iterdir()):
-        identity, store = volume / "member/identity", volume / "member/snap/data.mdb"
+        member = _member_directory(volume)
+        identity, store = member / "identity", member / "snap/data.mdb"
         # Earlier releases and a restore write the URLs only into the store. LMDB could crash on a corrupt one.
         urls = _search(identity, _PEER_URL) or _search(store, _IN_A_MEMBER_RECORD)
         if urls or (re.search(r"_data[1-5]$", volume.name) and (identity.exists() or store.exists())):

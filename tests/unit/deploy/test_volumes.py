@@ -32,3 +32,9 @@ def test_data_without_our_peers_counts_only_in_a_members_volume(tmp_path):
     volume(tmp_path, "blue_solo", record("http://localhost:2380"))
     (tmp_path / "blue_data3").mkdir()
     assert list(member_data(tmp_path)) == ["blue_data2"]
+
+
+def test_the_data_directory_may_be_inside_the_volume(tmp_path):
+    volume(tmp_path, "blue_data1/data", record("http://node2.peer.internal:2382"))
+    volume(tmp_path, "blue_data2/before-20270101T000000Z", record("http://node1.peer.internal:2381"))
+    assert list(member_data(tmp_path)) == ["blue_data1 http://node2.peer.internal"]
