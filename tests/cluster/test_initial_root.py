@@ -20,7 +20,7 @@ from tests.e2e.metrics.scrape_support import scrape
 from tests.support.backup_service import Backup
 from tests.support.cli import run_cli
 from tests.support.cluster import Member
-from tests.support.endpoints import open_channel
+from tests.support.endpoints import is_open, open_channel
 from tests.support.grpc_calls import Calls
 from tests.support.old_releases import Releases
 from tests.support.processes import START_S, Program, Server
@@ -278,7 +278,8 @@ def test_a_member_that_has_not_caught_up_is_not_reported(new_cluster: NewCluster
         each.kill9()
     port = free_port()
     behind.once = (flag, f"--listen-metrics-urls=http://{HOST}:{port}")
-    start_until_open(behind)
+    behind.spawn()
+    wait_until("it serves metrics", lambda: is_open(f"{HOST}:{port}"), START_S)
     assert wait_until("it has read its data", lambda: scrape(port).samples.get(UNENFORCED)) == {(): 0}
     start(*others)
     Server.wait_serving(behind)
