@@ -94,8 +94,9 @@ def test_what_needs_linux_points_to_compose(tmp_path: Path, line: str) -> None:
 def test_chaos_on_macos_looks_for_the_compose_cluster(tmp_path: Path) -> None:
     (tmp_path / "docker").symlink_to("/bin/true")
     command = command_on("darwin", "chaos", "--compose")
-    done = subprocess.run(command, capture_output=True, text=True, cwd=ROOT, env=os.environ | {"PATH": str(tmp_path)})
-    assert "no Compose cluster is running" in done.stderr
+    environment = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    done = subprocess.run(command, capture_output=True, text=True, cwd=ROOT, env=environment)
+    assert "chaos: there is no cluster. Start one: deploy/cluster.sh up" in done.stderr
 
 
 @pytest.mark.parametrize("module", ["raftkv", "tests.e2e.platforms.use_client"])
