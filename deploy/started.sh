@@ -5,6 +5,7 @@
 FLAGS=()  # of Compose, which choose the files
 WORKDIR=. # where Compose runs, and so where it looks for files if there are no flags
 CONFIG='' # what in_image/config.py says about these files
+DATA=''   # from member_data, if the members have no containers
 
 compose_files() { (cd "$WORKDIR" && compose ${FLAGS[@]+"${FLAGS[@]}"} "$@"); }
 configured() { awk -v name="$1" '$1 == name { print substr($0, length(name) + 2) }' <<<"$CONFIG"; }
@@ -190,10 +191,10 @@ check_data() { # DATA: fails unless the files give each member the data that it 
   fi
 }
 
-load_project() { # [SIZE]: sets FLAGS, CONFIG and the variables
-  local data='' size
-  [ "$(members -a)" ] || data=$(member_data)
-  size=$(data_size "$data")
+load_project() { # [SIZE]: sets FLAGS, CONFIG, DATA and the variables
+  local size
+  [ "$(members -a)" ] || DATA=$(member_data)
+  size=$(data_size "$DATA")
   check_size "${1:-}" "$size"
   if is_started; then
     use_started_files
@@ -202,10 +203,10 @@ load_project() { # [SIZE]: sets FLAGS, CONFIG and the variables
     read_config
     check_size "${1:-}" "$(configured size)"
   else
-    [ "${1:-$size}" ] || [ -z "$data" ] || unknown "the data of $PROJECT does not say how many members it has"
-    use_new_files "${1:-$size}" "$data"
+    [ "${1:-$size}" ] || [ -z "$DATA" ] || unknown "the data of $PROJECT does not say how many members it has"
+    use_new_files "${1:-$size}" "$DATA"
   fi
-  check_data "$data"
+  check_data "$DATA"
 }
 
 # --- the data and the continuous backup -------------------------------------------------------------------------------
