@@ -85,21 +85,20 @@ def run(session: Session) -> None:
     remove_on_signal()
     unmap_large_blocks()
 
-    async def work() -> Service:
+    async def work() -> None:
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(_MAX_THREADS))
         async with _client(args) as client:
             service = Service(client, target, schedule, health, args["work-dir"], recipients)
             await service.run(once=args["once"], drills=drills)
-            return service
 
     try:
-        service = asyncio.run(work())
+        asyncio.run(work())
     finally:
         if server is not None:
             server.shutdown()
         setup.teardown(handlers)
     _say(f"The backup in {target} has everything up to revision {health.revision}.")
-    if service.has_unchecked_base:
+    if health.has_unchecked_base:
         _say("Its snapshot could not be read back. Check it with `raftkv backup verify` where that is allowed.")
 
 

@@ -64,6 +64,8 @@ class Health:
         self.revision = 0
         self.base_s = 0
         """When the last base snapshot was taken."""
+        self.has_unchecked_base = False
+        """Whether a base counts although the target forbade reading it back."""
         self.written_bytes = 0
         self.waiting_bytes = 0
         self.failures = 0

@@ -148,8 +148,6 @@ class Service:
         self._base_due = asyncio.Event()
         self._read_back_pause_s = FIRST_PAUSE_S
         """Doubles up to `base_every_s`: each new base loads the cluster, and a bucket may keep the failed ones."""
-        self.has_unchecked_base = False
-        """Whether a base counts although the target forbade reading it back."""
         self._snapshotting = asyncio.Lock()
         """Held while a base snapshot is taken."""
         self._small: list[_Written] = []
@@ -512,7 +510,7 @@ class Service:
                 # A host that can write backups but not read them may be intended, and must still get them.
                 fields = {"reason": rejection.text, "remedy": "run `raftkv backup verify` with access to it"}
                 _log.warning("base snapshot may not be read back, so it is unchecked", extra={"kv": fields})
-                self.has_unchecked_base = True
+                self._health.has_unchecked_base = True
             except BackupError as failure:
                 if is_last or self._failures_left == 1:
                     await self._once("delete an unreadable snapshot", partial(self._target.delete, [name]))

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv.client import Client, EtcdError
+from raftkv.client._errors import TEXT_NO_USER
 from raftkv.config.environment import file_named
 from raftkv.config.root_password import FILE_FLAG, FILE_VARIABLE, RootPasswordFile, password_variables
 from raftkv.errors import StartError
@@ -23,7 +24,6 @@ from raftkv.tools.devcluster.view import View
 
 _FILE_VARIABLES: Final = (FILE_VARIABLE, "RAFTKV_ROOT_PASSWORD_FILE")
 """A member's own and that of Compose, in order of precedence."""
-_NO_USER: Final = "etcdserver: user name is empty"
 _TIMEOUT_S: Final = 20.0
 
 
@@ -96,7 +96,7 @@ def _is_open(member: LocalMember) -> bool:
         with Client(member.endpoint, timeout=_TIMEOUT_S, require_leader=False) as anonymous:
             anonymous.get("any key", serializable=True)  # works without a quorum
     except EtcdError as failure:
-        if _NO_USER in str(failure):
+        if TEXT_NO_USER in str(failure):
             return False
         raise StartError(
             f"cannot check that {member.name} requires a login: {failure}",

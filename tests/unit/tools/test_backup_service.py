@@ -540,7 +540,11 @@ async def test_reading_back_does_not_stop_a_working_backup(
     await service.run(once=True)
     assert [base.last_index for base in read_catalog(target)[0].bases] == [2, 3]
     assert sum(each.args[0].endswith(".db") for each in put.call_args_list) == uploads
-    assert ("it is unchecked" in caplog.text) == service.has_unchecked_base == isinstance(failures[0], TargetForbidden)
+    assert (
+        ("it is unchecked" in caplog.text)
+        == service._health.has_unchecked_base
+        == isinstance(failures[0], TargetForbidden)
+    )
 
 
 async def test_unreadable_bases_are_retried_ever_less_often(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
