@@ -107,7 +107,7 @@ up() {
   load_project "$size"
   check_ports
   report_unread_files
-  if [ -z "$(members -a)$(configured shared)$DATA" ]; then
+  if [ -z "$(members -a)$(configured shared)$FOUND_MEMBER_DATA" ]; then
     is_new=yes
     echo "cluster: $PROJECT starts empty$(projects_with_data | sed '/^'"$PROJECT"'$/d; s/.*/. & keeps its own data/' | tr -d '\n')" >&2
   fi

@@ -85,11 +85,11 @@ done
 # shellcheck disable=SC2086
 compose_files up -d --wait $MEMBERS ||
   fail "the members have the restored data, but are not ready. See '$(typed faults)' and '$(typed logs)'"
-CODE=0
+RESTORE_CODE=0
 if has_backup && ! { set_backup_aside && start_backup; }; then
   echo "restore: the restored cluster is not backed up. Has root another password now? See: $(typed logs continuous-backup)" >&2
-  CODE=1
+  RESTORE_CODE=1
 fi
-echo "All members of $PROJECT serve the restored data. The old data is in before-$STAMP in each volume."
-check_login 30 || CODE=1
-exit $CODE
+echo "All members of $PROJECT serve the restored data. The old data is in before-$SET_ASIDE_AT in each volume."
+check_login 30 || RESTORE_CODE=1
+exit $RESTORE_CODE

@@ -5,7 +5,7 @@
 FLAGS=()  # of Compose, which choose the files
 WORKDIR=. # where Compose runs, and so where it looks for files if there are no flags
 CONFIG='' # what in_image/config.py says about these files
-DATA=''   # from member_data, if the members have no containers
+FOUND_MEMBER_DATA='' # from member_data, if the members have no containers
 
 compose_files() { (cd "$WORKDIR" && compose ${FLAGS[@]+"${FLAGS[@]}"} "$@"); }
 configured() { awk -v name="$1" '$1 == name { print substr($0, length(name) + 2) }' <<<"$CONFIG"; }
@@ -191,10 +191,10 @@ check_data() { # DATA: fails unless the files give each member the data that it 
   fi
 }
 
-load_project() { # [SIZE]: sets FLAGS, CONFIG, DATA and the variables
+load_project() { # [SIZE]: sets FLAGS, CONFIG, FOUND_MEMBER_DATA and the variables
   local size
-  [ "$(members -a)" ] || DATA=$(member_data)
-  size=$(data_size "$DATA")
+  [ "$(members -a)" ] || FOUND_MEMBER_DATA=$(member_data)
+  size=$(data_size "$FOUND_MEMBER_DATA")
   check_size "${1:-}" "$size"
   if is_started; then
     use_started_files
@@ -203,18 +203,18 @@ load_project() { # [SIZE]: sets FLAGS, CONFIG, DATA and the variables
     read_config
     check_size "${1:-}" "$(configured size)"
   else
-    [ "${1:-$size}" ] || [ -z "$DATA" ] || unknown "the data of $PROJECT does not say how many members it has"
-    use_new_files "${1:-$size}" "$DATA"
+    [ "${1:-$size}" ] || [ -z "$FOUND_MEMBER_DATA" ] || unknown "the data of $PROJECT does not say how many members it has"
+    use_new_files "${1:-$size}" "$FOUND_MEMBER_DATA"
   fi
-  check_data "$DATA"
+  check_data "$FOUND_MEMBER_DATA"
 }
 
 # --- the data and the continuous backup -------------------------------------------------------------------------------
 
-STAMP=$(date -u +%Y%m%dT%H%M%SZ)
+SET_ASIDE_AT=$(date -u +%Y%m%dT%H%M%SZ)
 
 in_volume() { # SERVICE STEP: with the settings of the service
-  compose_files run --rm --no-deps -T --entrypoint python3 "$1" -Ic "$(module restore)" "$2" "$STAMP"
+  compose_files run --rm --no-deps -T --entrypoint python3 "$1" -Ic "$(module restore)" "$2" "$SET_ASIDE_AT"
 }
 
 has_backup() { [ "$(container continuous-backup)$(configured backup-elsewhere)" ] || has_volume continuous-backup; }
