@@ -1,9 +1,13 @@
-"""raftkv's tables as the buckets of etcd's database. `buckets.py` has their layout."""
+"""raftkv's tables as the buckets of etcd's database. `buckets.py` has their layout.
+
+etcd's format has no digests, so a record that is missing here could never be noticed later. A verification of the file
+does not exclude that: it reads another commit, at another time. So each table is read with `all_items`.
+"""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
@@ -44,15 +48,16 @@ _BATCH: Final = 1000
 
 
 def etcd_buckets(store: LiveStore) -> list[Bucket]:
-    """All buckets that etcd expects. Raises SchemaError if a record is corrupt; for the bucket `key`, only when it is
-    read."""
+    """All buckets that etcd expects. Raises CorruptionError, SchemaError; for the buckets `key` and `lease`, only when
+    they are read."""
     txn, tables = store.txn, store.tables
+    meta = dict(tables.meta.all_items(txn))
     return [
         KeyBucket(txn, store.views, tables.events),
         LeaseBucket(txn, tables.leases),
-        SmallBucket(buckets.META, _meta(txn, tables.meta)),
+        SmallBucket(buckets.META, _meta(meta)),
         SmallBucket(buckets.ALARM, _alarms(txn, tables.alarms)),
-        SmallBucket(buckets.AUTH, _auth(txn, tables.meta)),
+        SmallBucket(buckets.AUTH, _auth(meta)),
         SmallBucket(buckets.AUTH_USERS, _users(txn, tables)),
         SmallBucket(buckets.AUTH_ROLES, _roles(txn, tables)),
         # Omits the cluster version: the members negotiate one, and an older etcd rejects a newer version.
@@ -81,7 +86,7 @@ class KeyBucket:
             yield batch
 
     def items(self) -> Iterator[Item]:
-        for revision, event in self._events.items(self._txn):
+        for revision, event in self._events.all_items(self._txn):
             key = revision[:8] + _SUB + revision[8:]
             first = event[0]
             if first == KV_TAG:
@@ -113,13 +118,13 @@ class LeaseBucket:
             yield batch
 
     def items(self) -> Iterator[Item]:
-        for key, value in self._leases.items(self._txn):
+        for key, value in self._leases.all_items(self._txn):
             ttl_s, _ = unpack_lease(value)
             yield key, Lease(ID=unpack_lease_id(key), TTL=ttl_s).SerializeToString()
 
 
-def _meta(txn: ReadTxn, meta: Table) -> Iterator[Item]:
-    index, term = unpack_consistent_index(meta.get(txn, Meta.CONSISTENT_INDEX) or bytes(16))
+def _meta(meta: Mapping[bytes, bytes]) -> Iterator[Item]:
+    index, term = unpack_consistent_index(meta.get(Meta.CONSISTENT_INDEX) or bytes(16))
     yield buckets.Meta.CONSISTENT_INDEX, pack_u64(index)
     yield buckets.Meta.TERM, pack_u64(term)
     compaction = (
@@ -127,13 +132,13 @@ def _meta(txn: ReadTxn, meta: Table) -> Iterator[Item]:
         (buckets.Meta.FINISHED_COMPACTION, (Meta.COMPACT_FINISHED,)),
     )
     for name, keys in compaction:
-        revision = max(meta.get(txn, key) or b"" for key in keys)
+        revision = max(meta.get(key) or b"" for key in keys)
         if revision:
             yield name, REVISION.pack(unpack_u64(revision), b"_", 0)
-    conf_state = meta.get(txn, Meta.CONF_STATE)
+    conf_state = meta.get(Meta.CONF_STATE)
     if conf_state is not None:
         yield buckets.Meta.CONF_STATE, _conf_state(conf_state)
-    if meta.get(txn, Meta.STORAGE_VERSION) is not None:
+    if meta.get(Meta.STORAGE_VERSION) is not None:
         yield buckets.Meta.STORAGE_VERSION, FORMAT
 
 
@@ -149,28 +154,28 @@ def _conf_state(raw: bytes) -> bytes:
 
 
 def _alarms(txn: ReadTxn, alarms: Table) -> Iterator[Item]:
-    for key, _ in alarms.items(txn):
+    for key, _ in alarms.all_items(txn):
         member_id, alarm = unpack_alarm(key)
         yield rpc_pb2.AlarmMember(memberID=member_id, alarm=alarm).SerializeToString(), b""  # type: ignore[arg-type]
 
 
-def _auth(txn: ReadTxn, meta: Table) -> Iterator[Item]:
-    yield buckets.Auth.ENABLED, b"\0" if meta.get(txn, Meta.AUTH_ENABLED) is None else b"\1"
-    yield buckets.Auth.REVISION, meta.get(txn, Meta.AUTH_REVISION) or pack_u64(1)
+def _auth(meta: Mapping[bytes, bytes]) -> Iterator[Item]:
+    yield buckets.Auth.ENABLED, b"\0" if meta.get(Meta.AUTH_ENABLED) is None else b"\1"
+    yield buckets.Auth.REVISION, meta.get(Meta.AUTH_REVISION) or pack_u64(1)
 
 
 def _users(txn: ReadTxn, tables: Tables) -> Iterator[Item]:
-    for _, user in tables.auth_users.items(txn):
+    for _, user in tables.auth_users.all_items(txn):
         yield auth_pb2.User.FromString(user).name, user
 
 
 def _roles(txn: ReadTxn, tables: Tables) -> Iterator[Item]:
-    for _, role in tables.auth_roles.items(txn):
+    for _, role in tables.auth_roles.all_items(txn):
         yield auth_pb2.Role.FromString(role).name, role
 
 
 def _members(txn: ReadTxn, tables: Tables) -> Iterator[Item]:
-    for _, raw in tables.members.items(txn):
+    for _, raw in tables.members.all_items(txn):
         member = Member.from_bytes(raw)
         fields: dict[str, object] = {"id": member.id, "peerURLs": member.peer_urls}
         if member.is_learner:
@@ -183,7 +188,7 @@ def _members(txn: ReadTxn, tables: Tables) -> Iterator[Item]:
 
 
 def _removed(txn: ReadTxn, tables: Tables) -> Iterator[Item]:
-    for key, _ in tables.members_removed.items(txn):
+    for key, _ in tables.members_removed.all_items(txn):
         yield b"%x" % unpack_u64(key), b"removed"
 
 

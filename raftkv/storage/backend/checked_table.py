@@ -17,6 +17,7 @@ from raftkv.storage.backend.checksums import (
     is_intact_event,
     link,
     missing,
+    outdated,
     seal_event,
     trailer_of,
     value_of,
@@ -82,12 +83,13 @@ class CheckedTable(Table):
         except CORRUPTION as error:
             raise self.corrupt(error) from error
 
-    def all_items(self, txn: ReadTxn) -> list[Record]:
-        """Verifies the digest too, which reveals a page that has reverted to earlier content."""
-        records = super().all_items(txn)
-        if sum([crc(crc(self.salt, key), value) for key, value in records]) + crc(self.salt, END) != self.digest:
-            raise self.corrupt("its records do not match its digest: some are missing or outdated")
-        return records
+    def all_items(self, txn: ReadTxn) -> Iterator[Record]:
+        total = crc(self.salt, END)
+        for key, value in self.items(txn):
+            total += crc(crc(self.salt, key), value)
+            yield key, value
+        if total != self.digest:
+            raise self.corrupt(outdated())
 
     def last_before(self, txn: ReadTxn, key: bytes = END) -> Record | None:
         candidate = super().last_before(txn, key)
@@ -234,6 +236,17 @@ class CheckedEvents(Events):
     def items(self, txn: ReadTxn, start: bytes = b"") -> Iterator[Record]:
         for revision, raw in super().items(txn, start):
             yield revision, self._value(revision, raw)
+
+    def all_items(self, txn: ReadTxn) -> Iterator[Record]:
+        total = 0
+        for revision, raw in super().items(txn):
+            revision_crc = crc(self.salt, revision)
+            if not is_intact_event(revision_crc, raw):
+                raise self.corrupt(changed(revision))
+            total += revision_crc
+            yield revision, raw[:-EVENT_TRAILER_BYTES]
+        if total != self.digest:
+            raise self.corrupt(outdated())
 
     def since(self, txn: ReadTxn, start: bytes, compacted: int, newest: int) -> Iterator[Record]:
         last = self.last_before(txn, start)

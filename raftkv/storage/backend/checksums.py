@@ -89,6 +89,10 @@ def missing(before: bytes, after: bytes) -> Mismatch:
     return Mismatch(f"records between {describe(before)} and {describe(after)} are missing or misplaced")
 
 
+def outdated() -> Mismatch:
+    return Mismatch("its records do not match its digest: some are missing or outdated")
+
+
 def describe(key: bytes) -> str:
     """A key for the log. Corrupt bytes may be part of a secret value, so it is short."""
     return "the end" if key == END else repr(key[:48])[1:] if key else "the start"

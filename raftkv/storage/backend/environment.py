@@ -9,6 +9,7 @@ import errno
 import logging
 import os
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -160,9 +161,9 @@ class OpenTables:
         """Whether the store must be passed to `upgrade` before it is written."""
         return self.version < max(UNCHECKED_VERSIONS) or None in self.tables
 
-    def load_digests(self) -> None:
-        """Takes the digests of the newest commit, at the start and after an abort."""
-        digests = self._read_header()[1]
+    def load_digests(self, txn: ReadTxn | None = None) -> None:
+        """Takes the digests of `txn`, or else of the newest commit, at the start and after an abort."""
+        digests = self._read_header(txn)[1]
         self._committed = pack_digests(digests)
         for table, digest in zip(self.tables, digests, strict=True):
             if table is not None:
@@ -203,9 +204,10 @@ class OpenTables:
         except (*CORRUPTION, CorruptionError) as error:
             raise self._report("its schema version or its digests are corrupt") from error
 
-    def _read_header(self) -> tuple[int, Sequence[int]]:
-        with self._env.begin(db=self._header) as txn:
-            return parse_header(txn.get(VERSION_KEY), txn.get(DIGESTS_KEY), self._path)
+    def _read_header(self, txn: ReadTxn | None = None) -> tuple[int, Sequence[int]]:
+        with self._env.begin() if txn is None else nullcontext(txn) as read:
+            version, digests = (read.get(key, None, self._header) for key in (VERSION_KEY, DIGESTS_KEY))
+        return parse_header(version, digests, self._path)
 
     def _open(self, name: str) -> Table | None:
         """None for a table that a store of an earlier release lacks. It must not be read."""

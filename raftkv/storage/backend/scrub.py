@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import lmdb
 
-from raftkv.storage.backend.checksums import Mismatch, describe, sum_records
+from raftkv.storage.backend.checksums import Mismatch, describe, outdated, sum_records
 from raftkv.storage.backend.errors import REBUILD, CorruptionError
 from raftkv.storage.backend.header import HEADER_TABLE, disk_name
 from raftkv.storage.backend.integrity.check import table_tree
@@ -95,7 +95,7 @@ class Scrub:
         self.records += len(records)
         if resume is None:
             if table.scrubbed_digest != table.digest:
-                raise Mismatch("its records do not match its digest: some are missing or outdated")
+                raise outdated()
             del self._names[0]
         return cost
 

@@ -82,9 +82,9 @@ class Table:
         except CORRUPTION as error:
             raise self.corrupt(error) from error
 
-    def all_items(self, txn: ReadTxn) -> list[Record]:
-        """All records of a small table. `txn` must have the newest write."""
-        return list(self.items(txn))
+    def all_items(self, txn: ReadTxn) -> Iterator[Record]:
+        """All records. With checksums, the digest is verified after the last one, so it must be that of `txn`."""
+        return self.items(txn)
 
     def last_before(self, txn: ReadTxn, key: bytes = END) -> Record | None:
         try:

@@ -229,6 +229,8 @@ def _tree(bucket: Bucket, plan: TreePlan, page_id: int) -> Iterator[bytes]:
             page_id += plan.branch_pages
             waiting[number] = []
             done[number] += 1
+    if next(items, None) is not None:  # this also lets the bucket check its items as a whole
+        raise BboltError(f"the bucket {bucket.name!r} has more items than in the first pass")
 
 
 def _branch(page_id: int, page_count: int, children: Sequence[tuple[bytes, int]]) -> bytes:

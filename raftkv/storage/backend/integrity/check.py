@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
-from raftkv.storage.backend.checksums import END, TRAILER_BYTES, Mismatch, sum_records
+from raftkv.storage.backend.checksums import END, TRAILER_BYTES, Mismatch, outdated, sum_records
 from raftkv.storage.backend.durability.datadir import NEXT_NAME, load_checkpoint, received_files
 from raftkv.storage.backend.errors import REBUILD, CorruptionError
 from raftkv.storage.backend.header import DIGESTS_KEY, HEADER_TABLE, VERSION_KEY, disk_name, parse_header
@@ -68,7 +68,7 @@ def check_store(fd: int, metas: MetaPages, path: Path, progress: Progress | None
                 if progress is not None:
                     progress(walk.seen_bytes, size_bytes)
             if digest != expected:
-                raise Mismatch("its records do not match its digest: some are missing or outdated")
+                raise outdated()
         part = "the free list"
         walk.check_free_list(metas.free_tree)
     except Mismatch as mismatch:

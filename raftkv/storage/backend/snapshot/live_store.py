@@ -40,11 +40,13 @@ class LiveStore:
         self._env = open_file(path, size_bytes + _GROWTH_BYTES, readahead=not fits_in_memory(size_bytes))
         run_to_end(prefetch(fd, size_bytes))
         try:
-            self.tables = OpenTables(self._env, path).tables
+            opened = OpenTables(self._env, path)
+            self.tables = opened.tables
             self.txn, self.views = self._begin()
             """Both read the same snapshot. Values of `txn` are bytes. Those of `views` are memoryviews: getting their
             length reads nothing."""
             self.txn_id = self.txn.id()
+            opened.load_digests(self.txn)  # the member may have committed since the tables were opened
         except lmdb.Error as error:
             raise from_lmdb(error, path) from error
 

@@ -24,6 +24,7 @@ def test_a_commit_while_opening_causes_a_retry(tmp_path: Path, monkeypatch: pyte
     txns = [Mock(id=Mock(return_value=number)) for number in (5, 5, 6, 7, 7, 7)]
     store = open_store(tmp_path, monkeypatch, txns)
     assert [store.txn_id, store.txn, store.views] == [7, *txns[4:]]
+    live_store.OpenTables.return_value.load_digests.assert_called_once_with(store.txn)
     assert [each.abort.call_count for each in txns] == [1, 1, 1, 1, 0, 0]
 
 
