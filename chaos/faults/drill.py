@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import json
+import random
 import shutil
 import subprocess
 from pathlib import Path
@@ -19,7 +20,7 @@ from chaos.harness.admin import TIMEOUT_S, GaveUpError
 from chaos.harness.hosts import KILL_WITH_PARENT, LOOPBACK
 from chaos.harness.member import Member, free_port
 from chaos.harness.programs import REPOSITORY, environment
-from raftkv.client import EtcdError, HashKV
+from raftkv.client import EtcdError, HashKV, Unavailable
 from raftkv.system.launcher.command import MemberConfig
 from raftkv.system.launcher.process import Process
 
@@ -50,8 +51,7 @@ async def compare(context: Context, file: Path) -> int:
     status = json.loads(await _tool(context, "status", str(file), "-w", "json"))
     revision = int(status["revision"])
     restored = await _restored(context, file, revision)
-    maintenance = context.admin.client.maintenance
-    original = await context.admin.until_done(lambda: maintenance.hash_kv(revision), REQUEST_TIMEOUT_S)
+    original = await context.admin.until_done(lambda: _intact_hash(context, revision), REQUEST_TIMEOUT_S)
     assert original is not None
     if original.compact_revision < restored.compact_revision == revision:
         # As in etcd, a member that has compacted at a revision responds with the hash that it had there before.
@@ -63,6 +63,18 @@ async def compare(context: Context, file: Path) -> int:
             f" (compacted at {original.compact_revision})"
         )
     return revision
+
+
+async def _intact_hash(context: Context, revision: int) -> HashKV:
+    """The hash of a member that the run has not corrupted. That of a corrupt one may differ until it notices, which is
+    what HashKV is for. Raises EtcdError."""
+    corrupt = set(context.corrupt)
+    intact = [member.endpoint for member in context.cluster.members if member.name not in corrupt]
+    # Otherwise the member that gave the snapshot is best: another may have applied more compactions, or fewer.
+    found = await context.admin.client.maintenance.hash_kv(revision, random.choice(intact) if corrupt else None)
+    if context.corrupt.keys() - corrupt:
+        raise Unavailable("a member was corrupted during the call")
+    return found
 
 
 async def _tool(context: Context, *words: str) -> str:
