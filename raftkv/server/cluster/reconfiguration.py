@@ -23,7 +23,15 @@ from raftkv.server.errors import NotLeader, ProposalLost, RequestTimedOut, TooMa
 from raftkv.state.apply import MemberChange, encode_member_change
 from raftkv.state.apply.errors import MalformedEntry
 from raftkv.state.apply.member_change import decode_member_change
-from raftkv.state.membership import Member, MemberNotFound, MembershipError, UnhealthyCluster, added_member_id, checks
+from raftkv.state.membership import (
+    Member,
+    MemberNotFound,
+    MembershipError,
+    TooManyLearners,
+    UnhealthyCluster,
+    added_member_id,
+    checks,
+)
 from raftkv.system.garbage import detached
 
 if TYPE_CHECKING:
@@ -130,7 +138,9 @@ class Reconfiguration:
                 checks.check_remove(members, member_id, links, strict=strict)
             elif change.operation != MemberChange.PROMOTE:
                 member = Member(member_id, change.peer_urls, is_learner=change.operation == MemberChange.ADD_LEARNER)
-                checks.check_add(members, member, links, strict=strict, max_learners=change.max_learners)
+                checks.check_add(members, member, links, strict=strict)
+                if member.is_learner and change.max_learners == 0:
+                    return TooManyLearners()  # in an entry, 0 means no limit
             elif self._rawnode.is_leader:
                 matches = {each: progress.match for each, progress in self._rawnode.status().progress.items()}
                 checks.check_promote(members, member_id, matches, self._own_id, strict=strict)
@@ -146,7 +156,7 @@ class Reconfiguration:
         links = self._connectivity(0.0, member_id)
         try:
             if forwarded.operation == MemberChange.ADD:
-                checks.check_add(self._members, Member(member_id, ()), links, strict=True, max_learners=0)
+                checks.check_add(self._members, Member(member_id, ()), links, strict=True)
             elif forwarded.operation == MemberChange.REMOVE and self._members.get(member_id) is not None:
                 checks.check_remove(self._members, member_id, links, strict=True)
         except MembershipError:

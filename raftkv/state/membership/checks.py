@@ -1,6 +1,6 @@
 """Checks before a membership change is proposed: would the cluster still have a quorum afterwards?
 
-They use local knowledge:  its connections, and on the leader, how much of the log the others have. They
+They use this member's knowledge: its connections, and on the leader, how much of the log the others have. They
 protect operators from mistakes; the safety of the cluster does not depend on them. Applying a change must have the same
 result on every member, so it does not use these checks. It has its own (`Members.check_add` and others).
 
@@ -17,7 +17,6 @@ from raftkv.state.membership.errors import (
     LearnerNotReady,
     MemberNotFound,
     NotEnoughStarted,
-    TooManyLearners,
     UnhealthyCluster,
 )
 from raftkv.state.membership.members import Member
@@ -45,17 +44,11 @@ class Links(NamedTuple):
     """Members connected for at least STEADY_S without interruption."""
 
 
-def check_add(members: Members, newcomer: Member, links: Links, *, strict: bool, max_learners: int) -> None:
-    """Raises NotEnoughStarted, UnhealthyCluster or TooManyLearners.
-
-    If there are too many learners, other errors that applying the change would raise come first: MemberRemoved,
-    MemberExists and PeerURLExists.
-    """
+def check_add(members: Members, newcomer: Member, links: Links, *, strict: bool) -> None:
+    """Raises NotEnoughStarted or UnhealthyCluster. Passes a learner above --max-learners and a URL that is in use:
+    applying the change reports them. This member may not have applied the promotion or removal that has made room."""
     if strict:
         _check_quorum_after_add(_voters(members), newcomer, links)
-    if newcomer.is_learner and sum(each.is_learner for each in members) >= max_learners:
-        members.check_add(newcomer)
-        raise TooManyLearners
 
 
 def _check_quorum_after_add(voters: Sequence[Member], newcomer: Member, links: Links) -> None:

@@ -346,18 +346,8 @@ def test_change_is_forwarded_over_a_link_that_passes_only_small_messages(harness
     assert harness.changes_proposed() == [(MemberChange.REMOVE, LEARNER)]
 
 
-def test_too_many_learners_are_rejected(harness: Harness) -> None:
-    """CL-22."""
-    harness.add("second", is_learner=True)
-    txn = harness.backend.begin_write()
-    harness.members.add(txn, Member(9, ("http://m9:1",), is_learner=True))
-    harness.applied()
-    harness.add("third", is_learner=True)
-    assert harness.rejections()[1:] == [TooManyLearners]
-
-
 def test_learner_limit_is_part_of_the_entry(harness: Harness) -> None:
-    """CL-22. Another member may be adding a learner too, so apply has the last word."""
+    """CL-22. This member may lag, or another may be adding a learner too, so apply decides."""
     harness.add("second", is_learner=True)
     assert MemberChange.FromString(harness.proposed[0].context).max_learners == 2
 
@@ -371,9 +361,9 @@ def test_unstarted_member_blocks_further_additions(harness: Harness) -> None:
     assert harness.rejections() == [NotEnoughStarted]
 
 
-def test_non_strict_check_ignores_connectivity_but_not_learner_limit(tmp_path: Path) -> None:
+def test_non_strict_check_ignores_connectivity_but_not_a_limit_of_no_learners(tmp_path: Path) -> None:
     """CL-22."""
-    harness = Harness(tmp_path, strict=False, max_learners=1)
+    harness = Harness(tmp_path, strict=False, max_learners=0)
     harness.steady.clear()
     harness.add("fourth")
     harness.add("learner", is_learner=True)

@@ -30,6 +30,7 @@ from raftkv.state.membership import (
     MemberNotLearner,
     NotEnoughStarted,
     PeerURLExists,
+    TooManyLearners,
     checks,
 )
 from raftkv.state.mvcc.watch import EventBatch, Watcher
@@ -492,6 +493,26 @@ async def test_learner_is_promoted_when_caught_up(cluster: InProcessCluster) -> 
     with pytest.raises(MemberNotFound):
         await cluster.promote(1, leader)
     await cluster.converged()
+
+
+@pytest.mark.parametrize("change", ["promoted", "removed"])
+async def test_follower_that_lags_does_not_count_a_former_learner(cluster: InProcessCluster, change: str) -> None:
+    """CL-22, CL-23. A client whose change is acknowledged may send the next one to any member."""
+    leader, (follower, _) = await cluster.leader(), await cluster.followers()
+    learner = await cluster.restart(await cluster.add(is_learner=True))
+    url = "http://127.0.0.1:1"
+    with pytest.raises(TooManyLearners):
+        await follower.call(partial(_add_learner, follower, [url]))
+
+    follower.stall_apply()
+    await (cluster.promote(learner.id, leader) if change == "promoted" else cluster.remove(learner))
+
+    def add_then_catch_up(done: Any) -> None:
+        _add_learner(follower, [url], done)
+        follower.resume_apply()
+
+    await follower.call(add_then_catch_up)
+    assert [each.peer_urls for each in cluster.member_list(follower) if each.is_learner] == [(url,)]
 
 
 async def test_concurrent_membership_changes_are_serialized(make_cluster: MakeCluster) -> None:

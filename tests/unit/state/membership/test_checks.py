@@ -1,4 +1,4 @@
-"""The checks before a membership change is proposed, for every cluster of one to five members: CL-22, CL-24, CL-25,
+"""The checks before a membership change is proposed, for every cluster of one to five members: CL-24, CL-25,
 CL-31, CL-32, CL-42, CL-43.
 
 A member has one of twelve states: voter or learner, started or not, and connected for long, only just, or not at all.
@@ -19,12 +19,9 @@ from raftkv.state.membership import (
     LearnerNotReady,
     Links,
     Member,
-    MemberExists,
     MemberNotFound,
     Members,
     NotEnoughStarted,
-    PeerURLExists,
-    TooManyLearners,
     UnhealthyCluster,
     check_add,
     check_promote,
@@ -115,7 +112,7 @@ def rejection(check: Callable[..., None], *arguments: Any, **options: Any) -> Re
 # --- the rules, restated ----------------------------------------------------------------------------------------------
 
 
-def rule_add(view: ClusterView, learner: bool, max_learners: int, strict: bool) -> Rejection:
+def rule_add(view: ClusterView, learner: bool, strict: bool) -> Rejection:
     voters = view.voters.values()
     started = [state for state in voters if state.started]
     if strict:
@@ -128,10 +125,6 @@ def rule_add(view: ClusterView, learner: bool, max_learners: int, strict: bool) 
         # required for a learner.
         if len(voters) != 1 and view.long_connected_voters() < quorum(len(voters) + 1):
             return UnhealthyCluster
-    # CL-22: "More learners than --max-learners".
-    learners = len(view.states) - len(voters)
-    if learner and learners + 1 > max_learners:
-        return TooManyLearners
     return None
 
 
@@ -171,16 +164,14 @@ def rule_promote(view: ClusterView, target: int, match: int | None, leader_match
 @pytest.mark.parametrize("strict", [True, False])
 @pytest.mark.parametrize("learner", [True, False])
 def test_additions(learner: bool, strict: bool) -> None:
-    """CL-22, CL-24, CL-25."""
+    """CL-24, CL-25."""
     newcomer = Member(STRANGER, ("http://new:2380",), is_learner=learner)
     seen: set[Rejection] = set()
     for view in all_views():
-        for max_learners in (1, 2):
-            expected = rule_add(view, learner, max_learners, strict)
-            found = rejection(check_add, view.members, newcomer, view.links, strict=strict, max_learners=max_learners)
-            assert found is expected, view.states
-            seen.add(found)
-    expected_kinds = {None} | ({UnhealthyCluster} if strict else set()) | ({TooManyLearners} if learner else set())
+        found = rejection(check_add, view.members, newcomer, view.links, strict=strict)
+        assert found is rule_add(view, learner, strict), view.states
+        seen.add(found)
+    expected_kinds = {None} | ({UnhealthyCluster} if strict else set())
     assert seen == expected_kinds | ({NotEnoughStarted} if strict and not learner else set())
 
 
@@ -233,7 +224,6 @@ def test_learner_needs_nine_tenths_of_the_log() -> None:
 
 
 HEALTHY = MemberState(True, True, LONG)
-LEARNER = MemberState(False, True, LONG)
 
 
 def view_of(*states: MemberState) -> ClusterView:
@@ -245,25 +235,9 @@ def test_single_member_can_add_others_but_not_be_removed() -> None:
     """CL-24, CL-26, CL-33."""
     view = view_of(HEALTHY)
     newcomer = Member(STRANGER, ("http://new:2380",))
-    assert rejection(check_add, view.members, newcomer, view.links, strict=True, max_learners=1) is None
+    assert rejection(check_add, view.members, newcomer, view.links, strict=True) is None
     assert rejection(check_remove, view.members, 1, view.links, strict=True) is NotEnoughStarted
     assert rejection(check_remove, view.members, 1, view.links, strict=False) is None
-
-
-@pytest.mark.parametrize(
-    ("newcomer", "expected"),
-    [
-        (Member(3, ("http://new:2380",), is_learner=True), TooManyLearners),
-        (Member(2, ("http://new:2380",), is_learner=True), MemberExists),
-        (Member(3, ("http://m1:2380",), is_learner=True), PeerURLExists),
-        (Member(2, ("http://new:2380",)), None),
-    ],
-)
-def test_errors_of_applying_come_before_too_many_learners(newcomer: Member, expected: Rejection) -> None:
-    """CL-21 before CL-22, in the same order as when the change is applied. Without too many learners, applying reports
-    these errors."""
-    view = view_of(HEALTHY, LEARNER)
-    assert rejection(check_add, view.members, newcomer, view.links, strict=True, max_learners=1) is expected
 
 
 @pytest.mark.parametrize(
