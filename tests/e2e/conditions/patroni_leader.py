@@ -5,6 +5,7 @@ Patroni demotes its primary if that fails.
 """
 
 import sys
+import time
 
 from patroni.dcs.etcd3 import Etcd3
 
@@ -15,5 +16,7 @@ assert store.attempt_to_acquire_leader()
 print("ready", flush=True)
 input()
 for _ in range(3):
-    assert store.get_cluster().leader.name == "primary"
+    while not (leader := store.get_cluster().leader):  # it reads serializably, perhaps from a follower that lags
+        time.sleep(0.05)
+    assert leader.name == "primary"
     assert store.update_leader(None)

@@ -7,6 +7,7 @@ together take longer than an election timeout.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from typing import Any
@@ -61,10 +62,6 @@ class Gate:
                 yield
 
 
-def one_for_each_heartbeat(gate: Gate) -> bool:
-    return gate.beats > 0
-
-
 async def fill(cluster: InProcessCluster) -> InProcessMember:
     leader = await cluster.leader()
     for key in KEYS:
@@ -76,11 +73,13 @@ async def fill(cluster: InProcessCluster) -> InProcessMember:
 async def test_heartbeats_continue_and_reads_see_previous_state(cluster: InProcessCluster) -> None:
     leader = await fill(cluster)
     term = leader.node.raft_status().term
-    gates = [Gate(member, one_for_each_heartbeat) for member in cluster.members]
+    last_step = len(KEYS) // 2 + 1  # the first to get there waits for the others
+    gates = [Gate(member, lambda gate: gate.beats > 0 and gate.steps < last_step) for member in cluster.members]
     deleting = asyncio.create_task(leader.apply(Kind.DELETE_RANGE, DELETE_ALL))
-    await until(lambda: all(gate.steps > len(KEYS) // 2 for gate in gates))
+    await until(lambda: all(gate.steps == last_step for gate in gates))
     for member in cluster.members:
         assert [member.read_local(key) for key in KEYS] == [b"v"] * len(KEYS)
+    last_step = math.inf
     write = asyncio.create_task(leader.put(b"k00", b"new"))
     read = asyncio.create_task(cluster.members[0].get(KEYS[-1]))
 
