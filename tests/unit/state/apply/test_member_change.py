@@ -359,3 +359,20 @@ def test_limit_of_learners_comes_with_the_entry(machine: Machine) -> None:
     assert isinstance(applied[1].results[0], TooManyLearners)
     assert applied[1].change is None
     assert machine.applier.conf_state.learners == (8,)
+
+
+@pytest.mark.parametrize(
+    ("operation", "member_id", "url", "expected"),
+    [
+        (peer_pb2.MemberChange.ADD_LEARNER, 8, NINE, MemberExists),
+        (peer_pb2.MemberChange.ADD_LEARNER, 9, EIGHT, PeerURLExists),
+        (peer_pb2.MemberChange.ADD, 9, NINE, Response),
+    ],
+)
+def test_limit_of_learners_is_checked_last_and_spares_voters(machine: Machine, operation, member_id, url, expected):
+    """CL-21 before CL-22."""
+    first = encode_member_change(MEMBER_ID, 1, peer_pb2.MemberChange.ADD_LEARNER, 8, [EIGHT], max_learners=1)
+    second = encode_member_change(MEMBER_ID, 2, operation, member_id, [url], max_learners=1)
+    index = machine.applier.index
+    applied = machine.applier.apply([conf_entry(index + 1, first), conf_entry(index + 2, second)]).applied
+    assert type(applied[1].results[0]) is expected
