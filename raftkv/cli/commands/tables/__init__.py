@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.cli.commands.tables import backups, cluster, keys, local, users
+from raftkv.cli.commands.tables import backups, cluster, keys, local, statefulset, users
 from raftkv.cli.framework.command import Program
 
 RAFTKV: Final = Program(
     "raftkv is a Raft-replicated key-value store that speaks etcd's v3 API",
     {
-        "Run members": (local.SERVE, local.CLUSTER, local.LINK, local.DOCTOR),
+        "Run members": (local.SERVE, local.CLUSTER, statefulset.STATEFULSET, local.LINK, local.DOCTOR),
         "Read and write keys": (keys.GET, keys.LS, keys.PUT, keys.DEL, keys.TXN, keys.WATCH),
         "Work with history": (keys.HISTORY, keys.DIFF, keys.UNDELETE, keys.COMPACTION, keys.COMPACT),
         "Coordinate clients": (keys.LEASE, keys.LOCK, keys.ELECT),

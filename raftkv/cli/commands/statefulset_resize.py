@@ -1,0 +1,75 @@
+"""`raftkv statefulset resize`. `raftkv.tools.statefulset` does the work."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from functools import cache, partial
+from typing import TYPE_CHECKING
+
+from raftkv.cli.framework.connection import Login, connect, endpoints_of, login_of, read_password_file, with_environment
+from raftkv.cli.framework.failures import failing_on_closed_output
+from raftkv.cli.framework.signals import Stopped, stoppable
+from raftkv.cli.output.stdio import write_stderr
+from raftkv.errors import StartError, UsageError
+from raftkv.tools.statefulset.hook import Hook, Wanted
+from raftkv.tools.statefulset.kubernetes import Kubernetes
+from raftkv.tools.statefulset.pods import MAX_SIZE, Pods
+from raftkv.tools.statefulset.resize import Resize
+
+if TYPE_CHECKING:
+    from raftkv.cli.framework.flags import ParsedArgs
+    from raftkv.cli.framework.session import Session
+    from raftkv.client import Client
+
+_RESUME = "Run the same command to resume"
+
+
+def resize(session: Session) -> None:
+    args = with_environment(session.args, os.environ)
+    size, pods, endpoints = _size(args), Pods.from_environment(os.environ), endpoints_of(args)
+    login = cache(partial(_login, args))  # not yet: the hook may start before its Secrets exist
+
+    def client_of(members: Sequence[str]) -> Client:
+        return connect(args, members, login(), waits=False)
+
+    def notify(text: str) -> None:
+        if args["output"] == "json":
+            write_stderr(f"{text}\n")
+        else:
+            session.out.text(text)
+            session.out.flush()
+
+    work = Resize(pods, size, endpoints, client_of, notify)
+    try:
+        with stoppable(), failing_on_closed_output(_RESUME):
+            if args["template-hash"]:
+                wanted = Wanted(args["template-hash"], args["restored-from"], lambda: login().password)
+                Hook(work, wanted, Kubernetes(pods.statefulset, os.environ)).run(args["wait"])
+            else:
+                client_of(endpoints).close()  # an unusable file is reported at once
+                work.run(args["wait"])
+                notify(f"Now scale the StatefulSet: kubectl scale statefulset/{pods.statefulset} --replicas={size}")
+    except Stopped:
+        raise StartError("interrupted", _RESUME) from None
+    if args["output"] == "json":
+        session.out.json({"size": size, "added": work.added, "removed": work.removed})
+
+
+def _size(args: ParsedArgs) -> int:
+    """Raises UsageError."""
+    (text,) = args.positional
+    if text not in map(str, range(1, MAX_SIZE + 1)):
+        raise UsageError(f"SIZE is {text!r}, but must be a number from 1 to {MAX_SIZE}")
+    if args["restored-from"] and not args["template-hash"]:
+        raise UsageError("--restored-from is only for the chart's hook, which has --template-hash")
+    return int(text)
+
+
+def _login(args: ParsedArgs) -> Login:
+    """Raises StartError."""
+    if not args.has("password-file"):
+        return login_of(args)
+    if not args["user"]:
+        raise UsageError("--password-file needs --user")
+    return Login(args["user"], read_password_file(args["password-file"]))

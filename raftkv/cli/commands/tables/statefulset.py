@@ -1,0 +1,39 @@
+"""The commands that the pods of the Helm chart run."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv.cli.framework.command import OUTPUT, Command, Group
+from raftkv.cli.framework.connection import CONNECTION_FLAGS
+from raftkv.cli.framework.flags import DURATION, TEXT, Flag
+
+_RESIZE: Final = Command(
+    "resize",
+    "SIZE",
+    "Change the members to the pods 0 to SIZE-1",
+    "statefulset_resize:resize",
+    (
+        *CONNECTION_FLAGS,
+        Flag("password-file", "file with the password of --user", TEXT, metavar="FILE"),
+        Flag("wait", "give up after this time (4m30s)", DURATION, default=270.0),
+        Flag("template-hash", "run as the chart's hook, for the pod template with this hash", TEXT, metavar="HASH"),
+        Flag("restored-from", "the chart's restore.from, which the data must come from", TEXT, metavar="SOURCE"),
+        OUTPUT,
+    ),
+    """Run it before you scale the StatefulSet. It removes the members whose pods will stop, and adds the missing ones
+as learners, which are promoted when their pods have caught up. It changes nothing unless all members that stay are up.
+If it is interrupted, run it again.
+
+The Helm chart runs it before and after each change, with --template-hash. It then also rejects a rolling update that
+would lose the quorum, waits for the promotions, and records in the ConfigMap that the cluster exists.""",
+    ("kubectl exec raftkv-0 -- raftkv statefulset resize 5",),
+    is_admin=True,
+)
+
+STATEFULSET: Final = Group(
+    "statefulset",
+    "Start, resize and restore the members of a Kubernetes StatefulSet",
+    (_RESIZE,),
+    "These commands run in the pods of the Helm chart and of deploy/kubernetes. See docs/operations/helm.md.",
+)

@@ -1,0 +1,96 @@
+"""The calls that the chart's hook makes to the Kubernetes API, with the service account of its pod."""
+
+from __future__ import annotations
+
+import json
+import ssl
+from contextlib import closing
+from http import HTTPStatus
+from http.client import HTTPException, HTTPSConnection
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from raftkv.errors import StartError
+from raftkv.tools.statefulset.plan import NotYet
+from raftkv.version import USER_AGENT
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+TIMEOUT_S: Final = 10.0
+_STATE: Final = "ETCD_INITIAL_CLUSTER_STATE"
+
+
+class Release(NamedTuple):
+    """The StatefulSet and its ConfigMap, as they are in the cluster."""
+
+    replicas: int
+    ready_replicas: int
+    template_hash: str
+    size: int
+    """The last replicaCount. It differs from `replicas` after `kubectl scale`."""
+    scheme: str
+    has_served: bool
+
+
+class Kubernetes:
+    def __init__(self, name: str, environ: Mapping[str, str], account: Path = SERVICE_ACCOUNT) -> None:
+        """`name`: that of the StatefulSet and the ConfigMap. Raises StartError."""
+        try:
+            self._address = environ["KUBERNETES_SERVICE_HOST"], int(environ["KUBERNETES_SERVICE_PORT"])
+            self._tls = ssl.create_default_context(cafile=account / "ca.crt")
+            namespace = (account / "namespace").read_text().strip()
+        except (KeyError, ValueError, OSError) as failure:
+            raise StartError(
+                f"--template-hash needs a pod with a service account: {failure}", "Omit it, except in the chart's hook"
+            ) from failure
+        self._token = account / "token"
+        self._statefulset = f"/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}"
+        self._configmap = f"/api/v1/namespaces/{namespace}/configmaps/{name}"
+
+    def release(self) -> Release | None:
+        """None if there is no StatefulSet. Raises StartError."""
+        statefulset = self._call("GET", self._statefulset)
+        if statefulset is None:
+            return None
+        settings = (self._call("GET", self._configmap) or {}).get("data", {})
+        replicas = statefulset["spec"]["replicas"]
+        return Release(
+            replicas=replicas,
+            ready_replicas=statefulset.get("status", {}).get("readyReplicas", 0),
+            template_hash=statefulset["metadata"].get("annotations", {}).get("raftkv/template-hash", ""),
+            size=len(settings.get("MEMBERS", "").split()) or replicas,
+            scheme=settings.get("SCHEME", ""),
+            has_served=settings.get(_STATE) == "existing",
+        )
+
+    def record_has_served(self) -> None:
+        """From now on pods with empty volumes never found a cluster. The chart has no such key, so upgrades keep it.
+        Raises StartError."""
+        self._call("PATCH", self._configmap, {"data": {_STATE: "existing"}})
+
+    def _call(self, method: str, path: str, patch: object = None) -> Any:
+        """None if the object does not exist."""
+        try:
+            headers = {
+                "Authorization": f"Bearer {self._token.read_text().strip()}",  # each time: the kubelet renews it
+                "Content-Type": "application/merge-patch+json",
+                "User-Agent": USER_AGENT,
+            }
+            with closing(HTTPSConnection(*self._address, timeout=TIMEOUT_S, context=self._tls)) as connection:
+                connection.request(method, path, None if patch is None else json.dumps(patch), headers)
+                response = connection.getresponse()
+                body = response.read()
+        except (OSError, HTTPException) as failure:
+            hint = "If a NetworkPolicy restricts this namespace, let the hook's pod reach the API server"
+            raise NotYet(f"the Kubernetes API does not respond ({failure})", hint) from failure
+        if response.status == HTTPStatus.OK:
+            return json.loads(body)
+        if response.status == HTTPStatus.NOT_FOUND:
+            return None
+        # Not final even if it is forbidden: the hook's Role is new, and may not have reached this API server.
+        raise NotYet(
+            f"the Kubernetes API has answered {method} {path} with {response.status} {response.reason}",
+            "The hook needs the chart's Role and RoleBinding",
+        )
