@@ -8,6 +8,19 @@ from raftkv.cli.framework.command import OUTPUT, Command, Group
 from raftkv.cli.framework.connection import CONNECTION_FLAGS
 from raftkv.cli.framework.flags import DURATION, TEXT, Flag
 
+_SERVE: Final = Command(
+    "serve",
+    "",
+    "Start the member of this pod",
+    "statefulset_pod:serve",
+    details="""It sets --initial-cluster from the variables MEMBERS and RAFTKV_PEER_URL, and runs `raftkv serve`. If the
+volume has the data of a member that was removed, it first renames the data directory to `former`, so that the pod can
+join again. With RAFTKV_RESTORE_FROM, the pods of a new cluster wait for `raftkv statefulset restore`.""",
+    examples=("raftkv statefulset serve",),
+    is_admin=True,
+    needs_linux=True,
+)
+
 _RESIZE: Final = Command(
     "resize",
     "SIZE",
@@ -34,6 +47,6 @@ would lose the quorum, waits for the promotions, and records in the ConfigMap th
 STATEFULSET: Final = Group(
     "statefulset",
     "Start, resize and restore the members of a Kubernetes StatefulSet",
-    (_RESIZE,),
+    (_SERVE, _RESIZE),
     "These commands run in the pods of the Helm chart and of deploy/kubernetes. See docs/operations/helm.md.",
 )

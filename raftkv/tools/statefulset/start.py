@@ -1,0 +1,93 @@
+"""What a member's pod does before `raftkv serve`: it works out the settings, and prepares its volume."""
+
+from __future__ import annotations
+
+import logging
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftkv.errors import UsageError
+from raftkv.server.security.tls import load_tls
+from raftkv.system.paths import exists, is_directory
+from raftkv.tools.statefulset.leftover import former_dir, tidy_volume
+from raftkv.tools.statefulset.pods import Pods
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from raftkv.config import Config
+
+_log = logging.getLogger(__name__)
+
+ROOT_SECRET: Final = Path("/etc/raftkv/root")
+EXISTING: Final = {"ETCD_INITIAL_CLUSTER_STATE": "existing"}
+_DEFAULT_SIZE: Final = 3
+_PASSWORD_FILE: Final = "ETCD_INITIAL_ROOT_PASSWORD_FILE"
+
+
+class Pod(NamedTuple):
+    pods: Pods
+    ordinal: int
+    members: tuple[int, ...]
+    """The ordinals in MEMBERS."""
+    strangers: tuple[str, ...]
+    """The names in MEMBERS that no pod of this StatefulSet has."""
+    restore_from: str
+
+    @classmethod
+    def from_environment(cls, environ: Mapping[str, str]) -> Pod:
+        """Raises UsageError."""
+        pods, name = Pods.from_environment(environ), environ.get("ETCD_NAME", "")
+        ordinal = _ordinal(pods, name)
+        if ordinal is None:
+            raise UsageError(
+                f"ETCD_NAME is {name!r}, which is not a pod of the StatefulSet {pods.statefulset}",
+                f"Set it to the name of the pod, such as {pods.name(0)}",
+            )
+        names = environ.get("MEMBERS", "").split() or map(pods.name, range(_DEFAULT_SIZE))
+        found = {each: _ordinal(pods, each) for each in names}
+        members = tuple(each for each in found.values() if each is not None)
+        strangers = tuple(each for each in found if found[each] is None)
+        return cls(pods, ordinal, members, strangers, environ.get("RAFTKV_RESTORE_FROM", ""))
+
+    @property
+    def may_found(self) -> bool:
+        """Otherwise its idea of the first members may differ from that of the other pods."""
+        return self.ordinal in self.members and not self.strangers
+
+    @property
+    def peer_urls(self) -> list[str]:
+        """Of the pods to ask. Pod 0 is a member at every size."""
+        return [self.pods.peer_url(each) for each in sorted({0, *self.members} - {self.ordinal})]
+
+
+def _ordinal(pods: Pods, name: str) -> int | None:
+    match = re.fullmatch(f"{re.escape(pods.statefulset)}-(0|[1-9][0-9]*)", name)
+    return None if match is None else int(match[1])
+
+
+def settings(pod: Pod, environ: Mapping[str, str], root_secret: Path = ROOT_SECRET) -> dict[str, str]:
+    """The variables that Kubernetes cannot set: it expands none in a ConfigMap, and cannot test for a Secret."""
+    ordinals = dict.fromkeys((*pod.members, pod.ordinal) if pod.may_found else (0, *pod.members, pod.ordinal))
+    found = {"ETCD_INITIAL_CLUSTER": ",".join(f"{pod.pods.name(each)}={pod.pods.peer_url(each)}" for each in ordinals)}
+    # Any key counts, so that a new cluster with a misnamed one stops instead of starting without a password. The names
+    # with two dots are the kubelet's own, which an empty Secret has too.
+    if is_directory(root_secret) and any(not each.name.startswith("..") for each in root_secret.iterdir()):
+        found[_PASSWORD_FILE] = environ.get(_PASSWORD_FILE) or str(root_secret / "password")
+    return found
+
+
+async def prepare(pod: Pod, config: Config) -> dict[str, str]:
+    """Returns more variables for `raftkv serve`. Raises StartError and OSError."""
+    if pod.strangers:
+        _log.warning("ignoring names in MEMBERS that are not pods", extra={"kv": {"names": pod.strangers}})
+    if "config-file" in config.given:  # the member would ignore the variables
+        return {}
+    tls = load_tls(config)
+    try:
+        await tidy_volume(config, pod.pods.peer_url(pod.ordinal), pod.peer_urls, tls.to_peers)
+    except OSError as failure:  # the member can repair its data, or explain why not
+        _log.warning("failed to check for the data of a former member", extra={"kv": {"reason": str(failure)}})
+    may_found = pod.may_found and not exists(former_dir(config))
+    return {} if may_found and not pod.restore_from else EXISTING

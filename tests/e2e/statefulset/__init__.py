@@ -1,0 +1,1 @@
+"""`raftkv statefulset`, with real members under a stand-in for Kubernetes."""
