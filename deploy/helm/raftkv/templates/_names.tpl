@@ -1,0 +1,101 @@
+{{/* Names, addresses and labels. */}}
+
+{{/* A scalar as text. Helm reads numbers as floats, and would print a million as 1e+06. */}}
+{{- define "raftkv.text" -}}
+{{- if kindIs "float64" . }}{{ toJson . }}{{ else if not (kindIs "invalid" .) }}{{ . }}{{ end }}
+{{- end }}
+
+{{- define "raftkv.quote" -}}
+{{ include "raftkv.text" . | quote }}
+{{- end }}
+
+{{/* A list of maps as one map of strings. Later ones take precedence. */}}
+{{- define "raftkv.strings" -}}
+{{- $all := dict }}
+{{- range . }}
+{{- range $key, $value := . }}{{ $_ := set $all $key (include "raftkv.text" $value) }}{{ end }}
+{{- end }}
+{{- with $all }}{{ toYaml . }}{{ end }}
+{{- end }}
+
+{{/* At most 45 characters, so that the name of the restore Job fits into a label. */}}
+{{- define "raftkv.name" -}}
+{{- $chart := .Values.nameOverride | default .Chart.Name | lower }}
+{{- $name := .Values.fullnameOverride | default (contains $chart .Release.Name | ternary .Release.Name (printf "%s-%s" .Release.Name $chart)) }}
+{{- if gt (len $name) 45 }}{{ trunc 36 $name | trimSuffix "-" }}-{{ sha256sum $name | trunc 8 }}{{ else }}{{ $name }}{{ end }}
+{{- end }}
+
+{{/* The name as a YAML scalar, since `no` and `on` are valid names. */}}
+{{- define "raftkv.yamlName" -}}
+{{ include "raftkv.name" . | toYaml }}
+{{- end }}
+
+{{- define "raftkv.svc" -}}
+svc{{ with .Values.clusterDomain }}.{{ . }}{{ end }}
+{{- end }}
+
+{{- define "raftkv.domain" -}}
+{{ include "raftkv.name" . }}-members.{{ .Release.Namespace }}.{{ include "raftkv.svc" . }}
+{{- end }}
+
+{{/* Empty without TLS. */}}
+{{- define "raftkv.tlsSecret" -}}
+{{- if .Values.tls.certManager.issuerRef.name }}{{ include "raftkv.name" . }}-tls{{ else }}{{ .Values.tls.existingSecret | default "" }}{{ end }}
+{{- end }}
+
+{{- define "raftkv.scheme" -}}
+http{{ if include "raftkv.tlsSecret" . }}s{{ end }}
+{{- end }}
+
+{{- define "raftkv.members" -}}
+{{- range $ordinal := until (int .Values.replicaCount) }}{{ if $ordinal }} {{ end }}{{ include "raftkv.name" $ }}-{{ $ordinal }}{{ end }}
+{{- end }}
+
+{{- define "raftkv.endpoints" -}}
+{{- range $ordinal, $pod := include "raftkv.members" . | splitList " " }}
+{{- if $ordinal }},{{ end }}{{ include "raftkv.scheme" $ }}://{{ $pod }}.{{ include "raftkv.domain" $ }}:2379
+{{- end }}
+{{- end }}
+
+{{- define "raftkv.restoreFrom" -}}
+{{ .Values.restore.from }}{{ with include "raftkv.text" .Values.restore.to }}@{{ . }}{{ end }}
+{{- end }}
+
+{{/* Empty unless the backup goes to a volume. */}}
+{{- define "raftkv.backupClaim" -}}
+{{- if and .Values.backup.enabled (not .Values.backup.s3.url) }}
+{{- .Values.backup.persistence.existingClaim | default (printf "%s-backup" (include "raftkv.name" .)) }}
+{{- end }}
+{{- end }}
+
+{{/*
+The labels that select the members, or with "role" the pods of that role. They have the full name, because the plain
+manifests select every pod whose name is raftkv.
+*/}}
+{{- define "raftkv.selector" -}}
+app.kubernetes.io/name: {{ list (include "raftkv.name" .root) .role | compact | join "-" | toYaml }}
+app.kubernetes.io/instance: {{ toYaml .root.Release.Name }}
+{{- end }}
+
+{{- define "raftkv.memberSelector" -}}
+{{ include "raftkv.selector" (dict "root" .) }}
+{{- end }}
+
+{{/* An object's metadata. Takes root, and optionally suffix, role, namespace, labels and annotations. */}}
+{{- define "raftkv.metadata" -}}
+{{- $root := .root }}
+{{- $helm := dict "app.kubernetes.io/managed-by" $root.Release.Service "helm.sh/chart" (printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace "+" "_" | trunc 63) -}}
+name: {{ list (include "raftkv.name" $root) (.suffix | default .role) | compact | join "-" | toYaml }}
+namespace: {{ .namespace | default $root.Release.Namespace | quote }}
+labels:
+  {{- include "raftkv.strings" (list $root.Values.commonLabels $helm (include "raftkv.selector" . | fromYaml) .labels) | nindent 2 }}
+{{- with include "raftkv.strings" (list $root.Values.commonAnnotations .annotations) }}
+annotations:
+  {{- . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{/* A hash of what YAML means, so that comments and layout do not count. */}}
+{{- define "raftkv.hash" -}}
+{{ fromYaml . | toJson | sha256sum | trunc 16 }}
+{{- end }}

@@ -1,0 +1,59 @@
+{{- $policy := .Values.networkPolicy }}
+{{- $name := include "raftkv.name" . }}
+{{- if $policy.enabled -}}
+# Only members may reach the peer port. Without TLS, every program that reaches it can act as a member
+# (docs/operations/security.md).
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "raftkv.metadata" (dict "root" .) | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "raftkv.memberSelector" . | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels:
+              {{- include "raftkv.memberSelector" . | nindent 14 }}
+        {{- if .Values.restore.from }}
+        # It sends the snapshot to the first member.
+        - podSelector:
+            matchLabels:
+              {{- include "raftkv.selector" (dict "root" . "role" "restore") | nindent 14 }}
+        {{- end }}
+      ports:
+        - {protocol: TCP, port: peer}
+    {{- if $policy.allowExternal }}
+    # Clients and probes. Restrict this to the pods that need it.
+    - ports:
+        - {protocol: TCP, port: client}
+        - {protocol: TCP, port: metrics}
+    {{- else }}
+    - from:
+        - podSelector:
+            matchLabels: { {{- $name }}-client: "true"}
+        {{- range list "" "resize" "restore" "backup" "test" }}
+        - podSelector:
+            matchLabels:
+              {{- include "raftkv.selector" (dict "root" $ "role" .) | nindent 14 }}
+        {{- end }}
+        {{- if or $policy.ingressNSMatchLabels $policy.ingressNSPodMatchLabels }}
+        - namespaceSelector:
+            matchLabels:
+              {{- include "raftkv.strings" (list $policy.ingressNSMatchLabels) | default "{}" | nindent 14 }}
+          podSelector:
+            matchLabels:
+              {{- include "raftkv.strings" (list $policy.ingressNSPodMatchLabels) | default "{}" | nindent 14 }}
+        {{- end }}
+      ports:
+        - {protocol: TCP, port: client}
+    # Probes and Prometheus.
+    - ports:
+        - {protocol: TCP, port: metrics}
+    {{- end }}
+    {{- with $policy.extraIngress }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+{{- end }}

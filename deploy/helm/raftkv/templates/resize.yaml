@@ -1,0 +1,73 @@
+{{- $name := include "raftkv.name" . }}
+{{- $hook := dict "helm.sh/hook" "post-install,pre-upgrade,post-upgrade,pre-rollback,post-rollback" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- $rights := include "raftkv.metadata" (dict "root" . "role" "resize" "annotations" (merge (dict "helm.sh/hook-weight" "-1") $hook)) -}}
+# The rights are hooks too, because Argo CD runs the Job before the release's first object exists.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- $rights | nindent 2 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  {{- $rights | nindent 2 }}
+rules:
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote $name }}], verbs: [get]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ quote $name }}], verbs: [get, patch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  {{- $rights | nindent 2 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-resize}
+subjects:
+  - {kind: ServiceAccount, name: {{ $name }}-resize, namespace: {{ quote .Release.Namespace }}}
+---
+# Before a change, it rejects an unsafe one and changes the membership. Afterwards it waits until all members vote.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "raftkv.metadata" (dict "root" . "role" "resize" "annotations" (merge (dict "helm.sh/hook-weight" "0" "helm.sh/hook-output-log-policy" "hook-failed") $hook)) | nindent 2 }}
+spec:
+  # A rejection is final.
+  backoffLimit: 0
+  # A failed Job stays for its log, and `helm uninstall` deletes no hooks.
+  ttlSecondsAfterFinished: 86400
+  template:
+    metadata:
+      labels:
+        {{- include "raftkv.jobLabels" (dict "root" . "role" "resize") | nindent 8 }}
+      annotations:
+        {{- include "raftkv.jobAnnotations" . | nindent 8 }}
+    spec:
+      serviceAccountName: {{ $name }}-resize
+      automountServiceAccountToken: true
+      restartPolicy: Never
+      # The Job of an interrupted change must not run on beside the next one.
+      terminationGracePeriodSeconds: 1
+      {{- include "raftkv.toolPod" (dict "root" .) | nindent 6 }}
+      containers:
+        - name: resize
+          {{- include "raftkv.container" . | nindent 10 }}
+          command:
+            - raftkv
+            - statefulset
+            - resize
+            - {{ int .Values.replicaCount | quote }}
+            - --template-hash={{ include "raftkv.templateHash" . }}
+            - --wait={{ .Values.resizeJob.wait }}
+            {{- include "raftkv.connection" (dict "root" .) | nindent 12 }}
+            {{- if .Values.restore.from }}
+            - {{ printf "--restored-from=%s" (include "raftkv.restoreFrom" .) | include "raftkv.argument" }}
+            {{- end }}
+          env:
+            {{- include "raftkv.toolVariables" . | nindent 12 }}
+          {{- include "raftkv.toolResources" .Values.resizeJob.resources | nindent 10 }}
+          terminationMessagePolicy: FallbackToLogsOnError
+      {{- with include "raftkv.secretMounts" (dict "root" .) | trim }}
+          volumeMounts:
+            {{- . | nindent 12 }}
+      # Optional, so that the command can say what is missing. Otherwise the pod would be pending until Helm gives up.
+      volumes:
+        {{- include "raftkv.secretVolumes" (dict "root" $ "optional" true) | trim | nindent 8 }}
+      {{- end }}

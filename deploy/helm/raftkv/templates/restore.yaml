@@ -1,0 +1,80 @@
+{{- define "raftkv.restoreSpec" -}}
+{{- $restore := .Values.restore }}
+{{- $source := $restore.from }}
+{{- $claim := "" }}
+{{- if hasPrefix "pvc://" $source }}
+{{- $parts := trimPrefix "pvc://" $source | splitn "/" 2 }}
+{{- $claim = $parts._0 }}
+{{- $source = printf "/restore/%s" ($parts._1 | default "") }}
+{{- end }}
+{{- $client := dict "root" . "withoutPassword" true -}}
+template:
+  metadata:
+    labels:
+      {{- include "raftkv.jobLabels" (dict "root" . "role" "restore") | nindent 6 }}
+    annotations:
+      {{- include "raftkv.jobAnnotations" . | nindent 6 }}
+  spec:
+    restartPolicy: Never
+    {{- include "raftkv.serviceAccount" . | nindent 4 }}
+    {{- include "raftkv.toolPod" (dict "root" .) | nindent 4 }}
+    containers:
+      - name: restore
+        {{- include "raftkv.container" . | nindent 8 }}
+        command:
+          - raftkv
+          - statefulset
+          - restore
+          - {{ include "raftkv.argument" $source }}
+          {{- with include "raftkv.text" $restore.to }}
+          - {{ printf "--to=%s" . | include "raftkv.argument" }}
+          {{- end }}
+          {{- if $restore.identitySecret }}
+          - --identity=/etc/raftkv/identity/identity
+          {{- end }}
+          {{- include "raftkv.connection" $client | nindent 10 }}
+        {{- with $restore.existingSecret }}
+        envFrom:
+          - secretRef: {name: {{ quote . }}}
+        {{- end }}
+        env:
+          {{- include "raftkv.toolVariables" . | nindent 10 }}
+        {{- include "raftkv.toolResources" $restore.resources | nindent 8 }}
+        terminationMessagePolicy: FallbackToLogsOnError
+        volumeMounts:
+          - {name: tmp, mountPath: /tmp}
+          {{- if $claim }}
+          - {name: source, mountPath: /restore, readOnly: true}
+          {{- end }}
+          {{- if $restore.identitySecret }}
+          - {name: identity, mountPath: /etc/raftkv/identity, readOnly: true}
+          {{- end }}
+          {{- include "raftkv.secretMounts" $client | indent 10 }}
+    volumes:
+      - {name: tmp, emptyDir: {}}
+      {{- with $claim }}
+      # Only the mount is read-only, so that fsGroup applies: etcdctl saves snapshots that only their owner can read.
+      - name: source
+        persistentVolumeClaim: {claimName: {{ quote . }}}
+      {{- end }}
+      {{- with $restore.identitySecret }}
+      - name: identity
+        secret:
+          secretName: {{ quote . }}
+          defaultMode: {{ include "raftkv.secretMode" $ }}
+          items: [{key: identity, path: identity}]
+      {{- end }}
+      {{- include "raftkv.secretVolumes" $client | indent 6 }}
+{{- end }}
+
+{{- if .Values.restore.from }}
+{{- $spec := include "raftkv.restoreSpec" . -}}
+# Sends the snapshot to the first member, or ends at once if the cluster serves. It is no hook, because `helm --wait`
+# runs those only when the members are ready. A Job is immutable, so its name changes with its spec.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "raftkv.metadata" (dict "root" . "role" "restore" "suffix" (printf "restore-%s" (include "raftkv.hash" $spec | trunc 8))) | nindent 2 }}
+spec:
+  {{- $spec | nindent 2 }}
+{{- end }}

@@ -1,0 +1,12 @@
+# Settings that are the same for all members. ETCD_INITIAL_CLUSTER_STATE is left out on purpose: the hook sets it to
+# `existing` once the cluster has served, and an upgrade keeps only the keys that the chart does not have.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "raftkv.metadata" (dict "root" .) | nindent 2 }}
+data:
+  MEMBERS: {{ include "raftkv.members" . | quote }}
+  {{- if .Values.restore.from }}
+  RAFTKV_RESTORE_FROM: {{ include "raftkv.restoreFrom" . | quote }}
+  {{- end }}
+  {{- include "raftkv.settings" . | nindent 2 }}

@@ -1,0 +1,243 @@
+# Values have the names that Bitnami's etcd chart gives them, where it has them. The manual: docs/operations/helm.md.
+# No value is evaluated as a template.
+
+# Of a parent chart's globals, these are read: imageRegistry, imagePullSecrets, storageClass and defaultStorageClass.
+global: {}
+
+# 1 to 7. To resize the cluster, change it and upgrade. Three members tolerate one failure, and five tolerate two.
+replicaCount: 3
+
+image:
+  registry: ""
+  # Built from deploy/Dockerfile.
+  repository: raftkv
+  # The chart's appVersion, if empty.
+  tag: ""
+  # Takes precedence over the tag.
+  digest: ""
+  pullPolicy: ""
+  pullSecrets: []
+
+# --- Decide these before the first install: they are part of the members' addresses -----------------------------------
+
+# Objects are named RELEASE-raftkv. The first value replaces "raftkv", and the second the whole name.
+nameOverride: ""
+fullnameOverride: ""
+# If empty, the members' names end in .svc, which works in any cluster.
+clusterDomain: ""
+initialClusterToken: raftkv-1
+
+# Naming a Secret or an issuer turns TLS on. One certificate serves clients and peers, and clients need one from its CA.
+tls:
+  # With the keys tls.crt, tls.key and ca.crt.
+  existingSecret: ""
+  certManager:
+    # It must put ca.crt into the Secret, as a CA issuer does.
+    issuerRef:
+      name: ""
+      kind: Issuer
+      group: cert-manager.io
+    # Besides the names of the pods and Services.
+    extraDnsNames: []
+
+# --- Storage ----------------------------------------------------------------------------------------------------------
+
+# Kubernetes rejects changes of these in a running release. The claims outlive their members and the release.
+persistence:
+  # The store's quota is 40 % of it, and at most 8 GiB. ETCD_QUOTA_BACKEND_BYTES in extraEnvVars sets another.
+  size: 20Gi
+  # Empty: the default class. "-": no class, for volumes that you create.
+  storageClass: ""
+  accessModes: [ReadWriteOnce]
+  selector: {}
+  labels: {}
+  annotations: {}
+
+# A continuous backup, to the claim NAME-backup unless another target is set. `helm uninstall` keeps that claim.
+backup:
+  enabled: false
+  persistence:
+    size: 20Gi
+    storageClass: ""
+    existingClaim: ""
+  s3:
+    # s3://BUCKET/PREFIX
+    url: ""
+    # Its keys become variables: AWS_ACCESS_KEY_ID, AWS_ENDPOINT_URL and so on (docs/operations/s3.md).
+    existingSecret: ""
+  # How far back any point in time stays restorable.
+  keep: 7d
+  # An age public key, or a list of them.
+  encryptTo: ""
+  resources: {}
+
+# Fills a new release, once.
+restore:
+  # pvc://CLAIM/PATH or s3://BUCKET/PREFIX: a snapshot of raftkv or etcd, or a continuous backup.
+  from: ""
+  # A revision or a time of a continuous backup. Its end, if empty.
+  to: ""
+  # As backup.s3.existingSecret.
+  existingSecret: ""
+  # For encrypted files: a Secret with an age private key under the key `identity`.
+  identitySecret: ""
+  resources: {}
+
+# --- Settings ---------------------------------------------------------------------------------------------------------
+
+auth:
+  rbac:
+    # Naming a Secret with root's password turns authentication on.
+    existingSecret: ""
+    # The key `password`, if empty.
+    existingSecretPasswordKey: ""
+
+autoCompactionMode: periodic
+autoCompactionRetention: 1h
+logLevel: ""
+# Any other setting of docs/reference/configuration.md, such as {name: ETCD_SNAPSHOT_COUNT, value: "10000"}.
+extraEnvVars: []
+# The names of a ConfigMap and a Secret with more. They cannot override the members' names, URLs, membership or TLS.
+extraEnvVarsCM: ""
+extraEnvVarsSecret: ""
+
+# --- Pods -------------------------------------------------------------------------------------------------------------
+
+# If empty, a member requests 500m and 1Gi, and is limited to 4Gi. Avoid a CPU limit: a throttled member misses heartbeats.
+resources: {}
+
+# hard: each member needs its own node. soft: they may share one. "": no rule. affinity.podAntiAffinity replaces it.
+podAntiAffinityPreset: hard
+affinity: {}
+# If empty, members are spread over zones where that is possible.
+topologySpreadConstraints: []
+podLabels: {}
+podAnnotations: {}
+terminationGracePeriodSeconds: 60
+initContainers: []
+sidecars: []
+extraVolumes: []
+extraVolumeMounts: []
+updateStrategy:
+  type: RollingUpdate
+
+startupProbe:
+  enabled: true
+  periodSeconds: 5
+  timeoutSeconds: 5
+  failureThreshold: 120
+livenessProbe:
+  enabled: true
+  periodSeconds: 10
+  timeoutSeconds: 10
+  failureThreshold: 6
+readinessProbe:
+  enabled: true
+  periodSeconds: 5
+  timeoutSeconds: 5
+  failureThreshold: 3
+
+# The rest of this section, and affinity.nodeAffinity, also apply to the pods that resize, back up, restore and test.
+nodeSelector: {}
+nodeAffinityPreset:
+  # soft or hard
+  type: ""
+  key: ""
+  values: []
+tolerations: []
+priorityClassName: ""
+schedulerName: ""
+runtimeClassName: ""
+hostAliases: []
+
+# With `enabled: false` the platform must set them, as OpenShift does.
+podSecurityContext:
+  enabled: true
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+containerSecurityContext:
+  enabled: true
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+
+# For members, backup and restore. They need no rights in Kubernetes, but a cloud may tie access to S3 to the account.
+serviceAccount:
+  create: false
+  name: ""
+  labels: {}
+  annotations: {}
+
+# The hook that checks a change and resizes the cluster.
+resizeJob:
+  # Keep it below Helm's --timeout, so that the hook can say what it was waiting for.
+  wait: 4m30s
+  resources: {}
+
+# --- Other objects ----------------------------------------------------------------------------------------------------
+
+commonLabels: {}
+commonAnnotations: {}
+
+service:
+  type: ClusterIP
+  ports:
+    client: 2379
+  nodePorts:
+    client: ""
+  clusterIP: ""
+  loadBalancerIP: ""
+  loadBalancerClass: ""
+  loadBalancerSourceRanges: []
+  externalIPs: []
+  externalTrafficPolicy: ""
+  sessionAffinity: ""
+  sessionAffinityConfig: {}
+  annotations: {}
+  headless:
+    annotations: {}
+
+# If neither limit is set, one member may be unavailable.
+pdb:
+  create: true
+  minAvailable: ""
+  maxUnavailable: ""
+
+networkPolicy:
+  enabled: true
+  # false: only pods with the label NAME-client: "true", and those that the next two values select, may be clients.
+  allowExternal: true
+  ingressNSMatchLabels: {}
+  ingressNSPodMatchLabels: {}
+  extraIngress: []
+
+metrics:
+  # Only adds the annotations prometheus.io/*. Members always serve metrics on port 2381.
+  enabled: true
+  podAnnotations: {}
+  # For the Prometheus operator. The members' job is raftkv/NAMESPACE/NAME.
+  podMonitor:
+    enabled: false
+    namespace: ""
+    interval: 30s
+    scrapeTimeout: ""
+    additionalLabels: {}
+    relabelings: []
+  # The alerts of docs/operations/alerts.md, for the jobs of this release's PodMonitors.
+  prometheusRule:
+    enabled: false
+    namespace: ""
+    additionalLabels: {}
+    # Your own, in addition.
+    rules: []
+  # A ConfigMap for Grafana's sidecar.
+  dashboard:
+    enabled: false
+    namespace: ""
+    labels:
+      grafana_dashboard: "1"
+    annotations: {}
