@@ -241,7 +241,7 @@ def verify(session: Session) -> None:
 # --- restore ----------------------------------------------------------------------------------------------------------
 
 
-def _restore_point(text: str | None) -> RestorePoint:
+def restore_point(text: str | None) -> RestorePoint:
     from raftkv.tools.backup.replay import RestorePoint
 
     if text is None:
@@ -259,7 +259,7 @@ def restore(session: Session) -> None:
     from raftkv.tools.backup.scratch import remove_on_signal, scratch_directory
 
     args = session.args
-    wanted = _restore_point(args.values.get("to"))
+    wanted = restore_point(args.values.get("to"))
     # Reject invalid flags before the slow work starts.
     identities, recipients = identities_of(args), recipients_of(args)
     if recipients and not args.has("snapshot"):

@@ -1,4 +1,4 @@
-"""`raftkv statefulset serve` and `restore`. `raftkv.tools.statefulset` does the work."""
+"""`raftkv statefulset serve`. `raftkv.tools.statefulset.start` does the work."""
 
 from __future__ import annotations
 

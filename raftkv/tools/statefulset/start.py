@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.errors import UsageError
 from raftkv.server.security.tls import load_tls
-from raftkv.system.paths import exists, is_directory
+from raftkv.system.member_paths import MemberPaths
+from raftkv.system.paths import contents, exists, is_directory
 from raftkv.tools.statefulset.leftover import former_dir, tidy_volume
 from raftkv.tools.statefulset.pods import Pods
 
@@ -71,7 +72,7 @@ def settings(pod: Pod, environ: Mapping[str, str], root_secret: Path = ROOT_SECR
     """The variables that Kubernetes cannot set: it expands none in a ConfigMap, and cannot test for a Secret."""
     ordinals = dict.fromkeys((*pod.members, pod.ordinal) if pod.may_found else (0, *pod.members, pod.ordinal))
     found = {"ETCD_INITIAL_CLUSTER": ",".join(f"{pod.pods.name(each)}={pod.pods.peer_url(each)}" for each in ordinals)}
-    # Any key counts, so that a new cluster with a misnamed one stops instead of starting without a password. The names
+    # Any key counts, so that a new cluster with a misnamed one stops instead of starting without a password. Names
     # with two dots are the kubelet's own, which an empty Secret has too.
     if is_directory(root_secret) and any(not each.name.startswith("..") for each in root_secret.iterdir()):
         found[_PASSWORD_FILE] = environ.get(_PASSWORD_FILE) or str(root_secret / "password")
@@ -90,4 +91,19 @@ async def prepare(pod: Pod, config: Config) -> dict[str, str]:
     except OSError as failure:  # the member can repair its data, or explain why not
         _log.warning("failed to check for the data of a former member", extra={"kv": {"reason": str(failure)}})
     may_found = pod.may_found and not exists(former_dir(config))
-    return {} if may_found and not pod.restore_from else EXISTING
+    if not pod.restore_from:
+        return {} if may_found else EXISTING
+    if pod.ordinal == 0:
+        # Imported here, because it is slow to import and few starts need it.
+        from raftkv.tools.statefulset.restore_receiver import receive_restore, remove_scratch
+
+        remove_scratch(config)
+        if may_found and config.initial_cluster_state != "existing" and _is_empty(config):
+            await receive_restore(config, pod.restore_from, pod.peer_urls)
+    return EXISTING
+
+
+def _is_empty(config: Config) -> bool:
+    """Files without a WAL count too: the member may be able to repair them."""
+    member = MemberPaths(config.data_dir).member
+    return not config.has_data() and not (exists(member) and contents(member))

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from raftkv.cli.commands.backup import _restore_point
+from raftkv.cli.commands.backup import restore_point
 from raftkv.cli.output.timestamps import format_time, parse_time
 from raftkv.errors import UsageError
 
@@ -83,4 +83,4 @@ def test_invalid_or_ambiguous_time_is_rejected(text: str, why: str) -> None:
 
 def test_a_revision_with_thousands_of_digits_is_rejected() -> None:
     with pytest.raises(UsageError, match=r"^--to: .*\(4300 digits\)"):
-        _restore_point(5000 * "1")
+        restore_point(5000 * "1")

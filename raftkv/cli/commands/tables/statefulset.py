@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.cli.framework.command import OUTPUT, Command, Group
-from raftkv.cli.framework.connection import CONNECTION_FLAGS
-from raftkv.cli.framework.flags import DURATION, TEXT, Flag
+from raftkv.cli.framework.connection import CONNECTION_FLAGS, TLS_FLAGS
+from raftkv.cli.framework.flags import DURATION, LIST, REPEATED, TEXT, Flag
 
 _SERVE: Final = Command(
     "serve",
@@ -44,9 +44,41 @@ would lose the quorum, waits for the promotions, and records in the ConfigMap th
     is_admin=True,
 )
 
+_RESTORE: Final = Command(
+    "restore",
+    "SOURCE",
+    "Send a snapshot or a backup to the first pod of a new cluster",
+    "statefulset_restore:restore",
+    (
+        Flag("to", "for a backup: a revision or a time (the latest)", TEXT, metavar="REVISION|TIME"),
+        Flag("identity", "file with an age private key, to decrypt with; may be repeated", REPEATED, metavar="FILE"),
+        Flag("endpoints", "client URLs of the members; required", LIST, metavar="HOST:PORT,..."),
+        *TLS_FLAGS,
+    ),
+    """SOURCE is a snapshot of raftkv or etcd, or a continuous backup: a directory or s3://BUCKET/PREFIX. Pod 0 accepts
+it only if it was started with RAFTKV_RESTORE_FROM and no member has data. The other pods then join it.
+
+The command waits for pod 0. If the cluster already serves, it does nothing and succeeds.""",
+    ("raftkv statefulset restore /restore/snapshot.db --endpoints=http://raftkv-0.raftkv-members:2379",),
+    takes=("file",),
+    is_admin=True,
+    needs_linux=True,
+)
+
+_CHECK: Final = Command(
+    "check",
+    "",
+    "Write a key, read it back and delete it",
+    "statefulset_check:check",
+    (*CONNECTION_FLAGS, Flag("password-file", "file with the password of --user", TEXT, metavar="FILE")),
+    "`helm test` runs it. The key is new, starts with raftkv-check/, and expires if the command is killed.",
+    ("kubectl exec raftkv-0 -- raftkv statefulset check",),
+    is_admin=True,
+)
+
 STATEFULSET: Final = Group(
     "statefulset",
     "Start, resize and restore the members of a Kubernetes StatefulSet",
-    (_SERVE, _RESIZE),
+    (_SERVE, _RESIZE, _RESTORE, _CHECK),
     "These commands run in the pods of the Helm chart and of deploy/kubernetes. See docs/operations/helm.md.",
 )
