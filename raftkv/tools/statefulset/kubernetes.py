@@ -35,17 +35,17 @@ class Release(NamedTuple):
 
 
 class Kubernetes:
-    def __init__(self, name: str, environ: Mapping[str, str], account: Path = SERVICE_ACCOUNT) -> None:
+    def __init__(self, name: str, environ: Mapping[str, str]) -> None:
         """`name`: that of the StatefulSet and the ConfigMap. Raises StartError."""
         try:
             self._address = environ["KUBERNETES_SERVICE_HOST"], int(environ["KUBERNETES_SERVICE_PORT"])
-            self._tls = ssl.create_default_context(cafile=account / "ca.crt")
-            namespace = (account / "namespace").read_text().strip()
+            self._tls = ssl.create_default_context(cafile=SERVICE_ACCOUNT / "ca.crt")
+            namespace = (SERVICE_ACCOUNT / "namespace").read_text().strip()
         except (KeyError, ValueError, OSError) as failure:
             raise StartError(
                 f"--template-hash needs a pod with a service account: {failure}", "Omit it, except in the chart's hook"
             ) from failure
-        self._token = account / "token"
+        self._token = SERVICE_ACCOUNT / "token"
         self._statefulset = f"/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}"
         self._configmap = f"/api/v1/namespaces/{namespace}/configmaps/{name}"
 

@@ -1,0 +1,131 @@
+"""A stand-in for Helm and the Kubernetes API around a `StatefulSet`. The hook is the real command, in this process."""
+
+import itertools
+import json
+import ssl
+import threading
+from contextlib import contextmanager, suppress
+from http import HTTPStatus
+from http.server import BaseHTTPRequestHandler
+
+from raftkv.client import EtcdError
+from raftkv.tools.statefulset import kubernetes
+from tests.e2e.statefulset.support import NAME
+from tests.support.certificates import Authority
+from tests.support.cli import run_raising
+from tests.support.http_server import serving
+from tests.support.patience import PATIENCE_S
+from tests.support.waiting import wait_until
+
+STATE = "ETCD_INITIAL_CLUSTER_STATE"
+_STATEFULSET = f"/apis/apps/v1/namespaces/stores/statefulsets/{NAME}"
+_CONFIGMAP = f"/api/v1/namespaces/stores/configmaps/{NAME}"
+
+
+class Release:
+    def __init__(self, cluster):
+        self.cluster = cluster
+        self.replicas = None
+        """None while there is no StatefulSet."""
+        self.template = "first"
+
+    def hook(self, size, *flags, template=None, wait_s=2 * PATIENCE_S):
+        """Raises StartError."""
+        values = (str(size), f"--template-hash={template or self.template}", f"--wait={wait_s}s")
+        assert run_raising("statefulset", "resize", *values, *self.cluster.flags(range(size)), *flags) == 0
+
+    def apply(self, size):
+        self.replicas = size
+        self.cluster.config_map["SCHEME"] = self.cluster.scheme
+        self.cluster.set_members(size)
+        self.cluster.scale(size)
+
+    def install(self, size):
+        self.apply(size)
+        self.hook(size)
+
+    def upgrade(self, size):
+        self.hook(size)
+        self.install(size)
+
+    def uninstall(self):
+        self.cluster.scale(0)
+        self.replicas = None
+        del self.cluster.config_map[STATE]
+
+    def members(self):
+        """Name -> id. All must be voters."""
+        with self.cluster.client() as client:
+            members = client.members.list()
+        assert not any(each.is_learner for each in members), members
+        return {each.name: each.id for each in members}
+
+    def find(self, path):
+        if self.replicas is None:
+            return None
+        statefulset = {
+            "metadata": {"annotations": {"raftkv/template-hash": self.template}},
+            "spec": {"replicas": self.replicas},
+            "status": {"readyReplicas": ready} if (ready := sum(map(self.cluster.probe, self.cluster.running))) else {},
+        }
+        return {_STATEFULSET: statefulset, _CONFIGMAP: {"data": self.cluster.config_map}}[path]
+
+
+@contextmanager
+def release_of(cluster, monkeypatch):
+    release = Release(cluster)
+
+    class Api(BaseHTTPRequestHandler):
+        def do_GET(self):
+            found = release.find(self.path)
+            status = HTTPStatus.OK if found else HTTPStatus.NOT_FOUND
+            self.send_response(status if self.headers["Authorization"] == "Bearer t" else HTTPStatus.UNAUTHORIZED)
+            self.end_headers()
+            self.wfile.write(json.dumps(found).encode())
+
+        def do_PATCH(self):
+            assert (self.path, self.headers["Content-Type"]) == (_CONFIGMAP, "application/merge-patch+json")
+            cluster.config_map |= json.loads(self.rfile.read(int(self.headers["Content-Length"])))["data"]
+            self.do_GET()
+
+    account = cluster.directory / "account"
+    authority = Authority(account)
+    (account / "ca.crt").write_bytes(authority.ca.read_bytes())
+    (account / "namespace").write_text("stores")
+    (account / "token").write_text("t")
+    pair, tls = authority.server(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(pair.cert, pair.key)
+    with serving(Api, tls) as url:
+        host, port = url.removeprefix("https://").split(":")
+        variables = {"KUBERNETES_SERVICE_HOST": host, "KUBERNETES_SERVICE_PORT": port, **cluster.variables}
+        for name, value in variables.items():
+            monkeypatch.setenv(name, value)
+        monkeypatch.setattr(kubernetes, "SERVICE_ACCOUNT", account)
+        yield release
+
+
+@contextmanager
+def writing(cluster):
+    """Puts keys during the block. Afterwards every pod must have each one that was acknowledged."""
+    acknowledged, done = set(), threading.Event()
+
+    def write():
+        with cluster.client(*range(5)) as client:
+            for key in (f"written/{number}".encode() for number in itertools.count()):
+                with suppress(EtcdError):
+                    client.put(key, "")
+                    acknowledged.add(key)
+                if done.wait(0.02):
+                    return
+
+    thread = threading.Thread(target=write)
+    thread.start()
+    try:
+        wait_until("a write is acknowledged", lambda: acknowledged)
+        yield
+    finally:
+        done.set()
+        thread.join()
+    for ordinal in cluster.running:
+        with cluster.client(ordinal) as client:
+            assert acknowledged <= {each.key for each in client.scan(prefix="written/")}, ordinal

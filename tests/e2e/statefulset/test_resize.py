@@ -1,0 +1,180 @@
+"""`raftkv statefulset resize` on real members, by hand and as the chart's hook."""
+
+import json
+import threading
+from contextlib import ExitStack
+
+import pytest
+
+from raftkv.client import Client, PermissionDenied
+from raftkv.errors import StartError
+from tests.e2e.statefulset.release import STATE, release_of, writing
+from tests.e2e.statefulset.support import StatefulSet
+from tests.support.cli import run_cli
+from tests.support.waiting import wait_until
+
+
+@pytest.fixture
+def new_release(tmp_path, monkeypatch):
+    with ExitStack() as stack:
+
+        def new(**options):
+            return stack.enter_context(release_of(stack.enter_context(StatefulSet(tmp_path, **options)), monkeypatch))
+
+        yield new
+
+
+def test_to_five_and_back_with_tls_and_a_password(new_release):
+    release = new_release(tls=True, password="secret")
+    release.install(1)
+    sizes = {}
+    with writing(release.cluster):
+        for size in (3, 5, 3, 1):
+            release.upgrade(size)
+            sizes[size] = release.members()
+            assert sorted(sizes[size]) == [f"kv-{ordinal}" for ordinal in range(size)]
+        release.upgrade(3)
+    assert set(release.members().values()) & set(sizes[5].values()) == {sizes[1]["kv-0"]}, "an old id has returned"
+
+
+def test_interrupted_changes(new_release):
+    """Helm stops after the first hook, and the change is then repeated or rolled back. The leader dies meanwhile."""
+    release = new_release()
+    release.install(3)
+    cluster, founders = release.cluster, release.members()
+
+    def kill_leader():
+        with cluster.client(0, 1, 2) as client:
+            leader = wait_until("there is a leader", lambda: client.maintenance.status().leader)
+            wait_until("a learner is added", lambda: len(client.members.list()) > 3)
+        cluster.kill(next(int(name[-1]) for name, each in founders.items() if each == leader))
+
+    with writing(cluster):
+        killer = threading.Thread(target=kill_leader)
+        killer.start()
+        release.hook(5)
+        killer.join()
+        release.upgrade(3)
+        assert release.members() == founders
+
+        release.hook(5)
+        release.upgrade(5)
+        five = release.members()
+
+        release.hook(3)
+        release.upgrade(5)
+        assert set(release.members().items()) & set(five.items()) == set(founders.items())
+        assert release.members().keys() == five.keys()
+
+
+def test_a_member_that_is_down_blocks_only_unsafe_changes(new_release, capsys):
+    release = new_release()
+    release.install(3)
+    cluster, before = release.cluster, release.members()
+
+    cluster.stop(1)
+    for size, template, reason in ((5, None, "kv-1 cannot be reached"), (3, "second", "would lose the quorum")):
+        with pytest.raises(StartError, match=f"{reason}.*No member was changed"):
+            release.hook(size, template=template, wait_s=0)
+    release.hook(3)
+    assert "3 voting members, but kv-1 cannot be reached" in capsys.readouterr().out
+
+    cluster.start(1)
+    cluster.wait_ready()
+    cluster.stop(2)  # as after a bad image
+    release.hook(3, template="second")
+
+    cluster.stop(1)
+    wait_until("no pod is ready", lambda: not cluster.probe(0))
+    release.hook(3, "--command-timeout=1s", template="second")
+    with pytest.raises(StartError, match="no quorum"):
+        release.hook(1, "--command-timeout=1s", wait_s=0)
+
+    cluster.start(1, 2)
+    assert release.members() == before
+
+
+def test_pods_that_never_ran_may_become_one(new_release):
+    """As on a laptop, whose single node takes only one of three pods."""
+    release = new_release()
+    release.hook(3)  # Argo CD runs it before the first sync
+    release.replicas = 3
+    release.cluster.start(0)
+    with pytest.raises(StartError, match="no quorum"):
+        release.hook(3, "--command-timeout=1s", wait_s=0)
+    assert STATE not in release.cluster.config_map
+
+    release.hook(1, "--command-timeout=1s")
+    release.apply(1)
+    release.cluster.kill(0)
+    release.hook(1)
+    assert release.cluster.config_map[STATE] == "existing"
+
+
+def test_requests_for_a_password_tls_or_a_restore_are_not_ignored(new_release, monkeypatch):
+    release = new_release()
+    release.install(1)
+    cluster = release.cluster
+
+    with pytest.raises(StartError, match="pvc://backups/ was not restored"):
+        release.hook(1, "--restored-from=pvc://backups/")
+
+    with monkeypatch.context() as patch, pytest.raises(StartError, match="TLS cannot be switched"):
+        patch.setenv("RAFTKV_PEER_URL", cluster.pods.peer_url_pattern.replace("http:", "https:"))
+        release.hook(1, template="second")
+
+    cluster.password = "secret"
+    with pytest.raises(StartError, match="cannot read the password"):
+        release.hook(1, template="second", wait_s=0)
+    cluster.password_file.write_text("secret\n")
+    release.upgrade(1)
+    with Client(cluster.client_url(0)) as anyone, pytest.raises(PermissionDenied):
+        anyone.put("key", "value")
+    assert list(release.members()) == ["kv-0"]
+
+    cluster.password_file.write_text("another")
+    with pytest.raises(StartError, match="root's present password"):
+        release.hook(3)
+
+
+def test_install_over_the_volumes_of_another_size(new_release):
+    release = new_release()
+    release.install(1)
+    with release.cluster.client() as client:
+        client.put("greeting", "hello")
+    release.uninstall()
+    release.install(3)
+    with release.cluster.client(2) as client:
+        assert client.get("greeting").value == b"hello"
+
+
+def test_by_hand(tmp_path):
+    with StatefulSet(tmp_path, 1) as cluster:
+        cluster.scale(1)
+        done = cluster.job("resize", "3", "-o", "json", *cluster.flags([0]))
+        assert json.loads(done.stdout) == {"size": 3, "added": ["kv-1", "kv-2"], "removed": []}
+        assert b"kubectl scale statefulset/kv --replicas=3" in done.stderr
+        cluster.scale(3)  # MEMBERS still has only kv-0
+        cluster.wait_ready()
+        with cluster.client() as client:
+            wait_until("all vote", lambda: [each.is_learner for each in client.members.list()] == [False] * 3)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["0"], "from 1 to 7"),
+        (["8"], "from 1 to 7"),
+        (["three"], "from 1 to 7"),
+        (["3", "--restored-from=s3://backups"], "only for the chart's hook"),
+        (["3", "--password-file=missing"], "needs --user"),
+        (["3", "--user=root", "--password-file=missing"], "cannot read the password"),
+        (["3", "--template-hash=first"], "needs a pod with a service account"),
+    ],
+)
+def test_bad_input(arguments, message, monkeypatch):
+    monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
+    variables = {"RAFTKV_STATEFULSET": "kv", "RAFTKV_PEER_URL": "http://127.0.0.1{ordinal}:1"}
+    done = run_cli(["statefulset", "resize", *arguments, "--endpoints=127.0.0.1:1"], environ=variables)
+    assert done.returncode != 0
+    assert message in done.stderr.decode()
