@@ -1,10 +1,13 @@
-# Drains and upgrades of nodes may stop only one member at a time.
+# Generated from deploy/helm/raftkv by `make manifests`. Edit a copy.
+# Drains and upgrades of nodes must leave a quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: raftkv
-  labels: {app.kubernetes.io/name: raftkv}
+  labels:
+    app.kubernetes.io/name: raftkv
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {app.kubernetes.io/name: raftkv}
+    matchLabels:
+      app.kubernetes.io/name: raftkv

@@ -1,18 +1,22 @@
+# Generated from deploy/helm/raftkv by `make manifests`. Edit a copy.
 # Only members may reach the peer port. Without TLS, every program that reaches it can act as a member
 # (docs/operations/security.md).
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: raftkv
-  labels: {app.kubernetes.io/name: raftkv}
+  labels:
+    app.kubernetes.io/name: raftkv
 spec:
   podSelector:
-    matchLabels: {app.kubernetes.io/name: raftkv}
+    matchLabels:
+      app.kubernetes.io/name: raftkv
   policyTypes: [Ingress]
   ingress:
     - from:
         - podSelector:
-            matchLabels: {app.kubernetes.io/name: raftkv}
+            matchLabels:
+              app.kubernetes.io/name: raftkv
       ports:
         - {protocol: TCP, port: peer}
     # Clients and probes. Restrict this to the pods that need it.

@@ -1,3 +1,4 @@
+# Generated from deploy/helm/raftkv by `make manifests`. Edit a copy.
 # Use this instead of settings.yaml for TLS with the files of the Secret raftkv-tls (docs/operations/statefulset.md).
 # Only for new clusters: members of an existing one would have to learn their new peer URLs first.
 #
@@ -7,16 +8,19 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: raftkv
-  labels: {app.kubernetes.io/name: raftkv}
+  labels:
+    app.kubernetes.io/name: raftkv
 data:
   SCHEME: https
-  ETCD_INITIAL_CLUSTER_TOKEN: raftkv-1
+  ETCD_INITIAL_CLUSTER_TOKEN: "raftkv-1"
   # A new member joins as a learner, so it cannot endanger the quorum, and is promoted when it has caught up.
   ETCD_LEARNER_AUTO_PROMOTE: "true"
+  # Enough to grow from one member to seven at once.
+  ETCD_MAX_LEARNERS: "6"
   # A pod with an empty volume rejoins under a new id. A new cluster starts only when all pods run.
   ETCD_REPLACE_LOST_MEMBER: "true"
   ETCD_AUTO_COMPACTION_MODE: periodic
-  ETCD_AUTO_COMPACTION_RETENTION: 1h
+  ETCD_AUTO_COMPACTION_RETENTION: "1h"
   # Near the quota, a cluster that was created with this compacts its oldest history.
   ETCD_INITIAL_AUTO_COMPACTION_ON_QUOTA: "true"
   # A dead holder's lease ends although leaders change. Your own ETCD_FEATURE_GATES takes precedence.

@@ -1,3 +1,4 @@
+# Generated from deploy/helm/raftkv by `make manifests`. Edit a copy.
 # Settings that are the same for all members. Connections without TLS; settings-tls.yaml is the same with TLS.
 #
 # MEMBERS and ETCD_INITIAL_CLUSTER_STATE are left out on purpose. They change during the life of a cluster, with
@@ -6,16 +7,19 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: raftkv
-  labels: {app.kubernetes.io/name: raftkv}
+  labels:
+    app.kubernetes.io/name: raftkv
 data:
   SCHEME: http
-  ETCD_INITIAL_CLUSTER_TOKEN: raftkv-1
+  ETCD_INITIAL_CLUSTER_TOKEN: "raftkv-1"
   # A new member joins as a learner, so it cannot endanger the quorum, and is promoted when it has caught up.
   ETCD_LEARNER_AUTO_PROMOTE: "true"
+  # Enough to grow from one member to seven at once.
+  ETCD_MAX_LEARNERS: "6"
   # A pod with an empty volume rejoins under a new id. A new cluster starts only when all pods run.
   ETCD_REPLACE_LOST_MEMBER: "true"
   ETCD_AUTO_COMPACTION_MODE: periodic
-  ETCD_AUTO_COMPACTION_RETENTION: 1h
+  ETCD_AUTO_COMPACTION_RETENTION: "1h"
   # Near the quota, a cluster that was created with this compacts its oldest history.
   ETCD_INITIAL_AUTO_COMPACTION_ON_QUOTA: "true"
   # A dead holder's lease ends although leaders change. Your own ETCD_FEATURE_GATES takes precedence.

@@ -1,31 +1,44 @@
+# Generated from deploy/helm/raftkv by `make manifests`. Edit a copy.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: raftkv
-  labels: {app.kubernetes.io/name: raftkv}
+  labels:
+    app.kubernetes.io/name: raftkv
 spec:
-  # Do not change only this number: each member must be added to the cluster first (docs/operations/statefulset.md).
+  # Do not change only this number: `raftkv statefulset resize` must change the membership first.
   replicas: 3
   serviceName: raftkv-members
-  # A member is ready only when two are running, so Kubernetes must start them in parallel.
+  # A member is ready only when a majority is running, so Kubernetes must start them in parallel.
   podManagementPolicy: Parallel
   # Any change of the template restarts all pods, one at a time from the highest number down, even if a lower one has
-  # failed. So change it only while all are ready. Repairs and scaling change only the ConfigMap.
+  # failed. So change it only while all are ready. Repairs and scaling leave it as it is.
   updateStrategy: {type: RollingUpdate}
   # Longer than the five seconds that a member must be connected before the others accept a membership change.
   minReadySeconds: 10
   selector:
-    matchLabels: {app.kubernetes.io/name: raftkv}
+    matchLabels:
+      app.kubernetes.io/name: raftkv
   template:
     metadata:
-      labels: {app.kubernetes.io/name: raftkv}
+      labels:
+        app.kubernetes.io/name: raftkv
       annotations:
-        prometheus.io/scrape: "true"
         prometheus.io/port: "2381"
+        prometheus.io/scrape: "true"
     spec:
       automountServiceAccountToken: false
       # Without variables for other Services, which could look like settings.
       enableServiceLinks: false
+      # The image's user is 10001.
+      securityContext:
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
       # Time to transfer leadership and sync the database.
       terminationGracePeriodSeconds: 60
       affinity:
@@ -33,39 +46,27 @@ spec:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
-                matchLabels: {app.kubernetes.io/name: raftkv}
+                matchLabels:
+                  app.kubernetes.io/name: raftkv
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: {app.kubernetes.io/name: raftkv}
-      securityContext:
-        # The user of the image.
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+            matchLabels:
+              app.kubernetes.io/name: raftkv
       containers:
         - name: raftkv
           # Built from deploy/Dockerfile. Add your registry and your version.
           image: raftkv:VERSION
-          # Kubernetes expands no variables in a ConfigMap, so the names in MEMBERS become URLs here.
-          # Nor can it set a variable only if a Secret exists. Any key of raftkv-root counts, so that a new cluster with a
-          # misnamed one stops instead of starting without a password.
-          command:
-            - sh
-            - -c
-            - |
-              for name in ${MEMBERS:-raftkv-0 raftkv-1 raftkv-2}; do
-                cluster="$cluster,$name=$SCHEME://$name.$DOMAIN:2380"
-              done
-              for key in /etc/raftkv/root/*; do
-                [ ! -e "$key" ] || export ETCD_INITIAL_ROOT_PASSWORD_FILE="${ETCD_INITIAL_ROOT_PASSWORD_FILE:-/etc/raftkv/root/password}"
-              done
-              exec raftkv serve --initial-cluster="${cluster#,}"
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+          # It turns the names in MEMBERS into URLs, looks at the volume and at /etc/raftkv/root, and runs `raftkv serve`.
+          command: [raftkv, statefulset, serve]
           # Settings are environment variables. The ConfigMap has those that are the same for all members.
           envFrom:
             - configMapRef: {name: raftkv}
@@ -78,6 +79,8 @@ spec:
             - name: SCHEME
               valueFrom: {configMapKeyRef: {name: raftkv, key: SCHEME}}
             - {name: DOMAIN, value: raftkv-members.$(NAMESPACE).svc}
+            - {name: RAFTKV_STATEFULSET, value: raftkv}
+            - {name: RAFTKV_PEER_URL, value: "$(SCHEME)://raftkv-{ordinal}.$(DOMAIN):2380"}
             - {name: ETCD_NAME, value: $(POD)}
             # Not the root of the volume, where some file systems have lost+found.
             - {name: ETCD_DATA_DIR, value: /var/lib/raftkv/data}
@@ -93,48 +96,44 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          # Alive: the member can read its own store and its disk responds, even without a quorum. It has ten minutes to
-          # replay a long WAL or to fetch a snapshot.
+          # Alive: the member can read its own store and its disk responds, even without a quorum. By default it has ten
+          # minutes to replay a long WAL or to fetch a snapshot.
           startupProbe:
             httpGet: {path: /livez, port: metrics}
+            failureThreshold: 120
             periodSeconds: 5
             timeoutSeconds: 5
-            failureThreshold: 120
           # Not too strict: a restarted member must catch up, which would make a slow cluster even slower.
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
+            failureThreshold: 6
             periodSeconds: 10
             timeoutSeconds: 10
-            failureThreshold: 6
           # Ready: a linearizable read works, so there is a leader and a quorum.
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}
+            failureThreshold: 3
             periodSeconds: 5
             timeoutSeconds: 5
-            failureThreshold: 3
           resources:
             requests: {cpu: 500m, memory: 1Gi}
             # Cached pages of the store count too, but the kernel can free them. There is no CPU limit, because a
             # throttled member misses heartbeats.
             limits: {memory: 4Gi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/raftkv}
             - {name: tls, mountPath: /etc/raftkv/tls, readOnly: true}
             - {name: root, mountPath: /etc/raftkv/root, readOnly: true}
       volumes:
-        # If it exists, a new cluster requires a login (docs/operations/statefulset.md).
-        - name: root
-          secret:
-            secretName: raftkv-root
-            optional: true
-            defaultMode: 0440
         - name: tls
           secret:
-            secretName: raftkv-tls
+            secretName: "raftkv-tls"
+            optional: true
+            defaultMode: 0440
+        # If it exists, a new cluster requires a login.
+        - name: root
+          secret:
+            secretName: "raftkv-root"
             optional: true
             defaultMode: 0440
   volumeClaimTemplates:

@@ -1,5 +1,5 @@
 # Values have the names that Bitnami's etcd chart gives them, where it has them. The manual: docs/operations/helm.md.
-# No value is evaluated as a template.
+# No value is evaluated as a template. files/unsupported.yaml says what to use instead of Bitnami's other values.
 
 # Of a parent chart's globals, these are read: imageRegistry, imagePullSecrets, storageClass and defaultStorageClass.
 global: {}
@@ -35,8 +35,7 @@ tls:
     # It must put ca.crt into the Secret, as a CA issuer does.
     issuerRef:
       name: ""
-      kind: Issuer
-      group: cert-manager.io
+      # kind: ClusterIssuer
     # Besides the names of the pods and Services.
     extraDnsNames: []
 
@@ -59,6 +58,8 @@ backup:
   persistence:
     size: 20Gi
     storageClass: ""
+    # Another name for the claim. A restored cluster needs a new one.
+    name: ""
     existingClaim: ""
   s3:
     # s3://BUCKET/PREFIX
@@ -176,6 +177,7 @@ serviceAccount:
 resizeJob:
   # Keep it below Helm's --timeout, so that the hook can say what it was waiting for.
   wait: 4m30s
+  # Also for the pod of `helm test`. If empty, these pods and those of backup and restore request 50m and 128Mi.
   resources: {}
 
 # --- Other objects ----------------------------------------------------------------------------------------------------

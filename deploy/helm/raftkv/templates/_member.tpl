@@ -83,7 +83,7 @@ spec:
           {{- with .valueFrom }}
           valueFrom: {{ toJson . }}
           {{- else }}
-          value: {{ include "raftkv.quote" .value }}
+          value: {{ include "raftkv.text" .value | quote }}
           {{- end }}
         {{- end }}
       ports:

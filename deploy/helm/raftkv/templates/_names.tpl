@@ -5,10 +5,6 @@
 {{- if kindIs "float64" . }}{{ toJson . }}{{ else if not (kindIs "invalid" .) }}{{ . }}{{ end }}
 {{- end }}
 
-{{- define "raftkv.quote" -}}
-{{ include "raftkv.text" . | quote }}
-{{- end }}
-
 {{/* A list of maps as one map of strings. Later ones take precedence. */}}
 {{- define "raftkv.strings" -}}
 {{- $all := dict }}
@@ -64,7 +60,7 @@ http{{ if include "raftkv.tlsSecret" . }}s{{ end }}
 {{/* Empty unless the backup goes to a volume. */}}
 {{- define "raftkv.backupClaim" -}}
 {{- if and .Values.backup.enabled (not .Values.backup.s3.url) }}
-{{- .Values.backup.persistence.existingClaim | default (printf "%s-backup" (include "raftkv.name" .)) }}
+{{- .Values.backup.persistence.existingClaim | default .Values.backup.persistence.name | default (printf "%s-backup" (include "raftkv.name" .)) }}
 {{- end }}
 {{- end }}
 

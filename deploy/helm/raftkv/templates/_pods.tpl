@@ -79,10 +79,6 @@ storageClassName: {{ eq . "-" | ternary "" . | quote }}
 {{ if and .Values.podSecurityContext.enabled .Values.podSecurityContext.fsGroup }}0440{{ else }}0444{{ end }}
 {{- end }}
 
-{{- define "raftkv.passwordKey" -}}
-{{ .Values.auth.rbac.existingSecretPasswordKey | default "password" | quote }}
-{{- end }}
-
 {{/* Items of `volumes`. Takes root, and optionally `optional` and `withoutPassword`. */}}
 {{- define "raftkv.secretVolumes" -}}
 {{- with include "raftkv.tlsSecret" .root }}
@@ -99,7 +95,7 @@ storageClassName: {{ eq . "-" | ternary "" . | quote }}
     secretName: {{ quote . }}
     optional: {{ $.optional | default false }}
     defaultMode: {{ include "raftkv.secretMode" $.root }}
-    items: [{key: {{ include "raftkv.passwordKey" $.root }}, path: password}]
+    items: [{key: {{ $.root.Values.auth.rbac.existingSecretPasswordKey | default "password" | quote }}, path: password}]
 {{- end }}
 {{- end }}
 
@@ -160,11 +156,10 @@ linkerd.io/inject: disabled
 consul.hashicorp.com/connect-inject: "false"
 {{- end }}
 
-{{/* Takes root, and optionally `more` for `affinity`. */}}
 {{- define "raftkv.toolPod" -}}
-{{ include "raftkv.pod" .root }}
-{{- with list (include "raftkv.nodeAffinity" .root) .more | compact }}
+{{ include "raftkv.pod" . }}
+{{- with include "raftkv.nodeAffinity" . }}
 affinity:
-  {{- join "\n" . | nindent 2 }}
+  {{- . | nindent 2 }}
 {{- end }}
 {{- end }}

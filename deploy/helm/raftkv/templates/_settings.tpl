@@ -2,9 +2,9 @@
 
 {{/* 40 % of the volume, and at most 8 GiB. */}}
 {{- define "raftkv.quota" -}}
-{{- $size := include "raftkv.text" .Values.persistence.size }}
+{{- $size := .Values.persistence.size }}
 {{- $number := regexFind "^[0-9.]+" $size }}
-{{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
+{{- $units := dict "M" 1e6 "G" 1e9 "T" 1e12 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
 {{- mulf $number (get $units (trimPrefix $number $size)) 0.4 | int64 | min 8589934592 }}
 {{- end }}
 

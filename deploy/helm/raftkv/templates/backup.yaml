@@ -19,7 +19,7 @@ spec:
         {{- include "raftkv.strings" (list .Values.commonLabels (include "raftkv.selector" $role | fromYaml)) | nindent 8 }}
     spec:
       {{- include "raftkv.serviceAccount" . | nindent 6 }}
-      {{- include "raftkv.toolPod" $role | nindent 6 }}
+      {{- include "raftkv.toolPod" . | nindent 6 }}
       containers:
         # Without probes: it retries by itself, and /health also fails while the cluster or the target is down.
         - name: backup
@@ -63,11 +63,11 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   {{- $keep := dict "helm.sh/resource-policy" "keep" "argocd.argoproj.io/sync-options" "Prune=false,Delete=false" }}
-  {{- include "raftkv.metadata" (dict "root" . "role" "backup" "annotations" $keep) | nindent 2 }}
+  {{- set (include "raftkv.metadata" (dict "root" . "role" "backup" "annotations" $keep) | fromYaml) "name" $claim | toYaml | nindent 2 }}
 spec:
   accessModes: [ReadWriteOnce]
   {{- include "raftkv.storageClass" (dict "root" . "class" $backup.persistence.storageClass) | nindent 2 }}
   resources:
-    requests: {storage: {{ include "raftkv.quote" $backup.persistence.size }}}
+    requests: {storage: {{ $backup.persistence.size }}}
 {{- end }}
 {{- end }}

@@ -12,7 +12,7 @@ kind: Role
 metadata:
   {{- $rights | nindent 2 }}
 rules:
-  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote $name }}], verbs: [get]}
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote $name }}], verbs: [get, delete]}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ quote $name }}], verbs: [get, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -22,12 +22,15 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-resize}
 subjects:
   - {kind: ServiceAccount, name: {{ $name }}-resize, namespace: {{ quote .Release.Namespace }}}
+{{- range $phase := list "before" "after" }}
+{{- $events := ternary "pre-upgrade,pre-rollback" "post-install,post-upgrade,post-rollback" (eq $phase "before") }}
+{{- with $ }}
 ---
-# Before a change, it rejects an unsafe one and changes the membership. Afterwards it waits until all members vote.
+# The first Job rejects an unsafe change, and changes the membership. The second waits until all members vote.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- include "raftkv.metadata" (dict "root" . "role" "resize" "annotations" (merge (dict "helm.sh/hook-weight" "0" "helm.sh/hook-output-log-policy" "hook-failed") $hook)) | nindent 2 }}
+  {{- include "raftkv.metadata" (dict "root" . "role" (ternary "resize" "settle" (eq $phase "before")) "annotations" (merge (dict "helm.sh/hook" $events "helm.sh/hook-weight" "0" "helm.sh/hook-output-log-policy" "hook-failed") $hook)) | nindent 2 }}
 spec:
   # A rejection is final.
   backoffLimit: 0
@@ -45,7 +48,7 @@ spec:
       restartPolicy: Never
       # The Job of an interrupted change must not run on beside the next one.
       terminationGracePeriodSeconds: 1
-      {{- include "raftkv.toolPod" (dict "root" .) | nindent 6 }}
+      {{- include "raftkv.toolPod" . | nindent 6 }}
       containers:
         - name: resize
           {{- include "raftkv.container" . | nindent 10 }}
@@ -54,6 +57,7 @@ spec:
             - statefulset
             - resize
             - {{ int .Values.replicaCount | quote }}
+            - --hook={{ $phase }}
             - --template-hash={{ include "raftkv.templateHash" . }}
             - --wait={{ .Values.resizeJob.wait }}
             {{- include "raftkv.connection" (dict "root" .) | nindent 12 }}
@@ -71,3 +75,5 @@ spec:
       volumes:
         {{- include "raftkv.secretVolumes" (dict "root" $ "optional" true) | trim | nindent 8 }}
       {{- end }}
+{{- end }}
+{{- end }}

@@ -17,7 +17,7 @@ template:
   spec:
     restartPolicy: Never
     {{- include "raftkv.serviceAccount" . | nindent 4 }}
-    {{- include "raftkv.toolPod" (dict "root" .) | nindent 4 }}
+    {{- include "raftkv.toolPod" . | nindent 4 }}
     containers:
       - name: restore
         {{- include "raftkv.container" . | nindent 8 }}
@@ -39,6 +39,7 @@ template:
         {{- end }}
         env:
           {{- include "raftkv.toolVariables" . | nindent 10 }}
+          - {name: RAFTKV_RESTORE_FROM, value: {{ include "raftkv.restoreFrom" . | include "raftkv.argument" }}}
         {{- include "raftkv.toolResources" $restore.resources | nindent 8 }}
         terminationMessagePolicy: FallbackToLogsOnError
         volumeMounts:

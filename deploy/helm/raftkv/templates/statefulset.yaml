@@ -37,4 +37,4 @@ spec:
         selector: {{ toJson . }}
         {{- end }}
         resources:
-          requests: {storage: {{ include "raftkv.quote" $volume.size }}}
+          requests: {storage: {{ $volume.size }}}
