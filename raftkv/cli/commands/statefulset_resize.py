@@ -12,7 +12,7 @@ from raftkv.cli.framework.failures import failing_on_closed_output
 from raftkv.cli.framework.signals import Stopped, stoppable
 from raftkv.cli.output.stdio import write_stderr
 from raftkv.errors import StartError, UsageError
-from raftkv.tools.statefulset.hook import Hook, Wanted
+from raftkv.tools.statefulset.hook import Hooks, Wanted
 from raftkv.tools.statefulset.kubernetes import Kubernetes
 from raftkv.tools.statefulset.pods import MAX_SIZE, Pods
 from raftkv.tools.statefulset.resize import Resize
@@ -43,9 +43,10 @@ def resize(session: Session) -> None:
     work = Resize(pods, size, endpoints, client_of, notify)
     try:
         with stoppable(), failing_on_closed_output(_RESUME):
-            if args["template-hash"]:
+            if args["hook"]:
                 wanted = Wanted(args["template-hash"], args["restored-from"], lambda: login().password)
-                Hook(work, wanted, Kubernetes(pods.statefulset, os.environ)).run(args["wait"])
+                hooks = Hooks(work, wanted, Kubernetes(pods.statefulset, os.environ))
+                (hooks.before if args["hook"] == "before" else hooks.after)(args["wait"])
             else:
                 client_of(endpoints).close()  # an unusable file is reported at once
                 work.run(args["wait"])
@@ -61,8 +62,8 @@ def _size(args: ParsedArgs) -> int:
     (text,) = args.positional
     if text not in map(str, range(1, MAX_SIZE + 1)):
         raise UsageError(f"SIZE is {text!r}, but must be a number from 1 to {MAX_SIZE}")
-    if args["restored-from"] and not args["template-hash"]:
-        raise UsageError("--restored-from is only for the chart's hook, which has --template-hash")
+    if (args["template-hash"] or args["restored-from"]) and not args["hook"]:
+        raise UsageError("--template-hash and --restored-from need --hook")
     return int(text)
 
 

@@ -1,20 +1,19 @@
-"""What the Helm chart's hook does before and after each change of a release.
-
-It is the same Job both times, and tells them apart by whether the StatefulSet is already as the chart wants it. So it
-does not matter which hooks a tool runs, or where an earlier attempt has stopped.
+"""What the Helm chart's hooks do before and after each change of a release.
 
 Membership changes come *before*: members must leave before their pods stop, and `helm --wait` and Argo CD start the
-second run only when the new pods are ready, which they become only as members.
+second hook only when the new pods are ready, which they become only as members. Both hooks start from what they find,
+so it does not matter where an earlier attempt has stopped.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from raftkv.client import PermissionDenied
 from raftkv.config.urls import Url
 from raftkv.errors import StartError
 from raftkv.state.membership import cluster_id, member_id
-from raftkv.tools.statefulset.plan import NotYet, check_complete, check_rolling_update
+from raftkv.tools.statefulset.plan import check_complete, check_rolling_update
 from raftkv.tools.statefulset.pods import MAX_SIZE, restore_token
 from raftkv.tools.statefulset.resize import PATIENCE_S, NoQuorum
 
@@ -34,44 +33,62 @@ class Wanted(NamedTuple):
     root_password: Callable[[], str | None]
 
 
-class Hook:
+class Hooks:
     def __init__(self, resize: Resize, wanted: Wanted, kubernetes: Kubernetes) -> None:
         self._resize = resize
         self._wanted = wanted
         self._kubernetes = kubernetes
 
-    def run(self, wait_s: float) -> None:
-        """Raises StartError."""
+    def before(self, wait_s: float) -> None:
+        """Rejects an unsafe change, and changes the members for a safe one. Raises StartError."""
+        self._resize.repeat(self._prepare, wait_s, PATIENCE_S)
+
+    def after(self, wait_s: float) -> None:
+        """Returns when the cluster is as the values describe it. Raises StartError."""
         resize = self._resize
-        release = resize.repeat(self._kubernetes.release, wait_s, PATIENCE_S)
-        if release is None:
-            resize.notify("There is no StatefulSet yet, so there is nothing to prepare.")
-        elif (release.replicas, release.template_hash) == (resize.size, self._wanted.template_hash):
-            resize.repeat(self._finish, wait_s, wait_s)
-        else:
-            self._check_scheme(release)
-            resize.repeat(self._prepare, wait_s, PATIENCE_S)
+        resize.repeat(self._adopt, wait_s, wait_s)
+        view = resize.repeat(self._completed, wait_s, wait_s)
+        down = [ordinal for ordinal in range(resize.size) if ordinal not in view.up]
+        members = "1 voting member" if resize.size == 1 else f"{resize.size} voting members"
+        resize.notify(f"The cluster has {members}" + (f", but {view.names(down)} cannot be reached." if down else "."))
 
     # --- before -------------------------------------------------------------------------------------------------------
 
     def _prepare(self) -> None:
-        resize, release = self._resize, self._release()
+        resize, release = self._resize, self._kubernetes.release()
+        if release is None:  # Argo CD runs this hook before the first sync too
+            resize.notify("The release is new, so there is nothing to prepare.")
+            return
+        self._check_scheme(release)
         try:
             view = resize.look()
-        except NoQuorum:
-            # The change may be the repair. Pods that never served may also be too many for the nodes.
-            if release.ready_replicas or (release.has_served and release.size != resize.size):
+        except (NoQuorum, PermissionDenied):
+            if not self._prepare_repair(release):
                 raise
-            resize.notify(
-                "No pod is ready, so this change can do no harm. Kubernetes then replaces only the last pod: if the "
-                "others need the change too, delete them."
-            )
             return
         self._check_restored(view)
         if release.template_hash != self._wanted.template_hash:
             check_rolling_update(view, resize.size)
         resize.change_members(view)
         resize.notify("The StatefulSet can be changed now.")
+
+    def _prepare_repair(self, release: Release) -> bool:
+        """Whether the change may go ahead although the members cannot be asked: it may be the repair."""
+        resize, wanted = self._resize, self._wanted
+        is_resized = resize.size != release.size or resize.size < release.replicas
+        if not is_resized and release.template_hash == wanted.template_hash and self._keeps_source(release):
+            resize.notify("The members cannot be asked, but this change does not touch them.")
+            return True
+        # Pods that have never served may be too many for the nodes.
+        if release.ready_replicas or (release.has_served and is_resized):
+            return False
+        # Kubernetes would replace only the last pod, and then wait for it to be ready, which needs the others.
+        self._kubernetes.delete_statefulset()
+        resize.notify("No pod is ready. The StatefulSet was deleted, so that all pods start again with the change.")
+        return True
+
+    def _keeps_source(self, release: Release) -> bool:
+        return release.has_served or release.restored_from == self._wanted.restored_from
 
     def _check_scheme(self, release: Release) -> None:
         if release.has_served and release.scheme != Url.parse(self._resize.pods.peer_url(0)).scheme:
@@ -82,18 +99,27 @@ class Hook:
 
     # --- after --------------------------------------------------------------------------------------------------------
 
-    def _finish(self) -> None:
-        resize = self._resize
-        view = resize.look()
-        if not self._release().has_served:
+    def _adopt(self) -> None:
+        """The members need a change here only if the release was installed over volumes of another size."""
+        view = self._resize.look()
+        if not self._own_release().has_served:
             self._kubernetes.record_has_served()
         self._check_restored(view)
         self._require_login(view)
-        view = resize.change_members(view)
-        check_complete(view, resize.size)
-        down = [ordinal for ordinal in range(resize.size) if ordinal not in view.up]
-        members = "1 voting member" if resize.size == 1 else f"{resize.size} voting members"
-        resize.notify(f"The cluster has {members}" + (f", but {view.names(down)} cannot be reached." if down else "."))
+        self._resize.change_members(view)
+
+    def _completed(self) -> View:
+        """Changes nothing, because it may outlast Helm, and so run beside the first hook of the next change."""
+        self._own_release()
+        view = self._resize.look()
+        check_complete(view, self._resize.size)
+        return view
+
+    def _own_release(self) -> Release:
+        release = self._kubernetes.release()
+        if release is None or release.replicas != self._resize.size:
+            raise StartError("the StatefulSet was scaled or deleted in the meantime", "Repeat the last change")
+        return release
 
     def _require_login(self, view: View) -> None:
         """Members apply the password only to a new cluster, not to one that was open or is restored."""
@@ -112,12 +138,6 @@ class Hook:
         self._resize.notify("The cluster was open. It now requires a login, and root has the password of the Secret.")
 
     # --- both ---------------------------------------------------------------------------------------------------------
-
-    def _release(self) -> Release:
-        release = self._kubernetes.release()
-        if release is None:
-            raise NotYet("the StatefulSet was deleted", "Install the release again")
-        return release
 
     def _check_restored(self, view: View) -> None:
         """A restore never overwrites data, so it may have done nothing. It may have been at any size."""

@@ -1,4 +1,4 @@
-"""The calls that the chart's hook makes to the Kubernetes API, with the service account of its pod."""
+"""The calls that the chart's hooks make to the Kubernetes API, with the service account of its pod."""
 
 from __future__ import annotations
 
@@ -26,11 +26,13 @@ class Release(NamedTuple):
     """The StatefulSet and its ConfigMap, as they are in the cluster."""
 
     replicas: int
+    """0 without a StatefulSet, whose pods may still run."""
     ready_replicas: int
     template_hash: str
     size: int
     """The last replicaCount. It differs from `replicas` after `kubectl scale`."""
     scheme: str
+    restored_from: str
     has_served: bool
 
 
@@ -43,24 +45,24 @@ class Kubernetes:
             namespace = (SERVICE_ACCOUNT / "namespace").read_text().strip()
         except (KeyError, ValueError, OSError) as failure:
             raise StartError(
-                f"--template-hash needs a pod with a service account: {failure}", "Omit it, except in the chart's hook"
+                f"--hook needs a pod with a service account: {failure}", "Omit it, except in the chart's hooks"
             ) from failure
         self._token = SERVICE_ACCOUNT / "token"
         self._statefulset = f"/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}"
         self._configmap = f"/api/v1/namespaces/{namespace}/configmaps/{name}"
 
     def release(self) -> Release | None:
-        """None if there is no StatefulSet. Raises StartError."""
-        statefulset = self._call("GET", self._statefulset)
-        if statefulset is None:
+        """None if it is not installed. Raises StartError."""
+        statefulset, configmap = self._call("GET", self._statefulset), self._call("GET", self._configmap)
+        if not statefulset and not configmap:
             return None
-        settings = (self._call("GET", self._configmap) or {}).get("data", {})
-        replicas = statefulset["spec"]["replicas"]
+        settings, replicas = configmap.get("data", {}), statefulset.get("spec", {}).get("replicas", 0)
         return Release(
             replicas=replicas,
             ready_replicas=statefulset.get("status", {}).get("readyReplicas", 0),
-            template_hash=statefulset["metadata"].get("annotations", {}).get("raftkv/template-hash", ""),
+            template_hash=statefulset.get("metadata", {}).get("annotations", {}).get("raftkv/template-hash", ""),
             size=len(settings.get("MEMBERS", "").split()) or replicas,
+            restored_from=settings.get("RAFTKV_RESTORE_FROM", ""),
             scheme=settings.get("SCHEME", ""),
             has_served=settings.get(_STATE) == "existing",
         )
@@ -70,12 +72,16 @@ class Kubernetes:
         Raises StartError."""
         self._call("PATCH", self._configmap, {"data": {_STATE: "existing"}})
 
+    def delete_statefulset(self) -> None:
+        """With its pods, but not its claims. Raises StartError."""
+        self._call("DELETE", self._statefulset)
+
     def _call(self, method: str, path: str, patch: object = None) -> Any:
-        """None if the object does not exist."""
+        """Returns an empty dict if the object does not exist."""
         try:
             headers = {
                 "Authorization": f"Bearer {self._token.read_text().strip()}",  # each time: the kubelet renews it
-                "Content-Type": "application/merge-patch+json",
+                "Content-Type": "application/json" if patch is None else "application/merge-patch+json",
                 "User-Agent": USER_AGENT,
             }
             with closing(HTTPSConnection(*self._address, timeout=TIMEOUT_S, context=self._tls)) as connection:
@@ -85,10 +91,10 @@ class Kubernetes:
         except (OSError, HTTPException) as failure:
             hint = "If a NetworkPolicy restricts this namespace, let the hook's pod reach the API server"
             raise NotYet(f"the Kubernetes API does not respond ({failure})", hint) from failure
-        if response.status == HTTPStatus.OK:
+        if response.status in (HTTPStatus.OK, HTTPStatus.ACCEPTED):
             return json.loads(body)
         if response.status == HTTPStatus.NOT_FOUND:
-            return None
+            return {}
         # Not final even if it is forbidden: the hook's Role is new, and may not have reached this API server.
         raise NotYet(
             f"the Kubernetes API has answered {method} {path} with {response.status} {response.reason}",

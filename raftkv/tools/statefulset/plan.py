@@ -89,8 +89,8 @@ def _check_staying(view: View, size: int, *, must_vote: bool) -> None:
 
 def check_complete(view: View, size: int) -> None:
     """Raises NotYet until the members of all pods have started, and vote."""
-    members = view.members
-    _check_voting(view, [each for each in range(size) if members[each].is_learner or not members[each].name])
+    voting = {ordinal for ordinal, each in view.members.items() if each.name and not each.is_learner}
+    _check_voting(view, sorted(set(range(size)) - voting))
 
 
 def _check_voting(view: View, joining: list[int]) -> None:

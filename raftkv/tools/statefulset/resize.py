@@ -44,7 +44,8 @@ class Resize:
         self._connect = connect
         self.added: list[str] = []
         self.removed: list[str] = []
-        self._has_begun = False
+        self._began_s = time.monotonic()
+        self._has_changed = False
         """A change was requested, and so may have been made."""
 
     def run(self, wait_s: float) -> None:
@@ -52,9 +53,9 @@ class Resize:
         self.repeat(lambda: self.change_members(self.look()), wait_s, PATIENCE_S)
 
     def repeat(self, attempt: Callable[[], T], wait_s: float, patience_s: float) -> T:
-        """Calls `attempt` until it returns: for `wait_s`, but at most for `patience_s` while nothing has changed.
-        Raises StartError."""
-        began_s, reported = time.monotonic(), ""
+        """Calls `attempt` until it returns. Raises StartError if the command has taken `wait_s`, or `patience_s`
+        without having changed anything."""
+        reported = ""
         while True:
             try:
                 return attempt()
@@ -68,8 +69,8 @@ class Resize:
                 obstacle = NotYet(f"the cluster has not made the change: {failure}", "See `raftkv status` in a pod")
             except NotYet as failure:
                 obstacle = failure
-            if time.monotonic() - began_s >= (wait_s if self._has_begun else min(wait_s, patience_s)):
-                outcome = "Then repeat the change to finish it" if self._has_begun else "No member was changed"
+            if time.monotonic() - self._began_s >= (wait_s if self._has_changed else min(wait_s, patience_s)):
+                outcome = "Then repeat the change to finish it" if self._has_changed else "No member was changed"
                 raise StartError(obstacle.text, f"{obstacle.hint}. {outcome}")
             if obstacle.text != reported:
                 reported = obstacle.text
@@ -112,11 +113,11 @@ class Resize:
         staying = [url for ordinal in view.up if ordinal < self.size for url in view.members[ordinal].client_urls]
         return self._connect(staying or self._endpoints)
 
-    def change_members(self, view: View) -> View:
-        """Returns the view in which no change is left. Raises StartError and EtcdError."""
+    def change_members(self, view: View) -> None:
+        """Raises StartError and EtcdError."""
         while (change := next_change(view, self.size)) is not None:
             name = self.pods.name(change.ordinal)
-            self._has_begun = True
+            self._has_changed = True
             with self.client(view) as client:
                 if isinstance(change, Add):
                     member = client.members.add(self.pods.peer_url(change.ordinal), learner=True)
@@ -127,4 +128,3 @@ class Resize:
                     self.removed.append(name)
                     self.notify(f"{name} ({change.member_id:x}) was removed.")
             view = self.look()
-        return view

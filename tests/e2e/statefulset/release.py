@@ -1,4 +1,4 @@
-"""A stand-in for Helm and the Kubernetes API around a `StatefulSet`. The hook is the real command, in this process."""
+"""A stand-in for Helm and the Kubernetes API around a `StatefulSet`. The hooks are real, and run in this process."""
 
 import itertools
 import json
@@ -29,29 +29,39 @@ class Release:
         """None while there is no StatefulSet."""
         self.template = "first"
 
-    def hook(self, size, *flags, template=None, wait_s=2 * PATIENCE_S):
+    def before(self, size, *flags, template=None, wait_s=2 * PATIENCE_S):
         """Raises StartError."""
-        values = (str(size), f"--template-hash={template or self.template}", f"--wait={wait_s}s")
-        assert run_raising("statefulset", "resize", *values, *self.cluster.flags(range(size)), *flags) == 0
+        self._hook(size, wait_s, "--hook=before", f"--template-hash={template or self.template}", *flags)
 
-    def apply(self, size):
+    def after(self, size, *flags, wait_s=2 * PATIENCE_S):
+        """Raises StartError."""
+        self._hook(size, wait_s, "--hook=after", *flags)
+
+    def _hook(self, size, wait_s, *flags):
+        connection = (*self.cluster.flags(range(size)), f"--command-timeout={PATIENCE_S}s")
+        assert run_raising("statefulset", "resize", str(size), f"--wait={wait_s}s", *connection, *flags) == 0
+
+    def apply(self, size, schedulable=None):
         self.replicas = size
         self.cluster.config_map["SCHEME"] = self.cluster.scheme
         self.cluster.set_members(size)
-        self.cluster.scale(size)
+        self.cluster.scale(schedulable or size)
 
     def install(self, size):
         self.apply(size)
-        self.hook(size)
+        self.after(size)
 
     def upgrade(self, size):
-        self.hook(size)
+        self.before(size)
         self.install(size)
 
     def uninstall(self):
+        self.delete_statefulset()
+        del self.cluster.config_map[STATE], self.cluster.config_map["SCHEME"]
+
+    def delete_statefulset(self):
         self.cluster.scale(0)
         self.replicas = None
-        del self.cluster.config_map[STATE]
 
     def members(self):
         """Name -> id. All must be voters."""
@@ -61,14 +71,16 @@ class Release:
         return {each.name: each.id for each in members}
 
     def find(self, path):
-        if self.replicas is None:
+        if path == _CONFIGMAP and "SCHEME" in self.cluster.config_map:
+            return {"data": self.cluster.config_map}
+        if path != _STATEFULSET or self.replicas is None:
             return None
-        statefulset = {
+        ready = len(self.cluster.running) if len(self.cluster.running) > self.replicas // 2 else 0
+        return {
             "metadata": {"annotations": {"raftkv/template-hash": self.template}},
             "spec": {"replicas": self.replicas},
-            "status": {"readyReplicas": ready} if (ready := sum(map(self.cluster.probe, self.cluster.running))) else {},
+            "status": {"readyReplicas": ready} if ready else {},
         }
-        return {_STATEFULSET: statefulset, _CONFIGMAP: {"data": self.cluster.config_map}}[path]
 
 
 @contextmanager
@@ -86,6 +98,11 @@ def release_of(cluster, monkeypatch):
         def do_PATCH(self):
             assert (self.path, self.headers["Content-Type"]) == (_CONFIGMAP, "application/merge-patch+json")
             cluster.config_map |= json.loads(self.rfile.read(int(self.headers["Content-Length"])))["data"]
+            self.do_GET()
+
+        def do_DELETE(self):
+            assert self.path == _STATEFULSET
+            release.delete_statefulset()
             self.do_GET()
 
     account = cluster.directory / "account"

@@ -11,7 +11,10 @@ from raftkv.errors import StartError
 from tests.e2e.statefulset.release import STATE, release_of, writing
 from tests.e2e.statefulset.support import StatefulSet
 from tests.support.cli import run_cli
+from tests.support.patience import EXPIRES_S
 from tests.support.waiting import wait_until
+
+_EXPIRES = f"--command-timeout={EXPIRES_S}s"
 
 
 @pytest.fixture
@@ -52,16 +55,16 @@ def test_interrupted_changes(new_release):
     with writing(cluster):
         killer = threading.Thread(target=kill_leader)
         killer.start()
-        release.hook(5)
+        release.before(5)
         killer.join()
         release.upgrade(3)
         assert release.members() == founders
 
-        release.hook(5)
+        release.before(5)
         release.upgrade(5)
         five = release.members()
 
-        release.hook(3)
+        release.before(3)
         release.upgrade(5)
         assert set(release.members().items()) & set(five.items()) == set(founders.items())
         assert release.members().keys() == five.keys()
@@ -70,44 +73,46 @@ def test_interrupted_changes(new_release):
 def test_a_member_that_is_down_blocks_only_unsafe_changes(new_release, capsys):
     release = new_release()
     release.install(3)
-    cluster, before = release.cluster, release.members()
+    cluster, members = release.cluster, release.members()
 
     cluster.stop(1)
     for size, template, reason in ((5, None, "kv-1 cannot be reached"), (3, "second", "would lose the quorum")):
         with pytest.raises(StartError, match=f"{reason}.*No member was changed"):
-            release.hook(size, template=template, wait_s=0)
-    release.hook(3)
+            release.before(size, template=template, wait_s=0)
+    release.before(3)
+    release.after(3)
     assert "3 voting members, but kv-1 cannot be reached" in capsys.readouterr().out
 
     cluster.start(1)
     cluster.wait_ready()
     cluster.stop(2)  # as after a bad image
-    release.hook(3, template="second")
+    release.before(3, template="second")
+    assert release.replicas == 3
 
-    cluster.stop(1)
-    wait_until("no pod is ready", lambda: not cluster.probe(0))
-    release.hook(3, "--command-timeout=1s", template="second")
+    cluster.stop(1, kill=True)
     with pytest.raises(StartError, match="no quorum"):
-        release.hook(1, "--command-timeout=1s", wait_s=0)
-
-    cluster.start(1, 2)
-    assert release.members() == before
+        release.before(1, _EXPIRES, wait_s=0)
+    release.before(3, _EXPIRES)
+    assert release.replicas == 3
+    release.before(3, _EXPIRES, template="second")
+    assert cluster.running == [], "the repair would not reach all pods"
+    with pytest.raises(StartError, match="no quorum"):
+        release.before(1, _EXPIRES, wait_s=0)
+    release.install(3)
+    assert release.members() == members
 
 
 def test_pods_that_never_ran_may_become_one(new_release):
     """As on a laptop, whose single node takes only one of three pods."""
     release = new_release()
-    release.hook(3)  # Argo CD runs it before the first sync
-    release.replicas = 3
-    release.cluster.start(0)
+    release.before(3)  # Argo CD runs it before the first sync
+    release.apply(3, schedulable=1)
     with pytest.raises(StartError, match="no quorum"):
-        release.hook(3, "--command-timeout=1s", wait_s=0)
+        release.after(3, _EXPIRES, wait_s=0)
     assert STATE not in release.cluster.config_map
 
-    release.hook(1, "--command-timeout=1s")
-    release.apply(1)
-    release.cluster.kill(0)
-    release.hook(1)
+    release.before(1, _EXPIRES)
+    release.install(1)
     assert release.cluster.config_map[STATE] == "existing"
 
 
@@ -116,16 +121,18 @@ def test_requests_for_a_password_tls_or_a_restore_are_not_ignored(new_release, m
     release.install(1)
     cluster = release.cluster
 
-    with pytest.raises(StartError, match="pvc://backups/ was not restored"):
-        release.hook(1, "--restored-from=pvc://backups/")
+    for hook in (release.before, release.after):
+        with pytest.raises(StartError, match="pvc://backups/ was not restored"):
+            hook(1, "--restored-from=pvc://backups/")
 
-    with monkeypatch.context() as patch, pytest.raises(StartError, match="TLS cannot be switched"):
+    with monkeypatch.context() as patch:
         patch.setenv("RAFTKV_PEER_URL", cluster.pods.peer_url_pattern.replace("http:", "https:"))
-        release.hook(1, template="second")
+        with pytest.raises(StartError, match="TLS cannot be switched"):
+            release.before(1, template="second")
 
     cluster.password = "secret"
     with pytest.raises(StartError, match="cannot read the password"):
-        release.hook(1, template="second", wait_s=0)
+        release.before(1, template="second", wait_s=0)
     cluster.password_file.write_text("secret\n")
     release.upgrade(1)
     with Client(cluster.client_url(0)) as anyone, pytest.raises(PermissionDenied):
@@ -134,7 +141,8 @@ def test_requests_for_a_password_tls_or_a_restore_are_not_ignored(new_release, m
 
     cluster.password_file.write_text("another")
     with pytest.raises(StartError, match="root's present password"):
-        release.hook(3)
+        release.before(3)
+    release.before(1)  # this change may correct the Secret
 
 
 def test_install_over_the_volumes_of_another_size(new_release):
@@ -166,10 +174,10 @@ def test_by_hand(tmp_path):
         (["0"], "from 1 to 7"),
         (["8"], "from 1 to 7"),
         (["three"], "from 1 to 7"),
-        (["3", "--restored-from=s3://backups"], "only for the chart's hook"),
+        (["3", "--restored-from=s3://backups"], "need --hook"),
         (["3", "--password-file=missing"], "needs --user"),
         (["3", "--user=root", "--password-file=missing"], "cannot read the password"),
-        (["3", "--template-hash=first"], "needs a pod with a service account"),
+        (["3", "--hook=before"], "needs a pod with a service account"),
     ],
 )
 def test_bad_input(arguments, message, monkeypatch):

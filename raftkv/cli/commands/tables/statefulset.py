@@ -6,7 +6,7 @@ from typing import Final
 
 from raftkv.cli.framework.command import OUTPUT, Command, Group
 from raftkv.cli.framework.connection import CONNECTION_FLAGS, TLS_FLAGS
-from raftkv.cli.framework.flags import DURATION, LIST, REPEATED, TEXT, Flag
+from raftkv.cli.framework.flags import DURATION, LIST, REPEATED, TEXT, Flag, choice_flag
 
 _SERVE: Final = Command(
     "serve",
@@ -30,16 +30,17 @@ _RESIZE: Final = Command(
         *CONNECTION_FLAGS,
         Flag("password-file", "file with the password of --user", TEXT, metavar="FILE"),
         Flag("wait", "give up after this time (4m30s)", DURATION, default=270.0),
-        Flag("template-hash", "run as the chart's hook, for the pod template with this hash", TEXT, metavar="HASH"),
-        Flag("restored-from", "the chart's restore.from, which the data must come from", TEXT, metavar="SOURCE"),
+        choice_flag("hook", "run as the Helm chart's hook before or after a change", ("before", "after")),
+        Flag("template-hash", "for --hook: the hash of the new pod template", TEXT, metavar="HASH"),
+        Flag("restored-from", "for --hook: what the data must have been restored from", TEXT, metavar="SOURCE"),
         OUTPUT,
     ),
     """Run it before you scale the StatefulSet. It removes the members whose pods will stop, and adds the missing ones
 as learners, which are promoted when their pods have caught up. It changes nothing unless all members that stay are up.
 If it is interrupted, run it again.
 
-The Helm chart runs it before and after each change, with --template-hash. It then also rejects a rolling update that
-would lose the quorum, waits for the promotions, and records in the ConfigMap that the cluster exists.""",
+The Helm chart runs it before and after each change, with --hook. Before, it also rejects a rolling update that would
+lose the quorum. Afterwards it records in the ConfigMap that the cluster exists, and waits for the promotions.""",
     ("kubectl exec raftkv-0 -- raftkv statefulset resize 5",),
     is_admin=True,
 )
