@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
 
 
-def serve(_session: Session) -> None:
+def serve(session: Session) -> None:
     inherited, pod = inherited_descriptors(), Pod.from_environment(os.environ)
     with translating_storage_errors("cannot start"):
         os.environ.update(settings(pod, os.environ))

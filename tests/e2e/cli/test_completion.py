@@ -41,7 +41,7 @@ def completed(member: Server, *words: str) -> list[str]:
     ("words", "found"),
     [
         (("me",), ["member"]),
-        (("s",), ["salvage", "serve", "snapshot", "status"]),
+        (("s",), ["salvage", "serve", "snapshot", "statefulset", "status"]),
         (("member", ""), ["list", "add", "remove", "update", "promote", "replace"]),
         (("--endpoints=x:1", "member", "p"), ["promote"]),
         (("get", "--pre"), ["--prefix"]),

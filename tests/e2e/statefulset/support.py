@@ -67,7 +67,7 @@ class StatefulSet:
             self.config_map["ETCD_INITIAL_ROOT_PASSWORD_FILE"] = str(self.password_file)
         self._containers: dict[int, Process] = {}
         self._lock = threading.Lock()
-        self._closed = threading.Event()
+        self._stopping = threading.Event()
         self._kubelet = threading.Thread(target=self._restart_exited, daemon=True)
         self._kubelet.start()
 
@@ -88,7 +88,7 @@ class StatefulSet:
         return self
 
     def __exit__(self, *_exception: object) -> None:
-        self._closed.set()
+        self._stopping.set()
         self._kubelet.join()
         for each in self._containers.values():
             each.kill()
@@ -178,7 +178,7 @@ class StatefulSet:
         self._containers[ordinal].spawn(command, clean_environment() | self.environment(ordinal))
 
     def _restart_exited(self) -> None:
-        while not self._closed.wait(_RESTART_S):
+        while not self._stopping.wait(_RESTART_S):
             with self._lock:
                 for ordinal, container in self._containers.items():
                     if not container.is_running:

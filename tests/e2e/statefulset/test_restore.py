@@ -117,6 +117,7 @@ def test_three_members_are_restored_once_over_tls(tmp_path: Path, snapshot: Path
         assert value(cluster, 0) == b"newer"
 
 
+@pytest.mark.nightly
 def test_five_members_are_restored_from_etcd_only_when_all_are_empty(tmp_path: Path) -> None:
     files = unpack(ARCHIVES[-1], tmp_path / "etcd")
     with restoring(tmp_path, 5) as cluster:
