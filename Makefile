@@ -24,7 +24,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 
-.PHONY: help linux setup run cluster cluster-stop test test-all coverage compiled compatibility lint format proto client lock bench kubernetes kubeadm chaos sim differential upstream records release-check release-data dist images test-images smoke docs clean
+.PHONY: help linux setup run cluster cluster-stop test test-all coverage compiled compatibility lint format proto client manifests lock bench kubernetes kubeadm chaos sim differential upstream records release-check release-data dist images test-images smoke docs clean
 
 # Prints each "##@ heading" and each "target: ## text", in the order of this file.
 help:
@@ -65,7 +65,7 @@ cluster-stop: linux setup ## Stop these members; their data is kept
 test: linux $(VENV)/.collected-quick ## Run the tests that are not marked slow: about 3 minutes (PYTEST="-k name" to choose, COMPILED=1: compiled)
 	@$(TESTS) -m "not slow" --hypothesis-profile=quick $(PYTEST)
 
-lint: setup     ## Check style, types, imports and the shell scripts
+lint: setup     ## Check style, types, imports, the shell scripts and the Helm chart
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 	@$(BIN)/mypy
@@ -73,6 +73,8 @@ lint: setup     ## Check style, types, imports and the shell scripts
 	@# SC2015 is `A && B || fail`, which is meant.
 	@if command -v shellcheck >/dev/null; then shellcheck --external-sources --exclude=SC2015 $(SCRIPTS); \
 	 else echo "SKIPPED [1] the shell scripts: needs shellcheck (Debian and Homebrew: shellcheck; Fedora: ShellCheck)"; fi
+	@if command -v helm >/dev/null; then helm lint --strict --quiet deploy/helm/raftkv && $(BIN)/python deploy/helm/make_manifests.py --check; \
+	 else echo "SKIPPED [1] the Helm chart: needs helm (Homebrew and Fedora: helm; conda-forge: kubernetes-helm)"; fi
 
 ##@ Develop
 
@@ -121,7 +123,7 @@ smoke: setup    ## Test the images, and a Compose cluster under faults (needs Do
 kubernetes: linux setup ## Run a real Kubernetes control plane on three members, and kill their leader (needs Go; see docs/guide/kubernetes.md)
 	@$(if $(filter 0,$(COMPILED)),,$(COMPILE) build; $(COMPILE) run) $(BIN)/python -m bench.kubernetes $(KUBERNETES)
 
-kubeadm: linux setup ## Run kubeadm, real kubelets and the StatefulSet on the images (needs root on Debian; KUBEADM="--help" for more)
+kubeadm: linux setup ## Run kubeadm, real kubelets, the StatefulSet and the Helm chart on the images (needs root on Debian; KUBEADM="--help" for more)
 	@$(BIN)/python -m tests.e2e.kubeadm $(KUBEADM)
 
 bench: linux setup ## Run the reference benchmark against etcd: about half an hour (needs Go, and root for some rows; BENCH="--help" for more)
@@ -135,12 +137,16 @@ proto: setup    ## Generate raftkv/pb from protos/
 client: setup   ## Generate the blocking client raftkv/client/_sync from raftkv/client/_aio
 	@$(BIN)/python raftkv/client/_make_sync.py
 
+manifests: setup ## Generate deploy/kubernetes from the Helm chart, and the chart's rules and dashboard (needs helm)
+	@$(BIN)/python deploy/helm/make_manifests.py
+
 lock:           ## Regenerate deploy/*.lock from pyproject.toml (needs Python 3.11; UPGRADE=1: the newest versions)
 	@PYTHON=$(PYTHON) deploy/lock.sh $(if $(filter 1,$(UPGRADE)),--upgrade)
 
 docs: setup     ## Generate the reference pages (configuration, metrics, client API), the README's figures and the dashboard
 	@$(BIN)/python -m docs.generate
 	@$(BIN)/python deploy/grafana/make_dashboard.py > deploy/grafana/dashboards/raftkv.json
+	@cp deploy/grafana/dashboards/raftkv.json deploy/helm/raftkv/files/dashboard.json
 
 compatibility: linux setup ## Test every rule of the etcd API; write docs/reference/compatibility.md, and the evidence to build/
 	@rm -f $(RULES); $(BIN)/python -m pytest $(PYTEST) --rules=all --compatibility-report=$(RULES); status=$$?; \
