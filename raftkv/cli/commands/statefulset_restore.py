@@ -50,8 +50,7 @@ def _sender(args: ParsedArgs) -> Sender:
     except ValueError as why:
         raise UsageError(f"--endpoints: {why}") from None
     endpoints = {each: tls_for(each, args) for each in urls}
-    source = os.environ.get("RAFTKV_RESTORE_FROM", "")
-    return Sender(url, tls_for(url, args), endpoints, source, lambda text: write_stderr(f"{text}\n"))
+    return Sender(url, tls_for(url, args), endpoints, lambda text: write_stderr(f"{text}\n"))
 
 
 def _snapshot(args: ParsedArgs, scratch_file: Path) -> Path:

@@ -1,6 +1,6 @@
 """Pod 0 of a new cluster receives a snapshot on its peer URL, and restores it as one of all members.
 
-    BeginRestore(source) -> upload id    discards any earlier upload
+    BeginRestore() -> upload id          discards any earlier upload
     WriteRestore(upload id + bytes)      appends
     FinishRestore(upload id)             responds when the data directory is complete
 
@@ -123,15 +123,13 @@ class _Receiver:
         self._obstacle = obstacle
         return True
 
-    def _on_begin(self, call: Call, source: bytes) -> None:
+    def _on_begin(self, call: Call, _message: bytes) -> None:
         if wal_location(self._config.data_dir, self._config.wal_dir):  # two directories cannot be moved in one step
             call.fail(Code.FAILED_PRECONDITION, "it has a separate WAL directory. Remove ETCD_WAL_DIR")
         elif self._obstacle or self._finish is not None:
             call.fail(Code.UNAVAILABLE, self._obstacle or "it is restoring a snapshot")
         else:
             self._discard()
-            # A corrected restore.from reaches the new Job, but not this running pod.
-            self._source = source.decode(errors="replace") or self._source
             self._upload_id = secrets.token_bytes(_ID_BYTES)
             call.reply(self._upload_id)
 

@@ -33,14 +33,12 @@ _NOT_WAITING: Final = (
 
 class Sender:
     def __init__(
-        self, url: Url, tls: Tls | None, endpoints: Mapping[Url, Tls | None], source: str, say: Callable[[str], None]
+        self, url: Url, tls: Tls | None, endpoints: Mapping[Url, Tls | None], say: Callable[[str], None]
     ) -> None:
-        """`url`: the peer URL of pod 0. `endpoints`: client URLs, whose contexts must not be `tls`. `source`: what the
-        cluster's token is derived from; empty leaves that to pod 0."""
+        """`url`: the peer URL of pod 0. `endpoints`: client URLs, whose contexts must not be `tls`."""
         self._url = url
         self._tls = tls
         self._endpoints = endpoints
-        self._source = source
         self._say = say
         self._said = ""
 
@@ -67,7 +65,7 @@ class Sender:
     async def _upload(self, snapshot: Path | None) -> None:
         with closing(Channel(asyncio.get_running_loop(), self._url.host, self._url.port, tls=self._tls)) as channel:
             await channel.look_up()
-            upload_id = await channel.unary_future(_path("Begin"), self._source.encode(), _CALL_S)
+            upload_id = await channel.unary_future(_path("Begin"), b"", _CALL_S)
             if snapshot is not None:
                 for chunk in file_chunks(snapshot):
                     await channel.unary_future(_path("Write"), upload_id + chunk, _CALL_S)

@@ -124,7 +124,7 @@ def release_of(cluster, monkeypatch):
 @contextmanager
 def writing(cluster):
     """Puts keys during the block. Afterwards every pod must have each one that was acknowledged."""
-    acknowledged, done = set(), threading.Event()
+    acknowledged, stop = set(), threading.Event()
 
     def write():
         with cluster.client(*range(5)) as client:
@@ -132,7 +132,7 @@ def writing(cluster):
                 with suppress(EtcdError):
                     client.put(key, "")
                     acknowledged.add(key)
-                if done.wait(0.02):
+                if stop.wait(0.02):
                     return
 
     thread = threading.Thread(target=write)
@@ -141,7 +141,7 @@ def writing(cluster):
         wait_until("a write is acknowledged", lambda: acknowledged)
         yield
     finally:
-        done.set()
+        stop.set()
         thread.join()
     for ordinal in cluster.running:
         with cluster.client(ordinal) as client:

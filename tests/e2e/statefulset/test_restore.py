@@ -68,10 +68,10 @@ def job(cluster: StatefulSet, source: object, *flags: str, **environ: str) -> su
     return cluster.job("restore", str(source), *connection, *flags, environ=environ)
 
 
-def check_restored(cluster: StatefulSet, done: subprocess.CompletedProcess[bytes], source: str = SOURCE) -> None:
+def check_restored(cluster: StatefulSet, done: subprocess.CompletedProcess[bytes]) -> None:
     assert (done.returncode, b"has restored" in done.stdout) == (0, True), done.stderr
     cluster.wait_ready()
-    environ = cluster.environment(0) | {"ETCD_INITIAL_CLUSTER_TOKEN": restore_token(source)}
+    environ = cluster.environment(0) | {"ETCD_INITIAL_CLUSTER_TOKEN": restore_token(SOURCE)}
     expected = static_initial_cluster(load((), environ | settings(Pod.from_environment(environ), environ)))
     for each in cluster.running:
         assert f'"cluster-id":"{expected.cluster_id:x}"' in wait_published(cluster, each)
@@ -153,7 +153,7 @@ def test_bad_sources_leave_the_pod_waiting_for_a_corrected_one(tmp_path: Path, s
             assert (failed.returncode, text in failed.stderr.decode()) == (1, True), failed.stderr
             assert not list(cluster.volume(0).iterdir())
         assert cluster.log(0).count(WAITS) == 1, "it has not restarted"
-        check_restored(cluster, job(cluster, snapshot, RAFTKV_RESTORE_FROM="pvc://corrected/"), "pvc://corrected/")
+        check_restored(cluster, job(cluster, snapshot))
 
 
 def test_an_interrupted_upload_leaves_nothing(tmp_path: Path, snapshot: Path) -> None:

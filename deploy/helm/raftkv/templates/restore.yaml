@@ -39,7 +39,6 @@ template:
         {{- end }}
         env:
           {{- include "raftkv.toolVariables" . | nindent 10 }}
-          - {name: RAFTKV_RESTORE_FROM, value: {{ include "raftkv.restoreFrom" . | include "raftkv.argument" }}}
         {{- include "raftkv.toolResources" $restore.resources | nindent 8 }}
         terminationMessagePolicy: FallbackToLogsOnError
         volumeMounts:
