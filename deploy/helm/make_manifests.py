@@ -60,7 +60,7 @@ def _settings(introduction: str, *values: str) -> str:
 def _stateful_set() -> str:
     """One file for all cases, since its Secrets are optional."""
     text = _render("statefulset.yaml", *_SECRETS)
-    text = _replace(text, r"^  annotations:\n +raftkv/template-hash: .*\n")
+    text = _replace(text, r"^  annotations:\n( +raftkv/\w+-hash: .*\n)+")
     text = _replace(text, r"^ +raftkv/settings-hash: .*\n")
     text = _replace(text, r"optional: false", "optional: true")
     text = _replace(text, r"# With it, a new .*", "# If it exists, a new cluster requires a login.")

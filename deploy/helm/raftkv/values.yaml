@@ -41,7 +41,7 @@ tls:
 
 # --- Storage ----------------------------------------------------------------------------------------------------------
 
-# Kubernetes rejects changes of these in a running release. The claims outlive their members and the release.
+# A StatefulSet cannot change these: the manual says how to expand volumes. Claims outlive their members and the release.
 persistence:
   # The store's quota is 40 % of it, and at most 8 GiB. ETCD_QUOTA_BACKEND_BYTES in extraEnvVars sets another.
   size: 20Gi

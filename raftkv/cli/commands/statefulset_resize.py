@@ -44,7 +44,9 @@ def resize(session: Session) -> None:
     try:
         with stoppable(), failing_on_closed_output(_RESUME):
             if args["hook"]:
-                wanted = Wanted(args["template-hash"], args["restored-from"], lambda: login().password)
+                wanted = Wanted(
+                    args["template-hash"], args["claim-hash"], args["restored-from"], lambda: login().password
+                )
                 hooks = Hooks(work, wanted, Kubernetes(pods.statefulset, os.environ))
                 (hooks.before if args["hook"] == "before" else hooks.after)(args["wait"])
             else:
@@ -62,8 +64,9 @@ def _size(args: ParsedArgs) -> int:
     (text,) = args.positional
     if text not in map(str, range(1, MAX_SIZE + 1)):
         raise UsageError(f"SIZE is {text!r}, but must be a number from 1 to {MAX_SIZE}")
-    if (args["template-hash"] or args["restored-from"]) and not args["hook"]:
-        raise UsageError("--template-hash and --restored-from need --hook")
+    for name in ("template-hash", "claim-hash", "restored-from"):
+        if args[name] and not args["hook"]:
+            raise UsageError(f"--{name} needs --hook")
     return int(text)
 
 

@@ -29,6 +29,7 @@ class Wanted(NamedTuple):
     """The chart's values, other than the size."""
 
     template_hash: str
+    claim_hash: str
     restored_from: str
     root_password: Callable[[], str | None]
 
@@ -60,6 +61,7 @@ class Hooks:
             resize.notify("The release is new, so there is nothing to prepare.")
             return
         self._check_scheme(release)
+        self._check_claims(release)
         try:
             view = resize.look()
         except (NoQuorum, PermissionDenied):
@@ -97,11 +99,26 @@ class Hooks:
                 "Nothing was changed. Restore a snapshot into a new release: see docs/operations/helm.md",
             )
 
+    def _check_claims(self, release: Release) -> None:
+        """Kubernetes would reject it too, but only after the members and their quota have changed."""
+        if release.claim_hash not in ("", self._wanted.claim_hash):
+            raise StartError(
+                "the values under `persistence` have changed, but the claims of a StatefulSet cannot",
+                "Nothing was changed. Change the claims with kubectl, run `kubectl delete statefulset "
+                f"{self._resize.pods.statefulset} --cascade=orphan`, which keeps the pods, and repeat the upgrade",
+            )
+
     # --- after --------------------------------------------------------------------------------------------------------
 
     def _adopt(self) -> None:
         """The members need a change here only if the release was installed over volumes of another size."""
-        view = self._resize.look()
+        try:
+            view = self._resize.look()
+        except NoQuorum as failure:
+            if not self._wanted.restored_from:
+                raise
+            logs = f"kubectl logs -l app.kubernetes.io/name={self._resize.pods.statefulset}-restore"
+            raise NoQuorum(failure.text, f"{failure.hint}. For the restore: {logs}") from failure
         if not self._own_release().has_served:
             self._kubernetes.record_has_served()
         self._check_restored(view)

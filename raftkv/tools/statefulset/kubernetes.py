@@ -29,6 +29,7 @@ class Release(NamedTuple):
     """0 without a StatefulSet, whose pods may still run."""
     ready_replicas: int
     template_hash: str
+    claim_hash: str
     size: int
     """The last replicaCount. It differs from `replicas` after `kubectl scale`."""
     scheme: str
@@ -57,10 +58,12 @@ class Kubernetes:
         if not statefulset and not configmap:
             return None
         settings, replicas = configmap.get("data", {}), statefulset.get("spec", {}).get("replicas", 0)
+        annotations = statefulset.get("metadata", {}).get("annotations", {})
         return Release(
             replicas=replicas,
             ready_replicas=statefulset.get("status", {}).get("readyReplicas", 0),
-            template_hash=statefulset.get("metadata", {}).get("annotations", {}).get("raftkv/template-hash", ""),
+            template_hash=annotations.get("raftkv/template-hash", ""),
+            claim_hash=annotations.get("raftkv/claim-hash", ""),
             size=len(settings.get("MEMBERS", "").split()) or replicas,
             restored_from=settings.get("RAFTKV_RESTORE_FROM", ""),
             scheme=settings.get("SCHEME", ""),

@@ -31,7 +31,9 @@ class Release:
 
     def before(self, size, *flags, template=None, wait_s=2 * PATIENCE_S):
         """Raises StartError."""
-        self._hook(size, wait_s, "--hook=before", f"--template-hash={template or self.template}", *flags)
+        self._hook(
+            size, wait_s, "--hook=before", "--claim-hash=20Gi", f"--template-hash={template or self.template}", *flags
+        )
 
     def after(self, size, *flags, wait_s=2 * PATIENCE_S):
         """Raises StartError."""
@@ -77,7 +79,7 @@ class Release:
             return None
         ready = len(self.cluster.running) if len(self.cluster.running) > self.replicas // 2 else 0
         return {
-            "metadata": {"annotations": {"raftkv/template-hash": self.template}},
+            "metadata": {"annotations": {"raftkv/template-hash": self.template, "raftkv/claim-hash": "20Gi"}},
             "spec": {"replicas": self.replicas},
             "status": {"readyReplicas": ready} if ready else {},
         }

@@ -145,6 +145,17 @@ def test_requests_for_a_password_tls_or_a_restore_are_not_ignored(new_release, m
     release.before(1)  # this change may correct the Secret
 
 
+def test_other_claims_need_a_new_statefulset(new_release):
+    release = new_release()
+    release.install(1)
+    with pytest.raises(StartError, match="--cascade=orphan"):
+        release.before(3, "--claim-hash=40Gi")
+    assert list(release.members()) == ["kv-0"]
+    release.replicas = None  # its pod runs on
+    release.before(1, "--claim-hash=40Gi")
+    assert release.cluster.running == [0]
+
+
 def test_install_over_the_volumes_of_another_size(new_release):
     release = new_release()
     release.install(1)
@@ -174,7 +185,7 @@ def test_by_hand(tmp_path):
         (["0"], "from 1 to 7"),
         (["8"], "from 1 to 7"),
         (["three"], "from 1 to 7"),
-        (["3", "--restored-from=s3://backups"], "need --hook"),
+        (["3", "--restored-from=s3://backups"], "needs --hook"),
         (["3", "--password-file=missing"], "needs --user"),
         (["3", "--user=root", "--password-file=missing"], "cannot read the password"),
         (["3", "--hook=before"], "needs a pod with a service account"),

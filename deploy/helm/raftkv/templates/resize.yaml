@@ -59,6 +59,7 @@ spec:
             - {{ int .Values.replicaCount | quote }}
             - --hook={{ $phase }}
             - --template-hash={{ include "raftkv.templateHash" . }}
+            - --claim-hash={{ include "raftkv.claimHash" . }}
             - --wait={{ .Values.resizeJob.wait }}
             {{- include "raftkv.connection" (dict "root" .) | nindent 12 }}
             {{- if .Values.restore.from }}

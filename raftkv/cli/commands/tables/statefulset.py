@@ -32,6 +32,7 @@ _RESIZE: Final = Command(
         Flag("wait", "give up after this time (4m30s)", DURATION, default=270.0),
         choice_flag("hook", "run as the Helm chart's hook before or after a change", ("before", "after")),
         Flag("template-hash", "for --hook: the hash of the new pod template", TEXT, metavar="HASH"),
+        Flag("claim-hash", "for --hook: the hash of the new claim template", TEXT, metavar="HASH"),
         Flag("restored-from", "for --hook: what the data must have been restored from", TEXT, metavar="SOURCE"),
         OUTPUT,
     ),
