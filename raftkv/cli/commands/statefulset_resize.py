@@ -12,6 +12,7 @@ from raftkv.cli.framework.failures import failing_on_closed_output
 from raftkv.cli.framework.signals import Stopped, stoppable
 from raftkv.cli.output.stdio import write_stderr
 from raftkv.errors import StartError, UsageError
+from raftkv.tools.statefulset.extra_variables import check_extra_variables
 from raftkv.tools.statefulset.hook import Hooks, Wanted
 from raftkv.tools.statefulset.kubernetes import Kubernetes
 from raftkv.tools.statefulset.pods import MAX_SIZE, Pods
@@ -44,6 +45,7 @@ def resize(session: Session) -> None:
     try:
         with stoppable(), failing_on_closed_output(_RESUME):
             if args["hook"]:
+                check_extra_variables(os.environ, has_password=bool(args["user"]), has_tls=bool(args["cacert"]))
                 wanted = Wanted(
                     args["template-hash"], args["claim-hash"], args["restored-from"], lambda: login().password
                 )

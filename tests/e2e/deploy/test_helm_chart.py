@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from raftkv.tools.statefulset import extra_variables
 from raftkv.tools.statefulset.pods import MAX_SIZE, Pods
 from raftkv.version import RAFTKV_VERSION
 from tests.e2e.deploy.helm_support import (
@@ -380,3 +381,5 @@ def test_unseen_variables_override_only_what_is_harmless() -> None:
     names = ("MEMBERS", "SCHEME", "ETCD_NAME", "ETCD_REPLACE_LOST_MEMBER", "ETCD_PEER_CLIENT_CERT_AUTH")
     environment = objects.environment(more=harmless, hidden=dict.fromkeys(names, "other"))
     assert environment == render(seen).environment() | harmless
+    for hook in ("resize", "settle"):
+        assert [each["prefix"] for each in objects.container(hook)["envFrom"]] == [extra_variables.PREFIX] * 2

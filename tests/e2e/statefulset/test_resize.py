@@ -125,12 +125,21 @@ def test_requests_for_a_password_tls_or_a_restore_are_not_ignored(new_release, m
         with pytest.raises(StartError, match="pvc://backups/ was not restored"):
             hook(1, "--restored-from=pvc://backups/")
 
+    monkeypatch.setenv("MEMBER_ALLOW_NONE_AUTHENTICATION", "yes")
+    monkeypatch.setenv("MEMBER_ETCD_AUTO_TLS", "false")
+    for name, value in (("ETCD_ROOT_PASSWORD", "no"), ("ALLOW_NONE_AUTHENTICATION", "no"), ("ETCD_AUTO_TLS", "true")):
+        with monkeypatch.context() as patch:
+            patch.setenv(f"MEMBER_{name}", value)
+            with pytest.raises(StartError, match=f"{name} in extraEnvVarsCM or extraEnvVarsSecret asks for"):
+                release.before(1)
+
     with monkeypatch.context() as patch:
         patch.setenv("RAFTKV_PEER_URL", cluster.pods.peer_url_pattern.replace("http:", "https:"))
         with pytest.raises(StartError, match="TLS cannot be switched"):
             release.before(1, template="second")
 
     cluster.password = "secret"
+    monkeypatch.setenv("MEMBER_ETCD_ROOT_PASSWORD", "secret")
     with pytest.raises(StartError, match="cannot read the password"):
         release.before(1, template="second", wait_s=0)
     cluster.password_file.write_text("secret\n")

@@ -65,6 +65,16 @@ spec:
             {{- if .Values.restore.from }}
             - {{ printf "--restored-from=%s" (include "raftkv.restoreFrom" .) | include "raftkv.argument" }}
             {{- end }}
+          {{- if or .Values.extraEnvVarsCM .Values.extraEnvVarsSecret }}
+          # The chart cannot see whether these ask for a password or TLS. The prefix keeps them from taking effect here.
+          envFrom:
+            {{- with .Values.extraEnvVarsCM }}
+            - {prefix: MEMBER_, configMapRef: {name: {{ quote . }}, optional: true}}
+            {{- end }}
+            {{- with .Values.extraEnvVarsSecret }}
+            - {prefix: MEMBER_, secretRef: {name: {{ quote . }}, optional: true}}
+            {{- end }}
+          {{- end }}
           env:
             {{- include "raftkv.toolVariables" . | nindent 12 }}
           {{- include "raftkv.toolResources" .Values.resizeJob.resources | nindent 10 }}
