@@ -29,14 +29,17 @@ COMMITS: Final = tomllib.loads((_ROOT / "tests/e2e/releases/commits.toml").read_
 """Version -> commit, oldest first."""
 
 
-def _sources(commit: str) -> bytes:
-    """Fails the test if the history is missing: a skip would let a shallow clone pass without any upgrade test."""
+def files_of(commit: str, path: str) -> bytes:
+    """A directory of that commit, as a tar file.
+
+    Fails the test if the history is missing: a skip would let a shallow clone pass without any upgrade test.
+    """
     if not (_ROOT / ".git").exists():
         why, way_out = "this is no git clone", "Run it in a full clone; `make test` needs no history"
     elif not shutil.which("git"):
         why, way_out = "git is missing", "Install git"
     else:
-        done = subprocess.run(["git", "-C", str(_ROOT), "archive", commit, "raftkv"], capture_output=True, check=False)
+        done = subprocess.run(["git", "-C", str(_ROOT), "archive", commit, path], capture_output=True, check=False)
         if done.returncode == 0:
             return done.stdout
         why = done.stderr.decode(errors="replace").strip()
@@ -46,7 +49,7 @@ def _sources(commit: str) -> bytes:
 
 def extract_release(version: str, directory: Path) -> Program:
     """Extract a release into `directory`, to be run by this interpreter."""
-    archive = _sources(COMMITS[version])
+    archive = files_of(COMMITS[version], "raftkv")
     with tarfile.open(fileobj=io.BytesIO(archive)) as sources:
         extract(sources, directory)
     # PYTHONSAFEPATH: in the directory of the repository, `python -m raftkv` would run the sources there.

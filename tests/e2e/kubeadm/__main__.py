@@ -10,7 +10,7 @@ from contextlib import closing
 from pathlib import Path
 
 from bench.gomodule import BuildError
-from tests.e2e.kubeadm import control_plane, statefulset
+from tests.e2e.kubeadm import control_plane, helm, helm_secure, statefulset
 from tests.e2e.kubeadm.cluster import Cluster
 from tests.e2e.kubeadm.machines import Lab
 from tests.e2e.kubeadm.supplies import CACHE, ROOT, gather, missing_requirement
@@ -21,6 +21,9 @@ SCENARIOS = {
     "statefulset": statefulset.plain,
     "statefulset-tls": statefulset.tls,
     "statefulset-root": statefulset.root_password,
+    "statefulset-0.6": statefulset.from_0_6,
+    "helm": helm.day_two,
+    "helm-secure": helm_secure.day_two,
 }
 
 
@@ -34,7 +37,7 @@ def main():
     )
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help="default: all")
     parser.add_argument(
-        "--programs", type=Path, metavar="DIR", help="has the programs of Kubernetes and coredns (default: conda-forge)"
+        "--programs", type=Path, metavar="DIR", help="has Kubernetes' programs, coredns and helm (default: conda-forge)"
     )
     parser.add_argument("--no-build", action="store_true", help="use the images that are in build/test-images")
     arguments = parser.parse_args()

@@ -73,7 +73,7 @@ def documented(page, heading):
 class Cluster:
     def __init__(self, lab, supplies):
         self._lab = lab
-        self._supplies = supplies
+        self.supplies = supplies
         self.nodes = []
 
     def init(self, etcd_image):
@@ -82,7 +82,7 @@ class Cluster:
         configuration = {
             "apiVersion": "kubeadm.k8s.io/v1beta4",
             "kind": "ClusterConfiguration",
-            "kubernetesVersion": self._supplies.version,
+            "kubernetesVersion": self.supplies.version,
             "imageRepository": REGISTRY,
             "controlPlaneEndpoint": f"{node.address}:6443",
             "etcd": {"local": image_settings(etcd_image)},
@@ -113,10 +113,11 @@ class Cluster:
             "--feature-gates=KubeletInUserNamespace=true",
         )
 
-    def load_image(self, node, name, *tags):
-        with self._supplies.images[name].open("rb") as archive:
-            node.run("ctr -n k8s.io images import -", archive)
-        node.run(f"ctr -n k8s.io images tag docker.io/library/{name}:local {' '.join(tags)}")
+    def load_image(self, node, name, *tags, archive=None):
+        """Imports the image NAME:local, by default from the supplies."""
+        with (archive or self.supplies.images[name]).open("rb") as file:
+            node.run("ctr -n k8s.io images import -", file)
+        node.run(f"ctr -n k8s.io images tag --force docker.io/library/{name}:local {' '.join(tags)}")
 
     def kubectl(self, arguments):
         return self.nodes[0].run(f"kubectl {arguments}")
@@ -140,7 +141,7 @@ class Cluster:
     def _new_control_plane_node(self):
         node = self._new_node()
         for name in CONTROL_PLANE:
-            self.load_image(node, name, f"{REGISTRY}/{name}:{self._supplies.version}")
+            self.load_image(node, name, f"{REGISTRY}/{name}:{self.supplies.version}")
         self.load_image(node, "etcd", ETCD)
         self.load_image(node, "raftkv-etcd", DROP_IN, NEXT_DROP_IN)
         return node
@@ -150,7 +151,7 @@ class Cluster:
         number = len(self.nodes) + 1
         node = self._lab.machine(number)
         self.nodes.append(node)
-        images = node.run(f"kubeadm config images list --kubernetes-version={self._supplies.version}")
+        images = node.run(f"kubeadm config images list --kubernetes-version={self.supplies.version}")
         pause_tag = re.search(r"/pause:(\S+)", images)[1]
         node.write("/etc/containerd/config.toml", _CONTAINERD.replace("PAUSE_TAG", pause_tag))
         bridge = {

@@ -16,6 +16,7 @@ from bench import etcd
 ROOT = Path(__file__).parents[3]
 CACHE = ROOT / "build" / "kubeadm"
 KUBERNETES = "1.34.3"
+HELM = "4.2.0"
 CONTROL_PLANE = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 _NODE_PROGRAMS = ("kubeadm", "kubelet", "kubectl", "kube-proxy", "coredns")
 _PACKAGES = "containerd,runc,containernetworking-plugins,iptables,conntrack,ethtool,iproute2,procps,tini"
@@ -27,6 +28,7 @@ class Supplies(NamedTuple):
     rootfs: Path
     images: dict[str, Path]
     """Name -> archive with the image NAME:local."""
+    helm: Path
 
 
 def missing_requirement(programs):
@@ -40,18 +42,36 @@ def missing_requirement(programs):
         return "namespaces cannot be created here; is this an unprivileged container?"
     if programs is None:
         return None if shutil.which("micromamba") else "micromamba is missing; install it, or use --programs"
-    missing = [name for name in (*_NODE_PROGRAMS, *CONTROL_PLANE) if not (programs / name).exists()]
+    missing = [name for name in (*_NODE_PROGRAMS, *CONTROL_PLANE, "helm") if not (programs / name).exists()]
     return f"{programs} lacks {', '.join(missing)}" if missing else None
 
 
 def gather(programs):
     CACHE.mkdir(parents=True, exist_ok=True)
-    programs = programs or _once(f"conda-{KUBERNETES}", _download_kubernetes) / "bin"
+    helm = (programs or _from_conda(f"helm-{HELM}", f"kubernetes-helm={HELM}")) / "helm"
+    programs = programs or _from_conda(f"conda-{KUBERNETES}", f"kubernetes={KUBERNETES}", "coredns")
     version = subprocess.check_output([programs / "kubeadm", "version", "-o", "short"], text=True).strip()
     rootfs = _once(f"rootfs-{version}", lambda target: _bootstrap_debian(target, programs))
     others = _once(f"images-{version}-etcd-{etcd.VERSION}", lambda target: _write_images(target, programs))
     archives = [*others.iterdir(), *(ROOT / "build" / "test-images").glob("*.tar")]
-    return Supplies(version, rootfs, {archive.stem: archive for archive in archives})
+    return Supplies(version, rootfs, {archive.stem: archive for archive in archives}, helm)
+
+
+def add_sources(image, sources, archive):
+    """Writes a copy of raftkv's image that runs other sources: `sources` is a tar file with the directory raftkv."""
+    with tarfile.open(image) as original, tarfile.open(archive, "w") as copy:
+        (manifest,) = json.load(original.extractfile("manifest.json"))
+        config = json.load(original.extractfile(manifest["Config"]))
+        for layer in manifest["Layers"]:
+            _add_file(copy, layer, original.extractfile(layer).read())
+        _add_file(copy, "sources.tar", sources)
+        config["rootfs"]["diff_ids"].append(f"sha256:{hashlib.sha256(sources).hexdigest()}")
+        config["history"].append({"created_by": "other sources"})
+        config["config"]["Env"].append("PYTHONPATH=/")
+        _add_file(copy, "config.json", json.dumps(config).encode())
+        layers = [*manifest["Layers"], "sources.tar"]
+        manifest = {"Config": "config.json", "RepoTags": [f"{archive.stem}:local"], "Layers": layers}
+        _add_file(copy, "manifest.json", json.dumps([manifest]).encode())
 
 
 def _once(name, make):
@@ -65,9 +85,13 @@ def _once(name, make):
     return done
 
 
-def _download_kubernetes(target):
-    packages = [f"kubernetes={KUBERNETES}", "coredns"]
-    subprocess.run(["micromamba", "create", "-qy", "-p", target, "-c", "conda-forge", *packages], check=True)
+def _from_conda(name, *packages):
+    """The directory with the programs of these packages."""
+
+    def download(target):
+        subprocess.run(["micromamba", "create", "-qy", "-p", target, "-c", "conda-forge", *packages], check=True)
+
+    return _once(name, download) / "bin"
 
 
 def _bootstrap_debian(target, programs):
@@ -109,6 +133,10 @@ def _write_image(archive, programs):
     }
     with tarfile.open(archive, "w") as tar:
         for name, data in files.items():
-            entry = tarfile.TarInfo(name)
-            entry.size = len(data)
-            tar.addfile(entry, io.BytesIO(data))
+            _add_file(tar, name, data)
+
+
+def _add_file(tar, name, data):
+    entry = tarfile.TarInfo(name)
+    entry.size = len(data)
+    tar.addfile(entry, io.BytesIO(data))
