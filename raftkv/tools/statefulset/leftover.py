@@ -13,11 +13,12 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids
 from raftkv.server.repair.identity import read_identity, wal_location
+from raftkv.storage.backend.durability.datadir import make_directory
 from raftkv.storage.backend.integrity import salvage_table
 from raftkv.storage.backend.schema import pack_u64
 from raftkv.storage.wal import salvage_metadata
 from raftkv.system.member_paths import MemberPaths
-from raftkv.system.paths import exists, sync_directory
+from raftkv.system.paths import contents, exists, sync_directory
 from raftkv.tools.statefulset.peers import ask_peers
 
 if TYPE_CHECKING:
@@ -41,7 +42,7 @@ class Own(NamedTuple):
 
 
 def former_dir(config: Config) -> Path:
-    """While it exists, the pod never founds a cluster."""
+    """It has a directory for each member that was set aside. While it exists, the pod never founds a cluster."""
     return config.data_dir.with_name("former")
 
 
@@ -53,10 +54,11 @@ async def tidy_volume(config: Config, own_url: str, urls: Collection[str], tls: 
         return
     views = await _views(urls, tls)
     own = Own(ids, own_url, salvage_table(MemberPaths(config.data_dir).store, "members_removed"))
-    if reason := why_left_over(own, views):
+    reason = why_left_over(own, views)
+    if exists(former_dir(config)) and (reason or is_started_voter(ids, views)):
+        _delete_former(former_dir(config), views)
+    if reason:
         _set_aside(config, ids, reason)
-    elif exists(former_dir(config)) and is_started_voter(ids, views):
-        _delete_former(former_dir(config), ids)
 
 
 def why_left_over(own: Own, views: Mapping[str, peer_pb2.MembersResponse]) -> str:
@@ -105,27 +107,33 @@ def _ids_in(data_dir: Path, wal_dir: Path) -> Ids | None:
 
 
 def _set_aside(config: Config, ids: Ids, reason: str) -> None:
-    former, fields = former_dir(config), {"member_id": f"{ids.member_id:x}", "reason": reason}
+    former = former_dir(config) / f"{ids.member_id:x}-{ids.data_id:x}"
+    fields = {"member_id": f"{ids.member_id:x}", "reason": reason}
     if wal_location(config.data_dir, config.wal_dir):  # two directories cannot be moved in one step
         hint = f"To let this pod join again, empty {config.data_dir} and {config.wal_dir}"
         _log.error("the data is left over, but its WAL is elsewhere", extra={"kv": fields | {"hint": hint}})
         return
     lock = DirectoryLock(MemberPaths(config.data_dir).member)
     try:
-        if exists(former):
-            shutil.rmtree(former)
+        make_directory(former.parent)
         config.data_dir.rename(former)
         sync_directory(former.parent)
+        sync_directory(config.data_dir.parent)
     finally:
         lock.release()
     _log.warning("set aside the data of a former member, starting empty", extra={"kv": fields | {"path": str(former)}})
 
 
-def _delete_former(former: Path, ids: Ids) -> None:
-    old, fields = _ids_in(former, MemberPaths(former).default_wal), {"path": str(former)}
-    if old is not None and old.cluster_id != ids.cluster_id:  # it may be the only copy
-        hint = "Delete it if you no longer need it"
-        _log.warning("keeping the data of another cluster", extra={"kv": fields | {"hint": hint}})
-        return
-    shutil.rmtree(former)
-    _log.info("deleted the data of a former member", extra={"kv": fields})
+def _delete_former(directory: Path, views: Mapping[str, peer_pb2.MembersResponse]) -> None:
+    """Only the data of members that the cluster has removed. Any other may be the last copy of an earlier cluster."""
+    removed = {(view.cluster_id, each) for view in _leaders(views) for each in view.removed}
+    for former in contents(directory):
+        ids, fields = _ids_in(former, MemberPaths(former).default_wal), {"path": str(former)}
+        if ids is not None and (ids.cluster_id, ids.member_id) in removed:
+            shutil.rmtree(former)
+            _log.info("deleted the data of a former member", extra={"kv": fields})
+        else:
+            hint = "Delete it if you no longer need it"
+            _log.warning("keeping the data of another cluster", extra={"kv": fields | {"hint": hint}})
+    if not contents(directory):
+        directory.rmdir()

@@ -151,11 +151,10 @@ def start(config: Config) -> dict[str, str]:
 
 def test_a_pod_that_has_set_data_aside_never_founds_a_cluster(tmp_path: Path, peers: dict) -> None:
     config = with_data(tmp_path)
-    (former_dir(config) / "earlier").mkdir(parents=True)
     peers[url(0)] = REMOVED
     assert start(config) == EXISTING
     assert not config.data_dir.exists()
-    assert [each.name for each in former_dir(config).iterdir()] == ["member"]
+    assert [each.name for each in former_dir(config).glob("*/*")] == ["member"]
     peers.clear()
     assert start(config) == EXISTING
 
@@ -197,25 +196,25 @@ def test_data_stays_while_another_process_uses_it(tmp_path: Path, peers: dict) -
     assert config.has_data()
 
 
-@pytest.mark.parametrize(
-    ("ordinal", "response", "former_cluster", "is_deleted"),
-    [
-        (0, VOTER, CLUSTER, True),
-        (0, VOTER, OTHER_CLUSTER, False),
-        (1, VOTER, CLUSTER, False),
-        (0, view(member(OWN_ID, learner=True)), CLUSTER, False),
-        (0, view(member(OWN_ID, started=False)), CLUSTER, False),
-        (0, view(member(OWN_ID), cluster=OTHER_CLUSTER), CLUSTER, False),
-    ],
-    ids=["voter", "data of another cluster", "no leader", "learner", "not started", "leader of another cluster"],
-)
-def test_former_data_is_deleted_only_by_a_started_voter(
-    tmp_path: Path, peers: dict, ordinal: int, response: MembersResponse, former_cluster: int, is_deleted: bool
-) -> None:
+FORMER: Final = {
+    "voter": (0, view(member(OWN_ID), removed=[32]), CLUSTER, True),
+    "left over again": (0, view(removed=[32, OWN_ID]), CLUSTER, True),
+    "data of another cluster": (0, view(member(OWN_ID), removed=[32]), OTHER_CLUSTER, False),
+    "data of an earlier cluster with the same id": (0, VOTER, CLUSTER, False),
+    "the same, left over again": (0, REMOVED, CLUSTER, False),
+    "no leader": (1, view(member(OWN_ID), removed=[32]), CLUSTER, False),
+    "learner": (0, view(member(OWN_ID, learner=True), removed=[32]), CLUSTER, False),
+    "not started": (0, view(member(OWN_ID, started=False), removed=[32]), CLUSTER, False),
+    "leader of another cluster": (0, view(member(OWN_ID), removed=[32], cluster=OTHER_CLUSTER), CLUSTER, False),
+}
+
+
+@pytest.mark.parametrize("case", FORMER)
+def test_former_data_is_deleted_only_if_this_cluster_has_removed_it(tmp_path: Path, peers: dict, case: str) -> None:
+    ordinal, response, former_cluster, is_deleted = FORMER[case]
     earlier = with_data(tmp_path, ids=Ids(32, former_cluster, 1))
-    earlier.data_dir.rename(former_dir(earlier))
-    config = with_data(tmp_path)
+    former_dir(earlier).mkdir()
+    former = earlier.data_dir.rename(former_dir(earlier) / "earlier")
     peers[url(ordinal)] = response
-    start(config)
-    assert former_dir(config).exists() != is_deleted
-    assert config.has_data()
+    start(with_data(tmp_path))
+    assert former.exists() != is_deleted
