@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -16,11 +17,13 @@ from raftkv.config.urls import Url, with_scheme
 from raftkv.errors import StartError, UsageError
 from raftkv.storage.backend.snapshot.snapshot_file import file_chunks
 from raftkv.storage.encryption import HEAD_BYTES, is_encrypted
+from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists, is_directory
 from raftkv.tools.backup.catalog import read_restorable
 from raftkv.tools.backup.replay import make_snapshot
 from raftkv.tools.backup.scratch import remove_on_signal, scratch_directory
 from raftkv.tools.backup.targets import open_target
+from raftkv.tools.snapshot.save import save_offline
 from raftkv.tools.statefulset.pods import Pods
 from raftkv.tools.statefulset.restore_sender import Sender
 
@@ -56,7 +59,8 @@ def _sender(args: ParsedArgs) -> Sender:
 def _snapshot(args: ParsedArgs, scratch_file: Path) -> Path:
     """The source itself if it is a plain snapshot, and otherwise `scratch_file`."""
     source, path, identities = args.positional[0], Path(args.positional[0]), identities_of(args)
-    if "://" in source or is_directory(path):
+    is_member = exists(MemberPaths(path).member)
+    if "://" in source or (is_directory(path) and not is_member):
         wanted, target = restore_point(args.values.get("to")), open_target(source)
         made = make_snapshot(target, read_restorable(target), wanted, scratch_file, None, identities)
         write_stderr(f"Restoring revision {made.revision} of the backup.\n")
@@ -64,7 +68,12 @@ def _snapshot(args: ParsedArgs, scratch_file: Path) -> Path:
     if not exists(path):
         raise StartError(f"{source} does not exist", "Specify a snapshot, or the directory of a continuous backup")
     if args.has("to"):
-        raise UsageError(f"--to is only for a continuous backup, but {source} is a file")
+        raise UsageError(f"--to is only for a continuous backup, which {source} is not")
+    if is_member:
+        copy = shutil.copytree(path, scratch_file.with_name("data"))  # opening it replays the WAL, which writes
+        saved = save_offline(copy, None, scratch_file)
+        write_stderr(f"Restoring the member's data, without {saved.left_out} entries not known to be committed.\n")
+        return scratch_file
     with path.open("rb") as file:
         head = file.read(HEAD_BYTES)
     if not head:

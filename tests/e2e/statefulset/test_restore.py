@@ -196,6 +196,21 @@ def test_with_tls_the_sender_needs_a_certificate(tmp_path: Path) -> None:
             call(cluster, "Begin", b"", anonymous)
 
 
+def test_the_volume_of_a_survivor_is_restored(tmp_path: Path) -> None:
+    with StatefulSet(tmp_path / "old", 1, password="secret") as old, restoring(tmp_path, 1) as cluster:
+        old.scale(1)
+        old.wait_ready()
+        with old.client() as client:
+            client.put("k", "survived")
+        old.stop(0)
+        files = {each: each.stat().st_mtime_ns for each in old.volume(0).rglob("*")}
+        cluster.password = old.password
+        cluster.scale(1)
+        check_restored(cluster, job(cluster, old.volume(0) / "data"))
+        assert value(cluster, 0) == b"survived"
+        assert {each: each.stat().st_mtime_ns for each in old.volume(0).rglob("*")} == files
+
+
 def test_an_encrypted_snapshot_needs_its_identity(tmp_path: Path, origin: Server) -> None:
     key = pytest.importorskip("pyrage").x25519.Identity.generate()
     (tmp_path / "identity").write_text(str(key))
