@@ -61,7 +61,7 @@ def _stateful_set() -> str:
     """One file for all cases, since its Secrets are optional."""
     text = _render("statefulset.yaml", *_SECRETS)
     text = _replace(text, r"^  annotations:\n( +raftkv/\w+-hash: .*\n)+")
-    text = _replace(text, r"^ +raftkv/settings-hash: .*\n")
+    text = _replace(text, r"^ +raftkv/(release|settings)-hash: .*\n")
     text = _replace(text, r"optional: false", "optional: true")
     text = _replace(text, r"# With it, a new .*", "# If it exists, a new cluster requires a login.")
     # All keys, so that a new cluster with a misnamed one stops instead of starting without a password.

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from raftkv.client import Client
 
 _RESUME = "Run the same command to resume"
+_HOOK_FLAGS = ("release-hash", "template-hash", "claim-hash", "restored-from")
 
 
 def resize(session: Session) -> None:
@@ -46,9 +47,8 @@ def resize(session: Session) -> None:
         with stoppable(), failing_on_closed_output(_RESUME):
             if args["hook"]:
                 check_extra_variables(os.environ, has_password=bool(args["user"]), has_tls=bool(args["cacert"]))
-                wanted = Wanted(
-                    args["template-hash"], args["claim-hash"], args["restored-from"], lambda: login().password
-                )
+                hashes = args["release-hash"], args["template-hash"], args["claim-hash"]
+                wanted = Wanted(*hashes, args["restored-from"], lambda: login().password)
                 hooks = Hooks(work, wanted, Kubernetes(pods.statefulset, os.environ))
                 (hooks.before if args["hook"] == "before" else hooks.after)(args["wait"])
             else:
@@ -66,7 +66,7 @@ def _size(args: ParsedArgs) -> int:
     (text,) = args.positional
     if text not in map(str, range(1, MAX_SIZE + 1)):
         raise UsageError(f"SIZE is {text!r}, but must be a number from 1 to {MAX_SIZE}")
-    for name in ("template-hash", "claim-hash", "restored-from"):
+    for name in _HOOK_FLAGS:
         if args[name] and not args["hook"]:
             raise UsageError(f"--{name} needs --hook")
     return int(text)

@@ -7,13 +7,15 @@ so it does not matter where an earlier attempt has stopped.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+import time
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.client import PermissionDenied
 from raftkv.config.urls import Url
 from raftkv.errors import StartError
 from raftkv.state.membership import cluster_id, member_id
-from raftkv.tools.statefulset.plan import check_complete, check_rolling_update
+from raftkv.tools.statefulset.plan import NotYet, check_complete, check_rolling_update
 from raftkv.tools.statefulset.pods import MAX_SIZE, restore_token
 from raftkv.tools.statefulset.resize import PATIENCE_S, NoQuorum
 
@@ -24,10 +26,14 @@ if TYPE_CHECKING:
     from raftkv.tools.statefulset.plan import View
     from raftkv.tools.statefulset.resize import Resize
 
+_STALLED: Final = 0.75
+"""A rolling update that replaces no pod for this part of the hook's patience is stuck, and may be repaired."""
+
 
 class Wanted(NamedTuple):
     """The chart's values, other than the size."""
 
+    release_hash: str
     template_hash: str
     claim_hash: str
     restored_from: str
@@ -39,25 +45,30 @@ class Hooks:
         self._resize = resize
         self._wanted = wanted
         self._kubernetes = kubernetes
+        self._outdated_since_s: dict[int, float] = {}
+        """When each number of outdated pods was first seen."""
 
     def before(self, wait_s: float) -> None:
         """Rejects an unsafe change, and changes the members for a safe one. Raises StartError."""
-        self._resize.repeat(self._prepare, wait_s, PATIENCE_S)
+        patience_s = min(wait_s, PATIENCE_S)
+        self._resize.repeat(partial(self._prepare, _STALLED * patience_s), wait_s, patience_s)
 
     def after(self, wait_s: float) -> None:
         """Returns when the cluster is as the values describe it. Raises StartError."""
         resize = self._resize
-        resize.repeat(self._adopt, wait_s, wait_s)
-        view = resize.repeat(self._completed, wait_s, wait_s)
+        resize.is_unfinished = True
+        resize.repeat(self._adopt, wait_s)
+        view = resize.repeat(self._completed, wait_s)
         down = [ordinal for ordinal in range(resize.size) if ordinal not in view.up]
         members = "1 voting member" if resize.size == 1 else f"{resize.size} voting members"
         resize.notify(f"The cluster has {members}" + (f", but {view.names(down)} cannot be reached." if down else "."))
 
     # --- before -------------------------------------------------------------------------------------------------------
 
-    def _prepare(self) -> None:
+    def _prepare(self, stalled_s: float) -> None:
         resize, release = self._resize, self._kubernetes.release()
         if release is None:  # Argo CD runs this hook before the first sync too
+            self._check_name()
             resize.notify("The release is new, so there is nothing to prepare.")
             return
         self._check_scheme(release)
@@ -68,8 +79,11 @@ class Hooks:
             if not self._prepare_repair(release):
                 raise
             return
+        if not release.has_served:
+            self._kubernetes.record_has_served()
         self._check_restored(view)
         if release.template_hash != self._wanted.template_hash:
+            self._check_not_rolling(release, stalled_s)
             check_rolling_update(view, resize.size)
         resize.change_members(view)
         resize.notify("The StatefulSet can be changed now.")
@@ -77,12 +91,13 @@ class Hooks:
     def _prepare_repair(self, release: Release) -> bool:
         """Whether the change may go ahead although the members cannot be asked: it may be the repair."""
         resize, wanted = self._resize, self._wanted
-        is_resized = resize.size != release.size or resize.size < release.replicas
-        if not is_resized and release.template_hash == wanted.template_hash and self._keeps_source(release):
+        stops_pods = resize.size < max(release.size, release.replicas)
+        has_same_pods = resize.size == release.size and not stops_pods and release.template_hash == wanted.template_hash
+        if has_same_pods and self._keeps_source(release):
             resize.notify("The members cannot be asked, but this change does not touch them.")
             return True
         # Pods that have never served may be too many for the nodes.
-        if release.ready_replicas or (release.has_served and is_resized):
+        if release.ready_replicas or (release.has_served and stops_pods):
             return False
         # Kubernetes would replace only the last pod, and then wait for it to be ready, which needs the others.
         self._kubernetes.delete_statefulset()
@@ -91,6 +106,23 @@ class Hooks:
 
     def _keeps_source(self, release: Release) -> bool:
         return release.has_served or release.restored_from == self._wanted.restored_from
+
+    def _check_not_rolling(self, release: Release, stalled_s: float) -> None:
+        """A new rolling update starts at the last pod, even if the one in progress has just stopped another."""
+        since_s = self._outdated_since_s.setdefault(release.outdated_replicas, time.monotonic())
+        if release.outdated_replicas and time.monotonic() - since_s < stalled_s:
+            raise NotYet(
+                "the previous change is still restarting the pods",
+                f"Wait for it: kubectl rollout status statefulset/{self._resize.pods.statefulset}",
+            )
+
+    def _check_name(self) -> None:
+        if names := self._kubernetes.names_of(self._wanted.release_hash):
+            raise StartError(
+                f"this change would replace the cluster {names[0]} by an empty one, {self._resize.pods.statefulset}",
+                "Nothing was changed. Keep fullnameOverride and nameOverride as they were, or restore a snapshot into "
+                "a new release",
+            )
 
     def _check_scheme(self, release: Release) -> None:
         if release.has_served and release.scheme != Url.parse(self._resize.pods.peer_url(0)).scheme:

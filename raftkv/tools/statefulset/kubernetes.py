@@ -9,6 +9,7 @@ from http import HTTPStatus
 from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from urllib.parse import urlencode
 
 from raftkv.errors import StartError
 from raftkv.tools.statefulset.plan import NotYet
@@ -28,6 +29,8 @@ class Release(NamedTuple):
     replicas: int
     """0 without a StatefulSet, whose pods may still run."""
     ready_replicas: int
+    outdated_replicas: int
+    """Pods that a rolling update has still to replace."""
     template_hash: str
     claim_hash: str
     size: int
@@ -49,7 +52,8 @@ class Kubernetes:
                 f"--hook needs a pod with a service account: {failure}", "Omit it, except in the chart's hooks"
             ) from failure
         self._token = SERVICE_ACCOUNT / "token"
-        self._statefulset = f"/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}"
+        self._statefulsets = f"/apis/apps/v1/namespaces/{namespace}/statefulsets"
+        self._statefulset = f"{self._statefulsets}/{name}"
         self._configmap = f"/api/v1/namespaces/{namespace}/configmaps/{name}"
 
     def release(self) -> Release | None:
@@ -59,9 +63,11 @@ class Kubernetes:
             return None
         settings, replicas = configmap.get("data", {}), statefulset.get("spec", {}).get("replicas", 0)
         annotations = statefulset.get("metadata", {}).get("annotations", {})
+        status = statefulset.get("status", {})
         return Release(
             replicas=replicas,
-            ready_replicas=statefulset.get("status", {}).get("readyReplicas", 0),
+            ready_replicas=status.get("readyReplicas", 0),
+            outdated_replicas=status.get("replicas", 0) - status.get("updatedReplicas", 0),
             template_hash=annotations.get("raftkv/template-hash", ""),
             claim_hash=annotations.get("raftkv/claim-hash", ""),
             size=len(settings.get("MEMBERS", "").split()) or replicas,
@@ -69,6 +75,11 @@ class Kubernetes:
             scheme=settings.get("SCHEME", ""),
             has_served=settings.get(_STATE) == "existing",
         )
+
+    def names_of(self, release_hash: str) -> list[str]:
+        """The StatefulSets that this release has from this chart. Raises StartError."""
+        query = urlencode({"labelSelector": f"raftkv/release-hash={release_hash}"})
+        return [each["metadata"]["name"] for each in self._call("GET", f"{self._statefulsets}?{query}")["items"]]
 
     def record_has_served(self) -> None:
         """From now on pods with empty volumes never found a cluster. The chart has no such key, so upgrades keep it.

@@ -71,8 +71,8 @@ def _check_no_strangers(view: View) -> None:
         raise StartError(
             f"the member {stranger.name or f'{stranger.id:x}'} has the peer URL {','.join(stranger.peer_urls)}, but "
             f"those of the pods are like {view.pods.peer_url(0)}",
-            "If TLS or clusterDomain was changed, change it back. If the member was added by hand, remove it first: "
-            f"raftkv member remove {stranger.id:x}",
+            "If TLS or clusterDomain was changed, change it back: after an install, uninstall and install again. If "
+            f"the member was added by hand, remove it first: raftkv member remove {stranger.id:x}",
         )
 
 

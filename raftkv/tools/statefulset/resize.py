@@ -45,14 +45,14 @@ class Resize:
         self.added: list[str] = []
         self.removed: list[str] = []
         self._began_s = time.monotonic()
-        self._has_changed = False
-        """A change was requested, and so may have been made."""
+        self.is_unfinished = False
+        """Something may have been changed, so giving up leaves work for the next run."""
 
     def run(self, wait_s: float) -> None:
         """Does not wait for new pods. Raises StartError."""
-        self.repeat(lambda: self.change_members(self.look()), wait_s, PATIENCE_S)
+        self.repeat(lambda: self.change_members(self.look()), wait_s)
 
-    def repeat(self, attempt: Callable[[], T], wait_s: float, patience_s: float) -> T:
+    def repeat(self, attempt: Callable[[], T], wait_s: float, patience_s: float = PATIENCE_S) -> T:
         """Calls `attempt` until it returns. Raises StartError if the command has taken `wait_s`, or `patience_s`
         without having changed anything."""
         reported = ""
@@ -62,15 +62,19 @@ class Resize:
             except PermissionDenied as denial:
                 raise StartError(
                     f"the cluster requires root's login: {denial}",
-                    "In the Helm chart, auth.rbac.existingSecret must have root's present password. Otherwise add "
-                    "--user=root",
+                    "In the Helm chart, auth.rbac.existingSecret must have root's present password. To roll back to "
+                    "values without it and the same replicaCount, add --no-hooks. Without the chart, add --user=root",
                 ) from denial
             except EtcdError as failure:
                 obstacle = NotYet(f"the cluster has not made the change: {failure}", "See `raftkv status` in a pod")
             except NotYet as failure:
                 obstacle = failure
-            if time.monotonic() - self._began_s >= (wait_s if self._has_changed else min(wait_s, patience_s)):
-                outcome = "Then repeat the change to finish it" if self._has_changed else "No member was changed"
+            if time.monotonic() - self._began_s >= (wait_s if self.is_unfinished else min(wait_s, patience_s)):
+                outcome = (
+                    "Then run the upgrade or the command again, to finish the change"
+                    if self.is_unfinished
+                    else "No member was changed"
+                )
                 raise StartError(obstacle.text, f"{obstacle.hint}. {outcome}")
             if obstacle.text != reported:
                 reported = obstacle.text
@@ -117,7 +121,7 @@ class Resize:
         """Raises StartError and EtcdError."""
         while (change := next_change(view, self.size)) is not None:
             name = self.pods.name(change.ordinal)
-            self._has_changed = True
+            self.is_unfinished = True
             with self.client(view) as client:
                 if isinstance(change, Add):
                     member = client.members.add(self.pods.peer_url(change.ordinal), learner=True)

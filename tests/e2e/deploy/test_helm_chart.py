@@ -242,10 +242,20 @@ def test_a_hook_starts_without_the_release_and_may_touch_only_it(role: str, phas
         right = objects.one(kind)["metadata"]["annotations"]
         assert set(events.split(",")) <= set(right["helm.sh/hook"].split(","))
         assert int(right["helm.sh/hook-weight"]) < int(job["helm.sh/hook-weight"])
-    assert all(rule["resourceNames"] == [NAME] for rule in objects.one("Role")["rules"])
+    assert all(rule["verbs"] == ["list"] or rule["resourceNames"] == [NAME] for rule in objects.one("Role")["rules"])
+    assert (
+        objects.one("Job", f"{NAME}-{role}")["spec"].get("activeDeadlineSeconds")
+        == {"before": 300, "after": None}[phase]
+    )
     assert all(each["secret"]["optional"] for each in objects.pods()[role]["spec"]["volumes"])
     assert "envFrom" not in objects.container(role)
     assert "ETCD_INITIAL_CLUSTER_STATE" not in objects.settings(), "an upgrade would undo the hook's patch"
+
+
+def test_the_hook_finds_the_statefulset_under_its_former_name() -> None:
+    label = render().one("StatefulSet")["metadata"]["labels"]["raftkv/release-hash"]
+    assert flags(render("fullnameOverride: other"), "resize")["--release-hash"] == label
+    assert flags(render(release="other"), "resize")["--release-hash"] != label
 
 
 def test_nothing_deletes_a_claim() -> None:

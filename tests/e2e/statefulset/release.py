@@ -18,7 +18,9 @@ from tests.support.patience import PATIENCE_S
 from tests.support.waiting import wait_until
 
 STATE = "ETCD_INITIAL_CLUSTER_STATE"
-_STATEFULSET = f"/apis/apps/v1/namespaces/stores/statefulsets/{NAME}"
+_HASHES = ("--release-hash=db", "--claim-hash=20Gi")
+_STATEFULSETS = "/apis/apps/v1/namespaces/stores/statefulsets"
+_STATEFULSET = f"{_STATEFULSETS}/{NAME}"
 _CONFIGMAP = f"/api/v1/namespaces/stores/configmaps/{NAME}"
 
 
@@ -28,12 +30,12 @@ class Release:
         self.replicas = None
         """None while there is no StatefulSet."""
         self.template = "first"
+        self.outdated = []
+        """The number of outdated pods in each of the next responses."""
 
     def before(self, size, *flags, template=None, wait_s=2 * PATIENCE_S):
         """Raises StartError."""
-        self._hook(
-            size, wait_s, "--hook=before", "--claim-hash=20Gi", f"--template-hash={template or self.template}", *flags
-        )
+        self._hook(size, wait_s, "--hook=before", *_HASHES, f"--template-hash={template or self.template}", *flags)
 
     def after(self, size, *flags, wait_s=2 * PATIENCE_S):
         """Raises StartError."""
@@ -73,15 +75,20 @@ class Release:
         return {each.name: each.id for each in members}
 
     def find(self, path):
+        if path.startswith(f"{_STATEFULSETS}?"):
+            is_found = path.endswith("?labelSelector=raftkv%2Frelease-hash%3Ddb") and self.replicas is not None
+            return {"items": [{"metadata": {"name": NAME}}] * is_found}
         if path == _CONFIGMAP and "SCHEME" in self.cluster.config_map:
             return {"data": self.cluster.config_map}
         if path != _STATEFULSET or self.replicas is None:
             return None
         ready = len(self.cluster.running) if len(self.cluster.running) > self.replicas // 2 else 0
+        updated = self.replicas - (self.outdated.pop(0) if self.outdated else 0)
+        counts = {"replicas": self.replicas, "updatedReplicas": updated, "readyReplicas": ready}
         return {
             "metadata": {"annotations": {"raftkv/template-hash": self.template, "raftkv/claim-hash": "20Gi"}},
             "spec": {"replicas": self.replicas},
-            "status": {"readyReplicas": ready} if ready else {},
+            "status": {name: count for name, count in counts.items() if count},
         }
 
 

@@ -98,6 +98,8 @@ def test_a_member_that_is_down_blocks_only_unsafe_changes(new_release, capsys):
     assert cluster.running == [], "the repair would not reach all pods"
     with pytest.raises(StartError, match="no quorum"):
         release.before(1, _EXPIRES, wait_s=0)
+    cluster.set_members(1)  # as after a shrink with --no-hooks
+    release.before(3, _EXPIRES)
     release.install(3)
     assert release.members() == members
 
@@ -163,6 +165,28 @@ def test_other_claims_need_a_new_statefulset(new_release):
     release.replicas = None  # its pod runs on
     release.before(1, "--claim-hash=40Gi")
     assert release.cluster.running == [0]
+
+
+def test_another_name_would_be_an_empty_cluster(new_release, monkeypatch):
+    release = new_release()
+    release.apply(1)
+    monkeypatch.setenv("RAFTKV_STATEFULSET", "renamed")
+    with pytest.raises(StartError, match="would replace the cluster kv by an empty one, renamed"):
+        release.before(1)
+    release.before(1, "--release-hash=of-another-subchart")
+
+
+def test_a_rolling_update_delays_the_next_until_it_is_stuck(new_release, capsys):
+    release = new_release()
+    release.apply(1)
+    release.cluster.wait_ready()
+    release.outdated = [1, 1, 1]
+    release.before(1)
+    assert release.cluster.config_map[STATE] == "existing", "the hook after the install has not run"
+    release.before(1, template="second", wait_s=0)
+    assert "still restarting" not in capsys.readouterr().out
+    release.before(1, template="second")
+    assert "Waiting: the previous change is still restarting the pods" in capsys.readouterr().out
 
 
 def test_install_over_the_volumes_of_another_size(new_release):

@@ -21,6 +21,11 @@
 {{- if gt (len $name) 45 }}{{ trunc 36 $name | trimSuffix "-" }}-{{ sha256sum $name | trunc 8 }}{{ else }}{{ $name }}{{ end }}
 {{- end }}
 
+{{/* It stays when the name changes, and differs between the subcharts of a release. */}}
+{{- define "raftkv.releaseHash" -}}
+{{ printf "%s/%s" .Release.Name .Template.BasePath | sha256sum | trunc 16 }}
+{{- end }}
+
 {{/* The name as a YAML scalar, since `no` and `on` are valid names. */}}
 {{- define "raftkv.yamlName" -}}
 {{ include "raftkv.name" . | toYaml }}

@@ -13,6 +13,8 @@ metadata:
   {{- $rights | nindent 2 }}
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote $name }}], verbs: [get, delete]}
+  # To notice that the release has one under another name.
+  - {apiGroups: [apps], resources: [statefulsets], verbs: [list]}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ quote $name }}], verbs: [get, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -34,6 +36,11 @@ metadata:
 spec:
   # A rejection is final.
   backoffLimit: 0
+  {{- if eq $phase "before" }}
+  {{- $start := toDate "2006-01-02" "2000-01-01" }}
+  # A pod that starts only after Helm has given up must not change the members.
+  activeDeadlineSeconds: {{ sub (dateModify .Values.resizeJob.wait $start | unixEpoch) (unixEpoch $start) | add 30 | max 300 }}
+  {{- end }}
   # A failed Job stays for its log, and `helm uninstall` deletes no hooks.
   ttlSecondsAfterFinished: 86400
   template:
@@ -58,6 +65,7 @@ spec:
             - resize
             - {{ int .Values.replicaCount | quote }}
             - --hook={{ $phase }}
+            - --release-hash={{ include "raftkv.releaseHash" . }}
             - --template-hash={{ include "raftkv.templateHash" . }}
             - --claim-hash={{ include "raftkv.claimHash" . }}
             - --wait={{ .Values.resizeJob.wait }}

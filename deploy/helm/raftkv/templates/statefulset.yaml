@@ -1,7 +1,7 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  {{- include "raftkv.metadata" (dict "root" . "annotations" (dict "raftkv/template-hash" (include "raftkv.templateHash" .) "raftkv/claim-hash" (include "raftkv.claimHash" .))) | nindent 2 }}
+  {{- include "raftkv.metadata" (dict "root" . "labels" (dict "raftkv/release-hash" (include "raftkv.releaseHash" .)) "annotations" (dict "raftkv/template-hash" (include "raftkv.templateHash" .) "raftkv/claim-hash" (include "raftkv.claimHash" .))) | nindent 2 }}
 spec:
   # Do not change only this number: `raftkv statefulset resize` must change the membership first.
   replicas: {{ int .Values.replicaCount }}

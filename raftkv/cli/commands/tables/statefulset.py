@@ -14,7 +14,7 @@ _SERVE: Final = Command(
     "Start the member of this pod",
     "statefulset_pod:serve",
     details="""It sets --initial-cluster from the variables MEMBERS and RAFTKV_PEER_URL, and runs `raftkv serve`. If the
-volume has the data of a member that was removed, it first renames the data directory to `former`, so that the pod can
+volume has the data of a member that was removed, it first moves the data directory into `former`, so that the pod can
 join again. With RAFTKV_RESTORE_FROM, the pods of a new cluster wait for `raftkv statefulset restore`.""",
     examples=("raftkv statefulset serve",),
     is_admin=True,
@@ -31,6 +31,7 @@ _RESIZE: Final = Command(
         Flag("password-file", "file with the password of --user", TEXT, metavar="FILE"),
         Flag("wait", "give up after this time (4m30s)", DURATION, default=270.0),
         choice_flag("hook", "run as the Helm chart's hook before or after a change", ("before", "after")),
+        Flag("release-hash", "for --hook: the hash of the release and its chart", TEXT, metavar="HASH"),
         Flag("template-hash", "for --hook: the hash of the new pod template", TEXT, metavar="HASH"),
         Flag("claim-hash", "for --hook: the hash of the new claim template", TEXT, metavar="HASH"),
         Flag("restored-from", "for --hook: what the data must have been restored from", TEXT, metavar="SOURCE"),
@@ -57,8 +58,9 @@ _RESTORE: Final = Command(
         Flag("endpoints", "client URLs of the members; required", LIST, metavar="HOST:PORT,..."),
         *TLS_FLAGS,
     ),
-    """SOURCE is a snapshot of raftkv or etcd, or a continuous backup: a directory or s3://BUCKET/PREFIX. Pod 0 accepts
-it only if it was started with RAFTKV_RESTORE_FROM and no member has data. The other pods then join it.
+    """SOURCE is a snapshot of raftkv or etcd, the data directory of a stopped member, or a continuous backup: a
+directory or s3://BUCKET/PREFIX. Pod 0 accepts it only if it was started with RAFTKV_RESTORE_FROM and no member has
+data. The other pods then join it.
 
 The command waits for pod 0. If the cluster already serves, it does nothing and succeeds.""",
     ("raftkv statefulset restore /restore/snapshot.db --endpoints=http://raftkv-0.raftkv-members:2379",),
