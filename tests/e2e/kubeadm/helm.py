@@ -103,8 +103,9 @@ def _reject(tenant, members):
     def state():
         return members.ids(), members.settings(), members.get(f"statefulset {members.name}")["spec"]
 
-    with while_writing(members, "two rejected changes while a member is down", 3, restarted=[1]):
+    with while_writing(members, "a rejected name, and two rejected changes while a member is down", 3, restarted=[1]):
         before = state()
+        assert "by an empty one" in tenant.fail(upgrade("db", "--set fullnameOverride=other"))
         with _kept_down(members, 1):
             tenant.follow("A rejected change")
             assert "would lose the quorum" in tenant.fail(upgrade("db", "--set image.tag=0.7.1"))
@@ -139,17 +140,30 @@ def _upgrade(tenant, members):
     with while_writing(members, "a new image", 3, restarted=range(3), may_fail=False):
         tenant.follow("Upgrade")
         assert members.images() == [NEW_IMAGE] * 3
-    with while_writing(members, "a new setting", 3, restarted=range(3), may_fail=False):
-        tenant.run(f"{_set_max_txn_ops('256')} --wait --timeout=10m")
+    with while_writing(members, "two new settings in quick succession", 3, restarted=range(3), may_fail=False):
+        tenant.run(_set_max_txn_ops("200"))
+        second = f"{_set_max_txn_ops('256')} --wait --timeout=10m"
+        # Whether the first rollout outlasts the hook's patience depends on the machine.
+        if "is still restarting the pods" in tenant.run(f"{second} 2>&1 || true"):
+            members.wait_until_ready(3)
+            tenant.run(second)
         for ordinal in range(3):
             assert members.kubectl(f"exec {members.pod(ordinal)} -- printenv ETCD_MAX_TXN_OPS") == "256"
 
 
 def _roll_back_a_bad_setting(tenant, members):
     with while_writing(members, "an invalid setting, and its rollback", 3, restarted=[2], may_fail=False):
+        good = _revision(tenant)
         tenant.run(_set_max_txn_ops("many"))
         members.wait_for(f"logs {members.pod(2)} | grep ETCD_MAX_TXN_OPS | grep many")
-        tenant.follow("Roll back")
+        tenant.follow("Roll back", REVISION=good)
+
+
+def _expand_volumes(tenant, members):
+    """The local volumes are larger than any claim, so only the objects change."""
+    with while_writing(members, "larger volumes", 3, may_fail=False):
+        assert "--cascade=orphan" in tenant.fail(upgrade("db", "--set persistence.size=40Gi"))
+        tenant.follow("Larger volumes")
 
 
 def _lose_one_volume(tenant, members):
@@ -169,15 +183,38 @@ def _reinstall(tenant, members):
     passed(f"uninstall and install: the same members, with all {len(keys)} acknowledged writes")
 
 
+def _lose_the_majority(tenant, members):
+    keys = acknowledged_keys(members)
+    tenant.run("kubectl delete pod writer")
+    members.check(3, keys)  # so the survivor knows that they are committed
+    _replace_volumes(tenant, members, [0, 2])
+    tenant.follow("A lost majority")
+    restored = tenant.members("db2")
+    restored.wait_until_ready(3)
+    restored.check(3, keys)
+    tenant.run("helm uninstall db2")
+    passed(f"a new release from the volume of a survivor, with all {len(keys)} acknowledged writes")
+
+
 def _lose_all_volumes(tenant, members):
-    tenant.run(f"kubectl delete pvc --all --wait=false; kubectl delete {members.selection}")
-    for ordinal in range(3):
-        members.wait_for(f"logs {members.pod(ordinal)} | grep -i waiting")
+    tenant.run("kubectl delete pvc -l app.kubernetes.io/instance=db")
+    tenant.follow("Install")
+    members.raftkv(0, "put greeting hello")
+    _replace_volumes(tenant, members, range(3))
     # Longer than a new cluster would need to start.
     tenant.fail(f"kubectl wait pod/{members.pod(0)} --for=condition=Ready --timeout=30s")
     for ordinal in range(3):
         tenant.fail(f"kubectl exec {members.pod(ordinal)} -- raftkv get greeting --consistency=s")
     passed("all volumes lost: the pods wait, and serve nothing")
+
+
+def _replace_volumes(tenant, members, ordinals):
+    """Returns when these pods wait with empty volumes."""
+    pods = [members.pod(ordinal) for ordinal in ordinals]
+    tenant.run(f"kubectl delete pvc --wait=false {' '.join(f'data-{pod}' for pod in pods)}")
+    tenant.run(f"kubectl delete pod {' '.join(pods)}")
+    for pod in pods:
+        members.wait_for(f"logs {pod} | grep 'has no data, waiting'")
 
 
 def _resize_to(size):
@@ -202,7 +239,9 @@ STEPS = (
     _repair_without_hooks,
     _upgrade,
     _roll_back_a_bad_setting,
+    _expand_volumes,
     _lose_one_volume,
     _reinstall,
+    _lose_the_majority,
     _lose_all_volumes,
 )

@@ -2,6 +2,8 @@
 
 import json
 
+import yaml
+
 from tests.e2e.kubeadm.cluster import ETCD, passed
 from tests.e2e.kubeadm.tenant import CHART, HOME, NAMESPACE, PAGE, VALUES, Tenant, upgrade
 from tests.e2e.kubeadm.writes import RESTRICTED, acknowledged_keys, start_writer, while_writing
@@ -44,7 +46,8 @@ def _resize_and_back_up(tenant, members):
 def _subchart(tenant, members):
     """Beside the release db."""
     dependencies, values = blocks("yaml", section(PAGE, "As a subchart"))
-    tenant.node.write(f"{HOME}/shop/Chart.yaml", f"apiVersion: v2\nname: shop\nversion: 1.0.0\n{dependencies}")
+    chart = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", **yaml.safe_load(dependencies)}
+    tenant.write("shop/Chart.yaml", chart)
     tenant.node.write(f"{HOME}/shop/values.yaml", values)
     tenant.write("shop.yaml", {"raftkv": VALUES})
     shop = tenant.members("shop", _LOGIN)
@@ -54,13 +57,18 @@ def _subchart(tenant, members):
         assert tenant.run(f"kubectl exec {shop.pod(0)} -- raftkv get greeting") == ""
         tenant.run(f"kubectl exec {shop.pod(0)} -- raftkv put greeting open")
 
+    chart["dependencies"].append(chart["dependencies"][0] | {"alias": "cache"})
+    tenant.write("shop/Chart.yaml", chart)
+    tenant.write("shop.yaml", {"raftkv": VALUES, "cache": VALUES | {"replicaCount": 1}})
+    tenant.run("helm dependency update shop")
     tenant.run("helm upgrade shop shop -f shop.yaml --set raftkv.auth.rbac.existingSecret=db-root")
+    assert tenant.run("kubectl exec shop-cache-0 -- raftkv get greeting") == ""
     shop.wait_until_ready(3)
     shop.check_requires_login(3)
     assert shop.raftkv(0, "get greeting --print-value-only") == "open"
     tenant.check_test_passes("shop")
     tenant.run("helm uninstall shop")
-    passed("a password that is added to an open release is enforced")
+    passed("a password that is added to an open release is enforced; an alias of the chart is added beside it")
 
 
 def _restore(tenant, members):

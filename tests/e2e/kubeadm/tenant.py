@@ -20,8 +20,6 @@ VALUES = {
     "podAntiAffinityPreset": "soft",
     "resources": {"requests": {"cpu": "10m", "memory": "128Mi"}},
 }
-_VARYING = r"\b[0-9a-f]{12,16}\b"
-"""Member ids."""
 
 
 class Tenant:
@@ -66,12 +64,15 @@ class Tenant:
         assert done.returncode != 0, f"this has succeeded:\n{script}\n{done.stdout}"
         return done.stdout
 
-    def follow(self, heading):
+    def follow(self, heading, **placeholders):
         """Runs the commands under a heading of the manual, and compares their output if it is shown."""
         for example in examples(section(PAGE, heading)):
-            is_rejected = "Error:" in example.output or example.output.startswith("raftkv:")
-            printed = self.fail(example.command) if is_rejected else self.run(f"exec 2>&1\n{example.command}")
-            assert not example.output or example.shows(printed, _VARYING), f"$ {example.command}\n{printed}"
+            command = example.command
+            for name, value in placeholders.items():
+                command = command.replace(name, str(value))
+            is_rejected = "Error:" in example.output
+            printed = self.fail(command) if is_rejected else self.run(f"exec 2>&1\n{command}")
+            assert not example.output or example.shows(printed), f"$ {command}\n{printed}"
 
     def check_test_passes(self, release):
         assert "Succeeded" in self.run(f"helm test {release}")
