@@ -79,6 +79,7 @@ def _interrupt_and_roll_back(tenant, members):
         tenant.run(f"helm rollback db {five}")
     with while_writing(members, "from 5 to 3, interrupted and repeated", 3):
         _interrupt(tenant, members, 3)
+        assert "another operation (install/upgrade/rollback) is in progress" in tenant.fail(_resize_to(3))
         tenant.follow("An interrupted change")
     three = _revision(tenant)
     with while_writing(members, "a rollback from 3 to 5", 5):
@@ -197,7 +198,7 @@ def _lose_the_majority(tenant, members):
 
 
 def _lose_all_volumes(tenant, members):
-    tenant.run("kubectl delete pvc -l app.kubernetes.io/instance=db")
+    tenant.run(f"kubectl delete pvc -l app.kubernetes.io/name={members.name}")
     tenant.follow("Install")
     members.raftkv(0, "put greeting hello")
     _replace_volumes(tenant, members, range(3))
