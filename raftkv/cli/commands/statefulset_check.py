@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Final
 
-from raftkv.cli.framework.connection import Login, connect, endpoints_of, login_of, read_password_file, with_environment
+from raftkv.cli.framework.connection import connect, endpoints_of, login_with_file, with_environment
 from raftkv.cli.framework.failures import CommandError
 
 if TYPE_CHECKING:
@@ -16,8 +16,7 @@ _TTL_S: Final = 60
 
 def check(session: Session) -> None:
     args = with_environment(session.args, os.environ)
-    has_file = args["user"] and args.has("password-file")
-    login = Login(args["user"], read_password_file(args["password-file"])) if has_file else login_of(args)
+    login = login_with_file(args)
     # The lease deletes the key even if this process dies, and its id makes the key unique.
     with connect(args, endpoints_of(args), login, waits=True) as client, client.lease(_TTL_S) as lease:
         key, value = f"raftkv-check/{lease.id:x}", os.urandom(8).hex()

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from functools import cache, partial
 from typing import TYPE_CHECKING
 
-from raftkv.cli.framework.connection import Login, connect, endpoints_of, login_of, read_password_file, with_environment
+from raftkv.cli.framework.connection import connect, endpoints_of, login_with_file, with_environment
 from raftkv.cli.framework.failures import failing_on_closed_output
 from raftkv.cli.framework.signals import Stopped, stoppable
 from raftkv.cli.output.stdio import write_stderr
@@ -30,7 +30,7 @@ _HOOK_FLAGS = ("release-hash", "template-hash", "claim-hash", "restored-from")
 def resize(session: Session) -> None:
     args = with_environment(session.args, os.environ)
     size, pods, endpoints = _size(args), Pods.from_environment(os.environ), endpoints_of(args)
-    login = cache(partial(_login, args))  # not yet: the hook may start before its Secrets exist
+    login = cache(partial(login_with_file, args))  # not yet: the hook may start before its Secrets exist
 
     def client_of(members: Sequence[str]) -> Client:
         return connect(args, members, login(), waits=False)
@@ -70,12 +70,3 @@ def _size(args: ParsedArgs) -> int:
         if args[name] and not args["hook"]:
             raise UsageError(f"--{name} needs --hook")
     return int(text)
-
-
-def _login(args: ParsedArgs) -> Login:
-    """Raises StartError."""
-    if not args.has("password-file"):
-        return login_of(args)
-    if not args["user"]:
-        raise UsageError("--password-file needs --user")
-    return Login(args["user"], read_password_file(args["password-file"]))

@@ -170,6 +170,15 @@ def login_of(args: ParsedArgs) -> Login:
     return Login(name, ask_password("Password: ", f"write --user {name}:PASSWORD"))
 
 
+def login_with_file(args: ParsedArgs) -> Login:
+    """`login_of` for a command that has --password-file. Raises CommandError."""
+    if not args.has("password-file"):
+        return login_of(args)
+    if not args["user"]:
+        raise ArgumentError("--password-file needs --user", code=EXIT_BAD_ARGUMENTS)
+    return Login(args["user"], read_password_file(args["password-file"]))
+
+
 def read_password_file(file: str) -> str:
     """The first line of the file. Raises ArgumentError."""
     try:
