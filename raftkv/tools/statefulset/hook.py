@@ -45,8 +45,8 @@ class Hooks:
         self._resize = resize
         self._wanted = wanted
         self._kubernetes = kubernetes
-        self._outdated_since_s: dict[int, float] = {}
-        """When each number of outdated pods was first seen."""
+        self._unsettled_since_s: dict[int, float] = {}
+        """When each number of unsettled pods was first seen."""
 
     def before(self, wait_s: float) -> None:
         """Rejects an unsafe change, and changes the members for a safe one. Raises StartError."""
@@ -83,8 +83,8 @@ class Hooks:
             self._kubernetes.record_has_served()
         self._check_restored(view)
         if release.template_hash != self._wanted.template_hash:
-            self._check_not_rolling(release, stalled_s)
             check_rolling_update(view, resize.size)
+            self._check_not_rolling(release, stalled_s)
         resize.change_members(view)
         resize.notify("The StatefulSet can be changed now.")
 
@@ -109,10 +109,10 @@ class Hooks:
 
     def _check_not_rolling(self, release: Release, stalled_s: float) -> None:
         """A new rolling update starts at the last pod, even if the one in progress has just stopped another."""
-        since_s = self._outdated_since_s.setdefault(release.outdated_replicas, time.monotonic())
-        if release.outdated_replicas and time.monotonic() - since_s < stalled_s:
+        since_s = self._unsettled_since_s.setdefault(release.unsettled_replicas, time.monotonic())
+        if release.unsettled_replicas and time.monotonic() - since_s < stalled_s:
             raise NotYet(
-                "the previous change is still restarting the pods",
+                "Kubernetes is still restarting the pods",
                 f"Wait for it: kubectl rollout status statefulset/{self._resize.pods.statefulset}",
             )
 

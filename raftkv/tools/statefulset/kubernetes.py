@@ -29,8 +29,8 @@ class Release(NamedTuple):
     replicas: int
     """0 without a StatefulSet, whose pods may still run."""
     ready_replicas: int
-    outdated_replicas: int
-    """Pods that a rolling update has still to replace."""
+    unsettled_replicas: int
+    """Pods that a rolling update has still to replace, or that are not available yet."""
     template_hash: str
     claim_hash: str
     size: int
@@ -64,10 +64,11 @@ class Kubernetes:
         settings, replicas = configmap.get("data", {}), statefulset.get("spec", {}).get("replicas", 0)
         annotations = statefulset.get("metadata", {}).get("annotations", {})
         status = statefulset.get("status", {})
+        settled = min(status.get("updatedReplicas", 0), status.get("availableReplicas", 0))
         return Release(
             replicas=replicas,
             ready_replicas=status.get("readyReplicas", 0),
-            outdated_replicas=status.get("replicas", 0) - status.get("updatedReplicas", 0),
+            unsettled_replicas=status.get("replicas", 0) - settled,
             template_hash=annotations.get("raftkv/template-hash", ""),
             claim_hash=annotations.get("raftkv/claim-hash", ""),
             size=len(settings.get("MEMBERS", "").split()) or replicas,

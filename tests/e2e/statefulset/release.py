@@ -30,8 +30,8 @@ class Release:
         self.replicas = None
         """None while there is no StatefulSet."""
         self.template = "first"
-        self.outdated = []
-        """The number of outdated pods in each of the next responses."""
+        self.statuses = []
+        """What differs from a settled StatefulSet in each of the next responses."""
 
     def before(self, size, *flags, template=None, wait_s=2 * PATIENCE_S):
         """Raises StartError."""
@@ -83,8 +83,8 @@ class Release:
         if path != _STATEFULSET or self.replicas is None:
             return None
         ready = len(self.cluster.running) if len(self.cluster.running) > self.replicas // 2 else 0
-        updated = self.replicas - (self.outdated.pop(0) if self.outdated else 0)
-        counts = {"replicas": self.replicas, "updatedReplicas": updated, "readyReplicas": ready}
+        counts = dict.fromkeys(("replicas", "updatedReplicas", "availableReplicas"), self.replicas)
+        counts |= {"readyReplicas": ready} | (self.statuses.pop(0) if self.statuses else {})
         return {
             "metadata": {"annotations": {"raftkv/template-hash": self.template, "raftkv/claim-hash": "20Gi"}},
             "spec": {"replicas": self.replicas},

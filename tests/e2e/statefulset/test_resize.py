@@ -180,13 +180,15 @@ def test_a_rolling_update_delays_the_next_until_it_is_stuck(new_release, capsys)
     release = new_release()
     release.apply(1)
     release.cluster.wait_ready()
-    release.outdated = [1, 1, 1]
+    release.statuses = [{"updatedReplicas": 0}] * 2
     release.before(1)
     assert release.cluster.config_map[STATE] == "existing", "the hook after the install has not run"
     release.before(1, template="second", wait_s=0)
     assert "still restarting" not in capsys.readouterr().out
-    release.before(1, template="second")
-    assert "Waiting: the previous change is still restarting the pods" in capsys.readouterr().out
+    for count in ("updatedReplicas", "availableReplicas"):
+        release.statuses = [{count: 0}]
+        release.before(1, template="second")
+        assert "Waiting: Kubernetes is still restarting the pods" in capsys.readouterr().out
 
 
 def test_install_over_the_volumes_of_another_size(new_release):
