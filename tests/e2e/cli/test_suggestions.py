@@ -34,7 +34,7 @@ def hint_for(line: str) -> str:
         ("snap", "snapshot"),
         ("start", "serve"),
         ("grant", "`lease grant`"),
-        ("restore", "`snapshot restore` or `backup restore`"),
+        ("restore", "`snapshot restore` or `backup restore` or `statefulset restore`"),
         ("member delete", "remove"),
         ("member rename", "update"),
         ("member ls", "list"),

@@ -13,7 +13,7 @@ from raftkv.cli.framework.command import Program
 RAFTKV: Final = Program(
     "raftkv is a Raft-replicated key-value store that speaks etcd's v3 API",
     {
-        "Run members": (local.SERVE, local.CLUSTER, statefulset.STATEFULSET, local.LINK, local.DOCTOR),
+        "Run members": (local.SERVE, local.CLUSTER, local.LINK, local.DOCTOR),
         "Read and write keys": (keys.GET, keys.LS, keys.PUT, keys.DEL, keys.TXN, keys.WATCH),
         "Work with history": (keys.HISTORY, keys.DIFF, keys.UNDELETE, keys.COMPACTION, keys.COMPACT),
         "Coordinate clients": (keys.LEASE, keys.LOCK, keys.ELECT),
@@ -31,7 +31,7 @@ RAFTKV: Final = Program(
         ),
         "Back up and migrate": (backups.SNAPSHOT, backups.BACKUP, cluster.IMPORT, cluster.MAKE_MIRROR),
         "Control access": (users.AUTH, users.USER, users.ROLE, users.CERTS),
-        "Other commands": (local.COMPLETION, local.VERSION, local.HELP),
+        "Other commands": (statefulset.STATEFULSET, local.COMPLETION, local.VERSION, local.HELP),
     },
     unlisted=(keys.KV, local.COMPLETE),
     details="Commands that etcdctl also has take the same flags and print the same output.",
