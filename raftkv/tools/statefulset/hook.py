@@ -50,8 +50,7 @@ class Hooks:
 
     def before(self, wait_s: float) -> None:
         """Rejects an unsafe change, and changes the members for a safe one. Raises StartError."""
-        patience_s = min(wait_s, PATIENCE_S)
-        self._resize.repeat(partial(self._prepare, _STALLED * patience_s), wait_s, patience_s)
+        self._resize.repeat(partial(self._prepare, _STALLED * min(wait_s, PATIENCE_S)), wait_s)
 
     def after(self, wait_s: float) -> None:
         """Returns when the cluster is as the values describe it. Raises StartError."""

@@ -52,8 +52,8 @@ class Resize:
         """Does not wait for new pods. Raises StartError."""
         self.repeat(lambda: self.change_members(self.look()), wait_s)
 
-    def repeat(self, attempt: Callable[[], T], wait_s: float, patience_s: float = PATIENCE_S) -> T:
-        """Calls `attempt` until it returns. Raises StartError if the command has taken `wait_s`, or `patience_s`
+    def repeat(self, attempt: Callable[[], T], wait_s: float) -> T:
+        """Calls `attempt` until it returns. Raises StartError if the command has taken `wait_s`, or PATIENCE_S
         without having changed anything."""
         reported = ""
         while True:
@@ -69,7 +69,7 @@ class Resize:
                 obstacle = NotYet(f"the cluster has not made the change: {failure}", "See `raftkv status` in a pod")
             except NotYet as failure:
                 obstacle = failure
-            if time.monotonic() - self._began_s >= (wait_s if self.is_unfinished else min(wait_s, patience_s)):
+            if time.monotonic() - self._began_s >= (wait_s if self.is_unfinished else min(wait_s, PATIENCE_S)):
                 outcome = (
                     "Then run the upgrade or the command again, to finish the change"
                     if self.is_unfinished
