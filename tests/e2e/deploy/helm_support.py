@@ -92,7 +92,7 @@ class Objects(list[Object]):
         return data
 
     def environment(self, ordinal: int = 0, **others: dict[str, str]) -> dict[str, str]:
-        """Of a member. `others`: more ConfigMaps and Secrets, by name."""
+        """Returns the variables that a member's container gets. `others` has more ConfigMaps and Secrets, by name."""
         name = self.one("StatefulSet")["metadata"]["name"]
         sources = {name: self.settings()} | others
         fields = {"metadata.name": f"{name}-{ordinal}", "metadata.namespace": NAMESPACE}
