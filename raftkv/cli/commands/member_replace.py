@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import TYPE_CHECKING
 
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_FAILED, CommandError, failing_on_closed_output
@@ -31,7 +30,7 @@ def replace(session: Session) -> int:
     view = view_of(session)
     commands = Commands(supervisor_of(view), caller_of(session))
     plan = make_plan(view, lost, url, session.flag("name"), commands)
-    notify = partial(_notify, session)
+    notify = session.notify
     if plan.is_done:
         assert plan.new is not None
         notify(f"{plan.name} at {url} is already a voting member. There is nothing left to do.")
@@ -72,14 +71,6 @@ def _arguments(session: Session) -> tuple[str, Url]:
     except ValueError as error:
         raise CommandError(str(error), code=EXIT_BAD_ARGUMENTS) from None
     return words[0], url
-
-
-def _notify(session: Session, text: str) -> None:
-    if session.out.form is Format.NATIVE_JSON:
-        write_stderr(f"{text}\n")
-    else:
-        session.out.text(text)
-        session.out.flush()  # the next step may take a long time
 
 
 def _print_result(session: Session, plan: Plan, new_id: int) -> int:

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 from raftkv.cli.framework.connection import connect, endpoints_of, login_with_file, with_environment
 from raftkv.cli.framework.failures import failing_on_closed_output
 from raftkv.cli.framework.signals import Stopped, stoppable
-from raftkv.cli.output.stdio import write_stderr
 from raftkv.errors import StartError, UsageError
 from raftkv.tools.statefulset.extra_variables import check_extra_variables
 from raftkv.tools.statefulset.hook import Hooks, Wanted
@@ -35,14 +34,7 @@ def resize(session: Session) -> None:
     def client_of(members: Sequence[str]) -> Client:
         return connect(args, members, login(), waits=False)
 
-    def notify(text: str) -> None:
-        if args["output"] == "json":
-            write_stderr(f"{text}\n")
-        else:
-            session.out.text(text)
-            session.out.flush()
-
-    work = Resize(pods, size, endpoints, client_of, notify)
+    work = Resize(pods, size, endpoints, client_of, session.notify)
     try:
         with stoppable(), failing_on_closed_output(_RESUME):
             if args["hook"]:
@@ -54,7 +46,8 @@ def resize(session: Session) -> None:
             else:
                 client_of(endpoints).close()  # an unusable file is reported at once
                 work.run(args["wait"])
-                notify(f"Now scale the StatefulSet: kubectl scale statefulset/{pods.statefulset} --replicas={size}")
+                scale = f"kubectl scale statefulset/{pods.statefulset} --replicas={size}"
+                session.notify(f"Now scale the StatefulSet: {scale}")
     except Stopped:
         raise StartError("interrupted", _RESUME) from None
     if args["output"] == "json":

@@ -47,6 +47,7 @@ CONNECTION_FLAGS: Final = (
     Flag("insecure-discovery", "also use SRV records of members without TLS", default=True, is_hidden=True),
     Flag("insecure-transport", "false: use TLS for addresses without a scheme", default=True, is_hidden=True),
 )
+PASSWORD_FILE: Final = Flag("password-file", "file with the password of --user", TEXT, metavar="FILE")
 GLOBAL_FLAGS: Final = (
     *CONNECTION_FLAGS,
     Flag("output", "json: raftkv's own JSON, with keys and values as text", TEXT, "o", "", ("text", "json")),

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from raftkv.cli.framework.connection import connect, endpoints_of, login_of
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, EXIT_BAD_VALUE, CommandError
 from raftkv.cli.framework.program import program_name
+from raftkv.cli.output.stdio import write_stderr
 from raftkv.cli.output.stream import Format, Output
 
 if TYPE_CHECKING:
@@ -45,6 +46,14 @@ class Session:
         """Raises CommandError."""
         if self.arguments:
             raise CommandError(f"unexpected argument {self.arguments[0]!r}", code=EXIT_BAD_ARGUMENTS)
+
+    def notify(self, text: str) -> None:
+        """Print the progress of a long command. With -o json it goes to stderr, since stdout is for the result."""
+        if self.args["output"] == "json":
+            write_stderr(f"{text}\n")
+        else:
+            self.out.text(text)
+            self.out.flush()  # the next step may take a long time
 
     @cached_property
     def endpoints(self) -> tuple[str, ...]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.cli.framework.command import OUTPUT, Command, Group
-from raftkv.cli.framework.connection import CONNECTION_FLAGS, GLOBAL, GLOBAL_FLAGS, TLS_FLAGS
+from raftkv.cli.framework.connection import CONNECTION_FLAGS, GLOBAL, GLOBAL_FLAGS, PASSWORD_FILE, TLS_FLAGS
 from raftkv.cli.framework.flags import DIRECTORY, REPEATED, TEXT, Flag, Kind, choice_flag, ignored
 from raftkv.cli.output.stdio import write_stderr
 from raftkv.config.durations import parse_seconds
@@ -42,7 +42,7 @@ def _encrypt_to(what: str) -> Flag:
     return Flag("encrypt-to", help_, REPEATED, metavar="KEY|FILE")
 
 
-def _identity(purpose: str = "to decrypt with") -> Flag:
+def identity_flag(purpose: str = "to decrypt with") -> Flag:
     return Flag("identity", f"file with an age private key, {purpose}; may be repeated", REPEATED, metavar="FILE")
 
 
@@ -132,7 +132,7 @@ A file without a trailing SHA-256 is a plain copy of a database file. It is read
 Use `snapshot save` for backups.""",
     *_OFFLINE_IGNORED,
     *_etcdutl_formats("table on a terminal, otherwise simple"),
-    _identity(),
+    identity_flag(),
 )
 HASHKV: Final = _snapshot_command(
     "hashkv",
@@ -143,7 +143,7 @@ standard input.""",
     *_OFFLINE_IGNORED,
     Flag("rev", "revision to compute the hash at (the latest)", _REVISIONS),
     *_etcdutl_formats("simple"),
-    _identity(),
+    identity_flag(),
 )
 _RESTORE: Final = _snapshot_command(
     "restore",
@@ -165,7 +165,7 @@ fail as compacted, which makes those clients list everything again.""",
     *RESTORE_FLAGS,
     Flag("etcd-wal-dir", "WAL directory of the stopped etcd, if it ran with --wal-dir", DIRECTORY),
     Flag("skip-hash-check", "do not verify the trailing SHA-256; a plain copy of a database file has none"),
-    _identity(),
+    identity_flag(),
 )
 SNAPSHOT: Final = Group(
     "snapshot",
@@ -213,7 +213,7 @@ line, every user of this machine could read it.""",
             *CONNECTION_FLAGS,
             Flag("user", "user to log in as", TEXT, metavar="NAME"),
             GLOBAL["password"]._replace(is_hidden=True),
-            Flag("password-file", "file with the password of --user", TEXT, metavar="FILE"),
+            PASSWORD_FILE,
             GLOBAL["command-timeout"]._replace(help="timeout of each attempt to reach a member (5s)"),
             Flag("once", "exit as soon as the backup is up to date, for cron"),
             Flag("every", "how often to write (1s)", _INTERVAL, default=1.0),
@@ -223,7 +223,7 @@ line, every user of this machine could read it.""",
             _WORK_DIR,
             Flag("listen-metrics", "serve /metrics and /health on this address", TEXT, metavar="HOST:PORT"),
             _encrypt_to("the backup"),
-            _identity("only for --verify-every"),
+            identity_flag("only for --verify-every"),
         ),
         _backup_command(
             "list",
@@ -244,7 +244,7 @@ the members'. The exit code is 1 if anything is corrupt or missing, if a file ne
             Flag("full", "also restore everything, and compare the state hashes"),
             _WORK_DIR,
             Flag("max-age", "fail if the backup is older than this, such as 5m", _INTERVAL),
-            _identity("to check that it can restore"),
+            identity_flag("to check that it can restore"),
         ),
         _backup_command(
             "restore",
@@ -257,7 +257,7 @@ file, with `raftkv snapshot restore`.""",
             Flag("to", "a revision, '10 minutes ago' or 2026-12-21T14:00Z (the latest)", TEXT, metavar="REVISION|TIME"),
             Flag("history", "one of the histories that `list` prints, if there are several", TEXT, metavar="NAME"),
             Flag("snapshot", "only write a snapshot file; - for standard output", TEXT, metavar="FILE"),
-            _identity(),
+            identity_flag(),
             _encrypt_to("the file of --snapshot"),
             *RESTORE_FLAGS,
         ),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv.cli.framework.command import EVERY_FORMAT, SIMPLE_ONLY, TABLES, WITHOUT_FIELDS, Command, Group
+from raftkv.cli.framework.connection import PASSWORD_FILE
 from raftkv.cli.framework.flags import DURATION, LIST, NUMBER, TEXT, Flag
 
 _PEER_URLS: Final = Flag("peer-urls", "the member's peer URLs", TEXT, metavar="URL,...")
@@ -221,7 +222,7 @@ IMPORT: Final = Command(
         Flag("from-cert", "client certificate for the source", TEXT, metavar="FILE"),
         Flag("from-key", "private key of this certificate", TEXT, metavar="FILE"),
         Flag("from-insecure-skip-tls-verify", "do not verify the source's certificate (for testing only)"),
-        Flag("password-file", "file with the password of --user", TEXT, metavar="FILE"),
+        PASSWORD_FILE,
         Flag("max-txn-ops", "the target's limit on operations per transaction (128)", NUMBER, default=128),
     ),
     "It copies all keys with their leases, then every change, until you press Enter or run the same command with "

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftkv.cli.commands.tables.backups import identity_flag
 from raftkv.cli.framework.command import OUTPUT, Command, Group
-from raftkv.cli.framework.connection import CONNECTION_FLAGS, TLS_FLAGS
-from raftkv.cli.framework.flags import DURATION, LIST, REPEATED, TEXT, Flag, choice_flag
+from raftkv.cli.framework.connection import CONNECTION_FLAGS, PASSWORD_FILE, TLS_FLAGS
+from raftkv.cli.framework.flags import DURATION, LIST, TEXT, Flag, choice_flag
 
 _SERVE: Final = Command(
     "serve",
@@ -28,7 +29,7 @@ _RESIZE: Final = Command(
     "statefulset_resize:resize",
     (
         *CONNECTION_FLAGS,
-        Flag("password-file", "file with the password of --user", TEXT, metavar="FILE"),
+        PASSWORD_FILE,
         Flag("wait", "give up after this time (4m30s)", DURATION, default=270.0),
         choice_flag("hook", "run as the Helm chart's hook before or after a change", ("before", "after")),
         Flag("release-hash", "for --hook: the hash of the release and its chart", TEXT, metavar="HASH"),
@@ -54,7 +55,7 @@ _RESTORE: Final = Command(
     "statefulset_restore:restore",
     (
         Flag("to", "for a backup: a revision or a time (the latest)", TEXT, metavar="REVISION|TIME"),
-        Flag("identity", "file with an age private key, to decrypt with; may be repeated", REPEATED, metavar="FILE"),
+        identity_flag(),
         Flag("endpoints", "client URLs of the members; required", LIST, metavar="HOST:PORT,..."),
         *TLS_FLAGS,
     ),
@@ -74,7 +75,7 @@ _CHECK: Final = Command(
     "",
     "Write a key, read it back and delete it",
     "statefulset_check:check",
-    (*CONNECTION_FLAGS, Flag("password-file", "file with the password of --user", TEXT, metavar="FILE")),
+    (*CONNECTION_FLAGS, PASSWORD_FILE),
     "`helm test` runs it. The key is new, starts with raftkv-check/, and expires if the command is killed.",
     ("kubectl exec raftkv-0 -- raftkv statefulset check",),
     is_admin=True,
