@@ -24,11 +24,7 @@ from raftkv.raft import RawNode
 from raftkv.scheduler import Scheduler
 from raftkv.server.bootstrap.force_new_cluster import clear_marker_if_unset
 from raftkv.server.cluster.cluster_version import ClusterVersion
-from raftkv.server.cluster.content_checks import ContentChecks
-from raftkv.server.cluster.content_hashes import ContentHashes
-from raftkv.server.cluster.divergence import Divergence
 from raftkv.server.cluster.failover import Failover
-from raftkv.server.cluster.histories import Histories
 from raftkv.server.cluster.inbox import ForwardedProposals, Inbox
 from raftkv.server.cluster.leader_calls import LeaderCalls
 from raftkv.server.cluster.leader_changes import LeaderChanges
@@ -36,7 +32,6 @@ from raftkv.server.cluster.leader_priority import LeaderPriority
 from raftkv.server.cluster.leadership import Leadership
 from raftkv.server.cluster.lease_checkpoints import LeaseCheckpoints
 from raftkv.server.cluster.lease_keeper import LeaseKeeper
-from raftkv.server.cluster.lost_votes import record_lost_vote
 from raftkv.server.cluster.peer_manager import PeerManager
 from raftkv.server.cluster.promotions import Promotions
 from raftkv.server.cluster.publish import Publisher
@@ -61,6 +56,11 @@ from raftkv.server.counters import Counters
 from raftkv.server.durations import Durations
 from raftkv.server.errors import OutOfRotation, RequestTimedOut, Stopped
 from raftkv.server.hooks import Hook
+from raftkv.server.integrity.content_checks import ContentChecks
+from raftkv.server.integrity.content_hashes import ContentHashes
+from raftkv.server.integrity.divergence import Divergence
+from raftkv.server.integrity.histories import Histories
+from raftkv.server.integrity.lost_votes import record_lost_vote
 from raftkv.server.lifecycle import Lifecycle
 from raftkv.server.maintenance.autocompact import AutoCompactor, make_plan, revision_by_age
 from raftkv.server.maintenance.checkpoints import Checkpoints

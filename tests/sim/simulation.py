@@ -22,7 +22,7 @@ from chaos.harness.access import VISITOR, make_users, password_of
 from chaos.harness.admin import ROOT, Admin
 from chaos.workloads import WORKLOADS, Workload, base
 from raftkv.client import AsyncClient
-from raftkv.server.cluster.divergence import DECIDE_TIMEOUT_S
+from raftkv.server.integrity.divergence import DECIDE_TIMEOUT_S
 from raftkv.state.apply import CORRUPT
 from tests.sim import faults, system
 from tests.sim.bugs import planted

@@ -15,9 +15,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from raftkv.rpc.service import Call
-    from raftkv.server.cluster.content_checks import ContentChecks
-    from raftkv.server.cluster.divergence import Divergence
-    from raftkv.server.cluster.histories import Histories
     from raftkv.server.cluster.leader_calls import LeaderCalls
     from raftkv.server.cluster.peer_manager import PeerManager
     from raftkv.server.cluster.reconfiguration import Reconfiguration
@@ -26,6 +23,9 @@ if TYPE_CHECKING:
     from raftkv.server.consensus.log_writer import LogWriter
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.server.consensus.time_marks import TimeMarks
+    from raftkv.server.integrity.content_checks import ContentChecks
+    from raftkv.server.integrity.divergence import Divergence
+    from raftkv.server.integrity.histories import Histories
 
 HOLD_ELECTION_TIMEOUTS: Final = 2
 """Election timeouts for which proposals are held during a leadership transfer, which is abandoned after one."""

@@ -1,4 +1,4 @@
-"""The record that this member has committed other entries than the majority (`server/cluster/histories.py`).
+"""The record that this member has committed other entries than the majority (`server/integrity/histories.py`).
 
 While it exists the member does not start. So a supervisor's restart can neither replace the only copy of acknowledged
 writes, nor raise the alarm again after an operator has cleared it.

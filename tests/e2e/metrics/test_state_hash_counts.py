@@ -6,7 +6,7 @@ from concurrent.futures import Future
 from types import SimpleNamespace
 from typing import Any
 
-from raftkv.server.cluster.divergence import Divergence
+from raftkv.server.integrity.divergence import Divergence
 
 
 def test_checks_and_differences() -> None:

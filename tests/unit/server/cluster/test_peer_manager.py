@@ -18,8 +18,9 @@ from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import BadMessage, ConfState, Entry, Message, MessageType, Snapshot
 from raftkv.rpc.codes import Code
 from raftkv.server import Node, boot
-from raftkv.server.cluster import divergence, peer_manager
+from raftkv.server.cluster import peer_manager
 from raftkv.server.errors import DataDirectoryMismatch, Removed, TimedOutByLeaderFailure
+from raftkv.server.integrity import divergence
 from raftkv.server.transport import Rejected, RejectedAsRemoved, RejectedByCluster, RejectedWithOtherData
 from raftkv.state.apply import CORRUPT, Kind, decode_batch, encode_batch
 from raftkv.state.membership import Member, successor_id, token_id

@@ -11,9 +11,9 @@ import pytest
 from raftkv.api.errors import not_executed
 from raftkv.pb import auth_pb2, rpc_pb2
 from raftkv.server import Node
-from raftkv.server.cluster import content_checks, content_hashes
 from raftkv.server.conditions import Condition
 from raftkv.server.errors import Corrupt, Diverged, Stopped
+from raftkv.server.integrity import content_checks, content_hashes
 from raftkv.server.repair.survey import verify_peer
 from raftkv.state.apply import Kind, content_hash
 from raftkv.state.mvcc import hashkv

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from raftkv.server.cluster import lost_votes
 from raftkv.server.errors import Corrupt, Diverged
+from raftkv.server.integrity import lost_votes
 from raftkv.state.apply import CORRUPT, CorruptAlarm
 from raftkv.state.mvcc.writer import Writer
 from tests.support.async_waiting import until

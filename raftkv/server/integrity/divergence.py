@@ -20,18 +20,18 @@ import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.server.cluster.hash_vote import Ballot, BallotRequest, Tally, fetch_state_hashes, poll, report_diverged
 from raftkv.server.errors import CHECKSUMS_INTACT, Cause, Corrupt, Diverged, NodeError
 from raftkv.server.hooks import Hook
+from raftkv.server.integrity.hash_vote import Ballot, BallotRequest, Tally, fetch_state_hashes, poll, report_diverged
 from raftkv.state.apply import CORRUPT, Kind, first_difference
 from raftkv.storage.backend import CorruptionError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from raftkv.server.cluster.content_hashes import ContentHashes
-    from raftkv.server.cluster.histories import Histories
     from raftkv.server.consensus.raft_node import RaftNode
+    from raftkv.server.integrity.content_hashes import ContentHashes
+    from raftkv.server.integrity.histories import Histories
     from raftkv.server.transport import Links
     from raftkv.server.transport.link import Link
     from raftkv.state.apply import Alarms, Applier, Result

@@ -10,8 +10,8 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv.scheduler import Scheduler
-from raftkv.server.cluster import content_hashes as module
-from raftkv.server.cluster.content_hashes import ContentHashes
+from raftkv.server.integrity import content_hashes as module
+from raftkv.server.integrity.content_hashes import ContentHashes
 from raftkv.storage.backend import TooManyPinsError
 
 INDEX, HASH = 5, 0xABC

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final
 from google.protobuf.message import DecodeError
 
 from raftkv.pb import peer_pb2
-from raftkv.server.cluster.hash_vote import REQUEST_TIMEOUT_S, report_diverged
 from raftkv.server.errors import Diverged
+from raftkv.server.integrity.hash_vote import REQUEST_TIMEOUT_S, report_diverged
 from raftkv.server.transport import PeerCallError
 from raftkv.server.transport.protocol import STATE_HASHES
 from raftkv.state.apply.lineage import Lineage

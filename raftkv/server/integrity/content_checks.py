@@ -21,18 +21,18 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.rpc.codes import Code
-from raftkv.server.cluster.divergence import Subject
-from raftkv.server.cluster.hash_vote import REQUEST_TIMEOUT_S, Ballot, BallotRequest, poll
 from raftkv.server.errors import Diverged, Stopped
+from raftkv.server.integrity.divergence import Subject
+from raftkv.server.integrity.hash_vote import REQUEST_TIMEOUT_S, Ballot, BallotRequest, poll
 from raftkv.server.transport import PeerCallError
 from raftkv.server.transport.protocol import HASH_CONTENT
 from raftkv.state.apply import Kind
 
 if TYPE_CHECKING:
     from raftkv.config import Config
-    from raftkv.server.cluster.content_hashes import ContentHashes
-    from raftkv.server.cluster.divergence import Divergence
     from raftkv.server.consensus.raft_node import RaftNode
+    from raftkv.server.integrity.content_hashes import ContentHashes
+    from raftkv.server.integrity.divergence import Divergence
     from raftkv.server.maintenance.compaction_hashes import CompactionHashes
     from raftkv.server.transport import Links
 

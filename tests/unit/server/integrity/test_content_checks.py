@@ -8,12 +8,12 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv.config import load
-from raftkv.server.cluster import content_checks
-from raftkv.server.cluster.content_checks import INITIAL_ATTEMPTS, ContentChecks
-from raftkv.server.cluster.divergence import Subject
-from raftkv.server.cluster.hash_vote import BallotRequest
 from raftkv.server.consensus.raft_node import RaftNode
 from raftkv.server.errors import Diverged
+from raftkv.server.integrity import content_checks
+from raftkv.server.integrity.content_checks import INITIAL_ATTEMPTS, ContentChecks
+from raftkv.server.integrity.divergence import Subject
+from raftkv.server.integrity.hash_vote import BallotRequest
 from tests.unit.server.support import new_core, raft_node
 
 

@@ -15,11 +15,11 @@ from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import ConfState
 from raftkv.rpc.codes import Code
 from raftkv.server.checked_file import write_checked
-from raftkv.server.cluster import divergence as module
-from raftkv.server.cluster import lost_votes
-from raftkv.server.cluster.divergence import Divergence, Subject
-from raftkv.server.cluster.hash_vote import Ballot, BallotRequest, fetch_state_hashes
 from raftkv.server.errors import Cause, Corrupt, Diverged
+from raftkv.server.integrity import divergence as module
+from raftkv.server.integrity import lost_votes
+from raftkv.server.integrity.divergence import Divergence, Subject
+from raftkv.server.integrity.hash_vote import Ballot, BallotRequest, fetch_state_hashes
 from raftkv.server.transport import PeerCallError
 from raftkv.server.transport.protocol import BALLOT, DIVERGED, STATE_HASHES
 from raftkv.state.apply import RecentHashes
