@@ -17,8 +17,8 @@ import importlib
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
+    from raftkv.proxy.faults import LinkCounts
     from raftkv.testing._cluster import Cluster
-    from raftkv.testing._faults import LinkCounts
     from raftkv.testing._link import Link
     from raftkv.testing._member import Member, MemberFailed
     from raftkv.testing._server import Server
@@ -26,12 +26,12 @@ if TYPE_CHECKING:
 __all__ = ["Cluster", "Link", "LinkCounts", "Member", "MemberFailed", "Server"]
 
 _MODULES: Final = {
-    "Cluster": "_cluster",
-    "Link": "_link",
-    "LinkCounts": "_faults",
-    "Member": "_member",
-    "MemberFailed": "_member",
-    "Server": "_server",
+    "Cluster": "raftkv.testing._cluster",
+    "Link": "raftkv.testing._link",
+    "LinkCounts": "raftkv.proxy.faults",
+    "Member": "raftkv.testing._member",
+    "MemberFailed": "raftkv.testing._member",
+    "Server": "raftkv.testing._server",
 }
 """Imported lazily, because pytest imports this package in every project where raftkv is installed."""
 
@@ -39,4 +39,4 @@ _MODULES: Final = {
 def __getattr__(name: str) -> object:
     if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(importlib.import_module(f"{__name__}.{_MODULES[name]}"), name)
+    return getattr(importlib.import_module(_MODULES[name]), name)

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from raftkv.client import EtcdError, Refused
 from raftkv.client._starting import not_waiting_for_start
+from raftkv.proxy.faults import delay_seconds
 from raftkv.system.launcher.command import initial_cluster
 from raftkv.system.launcher.process import START_TIMEOUT_S
 from raftkv.testing._block import Block
-from raftkv.testing._faults import delay_seconds
 from raftkv.testing._leftovers import clear_store, needs_new_store
 from raftkv.testing._link import Link
 from raftkv.testing._member import Member, MemberFailed, MemberLike, peer_url, resolve

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Self
 
+from raftkv.proxy.faults import LinkCounts, delay_seconds
 from raftkv.system.launcher.ports import HOST
-from raftkv.testing._faults import LinkCounts, delay_seconds
 from raftkv.testing._member import Member, MemberLike
 from raftkv.testing._proxy import Proxy, Route
 from raftkv.testing._sandbox import Sandbox

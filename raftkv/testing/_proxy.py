@@ -14,9 +14,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
+from raftkv.proxy.faults import LinkCounts, total
 from raftkv.system.launcher.command import RUN_MODULE
 from raftkv.system.launcher.ports import HeldPort
-from raftkv.testing._faults import LinkCounts, total
 from raftkv.testing._member import member_environment
 from raftkv.testing._reaper import DIRECTORY_FLAG
 from raftkv.testing._sandbox import Sandbox

@@ -13,12 +13,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.config.urls import Url
+from raftkv.proxy.listener import Listener, raise_file_limit
 from raftkv.system.launcher.links import Connect, FaultyRoute
 from raftkv.system.launcher.ports import HOST
-from raftkv.testing._listener import Listener, raise_file_limit
 
 if TYPE_CHECKING:
-    from raftkv.testing._proxy_tls import ProxyTls
+    from raftkv.proxy.tls import ProxyTls
 
 _MAX_LINE_BYTES: Final = 1 << 24
 
@@ -84,7 +84,7 @@ async def _serve(tls: ProxyTls | None) -> None:
 def _load_tls(settings: dict[str, Any]) -> ProxyTls | None:
     if not settings:
         return None
-    from raftkv.testing._proxy_tls import ProxyTls
+    from raftkv.proxy.tls import ProxyTls
 
     return ProxyTls(**settings)
 

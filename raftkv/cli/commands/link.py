@@ -18,14 +18,14 @@ from raftkv.tools.link import remote
 if TYPE_CHECKING:
     from raftkv.cli.framework.flags import ParsedArgs
     from raftkv.cli.framework.session import Session
-    from raftkv.testing._proxy_tls import ProxyTls
+    from raftkv.proxy.tls import ProxyTls
 
 
 def serve(session: Session) -> None:
     # Slow to import, and the other commands should take effect quickly.
     import asyncio
 
-    from raftkv.testing._listener import Listener
+    from raftkv.proxy.listener import Listener
     from raftkv.tools.link import server
 
     args = session.args
@@ -104,8 +104,8 @@ def _load_tls(args: ParsedArgs) -> ProxyTls | None:
         )
     if any(client) and not all((*client, args["cacert"])):
         raise UsageError("a client certificate needs all of --cert, --key and --cacert")
+    from raftkv.proxy.tls import ProxyTls
     from raftkv.rpc.tls.contexts import TlsFilesError
-    from raftkv.testing._proxy_tls import ProxyTls
 
     try:
         # A link that has a client certificate must not lend it to callers that have none.

@@ -7,9 +7,9 @@ from typing import Any, Final
 from urllib.parse import parse_qs, urlsplit
 
 from raftkv.config.urls import Url, is_ip
+from raftkv.proxy.faults import MAX_DELAY_S, delay_seconds, total
+from raftkv.proxy.listener import Listener
 from raftkv.rpc.http1.requests import Request, RequestError
-from raftkv.testing._faults import MAX_DELAY_S, delay_seconds, total
-from raftkv.testing._listener import Listener
 
 _PARAMETERS: Final = {
     "/status": (),

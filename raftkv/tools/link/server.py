@@ -15,8 +15,8 @@ from typing import Any, Final
 
 from raftkv.config.urls import Url
 from raftkv.errors import StartError, UsageError
+from raftkv.proxy.listener import Listener, raise_file_limit
 from raftkv.rpc.http1.requests import Request, RequestError, RequestReader
-from raftkv.testing._listener import Listener, raise_file_limit
 from raftkv.tools.link.control import Control
 
 _MAX_BODY_BYTES: Final = 1 << 16

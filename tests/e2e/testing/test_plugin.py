@@ -46,7 +46,7 @@ WITHOUT = """
 import sys
 
 def test_without():
-    unwanted = ("raftkv.client", "raftkv.testing._", "google.protobuf")
+    unwanted = ("raftkv.client", "raftkv.proxy", "raftkv.testing._", "google.protobuf")
     assert not [name for name in sys.modules if name.startswith(unwanted)]
 """
 OPTIONS = """

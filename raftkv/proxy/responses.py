@@ -15,11 +15,11 @@ from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 from raftkv.config.urls import Url
+from raftkv.proxy.writes import WriteDetector
 from raftkv.rpc.http2.frames import Http2Error
-from raftkv.testing._writes import WriteDetector
 
 if TYPE_CHECKING:
-    from raftkv.testing._proxy_tls import ProxyTls
+    from raftkv.proxy.tls import ProxyTls
 
 _CHUNK_BYTES: Final = 1 << 18
 _TLS_HANDSHAKE: Final = b"\x16"

@@ -13,12 +13,12 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from raftkv.config.urls import Url
+from raftkv.proxy.faults import LinkCounts
+from raftkv.proxy.responses import ResponseDropper
 from raftkv.system.launcher.links import FaultyRoute
-from raftkv.testing._faults import LinkCounts
-from raftkv.testing._responses import ResponseDropper
 
 if TYPE_CHECKING:
-    from raftkv.testing._proxy_tls import ProxyTls
+    from raftkv.proxy.tls import ProxyTls
 
 _MACOS_MAX_FILES: Final = 10_240
 """OPEN_MAX. macOS may reject a higher limit, although it reports the hard one as unlimited."""

@@ -1,4 +1,4 @@
-"""Which bytes of a program `raftkv.testing` takes for a write."""
+"""Which bytes of a program the proxy takes for a write."""
 
 import gzip
 import struct
@@ -9,8 +9,8 @@ from google.protobuf.json_format import MessageToJson
 from wsproto.frame_protocol import FrameProtocol
 
 from raftkv.pb.rpc_pb2 import TxnRequest
+from raftkv.proxy.writes import WriteDetector
 from raftkv.rpc.http2 import frames
-from raftkv.testing._writes import WriteDetector
 
 PATHS = {
     "/etcdserverpb.KV/Put": True,

@@ -6,8 +6,8 @@ from contextlib import closing
 import pytest
 
 from raftkv.config.urls import Url
+from raftkv.proxy.listener import Listener
 from raftkv.system.launcher.ports import HOST
-from raftkv.testing._listener import Listener
 
 
 async def echo(reader, writer):
