@@ -119,11 +119,12 @@ def _with_names(legend: str, query: str) -> tuple[str, str]:
 
 def _targets(panel: Panel | Stat) -> Iterator[dict[str, Any]]:
     for at, (legend, query) in enumerate(starmap(_with_names, panel.queries.items())):
+        otherwise = f" or on () {panel.otherwise}" if isinstance(panel, Stat) and panel.otherwise else ""
         yield {
             "refId": chr(ord("A") + at),
             "datasource": SOURCE,
             "editorMode": "code",
-            "expr": query.replace("$S", SELECTOR),
+            "expr": (query + otherwise).replace("$S", SELECTOR),
             "legendFormat": legend,
             "instant": isinstance(panel, Stat),
             "range": not isinstance(panel, Stat),
@@ -151,7 +152,7 @@ def _stat(panel: Stat) -> dict[str, Any]:
         "fieldConfig": {
             "defaults": {
                 "unit": panel.unit,
-                "noValue": panel.no_value,
+                "noValue": "unknown",
                 "thresholds": {"mode": "absolute", "steps": steps},
             },
             "overrides": [],

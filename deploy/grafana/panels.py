@@ -31,7 +31,8 @@ class Stat(NamedTuple):
     """Show the legend instead of the value."""
     is_bad_above_zero: bool = False
     """Otherwise it is bad at zero."""
-    no_value: str = "unknown"
+    otherwise: str = ""
+    """The query whose result is shown if the others have none."""
 
 
 def quantile(share: float, name: str, by: str = "instance") -> str:
@@ -55,6 +56,11 @@ def each(legend: str, query: str) -> Queries:
 IDLE = "Without writes, the value is that since the member started."
 OR_ZERO = " or on () 0 * count(etcd_server_has_leader{$S})"
 """Unlike vector(0), it reports nothing while no member is scraped."""
+NO_LEADER = (
+    'label_replace(max(etcd_server_has_leader{$S}) == 0, "member", "none", "", "")'
+    ' or on () label_replace(vector(0), "member", "unknown", "", "")'
+)
+"""A tile that shows names ignores Grafana's "No value" and stays blank, so these words are names of series too."""
 FSYNC = "etcd_disk_wal_fsync_duration_seconds"
 ROUND_TRIP = "etcd_network_peer_round_trip_time_seconds"
 FAILURES = "Unknown|DeadlineExceeded|ResourceExhausted|FailedPrecondition|Internal|Unavailable|DataLoss"
@@ -65,7 +71,14 @@ STREAMS = (
 
 ROWS: dict[str, tuple[Panel | Stat, ...]] = {
     "Cluster": (
-        Stat("Leader", "none", each("instance", "etcd_server_is_leader{$S} == 1"), shows_name=True, no_value="none"),
+        Stat(
+            "Leader",
+            "none",
+            each("instance", "etcd_server_is_leader{$S} == 1"),
+            "None: no scraped member has a leader. Unknown: any leader is among those not scraped or not selected.",
+            shows_name=True,
+            otherwise=NO_LEADER,
+        ),
         Stat("Members up", "none", {"up": 'sum(up{job="$cluster"})'}, "Members that Prometheus can scrape."),
         Stat("Members with a leader", "none", {"members": "sum(etcd_server_has_leader{$S})"}),
         Stat(

@@ -7,6 +7,7 @@ import sys
 from itertools import pairwise
 from pathlib import Path
 
+import pytest
 import yaml
 
 from tests.e2e.deploy.prometheus_support import (
@@ -74,6 +75,33 @@ def test_members_are_shown_by_name_or_else_by_address(tmp_path: Path) -> None:
     expected = [{"labels": each, "value": 1} for each in ('{member="n1", peer="n2"}', '{member="b", peer="1"}')]
     check = {"expr": f"sum by (member, peer) ({query})", "eval_time": "1m", "exp_samples": expected}
     inputs = [{"series": each, "values": "1 1"} for each in series]
+    check_with_promtool({"interval": "1m", "input_series": inputs, "promql_expr_test": [check]}, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("states", "shown", "value"),
+    [
+        pytest.param(("leader", "follower", "candidate"), "n0", 1, id="a leader"),
+        pytest.param(("candidate", "candidate", "silent"), "none", 0, id="no leader"),
+        pytest.param(("silent", "follower", "candidate"), "unknown", 0, id="the leader is not scraped"),
+        pytest.param(("silent", "silent", "silent"), "unknown", 0, id="no member is scraped"),
+        pytest.param((), "unknown", 0, id="no targets"),
+    ],
+)
+def test_the_leader_tile_is_never_blank(states: tuple[str, ...], shown: str, value: int, tmp_path: Path) -> None:
+    """The tile shows the label `member`, and is red at 0."""
+    series = {}
+    for number, state in enumerate(states):
+        labels = f'job="{JOB}", instance="{number}"'
+        series[f"up{{{labels}}}"] = state != "silent"
+        if state != "silent":
+            series[f'raftkv_member_info{{{labels}, member="n{number}"}}'] = True
+            series[f"etcd_server_is_leader{{{labels}}}"] = state == "leader"
+            series[f"etcd_server_has_leader{{{labels}}}"] = state != "candidate"
+    query = dict(dashboard_queries("1m"))["Leader: {{member}}"]
+    expected = [{"labels": f'{{member="{shown}"}}', "value": value}]
+    check = {"expr": f"sum by (member) ({query})", "eval_time": "1m", "exp_samples": expected}
+    inputs = [{"series": name, "values": f"{is_set:d}x1"} for name, is_set in series.items()]
     check_with_promtool({"interval": "1m", "input_series": inputs, "promql_expr_test": [check]}, tmp_path)
 
 
