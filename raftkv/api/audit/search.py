@@ -17,8 +17,8 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from raftkv.api.audit.subprocesses import python_command
 from raftkv.observability.logging.files import backups_of
+from raftkv.system.subprocesses import python_command
 
 _GZIP: Final = b"\x1f\x8b"
 _REVOKE: Final = "LeaseRevoke"

@@ -14,7 +14,6 @@ from json.encoder import encode_basestring as encode_text
 from time import monotonic, time
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.api.audit.link import Message, SocketEnd
 from raftkv.api.audit.rejections import SUMMARY_INTERVAL_S, Rejections, Source
 from raftkv.config.model import LogRotation
 from raftkv.display.escape import visible_json
@@ -22,14 +21,12 @@ from raftkv.observability.logging.files import RotatingFile
 from raftkv.observability.logging.output import LogOutput, StreamOutput
 from raftkv.pb.responses import revision_of
 from raftkv.rpc.codes import Code
+from raftkv.system.child_link import LOST, RECORDS, Message, SocketEnd
 
 if TYPE_CHECKING:
     from raftkv.api.audit.calls import Record
 
 STDOUT: Final = "-"
-RECORDS: Final = 0
-LOST: Final = 1
-"""Kinds of messages from the recorder. The count of a LOST message is the number of records dropped."""
 
 MAX_CALLERS: Final = 10_000
 _TO_THE_END: Final = b"\x00"

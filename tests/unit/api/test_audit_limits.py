@@ -11,15 +11,17 @@ from typing import Any
 import pytest
 from google.protobuf.message import Message
 
+from raftkv.api import record_sender
 from raftkv.api.audit import recorder, rejections, writer
 from raftkv.api.audit.calls import AuditedCall, Subject
 from raftkv.api.audit.search import Search
-from raftkv.api.audit.writer import RECORDS, Lines, Writer
+from raftkv.api.audit.writer import Lines, Writer
 from raftkv.api.methods import method_rows
 from raftkv.config import load
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
 from raftkv.state.auth import Identity
+from raftkv.system.child_link import RECORDS
 from tests.support.fakes import FakeCall
 
 ROWS = method_rows(128)
@@ -130,7 +132,7 @@ async def test_the_queue_is_bounded_and_files_are_kept(monkeypatch: pytest.Monke
     config = load([f"--audit-log={tmp_path / 'log'}"], {}).audit
     assert config is not None
     assert (config.rotation.max_size_bytes, config.rotation.max_backups) == (100 << 20, 0)
-    monkeypatch.setattr(recorder, "MAX_WAITING_BYTES", 10_000)
+    monkeypatch.setattr(record_sender, "MAX_WAITING_BYTES", 10_000)
     audit = recorder.AuditRecorder(asyncio.get_running_loop(), config)
     link, audit._link = audit._link, None
     for _ in range(100):

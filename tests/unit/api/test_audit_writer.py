@@ -11,16 +11,18 @@ import pytest
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
+from raftkv.api import record_sender
 from raftkv.api.admission import RejectedStream
 from raftkv.api.audit import recorder
 from raftkv.api.audit.calls import AuditedCall, Subject, audited
 from raftkv.api.audit.recorder import AuditRecorder
 from raftkv.api.audit.requests import attempted, written
-from raftkv.api.audit.writer import LOST, RECORDS, Lines, Writer
+from raftkv.api.audit.writer import Lines, Writer
 from raftkv.api.methods import method_rows
 from raftkv.config.model import AuditConfig, LogRotation
 from raftkv.pb import election_pb2, lock_pb2, rpc_pb2
 from raftkv.rpc.service import Method, MethodKind
+from raftkv.system.child_link import LOST, RECORDS
 from tests.support.async_waiting import until
 
 HEADER = rpc_pb2.ResponseHeader(cluster_id=(1 << 64) - 1, member_id=5, revision=1 << 40, raft_term=3)
@@ -216,8 +218,8 @@ ROTATION = LogRotation(1 << 20, 0, 0, local_time=False, compress=False)
 
 @pytest.mark.slow
 async def test_failed_start_of_writer_is_retried(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setattr(recorder, "RESTART_S", 0.01)
-    start, failed = recorder.subprocess.Popen, []
+    monkeypatch.setattr(record_sender, "RESTART_S", 0.01)
+    start, failed = record_sender.subprocess.Popen, []
 
     def fail_once(*arguments: Any, **options: Any) -> Any:
         if not failed:
@@ -226,7 +228,7 @@ async def test_failed_start_of_writer_is_retried(monkeypatch: pytest.MonkeyPatch
         return start(*arguments, **options)
 
     audit = AuditRecorder(asyncio.get_running_loop(), AuditConfig(str(tmp_path / "log"), ROTATION))
-    monkeypatch.setattr(recorder.subprocess, "Popen", fail_once)
+    monkeypatch.setattr(record_sender.subprocess, "Popen", fail_once)
     assert audit._process is not None
     audit._process.kill()
     await until(lambda: bool(failed))
@@ -242,7 +244,7 @@ async def test_records_beyond_queue_limit_are_dropped_and_counted(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """While the writer is down or hung."""
-    monkeypatch.setattr(recorder, "MAX_WAITING", 1000)
+    monkeypatch.setattr(record_sender, "MAX_WAITING", 1000)
     config = AuditConfig(str(tmp_path / "log"), ROTATION)
     audit = AuditRecorder(asyncio.get_running_loop(), config)
     link, audit._link = audit._link, None

@@ -1,16 +1,12 @@
-"""Starts and stops the processes that write and search the audit log."""
+"""Starts and stops child processes that run a module of raftkv."""
 
 from __future__ import annotations
 
 import os
 import subprocess
 import sys
-from typing import Final
 
 from raftkv.system.reexec import python_options
-
-EXIT_TIMEOUT_S: Final = 5.0
-"""A process that has not exited after this long is killed."""
 
 
 def python_command(module: str, *arguments: str) -> tuple[list[str], dict[str, str]]:
@@ -19,10 +15,10 @@ def python_command(module: str, *arguments: str) -> tuple[list[str], dict[str, s
     return [sys.executable, *python_options(), "-P", "-m", module, *arguments], environment
 
 
-def wait_for(process: subprocess.Popen[bytes]) -> None:
-    """Runs in a thread, after the link to the process is closed, which makes it exit."""
+def wait_for(process: subprocess.Popen[bytes], timeout_s: float) -> None:
+    """Runs in a thread, after the link to the process is closed, which makes it exit. Kills it at the timeout."""
     try:
-        process.wait(EXIT_TIMEOUT_S)
+        process.wait(timeout_s)
     except subprocess.TimeoutExpired:
         process.kill()
         process.wait()

@@ -1,4 +1,4 @@
-"""A Unix socket that carries batches of messages between the member and the process that writes its audit log.
+"""A Unix socket that carries batches of messages between the member and a child process.
 
 All messages of one loop iteration are sent in one write. Messages are packed by `marshal`,
 which is in C and several times as fast as anything else in the standard library. Both processes run the same Python,
@@ -17,7 +17,11 @@ from struct import Struct
 from typing import Any, Final, TypeAlias
 
 Message: TypeAlias = tuple[int, int, Any]
-"""Kind, count and content. `writer.py` defines the kinds."""
+"""Kind, count and content."""
+RECORDS: Final = 0
+"""The kind of a message whose content is a list of records."""
+LOST: Final = 1
+"""The kind of a message that counts dropped records."""
 
 BUFFER_BYTES: Final = 1 << 20
 """Size of the read buffer, and of the socket buffers requested from the kernel, which may grant less."""

@@ -1,9 +1,9 @@
-"""The socket between a member and its audit writer. Here both ends are in one process."""
+"""The socket between a member and a child process. Here both ends are in one process."""
 
 import asyncio
 import socket
 
-from raftkv.api.audit.link import BUFFER_BYTES, Message, SocketEnd
+from raftkv.system.child_link import BUFFER_BYTES, Message, SocketEnd
 from tests.support.async_waiting import until
 
 
