@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import platform
 import statistics
+import sysconfig
 import tempfile
 from pathlib import Path
 from time import perf_counter
@@ -54,11 +55,17 @@ def describe_machine(directory: Path) -> Machine:
         cpu_model=_first_value("/proc/cpuinfo", "model name") or platform.machine(),
         memory_bytes=os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
         kernel=platform.release(),
-        python=platform.python_version(),
+        python=_python(),
         filesystem=_filesystem(directory),
         sync_ms=_sync_ms(directory),
         load_average=os.getloadavg()[0],
     )
+
+
+def _python() -> str:
+    """The version, and whether it has profile-guided optimization, on which raftkv's speed depends."""
+    is_optimized = "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
+    return f"{platform.python_version()} {'with' if is_optimized else 'without'} PGO"
 
 
 def _first_value(path: str, name: str) -> str:

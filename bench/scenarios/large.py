@@ -87,6 +87,7 @@ def _run(arguments: argparse.Namespace) -> int:
     print(check_free("large", arguments.data_root, size_bytes * _DISK_FACTOR + _WAL_BYTES), file=sys.stderr)
     objects = max(size_bytes * len(MIXED_BYTES) // sum(MIXED_BYTES), UPDATED)
     stock = SmallKeys(arguments.small_keys) if arguments.small_keys else Mixture(objects)
+    size = f"{arguments.small_keys:,} small keys" if arguments.small_keys else f"{arguments.size_gb:g} GB"
     programs = subjects.chosen(arguments)
     findings: dict[str, dict[str, Step]] = {}
     try:
@@ -100,6 +101,7 @@ def _run(arguments: argparse.Namespace) -> int:
     finally:
         if findings:
             print(comparison(series_of(findings), list(findings)))
+            print(f"\n- A store of {size}.")
     return 0
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Final
 
@@ -46,8 +47,9 @@ def text(report: Report, command: str) -> str:
     state = "interrupted" if report.interrupted else "complete"
     summary = (
         f"**{report.members} members, {duration(report.took_s)}, {state}.** Version"
-        f" `{report.version}`, {report.security}. {report.injected:,} faults and operations,"
-        f" {calls:,} calls, {report.rounds} rounds of faults, recovery and checking."
+        f" `{report.version}`, {report.security}, on {os.cpu_count()} cores."
+        f" {report.injected:,} faults and operations, {calls:,} calls,"
+        f" {report.rounds} rounds of faults, recovery and checking."
     )
     rest = [each for each in report.verdicts if each.result is not Result.PASSED]
     lines = [
