@@ -15,7 +15,7 @@ record_of() {
   sed -En "/^<!-- (recorded, )?$name: ?begin/,/end -->$/p" $RELIABILITY $BENCHMARKS
 }
 
-# The stages seeds and bugs are also part of the release check, which must not change the checkout.
+# The stages seeds, bugs and upstream also serve as checks, which must not change the checkout.
 # shellcheck disable=SC2154 # set by .ci/run
 write_flag() { if $is_recording; then echo "--write $RELIABILITY"; fi; }
 
@@ -62,7 +62,7 @@ stage_bugs() {
 }
 
 # Some of these tests must finish three commands within a lease of two seconds, so each gets a core.
-stage_upstream() { make upstream UPSTREAM="--jobs $(nproc)"; }
+stage_upstream() { make upstream UPSTREAM="--jobs $(nproc) $(write_flag)"; }
 
 stage_kubernetes() { make kubernetes; }
 

@@ -4,24 +4,27 @@ from __future__ import annotations
 
 import math
 import os
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from bench.harness.errors import BenchError
 from bench.harness.publishing import PAGE, between_markers, check_committed
-from bench.harness.subjects import BUILT_IN
-from bench.harness.table import comparison, markdown
+from bench.harness.subjects import BUILT_IN, CONTROL, ETCD
+from bench.harness.table import Series, comparison, markdown
 from bench.reference.chart import chart
 from bench.reference.metrics import BREAK_EVEN, advantage, caveats, series_of
 from bench.reference.results import Results, load
-from bench.reference.rows import Plan
+from bench.reference.rows import Plan, Row
 
 RESULTS: Final = Path("bench/results")
 PUBLISHED: Final = RESULTS / "reference.json"
 README: Final = Path("README.md")
 CHART: Final = Path("docs/images/benchmark.svg")
 SUMMARY_ROWS: Final = ("put", "get", "put-one", "update", "failover")
-"""Fixed, so that a run's results do not choose them. Each subject's worst of all metrics is added."""
+"""Fixed, so that a run's results do not choose them. Each subject's worst rate and worst time are added."""
+_SPEED_UNITS: Final = {"rate": ("/s",), "time": (" ms", " s")}
+"""The metrics that a client notices, unlike bytes and CPU."""
 
 
 def full_report(results: Results, *, is_brief: bool = False) -> str:
@@ -53,28 +56,48 @@ def full_report(results: Results, *, is_brief: bool = False) -> str:
 
 def summary(results: Results) -> str:
     """Each store's values for the headlines of SUMMARY_ROWS and for the worst results, then the method."""
-    plan, etcd, ours = results.plan, results.names[0], results.ours
-    by_row = {row.name: series_of(results, row) for row in plan.chosen_rows}
-    all_series = [series for of_row in by_row.values() for series in of_row]
-    worst = {name: min(all_series, key=lambda series: advantage(series, name, etcd) or math.inf) for name in ours}
-    shown = [by_row[name][0] for name in SUMMARY_ROWS if name in by_row]
-    for series in worst.values():
-        if series not in shown:
-            shown.append(series)
+    plan, ours = results.plan, results.ours
+    by_row = {row.name: _against_the_faster_etcd(results, row) for row in plan.chosen_rows}
+    shown = {_label(by_row[name][0]): by_row[name][0] for name in SUMMARY_ROWS if name in by_row}
+    remarks = {}
+    for kind, units in _SPEED_UNITS.items():
+        candidates = [series for of_row in by_row.values() for series in of_row if series.unit in units]
+        worst = {name: min(candidates, key=partial(_advantage_over_etcd, name)) for name in ours}
+        for series in worst.values():
+            whose = " and ".join(name for name in ours if worst[name] is series)
+            shown[_label(series)] = series
+            remarks[_label(series)] = f" (**worst {kind}** of {whose})"
     lines = [["", f"etcd {results.subjects[0].version}", *(f"raftkv, {name}" for name in ours)]]
-    for series in shown:
-        label = f"{series.workload}: {series.metric}"
-        worst_of = [subject for subject in ours if worst[subject] is series]
-        if len(worst_of) == len(ours):
-            label += " (raftkv's **worst result**)"
-        elif worst_of:
-            label += f" (**worst result** of {' and '.join(worst_of)})"
-        lines.append([label, *map(series.value, (etcd, *ours))])
+    lines += [[label + remarks.get(label, ""), *map(series.value, (ETCD, *ours))] for label, series in shown.items()]
     method = (
-        f"{_cluster(plan)} share {results.machine.cores} cores with the load, and take turns with etcd's\n"
+        f"{_cluster(plan)}, unless a row says otherwise, share {results.machine.cores} cores with the load,"
+        " and take turns with etcd's.\nWhere two clusters of etcd ran, the faster one counts\n"
         f"([method, noise and all results]({PAGE}), commit {results.commit})."
     )
     return "\n".join([markdown(lines, labels=1), "", method, *filter(None, [results.remark])])
+
+
+def _against_the_faster_etcd(results: Results, row: Row) -> list[Series]:
+    """The row's series under a title that names its site. In each, ETCD has the control's values if they are better."""
+    title = row.title
+    if row.site.is_single and "one member" not in title:
+        title += ", one member"
+    if row.site.has_slow_disk:
+        title += ", slow disk"
+    all_series = []
+    for series in series_of(results, row):
+        is_control_faster = (advantage(series, CONTROL, ETCD) or 0) > 1
+        values = {**series.values, ETCD: series.values[CONTROL]} if is_control_faster else series.values
+        all_series.append(series._replace(workload=title, values=values))
+    return all_series
+
+
+def _advantage_over_etcd(subject: str, series: Series) -> float:
+    return advantage(series, subject, ETCD) or math.inf
+
+
+def _label(series: Series) -> str:
+    return f"{series.workload}: {series.metric}"
 
 
 def generated_files(results: Results, repository: Path) -> dict[Path, str]:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import re
+import shlex
 import signal
 import sys
 import threading
@@ -15,15 +17,18 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
 from typing import Final
 
+from bench.etcd import VERSION
 from bench.gomodule import BuildError
-from tests.e2e.upstream import reasons, sandbox, suite
+from bench.revision import version_of_checkout
+from chaos.errors import CannotRunError
+from tests.e2e.upstream import page, reasons, sandbox, suite
 from tests.e2e.upstream.reasons import Outcome, Reasons
 from tests.e2e.upstream.suite import Function, Suite
 
 _OUTPUT: Final = Path(__file__).parents[3] / "build" / "upstream"
 
 
-def _arguments() -> argparse.Namespace:
+def _arguments(words: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="make upstream UPSTREAM=", description=__doc__)
     add = parser.add_argument
     add("patterns", nargs="*", type=re.compile, metavar="REGEX", help="run only these, such as e2e.TestCtlV3Elect")
@@ -33,7 +38,12 @@ def _arguments() -> argparse.Namespace:
     add("--patience", type=_positive, default=6, help="multiplies the tests' own deadlines (default: %(default)s)")
     add("--programs", type=Path, help="a directory with another etcd, etcdctl and etcdutl, to compare with")
     add("--output", type=Path, default=_OUTPUT, help="for results.json and logs (default: build/upstream)")
-    return parser.parse_args()
+    add("--write", type=Path, metavar="PAGE", help="write the result between the markers in this Markdown file")
+    options = parser.parse_args(words)
+    # A resumed run may have results of other sources, and gives each unexpected failure a second chance.
+    if options.write and (options.patterns or options.resume or options.programs):
+        parser.error("--write records only one whole run on raftkv; omit REGEX, --resume and --programs")
+    return options
 
 
 def _positive(text: str) -> int:
@@ -100,10 +110,17 @@ def _report(results: Mapping[str, Outcome], known: Reasons, output: Path) -> int
     return 1 if unexplained else 0
 
 
-def main() -> int | str:
-    options = _arguments()
-    # A background job inherits an ignored SIGINT. The programs that the tests interrupt must not.
-    signal.signal(signal.SIGINT, signal.default_int_handler)
+def _conditions(options: argparse.Namespace, words: Sequence[str]) -> str:
+    return (
+        f"The tests of etcd `{VERSION}` on raftkv `{version_of_checkout()}`, on {os.cpu_count()} cores, with their"
+        f' deadlines multiplied by {options.patience}.\nCommand: `make upstream UPSTREAM="{shlex.join(words)}"`'
+    )
+
+
+def _test(options: argparse.Namespace, conditions: str) -> int | str:
+    """Raises CannotRunError, KeyboardInterrupt."""
+    if options.write:
+        page.check(options.write)
     if lacking := sandbox.missing():
         return f"Cannot run etcd's tests: {lacking}."
     try:
@@ -118,11 +135,24 @@ def main() -> int | str:
     if not chosen:
         return "No test function matches. Their names are like common.TestKVPut and e2e.TestCtlV3Elect."
     options.output.mkdir(parents=True, exist_ok=True)
+    results = _run(chosen, tests, known, options)
+    code = _report(results, known, options.output)
+    if options.write:
+        page.write(options.write, results, known, conditions)
+    return code
+
+
+def main(words: Sequence[str]) -> int | str:
+    options = _arguments(words)
     try:
-        return _report(_run(chosen, tests, known, options), known, options.output)
+        return _test(options, _conditions(options, words))
+    except CannotRunError as error:
+        return str(error)
     except KeyboardInterrupt:
-        return "Interrupted. UPSTREAM=--resume continues."
+        return "Interrupted. " + ("Nothing was recorded." if options.write else "UPSTREAM=--resume continues.")
 
 
 if __name__ == "__main__":
-    raise SystemExit(main())
+    # A background job inherits an ignored SIGINT. The programs that the tests interrupt must not.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    raise SystemExit(main(sys.argv[1:]))

@@ -30,11 +30,6 @@ class Reasons(NamedTuple):
         reason = self.of(function)
         return reason.outcome if reason else "passed"
 
-    def count(self, outcome: Outcome) -> int:
-        if outcome == "passed":
-            return self.functions - self.count("failed") - self.count("skipped")
-        return sum(len(reason.functions) for reason in self.groups if reason.outcome == outcome)
-
     def unexplained(self, results: Mapping[str, Outcome]) -> list[str]:
         return [name for name, outcome in results.items() if outcome not in ("passed", self.expected(name))]
 

@@ -141,23 +141,50 @@ def test_an_unfinished_run_can_be_read_and_reported(tmp_path: Path) -> None:
         assert "did not finish" in report.full_report(unfinished)
 
 
+def summary_of(*changes: tuple[str, str, dict[str, float]]) -> dict[str, list[str]]:
+    """The cells of each label, in a run where these rows and subjects have these readings."""
+    results = run_with(*(Measurement(row, name, number, each) for row, name, each in changes for number in (1, 2)))
+    rows = (line.split("|")[1:-1] for line in report.summary(results).splitlines() if line.startswith("|"))
+    return {label.strip(): [cell.strip() for cell in rest] for label, *rest in rows}
+
+
 @pytest.mark.parametrize(
     ("row", "readings", "label"),
     [
         ("lease", {"p99_ms": 50}, "lease grant + put: p99"),
-        ("fill", {"seconds": 20}, "fill with 10 KB objects: rate"),
-        ("restart", {"start_s": 3}, "first list after a restart: time until it serves"),
+        ("restart", {"start_s": 3}, "first list after a restart, one member, slow disk: time until it serves"),
         ("failover", {"outage_s": 2}, "kill -9 of the leader: time without writes"),
     ],
 )
-def test_the_summary_shows_the_worst_result_of_each_subject(row: str, readings: dict[str, float], label: str) -> None:
-    changes = (("pure", row, readings), ("compiled", "keepalive", {"p99_ms": 6}), ("control", "stm", {"p99_ms": 900}))
-    results = run_with(*(Measurement(row, name, number, each) for name, row, each in changes for number in (1, 2)))
-    labels = [line.split("|")[1].strip() for line in report.summary(results).splitlines() if "worst result" in line]
-    assert labels == [
-        f"{label} (**worst result** of pure)",
-        "benchmark lease-keepalive, one member: p99 (**worst result** of compiled)",
-    ]
+def test_the_summary_shows_the_worst_rate_and_time_of_each_subject(
+    row: str, readings: dict[str, float], label: str
+) -> None:
+    labels = summary_of(
+        (row, "pure", readings),
+        ("keepalive", "compiled", {"p99_ms": 6}),
+        ("fill", "pure", {"seconds": 20}),
+        ("fill", "compiled", {"seconds": 11}),
+        ("stm", "control", {"p99_ms": 900}),
+        ("keys-busy", "pure", {"written_bytes": 2e9, "cpu_s": 6000}),
+    )
+    assert {each for each in labels if "worst" in each} == {
+        "fill with 10 KB objects: rate (**worst rate** of pure and compiled)",
+        f"{label} (**worst time** of pure)",
+        "benchmark lease-keepalive, one member: p99 (**worst time** of compiled)",
+    }
+
+
+@pytest.mark.parametrize("faster", ["etcd", "control"])
+def test_the_summary_compares_with_the_faster_etcd(faster: str) -> None:
+    rows = summary_of(
+        ("get", faster, {"operations": 2000}),
+        ("failover", faster, {"outage_s": 0.5}),
+        ("lease", faster, {"operations": 4000, "p99_ms": 1}),
+    )
+    assert rows["get 256 B, 1,000 clients: rate"] == ["200/s", "100/s", "100/s"]
+    assert rows["kill -9 of the leader: time without writes"] == ["0.500 s", "1.00 s", "1.00 s"]
+    assert rows["lease grant + put: rate (**worst rate** of pure and compiled)"] == ["400/s", "100/s", "100/s"]
+    assert rows["lease grant + put: p99 (**worst time** of pure and compiled)"] == ["1.00 ms", "5.00 ms", "5.00 ms"]
 
 
 def test_the_summary_has_the_values_of_both_stores_with_their_units() -> None:

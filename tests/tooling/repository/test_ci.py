@@ -159,15 +159,16 @@ def test_records_resume_before_their_pages_are_committed(ci):
     assert (status, skipped(summary)) == (0, ["seeds"])
 
 
-def test_a_record_is_made_unless_the_manual_has_it(ci, tmp_path):
-    writes = f"""case "$2" in *--write*) echo '<!-- recorded, seeds: begin -->' >{PAGE} ;; esac"""
-    ci("--strict", "seeds", make=writes)
+@pytest.mark.parametrize("stage", ["seeds", "upstream"])
+def test_a_record_is_made_unless_the_manual_has_it(ci, tmp_path, stage):
+    writes = f"""case "$2" in *--write*) echo '<!-- recorded, {stage}: begin -->' >{PAGE} ;; esac"""
+    ci("--strict", stage, make=writes)
     assert (tmp_path / PAGE).read_text() == ""
-    assert skipped(ci("--records", "seeds", make=writes)[1]) == []
-    assert skipped(ci("--records", "seeds", make=writes)[1]) == ["seeds"]
+    assert skipped(ci("--records", stage, make=writes)[1]) == []
+    assert skipped(ci("--records", stage, make=writes)[1]) == [stage]
     (tmp_path / PAGE).write_text("")
-    assert skipped(ci("--strict", "seeds", make=writes)[1]) == ["seeds"]
-    assert skipped(ci("--records", "seeds", make=writes)[1]) == []
+    assert skipped(ci("--strict", stage, make=writes)[1]) == [stage]
+    assert skipped(ci("--records", stage, make=writes)[1]) == []
 
 
 def test_the_flags_of_an_outer_make_reach_no_stage(ci, monkeypatch):

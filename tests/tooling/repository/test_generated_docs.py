@@ -4,13 +4,19 @@ from pathlib import Path
 
 import pytest
 
-from docs.generate import PAGES
+from docs.generate import PAGES, evidence
 from docs.generate.wrapping import wrap
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_generated_page_is_current(page: Path) -> None:
     assert page.read_text() == PAGES[page](), "run: make docs"
+
+
+def test_the_readme_takes_no_figure_from_an_interrupted_run() -> None:
+    records = evidence.RECORDS.read_text().replace(", complete.", ", interrupted.")
+    with pytest.raises(ValueError, match="must each have one figure"):
+        evidence.with_figures(evidence.README.read_text(), records)
 
 
 def test_a_long_list_item_continues_below_its_text() -> None:

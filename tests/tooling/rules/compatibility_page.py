@@ -16,9 +16,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Any, Final
 
-from raftkv.version import ETCD_VERSION
 from tests.differential.differ import known
-from tests.e2e.upstream import reasons
 from tests.support.etcd_tools import ETCDCTL_VERSIONS
 from tests.tooling.rules import rule_list
 from tests.tooling.rules.rule_list import DIFFERS, STATUSES, Rule, RuleList, Section
@@ -32,20 +30,12 @@ _PAGE_HEAD: Final = """\
 raftkv serves the client API of etcd 3.7: the same messages, error texts, flags and HTTP paths. This page lists where it
 differs, and which clients were tested. `make compatibility` tests each rule of the API, and writes the results to
 `build/compatibility.md`, with what older releases of etcd do differently.
+[etcd's own end-to-end tests](../internals/reliability.md#etcds-own-tests) run on raftkv too.
 """
 _ETCDCTL: Final = (
     f"| etcdctl | {', '.join(ETCDCTL_VERSIONS)} | keys, transactions, watches, leases, locks, users and maintenance:"
     " `tests/differential/etcdctl` compares its output on raftkv and on etcd |  |"
 )
-_UPSTREAM_HEAD: Final = """\
-## etcd's own tests
-
-`make upstream` runs the end-to-end tests of etcd {version} (its packages `e2e` and `common`), with raftkv as `etcd`,
-`etcdctl` and `etcdutl`. **{passed} of the {ran} test functions that run pass**; {skipped} more are skipped.
-Deadlines are six times as long, because raftkv's commands start more slowly, and `common` runs without automatic TLS.
-[reasons.toml](../../tests/e2e/upstream/reasons.toml) names each function that does not pass, and why. Many open
-etcd's files or use its proxy. Three allow a watch 150 ms under heavy reads, which raftkv often exceeds on two cores.
-"""
 _EVIDENCE_HEAD: Final = """\
 # Evidence of compatibility
 
@@ -147,7 +137,7 @@ def _finding(rule: Rule, outcomes: Mapping[str, list[str]], whole_files: Sequenc
 
 def render_page(rules: RuleList, tests: Mapping[str, Record]) -> str:
     """For users: what differs, and which clients work."""
-    return "\n".join(part for part in (_PAGE_HEAD, differences(rules), _clients(tests), upstream_tests()) if part)
+    return "\n".join(part for part in (_PAGE_HEAD, differences(rules), _clients(tests)) if part)
 
 
 def differences(rules: RuleList) -> str:
@@ -179,13 +169,6 @@ def _older_releases(rules: RuleList) -> str:
     for before, area, reason in sorted(older, key=lambda row: (row[0], order[row[1]])):
         lines.append(f"| {'.'.join(map(str, before))} | {area} | {_cell(reason)} |")
     return "\n".join([*lines, ""])
-
-
-def upstream_tests() -> str:
-    """The recorded result of `make upstream`."""
-    recorded = reasons.load()
-    passed, failed, skipped = (recorded.count(outcome) for outcome in ("passed", "failed", "skipped"))
-    return _UPSTREAM_HEAD.format(version=ETCD_VERSION, passed=passed, ran=passed + failed, skipped=skipped)
 
 
 def _area(rule: str, rules: RuleList) -> str:

@@ -5,14 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.tooling.rules import rule_list
-from tests.tooling.rules.compatibility_page import (
-    Finding,
-    Verdict,
-    differences,
-    findings,
-    known_differences,
-    upstream_tests,
-)
+from tests.tooling.rules.compatibility_page import Finding, Verdict, differences, findings, known_differences
 from tests.tooling.rules.rule_list import Rule, RuleList, Section
 
 RULES = rule_list.load()
@@ -88,10 +81,6 @@ def test_known_differences_refer_to_existing_rules() -> None:
 
 def test_page_lists_every_difference() -> None:
     assert differences(RULES) in PAGE.read_text(), "run: make compatibility"
-
-
-def test_page_has_the_result_of_etcds_tests() -> None:
-    assert upstream_tests() in PAGE.read_text(), "run: make compatibility"
 
 
 def test_page_links_resolve() -> None:
