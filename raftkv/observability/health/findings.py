@@ -68,6 +68,7 @@ _PREVENT_FULL: Final = "Members with --auto-compaction-on-quota compact the olde
 _COMPACT_NOW: Final = (
     "If history fills it, this command discards it all at once. A new retention may first wait for its whole period."
 )
+_NO_ADDRESS: Final = "it advertises no address"
 _RENEW: Final = f"Certificates may have expired. If so, no member is lost and renewing them is enough: {EXPIRED}."
 
 
@@ -264,6 +265,12 @@ def _broken_links(view: ClusterView, commands: Commands) -> Iterator[Finding]:
     yield _network_fault(view, source, text, remedy, commands)
 
 
+def _is_beyond_partition(view: ClusterView, member: MemberView) -> bool:
+    """Whether the finding of `_broken_links` already shows it on another side than the leader."""
+    side = {each.id: number for number, group in enumerate(sides(view)) for each in group}
+    return bool(broken_links(view)) and side.get(view.leader_id, side[member.id]) != side[member.id]
+
+
 def _faulty_links(view: ClusterView, commands: Commands) -> Iterator[Finding]:
     if faulty := [each for each in links(view) if each.fault]:
         listed = "; ".join(f"{each.source.name} to {each.target.name} is {each.fault}" for each in faulty)
@@ -437,9 +444,8 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
             is_there=True,
         )
     if report is None:
-        # A corrupt member stops by itself, and starting it does not help. The alarm has the remedy.
-        if (member.id, "CORRUPT") not in view.alarms and not member.by_peers:
-            yield _unreachable(view, member, commands)
+        if _is_unexplained(view, member):
+            yield from _unreachable(view, member, commands)
         return
     status = report.status
     if member.info.isLearner:
@@ -460,7 +466,7 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
             commands.client("status"),
             name,
         )
-    if not status.leader and view.leader_id:
+    if not status.leader and view.leader_id and not _is_beyond_partition(view, member):
         text = f"{name} has no leader, but other members do. It is partitioned from the leader."
         remedy = f"Test the network from {name}. Its logs show why it cannot reach a peer."
         yield _network_fault(view, member, text, remedy, commands)
@@ -510,30 +516,33 @@ def _fails_with_tls(member: MemberView) -> bool:
     return Outage.TLS in member.outage
 
 
-def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> Finding:
-    if Outage.OLDER_RELEASE in member.outage:
-        return Finding(
-            Level.ATTENTION,
-            f"{member.name} cannot be checked from here: {OLDER_RELEASE}.",
-            "Upgrade it.",
-            "",
-            member.name,
-        )
+def _is_unexplained(view: ClusterView, member: MemberView) -> bool:
+    """It has sent no report, and no other finding says why.
+
+    A corrupt member stops by itself, and starting it does not help. The alarm has the remedy.
+    """
+    is_corrupt = (member.id, "CORRUPT") in view.alarms
+    return member.report is None and bool(member.info.name) and not is_corrupt and not member.by_peers
+
+
+def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> Iterator[Finding]:
     name = member.name
-    if Outage.REPAIRING in member.outage:
-        return Finding(
+    if Outage.OLDER_RELEASE in member.outage:
+        yield Finding(Level.ATTENTION, f"{name} cannot be checked from here: {OLDER_RELEASE}.", "Upgrade it.", "", name)
+    elif Outage.REPAIRING in member.outage:
+        yield Finding(
             Level.ATTENTION,
             f"{name} is offline to repair corrupt data from its peers.",
             f"Keep the other members running. Its /readyz shows the progress: {MANUAL}/corruption.md.",
             "",
             name,
         )
-    if Outage.STARTING in member.outage:
+    elif Outage.STARTING in member.outage:
         reason, _, remedy = member.error.partition(". ")  # a member without data names the remedy itself
         remedy = f"{remedy}." if remedy else REMEDIES["starting"]
-        return Finding(Level.ATTENTION, f"{name} does not serve yet: {reason}.", remedy, "", name)
-    if _fails_with_tls(member):
-        return Finding(
+        yield Finding(Level.ATTENTION, f"{name} does not serve yet: {reason}.", remedy, "", name)
+    elif _fails_with_tls(member):
+        yield Finding(
             Level.ATTENTION,
             f"{name} accepts connections, but the request failed: {member.error}.",
             "The member is not lost, so do not replace it. Its certificate does not match --cacert, or may have "
@@ -541,39 +550,67 @@ def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> F
             "",
             name,
         )
-    return _silent(view, member, commands)
+    elif member.is_connected or _needs_start(view, member):
+        yield _silent(view, member, commands)
+    else:
+        alike = [
+            each
+            for each in view.members
+            if _is_unexplained(view, each)
+            and (each.error, each.outage, each.is_connected) == (member.error, member.outage, False)
+        ]
+        if member is alike[0]:
+            yield _down_or_partitioned(view, alike, commands)
 
 
 def _silent(view: ClusterView, member: MemberView, commands: Commands) -> Finding:
-    """A member that has given no reason for not responding."""
-    name, error = member.name, member.error or "it advertises no address"
-    is_down = _needs_start(view, member)
-    if member.is_connected:
-        text = f"{name} is connected to its peers, but unreachable from here: {error}."
-    elif not is_down and may_have_quorum_elsewhere(view):  # `_minority` has the remedy
-        return Finding(Level.ATTENTION, f"{name} is unreachable from here: {error}.", "", "", name)
-    else:
-        text = f"{name} is {'down' if is_down else 'down or partitioned'}: {error}."
-
-    where = f" on {', '.join(sorted({_host(url) for url in member.info.peerURLs}))}" if commands.is_remote else ""
-    start = commands.control("start", name)
-    if_lost = f" If its data is lost: `{_replace(member, commands)}`" if _can_change_members(view) else ""
-    if is_down:
-        remedy, command = f"Start it{where}, and it will catch up.{if_lost}", start
-    elif not commands.is_remote:
-        remedy, command = _ask_supervisor([member]), commands.check()
-    elif member.is_connected:
+    """A member that has given no reason for not responding, and is known either to run or to be down."""
+    name, error = member.name, member.error or _NO_ADDRESS
+    if not member.is_connected:
+        remedy = f"Start it{_on_hosts([member], commands)}, and it will catch up.{_if_lost(view, [member], commands)}"
+        command = commands.control("start", name)
+        return Finding(Level.ATTENTION, f"{name} is down: {error}.", remedy, command, name, is_there=True)
+    if commands.is_remote:
         path = "that it advertises an address that clients can reach"
         if view.is_from_member:
             path = "the link to it from this member"
         remedy, command = f"It may be paused or still starting. If not, check the firewall, and {path}.", ""
     else:
-        remedy = (
-            f"If it is running, repair the network to it, or restart it if it hangs. Otherwise start it{where}"
-            f"{_in_parentheses(start)}, and it will catch up.{if_lost}"
-        )
-        command = commands.check()
+        remedy, command = _ask_supervisor([member]), commands.check()
+    text = f"{name} is connected to its peers, but unreachable from here: {error}."
     return Finding(Level.ATTENTION, text, remedy, command, name, is_there=True)
+
+
+def _down_or_partitioned(view: ClusterView, members: Sequence[MemberView], commands: Commands) -> Finding:
+    """One finding for all members that fail with the same error, as those beyond a partition do."""
+    names, error = _names(members), f": {members[0].error or _NO_ADDRESS}"
+    are, they, them, hung = ("is", "it", "it", "it if it hangs")
+    if len(members) > 1:
+        are, they, them, hung = ("are", "they", "them", "those that hang")
+        error = "" if view.is_from_member else error  # the console has it in the row of each
+    if may_have_quorum_elsewhere(view):  # `_minority` has the remedy
+        return Finding(Level.ATTENTION, f"{names} {are} unreachable from here{error}.", "", "", names)
+    if commands.is_remote:
+        remedy = (
+            f"If {they} {are} running, repair the network to {them}, or restart {hung}. Otherwise start {them}"
+            f"{_on_hosts(members, commands)}{_in_parentheses(commands.control('start'))}, and {they} will catch up."
+            f"{_if_lost(view, members, commands)}"
+        )
+    else:
+        remedy = _ask_supervisor(members)
+    text = f"{names} {are} down or partitioned{error}."
+    return Finding(Level.ATTENTION, text, remedy, commands.check(), names, is_there=True)
+
+
+def _on_hosts(members: Sequence[MemberView], commands: Commands) -> str:
+    hosts = sorted({_host(url) for each in members for url in each.info.peerURLs})
+    return f" on {', '.join(hosts)}" if commands.is_remote else ""
+
+
+def _if_lost(view: ClusterView, members: Sequence[MemberView], commands: Commands) -> str:
+    replace = " or ".join(f"`{_replace(each, commands)}`" for each in members)
+    whose = "its data" if len(members) == 1 else "the data of one"
+    return f" If {whose} is lost: {replace}" if _can_change_members(view) else ""
 
 
 def _host(url: str) -> str:

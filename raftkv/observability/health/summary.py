@@ -59,7 +59,8 @@ def _summary(view: ClusterView) -> str:
         return f"It has only one member, so it cannot tolerate a failure.{led}"
     idle = [each.name for each in voters if not_serving(each)]
     but = f", but {', '.join(idle)} {'does' if len(idle) == 1 else 'do'} not serve" if idle else ""
-    return f"{up} of {len(voters)} members are up{but}.{led}{_tolerance(view)}"
+    is_known = all(is_up(each) or is_stopped(view, each) for each in voters)  # a member that is cut off is still up
+    return f"{up} of {len(voters)} members are {'up' if is_known else 'reachable'}{but}.{led}{_tolerance(view)}"
 
 
 def _tolerance(view: ClusterView) -> str:

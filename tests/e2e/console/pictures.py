@@ -127,7 +127,7 @@ def partitioned(directory: Path) -> None:
             browser.set_viewport(1280, 800)
             cluster.partition(["m3", "m4"])
             for name, member, texts in (
-                ("partition", "m1", ("3 of 5 members are up.", "is the leader", "up to date")),
+                ("partition", "m1", ("3 of 5 members are reachable.", "is the leader", "up to date")),
                 ("minority", "m3", ("no quorum here", "No leader")),
             ):
                 browser.open(cluster[member].endpoint)

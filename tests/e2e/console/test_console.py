@@ -51,8 +51,8 @@ def test_overview_follows_member_failures(browser: Browser) -> None:
         browser.wait_for("The cluster is healthy.")
         cluster.members[1].kill()
         cluster.members[2].kill()
-        seen = browser.wait_for("m1 cannot reach a majority", "no quorum here", "m2 is unreachable from here")
-        assert "recovery.md" not in seen  # m1 would see the same in a partition
+        seen = browser.wait_for("m1 cannot reach a majority", "no quorum here", "No response from m2, m3.")
+        assert "recovery" not in seen  # m1 would see the same in a partition
         assert drawn_links(browser) == ["link-down", "link-down", "link-unknown"]
     browser.wait_for("This member is not responding.")
 

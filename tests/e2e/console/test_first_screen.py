@@ -49,7 +49,7 @@ def test_five_members_fit_on_the_first_screen(browser: Browser) -> None:
         check_screen(browser, *["up to date"] * 5)
 
         cluster.partition(["m4", "m5"])
-        browser.wait_for("3 of 5 members are up.")
+        browser.wait_for("3 of 5 members are reachable.", "m4, m5 are down or partitioned")
         check_screen(browser, *["up to date"] * 3, *["No data"] * 2)
 
         browser.click("m4")
@@ -57,7 +57,13 @@ def test_five_members_fit_on_the_first_screen(browser: Browser) -> None:
         browser.wait_for("no quorum here")
         check_screen(browser, *["No data"] * 3, *["may lack writes"] * 2)
         assert "up to date" not in browser.text
+        [advice] = browser.texts(".findings li")
+        assert "See “Links and partitions” in the manual's page on health." in advice
         assert browser.texts(".member th")[3] == "m4\nthis console"
+
+        browser.go("#/watchers")
+        browser.wait_for("The watchers of m1, m2, m3 are missing.", without="There are no watchers")
+        browser.go("#/")
 
         cluster.heal()
         check_screen(browser, *["up to date"] * 5)

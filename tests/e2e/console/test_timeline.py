@@ -212,7 +212,7 @@ def test_a_repair_is_shown_while_it_runs_and_afterwards(browser: Browser) -> Non
         victim.spawn()
         assert "Last repair" in browser.wait_for("This member is repairing a corrupt WAL.")
         browser.continue_on("m1", healthy.endpoint)
-        expected = ["Offline\nrepairing corrupt data", "Down\nor partitioned"]
+        expected = ["Offline\nrepairing corrupt data", "Unreachable\ndown or partitioned"]
         wait_until("m2 is offline and m3 is down", lambda: browser.texts(".state")[1:] == expected)
 
         absent.start()

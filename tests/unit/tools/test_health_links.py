@@ -53,6 +53,13 @@ def test_broken_links_are_named_in_one_finding(cuts: str, text: str) -> None:
     assert [each["text"] for each in status(with_cuts(5, cuts))["findings"]] == [text]
 
 
+def test_a_partition_is_not_repeated_for_each_member_beyond_it() -> None:
+    majority = [healthy(each, cannot_reach=(4, 5)) for each in (1, 2, 3)]
+    minority = [healthy(each, leader=0, cannot_reach=(1, 2, 3)) for each in (4, 5)]
+    [found] = status(view(*majority, *minority))["findings"]
+    assert found["text"] == "The network is partitioned: n1, n2, n3 | n4, n5."
+
+
 def test_unchecked_links_are_not_promised() -> None:
     found = status(view(healthy(1), down(2, is_connected=True), down(3, is_connected=True)))
     assert found["text"].endswith("It can tolerate 1 more failure, if the links that could not be checked are up.")
@@ -77,6 +84,26 @@ def test_recovery_is_mentioned_only_if_the_others_are_known_to_be_down(
     for claim in ("recovery.md", "Quorum is lost", "n2 is down", "The cluster is not accepting writes"):
         assert (claim in str(found)) == are_down, claim
     assert found["members"][1]["state"] == ("down" if are_down else "unreachable")
+
+
+@pytest.mark.parametrize(
+    ("outage", "is_from_member", "claim"),
+    [(Outage.REFUSED, False, "up"), (Outage.TIMED_OUT, False, "reachable"), (Outage.REFUSED, True, "reachable")],
+)
+def test_members_that_may_be_cut_off_are_not_counted_as_down(outage: Outage, is_from_member: bool, claim: str) -> None:
+    found = status(view(healthy(1), healthy(2), down(3)._replace(outage=outage), is_from_member=is_from_member))
+    assert f"2 of 3 members are {claim}." in found["text"]
+
+
+def test_members_that_fail_alike_share_a_finding() -> None:
+    majority = [healthy(each, cannot_reach=(4, 5)) for each in (1, 2, 3)]
+    [found] = status(view(*majority, down(4), down(5), is_from_member=True))["findings"]
+    assert found["text"] == "n4, n5 are down or partitioned."
+    for part in ("start them on 10.0.0.4, 10.0.0.5", "`raftkv member replace n4 ", "`raftkv member replace n5 "):
+        assert part in found["remedy"]
+
+    unlike = status(view(*majority, down(4), down(5)._replace(error="timed out"), is_from_member=True))
+    assert [each["member"] for each in unlike["findings"]] == ["n4", "n5"]
 
 
 @pytest.mark.parametrize("fault", ["unstable", "congested"])

@@ -5,7 +5,7 @@ import { metric, nameOf, state } from "./cluster.js";
 import { bar, h, table } from "./dom.js";
 import { diagram } from "./links.js";
 import { points } from "./samples.js";
-import { ago, duration, milliseconds, size, integer, timestamp } from "./text.js";
+import { ago, duration, milliseconds, size, integer, timestamp, withoutPaths } from "./text.js";
 
 const STATES = {
   leader: ["Leader", "orders all writes"],
@@ -14,7 +14,7 @@ const STATES = {
   "no leader": ["No leader", "cannot reach one"],
   "not serving": ["Not serving", "clients must use another member"],
   starting: ["Starting", "does not serve yet"],
-  down: ["Down", "or partitioned"],
+  down: ["Unreachable", "down or partitioned"],
   repairing: ["Offline", "repairing corrupt data"],
   unreachable: ["Unreachable", "from this member"],
   "not started": ["Not started", "since it was added"],
@@ -40,7 +40,7 @@ export function memberSection(response) {
       h("th", { scope: "row" }, name(member, response.header?.member_id)),
       h("td", { class: "state" }, member.is_disk_stalled ? noted(`${title}. ${STALLED[0]}`, STALLED[1]) : noted(title, note)),
       member.error
-        ? h("td", { class: "quiet error", colspan: columns.length }, `No data: ${member.error}`)
+        ? h("td", { class: "quiet error", colspan: columns.length }, `No data: ${withoutPaths(member.error)}`)
         : columns.map(({ cell }) => h("td", { class: "number" }, noted(...cell(member, Number(response.time))))));
   };
   return [

@@ -6,7 +6,7 @@ import { bar, h, show, table, withCode } from "./dom.js";
 import { linkSection } from "./links.js";
 import { detailSection, memberSection } from "./members.js";
 import { fetchSamples } from "./samples.js";
-import { counted, inert, size, integer } from "./text.js";
+import { counted, inert, size, integer, withoutPaths } from "./text.js";
 import { charts, events } from "./timeline.js";
 
 // Only logging in again helps. Any other error may be transient.
@@ -64,7 +64,7 @@ export function overview(root, fail) {
 // The first sentence is the verdict, and the others explain it.
 function headline(text) {
   const end = text.indexOf(". ") + 1 || text.length;
-  return h("h1", null, text.slice(0, end), h("span", { class: "rest" }, text.slice(end)));
+  return h("h1", null, text.slice(0, end + 1), h("span", { class: "rest" }, text.slice(end + 1)));
 }
 
 function facts(members) {
@@ -81,9 +81,10 @@ function fact(number, name, link) {
   return h(link ? "a" : "div", { class: "fact", href: link }, h("b", null, metric), ` ${rest.join(" ")}`);
 }
 
-function findings(found) {
+function findings(all) {
+  const found = all.filter((each) => each.remedy || each.command); // the others only repeat a member's row
   return found.length > 0 && h("ul", { class: "card findings" }, found.map((each) =>
-    h("li", { class: each.level }, h("strong", null, withCode(each.text)), " ", withCode(each.remedy),
+    h("li", { class: each.level }, h("strong", null, withCode(each.text)), " ", withCode(withoutPaths(each.remedy)),
       each.command && h("div", { class: "command" },
         each.is_there ? `Run on the host of ${each.member}: ` : "Run: ", h("code", null, each.command), copyButton(each.command)))));
 }

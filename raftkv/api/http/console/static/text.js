@@ -63,3 +63,7 @@ export function afterPrefix(prefix) {
   const rest = prefix.replace(/\xff+$/, "");
   return rest ? rest.slice(0, -1) + String.fromCharCode(rest.charCodeAt(rest.length - 1) + 1) : "\0";
 }
+
+// Advice refers to the manual by its files, which a browser cannot open.
+export const withoutPaths = (text = "") => text.replace(/docs\/operations\/([\w-]+)\.md(?:, '([^']+)')?/g,
+  (_, page, section) => `${section ? `“${section}” in ` : ""}the manual's page on ${page}`);

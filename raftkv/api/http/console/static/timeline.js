@@ -75,7 +75,7 @@ export function events() {
     // Redraw only on a change: the user may be selecting text.
     if (drawn === JSON.stringify(rows)) return;
     drawn = JSON.stringify(rows);
-    show(list, table("As witnessed by the members that are up. Except for repairs, only since they started",
+    show(list, table("As witnessed by the reachable members. Except for repairs, only since they started",
       [{ title: "Time" }, { title: "Kind" }, { title: "Event" }],
       rows.map(([time, age, kind, text]) => [[time, " ", h("span", { class: "quiet" }, age)], h("span", { class: "kind", "data-kind": kind }, kind), text])));
   }

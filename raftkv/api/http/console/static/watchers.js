@@ -1,7 +1,7 @@
 // Who watches which keys, and how far behind they are.
 
 import { call, decode } from "./api.js";
-import { state } from "./cluster.js";
+import { nameOf, state } from "./cluster.js";
 import { h, show, table } from "./dom.js";
 import { afterPrefix, counted, size, visible, integer } from "./text.js";
 
@@ -25,7 +25,8 @@ export function watchers(root, fail) {
     h("p", { class: "quiet" }, "A watcher that stays behind is reading too slowly, or has lost its connection."),
     result);
   const poll = async () => {
-    const members = (state.response?.members ?? [{ ID: "0", name: "" }]).filter((member) => !member.error);
+    const all = state.response?.members ?? [{ ID: "0", name: "" }];
+    const members = all.filter((member) => !member.error);
     const responses = await Promise.allSettled(members.map((member) => call("inspect/watchers", { limit: SHOWN, member_id: member.ID })));
     if (isClosed) return;
     const found = responses.flatMap((each, at) =>
@@ -33,8 +34,10 @@ export function watchers(root, fail) {
     const count = responses.reduce((sum, each) => sum + Number(each.value?.count ?? 0), 0);
     if (responses.every((each) => each.status === "rejected")) return fail(responses[0].reason);
     found.sort((a, b) => Number(b.revisions_behind ?? 0) - Number(a.revisions_behind ?? 0) || Number(b.queued_bytes ?? 0) - Number(a.queued_bytes ?? 0));
-    show(result, found.length === 0
-      ? h("p", null, "There are no watchers.")
+    const missing = all.filter((member) => responses[members.indexOf(member)]?.status !== "fulfilled");
+    const note = missing.length > 0 && h("p", null, `The watchers of ${missing.map(nameOf).join(", ")} are missing.`);
+    show(result, note, found.length === 0
+      ? h("p", null, note ? "The other members have none." : "There are no watchers.")
       : table(`${counted(count, "watcher")}${count > found.length ? `, of which ${integer(found.length)} are shown` : ""}`,
         [{ title: "Watches" }, { title: "Client" }, { title: "Behind", number: true }, { title: "Queued", number: true }, { title: "Member" }],
         found.map((each) => [
