@@ -46,7 +46,8 @@ def go_test(link, tmp_path, tmp_path_factory):
         (tmp_path / "sell.go").write_text("\n".join(line[1:] for line in diff.splitlines() if line[:1] != without))
         (tmp_path / "sell_test.go").write_text(test)
         program = build_go_example(tmp_path / "shop", tmp_path_factory, is_test=True)
-        return subprocess.run([program], env={"LINK": link.control}, capture_output=True, text=True, check=False)
+        variables = {"LINK": link.control, "MEMBER": link.post("/reset")["targets"][0]}
+        return subprocess.run([program], env=variables, capture_output=True, text=True, check=False)
 
     return run
 
