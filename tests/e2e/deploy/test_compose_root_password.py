@@ -11,6 +11,7 @@ pytestmark = [pytest.mark.docker, pytest.mark.timeout(1200)]
 UNHEALTHY = 6
 PASSWORD = "open $esame"
 LOGIN = f"--user='root:{PASSWORD}'"
+TLS_FILES = "deploy/compose.yaml:deploy/compose.tls.yaml"
 
 
 @pytest.fixture
@@ -94,7 +95,7 @@ def test_a_password_that_the_members_do_not_get_fails_each_command_until_it_is_r
 def test_chaos_and_the_backup_use_the_certificate_and_the_password(checkout, tmp_path):
     (tmp_path / "root").write_text(f"\ufeff{PASSWORD}\r\n")
     (tmp_path / "root").chmod(0o644)
-    files = "COMPOSE_FILE=deploy/compose.yaml:deploy/compose.tls.yaml COMPOSE_PROFILES=continuous-backup"
+    files = f"COMPOSE_FILE={TLS_FILES} COMPOSE_PROFILES=continuous-backup"
     checkout.output(f"{checkout.variables} {files} RAFTKV_ROOT_PASSWORD_FILE={tmp_path}/root deploy/cluster.sh up")
     assert checkout.chaos()["security"] == "TLS, as root"
     checkout.eventually("faults", "no faults")
@@ -102,3 +103,21 @@ def test_chaos_and_the_backup_use_the_certificate_and_the_password(checkout, tmp
     checkout.output("echo new >root && deploy/cluster.sh up")
     backup = f"docker exec {checkout.project}-continuous-backup-1 raftkv backup"
     assert "the state hashes match" in checkout.output(f"{backup} verify --full .")
+
+
+@pytest.mark.parametrize("files", ["compose.yaml", TLS_FILES], ids=["plain", "TLS"])
+def test_the_manual_resets_a_forgotten_password(checkout, tmp_path, files):
+    (tmp_path / "root").write_text(PASSWORD)
+    (tmp_path / "root").chmod(0o644)
+    checkout.environment |= dict(each.split("=") for each in checkout.variables.split())
+    checkout.environment |= {"COMPOSE_FILE": files, "RAFTKV_ROOT_PASSWORD_FILE": str(tmp_path / "root")}
+    checkout.cluster("up")
+    container = f"{checkout.project}-reset"
+    try:
+        for example in examples(section(CONTAINERS, "Reset a forgotten password").replace("raftkv-reset", container)):
+            check(checkout, example)
+    finally:
+        checkout.run(f"docker rm -f {container}")
+    checkout.eventually("etcdctl --user=root:new-secret put greeting hello", "OK")
+    assert "authentication failed" in checkout.run(f"deploy/cluster.sh etcdctl {LOGIN} get greeting").stdout
+    assert checkout.cluster("faults") == "no faults"
