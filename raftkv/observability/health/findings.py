@@ -93,6 +93,8 @@ class Finding(NamedTuple):
     member: str = ""
     is_there: bool = False
     """The command must be run on the machine of that member."""
+    merged: tuple[str, ...] = ()
+    """The names of the members that this says the same of. In JSON each has an entry, where programs look it up."""
 
 
 def findings(view: ClusterView, now_s: float, caller: Caller) -> list[Finding]:
@@ -588,8 +590,9 @@ def _down_or_partitioned(view: ClusterView, members: Sequence[MemberView], comma
     if len(members) > 1:
         are, they, them, hung = ("are", "they", "them", "those that hang")
         error = "" if view.is_from_member else error  # the console has it in the row of each
+    merged = tuple(each.name for each in members)
     if may_have_quorum_elsewhere(view):  # `_minority` has the remedy
-        return Finding(Level.ATTENTION, f"{names} {are} unreachable from here{error}.", "", "", names)
+        return Finding(Level.ATTENTION, f"{names} {are} unreachable from here{error}.", "", "", names, merged=merged)
     if commands.is_remote:
         remedy = (
             f"If {they} {are} running, repair the network to {them}, or restart {hung}. Otherwise start {them}"
@@ -599,7 +602,7 @@ def _down_or_partitioned(view: ClusterView, members: Sequence[MemberView], comma
     else:
         remedy = _ask_supervisor(members)
     text = f"{names} {are} down or partitioned{error}."
-    return Finding(Level.ATTENTION, text, remedy, commands.check(), names, is_there=True)
+    return Finding(Level.ATTENTION, text, remedy, commands.check(), names, is_there=True, merged=merged)
 
 
 def _on_hosts(members: Sequence[MemberView], commands: Commands) -> str:

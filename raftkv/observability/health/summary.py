@@ -104,12 +104,13 @@ def as_json(view: ClusterView, found: Sequence[Finding]) -> dict[str, Any]:
         "findings": [
             {
                 "level": LEVEL_NAMES[each.level],
-                "member": each.member or None,
+                "member": member or None,
                 "text": each.text,
                 "remedy": each.remedy,
                 "command": each.command or None,
             }
             for each in found
+            for member in each.merged or (each.member,)
         ],
         "members": [_json_member(view, each) for each in view.members],
         "links": [

@@ -97,7 +97,8 @@ def test_members_that_may_be_cut_off_are_not_counted_as_down(outage: Outage, is_
 
 def test_members_that_fail_alike_share_a_finding() -> None:
     majority = [healthy(each, cannot_reach=(4, 5)) for each in (1, 2, 3)]
-    [found] = status(view(*majority, down(4), down(5), is_from_member=True))["findings"]
+    found, other = status(view(*majority, down(4), down(5), is_from_member=True))["findings"]
+    assert (found["member"], other) == ("n4", found | {"member": "n5"}), "programs find an entry for each member"
     assert found["text"] == "n4, n5 are down or partitioned."
     for part in ("start them on 10.0.0.4, 10.0.0.5", "`raftkv member replace n4 ", "`raftkv member replace n5 "):
         assert part in found["remedy"]
