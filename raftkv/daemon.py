@@ -54,6 +54,8 @@ from raftkv.system.systemd import STOPPING, notify
 
 if TYPE_CHECKING:
     from raftkv.api.audit.recorder import AuditRecorder
+    from raftkv.api.record_sender import RecordSender
+    from raftkv.api.tracing.tracer import Tracer
     from raftkv.config import Config
     from raftkv.rpc.service import Routes, Service
     from raftkv.rpc.tls.contexts import Tls
@@ -97,6 +99,8 @@ async def _run(config: Config) -> int:
     signed_tokens = _load_signed_tokens(config)
     tls = load_tls(config)
     recorder = _open_audit_log(loop, config)
+    tracer = _start_tracing(loop, config)
+    senders = [each for each in (recorder, tracer) if each is not None]
     opener = _Opener(config, tls)
     node = None
     try:
@@ -110,19 +114,19 @@ async def _run(config: Config) -> int:
     finally:
         if node is None:
             await opener.server.drain(briefly=True)
-            if recorder is not None:
-                await recorder.close()
+            for sender in senders:
+                await sender.close()
     _watch_disks(node, booted)
     node.lifecycle.spawn(renew_self_signed(config))
     node.lifecycle.spawn(watch_files(tls))
     server = opener.server
     server.scheduler = node.scheduler
-    if recorder is not None:
-        node.on_tick(recorder.on_tick)
+    for sender in senders:
+        node.on_tick(sender.on_tick)
     health, registry = health_pages(node), new_registry_counts(partial(has_entries, node.store, node.backend.read))
     metrics = MetricsPage(node, server, health, registry, recorder)
     pages = Pages(node, Guard(config.host_whitelist, config.cors), {**health.pages(), MetricsPage.PATH: metrics.serve})
-    services = Services(node, registry, metrics.excerpt, recorder)
+    services = Services(node, registry, metrics.excerpt, recorder, tracer)
     readiness = Readiness(loop.time(), config.election_timeout_ms / 1000, lambda: node.leader_id)
     node.on_tick(readiness.on_tick)
     client_ports = ClientPorts(server, node.conditions, node.lifecycle, opener.update_client_ports)
@@ -143,7 +147,7 @@ async def _run(config: Config) -> int:
         await client_ports.stop()
         await server.drain(briefly=briefly)
 
-    return await serve(node, services, Sockets(open_peers, open_clients, drain), stopping, recorder, signals)
+    return await serve(node, services, Sockets(open_peers, open_clients, drain), stopping, senders, signals)
 
 
 class Sockets(NamedTuple):
@@ -160,13 +164,13 @@ async def serve(
     services: Services,
     sockets: Sockets,
     stopping: asyncio.Event,
-    recorder: AuditRecorder | None = None,
+    senders: Sequence[RecordSender] = (),
     signals: Sequence[int] = (),
 ) -> int:
     """Start the member, and stop it when `stopping` is set or it fails. The outcome is that of `run`."""
     node.loop.set_exception_handler(node.lifecycle.on_loop_error)
     node.stopped.add_done_callback(lambda _: stopping.set())
-    stop = partial(_stop, node, sockets, recorder, signals)
+    stop = partial(_stop, node, sockets, senders, signals)
     try:
         await sockets.open_peers()
         is_started = await _unless_stopping(stopping, node.start()) is not None
@@ -311,6 +315,15 @@ def _open_audit_log(loop: asyncio.AbstractEventLoop, config: Config) -> AuditRec
     return AuditRecorder(loop, config.audit)
 
 
+def _start_tracing(loop: asyncio.AbstractEventLoop, config: Config) -> Tracer | None:
+    if config.tracing is None:
+        return None
+    # Imported here, because few members need it.
+    from raftkv.api.tracing.tracer import start_tracer
+
+    return start_tracer(loop, config.tracing)
+
+
 def _load_signed_tokens(config: Config) -> SignedTokens | None:
     """None for simple tokens. Raises StartError for unusable keys, before any file or socket is opened."""
     if config.auth_token.kind != "jwt":
@@ -358,7 +371,7 @@ async def _unless_stopping(stopping: asyncio.Event, work: Coroutine[Any, Any, Re
     return None
 
 
-async def _stop(node: Node, sockets: Sockets, recorder: AuditRecorder | None, signals: Sequence[int]) -> int:
+async def _stop(node: Node, sockets: Sockets, senders: Sequence[RecordSender], signals: Sequence[int]) -> int:
     """Shut down and return the exit code. It is 0 for a removed member too, so that a supervisor does not restart it.
     If the data is corrupt, raises Restart or StartError. `signals`: the stop signals that have arrived."""
     await sockets.drain(node.lifecycle.corruption is not None)
@@ -366,8 +379,8 @@ async def _stop(node: Node, sockets: Sockets, recorder: AuditRecorder | None, si
         with suppress(OSError):  # now, because stopping may hang on this disk. A failure is reported below
             write_marker(node.config.data_dir, found)
     await node.stop()
-    if recorder is not None:
-        await recorder.close()
+    for sender in senders:
+        await sender.close()
     if (found := node.lifecycle.corruption) is not None:
         _restart_to_repair(node.config, found, has_peers=node.has_peers, is_stopping=bool(signals))
     reason = node.stopped.result()  # the final fsync may have failed just now

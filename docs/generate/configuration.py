@@ -96,7 +96,7 @@ These are accepted, so that existing configurations work. `raftkv serve --help` 
 def render() -> str:
     parts = [_INTRODUCTION]
     for group in Group:
-        rows = "".join(_row(each) for each in SETTINGS.values() if each.group is group and not each.why_no_effect())
+        rows = "".join(_row(each) for each in SETTINGS.values() if each.group is group and not each.no_effect)
         parts.append(f"## {group.value}\n\n{_COLUMNS}{rows}")
     parts.append(_WITHOUT_EFFECT + "".join(_rows_without_effect()))
     parts.append(_GATES + "".join(_gate_rows()))
@@ -130,7 +130,7 @@ def _unsupported(setting: Setting) -> str:
 def _rows_without_effect() -> Iterator[str]:
     by_reason: dict[str, list[str]] = {}
     for setting in SETTINGS.values():
-        if why := setting.why_no_effect():
+        if why := setting.no_effect:
             by_reason.setdefault(why, []).append(f"`--{setting.name}`")
     for why, names in by_reason.items():
         yield f"| {', '.join(names)} | {_cell(why)} |\n"

@@ -21,6 +21,10 @@ class ForwardedCall:
         self._call = call
 
     @property
+    def wrapped(self) -> Call:
+        return self._call
+
+    @property
     def identity(self) -> Any:
         return self._call.identity
 

@@ -47,8 +47,10 @@ if TYPE_CHECKING:
     from raftkv.api.context import Handlers
     from raftkv.api.inspect.cluster import MetricsExcerpt
     from raftkv.api.registry_counts import RegistryCounts
+    from raftkv.api.tracing.tracer import Tracer
     from raftkv.rpc.service import Routes
     from raftkv.server import Node
+    from raftkv.server.callbacks import Linearizable
 
 
 class _Streaming(Protocol):
@@ -59,13 +61,19 @@ class _Streaming(Protocol):
 
 class Services:
     def __init__(
-        self, node: Node, registry: RegistryCounts, metrics: MetricsExcerpt, recorder: Recorder | None = None
+        self,
+        node: Node,
+        registry: RegistryCounts,
+        metrics: MetricsExcerpt,
+        recorder: Recorder | None = None,
+        tracer: Tracer | None = None,
     ) -> None:
-        """`recorder`: for the audit log, if it is enabled."""
+        """`recorder`, `tracer`: for the audit log and for tracing, if they are enabled."""
         config = node.config
-        context = _context(node, registry)
+        linearizable = node.linearizable if tracer is None else tracer.follow(node)
+        context = _context(node, registry, linearizable)
         reads = ReadParts(
-            node.store, node.backend, node.linearizable, node.scheduler, node.list_budget, node.slow_requests, node.now
+            node.store, node.backend, linearizable, node.scheduler, node.list_budget, node.slow_requests, node.now
         )
         leader_watch = LeaderWatch(node, config.election_timeout_ms / 1000)
         limiter = None
@@ -130,7 +138,7 @@ class Services:
             KV(context, reads, node.quota, node.compactor, config.max_txn_ops, partial(_may_wait, node)).handlers(),
             watch.handlers(),
             lease.handlers(),
-            Cluster(context, node.members, node.reconfiguration, node.leader_calls, node.linearizable).handlers(),
+            Cluster(context, node.members, node.reconfiguration, node.leader_calls, linearizable).handlers(),
             status.handlers(),
             *_maintenance(node, context),
             Auth(context, node.authenticator, node.spawn).handlers(),
@@ -143,6 +151,7 @@ class Services:
             inspect.handlers,
         ]
         self._recorder = recorder
+        self._tracer = tracer
         self._streaming: list[_Streaming] = [watch, lease, health, claims, election, backup]
         if config.enable_grpc_reflection:
             # Imported lazily, because few members need it.
@@ -153,7 +162,8 @@ class Services:
             services.append(reflection.handlers())
             self._streaming.append(reflection)
         self._admission = Admission(context, node, config.max_txn_ops, *services, limiter=limiter)
-        local.bind(self._admission.for_inner_calls)
+        inner = self._admission.for_inner_calls
+        local.bind(inner if tracer is None else tracer.traced(inner, self._admission.rows, is_inner=True))
         self._admission.report_if_corrupt = node.lifecycle.report_if_corrupt
         peer_methods = self.peer_service.methods  # they read the store too
         peer_methods[:] = [each._replace(on_error=self._admission.on_error) for each in peer_methods]
@@ -187,13 +197,13 @@ class Services:
 
     def routes(self) -> Routes:
         """Every method of every service. Call again after startup: a learner gets different routes."""
-        routes = self._admission.routes()
-        if self._recorder is None:
-            return routes
-        # Imported lazily, because few members need it.
-        from raftkv.api.audit.calls import audited
+        routes, rows = self._admission.routes(), self._admission.rows
+        if self._recorder is not None:
+            # Imported lazily, because few members need it.
+            from raftkv.api.audit.calls import audited
 
-        return audited(routes, self._admission.rows, self._recorder)
+            routes = audited(routes, rows, self._recorder)
+        return routes if self._tracer is None else self._tracer.traced(routes, rows)
 
     def end_streams(self) -> None:
         """Close all streams, so that their clients reconnect to another member."""
@@ -206,7 +216,7 @@ def _may_wait(node: Node, size_bytes: int) -> bool:
     return bool(node.leader_id) or size_bytes <= node.config.max_queue_bytes
 
 
-def _context(node: Node, registry: RegistryCounts) -> ApiContext:
+def _context(node: Node, registry: RegistryCounts, linearizable: Linearizable) -> ApiContext:
     by_certificate = node.config.client_tls.client_cert_auth
     return ApiContext(
         HeaderEncoder(node.cluster_id, node.member_id),
@@ -218,7 +228,7 @@ def _context(node: Node, registry: RegistryCounts) -> ApiContext:
         node.auth,
         Identifier(node.auth, node.authenticator, by_certificate=by_certificate),
         WriteWindows(node.propose, node.config.max_waiting_requests, node.config.max_queue_bytes),
-        node.linearizable,
+        linearizable,
         node.space,
         node.disk,
         node.list_budget,

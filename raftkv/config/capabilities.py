@@ -14,7 +14,6 @@ class Capability(Enum):
     """The value is the name used in messages, as in "--discovery needs <value>"."""
 
     DISCOVERY_V2 = "discovery with etcd's v2 protocol"
-    TRACING = "distributed tracing"
 
 
 Unsupported = Mapping[Capability, str]
@@ -22,5 +21,4 @@ Unsupported = Mapping[Capability, str]
 
 UNSUPPORTED: Final[Unsupported] = {
     Capability.DISCOVERY_V2: "Use --discovery-endpoints and --discovery-token, or --discovery-srv, instead.",
-    Capability.TRACING: "Remove --enable-distributed-tracing. Slow requests are logged.",
 }

@@ -77,7 +77,7 @@ def _statuses(context: CheckContext) -> None:
                 name,
             )
         if status is Status.NO_EFFECT:
-            context.note_no_effect(name, setting.why_no_effect(context.unsupported))
+            context.note_no_effect(name, setting.no_effect)
 
 
 def _unused_options(context: CheckContext) -> None:
@@ -95,10 +95,12 @@ def _unused_options(context: CheckContext) -> None:
         )
     if values["auth-token"].kind == "simple" and "=" in token:
         context.notice("simple tokens have no options; ignoring them", instead="--auth-token-ttl")
+    tracing = [name for name in SETTINGS if name.startswith("distributed-tracing-")]
     for name, is_used, why in (
         ("discovery-srv-name", values["discovery-srv"], "--discovery-srv is not set"),
         ("log-rotation-config-json", values["enable-log-rotation"], "--enable-log-rotation is off"),
         ("audit-log-rotation-config-json", values["audit-log"], "--audit-log is not set"),
+        *((name, values["enable-distributed-tracing"], "--enable-distributed-tracing is off") for name in tracing),
         ("auto-compaction-mode", values["auto-compaction"], "automatic compaction is off"),
         ("auth-token-ttl", values["auth-token"].kind == "simple", "jwt tokens use the ttl option of --auth-token"),
     ):

@@ -25,7 +25,7 @@ from raftkv.config.durations import format_duration, parse_duration
 from raftkv.config.environment import file_named, read_environ
 from raftkv.config.flags import FlagLine, read_flags
 from raftkv.config.inputs import Given, Inputs, Notice
-from raftkv.config.model import AuditConfig, Config, Discovery, LogConfig, TlsFiles
+from raftkv.config.model import AuditConfig, Config, Discovery, LogConfig, TlsFiles, TracingConfig
 from raftkv.config.problems import Problems
 from raftkv.config.root_password import RootPasswordFile
 from raftkv.config.settings import MIB, SECOND_NS, env_name
@@ -256,6 +256,16 @@ def _discovery(values: dict[str, Any], read: Callable[..., Any]) -> Discovery | 
     return found if found.token or found.endpoints else None
 
 
+def _tracing(values: dict[str, Any]) -> TracingConfig | None:
+    names = "address", "service-name", "instance-id", "sampling-rate"
+    address, service_name, instance_id, rate = (values.pop(f"distributed-tracing-{name}") for name in names)
+    if not values.pop("enable-distributed-tracing"):
+        return None
+    url = values["advertise-client-urls"][0]
+    host, port = (url.path, 0) if url.is_unix else (url.host, url.port)
+    return TracingConfig(address, service_name, instance_id, rate, host, port)
+
+
 def _client_tls(values: dict[str, Any]) -> TlsFiles:
     return TlsFiles(
         **_common_tls(values, ""),
@@ -317,6 +327,7 @@ def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) ->
     wal_dir = take("wal-dir")
     rotation = take("log-rotation")
     audit_log, audit_rotation = take("audit-log"), take("audit-log-rotation")
+    tracing = _tracing(rest)
     return Config(
         name=name,
         data_dir=data_dir,
@@ -402,6 +413,7 @@ def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) ->
             rotation=rotation if take("enable-log-rotation") else None,
         ),
         audit=AuditConfig(audit_log, audit_rotation) if audit_log else None,
+        tracing=tracing,
         warning_unary_request_duration_s=seconds("warning-unary-request-duration"),
         warning_apply_duration_s=seconds("warning-apply-duration"),
         metrics=take("metrics"),

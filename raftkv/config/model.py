@@ -125,6 +125,18 @@ class AuditConfig:
     rotation: LogRotation
 
 
+@dataclass(frozen=True, slots=True)
+class TracingConfig:
+    address: str
+    """Of the collector."""
+    service_name: str
+    instance_id: str
+    sampled_per_million: int
+    server_address: str
+    """With `server_port`, this member's first client URL. For a Unix socket it is the path, and the port is 0."""
+    server_port: int
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
     """Fields are named like the flags, with the unit at the end."""
@@ -241,6 +253,8 @@ class Config:
     log: LogConfig
     audit: AuditConfig | None
     """None: no audit log."""
+    tracing: TracingConfig | None
+    """None: --enable-distributed-tracing is off."""
     warning_unary_request_duration_s: float
     warning_apply_duration_s: float
     metrics: str

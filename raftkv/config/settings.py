@@ -69,8 +69,6 @@ class Setting:
     """Additional paths in the YAML file, such as "client-transport-security.cert-file"."""
     needs: Capability | None = None
     """As long as this capability is not supported, only the default is accepted."""
-    no_effect_without: Capability | None = None
-    """As long as this capability is not supported, all values are accepted and have no effect."""
     no_effect: str = ""
     """Why the setting has no effect, to follow "no effect: "; empty if it has one."""
     deprecated: str = ""
@@ -88,15 +86,9 @@ class Setting:
         return self.kind.parse(self.default)
 
     def status(self, unsupported: Unsupported = UNSUPPORTED) -> Status:
-        if self.why_no_effect(unsupported):
+        if self.no_effect:
             return Status.NO_EFFECT
         return Status.UNSUPPORTED if self.needs in unsupported else Status.SUPPORTED
-
-    def why_no_effect(self, unsupported: Unsupported = UNSUPPORTED) -> str:
-        """To follow "no effect: "; empty if the setting has an effect."""
-        if self.no_effect_without is not None and self.no_effect_without in unsupported:
-            return f"{self.no_effect_without.value} is not supported yet"
-        return self.no_effect
 
     def parse(self, text: str) -> Any:
         """Parses and validates a value. Raises ValueError with a description of the bad value."""

@@ -71,6 +71,9 @@ PLAIN: Final = (
     "enable-log-rotation",
     "log-rotation-config-json",
     "audit-log-rotation-config-json",
+    "enable-distributed-tracing",
+    "distributed-tracing-service-name",
+    "distributed-tracing-sampling-rate",
     "warning-unary-request-duration",
     "warning-apply-duration",
     "console",
@@ -100,6 +103,7 @@ SENSITIVE: Final[Mapping[str, str]] = {
     "auth-token": FILE,
     "log-outputs": FILE,
     "audit-log": FILE,
+    "distributed-tracing-address": NAMES,
 }
 """Setting -> the placeholder for its paths or names."""
 _STREAMS: Final = frozenset({"-", "default", "stdout", "stderr"})

@@ -487,9 +487,9 @@ class Node:
     def _make_ready_loop(self) -> None:
         raft, log, links = self.raft, self.log_writer, self.peer_manager.links
         batcher = Batcher(raft, log, self.apply_queue, links, self._time_marks.before_own, self.scheduler)
-        self._ready_loop = ReadyLoop(raft, batcher, log, links, self.apply_queue, self.installer.install)
-        self._ready_loop.leader_changed.subscribe(self._leader_changes.on_soft_state, self.leader_calls.on_soft_state)
-        self._ready_loop.ran.subscribe(self._lease_checkpoints.advance)
+        self.ready_loop = ReadyLoop(raft, batcher, log, links, self.apply_queue, self.installer.install)
+        self.ready_loop.leader_changed.subscribe(self._leader_changes.on_soft_state, self.leader_calls.on_soft_state)
+        self.ready_loop.ran.subscribe(self._lease_checkpoints.advance)
         self._ticked.subscribe(batcher.on_tick)
 
     def _make_peer_service(self, tls: Tls | None) -> None:
@@ -580,7 +580,7 @@ class Node:
             self.store, self.peer_manager.links, self.proposals.latency, self.reads.latency, self._fsyncs
         )
         self._witness = Witness(self.events, self.rawnode, self.members, self.alarms)
-        self._ready_loop.leader_changed.subscribe(self._witness.on_soft_state)
+        self.ready_loop.leader_changed.subscribe(self._witness.on_soft_state)
         self._apply_stage.applied.subscribe(self._witness.on_applied)
 
     def _on_wal_synced(self, result: SyncResult) -> None:
@@ -715,7 +715,7 @@ class Node:
         self.authenticator.fail_all(Stopped())
 
     def _stop_writing(self) -> None:
-        self._ready_loop.stop()
+        self.ready_loop.stop()
         self.installer.stop()
         self.defragmenter.halt()
         self.compactor.pause()

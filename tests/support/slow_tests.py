@@ -52,7 +52,7 @@ SLOW_FIXTURES: Final = frozenset(
         "h2spec",
     }
 )
-NIGHTLY_FIXTURES: Final = frozenset({"grpcurl", "porcupine"})
+NIGHTLY_FIXTURES: Final = frozenset({"grpcurl", "jaeger", "porcupine"})
 QUICK_SEEDS: Final = 2
 RELEASE_FOLDER: Final = "tests/e2e/releases/"
 UPGRADE_FOLDERS: Final = ("tests/cluster/", RELEASE_FOLDER)

@@ -33,7 +33,7 @@ def _flag(setting: Setting) -> Flag:
         sentences.append(f"Deprecated: {setting.deprecated}.")
     status = setting.status()
     if status is Status.NO_EFFECT:
-        sentences.append(f"No effect: {setting.why_no_effect()}.")
+        sentences.append(f"No effect: {setting.no_effect}.")
     elif status is Status.UNSUPPORTED and setting.needs is not None:
         sentences.append(f"Not supported: {setting.needs.value}.")
     if default := setting.default_note or setting.default:

@@ -2,7 +2,6 @@
 
 from typing import Final
 
-from raftkv.config.capabilities import Capability
 from raftkv.config.kinds import BOOL, BYTES, DURATION, INT, JSON, LIST, MEBIBYTES, STRING
 from raftkv.config.settings import Group, Setting
 
@@ -254,18 +253,16 @@ MONITORING: Final = (
         BOOL,
         "false",
         Group.MONITORING,
-        "Send OpenTelemetry traces.",
+        "Send OpenTelemetry traces. Needs the extra raftkv[tracing], which the images have.",
         experimental=True,
-        no_effect_without=Capability.TRACING,
     ),
     Setting(
         "distributed-tracing-address",
         STRING,
         "localhost:4317",
         Group.MONITORING,
-        "Address of the trace collector.",
+        "Address of the trace collector, which takes OTLP over gRPC without TLS.",
         experimental=True,
-        no_effect_without=Capability.TRACING,
     ),
     Setting(
         "distributed-tracing-service-name",
@@ -274,7 +271,6 @@ MONITORING: Final = (
         Group.MONITORING,
         "Service name in traces, the same for all members.",
         experimental=True,
-        no_effect_without=Capability.TRACING,
     ),
     Setting(
         "distributed-tracing-instance-id",
@@ -283,18 +279,16 @@ MONITORING: Final = (
         Group.MONITORING,
         "Instance ID in traces, unique to each member.",
         experimental=True,
-        no_effect_without=Capability.TRACING,
     ),
     Setting(
         "distributed-tracing-sampling-rate",
         INT,
         "0",
         Group.MONITORING,
-        "Number of spans to sample per million.",
+        "Number of calls to sample per million. A call with a traceparent header follows the decision of its caller.",
         minimum=0,
         maximum=1_000_000,
         experimental=True,
-        no_effect_without=Capability.TRACING,
     ),
 )
 

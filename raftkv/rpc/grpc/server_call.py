@@ -159,6 +159,7 @@ class ServerCall(ServerStream):
         tail = _REPLY_TAIL.pack(_TAIL_WORD, _END_ALL, stream_id, OK_TRAILERS)
         outbox.send_whole((head, message, tail), framed)
         self.done = True
+        self._receiver = None  # a UnaryWaiter may refer to this call, which would be a cycle
         stats.handled[0] += 1
         if self.deadline is not None:
             self.info.context.deadlines.discard(self, self._tick)
@@ -172,6 +173,7 @@ class ServerCall(ServerStream):
             return
         self._respond()
         enqueue_message(self, message)
+        self._receiver = None
         self._settle(Code.OK)
         self.outbox.end(self, OK_TRAILERS)
 

@@ -16,6 +16,7 @@ from raftkv.observability.metrics import new_histogram
 from raftkv.observability.recent_latency import RecentLatency
 from raftkv.server.callbacks import is_abandoned
 from raftkv.server.errors import RequestTimedOut
+from raftkv.server.hooks import Hook
 from raftkv.state.apply import HASHED_RESPONSES, ITEM_BYTES, encode_batch
 
 if TYPE_CHECKING:
@@ -80,6 +81,7 @@ class Proposals:
         "latency",
         "max_queued",
         "max_queued_bytes",
+        "proposed",
         "retried",
     )
 
@@ -124,6 +126,8 @@ class Proposals:
         """Proposals that failed without a result (etcd_server_proposals_failed_total)."""
         self.retried = 0
         """Proposals that were lost with a leader, and queued again (raftkv_proposals_retried_total)."""
+        self.proposed: Final[Hook[[int, Sequence[Waiter]]]] = Hook()
+        """With the number of a batch that is about to be proposed, and its waiters."""
 
     @property
     def queued(self) -> int:
@@ -167,6 +171,7 @@ class Proposals:
         batch = self._cut(term)
         number = self._start(batch)
         self.batch_requests.observe(len(batch.requests))
+        self.proposed.emit(number, batch.waiters)
         data = encode_batch(self._member_id, number, batch.requests, self._batch_format(), compress=self._compress)
         return number, data
 

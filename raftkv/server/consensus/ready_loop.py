@@ -56,6 +56,10 @@ class ReadyLoop:
         self._stopped = False
         self.leader_changed: Final[Hook[[SoftState]]] = Hook()
         """Also emitted if only the role of this member has changed."""
+        self.took: Final[Hook[[Ready]]] = Hook()
+        """Before any work of that Ready is done."""
+        self.saved: Final[Hook[[Ready]]] = Hook()
+        """That Ready is durable, and the core is about to learn it."""
         self.ran: Final[Hook[[]]] = Hook()
         """After each run, so also after each commit and each tick."""
         raft.woken.subscribe(self._run)
@@ -79,6 +83,7 @@ class ReadyLoop:
             self._raft.lifecycle.fail(failure)
 
     def _persist_and_send(self, ready: Ready) -> None:
+        self.took.emit(ready)
         if ready.soft_state is not None:
             self._batcher.on_leader_changed()
             self.leader_changed.emit(ready.soft_state)
@@ -116,6 +121,7 @@ class ReadyLoop:
         self._raft.wake()
 
     def _acknowledge(self, ready: Ready) -> None:
+        self.saved.emit(ready)
         self._core.advance_append(ready)
         self._apply_queue.on_saved(ready)
         if ready.messages_after_sync:

@@ -31,6 +31,7 @@ from raftkv.state.apply.batch import (
     encode_as_user,
     encode_batch,
     measure_entry,
+    origin_of,
     uncompressed_bytes,
 )
 from raftkv.state.apply.errors import (
@@ -104,6 +105,7 @@ __all__ = [
     "encode_member_change",
     "first_difference",
     "measure_entry",
+    "origin_of",
     "reserve_record",
     "txn_cost",
     "uncompressed_bytes",

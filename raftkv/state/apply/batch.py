@@ -208,6 +208,14 @@ def measure_entry(entry: Entry) -> tuple[int, int]:
     return 1, len(entry.data)
 
 
+def origin_of(entry: Entry) -> tuple[int, int]:
+    """(proposer, batch number), without decoding the requests. Zeros if the entry holds no batch."""
+    if entry.type is not EntryType.NORMAL or len(entry.data) < HEAD_BYTES:
+        return 0, 0
+    _, proposer, number, _ = _HEAD.unpack_from(entry.data)
+    return proposer, number
+
+
 def count_requests(data: bytes) -> int:
     """Number of requests in an entry's data, without decoding them. 0 if the entry is empty or corrupt."""
     return int(_HEAD.unpack_from(data)[3]) if len(data) >= HEAD_BYTES else 0

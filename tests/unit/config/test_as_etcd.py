@@ -21,7 +21,7 @@ def from_file(tmp_path, text):
         (f"cipher-suites: [{GOOD_SUITE}, TLS_RSA_WITH_3DES_EDE_CBC_SHA]", "3DES are not offered"),
         ("listen-client-urls: http://127.0.0.1:1", "advertise-client-urls is not set"),
         ("client-transport-security: {ca-file: ca.pem, trusted-ca-file: ca.pem}", "no effect"),
-        ("enable-distributed-tracing: true", "no effect"),
+        ("distributed-tracing-sampling-rate: 100", "no effect"),
         ("log-outputs: [systemd/journal]", "logging to stderr"),
         ("bcrypt-cost: 40", "using the default"),
         ("{auto-compaction-mode: revision, auto-compaction-retention: 1h}", "automatic compaction is off"),

@@ -1,0 +1,219 @@
+"""Records the spans of a sampled call: its own, one for each operation in it, and the stages of that operation."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from google.protobuf.message import DecodeError
+
+from raftkv.api.forwarded_call import ForwardedCall
+from raftkv.api.tracing import operations
+from raftkv.pb import rpc_pb2
+from raftkv.rpc.codes import Code
+from raftkv.rpc.service import TEXT_DEADLINE
+
+if TYPE_CHECKING:
+    from raftkv.api.tracing.spans import Span
+    from raftkv.rpc.service import Call, Release, StreamReceiver
+
+QUEUE: Final = "queue"
+APPLY: Final = "apply"
+MAX_ERROR_CHARS: Final = 256
+MAX_CONTROL_BYTES: Final = 1024
+"""A longer WatchResponse has events, so it neither creates nor cancels a watcher."""
+_SERVER_ERRORS: Final = frozenset(
+    {Code.UNKNOWN, Code.DEADLINE_EXCEEDED, Code.UNIMPLEMENTED, Code.INTERNAL, Code.UNAVAILABLE, Code.DATA_LOSS}
+)
+"""As in etcd, only these mark a span as failed."""
+_GAVE_UP: Final = frozenset({Code.CANCELLED, Code.DEADLINE_EXCEEDED, Code.UNAVAILABLE})
+
+
+class TracedCall(ForwardedCall):
+    """A call with one request."""
+
+    __slots__ = ("_has_ended", "_is_inner", "_operation", "_span", "_stages")
+
+    def __init__(self, call: Call, span: Span, is_inner: bool = False) -> None:
+        """`is_inner`: Lock or Election has made the call. Then `span` is not exported, only its children are."""
+        super().__init__(call)
+        self._span = span
+        self._operation = span
+        self._is_inner = is_inner
+        self._stages: dict[str, Span] = {}
+        """Those that have begun and not ended."""
+        self._has_ended = False
+
+    def on_request(self, request: Any) -> None:
+        found = operations.OPERATIONS.get(self.method.path)
+        if found is not None and self._operation is self._span:
+            name, attributes = found
+            self._operation = self._span.child(name, attributes(request))
+            if self.method.is_write and not self._operation.attributes.get("read_only"):
+                self.begin(QUEUE)
+
+    # --- stages
+
+    def begin(self, stage: str) -> None:
+        if not self._has_ended:
+            self.end(stage)  # if a write is proposed again
+            self._stages[stage] = self._operation.child(stage, {})
+
+    def end(self, stage: str) -> None:
+        span = self._stages.pop(stage, None)
+        if span is not None:
+            span.end()
+
+    def on_proposed(self) -> None:
+        if not self._has_ended:
+            self.end(QUEUE)
+            self._operation.add_event("Send raft proposal")
+
+    # --- the outcome
+
+    def metadata(self, key: str) -> str | None:
+        return self._span.traceparent() if key == "traceparent" else self._call.metadata(key)
+
+    def when_closed(self, callback: Callable[[], None]) -> None:
+        def on_closed() -> None:
+            self.on_closed()
+            callback()
+
+        self._call.when_closed(on_closed)
+
+    def reply(self, message: bytes) -> None:
+        if self.method.path == "/etcdserverpb.Lease/LeaseGrant":  # the member may have chosen the id
+            self._operation.attributes["id"] = rpc_pb2.LeaseGrantResponse.FromString(message).ID
+        self._end_call(Code.OK)
+        self._call.reply(message)
+
+    def reply_in_parts(self, parts: list[bytes], release: Release) -> None:
+        self._end_call(Code.OK)
+        self._call.reply_in_parts(parts, release)
+
+    def finish(self) -> None:
+        self._end_call(Code.OK)
+        self._call.finish()
+
+    def fail(self, code: Code, text: str) -> None:
+        self._end_call(code, text)
+        self._call.fail(code, text)
+
+    def on_closed(self) -> None:
+        """The call is over. If its handler has not ended it, the client or the gRPC server has."""
+        if not self.cancelled:
+            self._end_call(Code.INTERNAL)
+        elif self.deadline is not None and self.deadline <= asyncio.get_running_loop().time():
+            self._end_call(Code.DEADLINE_EXCEEDED, TEXT_DEADLINE)
+        else:
+            self._end_call(Code.CANCELLED)
+
+    def _end_call(self, code: Code, text: str = "") -> None:
+        if self._has_ended:
+            return
+        self._has_ended = True
+        if code not in _GAVE_UP:
+            self._stages.pop(QUEUE, None)  # a rejected write has waited for nothing
+            if APPLY in self._stages:
+                self.end(APPLY)
+                self._operation.add_event("Receive raft result")
+        for name in list(self._stages):
+            self._stages[name].attributes["unfinished"] = True
+            self.end(name)
+        self._end_operations()
+        if not self._is_inner:
+            self._span.attributes["rpc.response.status_code"] = code.name
+            self._span.end(is_call=True, error=text[:MAX_ERROR_CHARS] if code in _SERVER_ERRORS else None)
+
+    def _end_operations(self) -> None:
+        if self._operation is not self._span:
+            self._operation.end()
+
+
+class TracedKeepAlive(TracedCall):
+    """Has a span for each renewal. Responses are in the order of the requests."""
+
+    __slots__ = ("_unanswered",)
+
+    def __init__(self, call: Call, span: Span) -> None:
+        super().__init__(call, span)
+        self._unanswered: deque[Span] = deque()
+
+    def on_request(self, request: rpc_pb2.LeaseKeepAliveRequest) -> None:
+        self._unanswered.append(self._span.child("lease_renew", {"id": request.ID}))
+
+    def send(self, message: bytes) -> bool:
+        if self._unanswered:
+            self._unanswered.popleft().end()
+        return self._call.send(message)
+
+    def _end_operations(self) -> None:
+        while self._unanswered:
+            self._unanswered.popleft().end()
+
+
+class TracedWatch(TracedCall):
+    """Has a span for the life of each watcher. They are created in the order of the requests."""
+
+    __slots__ = ("_unanswered", "_watchers")
+
+    def __init__(self, call: Call, span: Span) -> None:
+        super().__init__(call, span)
+        self._unanswered: deque[Span] = deque()
+        self._watchers: dict[int, Span] = {}
+
+    def on_request(self, request: rpc_pb2.WatchRequest) -> None:
+        if request.HasField("create_request"):
+            self._unanswered.append(self._span.child("watch", operations.watch(request.create_request)))
+
+    def send(self, message: bytes) -> bool:
+        if len(message) <= MAX_CONTROL_BYTES:
+            response = rpc_pb2.WatchResponse.FromString(message)
+            if response.created and self._unanswered:
+                span = self._unanswered.popleft()
+                if not response.canceled:
+                    self._watchers[response.watch_id] = span
+            elif response.canceled and response.watch_id in self._watchers:
+                self._watchers.pop(response.watch_id).end()
+        return self._call.send(message)
+
+    def _end_operations(self) -> None:
+        while self._watchers:
+            self._watchers.popitem()[1].end()
+
+
+STREAMS: Final[Mapping[str, type[TracedCall]]] = {
+    "/etcdserverpb.Lease/LeaseKeepAlive": TracedKeepAlive,
+    "/etcdserverpb.Watch/Watch": TracedWatch,
+}
+
+
+def observe(call: TracedCall, parse: Callable[[bytes], Any], message: bytes) -> None:
+    try:
+        request = parse(message)
+    except DecodeError:
+        return  # the handler rejects it
+    call.on_request(request)
+
+
+class TracedReceiver:
+    """Passes the requests and the end of a stream to its call too."""
+
+    __slots__ = ("_call", "_parse", "_receiver", "on_half_close", "on_writable")
+
+    def __init__(self, call: TracedCall, parse: Callable[[bytes], Any], receiver: StreamReceiver) -> None:
+        self._call = call
+        self._parse = parse
+        self._receiver = receiver
+        self.on_half_close = receiver.on_half_close
+        self.on_writable = receiver.on_writable
+
+    def on_message(self, message: bytes) -> None:
+        observe(self._call, self._parse, message)
+        self._receiver.on_message(message)
+
+    def on_closed(self) -> None:
+        self._call.on_closed()
+        self._receiver.on_closed()

@@ -1,0 +1,69 @@
+"""Exports spans with OpenTelemetry's SDK. Only this module imports it, and only in the exporter process."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from time import monotonic_ns, time_ns
+from typing import TYPE_CHECKING
+
+from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter
+from opentelemetry.sdk.resources import Resource
+from opentelemetry.sdk.trace import Event, ReadableSpan
+from opentelemetry.sdk.trace.export import SpanExportResult
+from opentelemetry.sdk.util.instrumentation import InstrumentationScope
+from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, TraceFlags, TraceState
+
+from raftkv.version import RAFTKV_VERSION
+
+if TYPE_CHECKING:
+    from raftkv.api.tracing.spans import Attributes, Record
+    from raftkv.config.model import TracingConfig
+
+
+class _LastMessage(logging.Handler):
+    """OpenTelemetry says only in its logs why an export has failed."""
+
+    text = ""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.text = record.getMessage()
+
+
+class Collector:
+    def __init__(self, config: TracingConfig) -> None:
+        self._logs = _LastMessage()
+        logging.getLogger().addHandler(self._logs)
+        instance = {"service.instance.id": config.instance_id} if config.instance_id else {}
+        self._resource = Resource({"service.name": config.service_name, **instance})
+        self._scope = InstrumentationScope("raftkv", RAFTKV_VERSION)
+        self._server: Attributes = {"server.address": config.server_address}
+        if config.server_port:
+            self._server["server.port"] = config.server_port
+        self._exporter = OTLPSpanExporter(config.address, insecure=True)
+
+    def export(self, records: Sequence[Record]) -> str | None:
+        """Blocks, and retries for some seconds. Returns why it has failed, or None."""
+        epoch_ns = time_ns() - monotonic_ns()
+        try:
+            result = self._exporter.export([self._span(each, epoch_ns) for each in records])
+        except Exception as failure:
+            return repr(failure)
+        return None if result is SpanExportResult.SUCCESS else self._logs.text
+
+    def _span(self, record: Record, epoch_ns: int) -> ReadableSpan:
+        name, trace_id, state, span_id, parent_id, is_call, start_ns, end_ns, attributes, events, error = record
+        flags, trace_state = TraceFlags(TraceFlags.SAMPLED), TraceState.from_header([state])
+        return ReadableSpan(
+            name,
+            SpanContext(trace_id, span_id, False, flags, trace_state),
+            SpanContext(trace_id, parent_id, is_call, flags) if parent_id else None,
+            self._resource,
+            attributes | self._server if is_call else attributes,
+            [Event(text, timestamp=epoch_ns + at_ns) for text, at_ns in events],
+            kind=SpanKind.SERVER if is_call else SpanKind.INTERNAL,
+            status=Status() if error is None else Status(StatusCode.ERROR, error),
+            start_time=epoch_ns + start_ns,
+            end_time=epoch_ns + end_ns,
+            instrumentation_scope=self._scope,
+        )

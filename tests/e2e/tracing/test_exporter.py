@@ -1,0 +1,129 @@
+"""Tracing that is off, not installed, or unable to export takes nothing from a member's clients."""
+
+import os
+import signal
+import sys
+from pathlib import Path
+
+import pytest
+
+from raftkv.api.tracing.tracer import MAX_BACKLOG
+from raftkv.pb import rpc_pb2
+from tests.e2e.tracing.support import Collector, Trace, exporters_of
+from tests.support.patience import PATIENCE_S
+from tests.support.processes import Program
+from tests.support.waiting import wait_until
+
+PUT = rpc_pb2.PutRequest(key=b"k" * 500)
+SPANS_OF_A_PUT = 6
+LIST_MODULES = "import atexit; atexit.register(lambda: print('modules:', *sys.modules))"
+
+
+def raftkv_after(statement):
+    return Program(
+        "raftkv", (sys.executable, "-c", f"import sys; {statement}; from raftkv.__main__ import main; main()", "serve")
+    )
+
+
+def wait_traced(member, collector):
+    def is_traced():
+        trace.call(member.client.calls.KV.Put, PUT)
+        return collector.of(trace)
+
+    trace = Trace()
+    wait_until("calls are traced", is_traced)
+
+
+def put_many(member, trace, count):
+    for _ in range(count // 100):
+        put = member.client.calls.KV.Put.future
+        for each in [put(PUT, metadata=trace.metadata, timeout=PATIENCE_S) for _ in range(100)]:
+            each.result()
+
+
+@pytest.mark.parametrize("is_on", [False, True])
+def test_the_member_never_imports_opentelemetry_and_without_the_flag_nothing(start_member, collector, is_on):
+    member = start_member(*(collector.flags if is_on else ()), program=raftkv_after(LIST_MODULES))
+    Trace().call(member.client.calls.KV.Put, PUT)
+    assert len(exporters_of(member.pid)) == is_on
+    assert member.terminate() == 0
+    modules = member.log_text().rpartition("modules:")[2].split()
+    assert "raftkv.api.services" in modules
+    assert not {"opentelemetry.sdk", "grpc"} & set(modules)
+    assert any("tracing" in each or "opentelemetry" in each for each in modules) == is_on
+
+
+def test_without_the_extra_the_member_serves_and_names_it(start_member, collector):
+    member = start_member(*collector.flags, program=raftkv_after("sys.modules['opentelemetry'] = None"))
+    Trace().call(member.client.calls.KV.Put, PUT)
+    assert "pip install opentelemetry-sdk" in member.wait_logged("raftkv[tracing] is not installed")
+    assert exporters_of(member.pid) == []
+
+
+def test_a_broken_installation_is_named_and_not_restarted(start_member, collector, tmp_path):
+    (tmp_path / "grpc.py").write_text("raise ImportError('built for another Python')")
+    member = start_member(*collector.flags, program=raftkv_after(f"sys.path.insert(0, {str(tmp_path)!r})"))
+    Trace().call(member.client.calls.KV.Put, PUT)
+    assert "restarting" not in member.wait_logged("built for another Python")
+
+
+def test_a_collector_that_is_down_is_named_and_used_once_it_is_up(start_member):
+    collector = Collector()
+    member = start_member(*collector.flags, "--log-format=json")
+    Trace().call(member.client.calls.KV.Put, PUT)
+    log = member.wait_logged("failed to export some traces")
+    assert "UNAVAILABLE" in log
+    assert all(line.startswith("{") for line in log.splitlines()), "only the member writes to its log"
+    collector.start()
+    try:
+        wait_traced(member, collector)
+    finally:
+        collector.stop()
+
+
+def test_while_the_exporter_is_behind_calls_are_served_and_not_sampled(member, collector):
+    [exporter], trace = exporters_of(member.pid), Trace()
+    os.kill(exporter, signal.SIGSTOP)
+    try:
+        put_many(member, trace, MAX_BACKLOG)
+        member.wait_logged("calls are sampled faster than their spans can be exported")
+    finally:
+        os.kill(exporter, signal.SIGCONT)
+    wait_traced(member, collector)
+    spans = collector.of(trace)
+    assert MAX_BACKLOG <= len(spans) < MAX_BACKLOG * SPANS_OF_A_PUT * 0.8  # the socket holds some too
+    assert len(spans) == SPANS_OF_A_PUT * sum(each.is_call for each in spans), "each trace is whole"
+
+
+def test_ordinary_sampling_loses_nothing_and_warns_of_nothing(member, collector):
+    trace = Trace()
+    put_many(member, trace, 500)
+    collector.wait_for(trace, calls=500)
+    assert member.terminate() == 0
+    assert "failed to export" not in member.log_text()
+
+
+def test_a_member_stops_although_the_collector_hangs(member, collector):
+    collector.is_responding.clear()
+    [exporter] = exporters_of(member.pid)
+    put_many(member, Trace(), 2000)
+    assert member.terminate() == 0
+    assert not Path(f"/proc/{exporter}").exists()
+
+
+def test_a_killed_exporter_is_restarted(member, collector):
+    os.kill(*exporters_of(member.pid), signal.SIGKILL)
+    wait_traced(member, collector)
+
+
+def test_the_exporter_exits_when_its_member_is_killed(member):
+    [exporter] = exporters_of(member.pid)
+    member.kill9()
+
+    def has_exited():
+        try:
+            return not Path(f"/proc/{exporter}/cmdline").read_bytes()  # that of a zombie is empty
+        except OSError:
+            return True
+
+    wait_until("the exporter exits", has_exited)
