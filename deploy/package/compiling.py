@@ -30,6 +30,8 @@ COMPILED = (
     "raftkv/api/grpc/watch_limits.py",
     "raftkv/api/grpc/writes.py",
     "raftkv/api/registry_counts.py",
+    "raftkv/api/tracing/sampler.py",
+    "raftkv/api/tracing/stages.py",
     "raftkv/api/txn_check.py",
     "raftkv/api/write_window.py",
     "raftkv/fair_queue.py",

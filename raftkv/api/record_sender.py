@@ -54,6 +54,11 @@ class RecordSender:
         self._process: subprocess.Popen[bytes] | None = None
         self._start()
 
+    @property
+    def backlog(self) -> int:
+        """The records that wait to be sent."""
+        return self._waiting_count + len(self._new)
+
     def add(self, record: Any) -> None:
         """`record`: anything that `marshal` can pack."""
         if not self._new:

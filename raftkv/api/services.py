@@ -163,7 +163,7 @@ class Services:
             self._streaming.append(reflection)
         self._admission = Admission(context, node, config.max_txn_ops, *services, limiter=limiter)
         inner = self._admission.for_inner_calls
-        local.bind(inner if tracer is None else tracer.traced(inner, self._admission.rows, is_inner=True))
+        local.bind(inner if tracer is None else tracer.traced(inner, is_inner=True))
         self._admission.report_if_corrupt = node.lifecycle.report_if_corrupt
         peer_methods = self.peer_service.methods  # they read the store too
         peer_methods[:] = [each._replace(on_error=self._admission.on_error) for each in peer_methods]
@@ -197,13 +197,13 @@ class Services:
 
     def routes(self) -> Routes:
         """Every method of every service. Call again after startup: a learner gets different routes."""
-        routes, rows = self._admission.routes(), self._admission.rows
+        routes = self._admission.routes()
         if self._recorder is not None:
             # Imported lazily, because few members need it.
             from raftkv.api.audit.calls import audited
 
-            routes = audited(routes, rows, self._recorder)
-        return routes if self._tracer is None else self._tracer.traced(routes, rows)
+            routes = audited(routes, self._admission.rows, self._recorder)
+        return routes if self._tracer is None else self._tracer.traced(routes)
 
     def end_streams(self) -> None:
         """Close all streams, so that their clients reconnect to another member."""

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
 
 from google.protobuf.message import DecodeError
 
@@ -13,7 +14,7 @@ from raftkv.api.forwarded_call import ForwardedCall
 from raftkv.api.tracing import operations
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
-from raftkv.rpc.service import TEXT_DEADLINE
+from raftkv.rpc.service import TEXT_DEADLINE, MethodKind
 
 if TYPE_CHECKING:
     from raftkv.api.tracing.spans import Span
@@ -24,6 +25,8 @@ APPLY: Final = "apply"
 MAX_ERROR_CHARS: Final = 256
 MAX_CONTROL_BYTES: Final = 1024
 """A longer WatchResponse has events, so it neither creates nor cancels a watcher."""
+MAX_WATCHERS: Final = 1000
+"""Further ones of a stream get no span, which would take more memory than the watcher."""
 _SERVER_ERRORS: Final = frozenset(
     {Code.UNKNOWN, Code.DEADLINE_EXCEEDED, Code.UNIMPLEMENTED, Code.INTERNAL, Code.UNAVAILABLE, Code.DATA_LOSS}
 )
@@ -46,11 +49,14 @@ class TracedCall(ForwardedCall):
         """Those that have begun and not ended."""
         self._has_ended = False
 
-    def on_request(self, request: Any) -> None:
+    def on_request(self, message: bytes) -> None:
+        with suppress(DecodeError):  # the handler rejects it
+            self._start_operation(message)
+
+    def _start_operation(self, message: bytes) -> None:
         found = operations.OPERATIONS.get(self.method.path)
-        if found is not None and self._operation is self._span:
-            name, attributes = found
-            self._operation = self._span.child(name, attributes(request))
+        if found is not None:
+            self._operation = self._span.child(found.name, found.attributes(found.request.FromString(message)))
             if self.method.is_write and not self._operation.attributes.get("read_only"):
                 self.begin(QUEUE)
 
@@ -58,13 +64,18 @@ class TracedCall(ForwardedCall):
 
     def begin(self, stage: str) -> None:
         if not self._has_ended:
-            self.end(stage)  # if a write is proposed again
+            self._give_up(stage)  # if a write is proposed again
             self._stages[stage] = self._operation.child(stage, {})
 
     def end(self, stage: str) -> None:
         span = self._stages.pop(stage, None)
         if span is not None:
             span.end()
+
+    def _give_up(self, stage: str) -> None:
+        if stage in self._stages:
+            self._stages[stage].attributes["unfinished"] = True
+            self.end(stage)
 
     def on_proposed(self) -> None:
         if not self._has_ended:
@@ -103,7 +114,7 @@ class TracedCall(ForwardedCall):
 
     def on_closed(self) -> None:
         """The call is over. If its handler has not ended it, the client or the gRPC server has."""
-        if not self.cancelled:
+        if not self.cancelled and self.method.kind is MethodKind.UNARY:  # its handler has raised an exception
             self._end_call(Code.INTERNAL)
         elif self.deadline is not None and self.deadline <= asyncio.get_running_loop().time():
             self._end_call(Code.DEADLINE_EXCEEDED, TEXT_DEADLINE)
@@ -119,9 +130,8 @@ class TracedCall(ForwardedCall):
             if APPLY in self._stages:
                 self.end(APPLY)
                 self._operation.add_event("Receive raft result")
-        for name in list(self._stages):
-            self._stages[name].attributes["unfinished"] = True
-            self.end(name)
+        for stage in list(self._stages):
+            self._give_up(stage)
         self._end_operations()
         if not self._is_inner:
             self._span.attributes["rpc.response.status_code"] = code.name
@@ -141,8 +151,9 @@ class TracedKeepAlive(TracedCall):
         super().__init__(call, span)
         self._unanswered: deque[Span] = deque()
 
-    def on_request(self, request: rpc_pb2.LeaseKeepAliveRequest) -> None:
-        self._unanswered.append(self._span.child("lease_renew", {"id": request.ID}))
+    def _start_operation(self, message: bytes) -> None:
+        lease_id = rpc_pb2.LeaseKeepAliveRequest.FromString(message).ID
+        self._unanswered.append(self._span.child("lease_renew", {"id": lease_id}))
 
     def send(self, message: bytes) -> bool:
         if self._unanswered:
@@ -161,19 +172,24 @@ class TracedWatch(TracedCall):
 
     def __init__(self, call: Call, span: Span) -> None:
         super().__init__(call, span)
-        self._unanswered: deque[Span] = deque()
+        self._unanswered: deque[Span | None] = deque()
         self._watchers: dict[int, Span] = {}
 
-    def on_request(self, request: rpc_pb2.WatchRequest) -> None:
-        if request.HasField("create_request"):
-            self._unanswered.append(self._span.child("watch", operations.watch(request.create_request)))
+    def _start_operation(self, message: bytes) -> None:
+        request = rpc_pb2.WatchRequest.FromString(message)
+        if not request.HasField("create_request"):
+            return
+        is_full = len(self._unanswered) + len(self._watchers) >= MAX_WATCHERS
+        self._unanswered.append(
+            None if is_full else self._span.child("watch", operations.watch(request.create_request))
+        )
 
     def send(self, message: bytes) -> bool:
         if len(message) <= MAX_CONTROL_BYTES:
             response = rpc_pb2.WatchResponse.FromString(message)
             if response.created and self._unanswered:
                 span = self._unanswered.popleft()
-                if not response.canceled:
+                if span is not None and not response.canceled:
                     self._watchers[response.watch_id] = span
             elif response.canceled and response.watch_id in self._watchers:
                 self._watchers.pop(response.watch_id).end()
@@ -190,28 +206,19 @@ STREAMS: Final[Mapping[str, type[TracedCall]]] = {
 }
 
 
-def observe(call: TracedCall, parse: Callable[[bytes], Any], message: bytes) -> None:
-    try:
-        request = parse(message)
-    except DecodeError:
-        return  # the handler rejects it
-    call.on_request(request)
-
-
 class TracedReceiver:
     """Passes the requests and the end of a stream to its call too."""
 
-    __slots__ = ("_call", "_parse", "_receiver", "on_half_close", "on_writable")
+    __slots__ = ("_call", "_receiver", "on_half_close", "on_writable")
 
-    def __init__(self, call: TracedCall, parse: Callable[[bytes], Any], receiver: StreamReceiver) -> None:
+    def __init__(self, call: TracedCall, receiver: StreamReceiver) -> None:
         self._call = call
-        self._parse = parse
         self._receiver = receiver
         self.on_half_close = receiver.on_half_close
         self.on_writable = receiver.on_writable
 
     def on_message(self, message: bytes) -> None:
-        observe(self._call, self._parse, message)
+        self._call.on_request(message)
         self._receiver.on_message(message)
 
     def on_closed(self) -> None:

@@ -8,9 +8,12 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import select
 import signal
 import socket
 import sys
+import threading
+import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -27,6 +30,7 @@ BATCH_SPANS: Final = 256
 """With the longest keys, that many fit into the 4 MiB that a collector accepts."""
 BATCH_DELAY_S: Final = 0.5
 NICENESS: Final = 10
+EXIT_TIMEOUT_S: Final = 1.0
 
 
 def _load(config: TracingConfig) -> Export:
@@ -40,10 +44,21 @@ def _load(config: TracingConfig) -> Export:
         return lambda _: problem
 
 
+def _exit_after_member(descriptor: int) -> None:
+    """Runs in a thread. After a crash, systemd restarts the member only once this process has exited too."""
+    hangup = select.poll()
+    hangup.register(descriptor, select.POLLHUP)
+    hangup.poll()
+    time.sleep(EXIT_TIMEOUT_S)
+    os._exit(0)
+
+
 def main(descriptor: str, config: str) -> None:
     for each in (signal.SIGINT, signal.SIGTERM):
         signal.signal(each, signal.SIG_IGN)  # the member still sends spans while it shuts down
+    threading.Thread(target=_exit_after_member, args=(os.dup(int(descriptor)),), daemon=True).start()
     os.nice(NICENESS)
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # its lines would be among the member's logs
     export = _load(TracingConfig(**json.loads(config)))
     records: list[Record] = []
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
+    from google.protobuf.message import Message
+
     from raftkv.api.tracing.spans import Attributes
 
 MAX_KEY_BYTES: Final = 1024
@@ -64,14 +66,28 @@ def watch(request: rpc_pb2.WatchCreateRequest) -> Attributes:
     }
 
 
-OPERATIONS: Final[Mapping[str, tuple[str, Callable[[Any], Attributes]]]] = {
-    "/etcdserverpb.KV/Range": ("range", lambda request: _range_stream(request) | {"keys_only": request.keys_only}),
-    "/etcdserverpb.KV/RangeStream": ("range_streaming", _range_stream),
-    "/etcdserverpb.KV/Put": ("put", lambda request: {"key": _text(request.key)}),
-    "/etcdserverpb.KV/DeleteRange": ("delete_range", _interval),
-    "/etcdserverpb.KV/Txn": ("txn", _txn),
-    "/etcdserverpb.KV/Compact": ("compact", lambda request: {"is_physical": request.physical, "rev": request.revision}),
-    "/etcdserverpb.Lease/LeaseGrant": ("lease_grant", lambda request: {"id": request.ID, "ttl": request.TTL}),
-    "/etcdserverpb.Lease/LeaseRevoke": ("lease_revoke", lambda request: {"id": request.ID}),
+class Operation(NamedTuple):
+    name: str
+    request: type[Message]
+    attributes: Callable[[Any], Attributes]
+
+
+OPERATIONS: Final[Mapping[str, Operation]] = {
+    "/etcdserverpb.KV/Range": Operation(
+        "range", rpc_pb2.RangeRequest, lambda request: _range_stream(request) | {"keys_only": request.keys_only}
+    ),
+    "/etcdserverpb.KV/RangeStream": Operation("range_streaming", rpc_pb2.RangeRequest, _range_stream),
+    "/etcdserverpb.KV/Put": Operation("put", rpc_pb2.PutRequest, lambda request: {"key": _text(request.key)}),
+    "/etcdserverpb.KV/DeleteRange": Operation("delete_range", rpc_pb2.DeleteRangeRequest, _interval),
+    "/etcdserverpb.KV/Txn": Operation("txn", rpc_pb2.TxnRequest, _txn),
+    "/etcdserverpb.KV/Compact": Operation(
+        "compact", rpc_pb2.CompactionRequest, lambda request: {"is_physical": request.physical, "rev": request.revision}
+    ),
+    "/etcdserverpb.Lease/LeaseGrant": Operation(
+        "lease_grant", rpc_pb2.LeaseGrantRequest, lambda request: {"id": request.ID, "ttl": request.TTL}
+    ),
+    "/etcdserverpb.Lease/LeaseRevoke": Operation(
+        "lease_revoke", rpc_pb2.LeaseRevokeRequest, lambda request: {"id": request.ID}
+    ),
 }
-"""Method with one request -> the name of its span, and the attributes of a request."""
+"""By method, for those with one request."""

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Sequence
 from time import monotonic_ns, time_ns
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
+from grpc import Compression
 from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter
-from opentelemetry.sdk.resources import Resource
+from opentelemetry.sdk.resources import OTELResourceDetector, Resource
 from opentelemetry.sdk.trace import Event, ReadableSpan
 from opentelemetry.sdk.trace.export import SpanExportResult
 from opentelemetry.sdk.util.instrumentation import InstrumentationScope
@@ -19,6 +21,14 @@ from raftkv.version import RAFTKV_VERSION
 if TYPE_CHECKING:
     from raftkv.api.tracing.spans import Attributes, Record
     from raftkv.config.model import TracingConfig
+
+DEFAULT_TIMEOUT_MS: Final = 10_000
+
+
+def _variable(name: str) -> str:
+    """Removes it from the environment, so that the SDK does not read it too."""
+    specific, general = (os.environ.pop(f"OTEL_EXPORTER_OTLP_{each}{name}", "") for each in ("TRACES_", ""))
+    return specific or general
 
 
 class _LastMessage(logging.Handler):
@@ -35,12 +45,22 @@ class Collector:
         self._logs = _LastMessage()
         logging.getLogger().addHandler(self._logs)
         instance = {"service.instance.id": config.instance_id} if config.instance_id else {}
-        self._resource = Resource({"service.name": config.service_name, **instance})
+        self._resource = (
+            OTELResourceDetector().detect().merge(Resource({"service.name": config.service_name, **instance}))
+        )
         self._scope = InstrumentationScope("raftkv", RAFTKV_VERSION)
         self._server: Attributes = {"server.address": config.server_address}
         if config.server_port:
             self._server["server.port"] = config.server_port
-        self._exporter = OTLPSpanExporter(config.address, insecure=True)
+        self._exporter = OTLPSpanExporter(
+            config.address,
+            insecure=True,
+            # These two as etcd reads them. The SDK would take the timeout for seconds, and reject "none".
+            timeout=int(_variable("TIMEOUT") or DEFAULT_TIMEOUT_MS) / 1000,
+            compression=Compression.Gzip if _variable("COMPRESSION") == "gzip" else Compression.NoCompression,
+            # grpcio would send even to localhost through a proxy.
+            channel_options=(("grpc.enable_http_proxy", 0),),  # type: ignore[arg-type]
+        )
 
     def export(self, records: Sequence[Record]) -> str | None:
         """Blocks, and retries for some seconds. Returns why it has failed, or None."""

@@ -2,28 +2,15 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from random import getrandbits
 from time import monotonic_ns
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
-
-if TYPE_CHECKING:
-    from raftkv.rpc.service import Call
+from typing import NamedTuple, TypeAlias
 
 Attributes: TypeAlias = dict[str, str | int | bool]
 Record: TypeAlias = tuple[str, int, str, int, int, bool, int, int, Attributes, list[tuple[str, int]], str | None]
 """name, trace id, trace state, span id, parent id (0: none), whether it is a call, start, end, attributes, events, and
 the error. Times are those of `monotonic_ns`."""
-
-MAX_STATE_CHARS: Final = 512
-"""The most that W3C Trace Context requires a system to propagate. A longer `tracestate` is dropped."""
-_TRACEPARENT: Final = re.compile(
-    r"(?!ff)(?P<version>[0-9a-f]{2})-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}"
-    r"-(?P<flags>[0-9a-f]{2})(?P<rest>-.*)?"
-)
-_SAMPLED: Final = 1
-_FLAGS_OF_VERSION_0: Final = 3
 
 
 class Parent(NamedTuple):
@@ -31,24 +18,6 @@ class Parent(NamedTuple):
     span_id: int
     """0 at the root of a trace."""
     state: str = ""
-
-
-def is_sampled(traceparent: str) -> bool | None:
-    """The caller's decision. None if the header is malformed."""
-    match = _TRACEPARENT.fullmatch(traceparent)
-    if match is None:
-        return None
-    flags = int(match["flags"], 16)
-    if match["version"] == "00" and (match["rest"] or flags > _FLAGS_OF_VERSION_0):
-        return None
-    return bool(flags & _SAMPLED)
-
-
-def parent_of(call: Call) -> Parent:
-    """The caller's span. Its `traceparent` must be well formed."""
-    _, trace_id, span_id, *_ = (call.metadata("traceparent") or "").split("-")
-    state = call.metadata("tracestate") or ""
-    return Parent(int(trace_id, 16), int(span_id, 16), state if len(state) <= MAX_STATE_CHARS else "")
 
 
 def new_root() -> Parent:

@@ -1,25 +1,24 @@
-"""Decides which calls are sampled, and sends their spans to the exporter process."""
+"""Wraps the handlers of a member, and sends the spans of sampled calls to the exporter process."""
 
 from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Mapping
 from dataclasses import asdict
 from importlib.util import find_spec
-from random import random
 from typing import TYPE_CHECKING, Final, cast
 
 from raftkv.api.record_sender import Child, RecordSender
-from raftkv.api.tracing.calls import STREAMS, TracedCall, TracedReceiver, observe
-from raftkv.api.tracing.spans import Span, is_sampled, new_root, parent_of
+from raftkv.api.tracing.calls import STREAMS, TracedCall, TracedReceiver
+from raftkv.api.tracing.exporter import EXIT_TIMEOUT_S
+from raftkv.api.tracing.sampler import Sampler
+from raftkv.api.tracing.spans import Parent, Span
 from raftkv.api.tracing.stages import Stages
 from raftkv.rpc.service import Method, MethodKind
 
 if TYPE_CHECKING:
     import asyncio
 
-    from raftkv.api.methods import MethodRow
     from raftkv.config.model import TracingConfig
     from raftkv.rpc.service import Call, Routes, StreamHandler, StreamReceiver, UnaryHandler
     from raftkv.server import Node
@@ -29,8 +28,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 MAX_BACKLOG: Final = 5_000
-"""While this many spans wait for the exporter, no further call is sampled. Those that were keep all their spans."""
-EXIT_TIMEOUT_S: Final = 1.0
+"""While this many spans wait for the exporter, no further call is sampled. Those in flight still add theirs."""
 REPORT_INTERVAL_S: Final = 60.0
 
 
@@ -67,43 +65,36 @@ class Tracer(RecordSender):
         """Record the stages of this member's writes from now on. Returns a `linearizable` that records the wait."""
         return Stages(node).linearizable
 
-    def traced(self, routes: Routes, rows: Mapping[str, MethodRow], *, is_inner: bool = False) -> Routes:
+    def traced(self, routes: Routes, *, is_inner: bool = False) -> Routes:
         """The same methods, with spans for sampled calls. `is_inner`: for the calls that Lock and Election make."""
-        return {path: self._traced(method, rows[method.path[1:]], is_inner) for path, method in routes.items()}
+        return {path: self._traced(method, is_inner) for path, method in routes.items()}
 
-    def _traced(self, method: Method, row: MethodRow, is_inner: bool) -> Method:
-        rate = 0.0 if is_inner else self._config.sampled_per_million / 1_000_000
-        parse = row.request.FromString
-        handler, open_stream = cast("UnaryHandler", method.handler), cast("StreamHandler", method.handler)
-        wrap = STREAMS.get(method.path, TracedCall)
-
-        def handle(call: Call, message: bytes) -> None:
-            traceparent = call.metadata("traceparent")
-            decision = None if traceparent is None else is_sampled(traceparent)
-            if (random() < rate if decision is None else decision) and (span := self._span(call, decision, is_inner)):
+    def _traced(self, method: Method, is_inner: bool) -> Method:
+        def handle(parent: Parent, call: Call, message: bytes) -> None:
+            if (span := self._span(method, parent, is_inner)) is not None:
                 traced = TracedCall(call, span, is_inner)
-                observe(traced, parse, message)
+                traced.on_request(message)
                 if not is_inner:
                     call.when_closed(traced.on_closed)
                 call = traced
-            handler(call, message)
+            cast("UnaryHandler", method.handler)(call, message)
 
-        def open_traced(call: Call) -> StreamReceiver:
-            decision = is_sampled(call.metadata("traceparent") or "")
-            if (random() < rate if decision is None else decision) and (span := self._span(call, decision, is_inner)):
-                traced = wrap(call, span)
-                return TracedReceiver(traced, parse, open_stream(traced))
-            return open_stream(call)
+        def open_stream(parent: Parent, call: Call) -> StreamReceiver:
+            handler = cast("StreamHandler", method.handler)
+            if (span := self._span(method, parent, is_inner)) is None:
+                return handler(call)
+            traced = STREAMS.get(method.path, TracedCall)(call, span)
+            return TracedReceiver(traced, handler(traced))
 
-        return method._replace(handler=handle if method.kind is MethodKind.UNARY else open_traced)
+        rate = 0.0 if is_inner else self._config.sampled_per_million / 1_000_000
+        return Sampler(method, handle if method.kind is MethodKind.UNARY else open_stream, rate).method
 
-    def _span(self, call: Call, has_parent: bool | None, is_inner: bool) -> Span | None:
+    def _span(self, method: Method, parent: Parent, is_inner: bool) -> Span | None:
         """The span of a sampled call, unless the exporter is too far behind."""
-        if self._waiting_count + len(self._new) >= MAX_BACKLOG:
+        if self.backlog >= MAX_BACKLOG:
             self._skipped_calls += 1
             return None
-        parent = parent_of(call) if has_parent else new_root()
-        name = call.method.path[1:]
+        name = method.path[1:]
         span = Span(self.add, parent, name, {"rpc.system.name": "grpc", "rpc.method": name})
         if is_inner:
             span.id = parent.span_id  # it stands in for the span of the outer call

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import grpc
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2, trace_service_pb2_grpc
 
+from raftkv.pb import rpc_pb2
 from raftkv.system.launcher.ports import HOST, free_port
 from tests.support.patience import PATIENCE_S
 from tests.support.waiting import wait_until
@@ -61,6 +62,8 @@ class Collector(trace_service_pb2_grpc.TraceServiceServicer):
         self.spans: list[Span] = []
         self.is_responding = threading.Event()
         self.is_responding.set()
+        self.seconds_left = 0
+        """Until the deadline of the latest export."""
         self._server = None
 
     def start(self) -> Collector:
@@ -75,6 +78,7 @@ class Collector(trace_service_pb2_grpc.TraceServiceServicer):
         self._server.stop(None).wait()
 
     def Export(self, request, context):  # noqa: N802
+        self.seconds_left = context.time_remaining()
         self.is_responding.wait()
         self.spans += [
             Span(span, _values(each.resource.attributes))
@@ -91,6 +95,16 @@ class Collector(trace_service_pb2_grpc.TraceServiceServicer):
         """The spans by name. Those of a call arrive before its own."""
         wait_until("the trace is exported", lambda: sum(each.is_call for each in self.of(trace)) >= calls)
         return {each.name: each for each in self.of(trace)}
+
+    def catch_up(self, member, metadata=()) -> None:
+        """Wait until a new call of this member is traced. Spans are exported in the order in which they end."""
+        trace, request = Trace(), rpc_pb2.RangeRequest(key=b"k", serializable=True)
+
+        def is_traced():
+            trace.call(member.client.calls.KV.Range, request, metadata=metadata)
+            return self.of(trace)
+
+        wait_until("calls are traced", is_traced)
 
 
 def exporters_of(pid: int) -> list[int]:

@@ -11,7 +11,6 @@ from tests.e2e.tracing.support import CALLER_SPAN, STAGES, Trace
 from tests.support.etcd_tools import ToolMissingError, program_of
 from tests.support.member_client import Stream
 from tests.support.processes import RAFTKV, Program
-from tests.support.waiting import wait_until
 
 PUT = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"b", value=b"1", lease=7))
 GET = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"c"))
@@ -94,7 +93,9 @@ def test_names_attributes_events_and_parents_are_those_of_etcd(start_member, col
         names = ("--distributed-tracing-service-name=store", "--distributed-tracing-instance-id=one")
         member = start_member(*collector.flags, *names, program=program)
         traces = run_calls(member.client.calls)
-        member.terminate()  # which exports what is left
+        for trace in traces.values():
+            collector.wait_for(trace)
+        member.terminate()  # etcd may end a watcher's span after that of its stream
         outlines.append({name: outline(collector.of(trace), member) for name, trace in traces.items()})
     assert all(outlines[0].values())
     assert outlines[1] == outlines[0]
@@ -123,8 +124,8 @@ def test_sampling_follows_the_caller_or_else_the_rate_as_in_etcd(start_member, c
         for header in HEADERS:
             metadata = () if header is None else (("traceparent", header),)
             member.client.calls.KV.Put(rpc_pb2.PutRequest(key=repr(header).encode()), metadata=metadata)
-        member.terminate()
-        puts = wait_until("the spans arrive", lambda: [each for each in collector.spans if each.name == "put"])
+        collector.catch_up(member)
+        puts = [each for each in collector.spans if each.name == "put"]
         outcomes.append({each.attributes["key"]: VALID.startswith(each.raw.trace_id.hex()) for each in puts})
     assert outcomes[1] == outcomes[0]
     assert ("None" in outcomes[0]) == bool(rate)

@@ -9,6 +9,7 @@ import pytest
 
 from raftkv.api.tracing.tracer import MAX_BACKLOG
 from raftkv.pb import rpc_pb2
+from raftkv.system.launcher.ports import HOST, free_port
 from tests.e2e.tracing.support import Collector, Trace, exporters_of
 from tests.support.patience import PATIENCE_S
 from tests.support.processes import Program
@@ -23,15 +24,6 @@ def raftkv_after(statement):
     return Program(
         "raftkv", (sys.executable, "-c", f"import sys; {statement}; from raftkv.__main__ import main; main()", "serve")
     )
-
-
-def wait_traced(member, collector):
-    def is_traced():
-        trace.call(member.client.calls.KV.Put, PUT)
-        return collector.of(trace)
-
-    trace = Trace()
-    wait_until("calls are traced", is_traced)
 
 
 def put_many(member, trace, count):
@@ -76,7 +68,7 @@ def test_a_collector_that_is_down_is_named_and_used_once_it_is_up(start_member):
     assert all(line.startswith("{") for line in log.splitlines()), "only the member writes to its log"
     collector.start()
     try:
-        wait_traced(member, collector)
+        collector.catch_up(member)
     finally:
         collector.stop()
 
@@ -89,7 +81,7 @@ def test_while_the_exporter_is_behind_calls_are_served_and_not_sampled(member, c
         member.wait_logged("calls are sampled faster than their spans can be exported")
     finally:
         os.kill(exporter, signal.SIGCONT)
-    wait_traced(member, collector)
+    collector.catch_up(member)
     spans = collector.of(trace)
     assert MAX_BACKLOG <= len(spans) < MAX_BACKLOG * SPANS_OF_A_PUT * 0.8  # the socket holds some too
     assert len(spans) == SPANS_OF_A_PUT * sum(each.is_call for each in spans), "each trace is whole"
@@ -113,11 +105,33 @@ def test_a_member_stops_although_the_collector_hangs(member, collector):
 
 def test_a_killed_exporter_is_restarted(member, collector):
     os.kill(*exporters_of(member.pid), signal.SIGKILL)
-    wait_traced(member, collector)
+    collector.catch_up(member)
 
 
-def test_the_exporter_exits_when_its_member_is_killed(member):
+def with_variables(**variables):
+    return raftkv_after(f"import os; os.environ.update({variables!r})")
+
+
+def test_variables_mean_what_they_mean_to_etcd(start_member, collector):
+    program = with_variables(
+        OTEL_EXPORTER_OTLP_TIMEOUT="90000",
+        OTEL_EXPORTER_OTLP_COMPRESSION="none",
+        OTEL_RESOURCE_ATTRIBUTES="k8s.pod.name=p0,service.name=other",
+        http_proxy=f"http://{HOST}:{free_port()}",
+        no_proxy="",
+    )
+    member, trace = start_member(*collector.flags, program=program), Trace()
+    trace.call(member.client.calls.KV.Put, PUT)
+    assert collector.wait_for(trace)["put"].resource == {"k8s.pod.name": "p0", "service.name": "etcd"}
+    assert 0 < collector.seconds_left < 100
+
+
+def test_the_exporter_does_not_outlast_a_killed_member_for_a_collector_that_hangs(start_member, collector):
+    member = start_member(*collector.flags, program=with_variables(OTEL_EXPORTER_OTLP_TIMEOUT="3600000"))
     [exporter] = exporters_of(member.pid)
+    collector.is_responding.clear()
+    Trace().call(member.client.calls.KV.Put, PUT)
+    wait_until("an export is in flight", lambda: collector.seconds_left)
     member.kill9()
 
     def has_exited():

@@ -6,11 +6,12 @@ from urllib.request import Request, urlopen
 import grpc
 import pytest
 
+from raftkv.api.tracing.calls import MAX_WATCHERS
 from raftkv.api.tracing.operations import MAX_KEY_BYTES
 from raftkv.pb import lock_pb2, rpc_pb2
 from raftkv.system.launcher.ports import HOST, free_port
 from tests.e2e.tracing.support import CALLER_SPAN, Trace
-from tests.support.member_client import WatchStream
+from tests.support.member_client import Stream, WatchStream
 from tests.support.patience import PATIENCE_S
 from tests.support.waiting import wait_until
 
@@ -58,9 +59,9 @@ def test_a_malformed_request_gets_the_usual_error(member, collector):
 def test_the_rate_is_per_million_calls(start_member, collector):
     member = start_member(*collector.flags, "--distributed-tracing-sampling-rate=250000")
     for _ in range(800):
-        member.client.range(b"k", serializable=True)
-    member.terminate()
-    assert 110 < sum(each.name == "range" for each in collector.spans) < 290  # seven standard deviations
+        member.client.status()
+    collector.catch_up(member)
+    assert 110 < sum(each.name.endswith("/Status") for each in collector.spans) < 290  # seven standard deviations
 
 
 def test_no_span_has_a_value_a_password_or_a_token(start_member, collector):
@@ -74,6 +75,7 @@ def test_no_span_has_a_value_a_password_or_a_token(start_member, collector):
     with WatchStream(member.client, b"k", metadata=login).wait_created() as watch:
         calls.KV.Put(put, metadata=login)
         watch.events_until(2)
+    wait_until("the watcher is exported", lambda: "watch" in {each.name for each in collector.spans})
     compare = rpc_pb2.Compare(key=b"k", target=rpc_pb2.Compare.VALUE, value=b"SECRET compared")
     calls.KV.Txn(rpc_pb2.TxnRequest(compare=[compare], success=[rpc_pb2.RequestOp(request_put=put)]), metadata=login)
     calls.KV.Range(rpc_pb2.RangeRequest(key=b"k"), metadata=login)
@@ -81,7 +83,7 @@ def test_no_span_has_a_value_a_password_or_a_token(start_member, collector):
         calls.Auth.Authenticate(rpc_pb2.AuthenticateRequest(name="root", password="SECRET but wrong"))
     with pytest.raises(grpc.RpcError):
         calls.KV.Put(put, metadata=[("token", "SECRET.1")])
-    member.terminate()
+    collector.catch_up(member, login)
     names = {each.name for each in collector.spans}
     assert names >= {"etcdserverpb.Auth/Authenticate", "watch", "txn", "range", "read_index", *WRITE}
     exported = b"".join(each.raw.SerializeToString() for each in collector.spans)
@@ -117,6 +119,18 @@ def test_a_cancelled_wait_for_a_lock_ends_its_span_and_still_gives_up_its_place(
     assert spans["v3lockpb.Lock/Lock"].attributes["rpc.response.status_code"] == "CANCELLED"
     assert spans["txn"].raw.parent_span_id == spans["v3lockpb.Lock/Lock"].raw.span_id
     wait_until("its key is deleted", lambda: client.range(b"lock/", b"lock0").count == 1)
+
+
+def test_a_stream_has_spans_for_a_bounded_number_of_watchers(member, collector):
+    trace, count = Trace(), MAX_WATCHERS + 50
+    with Stream(member.client.calls.Watch.Watch, trace.metadata) as stream:
+        for number in range(count):
+            stream.send(rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"%d" % number)))
+        stream.send(rpc_pb2.WatchRequest(cancel_request=rpc_pb2.WatchCancelRequest(watch_id=7)))
+        [cancelled] = wait_until("the cancelled watcher is exported", lambda: collector.of(trace))
+        assert cancelled.attributes["key"] == "7"
+    collector.wait_for(trace)
+    assert sum(each.name == "watch" for each in collector.of(trace)) == MAX_WATCHERS
 
 
 def test_the_gateway_continues_a_trace(member, collector):
