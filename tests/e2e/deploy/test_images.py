@@ -106,6 +106,18 @@ def test_both_images_serve_with_grpcio(image, etcd_image, start):
         assert docker("inspect", "-f", "{{.State.ExitCode}}", container) == "0"
 
 
+def test_both_images_have_the_exporter_of_traces(image, etcd_image, start):
+    flags = ("--enable-distributed-tracing", "--distributed-tracing-sampling-rate=1000000")
+    for container in (start_healthy(start, image, "serve", *flags), start(etcd_image, "etcd", *flags)):
+        put(container, "etcdctl")
+        logs = ("docker", "logs", container)
+        wait_until(
+            "OpenTelemetry finds no collector in the container",
+            lambda logs=logs: "StatusCode.UNAVAILABLE" in subprocess.run(logs, capture_output=True, text=True).stderr,
+            90,
+        )
+
+
 SETTINGS = {
     "data-dir": "/var/lib/raftkv/other",
     "listen-client-urls": "http://0.0.0.0:4001",
