@@ -66,12 +66,14 @@ def faults(tmp_path):
     return faults
 
 
+@pytest.mark.sources
 def test_a_slow_disk_shows_in_wal_fsync_and_a_lag_in_apply(start_member, collector, faults):
     member = start_member(*collector.flags, program=faults.program())
     assert stages_during("slow_wal", faults, member, collector, after="queue") == {"wal_fsync", "quorum"}
     assert stages_during("lagging", faults, member, collector, after="quorum") == {"apply"}
 
 
+@pytest.mark.sources
 def test_a_slow_disk_of_this_member_alone_is_not_blamed_on_the_quorum(start_cluster, collector, faults):
     cluster = start_cluster(STABLE_LEADER, programs=(faults.program(), RAFTKV, RAFTKV))
     slow, other, _ = cluster.members
