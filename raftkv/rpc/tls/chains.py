@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Container, Iterator, Sequence
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from typing import Final, TypeVar
 
@@ -253,8 +253,8 @@ def signed(ca: Certificate, certificate: Certificate) -> bool:
     return True
 
 
-def is_current(certificate: Certificate) -> bool:
-    return certificate.not_valid_before_utc <= datetime.now(UTC) < certificate.not_valid_after_utc
+def is_current(certificate: Certificate, ago: timedelta = timedelta()) -> bool:
+    return certificate.not_valid_before_utc <= datetime.now(UTC) - ago < certificate.not_valid_after_utc
 
 
 def _extension(certificate: Certificate, kind: type[_Value]) -> _Value | None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import ssl
 from collections.abc import Sequence
 from contextlib import suppress
+from datetime import timedelta
 from enum import IntEnum
 from functools import cache
 from typing import Final, NamedTuple
@@ -24,6 +25,8 @@ from raftkv.rpc.tls.trust import Trust
 _Cas = tuple[bytes, ...]
 _ROUND_TRIPS: Final = 3
 """Enough for any handshake."""
+_OPENSSL_LAG: Final = timedelta(seconds=2)
+"""OpenSSL counts whole seconds on the kernel's coarse clock, so it sees a date pass later than Python does."""
 
 
 class Change(NamedTuple):
@@ -63,7 +66,7 @@ class Renewal:
         """None if all files can take effect."""
         if not changes or (cas_in_use == cas_on_disk and all(each.on_disk == each.in_use for each in changes)):
             return None
-        facts = cas_in_use, cas_on_disk, changes, _valid_now(cas_in_use + cas_on_disk, changes)
+        facts = cas_in_use, cas_on_disk, changes, _validities(cas_in_use + cas_on_disk, changes)
         if facts != self._decided_for:
             try:
                 self._decided_for, self._waiting = facts, _decide(cas_in_use, cas_on_disk, changes)
@@ -72,8 +75,9 @@ class Renewal:
         return self._waiting
 
 
-def _valid_now(cas: _Cas, changes: Sequence[Change]) -> list[bool]:
-    """For each certificate. A decision depends on the clock only through this."""
+def _validities(cas: _Cas, changes: Sequence[Change]) -> list[bool]:
+    """Whether each certificate is valid. A decision depends on the clock only through this, so it must not change
+    before OpenSSL's verdict has: the outdated decision would be remembered."""
     certificates = []
     for der in cas:
         with suppress(*UNREADABLE):
@@ -81,7 +85,7 @@ def _valid_now(cas: _Cas, changes: Sequence[Change]) -> list[bool]:
     for pem in (pair.cert for each in changes for pair in (each.in_use, each.on_disk)):
         with suppress(*UNREADABLE):
             certificates += parse_pem(pem)
-    return [is_current(each) for each in certificates]
+    return [is_current(each, _OPENSSL_LAG) for each in certificates]
 
 
 def _decide(cas_in_use: _Cas, cas_on_disk: _Cas, changes: Sequence[Change]) -> Waiting | None:

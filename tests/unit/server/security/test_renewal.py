@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import ssl
 from collections.abc import Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from itertools import count, permutations
 from pathlib import Path
 from types import SimpleNamespace
@@ -152,8 +152,10 @@ def test_a_certificate_that_peers_would_reject_waits(tmp_path, options) -> None:
 
 
 @pytest.mark.slow
-def test_a_certificate_is_taken_once_it_is_valid(tmp_path, clock) -> None:
-    """The CA's clock may be ahead of the member's."""
+def test_a_certificate_is_taken_once_it_is_valid(tmp_path, clock, monkeypatch) -> None:
+    """The CA's clock may be ahead of the member's. Python's is ahead of OpenSSL's, here by more than usual."""
+    ahead = SimpleNamespace(now=lambda zone: datetime.now(zone) + timedelta(seconds=1))
+    monkeypatch.setattr("raftkv.rpc.tls.chains.datetime", ahead)
     member = Member(tmp_path, pair(OLD) | trusting(OLD))
     member.receive(pair(OLD, backdate=timedelta(seconds=-2)))
 
