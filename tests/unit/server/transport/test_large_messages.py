@@ -56,13 +56,13 @@ async def test_append_of_any_size_is_delivered(tmp_path: Path, scheme: str) -> N
     snapshots: Any = SimpleNamespace(read=None, close=None)
     await serving.open_peers(peer_service(host, snapshots).service(no_inspection), no_pages)
     link = Link(loop, PEERS, ME, serving.urls(Purpose.PEER), (), Owner(), tls.to_peers)
-    await until(lambda: link.up or link.on_tick(loop.time()))  # on a busy machine the first attempt may time out
+    # On a busy machine an attempt to open either connection may time out, and its messages are then dropped.
+    await until(lambda: link.is_connected or link.on_tick(loop.time()))
     entries = [Entry(4, 7, data=b"x" * ENTRY_BYTES)]
     assert link.send(Message(MessageType.APP, ME, sender=PEER, term=4, index=6, log_term=4, entries=entries))
     assert link.send(Message(MessageType.HEARTBEAT, ME, sender=PEER, term=4))
     await until(lambda: len(host.messages) == 2 or not link.up)
     assert [each.entries == entries for each in host.messages] == [False, True]
-    await until(lambda: link.is_connected)
     probe = peer_pb2.ProbeResponse.FromString(await link.request(PROBE, b"", 60.0))
     assert 0 < probe.bulk_received_s <= loop.time()
     assert (link.up, link.disconnects) == (True, 0)
