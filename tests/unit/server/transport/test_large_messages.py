@@ -65,7 +65,7 @@ async def test_append_of_any_size_is_delivered(tmp_path: Path, scheme: str) -> N
     assert [each.entries == entries for each in host.messages] == [False, True]
     probe = peer_pb2.ProbeResponse.FromString(await link.request(PROBE, b"", 60.0))
     assert 0 < probe.bulk_received_s <= loop.time()
-    assert (link.up, link.disconnects) == (True, 0)
+    assert (link.up, link.is_connected, link.disconnects) == (True, True, 0)
     link.close()
     await serving.drain()
 
