@@ -94,8 +94,6 @@ x-cluster: &cluster
   ETCD_INITIAL_CLUSTER_STATE: "${RAFTKV_CLUSTER_STATE:-}"
   # Near the quota, a cluster that was created with this compacts its oldest history.
   ETCD_INITIAL_AUTO_COMPACTION_ON_QUOTA: "true"
-  # A dead holder's lease ends although leaders change. Your own ETCD_FEATURE_GATES takes precedence.
-  ETCD_DEFAULT_FEATURE_GATES: LeaseCheckpoint=true
   # For `docker compose exec node1 raftkv ...`: the advertised client URLs lead to the members only on the host.
   RAFTKV_MEMBER_URL: http://{name}:2379
   # So that a member raises an alert if a password was asked for in vain: under a guessed name, or with an override of

@@ -18,7 +18,7 @@ from raftkv.system.launcher.command import SETTING_PREFIXES, clean_environment
 
 REPOSITORY: Final = Path(__file__).resolve().parents[2]
 _RESTORE: Final = (sys.executable, "-m", "raftkv", "snapshot", "restore")
-_SETTINGS: Final = ("--snapshot-catchup-entries=100", "--feature-gates=LeaseCheckpoint=true")
+_SETTINGS: Final = ("--snapshot-catchup-entries=100",)
 _VERSION_TIMEOUT_S: Final = 120.0
 
 

@@ -37,7 +37,7 @@ def shared_flags(seconds: float) -> tuple[str, ...]:
     return (
         f"--scrub-interval={period_s(seconds)}s",
         f"--corrupt-check-time={period_s(seconds)}s",
-        "--feature-gates=CompactHashCheck=true,LeaseCheckpoint=true",
+        "--feature-gates=CompactHashCheck=true",
         "--rate-limit=10000",
         "--metrics=extensive",
         "--watch-progress-notify-interval=5s",

@@ -22,8 +22,6 @@ data:
   ETCD_AUTO_COMPACTION_RETENTION: "1h"
   # Near the quota, a cluster that was created with this compacts its oldest history.
   ETCD_INITIAL_AUTO_COMPACTION_ON_QUOTA: "true"
-  # A dead holder's lease ends although leaders change. Your own ETCD_FEATURE_GATES takes precedence.
-  ETCD_DEFAULT_FEATURE_GATES: LeaseCheckpoint=true
   # Less than half of the volume, because defragmenting and rebuilding copy the store.
   ETCD_QUOTA_BACKEND_BYTES: "8589934592"
   ETCD_LOG_FORMAT: json

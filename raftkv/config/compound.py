@@ -63,15 +63,9 @@ def parse_endpoints(flag: str, texts: Iterable[str], scheme: str) -> tuple[Url, 
 _ALL: Final = {"AllAlpha": "alpha", "AllBeta": "beta"}
 
 
-def parse_default_gates(text: str) -> dict[str, bool]:
-    """Every known gate -> whether it is on unless --feature-gates sets it."""
-    built_in = {gate.name: gate.default for gate in FEATURE_GATES.values()}
-    return built_in | _with_stages(_named_gates("--default-feature-gates", text))
-
-
 def parse_feature_gates(text: str, old_flags: Mapping[str, Given]) -> dict[str, bool]:
     """The gates that are set -> on or off. `old_flags`: gates that were set by an etcd 3.5 flag."""
-    chosen = _named_gates("--feature-gates", text)
+    chosen = _named_gates(text)
     for name, given in old_flags.items():
         if name in chosen:
             raise ConfigError(
@@ -81,16 +75,16 @@ def parse_feature_gates(text: str, old_flags: Mapping[str, Given]) -> dict[str, 
     return _with_stages(chosen)
 
 
-def _named_gates(flag: str, text: str) -> dict[str, bool]:
+def _named_gates(text: str) -> dict[str, bool]:
     chosen: dict[str, bool] = {}
     for part in parse_list(text):
         name, _, value = (tidy(each) for each in part.partition("="))
         if name not in FEATURE_GATES and name not in _ALL:
-            raise _unknown_gate(flag, name)
+            raise _unknown_gate(name)
         try:
             chosen[name] = parse_bool(value)
         except ValueError:
-            raise ConfigError(f"{flag}: {part!r} is not of the form Name=true or Name=false") from None
+            raise ConfigError(f"--feature-gates: {part!r} is not of the form Name=true or Name=false") from None
     return chosen
 
 
@@ -101,11 +95,11 @@ def _with_stages(chosen: Mapping[str, bool]) -> dict[str, bool]:
     return by_stage | {name: value for name, value in chosen.items() if name not in _ALL}
 
 
-def _unknown_gate(flag: str, name: str) -> ConfigError:
+def _unknown_gate(name: str) -> ConfigError:
     known = {gate.lower(): gate for gate in FEATURE_GATES}
     match = nearest(name, known)
     hint = f"Did you mean {known[match]}?" if match else f"The known gates are {', '.join(sorted(FEATURE_GATES))}."
-    return ConfigError(f"{flag}: unknown feature {name!r}", hint)
+    return ConfigError(f"--feature-gates: unknown feature {name!r}", hint)
 
 
 def parse_auto_compaction(mode: str, text: str) -> AutoCompaction | None:

@@ -34,7 +34,6 @@ def effective_settings(inputs: Inputs, config: Config) -> dict[str, Effective]:
         value = setting.kind.format(given.value if given else setting.default_value())
         if name == "feature-gates":
             given = given or next(iter(inputs.gates.values()), None)  # a flag of etcd 3.5 that sets one gate
-            given = given or inputs.values.get("default-feature-gates")
         found[name] = Effective(_hide_secret(name, computed.get(name, value)), *_source(given.origin if given else ""))
     return found
 

@@ -18,7 +18,6 @@ from raftkv.errors import ConfigError
 _OWN_SYNTAX: Final[Mapping[str, Callable[[str], object]]] = {
     "initial-cluster": compound.parse_initial_cluster,
     "feature-gates": lambda text: compound.parse_feature_gates(text, {}),
-    "default-feature-gates": compound.parse_default_gates,
     "auto-compaction-retention": lambda text: compound.parse_auto_compaction("periodic", text),
     "auth-token": compound.parse_auth_token,
     "rate-limit-overrides": compound.parse_rate_limit_overrides,

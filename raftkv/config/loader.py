@@ -14,7 +14,6 @@ from raftkv.config.compound import (
     parse_allowed,
     parse_auth_token,
     parse_auto_compaction,
-    parse_default_gates,
     parse_endpoints,
     parse_feature_gates,
     parse_initial_cluster,
@@ -207,7 +206,7 @@ def _fill_in(values: dict[str, Any], inputs: Inputs) -> None:
     if not members and not (values["discovery"] or values["discovery-endpoints"] or values["discovery-srv"]):
         members = {values["name"]: values["initial-advertise-peer-urls"]}
     values["initial-cluster"] = members
-    gates = read(parse_default_gates, "default-feature-gates")
+    gates = {gate.name: gate.default for gate in FEATURE_GATES.values()}
     values["feature-gates"] = gates | read(partial(parse_feature_gates, old_flags=inputs.gates), "feature-gates")
     values["auto-compaction"] = read(parse_auto_compaction, "auto-compaction-mode", "auto-compaction-retention")
     values["auth-token"] = read(parse_auth_token, "auth-token")

@@ -283,8 +283,7 @@ def test_lease_checkpoints_hold_during_a_rolling_upgrade(new_cluster: NewCluster
     """An old leader, which need not have the gate, resumes from a new one's checkpoints, and resets them on renewal."""
     cluster, ttl_s = new_cluster(3, program=releases("0.5.0")).start(), 40
     new, old = cluster.followers()
-    with_gate = Program(RAFTKV.kind, (*RAFTKV.command, "--feature-gates=LeaseCheckpoint=true"))
-    _upgrade(cluster, new, with_gate)
+    _upgrade(cluster, new)
     cluster.let_lead(new)
     dead, late = new.client.grant(ttl_s), new.client.grant(ttl_s)
     wait_until("half of the TTL has passed", lambda: ttl_s / 2 - 3 > new.client.time_to_live(late).TTL, ttl_s)
@@ -294,7 +293,7 @@ def test_lease_checkpoints_hold_during_a_rolling_upgrade(new_cluster: NewCluster
     renewed_s = time.monotonic()
     assert ttl_s == old.client.keep_alive(late).TTL
     for member in cluster.others(new):
-        _upgrade(cluster, member, with_gate)
+        _upgrade(cluster, member)
     cluster.let_lead(new)
     assert ttl_s - 1 - (time.monotonic() - renewed_s) <= new.client.time_to_live(late).TTL
     assert 0.75 * ttl_s > new.client.time_to_live(dead).TTL

@@ -46,9 +46,9 @@ INDEPENDENT_OPERATIONS: Final = {
 """More operations, each with the label of its own random stream, so that adding one changes no other seed."""
 REPLACED: Final = 0.6
 """The fraction of the seeds with "lose_disk" in which members replace themselves instead: "lose_volumes"."""
-LEASE_CHECKPOINTS: Final = "--feature-gates=LeaseCheckpoint=true"
+NO_LEASE_CHECKPOINTS: Final = "--feature-gates=LeaseCheckpoint=false"
 SETTINGS: Final = {
-    LEASE_CHECKPOINTS: 0.2,
+    NO_LEASE_CHECKPOINTS: 0.1,
     "--pre-vote=false": 0.1,
     "--value-compression=none": 0.1,
     "--snapshot-catchup-entries=5": 0.4,  # a member then needs a snapshot after a brief outage
@@ -374,7 +374,7 @@ def _draw_late_leases(seed: int, workloads: Sequence[str], bug: str) -> Scenario
         tuple(workloads),
         (),
         members=len(names),
-        settings=(LEASE_CHECKPOINTS, f"--snapshot-catchup-entries={rng.choice((5, 5000))}"),
+        settings=(f"--snapshot-catchup-entries={rng.choice((5, 5000))}",),
         until_s=LATE_LEASES_S,
         bug=bug,
     )

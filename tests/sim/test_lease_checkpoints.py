@@ -14,7 +14,7 @@ from raftkv.state.lease.checkpoints import LONG_STEP_S, MAX_INTERVAL_S
 from tests.sim import simulation
 from tests.sim.faults import Nemesis
 from tests.sim.machine import Machine
-from tests.sim.scenario import LEASE_CHECKPOINTS, Scenario
+from tests.sim.scenario import NO_LEASE_CHECKPOINTS, Scenario
 
 pytestmark = pytest.mark.slow
 
@@ -62,7 +62,7 @@ class Held(simulation.Simulation):
 
 @pytest.fixture
 def play(monkeypatch: pytest.MonkeyPatch):
-    def run(story: Callable[[Held], Awaitable[None]], settings: tuple[str, ...] = (LEASE_CHECKPOINTS,)) -> None:
+    def run(story: Callable[[Held], Awaitable[None]], settings: tuple[str, ...] = ()) -> None:
         monkeypatch.setattr(simulation, "Simulation", partial(Held, story))
         outcome = simulation.run(Scenario(1, (), (), (), settings=settings))
         assert not outcome.failure, outcome.trace
@@ -70,13 +70,13 @@ def play(monkeypatch: pytest.MonkeyPatch):
     return run
 
 
-@pytest.mark.parametrize("settings", [(LEASE_CHECKPOINTS,), ()], ids=["gate on", "gate off"])
+@pytest.mark.parametrize("settings", [(), (NO_LEASE_CHECKPOINTS,)], ids=["default", "gate off"])
 def test_lease_of_a_dead_holder_ends_although_leaders_change(play, settings: tuple[str, ...]) -> None:
     async def story(held: Held) -> None:
         for _ in range(2):
             await asyncio.sleep(14.0)
             await held.move_leader()
-        assert (await held.client.get("lock") is None) == bool(settings)
+        assert (await held.client.get("lock") is None) != bool(settings)
 
     play(story, settings)
 
@@ -131,7 +131,7 @@ def test_late_renewal_does_not_wait_for_slow_disks(play, sync_s: float, is_saved
         for each in held.voters():
             each.disk.sync_s = (0.001, 0.001)
 
-    play(story, (LEASE_CHECKPOINTS, "--election-timeout=5000"))
+    play(story, ("--election-timeout=5000",))
 
 
 def test_holder_has_time_to_reconnect_to_a_new_leader(play) -> None:

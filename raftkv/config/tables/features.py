@@ -19,7 +19,7 @@ GATES: Final = (
     ),
     FeatureGate(
         "LeaseCheckpoint",
-        False,
+        True,
         "Save the remaining TTL of leases that are not being renewed, so that a new leader does not give them their "
         "full TTL again.",
         alias="experimental-enable-lease-checkpoint",

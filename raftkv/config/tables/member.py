@@ -191,14 +191,6 @@ MEMBER: Final = (
         "Features to enable or disable: Name=true,Other=false. See Feature gates below.",
     ),
     Setting(
-        "default-feature-gates",
-        COMMAS,
-        "",
-        Group.MEMBER,
-        "Feature gates that apply unless --feature-gates sets them. For a deployment template, whose users add their "
-        "own gates. raftkv only.",
-    ),
-    Setting(
         "rpc-server",
         STRING,
         "native",

@@ -40,7 +40,6 @@ _FORMAT: Final = 1
 _SETTINGS: Final = (
     "--initial-auto-compaction-on-quota=true",
     "--replace-lost-member=true",
-    "--feature-gates=LeaseCheckpoint=true",
 )
 _DESCRIPTION_NAME: Final = "cluster.json"
 

@@ -89,7 +89,6 @@ def test_an_old_pod_that_restarts_finds_its_settings() -> None:
         "ETCD_AUTO_COMPACTION_MODE": "periodic",
         "ETCD_AUTO_COMPACTION_RETENTION": "1h",
         "ETCD_INITIAL_AUTO_COMPACTION_ON_QUOTA": "true",
-        "ETCD_DEFAULT_FEATURE_GATES": "LeaseCheckpoint=true",
         "ETCD_QUOTA_BACKEND_BYTES": "8589934592",
         "ETCD_LOG_FORMAT": "json",
     }

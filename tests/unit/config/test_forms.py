@@ -235,7 +235,7 @@ listen-peer-urls: [http://127.0.0.1:2380/, 'http://[::1]:2380']
 initial-cluster:
   n1: http://localhost:2380
   n2: [http://10.0.0.2:2380, http://10.0.1.2:2380]
-feature-gates: {LeaseCheckpoint: true}
+feature-gates: {CompactHashCheck: true}
 host-whitelist: [a, b]
 cipher-suites: TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256
 """
@@ -243,7 +243,7 @@ cipher-suites: TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256
     config = load([f"--config-file={file}"], {})
     assert [str(url) for url in config.listen_peer_urls] == ["http://127.0.0.1:2380", "http://[::1]:2380"]
     assert {name: len(urls) for name, urls in config.initial_cluster.items()} == {"n1": 1, "n2": 2}
-    assert config.feature_gates["LeaseCheckpoint"]
+    assert config.feature_gates["CompactHashCheck"]
     assert config.host_whitelist == {"a", "b"}
 
 

@@ -105,8 +105,7 @@ MEMBER = (
     switch("enable-grpc-reflection"),
     duration("raft-read-timeout", 5 * S, "10s", 10 * S),
     duration("raft-write-timeout", 5 * S, "10s", 10 * S),
-    text("feature-gates", "", "LeaseCheckpoint=true"),
-    text("default-feature-gates", "", "LeaseCheckpoint=true"),
+    text("feature-gates", "", "LeaseCheckpoint=false"),
 )
 
 CLUSTERING = (

@@ -198,13 +198,13 @@ def test_invalid_auto_compaction(mode: str, retention: str) -> None:
         load([f"--auto-compaction-mode={mode}", f"--auto-compaction-retention={retention}"], {})
 
 
-def test_feature_gates_have_etcds_defaults() -> None:
+def test_feature_gates_have_etcds_defaults_except_lease_checkpoints() -> None:
     """F-50."""
     assert load([], {}).feature_gates == {
         "StopGRPCServiceOnDefrag": False,
         "InitialCorruptCheck": False,
         "CompactHashCheck": False,
-        "LeaseCheckpoint": False,
+        "LeaseCheckpoint": True,
         "LeaseCheckpointPersist": False,
         "SetMemberLocalAddr": False,
         "TxnModeWriteWithSharedBuffer": True,
@@ -224,21 +224,16 @@ def test_feature_gates_have_etcds_defaults() -> None:
         ("--feature-gates=AllAlpha=false", False),
     ],
 )
-def test_default_gates_yield_to_those_of_the_user(flag: str, is_on: bool) -> None:
-    config = load([flag], {"ETCD_DEFAULT_FEATURE_GATES": "LeaseCheckpoint=true"})
+def test_lease_checkpoints_stay_on_unless_they_are_turned_off(flag: str, is_on: bool) -> None:
+    config = load([flag], {})
     assert config.feature_gates["LeaseCheckpoint"] == is_on
-    assert ("LeaseCheckpoint=true" in config.shared.get("feature-gates", "")) == is_on
-
-
-def test_invalid_default_gate_names_its_flag() -> None:
-    with pytest.raises(ConfigError, match="--default-feature-gates: unknown feature 'Zzz'"):
-        load(["--default-feature-gates=Zzz=true"], {})
+    assert ("LeaseCheckpoint=false" in config.shared.get("feature-gates", "")) != is_on
 
 
 def test_all_gates_of_a_stage() -> None:
     """F-50: a gate that is listed explicitly keeps its own value."""
     gates = load(["--feature-gates=AllAlpha=true,CompactHashCheck=false,AllBeta=false"], {}).feature_gates
-    assert gates["LeaseCheckpoint"]
+    assert gates["InitialCorruptCheck"]
     assert not gates["CompactHashCheck"]
     assert not gates["TxnModeWriteWithSharedBuffer"]
 
@@ -249,7 +244,7 @@ def test_all_gates_of_a_stage() -> None:
         ("LeaseCheckpont=true", "unknown feature 'LeaseCheckpont'. Did you mean LeaseCheckpoint?"),
         ("Zzz=true", "unknown feature 'Zzz'. The known gates are CompactHashCheck, "),
         ("LeaseCheckpoint", "is not of the form Name=true"),
-        ("LeaseCheckpointPersist=true", "is on without LeaseCheckpoint"),
+        ("LeaseCheckpointPersist=true,LeaseCheckpoint=false", "is on without LeaseCheckpoint"),
     ],
 )
 def test_invalid_feature_gates(text: str, why: str) -> None:

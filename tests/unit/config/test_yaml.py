@@ -123,7 +123,7 @@ def test_catch_up_entries_has_its_own_spelling(file: Path) -> None:
 
 def test_feature_gates_as_a_string(file: Path) -> None:
     """F-04."""
-    assert load_file(file, "feature-gates: LeaseCheckpoint=true").feature_gates["LeaseCheckpoint"]
+    assert load_file(file, "feature-gates: CompactHashCheck=true").feature_gates["CompactHashCheck"]
 
 
 @pytest.mark.parametrize("value", ["1", '"1"', "01"])

@@ -26,7 +26,6 @@ def printed(*members, url="http://10.0.0.9:2380", supervisor=None) -> tuple[str,
 
 def test_every_setting_is_shared_or_deliberately_not() -> None:
     own = {"config-file", "name", "data-dir", "wal-dir", "convert-etcd-data", "initial-root-password-file"}
-    own.add("default-feature-gates")  # reported as part of feature-gates
     own.add("distributed-tracing-instance-id")
     for name, setting in SETTINGS.items():
         is_own = name in own or name.startswith("initial-cluster") or bool(setting.no_effect)
