@@ -14,6 +14,7 @@ from operator import or_
 from typing import TYPE_CHECKING, Final, Protocol
 
 from raftkv.observability.health.conditions import REMEDIES, WITHOUT_DATA
+from raftkv.observability.health.splits import split_endpoints
 from raftkv.observability.health.view import Alarm, ClusterView, MemberView, Outage, Report, Unreachable
 
 if TYPE_CHECKING:
@@ -121,13 +122,14 @@ def collect(source: Source, endpoints: Sequence[str]) -> ClusterView:
     for report in more:
         if report.cluster_id == cluster_id:
             collector.add(report.member_id, report)
+            ours.append(report)
     errors = {each.endpoint: each for each in failed}
     for member in collector.pending:
         tried = [errors.get(url, Unreachable(url, _WRONG_MEMBER)) for url in source.endpoints_of(member)]
         text = "; ".join(each.text for each in tried) or "its client URL is unknown; add it to --endpoints"
         collector.add(member.ID, text, reduce(or_, (each.outage for each in tried), Outage.OTHER))
     foreign = tuple(each for each in reports if each.cluster_id != cluster_id)
-    return collector.view()._replace(foreign=foreign, unreachable=unreachable)
+    return collector.view()._replace(foreign=foreign, unreachable=unreachable, split=split_endpoints(ours))
 
 
 def with_closed_ports(view: ClusterView, diagnose: Callable[[str], inspect_pb2.ClusterResponse | None]) -> ClusterView:

@@ -45,6 +45,7 @@ from raftkv.observability.health.readings import (
     unenforced_password_settings,
     version_of,
 )
+from raftkv.observability.health.splits import sides_of_split
 from raftkv.observability.health.thresholds import (
     CA_DAYS,
     CERTIFICATE_DAYS,
@@ -100,6 +101,7 @@ class Finding(NamedTuple):
 def findings(view: ClusterView, now_s: float, caller: Caller) -> list[Finding]:
     commands = Commands(supervisor_of(view), caller)
     found = [
+        *_split(view),
         *_stalled_disks(view),
         *_no_quorum(view, commands),
         *_not_serving(view),
@@ -124,6 +126,15 @@ def _completed(found: Finding, commands: Commands) -> Finding:
         remedy=f"{found.remedy} {legend(suggested)}".strip(),
         is_there=found.is_there and commands.is_remote and bool(found.command),
     )
+
+
+def _split(view: ClusterView) -> Iterator[Finding]:
+    if apart := sides_of_split(view):
+        yield Finding(
+            Level.ATTENTION,
+            f"{', '.join(apart)} have the same cluster id, but are separate clusters: a write reaches only one side.",
+            f"Stop the clients, and choose one side: {MANUAL}/recovery.md, 'Two clusters have the same id'.",
+        )
 
 
 def _stalled_disks(view: ClusterView) -> Iterator[Finding]:

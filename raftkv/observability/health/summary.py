@@ -25,6 +25,7 @@ from raftkv.observability.health.readings import (
     sync_p99_s,
     version_of,
 )
+from raftkv.observability.health.splits import sides_of_split
 from raftkv.observability.health.view import Outage
 
 if TYPE_CHECKING:
@@ -43,6 +44,8 @@ def level_of(found: Sequence[Finding]) -> Level:
 
 
 def verdict(view: ClusterView, found: Sequence[Finding]) -> str:
+    if sides_of_split(view):
+        return "The cluster is split: its members do not have the same data."
     if may_have_quorum_elsewhere(view):
         here = ", ".join(each.name for each in view.members if each.report is not None)
         missing = "majority" if view.leader_id or sum(map(is_up, view.voters)) < view.quorum else "leader"
@@ -81,7 +84,7 @@ def state_of(view: ClusterView, member: MemberView) -> str:
     if member.report is None and Outage.STARTING in member.outage:
         return "starting"
     if why := not_serving(member):
-        return "starting" if why.condition == "starting" else "not serving"
+        return "starting" if why.condition in ("starting", "verifying") else "not serving"
     if member.report is None:
         may_serve = member.is_connected or (not is_stopped(view, member) and may_have_quorum_elsewhere(view))
         return "unreachable" if may_serve else "down"

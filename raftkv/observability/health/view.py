@@ -130,6 +130,8 @@ class ClusterView(NamedTuple):
     """Reports from those of --endpoints that belong to another cluster."""
     unreachable: tuple[Unreachable, ...] = ()
     """Those of --endpoints that did not respond."""
+    split: tuple[str, ...] = ()
+    """Endpoints that have this cluster's id, but do not work together. `members` shows only one side."""
     is_from_member: bool = False
     """Collected by a member or inside its container, so a partition of the cluster also hides members from the view."""
 
