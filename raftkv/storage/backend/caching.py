@@ -60,7 +60,27 @@ def prefetch(fd: int, size_bytes: int, step_bytes: int = STEP_BYTES) -> Steps[No
     disable_readahead(fd)
     with suppress(OSError):
         for start in range(0, size_bytes, step_bytes):
-            for offset in range(start, min(start + step_bytes, size_bytes), REQUEST_BYTES):
-                os.posix_fadvise(fd, offset, REQUEST_BYTES, os.POSIX_FADV_WILLNEED)
+            _request(fd, start, min(start + step_bytes, size_bytes))
             os.pread(fd, 1, max(start - 1, 0))  # waits for the step before
             yield
+
+
+def _request(fd: int, start: int, end: int) -> None:
+    for offset in range(start, end, REQUEST_BYTES):
+        os.posix_fadvise(fd, offset, REQUEST_BYTES, os.POSIX_FADV_WILLNEED)
+
+
+class ReadAhead:
+    """For a reader of all pages, in any order. Unlike `prefetch`, it also helps if the file cannot stay cached."""
+
+    def __init__(self, fd: int, size_bytes: int) -> None:
+        self._fd = fd
+        self._is_reached = bytearray(size_bytes // STEP_BYTES + 1 if size_bytes >= SMALL_BYTES else 0)
+
+    def before(self, offset: int) -> None:
+        """Requests the part of the file around this offset and the next one, the first time that it is read."""
+        part = offset // STEP_BYTES
+        if part < len(self._is_reached) and not self._is_reached[part]:
+            self._is_reached[part] = 1
+            with suppress(OSError):
+                _request(self._fd, part * STEP_BYTES, (part + 2) * STEP_BYTES)

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import Final, TypeAlias
 
+from raftkv.storage.backend.caching import ReadAhead
 from raftkv.storage.backend.checksums import Mismatch
 from raftkv.storage.backend.lmdb_file import (
     BIG_DATA,
@@ -50,8 +51,9 @@ _Node: TypeAlias = tuple[bytes, int, int, bytes]
 class PageWalk:
     """One walk over one snapshot. Its methods raise Mismatch and OSError."""
 
-    def __init__(self, fd: int, meta: MetaPage) -> None:
+    def __init__(self, fd: int, meta: MetaPage, read_ahead: ReadAhead | None = None) -> None:
         self._fd = fd
+        self._read_ahead = read_ahead
         self._meta = meta
         self._page_size = meta.page_size
         self._seen = bytearray(meta.last_page + 1)
@@ -161,6 +163,8 @@ class PageWalk:
         self.seen_bytes += count * self._page_size
 
     def _read(self, number: int, offset: int, size: int) -> bytes:
+        if self._read_ahead is not None:
+            self._read_ahead.before(number * self._page_size)
         data = os.pread(self._fd, size, number * self._page_size + offset)
         if len(data) < size:
             raise _invalid(number, "is beyond the end of the file")

@@ -48,16 +48,17 @@ def run_in_child(
     *arguments: str,
     pass_fds: Sequence[int] = (),
     on_start: Callable[[subprocess.Popen[bytes]], None] | None = None,
+    on_line: Callable[[bytes], None] | None = None,
 ) -> None:
     """Calls a module's function with these strings, and waits for it to exit. `action`: describes the task in error
-    messages. `on_start` gets the child, which may then be killed from another thread.
+    messages. `on_start` gets the child, which may then be killed from another thread. `on_line` gets its output.
 
     Raises like `wait_for_child`.
     """
     child = start_child(function, *arguments, pass_fds=pass_fds)
     if on_start is not None:
         on_start(child)
-    wait_for_child(action, child)
+    wait_for_child(action, child, on_line)
 
 
 def start_child(
@@ -72,15 +73,18 @@ def start_child(
     )
 
 
-def wait_for_child(action: str, child: subprocess.Popen[bytes]) -> None:
+def wait_for_child(action: str, child: subprocess.Popen[bytes], on_line: Callable[[bytes], None] | None = None) -> None:
     """Waits for a child to exit. Call it in a worker thread.
 
     Raises the function's own BackendError or OSError, KilledBySignal, or BackendError for everything else.
     """
+    last_line = ""
     with child:
         assert child.stdout is not None
-        output = child.stdout.read()
-    last_line = output.decode("utf-8", "replace").strip().rpartition("\n")[2]
+        for line in child.stdout:
+            last_line = line.decode("utf-8", "replace").strip() or last_line
+            if on_line is not None:
+                on_line(line)
     if child.returncode < 0:
         raise KilledBySignal(action, -child.returncode)
     if child.returncode == _RAISED:

@@ -7,8 +7,6 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
-from raftkv.steps import run_to_end
-from raftkv.storage.backend.caching import prefetch
 from raftkv.storage.backend.integrity.check import check_store
 from raftkv.storage.backend.lmdb_file import MetaPages, parse_meta
 from raftkv.storage.backend.snapshot.child_process import run_in_child
@@ -27,6 +25,12 @@ class Verification:
         self._path = path
         self._child: subprocess.Popen[bytes] | None = None
         self._cancelled = False
+        self.done_bytes = 0
+        """How much a child has verified."""
+
+    def _on_line(self, line: bytes) -> None:
+        if line.strip().isdigit():
+            self.done_bytes = int(line)
 
     def run(self) -> None:
         """Blocks. Raises CorruptionError, or BackendError or OSError if nothing could be verified."""
@@ -36,7 +40,14 @@ class Verification:
                 check_store(fd, self._metas, self._path)
                 return
             arguments = (str(fd), self._metas.newest_raw.hex(), str(self._path))
-            run_in_child("verification", check_snapshot, *arguments, pass_fds=(fd,), on_start=self._on_start)
+            run_in_child(
+                "verification",
+                check_snapshot,
+                *arguments,
+                pass_fds=(fd,),
+                on_start=self._on_start,
+                on_line=self._on_line,
+            )
 
     def _on_start(self, child: subprocess.Popen[bytes]) -> None:
         self._child = child
@@ -56,5 +67,12 @@ def check_snapshot(fd: str, meta_hex: str, path: str) -> None:
     meta = parse_meta(raw)
     assert meta is not None
     metas = MetaPages(raw, meta)
-    run_to_end(prefetch(int(fd), metas.size_bytes))
-    check_store(int(fd), metas, Path(path))
+    reported_bytes = 0
+
+    def report(done_bytes: int, size_bytes: int) -> None:
+        nonlocal reported_bytes
+        if done_bytes >= reported_bytes + size_bytes // 200:
+            reported_bytes = done_bytes
+            os.write(1, b"%d\n" % done_bytes)
+
+    check_store(int(fd), metas, Path(path), report)
