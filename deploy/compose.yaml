@@ -88,8 +88,8 @@ x-cluster: &cluster
     node2=http://node2.peer.internal:2382,\
     node3=http://node3.peer.internal:2383"
   ETCD_INITIAL_CLUSTER_TOKEN: raftkv-compose
-  # A member whose volume was deleted rejoins by itself. A new cluster starts only when all members are up.
-  ETCD_REPLACE_LOST_MEMBER: "${RAFTKV_REPLACE_LOST_MEMBER:-true}"
+  # `false` lets a new cluster start without all of its members.
+  ETCD_REPLACE_LOST_MEMBER: "${RAFTKV_REPLACE_LOST_MEMBER:-}"
   # `existing` for a member that joins without data, after `raftkv member replace`.
   ETCD_INITIAL_CLUSTER_STATE: "${RAFTKV_CLUSTER_STATE:-}"
   # Near the quota, a cluster that was created with this compacts its oldest history.

@@ -94,7 +94,7 @@ async def lose(context: Context, _step: Step, victim: Member) -> str:
 
 
 async def wipe(context: Context, step: Step, victim: Member) -> str:
-    """A member loses its disk, and must rejoin through --replace-lost-member, without an operator."""
+    """A member loses its disk, and must rejoin without an operator."""
     if context.config.program.subject == "etcd":
         return await lose(context, step, victim)
     await settle(context)  # a member that an earlier operation has left behind might be needed for the quorum
@@ -105,7 +105,6 @@ async def wipe(context: Context, step: Step, victim: Member) -> str:
         victim.kill9()
         victim.reap()
         victim.delete_data()
-        victim.command = [*victim.command, "--replace-lost-member"]
         victim.start()
     context.wiped[victim.name] = info.id
     await _await_rejoined(context)

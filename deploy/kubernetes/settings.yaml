@@ -16,8 +16,6 @@ data:
   ETCD_LEARNER_AUTO_PROMOTE: "true"
   # Enough to grow from one member to seven at once.
   ETCD_MAX_LEARNERS: "6"
-  # A pod with an empty volume rejoins under a new id. A new cluster starts only when all pods run.
-  ETCD_REPLACE_LOST_MEMBER: "true"
   ETCD_AUTO_COMPACTION_MODE: periodic
   ETCD_AUTO_COMPACTION_RETENTION: "1h"
   # Near the quota, a cluster that was created with this compacts its oldest history.

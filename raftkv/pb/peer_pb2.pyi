@@ -444,6 +444,8 @@ class MembersResponse(_message.Message):
     TOKEN_ID_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     BEGAN_EMPTY_FIELD_NUMBER: _builtins.int
+    MEMBER_ID_FIELD_NUMBER: _builtins.int
+    INSTANCE_ID_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.int
     leader: _builtins.int
     committed: _builtins.int
@@ -454,6 +456,11 @@ class MembersResponse(_message.Message):
     """The revision of its store. Only 0.5.0 reads it, and it is absent from earlier releases."""
     began_empty: _builtins.bool
     """Its log is known to begin with an empty store, not with a restored one. Absent from earlier releases."""
+    member_id: _builtins.int
+    """The responding member, and a random number that tells its process from another with the same ids. Absent from
+    earlier releases.
+    """
+    instance_id: _builtins.int
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___MemberRecord]: ...
     @_builtins.property
@@ -474,10 +481,12 @@ class MembersResponse(_message.Message):
         token_id: _builtins.int = ...,
         revision: _builtins.int = ...,
         began_empty: _builtins.bool = ...,
+        member_id: _builtins.int = ...,
+        instance_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["began_empty", b"began_empty", "cluster_id", b"cluster_id", "committed", b"committed", "leader", b"leader", "members", b"members", "met", b"met", "removed", b"removed", "revision", b"revision", "token_id", b"token_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["began_empty", b"began_empty", "cluster_id", b"cluster_id", "committed", b"committed", "instance_id", b"instance_id", "leader", b"leader", "member_id", b"member_id", "members", b"members", "met", b"met", "removed", b"removed", "revision", b"revision", "token_id", b"token_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -37,7 +37,9 @@ class MemberPaths:
         self.split = member / "split"
         """Another cluster has the same id: see `server/repair/split.py`."""
         self.replacing = member / "replacing"
-        """The request of --replace-lost-member, until the new member has its WAL."""
+        """The request to replace a lost member, until the new one has its WAL."""
+        self.founder = member / "founder"
+        """Until the member has its WAL: its launcher has just made up the cluster, so no peer can have data."""
         self.forced = member / "forced"
         """--force-new-cluster was applied. Not a record in the store, because a snapshot may replace the store."""
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import atexit
 import os
-import shutil
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -139,8 +138,7 @@ class Cluster(Block):
             if self._clear_stores():
                 return
         for member in self.members:
-            member.kill()
-            shutil.rmtree(member.data_dir, ignore_errors=True)
+            member.erase()
         self._has_store = False
         self.start()
 

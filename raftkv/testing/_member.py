@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import shutil
 import socket
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Literal, Self
 
-from raftkv.system.launcher.command import SERVE, SETTING_PREFIXES, MemberConfig, clean_environment
+from raftkv.system.launcher.command import SERVE, SETTING_PREFIXES, MemberConfig, clean_environment, mark_founder
 from raftkv.system.launcher.ports import HOST, HeldPort
 from raftkv.system.launcher.process import START_TIMEOUT_S, Process
 from raftkv.system.paths import exists
@@ -61,6 +62,7 @@ class Member:
         self._process: Final = Process(name, self.log_path, cwd=self.directory, error=MemberFailed)
         self._notifications: socket.socket | None = None
         self._is_closed = False
+        self._is_new = True
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name} at {self.endpoint}, {self.state}>"
@@ -129,6 +131,12 @@ class Member:
         self.stop()
         self.start()
 
+    def erase(self) -> None:
+        """For a reset of the whole cluster: kill the member, and let its next start be a first one."""
+        self.kill()
+        shutil.rmtree(self.data_dir, ignore_errors=True)
+        self._is_new = True
+
     def give_up(self) -> None:
         """Kill the member and release its port. It cannot be started again."""
         self._is_closed = True
@@ -142,6 +150,9 @@ class Member:
         """Start the member without waiting."""
         if self._is_closed:
             raise RuntimeError(f"{self.name} was closed and its data deleted; create a new one")
+        if self._is_new:
+            self._is_new = False
+            mark_founder(self.data_dir)
         self._close_notifications()
         self._notifications = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._notifications.bind("")  # the kernel assigns an abstract address

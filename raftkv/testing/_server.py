@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import atexit
 import os
-import shutil
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, Self
@@ -77,8 +76,7 @@ class Server(Member, Block):
                 if not needs_new_store(client, self._sandbox.has_auth, [self]):
                     clear_store(client)
                     return
-        self.kill()
-        shutil.rmtree(self.data_dir, ignore_errors=True)
+        self.erase()
         self._has_store = False
         self.start()
 

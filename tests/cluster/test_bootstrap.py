@@ -10,11 +10,20 @@ from tests.support.patience import PATIENCE_S
 from tests.support.waiting import stays_true, wait_until
 
 _STATUS_EXPIRES_S = 0.5
+_IGNORED = "request sent was ignored due to cluster ID mismatch"
 NewCluster = Callable[..., Cluster]
+
+
+def _like_etcd(*members: Member) -> None:
+    """At their next start a majority founds a cluster, and a member that cannot join exits."""
+    for each in members:
+        if each.program.kind == "raftkv":
+            each.once += ("--replace-lost-member=false",)
 
 
 def _check_start_fails(member: Member, *words: str) -> None:
     """Check that the process exits with an error and that its log contains each of the words."""
+    _like_etcd(member)
     member.spawn()
     code = member.wait_exit(PATIENCE_S)
     assert code > 0, f"exited with {code}\n{member.tail()}"
@@ -58,15 +67,18 @@ def test_member_that_was_added_at_another_url_cannot_join(cluster: Cluster) -> N
     _check_start_fails(outsider, _message(cluster, "error validating peerURLs", "raftkv member add"))
 
 
-def test_joining_an_unreachable_cluster_fails(new_cluster: NewCluster) -> None:
-    """F-72: no member of the supposedly existing cluster responds."""
+def test_member_does_not_join_an_unreachable_cluster(new_cluster: NewCluster) -> None:
+    """F-72: no member of the supposedly existing cluster responds. etcd exits, and raftkv waits."""
     cluster = new_cluster(2)
-    member = cluster.members[0]
-    member.state = EXISTING
-    _check_start_fails(member, _message(cluster, "could not retrieve cluster information", "responded"))
-    single = cluster.new_member("single")
-    single.state = EXISTING
-    _check_start_fails(single, _message(cluster, "could not retrieve cluster information", "other member"))
+    for member in (cluster.members[0], cluster.new_member("single")):
+        member.state = EXISTING
+        if cluster.program.kind == "etcd":
+            _check_start_fails(member, "could not retrieve cluster information")
+            continue
+        member.spawn()
+        member.wait_logged("no member with data responds")
+        member.kill9()
+        assert not member.data_dir.exists()
 
 
 # --- members of another cluster ---------------------------------------------------------------------------------------
@@ -75,7 +87,10 @@ def test_joining_an_unreachable_cluster_fails(new_cluster: NewCluster) -> None:
 def _check_is_kept_out(cluster: Cluster, outsider: Member) -> None:
     """It may exit or keep running, but must log the mismatch, never serve, and not disturb the others (CL-05)."""
     term = cluster.leader().client.status().raftTerm
-    wait_until("it logs a cluster id mismatch", lambda: "cluster" in _logged_errors(outsider))
+    outsider.wait_logged("cluster ID mismatch")
+    if cluster.program.kind == "raftkv":
+        line = next(each for each in outsider.wait_logged(_IGNORED).splitlines() if _IGNORED in each)
+        assert "ERROR" in line
     leader = cluster.leader()
     stays_true("there is no election", lambda: leader.client.status().raftTerm == term, ELECTION_S)
     if outsider.is_running():
@@ -85,18 +100,11 @@ def _check_is_kept_out(cluster: Cluster, outsider: Member) -> None:
     cluster.leader().client.put(b"k")
 
 
-def _logged_errors(member: Member) -> str:
-    """The errors in a member's log."""
-    lines = member.log_text().splitlines()
-    return "\n".join(
-        line.lower() for line in lines if any(word in line for word in ("mismatch", "ERROR", "another cluster"))
-    )
-
-
 def test_member_with_another_cluster_token_is_rejected(new_cluster: NewCluster) -> None:
     """CL-04, CL-05: the third member has another --initial-cluster-token, so only the other two form a cluster."""
     cluster = new_cluster(3)
     outsider = cluster.members.pop()
+    _like_etcd(*cluster.members)
     cluster.start()
     outsider.once = ("--initial-cluster-token=another",)
     outsider.spawn()
@@ -119,6 +127,13 @@ def test_new_majority_serves_beside_a_stale_member(new_cluster: NewCluster) -> N
     for member in rebuilt:
         member.wipe()
         member.once = ("--initial-cluster-token=anew",)
+        if cluster.program.kind == "raftkv":  # the stale one might have restored data
+            member.spawn()
+            member.wait_logged(f"{stale.name} belongs to a cluster with another --initial-cluster-token")
+            member.kill9()
+    for member in rebuilt:
+        member.once = ("--initial-cluster-token=anew",)
+        _like_etcd(member)
         member.spawn()
     for member in rebuilt:
         member.wait_serving()
@@ -148,6 +163,7 @@ def test_data_directory_of_another_cluster_is_rejected(new_cluster: NewCluster) 
     other.kill9(*other.members)
     cluster = new_cluster(3)
     outsider = cluster.members.pop()
+    _like_etcd(*cluster.members)
     cluster.start()
     outsider.data_dir = other.members[2].data_dir
     outsider.spawn()
@@ -200,6 +216,7 @@ def test_wiped_member_that_starts_first_is_detected_later(cluster: Cluster) -> N
     old_id = victim.id
     cluster.kill9(*cluster.members)
     victim.wipe()
+    _like_etcd(victim)
     victim.spawn()
     wait_until("it has created a new WAL", lambda: list(victim.data_dir.glob("member/wal/*.wal")))
     others = [member for member in cluster.members if member is not victim]

@@ -218,7 +218,6 @@ def test_late_and_replaced_members_keep_the_password(new_cluster: NewCluster, fl
     late.wipe()
     file.unlink()
     late.state = "existing"
-    late.once = ("--replace-lost-member",)
     start(late)
     assert_secure(late)
 

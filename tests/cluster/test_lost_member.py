@@ -1,4 +1,4 @@
-"""--replace-lost-member: a member without data rejoins by itself, and waits whenever that could do harm.
+"""A member without data rejoins by itself, and waits whenever that could do harm.
 
 The simulator covers crashes between the steps, and two of five members.
 """
@@ -25,13 +25,13 @@ pytestmark = pytest.mark.slow
 
 NewCluster = Callable[..., Cluster]
 
-FLAG = "--replace-lost-member"
+NOT_REPLACING = "--replace-lost-member=false"
 AT_ONCE = "--strict-reconfig-check=false"
 """The others need not have been connected for five seconds."""
 
 
 def _started(new_cluster: NewCluster, size: int = 3) -> Cluster:
-    cluster = new_cluster(size, FLAG, AT_ONCE, program=RAFTKV, failover=True).start()
+    cluster = new_cluster(size, AT_ONCE, program=RAFTKV, failover=True).start()
     with Client([each.endpoint for each in cluster.members], timeout=START_S) as client:
         client.put("kept", "v")
     return cluster
@@ -62,7 +62,7 @@ def _rejoins(cluster: Cluster, member: Member) -> None:
 
 
 def test_leader_rejoins_with_tls_and_authentication(tmp_path) -> None:
-    cluster = SecureCluster(RAFTKV, tmp_path, 3, (FLAG, STABLE_LEADER, "--bcrypt-cost=4"))
+    cluster = SecureCluster(RAFTKV, tmp_path, 3, (STABLE_LEADER, "--bcrypt-cost=4"))
     try:
         lost = cluster.start().leader()
         lost.client.put(b"kept")
@@ -108,7 +108,7 @@ def test_old_volume_that_returns_is_explained_and_kept(new_cluster: NewCluster) 
 
 
 def test_empty_majority_waits_until_its_volumes_are_mounted(new_cluster: NewCluster) -> None:
-    """Without the flag, the two would form an empty cluster while the third is down."""
+    """In etcd, the two would form an empty cluster while the third is down."""
     cluster = _started(new_cluster)
     survivor, *lost = cluster.members
     before = _ids(survivor)
@@ -263,6 +263,85 @@ def test_first_member_of_a_grown_cluster_does_not_start_a_new_one(new_cluster: N
     assert first.id != old_id
 
 
+def test_first_member_founds_nothing_beside_its_cluster_even_if_it_may_not_replace_itself(
+    new_cluster: NewCluster,
+) -> None:
+    cluster = _started(new_cluster, 1)
+    (first,) = cluster.members
+    for name in ("second", "third"):
+        cluster.restart(cluster.add(name, first)[0])
+    _lose_volume(first)
+    first.once = (NOT_REPLACING,)
+    first.spawn()
+    assert first.wait_exit(START_S) == 1
+    assert "has already been bootstrapped" in first.log_text()
+    assert not first.data_dir.exists()
+
+
+def test_new_cluster_waits_for_all_members_and_names_the_way_around(new_cluster: NewCluster) -> None:
+    cluster = new_cluster(3, program=RAFTKV, failover=True)
+    *present, missing = cluster.members
+    for each in present:
+        each.spawn()
+    for each in present:
+        _waits(each, f"{missing.name} does not respond")
+    status = run_cli(("status", f"--endpoints={present[0].endpoint}"))
+    said = " ".join((status.stdout + status.stderr).decode().split())
+    assert status.returncode != 0
+    assert f"{missing.name} does not respond" in said
+    assert NOT_REPLACING in said
+
+    cluster.kill9(*present)
+    for each in present:
+        each.once = (NOT_REPLACING,)
+        each.spawn()
+    present[0].wait_serving()
+    present[0].client.put(b"kept")
+    present[1].wait_serving()
+    missing.spawn()
+    _rejoins(cluster, missing)
+
+
+def test_founding_continues_when_a_member_that_died_meanwhile_returns(new_cluster: NewCluster) -> None:
+    cluster = new_cluster(3, program=RAFTKV, failover=True)
+    founder, dead, late = cluster.members
+    founder.once = (NOT_REPLACING,)  # as if it had seen the other two, empty
+    founder.spawn()
+    founder.wait_logged("initialized data directory", START_S)
+    late.spawn()
+    _waits(late, f"{dead.name} does not respond")
+    dead.spawn()
+    for each in cluster.members:
+        each.wait_serving()
+    assert len(cluster.wait_same_members()) == 3
+
+
+@pytest.mark.parametrize("state", ["new", "existing"])
+@pytest.mark.parametrize("starts", ["first", "after the removal", "last"])
+def test_a_program_may_remove_and_add_the_member_itself(new_cluster: NewCluster, starts: str, state: str) -> None:
+    """If the member has already replaced itself, the program removes the new one, and empties it as etcd requires."""
+    cluster = _started(new_cluster)
+    member, other = cluster.members[:2]
+    _lose_volume(member)
+    member.state = state
+    if starts == "first":
+        member.spawn()
+        _rejoins(cluster, member)
+    cluster.leader()
+    when_healthy(lambda: other.client.remove_member(_ids(other)[member.name]))
+    if starts == "first":
+        assert member.wait_exit(START_S) == 0
+        member.wipe()
+    elif starts == "after the removal":
+        member.spawn()
+        _waits(member, "it was removed, or never added")
+    added = when_healthy(lambda: other.client.add_member(member.peer_url)).member
+    if not member.is_running():
+        member.spawn()
+    _rejoins(cluster, member)
+    assert member.id == added.ID
+
+
 def test_restored_cluster_replaces_a_member(new_cluster: NewCluster, tmp_path) -> None:
     """Its ids do not follow from the members' settings."""
     cluster = _started(new_cluster)
@@ -283,7 +362,7 @@ def test_empty_members_take_the_data_of_the_one_that_was_restored(
     new_cluster: NewCluster, tmp_path, has_keys: bool
 ) -> None:
     """With the same token it has the ids of a new cluster, and two empty founders would outvote it."""
-    cluster = _started(new_cluster) if has_keys else new_cluster(3, FLAG, AT_ONCE, failover=True).start()
+    cluster = _started(new_cluster) if has_keys else new_cluster(3, AT_ONCE, failover=True).start()
     wait_until("a role is added", lambda: AuthCalls(cluster.leader().client.calls).add_role("kept"))
     backup = str(tmp_path / "backup.db")
     assert run_cli(("snapshot", "save", backup, f"--endpoints={cluster.leader().endpoint}")).returncode == 0
@@ -300,7 +379,7 @@ def test_older_members_need_the_manual_steps(new_cluster: NewCluster, releases: 
     cluster.leader().client.put(b"kept")
     lost.kill9()
     shutil.rmtree(lost.data_dir)
-    lost.program, lost.once = RAFTKV, (FLAG,)
+    lost.program = RAFTKV
     lost.spawn()
     _waits(lost, "Replace it by hand")
     status = run_cli(("status", f"--endpoints={other.endpoint}")).stdout.decode()

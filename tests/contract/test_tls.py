@@ -275,6 +275,7 @@ def test_tls_01_https_needs_a_certificate(subject_program: Program, tmp_path: Pa
 
 def test_tls_01_mismatched_key_fails_startup(new_server: NewServer, subject_program: Program) -> None:
     server = new_server()
+    server.skips_search = False  # which would create the directory
     server.pair.key.write_bytes(server.admin.key.read_bytes())
     text = startup_error(server)
     if subject_program.kind == "raftkv":

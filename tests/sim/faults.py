@@ -267,9 +267,9 @@ class Nemesis:
         self._rng = simulation.world.rng("nemesis")
         self._stopped = False
 
-    def schedule(self, plan: Sequence[Fault]) -> None:
+    def schedule(self, plan: Sequence[Fault], began_s: float) -> None:
         for fault in plan:
-            self._world.at(fault.at_s, self._inject, getattr(self, fault.name), *fault.arguments)
+            self._world.at(began_s + fault.at_s, self._inject, getattr(self, fault.name), *fault.arguments)
 
     def _inject(self, fault: Callable[..., None], *arguments: Any) -> None:
         if not self._stopped:

@@ -200,7 +200,7 @@ class Operator:
 
     async def _await_change_window(self, max_windows: int = 2) -> None:
         """Align membership changes to common points in time, so that they collide."""
-        now_s = self._simulation.world.now_s
+        now_s = self._simulation.world.now_s - self._simulation.began_s
         await asyncio.sleep(CHANGE_WINDOW_S * self._rng.randint(1, max_windows) - now_s % CHANGE_WINDOW_S)
 
     async def _call_until_done(self, method: str, request: Any, response: Any, done: str) -> None:

@@ -57,7 +57,7 @@ class OrdinaryUse:
     async def _repeat(self, use: Callable[[AsyncClient], Awaitable[None]], machine: Machine) -> None:
         """Like etcd's Go client by default, it waits while its member has no leader."""
         async with AsyncClient(machine.client_address, timeout=TIMEOUT_S, require_leader=False) as client:
-            while self._simulation.world.now_s < self._simulation.scenario.until_s:
+            while self._simulation.world.now_s - self._simulation.began_s < self._simulation.scenario.until_s:
                 try:
                     await use(client)
                 except EtcdError as error:

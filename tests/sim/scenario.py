@@ -46,6 +46,9 @@ INDEPENDENT_OPERATIONS: Final = {
 """More operations, each with the label of its own random stream, so that adding one changes no other seed."""
 REPLACED: Final = 0.6
 """The fraction of the seeds with "lose_disk" in which members replace themselves instead: "lose_volumes"."""
+NOT_REPLACING: Final = "--replace-lost-member=false"
+EARLY_FAULTS: Final = 0.15
+"""The share of the mixed runs with `Scenario.has_early_faults`."""
 NO_LEASE_CHECKPOINTS: Final = "--feature-gates=LeaseCheckpoint=false"
 SETTINGS: Final = {
     NO_LEASE_CHECKPOINTS: 0.1,
@@ -155,6 +158,8 @@ class Scenario:
     """The clients are those of `ordinary_use`, and no safeguard may act."""
     has_long_transactions: bool = False
     """A write transaction spans many batches, and is measured after each. Otherwise each batch is committed."""
+    has_early_faults: bool = False
+    """The faults begin while the members still look for each other. Otherwise all have created their data by then."""
 
     @property
     def is_drill(self) -> bool:
@@ -199,7 +204,13 @@ def draw(seed: int, focus: Focus | None = None, bug: str = "") -> Scenario:
     mixed = _draw_mixed(seed, focus, bug)
     if not bug and Random(f"{seed} transactions").random() < LONG_TRANSACTIONS:
         mixed = replace(mixed, has_long_transactions=True)
-    return _without_operator(mixed) if not bug and Random(f"{seed} lost volumes").random() < REPLACED else mixed
+    if not bug and mixed.faults and Random(f"{seed} early faults").random() < EARLY_FAULTS:
+        mixed = replace(mixed, has_early_faults=True)
+    if not bug and Random(f"{seed} lost volumes").random() < REPLACED:
+        return _without_operator(mixed)
+    if "lose_disk" in mixed.operations and (bug or Random(f"{seed} not replacing").random() < 0.5):
+        return replace(mixed, settings=(*mixed.settings, NOT_REPLACING))
+    return mixed  # the operator may race with a member that replaces itself
 
 
 def _without_operator(scenario: Scenario) -> Scenario:
@@ -210,7 +221,6 @@ def _without_operator(scenario: Scenario) -> Scenario:
         scenario,
         members=max(scenario.members, Random(f"{scenario.seed} voters").choice((3, 5))),
         operations=tuple("lose_volumes" if name == "lose_disk" else name for name in scenario.operations),
-        settings=(*scenario.settings, "--replace-lost-member"),
     )
 
 

@@ -88,6 +88,8 @@ class Simulation:
         self.operator: Operator | None = None
         self._synced_data_lost = asyncio.Event()
         """Set when a disk has lost synced data."""
+        self.began_s = 0.0
+        """The times of the scenario count from here."""
         self.ended = False
         self._opened = 0
         """The number of clients created so far."""
@@ -191,8 +193,11 @@ class Simulation:
             since = await restore_old_data(list(self.machines.values()))
         for each in self.machines.values():
             each.start()
+        while not (scenario.has_early_faults or all(each.node for each in self.machines.values())):
+            await asyncio.sleep(0.01)
+        self.began_s = self.world.now_s
         visitor = await self._make_visitor()
-        nemesis.schedule(scenario.faults)
+        nemesis.schedule(scenario.faults, self.began_s)
         if scenario.is_ordinary:
             await asyncio.sleep(LEADS_BY_S)
             await OrdinaryUse(self).play()
@@ -305,7 +310,7 @@ class Simulation:
     def _check_all_calls_succeeded(self) -> None:
         """Without faults, every call after the first election must succeed."""
         for op in (op for each in self.workloads for op in each.ops()):
-            if op.called_s > LEADS_BY_S and op.outcome is not history.Outcome.OK:
+            if op.called_s > self.began_s + LEADS_BY_S and op.outcome is not history.Outcome.OK:
                 raise InvariantViolation(
                     f"in a run without faults, {op.member} failed a call at {op.called_s:.3f} s: {op.error}"
                 )

@@ -118,8 +118,7 @@ def test_resizings_succeed(job: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(("seed", "members"), [(1, 3), (2, 5), (3, 5)])
 def test_members_that_lose_their_volumes_rejoin(seed: int, members: int) -> None:
-    settings = ("--replace-lost-member",)
-    outcome = run(Scenario(seed, (), ("register",), ("lose_volumes",), members=members, settings=settings, until_s=6.0))
+    outcome = run(Scenario(seed, (), ("register",), ("lose_volumes",), members=members, until_s=6.0))
     assert not outcome.failure
     assert outcome.operations_done == {"lose_volumes"}
 

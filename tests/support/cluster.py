@@ -41,6 +41,8 @@ _TAIL_LINES: Final = 30
 class Member(Server):
     """One member process of a cluster. It keeps its ports and directory across restarts."""
 
+    skips_search = False
+
     def __init__(
         self,
         program: Program,

@@ -13,7 +13,7 @@ from typing import Final
 
 import grpc
 
-from raftkv.system.launcher.command import SERVE, MemberConfig, clean_environment
+from raftkv.system.launcher.command import SERVE, MemberConfig, clean_environment, mark_founder
 from raftkv.system.launcher.ports import HOST, free_port
 from raftkv.system.launcher.process import START_TIMEOUT_S, Process
 from raftkv.testing._reaper import reaper
@@ -48,6 +48,9 @@ RAFTKV: Final = Program("raftkv", SERVE)
 
 class Server:
     """A single member. It keeps its ports and its data directory across restarts."""
+
+    skips_search = True
+    """Like `raftkv.testing`, it does not wait for calls of members with data at its first start."""
 
     def __init__(
         self,
@@ -93,6 +96,8 @@ class Server:
 
     def spawn(self) -> None:
         """Starts it without waiting."""
+        if self.program == RAFTKV and self.skips_search and not self._process.pid:
+            mark_founder(self.data_dir)
         reaper.add(str(self.data_dir))  # kills the member if this process is killed
         self._process.spawn([str(word) for word in self.command()], clean_environment())
 

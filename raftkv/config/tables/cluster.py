@@ -75,10 +75,11 @@ CLUSTERING: Final = (
     Setting(
         "replace-lost-member",
         BOOL,
-        "false",
+        "true",
         Group.CLUSTER,
-        "If the data directory is empty although the cluster knows this member, rejoin under a new id: the old one is "
-        "removed, and a learner is added and promoted. A new cluster then waits for all of its members. raftkv only.",
+        "If the data directory is empty although the cluster knows this member, rejoin under a new id. A new cluster "
+        "waits for all of its members, since a missing one may have the data. With false, a majority starts a new "
+        "cluster, and a member that has lost its data exits, as in etcd. raftkv only.",
     ),
     Setting(
         "v2-deprecation",

@@ -1,5 +1,5 @@
-"""Determines how a member without data starts under --replace-lost-member: as a founder, as a member that was added,
-or in the place of one that has lost its data.
+"""Determines how a member without data starts: as a founder, as a member that was added, or in the place of one that
+has lost its data.
 
 Its own directory cannot tell which, so it asks the others until `lost_member_decision.py` lets it start. Meanwhile it
 creates no data. `server/cluster/replacements.py` makes the membership changes.
@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable
+import math
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import closing
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -20,11 +21,12 @@ from raftkv.rpc.causes import TEXT_STARTING
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.service import Service, UnaryWaiter
 from raftkv.server.bootstrap.discovery import discovered
-from raftkv.server.bootstrap.initial_cluster import fetch_members, joining, member_at, static_initial_cluster
+from raftkv.server.bootstrap.initial_cluster import joining, member_at, members_at, static_initial_cluster
 from raftkv.server.bootstrap.lost_member_decision import Decision, Facts, Place, decide
+from raftkv.server.bootstrap.peer_check import nothing_to_force
 from raftkv.server.checked_file import read_checked, write_checked
 from raftkv.server.transport import protocol
-from raftkv.server.transport.link import BACKOFF_MAX_S, REJECTED_RETRY_S, peer_channel
+from raftkv.server.transport.link import peer_channel
 from raftkv.server.transport.transfers import MAX_MEMBERS
 from raftkv.state.membership import replaces_voter, successor_id, token_id
 from raftkv.storage.backend.durability.datadir import make_directory
@@ -43,8 +45,9 @@ _log = logging.getLogger(__name__)
 RETRY_S: Final = 0.5
 WARN_EVERY_S: Final = 15.0
 REPLACE_TIMEOUT_S: Final = 20.0
-CALLED_WITHIN_S: Final = REJECTED_RETRY_S + BACKOFF_MAX_S
-"""Running members call the peer URL of a missing one more often than this."""
+CALLED_WITHIN_S: Final = 0.8
+"""Within this time and a heartbeat interval, running members call the peer URL of a missing one twice
+(`link.BACKOFF_MAX_S`). Those of 0.7.0 call it once."""
 
 
 _SEVERAL_CLUSTERS: Final = "the members in --initial-cluster belong to different clusters"
@@ -69,6 +72,10 @@ class _Survey(NamedTuple):
     """The response of their leader, if it has given one."""
     unknown: list[str]
     """Why the others may have data of this cluster, one reason each."""
+    silent: list[str]
+    """Why members have not responded, also those that need not."""
+    other_ids: dict[str, str]
+    """By name, the cluster ids that differ from the one that this member would found."""
 
 
 class _Findings(NamedTuple):
@@ -92,7 +99,7 @@ class LostMember:
         self._paths = MemberPaths(config.data_dir)
         self._callers: dict[str, list[str]] = {}
         """The URLs of members that have tried to connect. The cluster may have changed since --initial-cluster."""
-        self._called_by_s = asyncio.get_running_loop().time() + CALLED_WITHIN_S
+        self._called_by_s = math.inf
         self._status = protocol.TEXT_NO_DATA
         self._wait: _Wait | None = None
         """The reason that was reported last."""
@@ -116,6 +123,8 @@ class LostMember:
     async def find_cluster(self) -> InitialCluster | None:
         """Wait until this member may start. Returns None if its data has appeared, because a volume was mounted late.
         Raises StartError and OSError."""
+        listen_s = CALLED_WITHIN_S + self._config.heartbeat_interval_ms / 1000
+        self._called_by_s = asyncio.get_running_loop().time() + listen_s
         try:
             self._config = await discovered(self._config)
             while not self._config.has_data():
@@ -123,6 +132,10 @@ class LostMember:
                 decision = decide(findings.facts)
                 if decision is Decision.BOOTSTRAP:
                     return static_initial_cluster(self._config)
+                if self._config.force_new_cluster and decision is not Decision.ASK_AGAIN:
+                    raise nothing_to_force(self._config)  # it would join, and then remove all others
+                if decision is Decision.EXIT:
+                    raise self._rejection(findings)
                 if decision is Decision.JOIN:
                     return joining(findings.own.ID, findings.view)
                 await self._proceed(decision, findings)
@@ -138,12 +151,14 @@ class LostMember:
         wait = await self._replace(findings) if decision is Decision.REPLACE else self._explain(decision, findings)
         if wait is None:
             return
-        if decision is Decision.WAIT_FOR_ALL:
-            notify(READY)  # the service manager may start the other members after this one
+        if not findings.facts.has_leader:
+            notify(READY)  # as in `Readiness`: the service manager may start the other members after this one
         now_s, fields = asyncio.get_running_loop().time(), {"reason": wait.text, "hint": wait.hint}
         if wait != self._wait:
             self._wait = wait
             _log.info("this member has no data, waiting", extra={"kv": fields})
+            if findings.survey.other_ids and findings.facts.place in (Place.NO_CLUSTER, Place.NOBODY):
+                _log.error(protocol.LOG_OTHER_CLUSTER, extra={"kv": {"cluster_ids": findings.survey.other_ids}})
             await self._on_wait(str(wait), findings.facts.has_leader)
         elif now_s - self._warned_s >= WARN_EVERY_S:
             self._warned_s = now_s
@@ -158,21 +173,28 @@ class LostMember:
             )
         if decision is Decision.WAIT_FOR_ANY:
             return _Wait(
-                f"no member with data responds: {'; '.join(unknown) or 'the others have none either'}",
-                "Start the other members. If all data is lost, restore a backup: raftkv snapshot restore",
+                f"no member with data responds: {'; '.join(findings.survey.silent) or 'none is known that has any'}",
+                "Start the other members, and list them in --initial-cluster. If all data is lost, restore a backup: "
+                "raftkv snapshot restore",
             )
         if decision is Decision.WAIT_FOR_ALL:
-            return _Wait(
-                f"another member may have the cluster's data: {'; '.join(unknown)}",
-                "Start all members, with the same --initial-cluster-token. If the cluster is new and must start "
-                "without some, start this member once with --replace-lost-member=false",
+            hint = (
+                "Start all members, with the same --initial-cluster-token. If this member is new and must start "
+                "without some, start it once with --replace-lost-member=false"
+                if self._config.replace_lost_member
+                else "They are running: repair the network to them, or stop those that are left from an earlier "
+                "cluster and start this member again"
             )
+            return _Wait(f"another member may have the cluster's data: {'; '.join(unknown)}", hint)
         if decision is Decision.WAIT_FOR_LEADER:
             return _Wait(
                 "; ".join(("it is replaced only while the others have a leader, and none responds", *unknown)),
                 "Start the other members, or repair the network to them. If most members have lost their data, see "
                 "docs/operations/recovery.md, 'When the majority is gone'",
             )
+        return self._why_not_listed(findings)
+
+    def _why_not_listed(self, findings: _Findings) -> _Wait:
         if findings.facts.place is Place.OTHER_MEMBER:
             name = findings.own.name
             return _Wait(
@@ -190,7 +212,21 @@ class LostMember:
         return _Wait(
             "the cluster has no member with its peer URL: it was removed, or never added",
             f"If --initial-cluster leads to the right cluster, add it: raftkv member add {self._config.name} --learner "
-            f"--peer-urls={urls}, and then promote it",
+            f"--peer-urls={urls}, and then promote it. If that cluster is a leftover, stop it and start this member "
+            "again",
+        )
+
+    def _rejection(self, findings: _Findings) -> StartError:
+        config, own_id = self._config, findings.own.ID
+        if findings.facts.place not in (Place.USED, Place.VACATED):
+            wait = self._why_not_listed(findings)
+            return StartError(f"this member has no data, and {wait.text}", wait.hint)
+        urls = ",".join(map(str, config.initial_advertise_peer_urls))
+        return StartError(
+            f"member {own_id:x} has already been bootstrapped, but {config.data_dir} has no data for it",
+            "If this is the wrong data directory, correct --data-dir. If its data is lost, start it without "
+            f"--replace-lost-member=false, or replace the member: raftkv member remove {own_id:x}; raftkv member add "
+            f"{config.name} --peer-urls={urls}; then start it again",
         )
 
     # --- asking the others --------------------------------------------------------------------------------------------
@@ -201,7 +237,7 @@ class LostMember:
         is_new = config.initial_cluster_state != "existing"
         has_listened = loop.time() >= self._called_by_s
         callers = len(self._callers)
-        survey = await self._survey(founding.cluster_id if is_new else None)
+        survey = await self._survey(founding if is_new else None)
         view = survey.leader or max(survey.responses, key=lambda each: each.committed, default=_NO_VIEW)
         listed = await loop.run_in_executor(None, member_at, config.initial_advertise_peer_urls, view.members)
         place, own = self._place(listed, view, survey)
@@ -209,6 +245,7 @@ class LostMember:
         facts = Facts(
             place=place,
             is_new=is_new,
+            may_replace=config.replace_lost_member,
             has_heard_callers=has_listened and len(self._callers) == callers,
             have_all_responded=not survey.unknown,
             has_leader=survey.leader is not None,
@@ -228,35 +265,64 @@ class LostMember:
             return (Place.NOBODY, _NO_MEMBER) if removed is None else (Place.VACATED, removed)
         if listed.name not in ("", self._config.name):
             return Place.OTHER_MEMBER, listed
-        if not listed.name and not any(listed.ID in each.met for each in survey.responses):
+        has_published = any(listed.ID == each.ID and each.name for peer in survey.responses for each in peer.members)
+        if not has_published and not any(listed.ID in each.met for each in survey.responses):
             return Place.UNUSED, listed
         stays_learner = listed.isLearner and not replaces_voter(listed.ID, view.removed)
         return Place.USED, peer_pb2.MemberRecord(ID=listed.ID, peerURLs=listed.peerURLs, isLearner=stays_learner)
 
-    async def _survey(self, cluster_id: int | None) -> _Survey:
-        """Ask the members of --initial-cluster, and those that have called. `cluster_id`: what the settings result in.
+    async def _survey(self, founding: InitialCluster | None) -> _Survey:
+        """Ask the members of --initial-cluster, and those that have called. `founding`: what the settings result in.
         None accepts any cluster, as for every member that joins."""
         config = self._config
         others = {name: list(map(str, urls)) for name, urls in config.initial_cluster.items() if name != config.name}
         listed = {url for urls in others.values() for url in urls}
         others |= {name: urls for name, urls in self._callers.items() if listed.isdisjoint(urls)}
-        results = dict(zip(others, await asyncio.gather(*map(self._ask, others.values())), strict=True))
-        found = [each for each in results.values() if isinstance(each, peer_pb2.MembersResponse)]
-        # A restore may give a cluster another id, but its members keep their settings.
-        token = token_id(config.initial_cluster_token)
-        ours = {each.cluster_id for each in found if cluster_id in (None, each.cluster_id) or each.token_id == token}
+        asked = await asyncio.gather(*(members_at(urls, self._tls) for urls in others.values()))
+        results = dict(zip(others, asked, strict=True))
+        found = {name: each for name, each in results.items() if not isinstance(each, RpcError)}
+        other_ids = {
+            name: f"{each.cluster_id:x}"
+            for name, each in found.items()
+            if founding is not None and each.cluster_id != founding.cluster_id
+        }
+        ours = {each.cluster_id for each in found.values() if founding is None or self._is_ours(each, founding)}
         if len(ours) > 1:
-            return _Survey([], None, [_SEVERAL_CLUSTERS])
-        unknown = []
-        for name, result in results.items():
-            if isinstance(result, str):
-                if result != protocol.TEXT_NO_DATA:
-                    unknown.append(f"{name} does not respond ({result})")
-            elif result.cluster_id not in ours:
-                unknown.append(f"{name} belongs to a cluster with another --initial-cluster-token")
-        responses = [each for each in found if each.cluster_id in ours]
+            return _Survey([], None, [_SEVERAL_CLUSTERS], [], other_ids)
+        failures = {
+            name: each
+            for name, each in results.items()
+            if isinstance(each, RpcError) and each.text != protocol.TEXT_NO_DATA
+        }
+        silent = {name: f"{name} does not respond ({each.text})" for name, each in failures.items()}
+        unknown = [
+            silent[name]
+            for name, each in failures.items()
+            if config.replace_lost_member or self._is_running(others[name], each)
+        ]
+        foreign = [name for name, each in found.items() if each.cluster_id not in ours]
+        # If the rest is no quorum, this member's settings may be the wrong ones, and must not be recorded.
+        if config.replace_lost_member or 2 * len(config.initial_cluster.keys() & foreign) >= len(
+            config.initial_cluster
+        ):
+            unknown += [f"{name} belongs to a cluster with another --initial-cluster-token" for name in foreign]
+        responses = [each for each in found.values() if each.cluster_id in ours]
         leader = await self._ask_leader(responses)
-        return _Survey([*responses, leader] if leader else responses, leader, unknown)
+        return _Survey([*responses, leader] if leader else responses, leader, unknown, [*silent.values()], other_ids)
+
+    def _is_ours(self, view: peer_pb2.MembersResponse, founding: InitialCluster) -> bool:
+        """A cluster's id changes with each edit of --initial-cluster, and may at a restore. The token stays, and so
+        does a member's id, which is derived from it."""
+        return (
+            view.cluster_id == founding.cluster_id
+            or view.token_id == token_id(self._config.initial_cluster_token)
+            or any(founding.member_id == each.ID for each in view.members)
+        )
+
+    def _is_running(self, urls: Sequence[str], failure: RpcError) -> bool:
+        """Whether the member at these URLs has data and runs, although it has not told its cluster."""
+        is_opening_or_repairing = failure.text == TEXT_STARTING or failure.code is Code.UNIMPLEMENTED
+        return is_opening_or_repairing or any(url in urls for each in self._callers.values() for url in each)
 
     async def _ask_leader(self, responses: Iterable[peer_pb2.MembersResponse]) -> peer_pb2.MembersResponse | None:
         """The response of the leader that these name. It may have joined after --initial-cluster was written."""
@@ -264,22 +330,10 @@ class LostMember:
             (view.cluster_id, each.ID): each for view in responses for each in view.members if view.leader == each.ID
         }
         for ids, leader in named.items():
-            response = await self._ask(leader.peerURLs)
-            if not isinstance(response, str) and (response.cluster_id, response.leader) == ids:
+            response = await members_at(leader.peerURLs, self._tls)
+            if not isinstance(response, RpcError) and (response.cluster_id, response.leader) == ids:
                 return response
         return None
-
-    async def _ask(self, urls: Iterable[str]) -> peer_pb2.MembersResponse | str:
-        """The response of the member at these URLs, or the text of its error."""
-        text = ""
-        for url in urls:
-            try:
-                return await fetch_members(url, tls=self._tls, allow_stale=False)
-            except RpcError as failure:
-                text = failure.text
-                if text == protocol.TEXT_NO_DATA:
-                    break
-        return text
 
     # --- replacing ----------------------------------------------------------------------------------------------------
 

@@ -1,4 +1,4 @@
-"""Decides how a member without data starts under --replace-lost-member. `lost_member.py` collects the facts.
+"""Decides how a member without data starts. `lost_member.py` collects the facts.
 
 An empty directory looks the same at a first start and after a lost volume. Two things must never happen:
 
@@ -18,6 +18,9 @@ For example, n3 of three members starts empty:
     restored, never met n3  has no data             JOIN: n3 needs n1's snapshot
     has met n3, no leader   does not respond        WAIT_FOR_LEADER
     has met n3, leads       has met n3              REPLACE, and then JOIN
+
+With --replace-lost-member=false, members that are down count as having no data, so both rules hold only for those that
+run. Such a member never changes the membership: it exits instead.
 """
 
 from __future__ import annotations
@@ -47,6 +50,8 @@ class Facts(NamedTuple):
     place: Place
     is_new: bool
     """The member was started with --initial-cluster-state=new."""
+    may_replace: bool
+    """--replace-lost-member."""
     has_heard_callers: bool
     """Running members that --initial-cluster lacks have had the time to call this one, and all callers were asked."""
     have_all_responded: bool
@@ -73,6 +78,8 @@ class Decision(Enum):
     """Wait until all other members respond."""
     WAIT_FOR_LEADER = auto()
     WAIT_FOR_OPERATOR = auto()
+    EXIT = auto()
+    """As etcd does. The operator replaces or adds the member."""
 
 
 def decide(facts: Facts) -> Decision:
@@ -83,8 +90,10 @@ def decide(facts: Facts) -> Decision:
             return Decision.WAIT_FOR_ALL
         return Decision.BOOTSTRAP if facts.has_heard_callers else Decision.ASK_AGAIN
     if facts.place in (Place.NOBODY, Place.OTHER_MEMBER):
-        return Decision.WAIT_FOR_OPERATOR
+        return Decision.EXIT if facts.has_leader and not facts.may_replace else Decision.WAIT_FOR_OPERATOR
     if facts.place in (Place.USED, Place.VACATED):
+        if not facts.may_replace:
+            return Decision.EXIT
         return Decision.REPLACE if facts.has_leader else Decision.WAIT_FOR_LEADER
     if not (facts.has_leader or facts.have_all_responded):
         return Decision.WAIT_FOR_ALL

@@ -29,13 +29,8 @@ if TYPE_CHECKING:
 async def reject_if_peers_running(config: Config, tls: Tls | None) -> None:
     """Raises StartError if another member is running, or if this one has no data."""
     if not config.has_data():
-        # With no member listed, discovery would find them. A lost member would join, and then remove all others.
-        if len(config.initial_cluster) != 1 or config.replace_lost_member:
-            raise StartError(
-                f"--force-new-cluster needs the data of an existing member, but {config.data_dir} has none",
-                "Set --data-dir (and --wal-dir, if it had one) to the directory of the surviving member, or remove "
-                "--force-new-cluster",
-            )
+        if len(config.initial_cluster) != 1:  # with no member listed, discovery would find them
+            raise nothing_to_force(config)
         return
     cluster_id, others = _others(config)
     running = await asyncio.gather(*(_url_in_use(each, cluster_id, tls) for each in others))
@@ -47,6 +42,14 @@ async def reject_if_peers_running(config: Config, tls: Tls | None) -> None:
             "Start this member without the flag, and check `raftkv status`. To abandon these members anyway, stop "
             "them first and never restart them",
         )
+
+
+def nothing_to_force(config: Config) -> StartError:
+    return StartError(
+        f"--force-new-cluster needs the data of an existing member, but {config.data_dir} has none",
+        "Set --data-dir (and --wal-dir, if it had one) to the directory of the surviving member, or remove "
+        "--force-new-cluster",
+    )
 
 
 def _others(config: Config) -> tuple[int, list[Member]]:

@@ -6,6 +6,7 @@ Incoming messages are dispatched by `inbox`.
 from __future__ import annotations
 
 import logging
+import secrets
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -29,7 +30,7 @@ from raftkv.server.transport import (
     RejectedWithOtherData,
     SnapshotServer,
 )
-from raftkv.server.transport.protocol import TEXT_REMOVED
+from raftkv.server.transport.protocol import LOG_OTHER_CLUSTER, TEXT_REMOVED
 from raftkv.state.membership import successor_id, token_id
 from raftkv.system.member_paths import MemberPaths
 
@@ -66,6 +67,8 @@ class PeerManager:
         self._applier = booted.applier
         self._log_in_memory = booted.storage
         self.identity = Identity(booted.cluster_id, booted.member_id, booted.data_id)
+        self.instance_id: Final = secrets.randbits(64)
+        """Tells this process from another with the same ids, even on a copy of the data directory."""
         self.members = booted.members
         self.directories = KnownDirectories(MemberPaths(config.data_dir).member, booted.members)
         self.links = Links(loop, self.identity, self.own_urls, self, tls)
@@ -181,13 +184,12 @@ class PeerManager:
         elif isinstance(rejection, RejectedWithOtherData) and is_listed:
             self._lifecycle.end(data_directory_mismatch(self.identity.member_id))
         elif self._may_log_rejection(peer_id):
-            hint = ""
+            fields = {"peer": f"{peer_id:x}", "reason": str(rejection)}
             if isinstance(rejection, RejectedByCluster):
-                hint = (
-                    "its peer URL belongs to a different cluster: check --initial-cluster and --initial-cluster-token"
-                )
-            fields = {"peer": f"{peer_id:x}", "reason": str(rejection), "hint": hint}
-            _log.error("connection rejected by peer", extra={"kv": fields})
+                hint = "its peer URL belongs to another cluster: check --initial-cluster and --initial-cluster-token"
+                _log.error(LOG_OTHER_CLUSTER, extra={"kv": fields | {"hint": hint}})
+            else:
+                _log.error("connection rejected by peer", extra={"kv": fields})
 
     async def _end_as_removed(self, link: Link | None) -> None:
         """Only the peer knows whether an operator has removed this member, or an empty one has taken its place."""
@@ -273,6 +275,8 @@ class PeerManager:
     def known_members(self) -> peer_pb2.MembersResponse:
         return peer_pb2.MembersResponse(
             cluster_id=self.identity.cluster_id,
+            member_id=self.identity.member_id,
+            instance_id=self.instance_id,
             members=[each.to_record() for each in self.members],
             removed=self.members.removed,
             leader=self._rawnode.lead,
@@ -294,17 +298,16 @@ def removed(member_id: int) -> Removed:
 def replaced(member_id: int, new_id: int, data_dir: Path) -> DataDirectoryMismatch:
     return DataDirectoryMismatch(
         f"member {member_id:x} was replaced by {new_id:x}, because a process with its name and peer URL started with "
-        f"an empty data directory and --replace-lost-member. So the data in {data_dir} is outdated, and the cluster "
-        "has all of its acknowledged writes. Start the member with the volume of that process, or move this data away "
-        "and start it again with --replace-lost-member"
+        f"an empty data directory. So the data in {data_dir} is outdated, and the cluster has all of its acknowledged "
+        "writes. Start the member with the volume of that process, or move this data away and start it again"
     )
 
 
 def data_directory_mismatch(member_id: int) -> DataDirectoryMismatch:
     return DataDirectoryMismatch(
         f"member {member_id:x} joined the cluster with a different data directory. Its peers reject it, because it "
-        "has lost its votes and Raft log. If --data-dir is wrong, correct it. If the data is lost, replace the member: "
-        f"raftkv member remove {member_id:x}; raftkv member add; then start it with an empty data directory and "
-        "--initial-cluster-state=existing. With --replace-lost-member, the empty directory is enough. If the cluster "
-        "has never served clients, you can also empty the data directories of all members and restart them"
+        "has lost its votes and Raft log. If --data-dir is wrong, correct it. If the data is lost, start the member "
+        "with an empty data directory. With --replace-lost-member=false, first replace it: raftkv member remove "
+        f"{member_id:x}; raftkv member add. If the cluster has never served clients, you can also empty the data "
+        "directories of all members and restart them"
     )

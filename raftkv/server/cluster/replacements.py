@@ -1,4 +1,4 @@
-"""Replaces a member that has lost its data, at its own request (--replace-lost-member).
+"""Replaces a member that has lost its data, at its own request.
 
 The steps are those of `raftkv member replace`: `reconfiguration` removes the member and adds a learner, and the learner
 asks for its promotion. The learner's id is derived from the removed one, so the member list alone shows which steps

@@ -42,7 +42,7 @@ def reject_split(config: Config) -> None:
 def _hint(config: Config) -> str:
     flags = directory_flags(config)
     return (
-        f"Save what it has written: raftkv snapshot save split.db {flags}; then move its data away, and start it with "
-        "--replace-lost-member while the others run. To keep this side instead, stop the others for good, and delete "
+        f"Save what it has written: raftkv snapshot save split.db {flags}; then move its data away, and start it "
+        "while the others run. To keep this side instead, stop the others for good, and delete "
         f"{MemberPaths(config.data_dir).split}"
     )

@@ -21,7 +21,7 @@ from raftkv.rpc.codes import Code, RpcError
 from raftkv.server.bootstrap.data_dir import CorruptData, DirectoryLock, boot
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
 from raftkv.server.bootstrap.force_new_cluster import should_force
-from raftkv.server.bootstrap.initial_cluster import fetch_members, find_initial_cluster
+from raftkv.server.bootstrap.initial_cluster import fetch_members
 from raftkv.server.bootstrap.lost_member import LostMember
 from raftkv.server.bootstrap.peer_check import reject_if_peers_running
 from raftkv.server.conditions import Condition, Conditions
@@ -41,7 +41,7 @@ from raftkv.server.transport.protocol import REPAIR_NOTICE_INTERVAL_S
 from raftkv.storage.backend import CorruptionError, NoSpaceError
 from raftkv.storage.backend.integrity import check_directory, directory_bytes
 from raftkv.system.member_paths import MemberPaths
-from raftkv.system.paths import is_directory
+from raftkv.system.paths import exists, is_directory
 from raftkv.system.remedies import FULL_ERRNOS, remedy_for
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ RETRY_S: Final = (0.1, 5.0)
 """The first and the longest wait after all peers were tried."""
 PROGRESS_S: Final = 5.0
 WAITING: Final = "waiting without data"
-"""The start of `Startup.activity` under --replace-lost-member. The rest says why, and what to do."""
+"""The start of `Startup.activity` for a member without data. The rest says why, and what to do."""
 _FREE_SPACE: Final = "Free disk space for a second copy of the store and start it again, or salvage it to another disk"
 
 
@@ -135,14 +135,14 @@ class Startup:
                 verify_bootstrap(config)
             if should_force(config):
                 await reject_if_peers_running(config, self._tls)
-            if has_data:
+            paths = MemberPaths(config.data_dir)
+            if has_data or exists(paths.founder):
                 initial = None
-            elif not config.replace_lost_member:
-                initial = await find_initial_cluster(config, self._tls)
             elif (initial := await self._find_cluster_as_lost()) is None:
                 return await self._open(verify=verify)
             booted = boot(config, initial)
-            MemberPaths(config.data_dir).replacing.unlink(missing_ok=True)
+            paths.replacing.unlink(missing_ok=True)
+            paths.founder.unlink(missing_ok=True)
             clear_marker(config.data_dir)
             clear_conflict(config.data_dir)
         except OSError as failure:

@@ -54,7 +54,8 @@ MAX_QUEUED_BYTES: Final = 64 * MIB
 in flight to one follower (`Config.max_inflight_bytes`)."""
 CONNECT_TIMEOUT_S: Final = 2.0
 BACKOFF_FIRST_S: Final = 0.05
-BACKOFF_MAX_S: Final = 0.5
+BACKOFF_MAX_S: Final = 0.25
+"""Short, because a member that starts without data learns of its cluster from these calls."""
 PROBE_TIMEOUT_S: Final = SILENT_PROBES * PROBE_INTERVAL_S
 RTT_SAMPLES: Final = 16
 REPORT_EVERY_S: Final = 30.0

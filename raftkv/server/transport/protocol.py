@@ -66,6 +66,9 @@ TEXT_PROTOCOL: Final = "incompatible peer protocol"
 TEXT_NOT_LEADER: Final = "not the leader"
 TEXT_NO_DATA: Final = "this member has no data yet"
 
+LOG_OTHER_CLUSTER: Final = "request sent was ignored due to cluster ID mismatch"
+"""etcd's message. Launchers look for it, at the level error."""
+
 REPAIR_NOTICE_INTERVAL_S: Final = 2.0
 REPAIR_NOTICE_VALID_S: Final = 10.0
 """A member that is repairing its data tells its peers at that interval. After this long without a notice it is down."""

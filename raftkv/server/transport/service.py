@@ -338,4 +338,7 @@ def _hex(text: str | None) -> int:
 
 def _log_rejection(call: Call, reason: str) -> None:
     fields = {"peer": f"{caller_of(call):x}", "address": call.peer, "reason": reason}
-    _log.warning("rejected connection from peer", extra={"kv": fields})
+    is_mismatch = reason == protocol.TEXT_OTHER_CLUSTER  # etcd's message: scripts look for it
+    _log.warning(
+        "request cluster ID mismatch" if is_mismatch else "rejected connection from peer", extra={"kv": fields}
+    )

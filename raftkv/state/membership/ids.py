@@ -16,7 +16,7 @@ def added_member_id(peer_urls: Iterable[str], unix_time_s: int) -> int:
 
 
 def successor_id(lost_id: int, *, is_learner: bool = False) -> int:
-    """Id of the member that --replace-lost-member adds in place of a lost one. `is_learner`: it stays a learner."""
+    """Id of the member that is added in place of a lost one. `is_learner`: it stays a learner."""
     return _first_u64(lost_id.to_bytes(8, "big") + (b"learner" if is_learner else b"voter"))
 
 

@@ -8,6 +8,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from raftkv.system.member_paths import MemberPaths
+from raftkv.system.paths import exists
+
 RUN_MODULE: Final = (sys.executable, "-P", "-m")
 """Without -P, a file such as secrets.py in the working directory would be executed in place of Python's module."""
 SERVE: Final = (*RUN_MODULE, "raftkv", "serve")
@@ -59,6 +62,16 @@ class MemberConfig(NamedTuple):
 def initial_cluster(peer_urls: Mapping[str, str]) -> str:
     """The value of --initial-cluster, from member names and their peer URLs."""
     return ",".join(f"{name}={url}" for name, url in peer_urls.items())
+
+
+def mark_founder(data_dir: Path) -> None:
+    """Lets the first start of a cluster that the caller has just made up skip the search for members with data. Unlike
+    a flag, the mark goes with the directory. Does nothing if that exists."""
+    if not exists(data_dir):
+        paths = MemberPaths(data_dir)
+        data_dir.mkdir(0o700, parents=True)
+        paths.member.mkdir(0o700)
+        paths.founder.touch()
 
 
 def clean_environment(prefixes: tuple[str, ...] = SETTING_PREFIXES) -> dict[str, str]:

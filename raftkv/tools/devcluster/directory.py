@@ -37,10 +37,6 @@ DEFAULT_BASE_PORT: Final = 2379
 BEHIND_PROXY: Final = "127.0.0.2"
 """Where a member listens on its peer port, while its proxy has the advertised address."""
 _FORMAT: Final = 1
-_SETTINGS: Final = (
-    "--initial-auto-compaction-on-quota=true",
-    "--replace-lost-member=true",
-)
 _DESCRIPTION_NAME: Final = "cluster.json"
 
 
@@ -166,7 +162,7 @@ class LocalCluster:
         data_dir = member.data_dir.absolute()
         config = MemberConfig(member.name, data_dir, member.client_url, member.peer_url, peers, token=self.token)
         flags = config._replace(listen_peer_urls="" if direct else member.url_behind_proxy).flags()
-        return [*SERVE, *flags, *_SETTINGS]
+        return [*SERVE, *flags, "--initial-auto-compaction-on-quota=true"]
 
 
 def read_faults(path: Path) -> Faults:

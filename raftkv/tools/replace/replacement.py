@@ -28,7 +28,7 @@ _TRANSIENT: Final = (_UNHEALTHY, _CANNOT_PROMOTE, "not enough started members")
 def swap_members(client: Client, plan: Plan, notify: Callable[[str], None]) -> int:
     """Remove the old member and add the new one as a learner. Returns the new member's id. Raises EtcdError.
 
-    A member with --replace-lost-member may take either step first.
+    A member that is started without data may take either step first.
     """
     if (old := plan.old) is not None:
         try:

@@ -49,7 +49,7 @@ def test_the_leader_may_promote_the_learner_first(member: Server, monkeypatch: p
 
 
 def test_the_lost_member_may_take_both_steps_first(member: Server) -> None:
-    """With --replace-lost-member, after the command has made its plan."""
+    """After the command has made its plan."""
     url = Url.parse(f"http://127.0.0.1:{free_port()}")
     removed = MemberView(rpc_pb2.Member(ID=1, name="m"), None, "", is_connected=False)
     with Client(member.endpoint) as client:

@@ -85,7 +85,6 @@ def test_an_old_pod_that_restarts_finds_its_settings() -> None:
         "SCHEME": "http",
         "ETCD_INITIAL_CLUSTER_TOKEN": "raftkv-1",
         "ETCD_LEARNER_AUTO_PROMOTE": "true",
-        "ETCD_REPLACE_LOST_MEMBER": "true",
         "ETCD_AUTO_COMPACTION_MODE": "periodic",
         "ETCD_AUTO_COMPACTION_RETENTION": "1h",
         "ETCD_INITIAL_AUTO_COMPACTION_ON_QUOTA": "true",

@@ -52,7 +52,6 @@ class StatefulSet:
         self.config_map = {
             "ETCD_INITIAL_CLUSTER_TOKEN": "raftkv-1",
             "ETCD_LEARNER_AUTO_PROMOTE": "true",
-            "ETCD_REPLACE_LOST_MEMBER": "true",
             "ETCD_MAX_LEARNERS": "6",
             "ETCD_LOG_FORMAT": "json",
         }

@@ -11,7 +11,8 @@ from raftkv.raft import raft as raft_module
 from raftkv.raft.log import RaftLog
 from raftkv.raft.quorum import VoteResult
 from raftkv.raft.raft import Raft
-from raftkv.server.bootstrap import data_dir, initial_cluster
+from raftkv.server.bootstrap import data_dir, lost_member
+from raftkv.server.bootstrap.lost_member_decision import Place, decide
 from raftkv.server.cluster.inbox import Inbox
 from raftkv.server.cluster.reconfiguration import Reconfiguration
 from raftkv.server.transport import KnownDirectories
@@ -192,7 +193,7 @@ def snapshot_over_newer_state() -> Iterator[Replacement]:
 @bug("a member that lost its disk rejoins under its old id", operations="lose_disk", faults="kill partition")
 def wiped_member_admitted() -> Iterator[Replacement]:
     yield data_dir, "secrets", SimpleNamespace(randbits=lambda _bits: 1)  # all data directories have the same id
-    yield initial_cluster, "_reject_known", lambda *_: None
+    yield lost_member, "decide", lambda facts: decide(facts._replace(place=Place.NO_CLUSTER))
 
 
 @bug(

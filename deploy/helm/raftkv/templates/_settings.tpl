@@ -16,8 +16,6 @@ ETCD_INITIAL_CLUSTER_TOKEN: {{ include "raftkv.text" .Values.initialClusterToken
 ETCD_LEARNER_AUTO_PROMOTE: "true"
 # Enough to grow from one member to seven at once.
 ETCD_MAX_LEARNERS: "6"
-# A pod with an empty volume rejoins under a new id. A new cluster starts only when all pods run.
-ETCD_REPLACE_LOST_MEMBER: "true"
 ETCD_AUTO_COMPACTION_MODE: {{ .Values.autoCompactionMode | default "periodic" }}
 ETCD_AUTO_COMPACTION_RETENTION: {{ include "raftkv.text" .Values.autoCompactionRetention | default "1h" | quote }}
 # Near the quota, a cluster that was created with this compacts its oldest history.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
@@ -21,9 +21,9 @@ from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Service, build_routes
 from raftkv.server.bootstrap import initial_cluster as module
-from raftkv.server.bootstrap import peer_check
+from raftkv.server.bootstrap import lost_member, peer_check
 from raftkv.server.bootstrap.data_dir import boot
-from raftkv.server.bootstrap.initial_cluster import InitialCluster, find_initial_cluster, static_initial_cluster
+from raftkv.server.bootstrap.initial_cluster import InitialCluster, static_initial_cluster
 from raftkv.server.bootstrap.peer_check import reject_if_peers_running
 from raftkv.state.membership import Member
 from raftkv.storage.wal import Wal, WalIoError
@@ -81,8 +81,8 @@ async def c() -> AsyncIterator[FakePeer]:
 
 @pytest.fixture(autouse=True)
 def _no_long_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "RETRY_S", 0.01)
-    monkeypatch.setattr(module, "MAX_ATTEMPTS", 3)
+    monkeypatch.setattr(lost_member, "RETRY_S", 0.01)
+    monkeypatch.setattr(lost_member, "CALLED_WITHIN_S", -1.0)
 
 
 def config(directory: Path, members: str, *argv: str, state: str = "new", name: str = "a") -> Config:
@@ -91,10 +91,22 @@ def config(directory: Path, members: str, *argv: str, state: str = "new", name: 
     return load([*named, f"--initial-cluster={members}", f"--initial-cluster-state={state}", *argv], {})
 
 
-async def find(settings: Config, *peers: FakePeer) -> InitialCluster:
+async def find(settings: Config, *peers: FakePeer, on_wait=lambda _reason: None) -> InitialCluster:
+    """With --replace-lost-member=false. test_lost_member.py has the default."""
+
+    async def report(reason: str, _has_leader: bool) -> None:
+        on_wait(reason)
+
     for each in peers:
         await each.open()
-    return await find_initial_cluster(settings)
+    return await lost_member.LostMember(replace(settings, replace_lost_member=False), None, report).find_cluster()
+
+
+async def why_it_waits(settings: Config, *peers: FakePeer) -> str:
+    with pytest.raises(pytest.fail.Exception) as waiting:
+        await find(settings, *peers, on_wait=pytest.fail)
+    assert not settings.data_dir.exists()
+    return str(waiting.value)
 
 
 async def rejection(settings: Config, *peers: FakePeer) -> StartError:
@@ -168,6 +180,7 @@ def known(settings: Config, *, name: str = "", removed: bool = False, cluster_id
         members=[] if removed else records,
         removed=[initial.member_id] if removed else [],
         committed=9,
+        began_empty=True,
     )
 
 
@@ -187,20 +200,16 @@ async def test_member_that_lost_its_data_cannot_bootstrap_again(tmp_path: Path, 
     assert rejected.text == f"member {own:x} has already been bootstrapped, but {settings.data_dir} has no data for it"
     assert "correct --data-dir" in rejected.hint
     assert f"raftkv member remove {own:x}; raftkv member add a --peer-urls={OWN}" in rejected.hint
-    assert "--initial-cluster-state=existing" in rejected.hint
+    assert "without --replace-lost-member=false" in rejected.hint
 
 
 async def test_removed_member_cannot_bootstrap_again(tmp_path: Path, b: FakePeer) -> None:
     """CL-06."""
     settings = config(tmp_path, f"a={OWN},b={b.url}")
     b.response = known(settings, removed=True)
-    rejected = await rejection(settings, b)
-    assert rejected.text == (
-        f"member {static_initial_cluster(settings).member_id:x} has been permanently removed from the cluster"
-    )
-    assert "raftkv member add" in rejected.hint
+    assert "it was removed, or never added" in await why_it_waits(settings, b)
     b.response.members.append(member(7, OWN))
-    assert "A new member was added in its place" in (await rejection(settings, b)).hint
+    assert (await find(settings, b)).member_id == 7, "a new member was added in its place"
 
 
 def stale() -> peer_pb2.MembersResponse:
@@ -208,24 +217,33 @@ def stale() -> peer_pb2.MembersResponse:
     return peer_pb2.MembersResponse(cluster_id=0xABC, members=[member(7, OWN)])
 
 
-async def test_stale_minority_does_not_prevent_bootstrap(tmp_path: Path, b: FakePeer, c: FakePeer, caplog) -> None:
+async def test_stale_minority_does_not_prevent_bootstrap(tmp_path: Path, b: FakePeer, c: FakePeer) -> None:
     settings = config(tmp_path, f"a={OWN},b={b.url},c={c.url}")
     b.response, c.response = stale(), known(settings)
     assert await find(settings, b, c) == static_initial_cluster(settings)
-    [warning] = [each for each in caplog.records if "belong to another cluster" in each.message]
-    assert warning.kv["peers"] == {b.url: "abc"}
 
 
-async def test_bootstrap_waits_until_a_stale_majority_is_replaced(
-    tmp_path: Path, b: FakePeer, c: FakePeer, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_bootstrap_waits_beside_a_stale_majority(tmp_path: Path, b: FakePeer, c: FakePeer, caplog) -> None:
     """CL-05."""
     settings = config(tmp_path, f"a={OWN},b={b.url},c={c.url}")
     b.response, c.response = stale(), stale()
-    monkeypatch.setattr(module, "RETRY_S", 0)
-    monkeypatch.setattr(module._log, "error", lambda *_, **__: setattr(c, "response", known(settings)))
-    assert await find(settings, b, c) == static_initial_cluster(settings)
-    assert c.response == known(settings), "it did not wait"
+    assert "b belongs to a cluster with another --initial-cluster-token" in await why_it_waits(settings, b, c)
+    [error] = [each for each in caplog.records if each.levelname == "ERROR"]
+    assert error.message == "request sent was ignored due to cluster ID mismatch"
+    assert error.kv["cluster_ids"] == {"b": "abc", "c": "abc"}
+
+
+async def test_restored_peer_is_joined_and_not_outvoted(tmp_path: Path, b: FakePeer, c: FakePeer) -> None:
+    settings = config(tmp_path, f"a={OWN},b={b.url},c={c.url}")
+    b.response = known(settings)
+    b.response.began_empty = False
+    c.close()
+    assert (await find(settings, b)).joins
+
+
+async def test_peer_that_is_repairing_its_data_is_waited_for(tmp_path: Path, b: FakePeer) -> None:
+    b.response = Code.UNIMPLEMENTED
+    assert "b does not respond" in await why_it_waits(config(tmp_path, f"a={OWN},b={b.url}"), b)
 
 
 @pytest.mark.parametrize("cluster_id", [0, 0xABC], ids=["same settings", "edited --initial-cluster"])
@@ -285,28 +303,14 @@ async def test_join_retries_while_peers_are_unavailable(tmp_path: Path, b: FakeP
     assert (await finding).member_id == 9
 
 
-@pytest.mark.parametrize("is_partitioned", [False, True], ids=["no leader yet", "cut off from the others"])
-async def test_join_retries_while_peers_do_not_know_new_member(
-    tmp_path: Path, b: FakePeer, is_partitioned: bool
-) -> None:
-    others = f"b={b.url}" + (",c=http://127.0.0.1:7" if is_partitioned else "")
-    settings = config(tmp_path, f"a={OWN},{others}", state="existing")
-    known = [member(5, b.url), *([member(7, "http://127.0.0.1:7")] if is_partitioned else [])]
-    b.response = peer_pb2.MembersResponse(cluster_id=1, members=known, committed=3, leader=5 if is_partitioned else 0)
-    response = peer_pb2.MembersResponse(cluster_id=1, members=[*known, member(9, OWN)], committed=4, leader=5)
+async def test_join_retries_while_peers_without_a_leader_do_not_know_new_member(tmp_path: Path, b: FakePeer) -> None:
+    settings = config(tmp_path, f"a={OWN},b={b.url}", state="existing")
+    b.response = peer_pb2.MembersResponse(cluster_id=1, members=[member(5, b.url)], committed=3)
+    response = peer_pb2.MembersResponse(cluster_id=1, members=[member(5, b.url), member(9, OWN)], committed=4, leader=5)
     finding = asyncio.ensure_future(find(settings, b))
     await until(lambda: b.requests >= 2)
     b.response = response
     assert (await finding).member_id == 9
-
-
-async def test_mismatch_is_rejected_immediately_if_cluster_is_healthy(tmp_path: Path, b: FakePeer) -> None:
-    b.response = peer_pb2.MembersResponse(cluster_id=1, members=[member(5, b.url)], committed=3, leader=5)
-    assert (
-        "does not match the cluster"
-        in (await rejection(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b)).text
-    )
-    assert b.requests == 1
 
 
 async def test_second_url_is_tried_if_first_is_unreachable(tmp_path: Path, b: FakePeer) -> None:
@@ -317,49 +321,26 @@ async def test_second_url_is_tried_if_first_is_unreachable(tmp_path: Path, b: Fa
     assert initial.member_id == 9
 
 
-async def test_join_fails_after_all_attempts(tmp_path: Path, b: FakePeer) -> None:
-    """F-72."""
-    b.response = Code.UNAVAILABLE
-    rejected = await rejection(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b)
-    assert rejected.text == "cannot join the cluster: none of the members b responded"
-    assert "peer URLs" in rejected.hint
-    assert rejected.hint.endswith(f" {b.url}: not now")
-    assert b.requests == module.MAX_ATTEMPTS
-
-
-async def test_join_fails_if_url_is_not_a_raftkv_member(tmp_path: Path, b: FakePeer) -> None:
-    b.response = b"\xff no protobuf"
-    rejected = await rejection(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b)
-    assert rejected.text == "cannot join the cluster: none of the members b responded"
-    assert rejected.hint.endswith(f" {b.url}: the server at this URL is not a raftkv member")
-
-
-async def test_join_without_other_members_is_rejected(tmp_path: Path) -> None:
-    rejected = await rejection(config(tmp_path, f"a={OWN}", state="existing"))
-    assert "lists no other member" in rejected.text
-    assert "raftkv member add" in rejected.hint
-
-
 @pytest.mark.parametrize(
-    "members",
-    [
-        lambda b: [member(5, b, name="their b")],
-        lambda b: [member(5, b, name="their b"), member(9, "http://127.0.0.1:2")],
-        lambda b: [member(5, b, name="their b"), member(9, OWN), member(8, "http://127.0.0.1:8")],
-        lambda b: [member(5, b, "http://127.0.0.1:9", name="their b"), member(9, OWN)],
-    ],
-    ids=["not added", "at another URL", "one more", "more URLs"],
+    ("response", "reason"), [(Code.UNAVAILABLE, "b does not respond (not now)"), (b"\xff", "is not a raftkv member")]
 )
-async def test_initial_cluster_must_match_cluster_membership(
-    tmp_path: Path, b: FakePeer, members: Callable[[str], list[Any]]
-) -> None:
+async def test_join_waits_for_a_member(tmp_path: Path, b: FakePeer, response, reason: str) -> None:
     """F-72."""
-    b.response = peer_pb2.MembersResponse(cluster_id=1, members=members(b.url), committed=3)
+    b.response = response
+    assert reason in await why_it_waits(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b)
+
+
+async def test_join_without_other_members_waits_for_their_calls(tmp_path: Path) -> None:
+    assert "list them in --initial-cluster" in await why_it_waits(config(tmp_path, f"a={OWN}", state="existing"))
+
+
+@pytest.mark.parametrize("others", [[], [member(9, "http://127.0.0.1:2")]], ids=["not added", "at another URL"])
+async def test_member_must_have_been_added(tmp_path: Path, b: FakePeer, others: list[Any]) -> None:
+    """F-72."""
+    members = [member(5, b.url, name="their b"), *others]
+    b.response = peer_pb2.MembersResponse(cluster_id=1, members=members, committed=3, leader=5)
     rejected = await rejection(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b)
-    assert rejected.text.startswith(
-        "--initial-cluster does not match the cluster: it lists 2 members, and the cluster has "
-    )
-    assert f"their b={b.url}" in rejected.text
+    assert "it was removed, or never added" in rejected.text
     assert "raftkv member add" in rejected.hint
 
 
@@ -369,7 +350,7 @@ async def test_member_cannot_rejoin_with_empty_data_directory(tmp_path: Path, b:
         cluster_id=1, members=[member(5, b.url, name="b", data_id=1), member(9, OWN, name="a", data_id=77)], committed=3
     )
     rejected = await rejection(config(tmp_path, f"a={OWN},b={b.url}", state="existing"), b)
-    assert rejected.text == "member 9 has already joined with a different data directory"
+    assert rejected.text.startswith("member 9 has already been bootstrapped")
     assert f"raftkv member remove 9; raftkv member add a --peer-urls={OWN}" in rejected.hint
 
 
@@ -394,7 +375,7 @@ async def test_cluster_at_a_stale_address_is_not_joined(tmp_path, b, monkeypatch
 
     monkeypatch.setattr(socket, "getaddrinfo", name_server_is_down)
     assert (await module.fetch_members(url)).cluster_id == 1, "the address is still known"
-    assert "name resolution" in str(await rejection(settings, b))
+    assert "name resolution" in await why_it_waits(settings, b)
 
 
 # --- before --force-new-cluster ---------------------------------------------------------------------------------------
@@ -515,9 +496,3 @@ async def test_a_slow_name_server_does_not_make_a_member_look_absent(
     with closing(peer):
         url = peer.url.replace("127.0.0.1", "members.test")
         assert (await module.fetch_members(url, 15, allow_stale=allow_stale)).cluster_id == 7
-
-
-async def test_force_is_rejected_without_data_if_the_member_may_be_a_lost_one(tmp_path: Path) -> None:
-    """It would join its cluster, and then remove all other members."""
-    with pytest.raises(StartError, match="has none"):
-        await force(config(tmp_path, f"a={OWN}", "--force-new-cluster", "--replace-lost-member"))

@@ -12,7 +12,7 @@ from raftkv.config import load
 from raftkv.errors import StartError
 from raftkv.pb.peer_pb2 import MemberRecord, MembersResponse, ReplaceRequest
 from raftkv.rpc.codes import Code, RpcError
-from raftkv.server.bootstrap import lost_member
+from raftkv.server.bootstrap import initial_cluster, lost_member
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.bootstrap.initial_cluster import InitialCluster, static_initial_cluster
 from raftkv.server.bootstrap.lost_member import LostMember
@@ -34,7 +34,7 @@ class Peers:
 
     def __init__(self, directory: Path) -> None:
         flags = ["--name=c", f"--data-dir={directory}", f"--initial-advertise-peer-urls={OWN}"]
-        self.config = load([*flags, f"--initial-cluster=a={A},b={B},c={OWN}", "--replace-lost-member"], {})
+        self.config = load([*flags, f"--initial-cluster=a={A},b={B},c={OWN}"], {})
         self.paths = MemberPaths(directory)
         self.founding = static_initial_cluster(self.config)
         self.ids = {each.peer_urls[0]: each.id for each in self.founding.members}
@@ -96,8 +96,8 @@ class Peers:
 @pytest.fixture
 def peers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Peers:
     peers = Peers(tmp_path)
-    monkeypatch.setattr(lost_member, "fetch_members", peers.fetch_members)
-    monkeypatch.setattr(lost_member, "CALLED_WITHIN_S", 0.0)
+    monkeypatch.setattr(initial_cluster, "fetch_members", peers.fetch_members)
+    monkeypatch.setattr(lost_member, "CALLED_WITHIN_S", -1.0)
     return peers
 
 
@@ -151,7 +151,7 @@ async def test_a_member_takes_the_ids_that_the_cluster_has(peers: Peers, other: 
 
 
 async def test_members_of_another_cluster_are_neither_joined_nor_ignored(peers: Peers) -> None:
-    peers.lead(peers.published(), cluster_id=7, token_id=7)
+    peers.lead(peers.published(ID=7), cluster_id=7, token_id=7)
     await peers.waits("a belongs to a cluster with another --initial-cluster-token")
     peers.config = replace(peers.config, initial_cluster_state="existing")
     peers.responses[B] = peers.view()
@@ -159,7 +159,9 @@ async def test_members_of_another_cluster_are_neither_joined_nor_ignored(peers: 
     assert not peers.requests
 
 
-async def test_a_member_that_calls_during_a_survey_is_asked_before_founding(peers: Peers) -> None:
+@pytest.mark.parametrize("may_replace", [True, False])
+async def test_a_member_that_calls_during_a_survey_is_asked_before_founding(peers: Peers, may_replace: bool) -> None:
+    peers.config = replace(peers.config, replace_lost_member=may_replace)
     peers.caller = UNLISTED
     await peers.waits(f"the member at {UNLISTED} does not respond")
 
@@ -192,6 +194,28 @@ async def test_data_that_appears_is_used_and_no_longer_denied(peers: Peers) -> N
     call = FakeCall()
     peers.member.service().methods[0].handler(call, b"")
     assert call.failure != (Code.UNAVAILABLE, TEXT_NO_DATA)
+
+
+async def test_force_new_cluster_founds_only_if_no_member_has_data(peers: Peers) -> None:
+    """Otherwise it would join its cluster, and then remove all other members."""
+    peers.config = replace(peers.config, force_new_cluster=True)
+    assert await peers.start() == peers.founding
+    peers.lead(peers.published())
+    with pytest.raises(StartError, match="needs the data of an existing member"):
+        await peers.start()
+    assert not peers.requests
+
+
+@pytest.mark.parametrize("has_leader", [False, True])
+async def test_service_manager_may_start_the_next_member_unless_there_is_a_leader(
+    peers: Peers, monkeypatch: pytest.MonkeyPatch, has_leader: bool
+) -> None:
+    """The leader may be missing because the others are started after this one."""
+    notified: list[str] = []
+    monkeypatch.setattr(lost_member, "notify", notified.append)
+    peers.responses[A] = peers.view(peers.published(), leader=peers.ids[A] * has_leader)
+    await peers.waits("not now" if has_leader else "have a leader")
+    assert notified == ([] if has_leader else ["READY=1"])
 
 
 # --- replacing

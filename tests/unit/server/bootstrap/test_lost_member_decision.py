@@ -9,13 +9,14 @@ from raftkv.server.bootstrap.lost_member_decision import Decision, Facts, Place,
 FIRST_START = Facts(
     Place.NO_CLUSTER,
     is_new=True,
+    may_replace=True,
     has_heard_callers=True,
     have_all_responded=True,
     has_leader=False,
     is_same_founding=False,
 )
 LATE_FOUNDER = FIRST_START._replace(place=Place.UNUSED, is_same_founding=True)
-ALL_FACTS = [Facts(place, *flags) for place in Place for flags in product((False, True), repeat=5)]
+ALL_FACTS = [Facts(place, *flags) for place in Place for flags in product((False, True), repeat=6)]
 
 
 @pytest.mark.parametrize(
@@ -36,6 +37,10 @@ ALL_FACTS = [Facts(place, *flags) for place in Place for flags in product((False
         (FIRST_START._replace(place=Place.VACATED, has_leader=True), Decision.REPLACE),
         (FIRST_START._replace(place=Place.NOBODY, has_leader=True), Decision.WAIT_FOR_OPERATOR),
         (FIRST_START._replace(place=Place.OTHER_MEMBER, has_leader=True), Decision.WAIT_FOR_OPERATOR),
+        (FIRST_START._replace(may_replace=False, has_heard_callers=False), Decision.ASK_AGAIN),
+        (FIRST_START._replace(may_replace=False, place=Place.USED), Decision.EXIT),
+        (FIRST_START._replace(may_replace=False, place=Place.NOBODY), Decision.WAIT_FOR_OPERATOR),
+        (FIRST_START._replace(may_replace=False, place=Place.NOBODY, has_leader=True), Decision.EXIT),
     ],
 )
 def test_decisions(facts: Facts, decision: Decision) -> None:
@@ -54,3 +59,7 @@ def test_no_cluster_is_founded_beside_other_data() -> None:
         if decide(facts) is Decision.BOOTSTRAP:
             assert facts.is_new
             assert facts.has_heard_callers if facts.place is Place.NO_CLUSTER else facts.is_same_founding
+
+
+def test_the_membership_is_changed_only_if_the_settings_allow_it() -> None:
+    assert all(facts.may_replace for facts in ALL_FACTS if decide(facts) is Decision.REPLACE)

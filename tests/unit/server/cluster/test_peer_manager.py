@@ -293,7 +293,10 @@ async def test_other_rejections_are_logged_periodically(harness: Harness, caplog
     harness.peer_manager.on_rejected(harness.other, Rejected(Code.FAILED_PRECONDITION, "incompatible peer protocol"))
     now += 31.0
     harness.peer_manager.on_rejected(harness.peer, RejectedByCluster(Code.FAILED_PRECONDITION, "cluster ID mismatch"))
-    logged = [record.__dict__["kv"] for record in caplog.records if "rejected by peer" in record.getMessage()]
+    errors = [record for record in caplog.records if record.levelname == "ERROR"]
+    mismatch = "request sent was ignored due to cluster ID mismatch"
+    assert [each.getMessage() for each in errors] == [mismatch, "connection rejected by peer", mismatch]
+    logged = [each.kv for each in errors]
     assert [each["peer"] for each in logged] == [f"{harness.peer:x}", f"{harness.other:x}", f"{harness.peer:x}"]
     assert "--initial-cluster" in logged[0]["hint"]
     assert not harness.node.stopped.done()

@@ -11,6 +11,7 @@ import socket
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
+from unittest.mock import AsyncMock
 
 from raftkv.api.errors import status_of
 from raftkv.api.registry_counts import new_registry_counts
@@ -20,7 +21,8 @@ from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import NOBODY
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import MethodKind, build_routes
-from raftkv.server import Node, boot, find_initial_cluster
+from raftkv.server import Node, boot
+from raftkv.server.bootstrap.lost_member import LostMember
 from raftkv.state.apply import Kind
 from raftkv.state.membership import Member
 from tests.support.async_waiting import until
@@ -70,7 +72,9 @@ class InProcessMember:
         loop = asyncio.get_running_loop()
         named = (f"--name={self.name}", f"--data-dir={self.directory}", f"--initial-advertise-peer-urls={self.url}")
         config = load([*named, f"--listen-peer-urls={self.url}", *SETTINGS, *self.settings, *flags], {})
-        initial = None if config.has_data() else await find_initial_cluster(config)
+        initial = None
+        if config.initial_cluster_state == "existing":
+            initial = await LostMember(config, None, AsyncMock()).find_cluster()
         self.node = Node(loop, config, boot(config, initial), status_of)
         sock, self._sock = self._sock or bound_socket(self.port), None
         routes = build_routes((self.node.peer_service.service(no_inspection),))
