@@ -116,6 +116,7 @@ async def _run(config: Config) -> int:
             await opener.server.drain(briefly=True)
             for sender in senders:
                 await sender.close()
+    opener.starting.conditions = node.conditions
     _watch_disks(node, booted)
     node.lifecycle.spawn(renew_self_signed(config))
     node.lifecycle.spawn(watch_files(tls))
@@ -206,13 +207,13 @@ class _Opener:
         self.server = listeners.Serving(asyncio.get_running_loop(), config, listeners.bind(config), tls)
         self._config = config
         self._startup = Startup(config, tls.to_peers, self._on_busy, self._serve_peers)
-        self._starting = Starting(config, self._startup)
+        self.starting = Starting(config, self._startup)
         self._serves_probes = False
 
     async def update_client_ports(self) -> None:
         """Raises StartError."""
         if self._startup.conditions.allowed.ports:
-            await self.server.hold_clients(self._starting.must_wait, self._starting.routes(), self._starting.handle)
+            await self.server.hold_clients(self.starting.must_wait, self.starting.routes(), self.starting.handle)
         else:
             await self.server.close_clients()
 
@@ -231,7 +232,6 @@ class _Opener:
         if has_run:  # else the directory is new, or etcd's
             record_crashes(crash_file)
         booted = await self._startup.open(crashed=bool(crash))
-        self._starting.has_store = True
         await self.update_client_ports()
         if not has_run:
             record_crashes(crash_file)
@@ -244,10 +244,10 @@ class _Opener:
         await self.update_client_ports()
         if not self._serves_probes:
             self._serves_probes = True
-            await self.server.open_probes(self._starting.handle)
+            await self.server.open_probes(self.starting.handle)
 
     async def _serve_peers(self, service: Service) -> None:
-        await self.server.open_peers(service, self._starting.handle)
+        await self.server.open_peers(service, self.starting.handle)
 
 
 def new_node(config: Config, booted: Booted, signed_tokens: SignedTokens | None, to_peers: Tls | None) -> Node:

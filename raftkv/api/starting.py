@@ -17,6 +17,7 @@ from raftkv.rpc.causes import TEXT_STARTING
 from raftkv.rpc.codes import Code
 from raftkv.rpc.opening import OWN_OPENING
 from raftkv.rpc.service import Method
+from raftkv.server.conditions import Condition, Conditions
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -44,18 +45,23 @@ class Starting:
     def __init__(self, config: Config, startup: Startup) -> None:
         self._config = config
         self._startup = startup
-        self.has_store = False
-        """`startup` has finished."""
+        self.conditions: Conditions | None = None
+        """Those of the node, once `startup` has finished."""
 
     @property
     def activity(self) -> str:
-        if self.has_store:
-            return "waiting for a quorum, or catching up"
-        return self._startup.activity or "waiting for its peers"
+        usual = "waiting for its peers" if self.conditions is None else "waiting for a quorum, or catching up"
+        return self._long_activity() or usual
+
+    def _long_activity(self) -> str:
+        if self.conditions is None:
+            return self._startup.activity
+        reason = self.conditions.reason(Condition.APART) or self.conditions.reason(Condition.VERIFYING)
+        return reason.removeprefix("this member is ")
 
     def must_wait(self, opening: Opening) -> bool:
         """During a check or a repair probes get a response, so that no supervisor interrupts it."""
-        return must_wait(opening, answers_probes=bool(self._startup.activity) and not self.has_store)
+        return must_wait(opening, answers_probes=bool(self._long_activity()))
 
     def routes(self) -> Routes:
         """Every method, with a rejection."""

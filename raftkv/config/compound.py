@@ -64,7 +64,7 @@ _ALL: Final = {"AllAlpha": "alpha", "AllBeta": "beta"}
 
 
 def parse_feature_gates(text: str, old_flags: Mapping[str, Given]) -> dict[str, bool]:
-    """The gates that are set -> on or off. `old_flags`: gates that were set by an etcd 3.5 flag."""
+    """The gates and stages that are named -> on or off. `old_flags`: gates that were set by an etcd 3.5 flag."""
     chosen = _named_gates(text)
     for name, given in old_flags.items():
         if name in chosen:
@@ -72,7 +72,15 @@ def parse_feature_gates(text: str, old_flags: Mapping[str, Given]) -> dict[str, 
                 f"{given.origin} and --feature-gates={name} set the same thing", f"Remove {given.origin}."
             )
         chosen[name] = given.value
-    return _with_stages(chosen)
+    return chosen
+
+
+def format_feature_gates(gates: Mapping[str, bool], *, verifies: bool) -> str:
+    """The value of --feature-gates that has this effect. `verifies`: see `Config.verifies_at_start`."""
+    changed = {name: is_on for name, is_on in gates.items() if is_on != FEATURE_GATES[name].default}
+    if not verifies:
+        changed["InitialCorruptCheck"] = False
+    return ",".join(f"{name}={str(is_on).lower()}" for name, is_on in changed.items())
 
 
 def _named_gates(text: str) -> dict[str, bool]:
@@ -88,7 +96,7 @@ def _named_gates(text: str) -> dict[str, bool]:
     return chosen
 
 
-def _with_stages(chosen: Mapping[str, bool]) -> dict[str, bool]:
+def with_stages(chosen: Mapping[str, bool]) -> dict[str, bool]:
     """Replaces AllAlpha and AllBeta by those of their gates that are not named."""
     stages = {_ALL[name]: value for name, value in chosen.items() if name in _ALL}
     by_stage = {gate.name: stages[gate.stage] for gate in FEATURE_GATES.values() if gate.stage in stages}

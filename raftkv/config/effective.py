@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Final, Literal, NamedTuple
 
+from raftkv.config.compound import format_feature_gates
 from raftkv.config.durations import format_duration
 from raftkv.config.inputs import Inputs
 from raftkv.config.model import Config
 from raftkv.config.settings import SECOND_NS
-from raftkv.config.tables import FEATURE_GATES, SETTINGS
+from raftkv.config.tables import SETTINGS
 
 HIDDEN: Final = "***"
 _SECRETS: Final = frozenset({"discovery-password", "discovery-token", "discovery", "discovery-proxy"})
@@ -47,7 +48,6 @@ def _computed(config: Config) -> dict[str, str]:
         "raft-read-timeout": config.raft_read_timeout_s,
         "raft-write-timeout": config.raft_write_timeout_s,
     }
-    gates = (name for name, is_on in config.feature_gates.items() if is_on != FEATURE_GATES[name].default)
     return {name: format_duration(round(value * SECOND_NS)) for name, value in seconds.items()} | {
         "data-dir": str(config.data_dir),
         "wal-dir": str(config.wal_dir),
@@ -55,7 +55,7 @@ def _computed(config: Config) -> dict[str, str]:
         "quota-backend-bytes": str(config.quota_backend_bytes or -1),
         "snapshot-count": str(config.snapshot_count),
         "compaction-batch-limit": str(config.compaction_batch_limit),
-        "feature-gates": ",".join(f"{name}={str(config.feature_gates[name]).lower()}" for name in gates),
+        "feature-gates": format_feature_gates(config.feature_gates, verifies=config.verifies_at_start),
     }
 
 

@@ -11,6 +11,7 @@ from typing import Any, Final
 from raftkv.config.capabilities import UNSUPPORTED, Unsupported
 from raftkv.config.checks import MAX_QUOTA_BYTES, CheckContext, check_all
 from raftkv.config.compound import (
+    format_feature_gates,
     parse_allowed,
     parse_auth_token,
     parse_auto_compaction,
@@ -19,6 +20,7 @@ from raftkv.config.compound import (
     parse_initial_cluster,
     parse_log_rotation,
     parse_rate_limit_overrides,
+    with_stages,
 )
 from raftkv.config.durations import format_duration, parse_duration
 from raftkv.config.environment import file_named, read_environ
@@ -95,9 +97,6 @@ def _canonical(values: Mapping[str, Any]) -> dict[str, Any]:
     if compaction is not None:
         retention = str(compaction.revisions or format_duration(round(compaction.period_s * SECOND_NS)))
     quota = _quota(values["quota-backend-bytes"])
-    gates = (
-        f"{name}={str(on).lower()}" for name, on in values["feature-gates"].items() if on != FEATURE_GATES[name].default
-    )
     options = dict(token.options)
     if "ttl" in options:
         options["ttl"] = format_duration(parse_duration(options["ttl"]))
@@ -105,7 +104,7 @@ def _canonical(values: Mapping[str, Any]) -> dict[str, Any]:
         "auto-compaction-mode": "revision" if compaction is not None and compaction.revisions else "periodic",
         "auto-compaction-retention": retention,
         "quota-backend-bytes": 0 if quota == DEFAULT_QUOTA_BYTES else quota or -1,
-        "feature-gates": ",".join(gates),
+        "feature-gates": format_feature_gates(values["feature-gates"], verifies=values["verifies-at-start"]),
         "auth-token": ",".join((token.kind, *(f"{name}={text}" for name, text in sorted(options.items())))),
     }
 
@@ -206,8 +205,9 @@ def _fill_in(values: dict[str, Any], inputs: Inputs) -> None:
     if not members and not (values["discovery"] or values["discovery-endpoints"] or values["discovery-srv"]):
         members = {values["name"]: values["initial-advertise-peer-urls"]}
     values["initial-cluster"] = members
-    gates = {gate.name: gate.default for gate in FEATURE_GATES.values()}
-    values["feature-gates"] = gates | read(partial(parse_feature_gates, old_flags=inputs.gates), "feature-gates")
+    chosen = read(partial(parse_feature_gates, old_flags=inputs.gates), "feature-gates")
+    values["feature-gates"] = {gate.name: gate.default for gate in FEATURE_GATES.values()} | with_stages(chosen)
+    values["verifies-at-start"] = chosen.get("InitialCorruptCheck", True)
     values["auto-compaction"] = read(parse_auto_compaction, "auto-compaction-mode", "auto-compaction-retention")
     values["auth-token"] = read(parse_auth_token, "auth-token")
     values["rate-limit-overrides"] = read(parse_rate_limit_overrides, "rate-limit-overrides")
@@ -342,6 +342,7 @@ def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) ->
         auto_repair_timeout_s=seconds("auto-repair-timeout"),
         value_compression=take("value-compression"),
         feature_gates=take("feature-gates"),
+        verifies_at_start=take("verifies-at-start"),
         rpc_server=take("rpc-server"),
         listen_client_urls=take("listen-client-urls"),
         advertise_client_urls=take("advertise-client-urls"),

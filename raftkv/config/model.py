@@ -162,6 +162,8 @@ class Config:
     """zstd or none."""
     feature_gates: Mapping[str, bool]
     """Every known gate."""
+    verifies_at_start: bool
+    """Verify the whole store before serving. Only an explicit InitialCorruptCheck=false turns that off."""
     rpc_server: str
     """native or grpcio."""
 

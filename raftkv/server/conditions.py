@@ -23,6 +23,7 @@ class Condition(Enum):
     VERIFYING = "this member is verifying its store"
     REPAIRING = "this member is repairing its data"
     WITHOUT_DATA = "this member is waiting without data"
+    APART = "this member is waiting, because it was restored apart from running members that --initial-cluster names"
     STARTING = "this member is starting"
     STOPPING = "this member is stopping"
     LAGGING = "this member is behind with applying entries"
@@ -62,9 +63,10 @@ _NOT_READY: Final = Allowed(ready=False, leadership=False)
 _NO_CLIENTS: Final = _NOT_READY._replace(clients=False, streams=False)
 
 ALLOWED: Final[Mapping[Condition, Allowed]] = {
-    Condition.VERIFYING: _NOT_READY,
+    Condition.VERIFYING: _NO_CLIENTS._replace(data=False, snapshots=False),
     Condition.REPAIRING: _NOT_READY,
     Condition.WITHOUT_DATA: _NOT_READY,
+    Condition.APART: _NO_CLIENTS,
     Condition.STARTING: _NOT_READY,
     Condition.STOPPING: _NOT_READY,
     Condition.LAGGING: Allowed(leadership=False),
@@ -101,6 +103,10 @@ class Conditions:
         if is_active != was_active:
             self.allowed = self._combine()
             self.changed.emit(self.allowed)
+
+    def reason(self, condition: Condition) -> str:
+        """Empty unless it is active."""
+        return self._reasons.get(condition, "")
 
     def describe(self) -> dict[str, str]:
         """The reasons, by the names of the active conditions."""

@@ -32,6 +32,7 @@ from raftkv.server.cluster.leader_priority import LeaderPriority
 from raftkv.server.cluster.leadership import Leadership
 from raftkv.server.cluster.lease_checkpoints import LeaseCheckpoints
 from raftkv.server.cluster.lease_keeper import LeaseKeeper
+from raftkv.server.cluster.named_members import NamedMembers
 from raftkv.server.cluster.peer_manager import PeerManager
 from raftkv.server.cluster.promotions import Promotions
 from raftkv.server.cluster.publish import Publisher
@@ -61,6 +62,7 @@ from raftkv.server.integrity.content_hashes import ContentHashes
 from raftkv.server.integrity.divergence import Divergence
 from raftkv.server.integrity.histories import Histories
 from raftkv.server.integrity.lost_votes import record_lost_vote
+from raftkv.server.integrity.start_verification import StartVerification
 from raftkv.server.lifecycle import Lifecycle
 from raftkv.server.maintenance.autocompact import AutoCompactor, make_plan, revision_by_age
 from raftkv.server.maintenance.checkpoints import Checkpoints
@@ -150,6 +152,8 @@ class Node:
         self._last_tick_s = loop.time()
         self._tick_timer: asyncio.TimerHandle | None = None
         self._ticked: Hook[[float]] = Hook()
+        self._maintained: Hook[[float]] = Hook()
+        """The ticks once the store is verified, for parts that read all of it."""
         self._set_state(booted)
         self._make_raft()
         self._make_apply()
@@ -170,6 +174,7 @@ class Node:
         self._ticked.subscribe(self.authenticator.on_tick, self.slow_requests.on_tick)
         self._prepare_repairs(booted)
         self._make_conditions()
+        self._make_start_checks(booted, to_peers)
         self.quota.update()
 
     # --- building the parts -------------------------------------------------------------------------------------------
@@ -271,7 +276,7 @@ class Node:
             backend, self.scheduler, writers, self.checkpoints, rebindables, fail, self._swap_lock
         )
         converter = Converter(backend, self.applier.versions, partial(self.defragment, converts=True), self.lifecycle)
-        self._ticked.subscribe(converter.on_tick, self.scrubber.on_tick)
+        self._maintained.subscribe(converter.on_tick, self.scrubber.on_tick)
         self._lease_checkpoints = LeaseCheckpoints(
             self.raft,
             self.lessor,
@@ -444,7 +449,7 @@ class Node:
             self.history, self.quota, self.lifecycle, self.defragmenter, self.defragment, self.propose, is_full
         )
         self.history_forecast = HistoryForecast(self.history, config.auto_compaction, clock)
-        self._ticked.subscribe(self._limit_history)
+        self._maintained.subscribe(self._limit_history)
 
     def _limit_history(self, now: float) -> None:
         if self.compacts_on_quota:
@@ -529,7 +534,7 @@ class Node:
             links=self.peer_manager.links.describe(),
             pins_leader=self.leadership.is_pinned(),
             is_history_expendable=self.store.is_history_expendable,
-            cannot_apply=bool(self._why_not_applying()),
+            cannot_apply=bool(self._why_not_applying()) or Condition.VERIFYING in self.conditions,
             not_serving={} if self.conditions.allowed.ready else self.conditions.describe(),
         )
 
@@ -570,6 +575,16 @@ class Node:
         self._lost_history = LostHistory(self.store, self.alarms, self.propose, on_lost_history)
         self.peer_manager.store_replaced.subscribe(self._lost_history.check)
         self._ticked.subscribe(poll, self._lost_history.check)
+
+    def _make_start_checks(self, booted: Booted, tls: Tls | None) -> None:
+        self.named_members = NamedMembers(self.config, self.peer_manager, self.conditions, self.lifecycle, tls)
+        self._ticked.subscribe(self.named_members.on_tick)
+        self._verification = None
+        if self.config.verifies_at_start and not booted.is_verified:
+            hand_over = partial(self.leadership.hand_over, "while the store is verified")
+            self._verification = StartVerification(
+                self.backend, self._pausables, self._swap_lock, self.conditions, self.lifecycle, hand_over
+            )
 
     def _why_not_applying(self) -> str:
         return self.disk_stall.reason or (Condition.FULL.value if self.disk.state is DiskState.EXHAUSTED else "")
@@ -622,11 +637,12 @@ class Node:
     # --- start and stop -----------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Join an election, replay the log, and publish this member. Afterwards clients can be served.
+        """Join an election, verify the store, replay the log, and publish this member. Then clients can be served.
 
         The peer URLs must be served already. If the member stops first, raises the reason.
         """
         clear_marker_if_unset(self.config)
+        await self.named_members.await_none_apart()  # before the first tick, from which leases would run out
         self.peer_manager.update_links()
         self._tick_timer = self.loop.call_later(self.config.heartbeat_interval_ms / 1000, self._tick)
         self.peer_manager.first_election.start()
@@ -634,6 +650,9 @@ class Node:
         self.disk.check()  # starts allocating the next segment
         self._update_allowance()
         self.raft.wake()
+        if self._verification is not None:
+            await self._verification.run()
+        self._ticked.subscribe(self._maintained.emit)
         self.compactor.wake()
         self._lost_history.check()
         await self._publish()

@@ -1,11 +1,15 @@
-"""The first member of a grown cluster starts empty while the others are down, and founds it again."""
+"""Two clusters with one id: the first member of a grown cluster starts empty while the others are down, or a snapshot
+is restored on each machine without the member list."""
 
+import json
 import re
 import shlex
+import shutil
 from collections.abc import Callable
 
 import pytest
 
+from raftkv.pb import inspect_pb2
 from tests.support.cli import run_cli
 from tests.support.cluster import Cluster, Member
 from tests.support.old_releases import FORMAT_1, Releases
@@ -46,7 +50,6 @@ def _wait_until_asked_repeatedly(member: Member) -> None:
 
 
 def _replace(cluster: Cluster, member: Member) -> None:
-    member.once = ("--replace-lost-member",)
     cluster.restart(member)
     assert member.client.value(b"kept") == b"v"
 
@@ -129,3 +132,96 @@ def test_a_leftover_member_that_still_names_a_leader_does_not_stop_it(new_cluste
     first.start()
     leftover.resume()
     _wait_until_asked_repeatedly(first)
+
+
+# --- restored apart
+
+
+def _restored_apart(new_cluster: NewCluster, tmp_path, *, is_copied: bool = False) -> Cluster:
+    """Three stopped members, whose settings name each other. Each directory has only the member `default`."""
+    source = new_cluster(1, program=RAFTKV).start().members[0]
+    source.client.put(b"kept")
+    backup = str(tmp_path / "backup.db")
+    assert run_cli(("snapshot", "save", backup, f"--endpoints={source.endpoint}")).returncode == 0
+    cluster = new_cluster(3, program=RAFTKV)
+    for each in cluster.members:
+        if is_copied and each is not cluster.members[0]:
+            shutil.copytree(cluster.members[0].data_dir, each.data_dir)
+        else:
+            assert run_cli(("snapshot", "restore", backup, f"--data-dir={each.data_dir}")).returncode == 0
+    return cluster
+
+
+def _status(*members: Member) -> tuple[int, str]:
+    done = run_cli(("status", f"--endpoints={','.join(each.endpoint for each in members)}"))
+    return done.returncode, " ".join((done.stdout + done.stderr).decode().split())
+
+
+def _only_itself(member: Member) -> None:
+    member.once = (f"--initial-cluster={member.name}={member.peer_url}",)
+
+
+@pytest.mark.parametrize("is_copied", [False, True], ids=["restored on each", "restored once and copied"])
+def test_restored_member_does_not_serve_beside_a_named_one(new_cluster: NewCluster, tmp_path, is_copied: bool) -> None:
+    first, second, _ = _restored_apart(new_cluster, tmp_path, is_copied=is_copied).members
+    first.start()  # the others may be gone for good
+    second.spawn()
+    second.wait_logged("--initial-cluster names members of another cluster", START_S)
+    code, said = _status(second)
+    assert code != 0
+    assert f"--initial-cluster names: {first.name}. Stop all members, and restore each again" in said
+
+    first.terminate()
+    first.start()  # a member that has served is not kept out by one that waits
+    assert first.client.value(b"kept") == b"v"
+
+
+def test_restored_member_serves_once_the_others_are_stopped(new_cluster: NewCluster, tmp_path) -> None:
+    first, second, _ = _restored_apart(new_cluster, tmp_path).members
+    first.start()
+    second.spawn()
+    second.wait_logged("--initial-cluster names members of another cluster", START_S)
+    first.terminate()
+    second.wait_serving()
+    assert second.client.value(b"kept") == b"v"
+
+
+def test_restored_member_is_not_apart_from_itself(new_cluster: NewCluster, tmp_path) -> None:
+    """Its settings have another name for it, and another spelling of its URL."""
+    member = _restored_apart(new_cluster, tmp_path).members[0]
+    member.initial_cluster = f"other={member.peer_url.replace('127.0.0.1', 'localhost')}"
+    member.start()
+    assert _status(member)[0] == 0
+
+
+def test_members_that_serve_apart_are_never_healthy(new_cluster: NewCluster, tmp_path) -> None:
+    """The second did not see the first at its start."""
+    first, second, _ = _restored_apart(new_cluster, tmp_path).members
+    for each in (first, second):
+        _only_itself(each)
+        each.start()
+    assert _status(first)[0] == 0
+    by_name = run_cli(("status", f"--endpoints={first.endpoint},localhost:{first.client_port}"))
+    assert by_name.returncode == 0, "two endpoints of one member are no split"
+    code, said = _status(first, second)
+    assert (code, said.startswith("The cluster is split")) == (6, True), said
+
+    first.terminate()
+    first.start()  # now it names the others
+    diagnose = first.client.calls.Inspect.Cluster
+    wait_until("the console says so", lambda: "is split" in diagnose(inspect_pb2.ClusterRequest()).text)
+    found = json.loads(run_cli(("status", f"--endpoints={first.endpoint}", "-o", "json")).stdout)
+    assert found["verdict"] == "attention"
+    assert f"{first.name}, {second.name} have the same cluster id" in found["findings"][0]["text"]
+
+
+def test_two_forced_members_are_never_healthy(new_cluster: NewCluster) -> None:
+    cluster = new_cluster(2, program=RAFTKV).start()
+    cluster.kill9(*cluster.members)
+    for each in cluster.members:
+        each.once = ("--force-new-cluster",)
+        each.start().terminate()
+    for each in cluster.members:
+        each.start()
+    code, said = _status(*cluster.members)
+    assert (code, said.startswith("The cluster is split")) == (6, True), said

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from chaos.faults.corruption import SECTOR_BYTES, Kind, Patch, corrupt, nonzero_sectors
 from chaos.workloads.base import Workload
+from raftkv.server.conditions import Condition
 from raftkv.server.errors import Cause, Corrupt
 from raftkv.server.repair.identity import read_identity
 from raftkv.storage.backend import CorruptionError
@@ -121,7 +122,7 @@ class Corrupter:
         machine, node = hit.machine, hit.machine.node
         if self._stopped:
             return
-        if node is None or node.stopped.done():  # it is starting, repairing or stopping
+        if node is None or node.stopped.done() or Condition.VERIFYING in node.conditions:  # or repairing
             machine.when_down(partial(self._while_down, hit))
             machine.kill()
         elif node.backend.is_held:

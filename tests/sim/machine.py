@@ -197,10 +197,12 @@ class Machine:
     def lose_disk(self) -> None:
         """The supervisor starts it again, with an empty disk and the same settings."""
         self.may_fail = True
+        if self.node is not None and self.config().replace_lost_member:
+            self._lost_id = self.node.member_id
         self.world.after(0.0, self._end_with, self.disk.erase)
 
     def lose_volume(self) -> None:
-        """As `lose_disk`, for a member with --replace-lost-member: it has no reason to exit."""
+        """As `lose_disk`, but no operator interferes, so the member has no reason to exit."""
         assert self.node is not None
         self._lost_id = self.node.member_id
         self.world.after(0.0, self._end_with, self.disk.erase)
@@ -302,7 +304,7 @@ class Machine:
         """Runs the daemon's own start and stop on the simulated network."""
         config, network = self.config(), self._network
         node = self.node = daemon.new_node(config, await self._open(config), None, None)
-        self._monitors.check_store(node)
+        self._monitors.watch_store(node)
         self._monitors.check_promises(node)
         self._monitors.watch_reads(node)
         self._monitors.writes.watch(node)

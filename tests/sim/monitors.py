@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from raftkv.raft import NOBODY, Message, MessageType
 from raftkv.rpc.causes import is_not_sent
 from raftkv.rpc.service import Routes
+from raftkv.server.conditions import Condition
 from raftkv.server.transport.protocol import unseal
 from raftkv.storage.backend.space.reservation import SpaceTracker
 from raftkv.storage.wal.reader import LogReader
@@ -201,10 +202,18 @@ class Monitors:
 
         return replaced([(SpaceTracker, "note_end", checked)])
 
-    def check_store(self, node: Node) -> None:
-        """The tables of the store must be consistent after a start."""
-        if not self._invariants.enabled:
-            return
-        wrong = store_check.check(node.backend.read(), node.store)
-        if wrong:
-            raise InvariantViolation(f"the store of {node.config.name} after its start: {'; '.join(wrong[:3])}")
+    def watch_store(self, node: Node) -> None:
+        """The tables of the store must be consistent after a start, once the member has verified them."""
+        is_checked = False
+
+        def check(_allowed: object = None) -> None:
+            nonlocal is_checked
+            if is_checked or Condition.VERIFYING in node.conditions or not self._invariants.enabled:
+                return
+            is_checked = True
+            if wrong := store_check.check(node.backend.read(), node.store):
+                text = f"the store of {node.config.name} after its start: {'; '.join(wrong[:3])}"
+                self._world.violations.append(text)
+
+        node.conditions.changed.subscribe(check)
+        check()

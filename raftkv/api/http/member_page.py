@@ -41,6 +41,7 @@ def describe(node: Node) -> dict[str, Any]:
         "name": node.config.name,
         "id": _hex(node.member_id),
         "cluster_id": _hex(node.cluster_id),
+        "instance_id": f"{node.peer_manager.instance_id:x}",
         "version": RAFTKV_VERSION,
         "role": status.role.value,
         "is_learner": node.is_learner,
@@ -74,6 +75,7 @@ def describe(node: Node) -> dict[str, Any]:
             for each in node.members
         ],
         "members_of_twin_cluster": [_hex(each) for each in node.split_cluster.witnesses()],
+        "members_with_same_id": node.named_members.twins,
         "recent_sync_p99_s": node.samples.recent_sync_p99_s(),
         "defragmentation_error": node.quota_keeper.obstacle,
         "is_open_despite_root_password": bool(unenforced),

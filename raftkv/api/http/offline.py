@@ -13,7 +13,6 @@ from raftkv.api.http.request import JSON, TEXT
 from raftkv.observability.health.thresholds import REPAIR_DAYS
 from raftkv.observability.metrics import ALL_FAMILIES
 from raftkv.observability.metrics.exposition import CONTENT_TYPE, Exposition, Reader
-from raftkv.server.repair.startup import WAITING
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -52,7 +51,7 @@ def serve_offline(startup: Startup, activity: str, exchange: HttpExchange) -> No
     if path == "/livez" or path.startswith("/livez/"):
         exchange.respond(200, TEXT, b"ok\n")
     elif path == "/readyz" or path.startswith("/readyz/"):
-        check = "linearizable_read" if activity.startswith(WAITING) else "data_corruption"
+        check = "linearizable_read" if activity.startswith("waiting") else "data_corruption"
         exchange.respond(503, TEXT, f"[-]{check} failed: {activity}\n".encode())
     elif path == "/health":
         exchange.respond(503, TEXT, _json({"health": "false", "reason": activity}))

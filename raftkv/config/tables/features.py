@@ -14,7 +14,8 @@ GATES: Final = (
     FeatureGate(
         "InitialCorruptCheck",
         False,
-        "Compare this member's data with its peers' before serving clients.",
+        "Compare this member's data with its peers' before serving clients. A member always verifies its own store "
+        "first, unless this gate is explicitly set to false.",
         alias="experimental-initial-corrupt-check",
     ),
     FeatureGate(

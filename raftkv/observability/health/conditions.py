@@ -21,6 +21,8 @@ REMEDIES: Final = {
     "stopping": "Start it again when it has exited.",
     "full": "Free disk space there, and it will catch up.",
     WITHOUT_DATA: "Its log says why it waits, and what to do.",
+    "apart": "See docs/operations/recovery.md, 'Two clusters have the same id'.",
+    "verifying": "It votes and replicates meanwhile, and serves when it has finished.",
     "starting": "If this lasts, read its log, and check that it can reach its peers.",
     "out_of_rotation": _RECOVERS,
 }

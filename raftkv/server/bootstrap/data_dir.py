@@ -43,9 +43,9 @@ from raftkv.storage.backend import (
 )
 from raftkv.storage.backend.durability.checkpoint_file import CHECKPOINT_NAME
 from raftkv.storage.backend.durability.datadir import NEXT_NAME, make_directory
+from raftkv.storage.backend.integrity import check_directory
 from raftkv.storage.backend.lmdb_file import DATA_NAME
 from raftkv.storage.backend.schema import pack_consistent_index, pack_u64, unpack_u64
-from raftkv.storage.backend.scrub import Scrub
 from raftkv.storage.wal import (
     ORIGIN,
     LogPosition,
@@ -74,6 +74,8 @@ _REPLACE: Final = (
 """An old copy has the same data ID as this directory, so peers cannot reject it."""
 
 _LOADED_TABLES: Final = ("meta", "members", "members_removed", "alarms", "auth_users", "auth_roles", "leases", "blocks")
+"""What `boot` reads into memory. It is verified first: LMDB may crash on a corrupt page, and what is loaded from an
+outdated one would stay."""
 
 
 class Ids(NamedTuple):
@@ -133,6 +135,8 @@ class Booted(NamedTuple):
     machines: StateMachines
     applier: Applier
     lock: DirectoryLock
+    is_verified: bool
+    """This start has created the store, or has read all of it."""
 
     @property
     def store(self) -> Store:
@@ -222,12 +226,14 @@ def _open_or_raise(config: Config, store_dir: Path, lock: DirectoryLock, initial
 def _open(
     config: Config, store_dir: Path, lock: DirectoryLock, initial: InitialCluster | None, on_failure: ExitStack
 ) -> Booted:
+    is_new = False
     try:
         wal, contents = Wal.open(config.wal_dir, unsafe_no_fsync=config.unsafe_no_fsync)
     except WalMissingError:
         config.has_data()  # raises if the directory is unreadable, in which case the WAL may exist
         _check_wal_not_lost(config, store_dir)
         _create(config, store_dir, initial or static_initial_cluster(config))
+        is_new = True
         wal, contents = Wal.open(config.wal_dir, unsafe_no_fsync=config.unsafe_no_fsync)
     on_failure.callback(wal.abandon)
     _report_log(contents)
@@ -243,12 +249,12 @@ def _open(
         # Checked before the store is reset to its last checkpoint, which would hide the problem.
         _check_wal_not_behind(contents, last_applied(store_dir), config)
     _check_store_not_lost(config, store_dir)
+    check_directory(store_dir, only=_LOADED_TABLES)
     commit_durations = new_histogram("etcd_disk_backend_commit_duration_seconds")
     backend = Backend.open(
         store_dir, quota_bytes=config.quota_backend_bytes, commit_durations=commit_durations, readahead=False
     )
     on_failure.callback(_abandon, backend)
-    _verify_loaded_tables(backend)
     _defragment_if_due(config, backend)
     tables = backend.tables
     compress = config.value_compression == "zstd"
@@ -278,7 +284,7 @@ def _open(
             "configuration. To apply it again, first start this member once without it",
         )
     storage = _load_raft_log(contents, applier)
-    return Booted(*ids, applier.conf_state, backend, wal, storage, machines, applier, lock)
+    return Booted(*ids, applier.conf_state, backend, wal, storage, machines, applier, lock, is_new)
 
 
 def _abandon(backend: Backend) -> None:
@@ -295,13 +301,6 @@ def _check_store_not_lost(config: Config, store_dir: Path) -> None:
     if config.wal_dir.parent == store_dir.parent or exists(MemberPaths(config.data_dir).identity):
         raise Corrupt(text)
     raise StartError(text, f"If --data-dir or --wal-dir was changed, change it back; otherwise {_REPLACE}")
-
-
-def _verify_loaded_tables(backend: Backend) -> None:
-    """Only a digest reveals an outdated page, and what is loaded from one would stay in memory."""
-    scrub = Scrub(backend, _LOADED_TABLES if backend.has_checksums else ())
-    while not scrub.is_done:
-        scrub.step(1 << 20)
 
 
 def _defragment_if_due(config: Config, backend: Backend) -> None:

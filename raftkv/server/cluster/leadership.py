@@ -116,6 +116,11 @@ class Leadership:
             self._schedule()
         return target
 
+    def hand_over(self, reason: str) -> None:
+        """Start a transfer if a voter offers to take over, and none is in flight."""
+        if not self._rawnode.status().lead_transferee:
+            self.start_transfer(reason, [each.peer_id for each in self._links if each.can_lead])
+
     def is_caught_up(self, match: int) -> bool:
         """Whether a voter whose log matches up to this index can take over without a noticeable pause."""
         return match >= (self._committed[0] if self._committed else self._rawnode.committed)

@@ -39,7 +39,7 @@ from raftkv.server.repair.threads import run_detached
 from raftkv.server.transport import PeerCallError
 from raftkv.server.transport.protocol import REPAIR_NOTICE_INTERVAL_S
 from raftkv.storage.backend import CorruptionError, NoSpaceError
-from raftkv.storage.backend.integrity import check_directory, directory_bytes
+from raftkv.storage.backend.integrity import check_directory
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists, is_directory
 from raftkv.system.remedies import FULL_ERRNOS, remedy_for
@@ -57,15 +57,11 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-SMALL_STORE_BYTES: Final = 32 << 20
-"""A store up to this size is verified at every start. A larger one would delay the start for too long."""
 MAX_REPAIRS_PER_START: Final = 3
 """If the files are corrupt again and again before the member has even started, the disk is broken."""
 RETRY_S: Final = (0.1, 5.0)
 """The first and the longest wait after all peers were tried."""
 PROGRESS_S: Final = 5.0
-WAITING: Final = "waiting without data"
-"""The start of `Startup.activity` for a member without data. The rest says why, and what to do."""
 _FREE_SPACE: Final = "Free disk space for a second copy of the store and start it again, or salvage it to another disk"
 
 
@@ -105,15 +101,14 @@ class Startup:
         return Condition.REPAIRING in self.conditions
 
     async def open(self, *, crashed: bool = False) -> Booted:
-        """`crashed`: a fault killed the last process, so the store is verified whatever its size. May be cancelled.
-        Raises StartError."""
-        for _ in range(MAX_REPAIRS_PER_START):
+        """`crashed`: a fault killed the last process, so the store is verified before it is opened. May be
+        cancelled. Raises StartError."""
+        for repairs in range(MAX_REPAIRS_PER_START):
             try:
-                return await self._open(verify=crashed)
+                return await self._open(verify=crashed or repairs > 0)
             except CorruptData as error:
                 await self._repair(error.found)
-            crashed = False
-        return await self._open(verify=False)
+        return await self._open(verify=True)
 
     async def _open(self, *, verify: bool) -> Booted:
         config = self._config
@@ -130,7 +125,9 @@ class Startup:
                 # Without peers, files that verify are the best there is: memory was at fault, or they were put back.
                 if marked is not None and self._peer_urls() and not should_force(config):
                     raise CorruptData(marked)
-                await self._verify(always=verify or marked is not None)
+                verify = verify or marked is not None or should_force(config)
+                if verify:
+                    await self._verify()
             else:
                 verify_bootstrap(config)
             if should_force(config):
@@ -148,13 +145,13 @@ class Startup:
         except OSError as failure:
             text = f"the data directory {config.data_dir} cannot be used: {failure.strerror}"
             raise StartError(text, remedy_for(failure)) from failure
-        return booted
+        return booted._replace(is_verified=True) if verify and has_data else booted
 
     async def _find_cluster_as_lost(self) -> InitialCluster | None:
         """See `LostMember.find_cluster`."""
 
         async def on_wait(reason: str, others_serve: bool) -> None:
-            await self._begin(Condition.WITHOUT_DATA, f"{WAITING}: {reason}", others_serve=others_serve)
+            await self._begin(Condition.WITHOUT_DATA, f"waiting without data: {reason}", others_serve=others_serve)
 
         lost = LostMember(self._config, self._tls, on_wait)
         await on_wait("it is looking for the other members", others_serve=False)
@@ -168,21 +165,18 @@ class Startup:
             self._serve_peers = None
             await serve_peers(service)
 
-    async def _verify(self, *, always: bool) -> None:
-        """LMDB may crash on a corrupt page, so the store is read without it first, unless that would take long."""
+    async def _verify(self) -> None:
+        """Reads the store without LMDB, which may crash on a corrupt page: for one that is suspect or just repaired, or
+        that `boot` is about to change. Others are verified while the member votes: `start_verification.py`."""
         config = self._config
         store_dir = MemberPaths(config.data_dir).store
         if not is_directory(store_dir):
             return
         lock = DirectoryLock(store_dir.parent)
         try:
-            if (size_bytes := directory_bytes(store_dir)) <= SMALL_STORE_BYTES:
-                check_directory(store_dir)
-            elif always or config.feature_gates["InitialCorruptCheck"]:
-                _log.info("verifying the store", extra={"kv": {"size_bytes": size_bytes}})
-                await self._begin(Condition.VERIFYING, "verifying its store")
-                await run_detached(partial(check_directory, store_dir))
-                _log.info("verified the store")
+            _log.info("verifying the store before opening it")
+            await self._begin(Condition.VERIFYING, "verifying its store")
+            await run_detached(partial(check_directory, store_dir))
         except CorruptionError as error:
             if (found := as_corrupt(error)) is not None:  # otherwise `boot` explains it
                 raise CorruptData(found) from error

@@ -5,6 +5,7 @@ Only the cause is imitated, or held up if it would pass too quickly. What the me
 
 import asyncio
 import os
+import signal
 import sys
 import threading
 import time
@@ -19,10 +20,10 @@ from raftkv.server.cluster.leadership import Leadership
 from raftkv.server.consensus.wal_syncer import WalSyncer
 from raftkv.server.errors import Corrupt
 from raftkv.server.maintenance.lost_history import LostHistory
-from raftkv.server.repair import startup
 from raftkv.server.repair.rebuild import Rebuild
 from raftkv.state.mvcc.writer import Writer
 from raftkv.storage.backend import Backend, device
+from raftkv.storage.backend.snapshot import child_process, verification
 
 FILE = Path(sys.argv.pop(1))
 
@@ -42,10 +43,17 @@ def hold_up(owner: type, name: str, fault: str) -> None:
     setattr(owner, name, held)
 
 
-def check_directory(path: Path, check=startup.check_directory) -> None:
+def check_store(*arguments, check=verification.check_store) -> None:
     while has("verifying"):
         time.sleep(0.05)
-    check(path)
+    check(*arguments)
+
+
+def start_child(*arguments, start=child_process.start_child, **options):
+    child = start(*arguments, **options)
+    if has("verifying"):
+        child.send_signal(signal.SIGSTOP)
+    return child
 
 
 def fdatasync(descriptor: int, sync=os.fdatasync) -> None:
@@ -111,8 +119,7 @@ def new_node(*arguments, new=daemon.new_node) -> Node:
 
 if __name__ == "__main__":
     daemon.new_node = new_node
-    startup.check_directory = check_directory
-    startup.SMALL_STORE_BYTES = 0
+    verification.check_store, child_process.start_child = check_store, start_child
     os.fdatasync, WalSyncer.in_flight, Backend._note_commit = fdatasync, in_flight, note_commit
     device._read_device = read_device
     kv.check_put = check_put

@@ -60,8 +60,7 @@ STATES = {
     "outvoted": State({Condition.OUTVOTED}, STARTING, "differs", "verifying its data", "not serving"),
     "salvaged": State({Condition.SALVAGED}, STARTING, "compact history", "recovers by itself", "not serving"),
     "corrupt": State({Condition.CORRUPT, Condition.REPAIRING}, STARTING, "repair", "", "repairing"),
-    # Its peer port is still closed, so to its peers it is down.
-    "verifying": State({Condition.VERIFYING}, STARTING, "verifying its store", "", "starting", in_console="down"),
+    "verifying": State({Condition.VERIFYING}, STARTING, "verifying its store", "", "starting"),
     "starting": State({Condition.STARTING}, STARTING, "", "", "starting"),
     "stopping": State({Condition.STOPPING}, SERVING, "stopping", "Start it again", "not serving"),
 }
@@ -90,13 +89,13 @@ class Testbed:
 
     def __init__(self, directory: Path, *victim_flags: str) -> None:
         self.directory = directory
-        flags = (STABLE_LEADER, "--replace-lost-member", "--strict-reconfig-check=false")
+        flags = (STABLE_LEADER, "--strict-reconfig-check=false")
         self.cluster = Cluster(RAFTKV, directory, 3, flags)
         self.victim, self.healthy, _ = self.cluster.members
         self.endpoints = ",".join(each.endpoint for each in self.cluster.members)
         self.metrics_port = free_port()
         self.set_fault = Faults(directory / "fault")
-        own = (f"--listen-metrics-urls=http://{HOST}:{self.metrics_port}", "--feature-gates=InitialCorruptCheck=true")
+        own = (f"--listen-metrics-urls=http://{HOST}:{self.metrics_port}",)
         self.victim.program = self.set_fault.program(*own, *victim_flags)
 
     def enter(self, fault: str) -> None:

@@ -230,6 +230,21 @@ def test_lease_checkpoints_stay_on_unless_they_are_turned_off(flag: str, is_on: 
     assert ("LeaseCheckpoint=false" in config.shared.get("feature-gates", "")) != is_on
 
 
+@pytest.mark.parametrize(
+    ("flag", "verifies", "reported"),
+    [
+        ("--name=a", True, None),
+        ("--feature-gates=InitialCorruptCheck=true", True, "InitialCorruptCheck=true"),
+        ("--feature-gates=AllAlpha=false,LeaseCheckpoint=true", True, None),
+        ("--feature-gates=InitialCorruptCheck=false", False, "InitialCorruptCheck=false"),
+        ("--experimental-initial-corrupt-check=false", False, "InitialCorruptCheck=false"),
+    ],
+)
+def test_only_the_gate_itself_turns_off_the_verification_at_a_start(flag, verifies, reported) -> None:
+    config = load([flag], {})
+    assert (config.verifies_at_start, config.shared.get("feature-gates")) == (verifies, reported)
+
+
 def test_all_gates_of_a_stage() -> None:
     """F-50: a gate that is listed explicitly keeps its own value."""
     gates = load(["--feature-gates=AllAlpha=true,CompactHashCheck=false,AllBeta=false"], {}).feature_gates

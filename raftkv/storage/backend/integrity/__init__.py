@@ -7,8 +7,7 @@ from raftkv.storage.backend.integrity.check import (
     check_directory,
     check_file,
     check_store,
-    directory_bytes,
     salvage_table,
 )
 
-__all__ = ["Checked", "check_directory", "check_file", "check_store", "directory_bytes", "salvage_table"]
+__all__ = ["Checked", "check_directory", "check_file", "check_store", "salvage_table"]

@@ -6,11 +6,12 @@ Reads plain bytes and changes nothing, so it is safe for any file. The snapshot 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
+from raftkv.storage.backend.caching import ReadAhead
 from raftkv.storage.backend.checksums import END, TRAILER_BYTES, Mismatch, outdated, sum_records
 from raftkv.storage.backend.durability.datadir import NEXT_NAME, load_checkpoint, received_files
 from raftkv.storage.backend.errors import REBUILD, CorruptionError
@@ -22,7 +23,6 @@ from raftkv.storage.backend.lmdb_file import (
     DUPSORT,
     MetaPages,
     Tree,
-    count_free_pages,
     read_metas,
 )
 from raftkv.storage.backend.schema import DUP_TABLES, LATER_TABLES, UNCHECKED_VERSIONS, Tables
@@ -45,12 +45,16 @@ class Checked(NamedTuple):
         return self.version not in UNCHECKED_VERSIONS
 
 
-def check_store(fd: int, metas: MetaPages, path: Path, progress: Progress | None = None) -> Checked:
-    """Verifies the snapshot of `metas`. `path`: for the message. Raises CorruptionError and OSError."""
+def check_store(
+    fd: int, metas: MetaPages, path: Path, progress: Progress | None = None, only: Collection[str] = Tables._fields
+) -> Checked:
+    """Verifies the snapshot of `metas`. `path`: for the message. `only`: read just these tables, and not the free
+    list. Raises CorruptionError and OSError."""
     size_bytes = metas.size_bytes
     if (found_bytes := os.fstat(fd).st_size) < size_bytes:
         raise CorruptionError(path, f"truncated to {found_bytes} bytes; {size_bytes} are in use", REBUILD)
-    walk, part = PageWalk(fd, metas.newest), "the list of tables"
+    is_whole = only is Tables._fields
+    walk, part = PageWalk(fd, metas.newest, ReadAhead(fd, size_bytes) if is_whole else None), "the list of tables"
     try:
         trees = walk.tables(metas.main_tree)
         part = "table meta"
@@ -59,7 +63,9 @@ def check_store(fd: int, metas: MetaPages, path: Path, progress: Progress | None
         is_checked, records = version not in UNCHECKED_VERSIONS, 0
         for name, expected in zip(Tables._fields, digests, strict=True):
             part, stored_as = f"table {name}", disk_name(name, version)
-            if stored_as == HEADER_TABLE or (name in LATER_TABLES and stored_as not in trees and not is_checked):
+            if name not in only or stored_as == HEADER_TABLE:
+                continue
+            if name in LATER_TABLES and stored_as not in trees and not is_checked:
                 continue
             digest, before = 0, b""
             for run in filter(None, walk.records(table_tree(trees, stored_as))):
@@ -70,7 +76,8 @@ def check_store(fd: int, metas: MetaPages, path: Path, progress: Progress | None
             if digest != expected:
                 raise outdated()
         part = "the free list"
-        walk.check_free_list(metas.free_tree)
+        if is_whole:
+            walk.check_free_list(metas.free_tree)
     except Mismatch as mismatch:
         raise CorruptionError(path, f"{part}: {mismatch}", REBUILD) from None
     if progress is not None:
@@ -78,38 +85,28 @@ def check_store(fd: int, metas: MetaPages, path: Path, progress: Progress | None
     return Checked(version, records, size_bytes)
 
 
-def check_file(path: Path, progress: Progress | None = None, metas: MetaPages | None = None) -> Checked:
+def check_file(
+    path: Path, progress: Progress | None = None, metas: MetaPages | None = None, only: Collection[str] = Tables._fields
+) -> Checked:
     """Verifies a file that is not in use, by default its newest commit. Raises CorruptionError and OSError."""
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        return check_store(fd, metas or read_metas(fd, path), path, progress)
+        return check_store(fd, metas or read_metas(fd, path), path, progress, only)
     finally:
         os.close(fd)
 
 
-def check_directory(directory: Path, progress: Progress | None = None) -> Checked | None:
+def check_directory(
+    directory: Path, progress: Progress | None = None, only: Collection[str] = Tables._fields
+) -> Checked | None:
     """Verifies what the next `Backend.open` would use: after a crash, the last checkpoint. None if there is no store.
     Raises CorruptionError and OSError."""
     for path in received_files(directory) if exists(directory) else ():  # it may be about to replace the store
-        check_file(path)
+        check_file(path, only=only)
     if exists(directory / NEXT_NAME):
-        return check_file(directory / NEXT_NAME, progress)
+        return check_file(directory / NEXT_NAME, progress, only=only)
     record = load_checkpoint(directory)
-    return None if record is None else check_file(directory / DATA_NAME, progress, record.metas)
-
-
-def directory_bytes(directory: Path) -> int:
-    """About how much `check_directory` would read. Raises CorruptionError and OSError."""
-    received_bytes = sum(path.stat().st_size for path in received_files(directory))
-    if exists(directory / NEXT_NAME):
-        return received_bytes + (directory / NEXT_NAME).stat().st_size
-    record = load_checkpoint(directory)
-    if record is None:
-        return received_bytes
-    newest = record.metas.newest
-    with (directory / DATA_NAME).open("rb") as file:
-        free_pages = count_free_pages(file.fileno(), newest, directory / DATA_NAME)
-    return received_bytes + record.metas.size_bytes - free_pages * newest.page_size
+    return None if record is None else check_file(directory / DATA_NAME, progress, record.metas, only)
 
 
 def salvage_table(directory: Path, name: str) -> dict[bytes, bytes]:

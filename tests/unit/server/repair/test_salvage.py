@@ -49,7 +49,7 @@ from tests.support.salvage import (
 
 async def started(data_dir: Path) -> tuple[Contents, int]:
     """Its contents once it has replayed its WAL, and the revision that it would compact at."""
-    with closing(await Startup(settings(data_dir)).open()) as member:
+    with closing(await Startup(settings(data_dir)).open(crashed=True)) as member:
         if (first := member.applier.index + 1) <= member.storage.last_index():
             member.backend.reserve(8 << 20)
             member.applier.apply(member.storage.entries(first, member.storage.last_index() + 1, 1 << 30))
@@ -571,6 +571,6 @@ async def test_a_disk_error_during_salvage_keeps_the_store(
     before = files_of(store_file(data_dir).parent)
     monkeypatch.setattr(salvage, "salvage", Mock(side_effect=OSError(code, "disk error")))
     with pytest.raises(StartError, match="salvaging it failed") as raised:
-        await Startup(settings(data_dir, "--auto-repair-timeout=0s")).open()
+        await Startup(settings(data_dir, "--auto-repair-timeout=0s")).open(crashed=True)
     assert ("second copy of the store" in raised.value.hint) == is_full
     assert files_of(store_file(data_dir).parent) == before

@@ -122,8 +122,9 @@ class Three:
         booted.applier.apply(log)
         return booted
 
-    async def start(self, *, crashed: bool = False, **changes: Any) -> HardState:
-        """Checks that the member has its identity and the right data, and returns its hard state."""
+    async def start(self, *, crashed: bool = True, **changes: Any) -> HardState:
+        """Checks that the member has its identity and the right data, and returns its hard state. Without `crashed`,
+        only a node would read the whole store."""
         booted = await Startup(replace(self.config, **changes)).open(crashed=crashed)
         try:
             assert (booted.member_id, booted.cluster_id, booted.data_id) == self.ids
@@ -226,14 +227,14 @@ async def test_next_peer_is_tried_after_a_corrupt_snapshot(three: Three, monkeyp
     assert [peer.snapshots.sent for peer in three.peers] == [1, 1]
 
 
-@pytest.mark.parametrize("reason", ["crash", "InitialCorruptCheck", "none"])
-async def test_large_store_is_verified_for_a_reason(three: Three, monkeypatch: pytest.MonkeyPatch, reason: str) -> None:
-    monkeypatch.setattr(startup, "SMALL_STORE_BYTES", 0)
+@pytest.mark.parametrize("crashed", [True, False])
+async def test_store_is_verified_before_it_is_opened_only_after_a_crash(
+    three: Three, monkeypatch: pytest.MonkeyPatch, crashed: bool
+) -> None:
     checked: list[Path] = []
     monkeypatch.setattr(startup, "check_directory", checked.append)
-    gates = {**three.config.feature_gates, "InitialCorruptCheck": reason == "InitialCorruptCheck"}
-    await three.start(crashed=reason == "crash", feature_gates=gates)
-    assert checked == ([] if reason == "none" else [three.store_dir])
+    await three.start(crashed=crashed)
+    assert checked == [three.store_dir] * crashed
 
 
 @pytest.mark.parametrize("has_space", [True, False])
@@ -460,7 +461,7 @@ async def test_volume_that_is_mounted_late_keeps_its_conflict(three: Three) -> N
             volume.rename(data_dir)
 
     with pytest.raises(StartError, match=conflict.CONFLICT):
-        await Startup(replace(three.config, replace_lost_member=True), on_busy=mount).open()
+        await Startup(three.config, on_busy=mount).open()
     assert conflict.has_conflict(data_dir)
 
 
