@@ -71,9 +71,9 @@ class ApplyQueue:
         """Apply the first entries, if that is possible now. Raises disk errors."""
         if not self._entries or self.is_paused or self._in_long_entry or self._unsaved is not None:
             return False
-        entries = self._first_entries()
         was_held = self._space.holds_entries
-        if not self._space.fits_entries(entries):
+        entries = self._space.fitting_entries(self._first_entries())
+        if not entries:
             if not was_held:
                 self._raft.wake()  # the next batch was waiting for this apply
             return False  # retried on each tick

@@ -138,7 +138,7 @@ class Compactor:
     def _delete(self, events: int) -> float:
         """Runs one step. Returns how long it took."""
         began_s, compaction = time.perf_counter(), self._store.compaction
-        self._backend.reserve_batch(0, PAGES_PER_EVENT * events)
+        self._backend.reserve_batch(0, PAGES_PER_EVENT * events, deletes_events=True)
         try:
             compaction.remove_batch(self._backend.begin_write(), events)
         except Exception as failure:

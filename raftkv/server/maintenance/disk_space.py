@@ -17,7 +17,9 @@ import logging
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final, Protocol
 
-from raftkv.state.apply import Kind, batch_growth
+from raftkv.state.apply import COPIES_OF_VALUE, Kind, batch_growth
+from raftkv.state.apply.batch import requests_in
+from raftkv.state.apply.growth import PAGES_PER_REQUEST
 from raftkv.storage.backend import NoSpaceError
 
 if TYPE_CHECKING:
@@ -97,34 +99,44 @@ class DiskSpace:
         except NoSpaceError:
             self._has_reserve = False
 
-    def fits_entries(self, entries: Sequence[Entry]) -> bool:
+    def fitting_entries(self, entries: list[Entry]) -> list[Entry]:
+        """Those that can be applied now: all, the first, or none."""
         if self.holds_entries and not self._may_retry:
-            return False
-        value_bytes, pages = batch_growth(entries)
-        if self.state >= DiskState.TIGHT:
-            pages += self._growth.extra_pages(entries)
+            return []
         try:
-            self._backend.check_batch(value_bytes, pages)
+            try:
+                self._check_entries(entries)
+            except NoSpaceError:
+                entries = entries[:1]  # also if it is the only one: the check has committed, which lowers the bound
+                self._check_entries(entries)
         except NoSpaceError as failure:
             if not self.holds_entries:
                 fields = {"applied": self._core.applied, "committed": self._core.committed, "error": str(failure)}
                 _log.error("disk full: not applying entries until space is freed", extra={"kv": fields})
             self.holds_entries, self._may_retry = True, False
-            return False
+            return []
         if self.holds_entries:
             self.holds_entries = False
             _log.info("disk space available again, resuming apply")
-        return True
+        return entries
+
+    def _check_entries(self, entries: Sequence[Entry]) -> None:
+        if self.state is DiskState.AMPLE:
+            self._backend.check_batch(*batch_growth(entries))
+        else:
+            self._growth.check(requests_in(entries), *batch_growth(entries))
 
     def fits_request(self, kind: int, message: bytes) -> bool:
         """For a request that may delete many keys, which needs blocks for copies of pages. If it does not fit, it must
         be rejected before it is in the log: everything after it would wait for disk space."""
         if kind in (Kind.LEASE_REVOKE, Kind.LEASE_EXPIRE) and self.state is DiskState.AMPLE:
             return True  # counting the keys of a lease may take long
-        try:
-            self._backend.check_batch(0, self._growth.pages_of_request(kind, message))
-        except NoSpaceError:
-            return False
-        except OSError:
-            return True  # the disk has failed: the next WAL write stops this member with the reason
-        return True
+        for _ in range(2):  # a check that fails has committed, which lowers the bound
+            try:
+                self._growth.check([(kind, message)], COPIES_OF_VALUE * len(message), PAGES_PER_REQUEST)
+            except NoSpaceError:
+                continue
+            except OSError:
+                pass  # the disk has failed: the next WAL write stops this member with the reason
+            return True
+        return False

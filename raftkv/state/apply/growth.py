@@ -6,30 +6,33 @@ applied. If the disk may not have that space, `Growth` finds that out before any
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.state.apply.batch import AUTH_CHANGES, QUOTA_CHANGES, Kind, measure_entry, requests_in
+from raftkv.state.apply.batch import AUTH_CHANGES, QUOTA_CHANGES, Kind, measure_entry
 from raftkv.state.mvcc.prefix_quotas import MAX_LIMITS_BYTES
-from raftkv.state.mvcc.writer import DELETE_BYTES, key_growth
-from raftkv.storage.backend.space.reservation import ENTRY_BYTES
+from raftkv.state.mvcc.query import interval
+from raftkv.state.mvcc.times import MAX_PAGES
+from raftkv.state.mvcc.writer import delete_bytes, key_growth
+from raftkv.steps import Steps, run_to_end
+from raftkv.storage.backend.schema import KEY_CHUNK
+from raftkv.storage.backend.snapshot.intervals import IntervalPages
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from raftkv.raft import Entry
     from raftkv.state.lease import Lessor
     from raftkv.state.mvcc import Store
-    from raftkv.storage.backend import Backend
+    from raftkv.storage.backend import Backend, ReadTxn
 
 COPIES_OF_VALUE: Final = 2
 """Space for a value, relative to its size. Each value is stored once, but a large one can waste as much at the end of
 its pages."""
 PAGES_PER_REQUEST: Final = 4
 """Leaf pages that a put copies: in `current`, `history`, `events`, and one for a block counter or a lease."""
-KEYS_PER_AUTH_CHANGE = 64
-"""Deleting a role changes the records of its users. Each record is small."""
+MAX_EXPECTED_KEY_BYTES: Final = 16 << 10
+"""An interval is assumed to have no longer keys on average."""
 
 
 def batch_growth(entries: Sequence[Entry]) -> tuple[int, int]:
@@ -44,7 +47,7 @@ def batch_growth(entries: Sequence[Entry]) -> tuple[int, int]:
 
 def reserve_bytes(backend: Backend, size_bytes: int) -> None:
     """Reserve space for more than the requests themselves. The pages counted before are copies, and never more than the
-    file has, but deletions also add new pages, and puts may write a key or a value several times."""
+    index has, but deletions also add new pages, and puts may write a key or a value several times."""
     backend.reserve_more(0, COPIES_OF_VALUE * size_bytes)
 
 
@@ -54,126 +57,138 @@ def reserve_record(backend: Backend, size_bytes: int) -> None:
     backend.reserve_more(PAGES_PER_REQUEST, COPIES_OF_VALUE * size_bytes)
 
 
+def delete_pages(pages: IntervalPages, keys: int) -> int:
+    """The pages that deleting at most this many keys of an interval may change. Their records in `current` only shrink,
+    but those in `history` grow."""
+    return min(PAGES_PER_REQUEST * keys, pages.current + PAGES_PER_REQUEST * pages.history + pages.others)
+
+
+class LeaseKeys(NamedTuple):
+    keys: int
+    key_bytes: int
+    first: bytes
+    last: bytes
+
+
+def measure_lease(lessor: Lessor, txn: ReadTxn, lease_id: int) -> Steps[LeaseKeys]:
+    """Reads only this lease's keys: hundreds of leases may expire together."""
+    count = key_bytes = 0
+    first = last = b""
+    for keys in lessor.keys_in_steps(txn, lease_id) if lease_id in lessor else ():
+        if count:
+            yield
+        if keys:
+            count += len(keys)
+            key_bytes += sum([len(key) for key in keys])
+            first, last = first or keys[0], keys[-1]
+    return LeaseKeys(count, key_bytes, first, last)
+
+
 class Growth:
-    """Upper bounds for what requests need beyond `batch_growth`, given the current state."""
+    """Finds out whether requests can get all that they will reserve while they are applied, given the current state."""
 
     def __init__(self, backend: Backend, store: Store, lessor: Lessor) -> None:
         self._backend = backend
         self._store = store
         self._lessor = lessor
-        self._key_counter = KeyCounter(self._keys_to_delete, self._keys_of_lease)
 
-    def extra_pages(self, entries: Sequence[Entry]) -> int:
-        more_bytes = COPIES_OF_VALUE * put_bytes(entries, self._value_bytes)
-        return PAGES_PER_REQUEST * self._key_counter.count(entries) + -(-more_bytes // ENTRY_BYTES)
-
-    def pages_of_request(self, kind: int, message: bytes) -> int:
-        """The request must not be wrapped with its user (`Kind.AS_USER`)."""
-        return PAGES_PER_REQUEST * self._key_counter.of_request(kind, message)
-
-    def _value_bytes(self, key: bytes) -> int:
-        state = self._store.get(self._backend.read(), key)
-        return 0 if state is None else len(state.value)
-
-    def _keys_of_lease(self, lease_id: int) -> int:
-        """Reads only this lease's keys: hundreds of leases may expire together."""
-        if lease_id not in self._lessor:
-            return 0
-        count = key_bytes = 0
-        for keys in self._lessor.keys_in_steps(self._backend.read(), lease_id):
-            count += len(keys)
-            key_bytes += sum(map(len, keys))
-        return _with_new_pages(count, 2 * key_bytes + DELETE_BYTES * count)
-
-    def _keys_to_delete(self, key: bytes, range_end: bytes) -> int:
-        return _with_new_pages(self._store.max_keys(key, range_end), self._store.delete_bytes(key, range_end))
+    def check(self, requests: Iterable[tuple[int, bytes]], value_bytes: int, pages: int) -> None:
+        """Reserves blocks for applying these (kind, message), which are without their users (`Kind.AS_USER`). The
+        numbers are their `batch_growth`. Raises NoSpaceError."""
+        total = _Sum(self._backend, self._store, self._lessor)
+        for kind, message in requests:
+            total.add_request(kind, message)
+        self._backend.check_batch(value_bytes + COPIES_OF_VALUE * total.size_bytes, pages + total.pages, may_hold=True)
 
 
-def _with_new_pages(keys: int, new_bytes: int) -> int:
-    """The space for deleting this many keys, which adds `new_bytes` to the tables, counted in keys. A delete writes
-    each key twice, and long keys need more than `Backend` reserves for their pages."""
-    return keys + -(-COPIES_OF_VALUE * new_bytes // (PAGES_PER_REQUEST * ENTRY_BYTES))
+class _Sum:
+    """What requests reserve beyond `batch_growth`. Each case mirrors its handler."""
 
+    def __init__(self, backend: Backend, store: Store, lessor: Lessor) -> None:
+        self._backend = backend
+        self._store = store
+        self._lessor = lessor
+        self.size_bytes = 0
+        self.pages = 0
+        self._max_message_bytes = 0
+        self._auth_bytes = 0
+        self._put_keys = 0
+        self._put_key_bytes = 0
+        """The keys of the puts since the last deletion of many keys."""
 
-class KeyCounter:
-    """keys_between(key, range_end), keys_of_lease(id): the number of keys now, or an upper bound."""
+    def add_request(self, kind: int, message: bytes) -> None:
+        self._max_message_bytes = max(self._max_message_bytes, len(message))
+        if kind == Kind.PUT:
+            self._add_put(rpc_pb2.PutRequest.FromString(message))
+        elif kind == Kind.DELETE_RANGE:
+            self._add_delete(rpc_pb2.DeleteRangeRequest.FromString(message))
+        elif kind == Kind.TXN:
+            self._add_txn(rpc_pb2.TxnRequest.FromString(message))
+        elif kind == Kind.LEASE_REVOKE:
+            self._add_revocation(rpc_pb2.LeaseRevokeRequest.FromString(message).ID)
+        elif kind == Kind.LEASE_EXPIRE:
+            self._add_revocation(peer_pb2.LeaseExpiry.FromString(message).ID)
+        elif kind == Kind.LEASE_CHECKPOINT:
+            self.pages += PAGES_PER_REQUEST * len(peer_pb2.LeaseCheckpoints.FromString(message).leases) + MAX_PAGES
+        elif kind in QUOTA_CHANGES:
+            self.size_bytes += MAX_LIMITS_BYTES
+        elif kind in AUTH_CHANGES or kind == Kind.INITIAL_ROOT:
+            self._add_auth_change(message)
 
-    def __init__(self, keys_between: Callable[[bytes, bytes], int], keys_of_lease: Callable[[int], int]) -> None:
-        self._keys_between = keys_between
-        self._keys_of_lease = keys_of_lease
-
-    def count(self, entries: Sequence[Entry]) -> int:
-        """Raises MalformedEntry."""
-        keys = puts = 0
-        for kind, message in requests_in(entries):
-            touched = self.of_request(kind, message)
-            keys += touched
-            if touched > 1:
-                # A range may also contain keys that earlier requests have put. Each is deleted once at most.
-                keys += puts
-                puts = 0
-            puts += max(1, touched)
-        return keys
-
-    def of_request(self, kind: int, message: bytes) -> int:
-        """The maximum number of keys that one request may touch. It must not be wrapped with its user
-        (`Kind.AS_USER`)."""
-        if kind == Kind.DELETE_RANGE:
-            return self._of_delete(rpc_pb2.DeleteRangeRequest.FromString(message))
-        if kind == Kind.TXN:
-            return self._of_txn(rpc_pb2.TxnRequest.FromString(message))
-        if kind == Kind.LEASE_REVOKE:
-            return self._keys_of_lease(rpc_pb2.LeaseRevokeRequest.FromString(message).ID)
-        if kind == Kind.LEASE_EXPIRE:
-            return self._keys_of_lease(peer_pb2.LeaseExpiry.FromString(message).ID)
-        if kind == Kind.LEASE_CHECKPOINT:
-            return len(peer_pb2.LeaseCheckpoints.FromString(message).leases)
-        if kind in QUOTA_CHANGES:
-            return _with_new_pages(0, MAX_LIMITS_BYTES)
-        return KEYS_PER_AUTH_CHANGE if kind in AUTH_CHANGES or kind == Kind.INITIAL_ROOT else 0
-
-    def _of_delete(self, request: rpc_pb2.DeleteRangeRequest) -> int:
-        return self._keys_between(request.key, request.range_end) if request.range_end else 1
-
-    def _of_txn(self, txn: rpc_pb2.TxnRequest) -> int:
-        return max(self._of_branch(txn.success), self._of_branch(txn.failure))
-
-    def _of_branch(self, ops: Iterable[rpc_pb2.RequestOp]) -> int:
-        keys = 0
-        for op in ops:
-            if op.HasField("request_delete_range"):
-                keys += self._of_delete(op.request_delete_range)
+    def _add_txn(self, txn: rpc_pb2.TxnRequest) -> None:
+        """Both branches, because earlier requests may decide which one runs."""
+        for op in (*txn.success, *txn.failure):
+            self.pages += PAGES_PER_REQUEST
+            if op.HasField("request_put"):
+                self._add_put(op.request_put)
+            elif op.HasField("request_delete_range"):
+                self._add_delete(op.request_delete_range)
             elif op.HasField("request_txn"):
-                keys += self._of_txn(op.request_txn)
-            else:
-                keys += 1
-        return keys
+                self._add_txn(op.request_txn)
 
+    def _add_put(self, put: rpc_pb2.PutRequest) -> None:
+        key_bytes = len(put.key)
+        self._put_keys += 1
+        self._put_key_bytes += key_bytes
+        self.size_bytes += key_growth(key_bytes) + (key_bytes if put.lease else 0)
+        if put.ignore_value:  # perhaps an earlier request here has put the value
+            state = self._store.get(self._backend.read(), put.key)
+            self.size_bytes += max(0 if state is None else len(state.value), self._max_message_bytes)
 
-def put_bytes(entries: Sequence[Entry], value_bytes: Callable[[bytes], int]) -> int:
-    """An upper bound of what the puts in these entries add beyond the size of their requests: for long keys, for keys
-    on leases, and for values that they keep. value_bytes(key): the size of a key's value now. Raises MalformedEntry."""
-    total = largest = 0
-    for kind, message in requests_in(entries):
-        largest = max(largest, len(message))
-        for put in _puts(kind, message):
-            total += key_growth(len(put.key)) + (len(put.key) if put.lease else 0)
-            if put.ignore_value:  # perhaps an earlier request here has put the value
-                total += max(value_bytes(put.key), largest)
-    return total
+    def _add_delete(self, delete: rpc_pb2.DeleteRangeRequest) -> None:
+        if not delete.range_end:
+            self.size_bytes += delete_bytes(1, len(delete.key))
+            return
+        keys = self._store.max_keys(delete.key, delete.range_end)
+        pages = self._add_deletion(keys, *interval(delete.key, delete.range_end))
+        # Reading the keys would take too long. A page holds at least half of the `delete_bytes` of its short keys.
+        self.size_bytes += 2 * self._backend.page_size * min(keys, pages.current)
+        chunks, txn = self._backend.tables.current_ext, self._backend.read()
+        if count := chunks.count(txn):  # long keys may share their first chunk
+            self.size_bytes += 2 * min(keys * MAX_EXPECTED_KEY_BYTES, chunks.size_bytes(txn) + count * KEY_CHUNK)
 
+    def _add_revocation(self, lease_id: int) -> None:
+        lease = run_to_end(measure_lease(self._lessor, self._backend.read(), lease_id))
+        self._add_deletion(lease.keys, lease.first, lease.last)
+        self.size_bytes += delete_bytes(lease.keys, lease.key_bytes)
 
-def _puts(kind: int, message: bytes) -> Iterator[rpc_pb2.PutRequest]:
-    if kind == Kind.PUT:
-        yield rpc_pb2.PutRequest.FromString(message)
-    elif kind == Kind.TXN:
-        yield from _puts_of_txn(rpc_pb2.TxnRequest.FromString(message))
+    def _add_deletion(self, keys: int, first: bytes, last: bytes | None) -> IntervalPages:
+        """A long entry starts with a commit, so the pages of the open transaction count too. So do the keys of earlier
+        puts, each of which is deleted only once."""
+        backend, tables = self._backend, self._backend.tables
+        current, history, others = backend.interval_pages(first, last)
+        others += sum([backend.added_pages(each) for each in (tables.current_ext, tables.lease_keys, tables.blocks)])
+        pages = IntervalPages(
+            current + backend.added_pages(tables.current), history + backend.added_pages(tables.history), others
+        )
+        self.pages += delete_pages(pages, keys) + PAGES_PER_REQUEST * self._put_keys
+        self.size_bytes += delete_bytes(self._put_keys, self._put_key_bytes)
+        self._put_keys = self._put_key_bytes = 0
+        return pages
 
-
-def _puts_of_txn(txn: rpc_pb2.TxnRequest) -> Iterator[rpc_pb2.PutRequest]:
-    """The puts of both branches."""
-    for op in (*txn.success, *txn.failure):
-        if op.HasField("request_put"):
-            yield op.request_put
-        elif op.HasField("request_txn"):
-            yield from _puts_of_txn(op.request_txn)
+    def _add_auth_change(self, message: bytes) -> None:
+        """Deleting a role may rewrite every user, and a record may be as large as its table."""
+        tables, txn = self._backend.tables, self._backend.read()
+        self._auth_bytes += len(message)
+        self.size_bytes += tables.auth_users.size_bytes(txn) + tables.auth_roles.size_bytes(txn) + self._auth_bytes
+        self.pages += PAGES_PER_REQUEST * (tables.auth_users.count(txn) + 2)

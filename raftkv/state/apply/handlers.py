@@ -18,7 +18,7 @@ from raftkv.state.apply.alarms import CORRUPT, NOSPACE
 from raftkv.state.apply.auth_changes import CHANGES
 from raftkv.state.apply.batch import AUTH_CHANGES, ENFORCED_QUOTAS, QUOTA_CHANGES, QUOTA_MARGINS, Kind, decode_as_user
 from raftkv.state.apply.errors import CorruptAlarm, MalformedEntry, NoSpaceAlarm, QuotasUnsupported
-from raftkv.state.apply.growth import PAGES_PER_REQUEST, reserve_bytes
+from raftkv.state.apply.growth import PAGES_PER_REQUEST, delete_pages, measure_lease, reserve_bytes
 from raftkv.state.apply.member_change import members_body
 from raftkv.state.apply.prefix_quotas import Tally, remove_quota, set_quota
 from raftkv.state.apply.quota import needs_quota
@@ -27,6 +27,7 @@ from raftkv.state.apply.work import VALUE_WORK
 from raftkv.state.auth import UserEmpty
 from raftkv.state.lease import LeaseNotFound, NotPrimaryLessor
 from raftkv.state.mvcc import times
+from raftkv.state.mvcc.query import interval
 from raftkv.state.mvcc.records import BYTES_PER_KEY
 from raftkv.steps import Steps, run_to_end
 from raftkv.storage.backend import NoSpaceError
@@ -264,7 +265,11 @@ class Handlers:
         key, range_end = request.key, request.range_end
         if range_end:
             scope.charge_interval(key, range_end, with_values=request.prev_kv and scope.responder.is_building)
-            self._backend.reserve_more(PAGES_PER_REQUEST * scope.store.max_keys(key, range_end))
+            self._reserve_deletion(scope.store.max_keys(key, range_end), *interval(key, range_end))
+
+    def _reserve_deletion(self, keys: int, first: bytes, last: bytes | None) -> None:
+        if keys > 1:  # the reservation for the entry includes one, and most leases have no more
+            self._backend.reserve_more(delete_pages(self._backend.interval_pages(first, last), keys))
 
     def _respond(self, scope: Scope, body: bytes) -> Response:
         """End a put, delete or transaction. Raises ResponseTooLarge."""
@@ -301,21 +306,21 @@ class Handlers:
 
     def _delete_lease(self, scope: Scope, lease_id: int) -> Steps[Response]:
         """Delete the lease and all its keys, in key order and in one revision."""
-        writer, limit, count = scope.writer, scope.budget.limit, 0
+        writer, limit = scope.writer, scope.budget.limit
         if limit is not None:
             scope.budget.charge(self._lessor.keys_work(scope.txn, lease_id, limit + 1))
         if scope.store.quotas is not None and lease_id in self._lessor:
             tally = Tally(scope.store.quotas, scope.store, scope.txn, scope.budget)
             yield from tally.count_deleted_keys(self._lessor.keys_in_steps(scope.txn, lease_id))
             tally.settle(enforce=False)
+        lease = yield from measure_lease(self._lessor, scope.txn, lease_id)
+        self._reserve_deletion(lease.keys, lease.first, lease.last)
         for keys in self._lessor.revoke_in_steps(scope.txn, lease_id):
-            count += len(keys)
-            self._backend.reserve_more(PAGES_PER_REQUEST * len(keys))
             writer.delete_keys(keys)
             writer.lease_moves.clear()  # the lease itself is removed, so its keys need not be detached
             writer.finish()
             yield
-        if count > 1:
+        if lease.keys > 1:
             scope.store.transactions += 1
         return Response(writer.end())
 

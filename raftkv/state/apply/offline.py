@@ -59,10 +59,10 @@ def reclaim(applier: Applier, backend: Backend) -> None:
         if backend.commit_due:
             backend.make_durable()
         try:
-            backend.check_batch(RECLAIM_BYTES, pages)
+            backend.reserve_batch(RECLAIM_BYTES, pages, deletes_events=True)
         except NoSpaceError:
             break  # deleting copies pages, and must not take the space of the next entries
-        backend.reserve_batch(0, pages)
+        backend.unreserve(RECLAIM_BYTES, 0)
         try:
             compaction.remove_batch(backend.begin_write())
         except Exception as failure:

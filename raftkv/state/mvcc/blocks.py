@@ -233,20 +233,6 @@ class Blocks:
         first, last = self.overlapping(start, end)
         return sum(self.live[first:last]), sum(self.entries[first:last])
 
-    def key_bytes(self, start: bytes, end: bytes | None) -> int:
-        """About the total length of the live keys in all blocks that overlap [start, end).
-
-        Adjacent keys usually have similar lengths, so the boundaries of a block represent all its keys. The outermost
-        blocks have only one boundary that is a key, so the maximum length is assumed for them.
-        """
-        first, last = self.overlapping(start, end)
-        total = 0
-        for at in range(first, last):
-            has_neighbours = 0 < at < len(self.starts) - 1
-            length = max(len(self.starts[at]), len(self.starts[at + 1])) if has_neighbours else KEY_CHUNK
-            total += self.live[at] * length
-        return total
-
     def plan(self, start: bytes, end: bytes | None) -> tuple[int, list[tuple[bytes, bytes | None]]]:
         """(live keys in the blocks completely inside [start, end), intervals at its edges that must be counted one by
         one)."""

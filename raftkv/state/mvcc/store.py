@@ -28,7 +28,6 @@ from raftkv.state.mvcc.records import HEADER_BYTES, encoded_kv_at, event_at, new
 from raftkv.state.mvcc.scan import RangeResult, RangeScan
 from raftkv.state.mvcc.state import FIRST_REVISION, StoreState
 from raftkv.state.mvcc.userkeys import walk
-from raftkv.state.mvcc.writer import DELETE_BYTES
 from raftkv.steps import Steps
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
 from raftkv.storage.backend.schema import KEY_CHUNK, REVISION_BYTES, Meta, Tables, unpack_revision, unpack_u64
@@ -100,11 +99,6 @@ class Store(StoreState):
     def max_keys(self, key: bytes, range_end: bytes) -> int:
         """An upper bound for the number of live keys in an interval. Uses only the block counters."""
         return self.blocks.max_keys(*interval(key, range_end))
-
-    def delete_bytes(self, key: bytes, range_end: bytes) -> int:
-        """About how many bytes deleting an interval adds to the tables. Uses only the block counters."""
-        start, end = interval(key, range_end)
-        return 2 * self.blocks.key_bytes(start, end) + DELETE_BYTES * self.blocks.max_keys(start, end)
 
     def count_bounds(self, key: bytes, range_end: bytes) -> tuple[int, int]:
         """Upper bounds for (live keys, all entries) in an interval. Entries include tombstones."""

@@ -71,6 +71,11 @@ def key_growth(key_bytes: int) -> int:
     return key_bytes if key_bytes <= KEY_CHUNK else 3 * key_bytes
 
 
+def delete_bytes(keys: int, key_bytes: int) -> int:
+    """Bytes that deleting this many keys of this total length adds to the tables."""
+    return 2 * key_bytes + DELETE_BYTES * keys
+
+
 class Writer:
     """The writes of one batch in `txn`. There may be only one at a time."""
 
@@ -250,8 +255,9 @@ class Writer:
     def _delete_all(self, keys: Sequence[bytes]) -> list[bytes]:
         """Deletes those of these ascending keys that are live, and returns their revisions. Each table is written for
         all of them together."""
-        if len(keys) >= FEW_KEYS:
-            self._reserve_deletes(keys)
+        key_bytes = sum([len(key) for key in keys])
+        if len(keys) >= FEW_KEYS or key_bytes > KEY_CHUNK:
+            self._reserve(delete_bytes(len(keys), key_bytes))
         main = self._main
         deleted: list[bytes] = []
         revisions: list[bytes] = []
@@ -261,8 +267,6 @@ class Writer:
             old = self._find(key)
             if old is None or len(old) == HEADER_BYTES:
                 continue
-            if len(key) > KEY_CHUNK:
-                self._reserve_deletes([key])
             tombstone = _pack_header(main, self._sub, 0, 0, 0)
             self._sub += 1
             self._store(key, tombstone)
@@ -281,9 +285,6 @@ class Writer:
             self._blocks.note_deleted(deleted, main)
             self.deletes += len(deleted)
         return revisions
-
-    def _reserve_deletes(self, keys: Sequence[bytes]) -> None:
-        self._reserve(2 * sum(map(len, keys)) + DELETE_BYTES * len(keys))
 
     def _prev_before(self, key: bytes) -> bytes | None:
         """The revision of a key before this request, which has already changed the key. Watchers get that as previous

@@ -44,15 +44,18 @@ from raftkv.storage.backend.handles import ReadTxn, WriteTxn
 from raftkv.storage.backend.lmdb_file import DATA_NAME, MetaPages, count_free_pages, read_metas
 from raftkv.storage.backend.pins import MAX_PINS, Pins, ReadPin
 from raftkv.storage.backend.schema import Tables
+from raftkv.storage.backend.snapshot.changes import Pages
 from raftkv.storage.backend.snapshot.defragmentation import Defragmentation
+from raftkv.storage.backend.snapshot.intervals import IntervalPages, Intervals
 from raftkv.storage.backend.snapshot.reader import SnapshotReader
 from raftkv.storage.backend.snapshot.received import ReceivedSnapshot
 from raftkv.storage.backend.space import reader_table
 from raftkv.storage.backend.space.copy_on_write import CopyOnWrite
 from raftkv.storage.backend.space.extents import blocks_end
 from raftkv.storage.backend.space.map_size import choose_map_size
-from raftkv.storage.backend.space.open_size import measure_open
+from raftkv.storage.backend.space.open_size import index_pages, measure_open
 from raftkv.storage.backend.space.reservation import COMMON_PAGES, RESERVE_STEP_BYTES, Reservation, SpaceTracker
+from raftkv.storage.backend.table import Table
 from raftkv.system.claims import Claim, guarded
 from raftkv.system.sparse import can_be_sparse
 
@@ -82,6 +85,7 @@ class Backend:
         "_fd",
         "_free",
         "_held",
+        "_intervals",
         "_lock",
         "_map_size_bytes",
         "_open",
@@ -124,6 +128,8 @@ class Backend:
     _durability: Durability
     _free: tuple[int, int]
     """(transaction id, free pages) when they were last counted."""
+    _intervals: Intervals | None
+    """Of the newest commit; None until it is needed."""
     _copy_on_write: CopyOnWrite
     _space: SpaceTracker
     tables: Tables
@@ -290,6 +296,7 @@ class Backend:
                 environment.upgrade(self._env)
                 self._open_tables()
                 self._note_commit()
+            self._note_index(self._committed())
         except BaseException:
             self._detach()
             raise
@@ -429,6 +436,7 @@ class Backend:
         try:
             if self.before_commit is not None:
                 self.before_commit(txn)
+            self._note_index(txn)
             self._write = None
             self._open.commit(txn)
         except Exception as failure:
@@ -481,6 +489,11 @@ class Backend:
         self._txn_id = info["last_txnid"]
         self.size_bytes = (info["last_pgno"] + 1) * self.page_size
         self._space.note_end(self.size_bytes)
+        self._intervals = None
+
+    def _note_index(self, txn: ReadTxn) -> None:
+        """In earlier formats a table can become empty, and lose a page each time: see `Table.hidden_pages`."""
+        self._space.index_bytes = index_pages(self.tables, txn) * self.page_size if self.has_checksums else None
 
     def read(self) -> ReadTxn:
         """Reads the newest state, uncommitted changes included. Valid until the next commit; do not close it."""
@@ -525,27 +538,48 @@ class Backend:
         """Ensures that the store can grow by this much later. Raises NoSpaceError."""
         self._space.ensure_headroom(headroom_bytes)
 
-    def reserve_batch(self, value_bytes: int, pages: int) -> None:
+    def reserve_batch(self, value_bytes: int, pages: int, *, deletes_events: bool = False) -> None:
         """Directly before every batch: reserves space for its values, and for copies of the pages that it changes.
 
-        A transaction copies each page at most once, so there are never more copies than pages in the file. Raises
-        NoSpaceError. On a full disk, a transaction that outgrows its reservation kills the process.
+        A transaction copies each page at most once, and unless it `deletes_events`, only those of the other tables.
+        Raises NoSpaceError. On a full disk, a transaction that outgrows its reservation kills the process.
         """
         if self._write is not None and self._space.is_measurement_due:
             size = measure_open(self.tables, self._committed(), self._write, self.in_use_bytes, self.page_size)
             self._space.note_measured(size)
-        self.check_batch(value_bytes, pages)
+        if deletes_events:
+            self._check(self._space.check_for_events, value_bytes, pages)
+        else:
+            self.check_batch(value_bytes, pages)
         self._note(value_bytes, pages)
 
-    def check_batch(self, value_bytes: int, pages: int) -> None:
-        """Raises NoSpaceError if `reserve_batch` would."""
+    def check_batch(self, value_bytes: int, pages: int, *, may_hold: bool = False) -> None:
+        """Raises NoSpaceError if `reserve_batch` would. `may_hold`: `hold` may commit in the middle of the batch."""
+        self._check(self._space.check_across_commit if may_hold else self._space.check, value_bytes, pages)
+
+    def _check(self, check: Callable[[int, int], None], value_bytes: int, pages: int) -> None:
         try:
-            self._space.check(value_bytes, pages)
+            check(value_bytes, pages)
         except NoSpaceError:
             if self._write is None:
                 raise
             self.commit()  # the open transaction may have used less than was reserved
-            self._space.check(value_bytes, pages)
+            check(value_bytes, pages)
+
+    def interval_pages(self, first: bytes, last: bytes | None) -> IntervalPages:
+        """The pages of the last commit that hold these user keys: see `Intervals.pages`."""
+        try:
+            if self._intervals is None:
+                pages = Pages(self._fd, self.page_size, self._path)
+                self._intervals = Intervals(pages, self._metas(), self.tables, self._committed())
+            return self._intervals.pages(first, last)
+        except CorruptionError as error:
+            self.report_corruption(error)
+            raise
+
+    def added_pages(self, table: Table) -> int:
+        """By how many pages the open transaction has grown this table."""
+        return max(table.pages(self.read()) - table.pages(self._committed()), 0)
 
     def reserve_more(self, pages: int, value_bytes: int = 0) -> None:
         """In the middle of a batch: reserves space for copies of more pages, and for more values. Raises

@@ -194,7 +194,7 @@ async def test_deletion_without_disk_space_is_rejected_before_proposing(
 ) -> None:
     """Once in the log it must be applied, and a full disk would kill the process at every start."""
 
-    def full(*_: object) -> None:
+    def full(*_: object, **_options: object) -> None:
         raise NoSpaceError("no space")
 
     node = await _start(tmp_path)
@@ -220,7 +220,7 @@ async def test_backlog_needs_disk_space_only_for_next_batch(tmp_path: Path, monk
     """After a crash a member has many entries to apply, and no more space than before."""
     requested: list[int] = []
 
-    def full(_backend: Backend, _value_bytes: int, pages: int) -> None:
+    def full(_backend: Backend, _value_bytes: int, pages: int, **_options: object) -> None:
         requested.append(pages)
         raise NoSpaceError("no space")
 
@@ -229,7 +229,7 @@ async def test_backlog_needs_disk_space_only_for_next_batch(tmp_path: Path, monk
     data = encode_batch(1, 1, [(Kind.PUT, b"")] * (MAX_WORK // 5))
     node.apply_queue.add(Ready(committed_entries=[Entry(1, index, data=data) for index in range(1, 101)]))
     assert not node.apply_queue.apply_next()
-    assert requested == [PAGES_PER_REQUEST * MAX_WORK]
+    assert requested == [PAGES_PER_REQUEST * MAX_WORK, PAGES_PER_REQUEST * MAX_WORK // 5], "then for its first entry"
     await node.stop()
 
 

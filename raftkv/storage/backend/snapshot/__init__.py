@@ -5,6 +5,7 @@ live_store        reads the tables of the open store from another process
 received          a snapshot from a peer, until it is installed
 defragmentation   a copy without free pages, which replaces the store
 changes           what differs between two snapshots, so that the copy can catch up
+intervals         how many of its pages hold an interval of keys
 new_store         bulk-loads a new store
 info              the metadata of a data file
 snapshot_file     a snapshot file as etcd's clients write it: the store, then its checksum

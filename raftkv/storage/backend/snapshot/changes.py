@@ -11,7 +11,9 @@ from __future__ import annotations
 
 import os
 import struct
+from bisect import bisect_right
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from typing import TypeAlias
@@ -93,6 +95,25 @@ class Pages:
         except (struct.error, TypeError, OverflowError):
             raise self._corrupt() from None
 
+    def count(self, tree: Tree, first: bytes, last: bytes) -> int:
+        """The branch and leaf pages that hold the keys from `first` to `last`, or would hold them. Reads no leaf."""
+        try:
+            return self._count(tree.root, tree.depth, first, last)
+        except (struct.error, TypeError, OverflowError):
+            raise self._corrupt() from None
+
+    def _count(self, number: int, height: int, first: bytes, last: bytes) -> int:
+        if height <= 1:
+            return 1
+        page = self._read(number * self._page_size, self._page_size)
+        if not PAGE_HEADER.unpack_from(page)[2] & BRANCH_PAGE:
+            raise self._corrupt()
+        offsets, key_at = _offsets(page), partial(_key, page)
+        below = offsets[bisect_right(offsets, first, 1, key=key_at) - 1 : bisect_right(offsets, last, 1, key=key_at)]
+        if height == 2:
+            return 1 + len(below)
+        return 1 + sum(self._count(_child(page, offset), height - 1, first, last) for offset in below)
+
     def _compare(
         self, old: _Side, new: _Side, read_leaf: Callable[[bytes], set[bytes]], key_of: Callable[[bytes], bytes]
     ) -> Iterator[_Difference | None]:
@@ -158,13 +179,13 @@ def _offsets(page: bytes) -> list[int]:
 
 
 def _children(page: bytes, low: bytes, height: int) -> list[tuple[bytes, int, int]]:
-    children: list[tuple[bytes, int, int]] = []
-    for offset in _offsets(page):
-        number, high_bits, key_size = NODE.unpack_from(page, offset)
-        start = offset + NODE.size
-        # The first key of a branch is not used.
-        children.append((page[start : start + key_size] if children else low, height, number | high_bits << 32))
-    return children
+    """The first key of a branch is not used."""
+    return [(_key(page, each) if at else low, height, _child(page, each)) for at, each in enumerate(_offsets(page))]
+
+
+def _child(branch: bytes, offset: int) -> int:
+    number, high_bits, _ = NODE.unpack_from(branch, offset)
+    return int(number | high_bits << 32)
 
 
 def _nodes(leaf: bytes) -> set[bytes]:
@@ -172,8 +193,10 @@ def _nodes(leaf: bytes) -> set[bytes]:
     return {leaf[start:end] for start, end in pairwise([*sorted(_offsets(leaf)), len(leaf)])}
 
 
-def _key(node: bytes) -> bytes:
-    return node[NODE.size : NODE.size + NODE.unpack_from(node)[2]]
+def _key(data: bytes, offset: int = 0) -> bytes:
+    """Of the node at this offset."""
+    start = offset + NODE.size
+    return data[start : start + NODE.unpack_from(data, offset)[2]]
 
 
 def _keys(leaf: bytes) -> set[bytes]:

@@ -22,6 +22,10 @@ class OpenSize(NamedTuple):
     """The most that it has changed besides."""
 
 
+def index_pages(tables: Tables, txn: ReadTxn) -> int:
+    return sum(table.pages(txn) for table in tables if table is not tables.events)
+
+
 def measure_open(tables: Tables, committed: ReadTxn, txn: ReadTxn, in_use_bytes: int, page_size: int) -> OpenSize:
     """`txn`: the open transaction. `committed` and `in_use_bytes`: the commit before it."""
     grown_bytes = page_size * sum(max(0, table.pages(txn) - table.pages(committed)) for table in tables)

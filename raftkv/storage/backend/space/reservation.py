@@ -39,6 +39,9 @@ ENTRY_BYTES: Final = 64
 """Overhead of an entry beyond its key and value, if its table needs a new page. One page is declared for each entry."""
 SPLITS_BYTES: Final = 1 << 20
 """For new pages in a small file."""
+INDEX_FACTOR: Final = 3
+"""Changing a full page of the index may take this many: its copy, and either the other half of a split, or a tree for
+each of two keys whose revisions have outgrown it."""
 COMMON_PAGES: Final = 40
 """Pages that even the smallest transaction changes: the upper levels of some trees, the main root, and the free
 list."""
@@ -137,6 +140,7 @@ class SpaceTracker:
         "_rewriting_takes_blocks",
         "_size_bytes",
         "_value_bytes",
+        "index_bytes",
     )
 
     def __init__(
@@ -155,6 +159,8 @@ class SpaceTracker:
         self._page_size = page_size
         self._size_bytes = 0
         """Size of the store as of the last commit."""
+        self.index_bytes: int | None = None
+        """Of all tables but `events`, as of the last commit. None if the open transaction may copy any page."""
         self._open_pages = 0
         """Pages that were declared for the open transaction."""
         self._value_bytes = 0
@@ -196,6 +202,21 @@ class SpaceTracker:
     def check(self, value_bytes: int, pages: int) -> None:
         """Reserves blocks for such a write. Raises NoSpaceError."""
         self._require(self._growth(value_bytes, pages))
+
+    def check_for_events(self, value_bytes: int, pages: int) -> None:
+        """The same for a write to old pages of `events`. Until the commit, the index then limits nothing."""
+        index_bytes, self.index_bytes = self.index_bytes, None
+        try:
+            self.check(value_bytes, pages)
+        except NoSpaceError:
+            self.index_bytes = index_bytes
+            raise
+
+    def check_across_commit(self, value_bytes: int, pages: int) -> None:
+        """The same for a write with a commit in its middle, after which it copies the same pages again."""
+        open_bytes = self._growth(0, 0) if self._open_pages else 0
+        changed_bytes = min(pages * self._page_size, 2 * self._max_changed_bytes(pages, open_bytes))
+        self._require(open_bytes + value_bytes + changed_bytes + 2 * self._common_bytes(changed_bytes // 2))
 
     def reserve(self, extra_bytes: int) -> None:
         """Reserves blocks for this many bytes of new pages, in addition to those of the open transaction. Raises
@@ -240,13 +261,22 @@ class SpaceTracker:
 
     def _changed_bytes(self, pages: int) -> int:
         copies_bytes = (self._open_pages + pages) * self._page_size - self._overcounted_bytes
-        new_bytes = (self._open_pages + pages) * ENTRY_BYTES
-        return min(copies_bytes, self._size_bytes + SPLITS_BYTES + new_bytes)
+        assert copies_bytes >= 0, "a measurement only lowers what its own transaction has declared"
+        return min(copies_bytes, self._max_changed_bytes(self._open_pages + pages, 0))
+
+    def _max_changed_bytes(self, pages: int, added_bytes: int) -> int:
+        """A transaction copies each page only once, however many were declared. `added_bytes`: by a commit before."""
+        old_bytes = self._size_bytes + added_bytes
+        if self.index_bytes is not None:
+            old_bytes = min(old_bytes, INDEX_FACTOR * (self.index_bytes + added_bytes))
+        return old_bytes + SPLITS_BYTES + pages * ENTRY_BYTES
+
+    def _common_bytes(self, changed_bytes: int) -> int:
+        return COMMON_PAGES * self._page_size + changed_bytes // PAGES_PER_COMMON_PAGE
 
     def _growth(self, value_bytes: int, pages: int) -> int:
         changed_bytes = self._changed_bytes(pages)
-        common_bytes = COMMON_PAGES * self._page_size + changed_bytes // PAGES_PER_COMMON_PAGE
-        return self._value_bytes + value_bytes + changed_bytes + common_bytes
+        return self._value_bytes + value_bytes + changed_bytes + self._common_bytes(changed_bytes)
 
     def _require(self, growth_bytes: int) -> None:
         # Twice, because the pages may be rewritten while those of the last checkpoint are still being written.

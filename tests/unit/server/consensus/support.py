@@ -156,9 +156,9 @@ class Harness:
         self.events.append(("install", snapshot.index))
         self.installed = installed
 
-    def fits_entries(self, _entries: Sequence[Entry]) -> bool:
+    def fitting_entries(self, entries: list[Entry]) -> list[Entry]:
         self.holds_entries = not self.store_has_space
-        return self.store_has_space
+        return entries if self.store_has_space else []
 
     def apply(self, entries: Sequence[Entry]) -> Job | None:
         if self.apply_error is not None:

@@ -52,7 +52,8 @@ class Harness:
     def begin_write(self) -> object:
         return object()
 
-    def reserve_batch(self, value_bytes: int, pages: int) -> None:
+    def reserve_batch(self, value_bytes: int, pages: int, *, deletes_events: bool) -> None:
+        assert deletes_events
         if self.no_space:
             raise NoSpaceError("full")
         self.reserved.append((value_bytes, pages))

@@ -23,10 +23,12 @@ from raftkv.state.apply import (
     Growth,
     Kind,
     StateMachines,
+    batch_growth,
     encode_batch,
     encode_member_change,
     reserve_record,
 )
+from raftkv.state.apply.batch import requests_in
 from raftkv.state.auth import AuthStore
 from raftkv.state.lease import Lessor
 from raftkv.state.membership import Member, Members
@@ -67,7 +69,7 @@ class Machine:
         self.applier.load()
 
     def _open(self) -> None:
-        self.backend = Backend.open(self.directory, map_size_bytes=64 << 20, reserve_step_bytes=64 << 10)
+        self.backend = Backend.open(self.directory, map_size_bytes=256 << 20, reserve_step_bytes=64 << 10)
         tables = self.backend.tables
         self.store = Store(tables, block_entries=2)
         self.lessor, self.members, self.alarms = Lessor(tables), Members(tables), Alarms(tables)
@@ -81,6 +83,10 @@ class Machine:
     def apply(self, *requests: Request) -> list[Any]:
         """Apply an entry with these requests and return its results."""
         return self.applier.apply([self.entry(*requests)]).applied[0].results
+
+    def check_space(self, entries: Sequence[Entry]) -> None:
+        """Reserve what a member with little disk space does before it applies these."""
+        self.growth.check(requests_in(entries), *batch_growth(entries))
 
     def entry(self, *requests: Request) -> Entry:
         """The next entry to apply."""

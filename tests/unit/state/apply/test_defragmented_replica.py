@@ -61,7 +61,7 @@ def test_rounds_during_long_entries_lose_nothing(monkeypatch: pytest.MonkeyPatch
                             catch_up(busy, job)
                 for each in (plain, busy):
                     while each.store.compaction.pending:
-                        each.backend.reserve_batch(0, 100)
+                        each.backend.reserve_batch(0, 100, deletes_events=True)
                         each.store.compaction.remove_batch(each.backend.begin_write(), 10)
                 assert busy.applier.state_hash == plain.applier.state_hash
             swap(busy, job)

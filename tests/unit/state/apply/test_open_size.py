@@ -79,6 +79,16 @@ def test_measured_transaction_stays_within_its_reservation(machine: Machine, wor
     assert taken_bytes <= reserved_bytes
 
 
+def test_a_measurement_ends_with_its_transaction(machine: Machine) -> None:
+    fill(machine, (put(key, b"") for key in KEYS))
+    apply(machine, (put(KEYS[0], b"") for _ in KEYS))
+    assert machine.backend._space._overcounted_bytes
+    machine.backend.commit()
+    apply_entry(machine, *(put(key, b"") for key in KEYS[::20]))
+    taken_bytes, reserved_bytes = commit(machine)
+    assert 0 < taken_bytes <= reserved_bytes
+
+
 def test_pages_that_are_freed_again_stay_reserved(machine: Machine) -> None:
     """Each put allocates pages for the long key in `lease_keys`, and frees others. That table does not grow."""
     fill(machine, [grant(1), grant(2)])
@@ -112,6 +122,7 @@ def test_roots_that_are_freed_are_counted(machine: Machine, keys: int) -> None:
         create_format_2(machine.directory)
         machine._open()
     fill(machine, (put(key, Random(0).randbytes(1 << 20)) for key in KEYS[:8]))
+    machine.backend._space.index_bytes = None  # with that limit, some of them count among the values
     for lease in range(1, 300):
         apply(machine, [grant(lease), *(put(b"%0400d" % each, lease=lease) for each in range(keys)), revoke(lease)])
     taken_bytes, reserved_bytes = commit(machine)
@@ -135,7 +146,7 @@ def test_pages_that_a_compaction_copies_are_counted(machine: Machine) -> None:
     apply(machine, (put(key, b"") for key in KEYS[::4]))
     apply(machine, [compact(machine.store.current_revision)])
     while machine.store.compaction.pending:
-        machine.backend.reserve_batch(0, PAGES_PER_EVENT * BATCH)
+        machine.backend.reserve_batch(0, PAGES_PER_EVENT * BATCH, deletes_events=True)
         machine.store.compaction.remove_batch(machine.backend.begin_write(), BATCH)
     taken_bytes, reserved_bytes = commit(machine)
     assert machine.backend.tables.events.size_bytes(machine.backend.read()) / 2 < taken_bytes <= reserved_bytes

@@ -72,8 +72,7 @@ def test_delete_fits_in_the_estimated_space(machine: Machine, monkeypatch: pytes
         apply(machine, *(put(key, b"") for key in keys[at : at + 500]))
     machine.backend.commit()
     entry = machine.entry(delete(b"0", b"\x00"))
-    value_bytes, pages = batch_growth([entry])
-    machine.backend.check_batch(value_bytes, pages + machine.growth.extra_pages([entry]))
+    machine.check_space([entry])
     with monkeypatch.context() as full:
         full.setattr(os, "posix_fallocate", _no_space)
         apply(machine, delete(b"0", b"\x00"))
@@ -91,23 +90,11 @@ def test_lease_revocation_fits_in_the_estimated_space(machine: Machine, monkeypa
         apply(machine, *(put(b"long%03d" % number + b"k" * 400, b"", lease=1) for number in range(at, at + 50)))
         machine.backend.commit()
     entry = machine.entry(revoke(1))
-    value_bytes, pages = batch_growth([entry])
-    machine.backend.check_batch(value_bytes, pages + machine.growth.extra_pages([entry]))
+    machine.check_space([entry])
     with monkeypatch.context() as full:
         full.setattr(os, "posix_fallocate", _no_space)
         apply(machine, revoke(1))
     assert machine.store.live_keys == 4000
-
-
-@pytest.mark.sources
-def test_estimate_for_a_revocation_reads_only_the_keys_of_the_lease(
-    machine: Machine, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A leader estimates hundreds of expired leases in one loop iteration, and the store may have millions of keys."""
-    apply(machine, grant(1), put(b"k", lease=1), put(b"other"))
-    monkeypatch.setattr(Blocks, "key_bytes", None)
-    assert machine.growth.pages_of_request(*revoke(1)) > 0
-    assert machine.growth.pages_of_request(*revoke(2)) == 0, "there is no such lease"
 
 
 @pytest.mark.parametrize("in_txn", [False, True])
@@ -134,10 +121,9 @@ def test_puts_fit_in_the_estimated_space(
             for each in requests
         )
     )
-    value_bytes, pages = batch_growth([entry])
-    machine.backend.check_batch(value_bytes, pages + machine.growth.extra_pages([entry]))
+    machine.check_space([entry])
     monkeypatch.setattr(os, "posix_fallocate", _no_space)
-    machine.backend.reserve_batch(value_bytes, pages)
+    machine.backend.reserve_batch(*batch_growth([entry]))
     assert not any(isinstance(each, Exception) for each in machine.applier.apply([entry]).applied[0].results)
 
 
