@@ -43,10 +43,13 @@ def has_fallocate(fd: int) -> bool:
     return _fallocate(fd, 0, ctypes.c_long(0), ctypes.c_long(1)) == 0 or ctypes.get_errno() != errno.EOPNOTSUPP
 
 
+def allocated_bytes(fd: int) -> int:
+    return os.fstat(fd).st_blocks * _STAT_BLOCK_BYTES
+
+
 def has_all_blocks(fd: int) -> bool:
     """Whether the file takes as much disk space as it is long."""
-    found = os.fstat(fd)
-    return found.st_blocks * _STAT_BLOCK_BYTES >= found.st_size
+    return allocated_bytes(fd) >= os.fstat(fd).st_size
 
 
 def reserve_by_length(fd: int, size_bytes: int) -> bool:

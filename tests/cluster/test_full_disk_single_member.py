@@ -3,8 +3,10 @@
 Writes are rejected with NOSPACE, reads keep working, and no acknowledged write is lost.
 """
 
+import shutil
 import subprocess
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -15,6 +17,7 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from tests.cluster.load import value_of
+from tests.support.cli import run_cli
 from tests.support.grpc_calls import Calls, connect
 from tests.support.member_client import NO_SPACE, outcome, rejection_of
 from tests.support.processes import Program, Server
@@ -136,6 +139,45 @@ def test_full_disk_rejects_writes_and_loses_nothing(
             _check_all_there(calls, acknowledged)
     finally:
         server.stop()
+
+
+@pytest.mark.parametrize(("kind", "is_online"), [("tmpfs", True), ("ext4", True), ("ext4", False)])
+def test_a_store_that_has_filled_its_disk_can_be_shrunk(
+    subject_program: Program, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, kind: str, is_online: bool
+) -> None:
+    """The only space for the copy is what the store has reserved for itself."""
+    if subject_program.kind == "etcd":
+        pytest.skip("the real etcd stops when the disk is full")
+    with small_file_system(tmp_path, _DISK_MIB, kind) as disk:
+        server = Server(subject_program, tmp_path_factory.mktemp("shrunk"), data_dir=disk / "data")
+        acknowledged: dict[bytes, int] = {}
+        try:
+            server.start()
+            with connect(server.endpoint) as channel:
+                calls = Calls(channel)
+                _fill(calls, acknowledged)
+                wait_until("the alarm is raised", lambda: _alarms(calls))
+                kept = dict(list(acknowledged.items())[:20])
+                others = rpc_pb2.DeleteRangeRequest(key=max(kept) + b"\0", range_end=b"fill0")
+                revision = calls.KV.DeleteRange(others, timeout=_TIMEOUT_S).header.revision
+                calls.KV.Compact(rpc_pb2.CompactionRequest(revision=revision, physical=True), timeout=_TIMEOUT_S)
+                with suppress(OSError), (disk / "other").open("wb", buffering=0) as other:
+                    while shutil.disk_usage(disk).free > 2 << 20:
+                        other.write(bytes(1 << 20))
+                if is_online:
+                    calls.Maintenance.Defragment(rpc_pb2.DefragmentRequest(), timeout=_TIMEOUT_S)
+            if not is_online:
+                server.terminate()
+                assert run_cli(("defrag", f"--data-dir={disk / 'data'}")).returncode == 0
+                server.start()
+            (disk / "other").unlink()
+            with connect(server.endpoint) as channel:
+                calls = Calls(channel)
+                _clear_alarm(calls, subject_program)
+                calls.KV.Put(rpc_pb2.PutRequest(key=b"after", value=_value(b"after")), timeout=_TIMEOUT_S)
+                _check_all_there(calls, kept)
+        finally:
+            server.stop()
 
 
 def test_quota_rejects_writes_until_space_is_freed(

@@ -36,7 +36,7 @@ AHEAD_BYTES: Final = 64 << 20
 still be applied."""
 DISARM_FREE_BYTES: Final = 3 * AHEAD_BYTES
 """A full disk counts as full until it has space for two more store reservations and the next WAL segment. With less it
-would fill up again immediately."""
+would fill up again immediately, unless the store was shrunk."""
 
 
 class DiskState(IntEnum):
@@ -67,8 +67,8 @@ class DiskSpace:
         self._free_bytes = 0
         self._has_next_segment = True
         """This field and the previous one are as of the last `check`."""
-        self._has_reserve = True
-        """The last attempt to reserve AHEAD_BYTES for the store has succeeded."""
+        self._full_at_bytes: int | None = None
+        """The size of the store when AHEAD_BYTES could no longer be reserved for it. None while they can."""
         self.holds_entries = False
         """Committed entries wait for disk space. They are tried again after each `check`."""
         self._may_retry = False
@@ -78,7 +78,7 @@ class DiskSpace:
     def state(self) -> DiskState:
         if self.holds_entries or (self._log.drops_appends and not self._core.is_leader) or self._rejects_snapshot():
             return DiskState.EXHAUSTED
-        if not (self._has_reserve and self._has_next_segment):
+        if self._full_at_bytes is not None or not self._has_next_segment:
             return DiskState.FULL
         return DiskState.TIGHT if self._free_bytes < 2 * self._backend.size_bytes + AHEAD_BYTES else DiskState.AMPLE
 
@@ -87,17 +87,22 @@ class DiskSpace:
         self._has_next_segment = not self._log.is_full(space_was_freed=space_was_freed)
         self._free_bytes = self._backend.disk_free_bytes
         self._may_retry = True
-        if self._free_bytes >= DISARM_FREE_BYTES:
-            self._has_reserve = True
-        self.reserve()
+        full_at_bytes = self._full_at_bytes
+        if full_at_bytes is None or self._free_bytes >= DISARM_FREE_BYTES or self._backend.size_bytes < full_at_bytes:
+            self._try_reserve()
 
     def reserve(self) -> None:
         """Reserve blocks ahead of the store. Call it after every commit. After a failure only `check` tries again."""
+        if self._full_at_bytes is None:
+            self._try_reserve()
+
+    def _try_reserve(self) -> None:
         try:
-            if self._has_reserve:
-                self._backend.ensure_headroom(AHEAD_BYTES)
+            self._backend.ensure_headroom(AHEAD_BYTES)
         except NoSpaceError:
-            self._has_reserve = False
+            self._full_at_bytes = self._full_at_bytes or self._backend.size_bytes
+        else:
+            self._full_at_bytes = None
 
     def fitting_entries(self, entries: list[Entry]) -> list[Entry]:
         """Those that can be applied now: all, the first, or none."""

@@ -57,7 +57,7 @@ from raftkv.storage.backend.space.open_size import index_pages, measure_open
 from raftkv.storage.backend.space.reservation import COMMON_PAGES, RESERVE_STEP_BYTES, Reservation, SpaceTracker
 from raftkv.storage.backend.table import Table
 from raftkv.system.claims import Claim, guarded
-from raftkv.system.sparse import can_be_sparse
+from raftkv.system.sparse import allocated_bytes, can_be_sparse
 
 _log = logging.getLogger(__name__)
 
@@ -96,6 +96,7 @@ class Backend:
         "_quota_bytes",
         "_read",
         "_readahead",
+        "_reservation",
         "_space",
         "_step_bytes",
         "_txn_id",
@@ -131,6 +132,7 @@ class Backend:
     _intervals: Intervals | None
     """Of the newest commit; None until it is needed."""
     _copy_on_write: CopyOnWrite
+    _reservation: Reservation
     _space: SpaceTracker
     tables: Tables
     size_bytes: int
@@ -264,7 +266,7 @@ class Backend:
             self.page_size = record.metas.newest.page_size
             self._read = None
             self._free = (-1, 0)
-            reservation = Reservation(
+            reservation = self._reservation = Reservation(
                 self._fd,
                 self._step_bytes,
                 self._env.info()["map_size"],
@@ -716,8 +718,16 @@ class Backend:
         self.commit()
         metas, in_use_bytes = self._metas(), self.in_use_bytes
         converts = converts and not self.has_checksums
+        self._lend_blocks(in_use_bytes)
         self._defragmentation = Defragmentation(self._directory, self._open.begin(), metas, in_use_bytes, converts)
         return self._defragmentation
+
+    def _lend_blocks(self, copy_bytes: int) -> None:
+        """A store that has filled its disk may have all the space that is left, after its own end. Deletes need that,
+        so it is given up only for a copy that fits then."""
+        free_bytes, spare_bytes = self.disk_free_bytes, allocated_bytes(self._fd) - self.size_bytes
+        if free_bytes - RESERVE_STEP_BYTES < copy_bytes < free_bytes + spare_bytes and not self.is_held:
+            self._reservation.lend(self.size_bytes)
 
     def advance_defragment(self, job: Defragmentation) -> bool:
         """Commits, and gives the copy another round to run. False if it is up to date."""
@@ -756,6 +766,7 @@ class Backend:
         assert job is self._defragmentation, "not the defragmentation in progress"
         self._defragmentation = None
         job.discard()
+        self._reservation.is_lent = False
 
     # --- installing a received snapshot -----------------------------------------------------------------------
 

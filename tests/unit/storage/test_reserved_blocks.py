@@ -7,17 +7,20 @@ import ctypes
 import errno
 import fcntl
 import os
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
+from raftkv.storage.backend import NoSpaceError
 from raftkv.storage.backend.space.extents import blocks_end
 from raftkv.storage.backend.space.reservation import SPARE_BYTES, Reservation
 from raftkv.storage.wal import files
 from raftkv.system import sparse
-from raftkv.system.sparse import can_be_sparse
+from raftkv.system.sparse import allocated_bytes, can_be_sparse
+from tests.support.small_disk import small_file_system
 
 MIB = 1 << 20
 MAP_BYTES = 1 << 30
@@ -29,10 +32,6 @@ def fd(tmp_path: Path) -> Iterator[int]:
         if not can_be_sparse(file.fileno()):
             pytest.skip("not applicable without sparse files")
         yield file.fileno()
-
-
-def allocated_bytes(fd: int) -> int:
-    return os.fstat(fd).st_blocks * 512
 
 
 def failing(number: int) -> Mock:
@@ -104,3 +103,12 @@ def test_no_blocks_count_as_reserved_without_fiemap(fd: int, monkeypatch: pytest
     monkeypatch.setattr(fcntl, "ioctl", failing(errno.EOPNOTSUPP))
     os.posix_fallocate(fd, 0, MIB)
     assert blocks_end(fd) == 0
+
+
+@pytest.mark.disk
+def test_a_reservation_that_fails_leaves_the_free_space_to_the_wal(tmp_path: Path) -> None:
+    with small_file_system(tmp_path, 64, "ext4") as disk, (disk / "file").open("w+b") as file:
+        reservation = Reservation(file.fileno(), MIB, MAP_BYTES, 0, 0)
+        with pytest.raises(NoSpaceError):
+            reservation.extend(100 * MIB)
+        assert shutil.disk_usage(disk).free > 32 * MIB

@@ -13,6 +13,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from raftkv.storage.backend.errors import NoSpaceError
@@ -56,10 +57,10 @@ disk."""
 class Reservation:
     """The reserved blocks of one data file, and its length.
 
-    `reserved_bytes`: all blocks up to this offset exist. Never decreases.
+    `reserved_bytes`: all blocks up to this offset exist. Only `lend` lowers it.
     """
 
-    __slots__ = ("_end_bytes", "_fd", "_is_sparse", "_limit_bytes", "_step_bytes", "reserved_bytes")
+    __slots__ = ("_end_bytes", "_fd", "_is_sparse", "_limit_bytes", "_step_bytes", "is_lent", "reserved_bytes")
 
     def __init__(
         self, fd: int, step_bytes: int, limit_bytes: int, kept_bytes: int, size_bytes: int, *, is_sparse: bool = True
@@ -75,6 +76,8 @@ class Reservation:
         # Not reserved again, because a full XFS fails fallocate even for blocks that the file already has.
         self.reserved_bytes = min(kept_bytes, limit_bytes)
         self._end_bytes = 0
+        self.is_lent = False
+        """Set by `lend`. Nothing is reserved ahead until it is cleared."""
         if not is_sparse and has_all_blocks(fd):
             self.reserved_bytes = min(os.fstat(fd).st_size, limit_bytes)
         else:
@@ -99,18 +102,28 @@ class Reservation:
         Raises NoSpaceError; what was reserved before stays reserved."""
         if needed_bytes > self._limit_bytes:
             raise NoSpaceError(f"the store needs {needed_bytes} bytes, but its memory map has only {self._limit_bytes}")
-        step_bytes = min(self._step_bytes, max(needed_bytes, MIN_STEP_BYTES))
+        step_bytes = 0 if self.is_lent else min(self._step_bytes, max(needed_bytes, MIN_STEP_BYTES))
+        length_bytes = os.fstat(self._fd).st_size
         for target in (min(needed_bytes + step_bytes, self._limit_bytes), needed_bytes):
             try:
                 self._allocate(target)
             except OSError as error:
                 if error.errno not in FULL_ERRNOS:
                     raise
+                with suppress(OSError):  # ext4 keeps the blocks that it has got, which are all that were free
+                    os.ftruncate(self._fd, length_bytes)
                 continue
             self.reserved_bytes = target
             return
         missing = needed_bytes - self.reserved_bytes
         raise NoSpaceError(f"not enough disk space to grow the data file by {missing} bytes")
+
+    def lend(self, size_bytes: int) -> None:
+        """Returns all blocks after the store's `size_bytes` to the file system. No transaction may be open."""
+        os.ftruncate(self._fd, size_bytes)
+        self.is_lent, self.reserved_bytes, self._end_bytes = True, size_bytes, 0
+        if self._is_sparse:
+            self._grow_file_past(size_bytes)
 
     def _allocate(self, end_bytes: int) -> None:
         if not self._is_sparse and reserve_by_length(self._fd, end_bytes):
@@ -226,6 +239,8 @@ class SpaceTracker:
     def ensure_headroom(self, headroom_bytes: int) -> None:
         """Ensures that the store can grow by this much later. A small store reserves only a part, and checks that the
         disk has the rest. Raises NoSpaceError."""
+        if self._reservation.is_lent:
+            return
         blocks_bytes = min(headroom_bytes, max(self._size_bytes, MIN_STEP_BYTES))
         self.reserve(blocks_bytes)
         missing_bytes = headroom_bytes - blocks_bytes

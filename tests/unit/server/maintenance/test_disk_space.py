@@ -45,3 +45,16 @@ def test_a_full_disk_stays_full_until_a_check_finds_much_free_space():
     assert (disk.space.state, disk.reservations) == (DiskState.FULL, tries)
     disk.space.check()
     assert disk.space.state is DiskState.AMPLE
+
+
+def test_a_store_that_was_shrunk_needs_only_its_reserve():
+    """A small volume may never have more. The blocks of the old file become free a little later."""
+    disk = Disk()
+    disk.store_is_full, disk.disk_free_bytes = True, DISARM_FREE_BYTES - 1
+    disk.space.reserve()
+    disk.size_bytes -= 1
+    disk.space.check()
+    assert disk.space.state is DiskState.FULL
+    disk.store_is_full = False
+    disk.space.check()
+    assert disk.space.state is DiskState.AMPLE

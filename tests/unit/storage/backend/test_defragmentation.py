@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -10,6 +12,7 @@ from raftkv.storage.backend import Backend, NoSpaceError, Tables
 from raftkv.storage.backend.schema import pack_revision
 from raftkv.storage.backend.snapshot import defragmentation
 from raftkv.storage.backend.snapshot.child_process import KilledBySignal
+from raftkv.system.sparse import allocated_bytes
 from tests.unit.storage.backend import child_support
 from tests.unit.storage.backend.support import Stores, content, fill
 
@@ -148,6 +151,31 @@ def test_defragmentation_fails_cleanly_on_a_full_disk(small_disk: Path, stores: 
     backend.abandon_defragment(job)
     assert set(small_disk.iterdir()) == names
     assert len(content(backend)) == 6000
+
+
+@pytest.mark.parametrize(
+    ("used_mib", "free_mib", "is_lent"),
+    [(1, 0, True), (1, 1000, False), (6, 0, False)],
+    ids=["the copy needs them", "the disk has space", "the copy would not fit either"],
+)
+def test_reserved_blocks_are_given_up_only_for_a_copy_that_needs_them(
+    tmp_path: Path, stores: Stores, monkeypatch: pytest.MonkeyPatch, used_mib: int, free_mib: int, is_lent: bool
+) -> None:
+    backend = stores.open(tmp_path)
+    backend._reservation._step_bytes = 0
+    fill(backend, {b"k": bytes(used_mib << 20)})
+    backend.reserve(4 << 20)
+    monkeypatch.setattr(os, "fstatvfs", lambda _fd: SimpleNamespace(f_bavail=free_mib, f_frsize=1 << 20))
+
+    def spare_bytes() -> int:
+        return allocated_bytes(backend._fd) - backend.size_bytes
+
+    job = backend.begin_defragment()
+    backend.ensure_headroom(4 << 20)
+    assert (spare_bytes() < 1 << 20) == is_lent
+    backend.abandon_defragment(job)
+    backend.ensure_headroom(4 << 20)
+    assert spare_bytes() >= 4 << 20
 
 
 def test_a_copy_that_cannot_fit_fails_before_the_store_is_verified(
