@@ -77,6 +77,7 @@ from raftkv.server.maintenance.history_space import NEVER, HistoryForecast, Hist
 from raftkv.server.maintenance.list_budget import ListBudget
 from raftkv.server.maintenance.loop_lag import LoopLag
 from raftkv.server.maintenance.lost_history import LostHistory
+from raftkv.server.maintenance.postponed import Postponed, Work
 from raftkv.server.maintenance.quota import Allowance, Quota
 from raftkv.server.maintenance.quota_keeper import QuotaKeeper
 from raftkv.server.maintenance.scrubber import Scrubber
@@ -163,6 +164,7 @@ class Node:
         self._make_cluster(status_of, to_peers)
         self._make_space_watch()
         self._make_auto_compaction()
+        self._make_postponed()
         self._make_disk_stall()
         self._make_ready_loop()
         self._make_peer_service(to_peers)
@@ -275,8 +277,9 @@ class Node:
         self.defragmenter = Defragmenter(
             backend, self.scheduler, writers, self.checkpoints, rebindables, fail, self._swap_lock
         )
-        converter = Converter(backend, self.applier.versions, partial(self.defragment, converts=True), self.lifecycle)
-        self._maintained.subscribe(converter.on_tick, self.scrubber.on_tick)
+        convert = partial(self.defragment, converts=True)
+        self._converter = Converter(backend, self.applier.versions, convert, self.lifecycle)
+        self._maintained.subscribe(self._converter.on_tick, self.scrubber.on_tick)
         self._lease_checkpoints = LeaseCheckpoints(
             self.raft,
             self.lessor,
@@ -470,6 +473,25 @@ class Node:
             return self.config.auto_compaction_on_quota
         agreeing = {self.member_id, *(link.peer_id for link in self.peer_manager.links if link.is_history_expendable)}
         return 2 * len(agreeing.intersection(self.raft.voters())) > len(self.raft.voters())
+
+    def _make_postponed(self) -> None:
+        self.postponed = Postponed(
+            {
+                Work.APPEND: lambda: self.disk.drops_appends,
+                Work.APPLY: lambda: self.disk.why_held,
+                Work.SNAPSHOT: lambda: self.installer.lacks_space,
+                Work.CHECKPOINT: lambda: self.checkpoints.lacks_space,
+                Work.COMPACTION: lambda: self.compactor.lacks_space,
+                Work.LEASE_EXPIRY: lambda: self.lease_keeper.lacks_space,
+                # No further one may be due that would show the end.
+                Work.LEASE_CHECKPOINT: lambda: (
+                    self._lease_checkpoints.lacked_space and self.is_leader and self.disk.state >= DiskState.FULL
+                ),
+                Work.DEFRAGMENTATION: lambda: self.quota_keeper.lacks_space,
+                Work.CONVERSION: lambda: self._converter.lacks_space,
+            }
+        )
+        self._ticked.subscribe(self.postponed.on_tick)
 
     def _make_disk_stall(self) -> None:
         stall = self.disk_stall = DiskStall(

@@ -78,6 +78,7 @@ def describe(node: Node) -> dict[str, Any]:
         "members_with_same_id": node.named_members.twins,
         "recent_sync_p99_s": node.samples.recent_sync_p99_s(),
         "defragmentation_error": node.quota_keeper.obstacle,
+        "postponed_for_disk_space": [each.value for each in node.postponed.work],
         "is_open_despite_root_password": bool(unenforced),
         "unenforced_password_settings": unenforced,
         "supervisor": supervisor(),

@@ -26,6 +26,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import GO_NAMES
 from raftkv.rpc.service import MethodKind
 from raftkv.server.maintenance.disk_space import DiskState
+from raftkv.server.maintenance.postponed import Work
 from raftkv.version import ETCD_VERSION, RAFTKV_VERSION
 
 if TYPE_CHECKING:
@@ -430,6 +431,9 @@ def _own(node: Node, server: Serving) -> dict[str, Reader]:
         "raftkv_auto_compaction_on_quota": lambda: int(node.compacts_on_quota),
         "raftkv_quota_compactions_total": lambda: node.quota_keeper.compactions,
         "raftkv_disk_full": lambda: int(node.disk.state >= DiskState.FULL),
+        "raftkv_disk_space_postponed": lambda: [
+            ((each.name.lower(),), int(each in node.postponed.work)) for each in Work
+        ],
         "raftkv_disk_stalled": lambda: int(bool(node.disk_stall.reason)),
         "raftkv_watch_lag_revisions": lambda: node.hub.statistics().backlog_revisions,
         "raftkv_watch_write_delay_seconds_total": lambda: node.scheduler.held_s,

@@ -35,6 +35,7 @@ from raftkv.observability.health.readings import (
     latest_sync_p99_s,
     metric,
     not_serving,
+    postponed_work,
     quota_bytes,
     quota_fraction,
     repairs,
@@ -446,11 +447,13 @@ def _of_member(view: ClusterView, member: MemberView, now_s: float, commands: Co
             remedy += f" Or remove it: `{commands.client('member', 'remove', f'{member.id:x}')}`"
         yield Finding(attention, f"Member {name} at {peer} was added, but has never started.", remedy, "", name)
         return
-    if has_full_disk(member):
-        effect = ", so it does not serve" if not_serving(member) else ""
+    postponed = " or ".join(postponed_work(member))
+    if postponed or has_full_disk(member):
+        effect = ", so it does not serve" if has_full_disk(member) and not_serving(member) else ""
+        text = f"The disk on {name} is {'full' if has_full_disk(member) else 'nearly full'}{effect}."
         yield Finding(
             attention,
-            f"The disk on {name} is full{effect}.",
+            f"{text} The member is not {postponed}." if postponed else text,
             REMEDIES["full"],
             commands.disk_usage(name),
             name,

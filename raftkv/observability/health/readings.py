@@ -98,6 +98,12 @@ def has_full_disk(member: MemberView) -> bool:
     return is_reported or metric(member, "raftkv_disk_full") == 1
 
 
+def postponed_work(member: MemberView) -> list[str]:
+    """What it is not doing for lack of disk space."""
+    found = _field(member, "postponed_for_disk_space")
+    return list(map(str, found)) if isinstance(found, list) else []
+
+
 def has_stalled_disk(member: MemberView) -> bool:
     errors = member.report.status.errors if member.report is not None else ()
     is_reported = any(DISK_STALLED in each for each in errors) or "stalled" in member.by_peers

@@ -88,6 +88,12 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
         "a majority still has space.",
     ),
     gauge(
+        "raftkv_disk_space_postponed",
+        "1 while this work waits for disk space: append, apply, snapshot, checkpoint, compaction, lease_expiry, "
+        "lease_checkpoint, defragmentation or conversion.",
+        ("work",),
+    ),
+    gauge(
         "raftkv_serving",
         "0 while the member starts, stops, repairs or waits for its data, or cannot apply changes. /readyz says why.",
     ),

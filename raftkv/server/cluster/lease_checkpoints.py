@@ -64,6 +64,8 @@ class LeaseCheckpoints:
         self._space = space
         self._timeout_s = timeout_s
         self.is_enabled: Final = is_enabled
+        self.lacked_space = False
+        """The last entry was not appended for that reason."""
         self._term = 0
         self._is_confirming = False
         """The empty checkpoint that begins a round is not applied yet."""
@@ -100,9 +102,10 @@ class LeaseCheckpoints:
         message = self._encode(due)
         # Slow or not, these are no longer due. Otherwise a slow disk would get one empty checkpoint after the other.
         is_slow = self._raft.loop.time() - handled_until_s > MAX_WRITE_S
-        if not due or is_slow or not self._space.fits_request(Kind.LEASE_CHECKPOINT, message):
+        if not due or is_slow:
             return
-        index = self._append(message)
+        self.lacked_space = not self._space.fits_request(Kind.LEASE_CHECKPOINT, message)
+        index = None if self.lacked_space else self._append(message)
         if index is not None:
             self._saved_index = index
             self._unapplied = {lease_id for lease_id, _ in due}
@@ -168,7 +171,8 @@ class LeaseCheckpoints:
     def _append(self, message: bytes) -> int | None:
         """Append an entry to this leader's log, and return its index. None if that is not possible now."""
         data = encode_batch(NO_PROPOSER, 0, [(Kind.LEASE_CHECKPOINT, message)])
-        if not self._leads or not self._log.has_space_for(len(data) + FRAME_BYTES):
+        self.lacked_space = not self._log.has_space_for(len(data) + FRAME_BYTES)
+        if not self._leads or self.lacked_space:
             return None
         try:
             self._core.propose([data])

@@ -46,6 +46,7 @@ class LeaseKeeper:
         "_late_s",
         "_leader_term",
         "_lessor",
+        "_postponed",
         "_propose",
         "_suspended_s",
         "_term",
@@ -84,6 +85,8 @@ class LeaseKeeper:
         self._arrivals_s: deque[float] = deque()
         """Of the renewals that wait for a quorum to confirm this leader, oldest first."""
         self._in_flight = 0
+        self._postponed: set[int] = set()
+        """Expired leases for whose revocation there was no disk space."""
         self.expired = 0
         """etcd_debugging_server_lease_expired_total"""
 
@@ -91,6 +94,10 @@ class LeaseKeeper:
     def primary(self) -> bool:
         """This member leads and has applied the first entry of its term, so it knows every lease."""
         return self._lessor.is_primary
+
+    @property
+    def lacks_space(self) -> bool:
+        return bool(self._postponed)
 
     def promote(self, now: float) -> None:
         self._leader_term = self._term()
@@ -101,6 +108,7 @@ class LeaseKeeper:
 
     def demote(self) -> None:
         self._lessor.demote()
+        self._postponed.clear()
 
     def on_tick(self, now: float) -> None:
         self._note_suspension(self._last_tick_s, now)
@@ -109,13 +117,16 @@ class LeaseKeeper:
             return
         self._last_scan_s = now
         self._suspended_s = math.inf
+        self._postponed = {each for each in self._postponed if each in self._lessor}
         capacity = MAX_IN_FLIGHT - self._in_flight
         for lease_id in self._lessor.expired(now, capacity, self._handled_until_s) if capacity else ():
             # With the term: if another member leads by the time this is applied, it is ignored (see apply).
             message = peer_pb2.LeaseExpiry(ID=lease_id, term=self._leader_term).SerializeToString()
-            if self._has_space_for(Kind.LEASE_EXPIRE, message):  # otherwise the lessor returns it again later
+            if self._has_space_for(Kind.LEASE_EXPIRE, message):
                 self._in_flight += 1
                 self._propose(Kind.LEASE_EXPIRE, message, self._on_revoked, None)
+            else:
+                self._postponed.add(lease_id)  # the lessor returns it again later
         self._checkpoints.save_due(min(now, self._handled_until_s))
 
     def _note_suspension(self, since_s: float, now: float) -> None:

@@ -215,7 +215,8 @@ class Installer:
             for each in receiving:
                 await loop.run_in_executor(None, each.discard)
             fields = {"from": f"{message.sender:x}", "error": str(failure)}
-            _log.warning("failed to fetch snapshot, the leader will offer it again", extra={"kv": fields})
+            if not (self.lacks_space and isinstance(failure, NoSpaceError)):
+                _log.warning("failed to fetch snapshot, the leader will offer it again", extra={"kv": fields})
             if isinstance(failure, NoSpaceError):
                 self._full_at = self._receiver.last_index
                 await asyncio.sleep(NO_SPACE_S)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -16,8 +15,6 @@ if TYPE_CHECKING:
 
     from raftkv.raft import Entry, MemoryStorage, Ready
     from raftkv.storage.wal import Wal
-
-_log = logging.getLogger(__name__)
 
 FRAME_BYTES: Final = 64
 """More than what the WAL adds to an entry."""
@@ -116,8 +113,6 @@ class LogWriter:
     def accepts_append(self, entries: Sequence[Entry]) -> bool:
         """`accepts` for the leader's entries. Unlike a proposal that is dropped, they leave this member behind."""
         fits = self.accepts(entries)
-        if not fits and not self.drops_appends:
-            _log.error("disk full: not accepting log entries until space is freed")
         self.drops_appends = not fits
         return fits
 

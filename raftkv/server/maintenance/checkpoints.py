@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.observability.metrics import new_histogram
 from raftkv.storage.wal import SEGMENT_BYTES
+from raftkv.system.remedies import FULL_ERRNOS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -58,6 +59,7 @@ class Checkpoints:
         "_wal",
         "durable_s",
         "durations",
+        "lacks_space",
         "log_bytes",
     )
 
@@ -92,6 +94,8 @@ class Checkpoints:
         self.durable_s = self._last_s
         """When the last durable checkpoint started, or when there was last nothing to sync (loop time)."""
         self.durations = new_histogram("raftkv_checkpoint_duration_seconds")
+        self.lacks_space = False
+        """The last one has failed for that reason."""
         self.log_bytes = 0
         """WAL bytes written since the last checkpoint started; updated by the node."""
         self._batches = applied.count
@@ -140,14 +144,16 @@ class Checkpoints:
         if failure is not None:
             self._note_failure(checkpoint, failure)
             return
-        self.durable_s = self._last_s
+        self.durable_s, self.lacks_space = self._last_s, False
         self.durations.observe(self._loop.time() - self._last_s)
         self._wal.release_before(self._log_floor(self._backend.durable_index))
 
     def _note_failure(self, checkpoint: Checkpoint, failure: BaseException) -> None:
         if checkpoint.trusted:
             # The pages are on disk, but not the file that names them (a full disk). The previous checkpoint is valid.
-            _log.warning("checkpoint failed, retrying", extra={"kv": {"error": str(failure)}})
+            self.lacks_space = isinstance(failure, OSError) and failure.errno in FULL_ERRNOS
+            if not self.lacks_space:
+                _log.warning("checkpoint failed, retrying", extra={"kv": {"error": str(failure)}})
             return
         # The kernel may have dropped the pages that it could not write, so the content of the disk is unknown.
         self._on_failed(failure if isinstance(failure, Exception) else RuntimeError(str(failure)))

@@ -56,6 +56,8 @@ class Compactor:
         """Called when nothing is left to delete. Bounded by the open Compact requests."""
         self.may_delete: Callable[[bool], bool] = lambda _cannot_wait: True
         """Asked before each step, for a reader of old revisions. It must agree if the deletion cannot wait."""
+        self.lacks_space = ""
+        """The error, while the next step waits for disk space."""
         self.last_s = 0
         """Unix time at which the last compaction started; 0: none yet."""
         self.steps_ms = new_histogram("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds")
@@ -110,9 +112,10 @@ class Compactor:
                 batch_s += self._delete(events)
             except NoSpaceError as failure:
                 # Deleting needs a few new pages. It can wait until the disk has them.
-                _log.warning("compaction is waiting for disk space", extra={"kv": {"error": str(failure)}})
+                self.lacks_space = str(failure)
                 yield RETRY_S
                 continue
+            self.lacks_space = ""
             if not self._store.compaction.pending:
                 break
             left -= events

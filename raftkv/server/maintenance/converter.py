@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftkv.server.errors import Stopped
 from raftkv.server.maintenance.defragment import DefragmentRejected
-from raftkv.storage.backend import BackendError
+from raftkv.storage.backend import BackendError, NoSpaceError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -38,6 +38,12 @@ class Converter:
         self._wait_s = 0.0
         self._due_s: float | None = None
         """None: `_wait_s` after the next tick."""
+        self._lacked_space = False
+
+    @property
+    def lacks_space(self) -> bool:
+        """The last attempt has failed for that reason, and no snapshot has brought the current format since."""
+        return self._lacked_space and not self._backend.has_checksums
 
     def on_tick(self, now: float) -> None:
         if self._backend.has_checksums or not self._versions.reads_checksums:
@@ -55,6 +61,7 @@ class Converter:
         except Stopped:  # it has found corruption
             return
         except (DefragmentRejected, BackendError, OSError) as failure:
+            self._lacked_space = isinstance(failure, NoSpaceError)
             self._wait_s = min(max(2 * self._wait_s, MIN_RETRY_S), MAX_RETRY_S)
             if not self._lifecycle.stopped.done():
                 fields = {"error": str(failure), "retry_in_s": self._wait_s}

@@ -13,7 +13,6 @@ Every part that depends on disk space reads `DiskSpace.state`. Each state also h
 
 from __future__ import annotations
 
-import logging
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -28,8 +27,6 @@ if TYPE_CHECKING:
     from raftkv.raft import Entry, RawNode
     from raftkv.state.apply import Growth
     from raftkv.storage.backend import Backend
-
-_log = logging.getLogger(__name__)
 
 AHEAD_BYTES: Final = 64 << 20
 """Blocks reserved ahead of the store. More than all requests that can be in the log when the disk fills up: those must
@@ -69,14 +66,22 @@ class DiskSpace:
         """This field and the previous one are as of the last `check`."""
         self._full_at_bytes: int | None = None
         """The size of the store when AHEAD_BYTES could no longer be reserved for it. None while they can."""
-        self.holds_entries = False
-        """Committed entries wait for disk space. They are tried again after each `check`."""
+        self.why_held = ""
+        """Set while committed entries wait for disk space. They are tried again after each `check`."""
         self._may_retry = False
         self.reserve()
 
     @property
+    def holds_entries(self) -> bool:
+        return self.why_held != ""
+
+    @property
+    def drops_appends(self) -> bool:
+        return self._log.drops_appends and not self._core.is_leader
+
+    @property
     def state(self) -> DiskState:
-        if self.holds_entries or (self._log.drops_appends and not self._core.is_leader) or self._rejects_snapshot():
+        if self.holds_entries or self.drops_appends or self._rejects_snapshot():
             return DiskState.EXHAUSTED
         if self._full_at_bytes is not None or not self._has_next_segment:
             return DiskState.FULL
@@ -115,14 +120,9 @@ class DiskSpace:
                 entries = entries[:1]  # also if it is the only one: the check has committed, which lowers the bound
                 self._check_entries(entries)
         except NoSpaceError as failure:
-            if not self.holds_entries:
-                fields = {"applied": self._core.applied, "committed": self._core.committed, "error": str(failure)}
-                _log.error("disk full: not applying entries until space is freed", extra={"kv": fields})
-            self.holds_entries, self._may_retry = True, False
+            self.why_held, self._may_retry = str(failure), False
             return []
-        if self.holds_entries:
-            self.holds_entries = False
-            _log.info("disk space available again, resuming apply")
+        self.why_held = ""
         return entries
 
     def _check_entries(self, entries: Sequence[Entry]) -> None:

@@ -137,7 +137,13 @@ class QuotaKeeper:
         self._retry_at_s: dict[Step, float] = {}
         self.obstacle: str | None = None
         """Why a defragmentation that is due has failed."""
+        self._lacked_space = False
         self.compactions = 0
+
+    @property
+    def lacks_space(self) -> bool:
+        """Whether the disk is the `obstacle`."""
+        return self._lacked_space and self.obstacle is not None
 
     def allowance(self, *, has_leader: bool) -> Allowance:
         """Writes get the margin while something is left to try before NOSPACE, and the disk holds both a
@@ -269,6 +275,7 @@ class QuotaKeeper:
             if self.obstacle is None:
                 _log.warning("automatic defragmentation failed", extra={"kv": {"error": str(failure)}})
             self.obstacle = str(failure) or type(failure).__name__
+            self._lacked_space = isinstance(failure, NoSpaceError)
             self._retry_at_s[Step.DEFRAGMENT] = self._recent[-1][0] + max(RETRY_S, self._recent[-1][0] - started_s)
         finally:
             self._is_busy = False

@@ -73,6 +73,7 @@ def node(**status: Any) -> Any:
         applier=SimpleNamespace(index=120),
         store=SimpleNamespace(current_revision=77),
         linearizable=None,
+        postponed=SimpleNamespace(work=[]),
         quota_keeper=SimpleNamespace(obstacle=None),
         backend=SimpleNamespace(size_bytes=8192, in_use_bytes=4096),
         alarms=SimpleNamespace(active=lambda: [(AWAY, CORRUPT)]),
@@ -136,6 +137,7 @@ def test_page_of_a_leader() -> None:
         "unenforced_password_settings": [],
         "recent_sync_p99_s": 0.004,
         "defragmentation_error": None,
+        "postponed_for_disk_space": [],
         "alarms": [{"member": "b2", "alarm": "CORRUPT"}],
         "members": [
             {

@@ -218,6 +218,13 @@ def test_a_full_member_that_cannot_defragment_says_why() -> None:
     assert "cannot defragment its store, and keeps trying: free 80 MB on its disk" in full.remedy
 
 
+def test_work_that_waits_for_disk_space_is_named() -> None:
+    member = healthy(1, page={"postponed_for_disk_space": ["compacting", "expiring leases"]})
+    found = only(findings(view(member), NOW_S, Caller()))
+    assert found.level is Level.ATTENTION
+    assert found.text.endswith("is nearly full. The member is not compacting or expiring leases.")
+
+
 def test_alarms() -> None:
     full = only(findings(view(healthy(1, dbSizeInUse=999), alarms=(Alarm(1, "NOSPACE"),)), NOW_S, Caller()))
     assert (full.level, full.command) == (Level.DOWN, "raftkv compact 70")

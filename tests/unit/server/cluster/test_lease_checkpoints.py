@@ -152,6 +152,7 @@ def test_leader_that_cannot_commit_saves_nothing_and_renews_at_once(leader: Lead
 def test_nothing_is_saved_without_disk_space(leader: Leader, check: str) -> None:
     setattr(leader.disk, check, lambda *_: False)
     assert leader.apply_all() == [{}]
+    assert leader.checkpoints.lacked_space
     assert leader.renew() == [TTL_S]
 
 

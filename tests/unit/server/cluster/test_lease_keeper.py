@@ -33,6 +33,9 @@ class Lessor:
         self.is_primary = True
         self.calls.append(("promote", now, extend_s))
 
+    def __contains__(self, _lease_id: int) -> bool:
+        return True
+
     def demote(self) -> None:
         self.is_primary = False
         self.calls.append(("demote",))

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from pathlib import Path
 from random import randbytes
+from unittest.mock import Mock
 
 import pytest
 
 from raftkv.api import errors
+from raftkv.api.http.member_page import describe
 from raftkv.pb import lock_pb2, rpc_pb2
 from raftkv.server.maintenance import full_members, space_watch
 from raftkv.server.maintenance.disk_space import DiskState
 from raftkv.state.apply import NOSPACE, Kind, NoSpaceAlarm
+from raftkv.state.lease import Lessor
 from tests.support.async_waiting import until
-from tests.unit.server.in_process.support import Api, FullDisk, InProcessCluster
+from tests.unit.server.in_process.support import Api, FullDisk, InProcessCluster, InProcessMember
 
 
 async def test_follower_over_its_own_quota_raises_alarm(cluster: InProcessCluster) -> None:
@@ -53,7 +57,7 @@ def _frequent_checks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(full_members, "COLLECT_REPORTS_S", 0.1)
 
 
-async def test_only_follower_with_full_disk_lags(cluster: InProcessCluster) -> None:
+async def test_only_follower_with_full_disk_lags(cluster: InProcessCluster, caplog: pytest.LogCaptureFixture) -> None:
     leader, (victim, _) = await cluster.leader(), await cluster.followers()
     await leader.put(b"before")
     await cluster.converged()
@@ -66,10 +70,69 @@ async def test_only_follower_with_full_disk_lags(cluster: InProcessCluster) -> N
     await leader.put(b"late")
     assert (victim.read_local(b"before"), victim.read_local(b"late")) == (b"v", None)
     assert leader.node.alarms.active() == []
+    await until(lambda: postponed(victim) == ["applying entries"], "it says so")
     disk.end()
     await cluster.converged()
     assert victim.read_local(b"late") == b"v"
+    await until(lambda: not postponed(victim), "it waits no longer")
+    assert disk_messages(caplog) == ["disk full: not applying entries until space is freed"]
     await until(lambda: victim.node.quota.allows(300), "it takes writes again")
+
+
+def postponed(member: InProcessMember) -> list[str]:
+    return describe(member.node)["postponed_for_disk_space"]
+
+
+def disk_messages(caplog: pytest.LogCaptureFixture) -> list[str]:
+    return [each for each in caplog.messages if each.startswith("disk full")]
+
+
+async def put_small_keys(member: InProcessMember, lease: int = 0) -> None:
+    puts = [{"request_put": {"key": b"jobs/%05d" % number, "lease": lease}} for number in range(6000)]
+    await member.apply(Kind.TXN, rpc_pb2.TxnRequest(success=puts))
+
+
+async def test_small_keys_are_deleted_without_space_for_a_second_store(
+    cluster: InProcessCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    leader = await cluster.leader()
+    for number in range(16):
+        await leader.put(b"files/%d" % number, randbytes(1 << 20))
+    await put_small_keys(leader)
+    await cluster.converged()
+    for each in cluster.members:
+        each.node.backend.commit()
+        FullDisk(each, left_bytes=6 << 20)
+    await until(lambda: all(each.node.disk.state is DiskState.FULL for each in cluster.members), "all are full")
+    call = Api(leader).call("etcdserverpb.KV/DeleteRange", rpc_pb2.DeleteRangeRequest(key=b"jobs/", range_end=b"jobs0"))
+    await until(lambda: call.replies or call.failure)
+    assert call.failure is None
+    await until(lambda: all(each.node.store.live_keys == 16 for each in cluster.members), "all have deleted them")
+    assert not disk_messages(caplog)
+
+
+@pytest.mark.sources
+async def test_a_member_says_once_that_an_expired_lease_waits_for_space(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = await InProcessCluster(tmp_path, size=1).start()
+    try:
+        [member] = cluster.members
+        await member.apply(Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=1, TTL=3600))
+        await put_small_keys(member, lease=1)
+        member.node.backend.commit()
+        disk = FullDisk(member, left_bytes=1 << 20)
+        await until(lambda: member.node.disk.state is DiskState.FULL, "it is full")
+        assert not postponed(member)
+        expired = Mock(return_value=[1])
+        monkeypatch.setattr(Lessor, "expired", expired)
+        await until(lambda: expired.call_count > 2 and postponed(member) == ["expiring leases"], "it says so")
+        assert member.node.store.live_keys
+        disk.end()
+        await until(lambda: not member.node.store.live_keys and not postponed(member), "the lease has expired")
+        assert disk_messages(caplog) == ["disk full: not expiring leases until space is freed"]
+    finally:
+        await cluster.stop()
 
 
 async def test_leader_with_full_disk_transfers_leadership(cluster: InProcessCluster) -> None:

@@ -394,10 +394,12 @@ async def test_without_disk_space_it_says_so_and_continues_once_there_is_some(st
     await store.fill(records_between_updates)
     assert store.used < 1.02
     assert "of free disk space" in await until(lambda: describe(store.node)["defragmentation_error"])
+    await until(lambda: describe(store.node)["postponed_for_disk_space"] == ["defragmenting"])
     assert not store.defragmentations
     set_free_disk(monkeypatch, AHEAD_BYTES + 3 * QUOTA // 2)
     await store.write({b"key": b"v"})
     await until(lambda: describe(store.node)["defragmentation_error"] is None)
+    await until(lambda: not store.node.postponed.work)
 
 
 @pytest.mark.slow

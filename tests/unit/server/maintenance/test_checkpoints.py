@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import threading
 from collections.abc import AsyncIterator
 from typing import Any
@@ -179,16 +180,19 @@ async def test_idle_store_takes_no_checkpoint(harness: Harness) -> None:
     assert harness.tick(2 * INTERVAL_S) == 1
 
 
+@pytest.mark.parametrize("number", [errno.ENOSPC, errno.EMFILE])
 async def test_harmless_failure_is_retried_and_keeps_the_wal(
-    harness: Harness, caplog: pytest.LogCaptureFixture
+    harness: Harness, caplog: pytest.LogCaptureFixture, number: int
 ) -> None:
     harness.tick(INTERVAL_S)
-    await harness.end(OSError(28, "no space"))
+    await harness.end(OSError(number, "failed"))
+    assert harness.checkpoints.lacks_space == (number == errno.ENOSPC)
     assert (harness.fatal, harness.released, harness.ended) == ([], [], harness.started)
     assert harness.tick(2 * INTERVAL_S) == 2
     await harness.end()
     assert harness.released == [100 - CATCH_UP]
-    assert "checkpoint failed, retrying" in caplog.text
+    assert not harness.checkpoints.lacks_space
+    assert ("checkpoint failed, retrying" in caplog.text) == (number != errno.ENOSPC)
 
 
 async def test_lost_pages_stop_the_member(harness: Harness) -> None:

@@ -165,17 +165,18 @@ def test_paused_compactor_writes_nothing_until_resumed(harness: Harness) -> None
     assert (harness.done, called, harness.loop.idle) == (3, ["done"], True)
 
 
-def test_compaction_waits_for_disk_space(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
+def test_compaction_waits_for_disk_space(harness: Harness) -> None:
     """Other writes in the open transaction are not rolled back."""
     harness.steps_left, harness.no_space = 1, True
     harness.compactor.wake()
     harness.loop.run()
-    assert "compaction is waiting for disk space" in caplog.text
+    assert harness.compactor.lacks_space
     harness.no_space = False
     harness.loop.run()
     assert harness.done == 0
     harness.loop.advance(RETRY_S)
     assert (harness.done, harness.fatal, harness.poisoned) == (1, [], [])
+    assert not harness.compactor.lacks_space
 
 
 def test_other_failure_stops_member_and_poisons_backend(harness: Harness) -> None:

@@ -84,10 +84,12 @@ async def test_failure_only_postpones_it(
         assert [await harness.tick(), await harness.tick(wait_s - 0.5)] == [attempts, attempts]
         assert await harness.tick(0.5) == attempts + 1
     assert "store conversion failed" in caplog.text
+    assert harness.converter.lacks_space == isinstance(failure, NoSpaceError)
     harness.failure = None
     await harness.tick()
     await harness.tick(MAX_RETRY_S)
     assert harness.has_checksums
+    assert not harness.converter.lacks_space
     assert not harness.lifecycle.stopped.done()
 
 
