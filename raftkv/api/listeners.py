@@ -39,7 +39,7 @@ from raftkv.rpc.service import build_routes
 from raftkv.rpc.stats import Stats
 from raftkv.scheduler import Scheduler
 from raftkv.server.transport.link import PEER_LIMITS
-from raftkv.system.remedies import remedy_for
+from raftkv.system.remedies import FULL_ERRNOS, remedy_for
 
 if TYPE_CHECKING:
     from raftkv.config import Config
@@ -137,7 +137,7 @@ def _listen_error(purpose: Purpose, url: Url, failure: OSError) -> StartError:
     hint = f"Choose another address with {purpose.value}"
     if failure.errno == errno.EADDRINUSE:
         hint = f"Is another server running there? {hint}"
-    elif failure.errno in (errno.EMFILE, errno.ENFILE):
+    elif failure.errno in (errno.EMFILE, errno.ENFILE, *FULL_ERRNOS):
         hint = remedy_for(failure)
     # A path that is too long has no errno, and so no strerror.
     return StartError(f"cannot listen on {url}: {failure.strerror or failure}", hint)
@@ -174,8 +174,14 @@ def _bound_socket(url: Url, all_urls: Sequence[Url], reuse_port: bool) -> socket
         try:
             return _tcp_socket(socket.AF_INET6, ("::", url.port), reuse_port, dual_stack=True)
         except OSError as failure:  # the kernel has no IPv6, or another program has the port in one family
+            sock = _one_family_socket(url, reuse_port)
             fields = {"url": str(url), "reason": failure.strerror}
             _log.info("cannot listen on both IPv4 and IPv6", extra={"kv": fields})
+            return sock
+    return _one_family_socket(url, reuse_port)
+
+
+def _one_family_socket(url: Url, reuse_port: bool) -> socket.socket:
     # `localhost` may have an IPv4 and an IPv6 address. Many tools use 127.0.0.1, so IPv4 comes first.
     *preferred, last = sorted(look_up(url.host, url.port), key=lambda each: each[0] != socket.AF_INET)
     for family, *_, address in preferred:
@@ -256,7 +262,9 @@ class Serving:
         self._tls = tls
         self._limits = _limits(config)
         self._closed_urls: list[BoundUrl] = []
-        """The client URLs, from `close_clients` until `hold_clients`."""
+        """The client URLs, from `close_clients` until `hold_clients` has bound them."""
+        self.bind_failures: list[str] = []
+        """Why the last attempt has left some of them closed."""
         self._socket_files: dict[str, os.stat_result] = {}
         """The Unix sockets among them, by path. An operator may have changed their owners and modes."""
         self._listeners: dict[Purpose, Listener] = {}
@@ -279,21 +287,38 @@ class Serving:
     async def hold_clients(self, must_wait: Callable[[Opening], bool], routes: Routes, handler: HttpHandler) -> None:
         """Accept connections of clients. Those that `must_wait` names wait for `open_clients`, and the others get
         `routes` and `handler`. Connections that are being served are closed first. Does nothing if clients are held
-        already. This and the `open_` methods raise StartError if another server has taken a port."""
+        already. A closed URL that cannot be bound again stays closed: see `bind_failures`. This and the `open_` methods
+        raise StartError if another server has taken a port that was bound."""
         if self.serves_clients:
             await self.close_clients()
         if Purpose.CLIENT in self._listeners:
             return
-        wanted = [(each.purpose, each.url, each.allow_plaintext) for each in self._closed_urls]
-        self._bound_urls += _bind(wanted, self._bound_urls, self._config.socket_reuse_port)
-        self._closed_urls = []
-        while self._socket_files:
-            path, before = self._socket_files.popitem()
-            with suppress(OSError):  # only root may give a file away
-                os.chmod(path, stat.S_IMODE(before.st_mode))
-                os.chown(path, before.st_uid, before.st_gid)
+        self._bind_closed()
         await self._open_listener(Purpose.CLIENT, routes, handler, must_wait=must_wait)
         await self._open_listener(Purpose.HTTP, {}, handler, must_wait=must_wait)
+
+    async def retry_bind(self) -> None:
+        """If one of the URLs in `bind_failures` can be bound now, close the others, so that `hold_clients` opens all.
+        grpcio's server cannot add one."""
+        if self.bind_failures and self._bind_closed():
+            await self.close_clients()
+
+    def _bind_closed(self) -> bool:
+        """Whether any was bound."""
+        closed, self._closed_urls, self.bind_failures = self._closed_urls, [], []
+        for each in closed:
+            wanted = [(each.purpose, each.url, each.allow_plaintext)]
+            try:
+                self._bound_urls += _bind(wanted, [*self._bound_urls, *closed], self._config.socket_reuse_port)
+            except StartError as failure:
+                self._closed_urls.append(each)
+                self.bind_failures.append(failure.text)
+                continue
+            if each.url.is_unix and (before := self._socket_files.pop(each.url.path, None)):
+                with suppress(OSError):  # only root may give a file away
+                    os.chmod(each.url.path, stat.S_IMODE(before.st_mode))
+                    os.chown(each.url.path, before.st_uid, before.st_gid)
+        return len(self._closed_urls) < len(closed)
 
     async def open_probes(self, handler: HttpHandler) -> None:
         await self._open_listener(Purpose.PROBES, {}, handler)
@@ -318,13 +343,14 @@ class Serving:
         await self._open_listener(Purpose.CLIENT, routes, None if is_grpcio or self.urls(Purpose.HTTP) else handler)
         await self._open_listener(Purpose.HTTP, {}, handler)
         self.serves_clients = True
-        self._log_ready()
+        if not self.bind_failures:
+            self._log_ready()
 
     async def close_clients(self) -> None:
         """Close the client URLs and their connections, as an exit would. `hold_clients` binds them again."""
         listeners = [self._listeners.pop(each) for each in _FOR_CLIENTS if each in self._listeners]
         servers = [*listeners, *self._grpcio]
-        self._grpcio, self.serves_clients = [], False
+        self._grpcio, self.serves_clients, self.bind_failures = [], False, []
         closing = [each for each in self._bound_urls if each.purpose in _FOR_CLIENTS]
         for path in (each.url.path for each in closing if each.url.is_unix):
             with suppress(OSError):
@@ -407,7 +433,12 @@ class Serving:
         self._listeners[Purpose.CLIENT].retire()
         close(bound_urls)
         for bound in bound_urls:
-            server.add_port(f"unix:{bound.url.path}" if bound.url.is_unix else bound.url.address, self._tls_of(bound))
+            address = f"unix:{bound.url.path}" if bound.url.is_unix else bound.url.address
+            try:
+                server.add_port(address, self._tls_of(bound))
+            except RuntimeError as failure:
+                await server.start()  # otherwise closing it would not release its other ports
+                raise _listen_error(Purpose.CLIENT, bound.url, OSError(failure)) from failure
         await server.start()
 
 

@@ -32,6 +32,8 @@ class Condition(Enum):
     STALLED = "the disk of this member is stalled"
     OUT_OF_ROTATION = "this member has closed its client ports"
     """It comes with the condition that keeps the member from applying entries, if the others can serve instead."""
+    NOT_LISTENING = "this member cannot reopen a client URL"
+    """Its other URLs serve."""
     OUTVOTED = "the data of this member differs from that of most members"
     SALVAGED = "this member is about to compact history that was lost to corruption"
     CORRUPT = "the data of this member is corrupt"
@@ -74,6 +76,7 @@ ALLOWED: Final[Mapping[Condition, Allowed]] = {
     Condition.REPLACING: Allowed(leadership=False, snapshots=False),
     Condition.STALLED: _NOT_READY._replace(streams=False, live=False),
     Condition.OUT_OF_ROTATION: _NO_CLIENTS._replace(ports=False),
+    Condition.NOT_LISTENING: _NOT_READY,
     # It stays live and keeps its ports, because a restart would abort the verification that decides the vote.
     Condition.OUTVOTED: _NO_CLIENTS._replace(data=False, snapshots=False),
     # A peer may need its snapshot before the compaction can be committed. The snapshot brings the condition along.

@@ -147,14 +147,19 @@ def test_both_servers_close_hold_and_reopen_the_port(testbed: Testbed) -> None:
     assert testbed.victim.terminate() == 0
 
 
-def test_a_member_whose_port_was_taken_meanwhile_exits_and_says_so(testbed: Testbed) -> None:
+@pytest.mark.parametrize("testbed", [("--rpc-server=native",), ("--rpc-server=grpcio",)], indirect=True, ids=str)
+def test_a_member_whose_port_was_taken_meanwhile_says_so_and_serves_later(testbed: Testbed) -> None:
     victim = testbed.victim
     testbed.enter("full")
     with socket.create_server((HOST, victim.client_port)):
         testbed.set_fault("")
-        assert victim.wait_exit(START_S) == 1
-    assert f"cannot listen on {victim.client_url}: Address already in use" in victim.log_text()
-    testbed.cluster.restart(victim)
+        reason = "this member cannot reopen a client URL"
+        wait_until("it is not ready", lambda: reason in testbed.page("/readyz?verbose", testbed.metrics_port)[1])
+        status = ("status", f"--endpoints={testbed.healthy.endpoint}")
+        wait_until("status says why", lambda: f"m0 does not serve: {reason}" in run_cli(status).stdout.decode())
+    testbed.leave("full")
+    victim.client.put(b"through it")
+    assert victim.log_text().count(f"cannot listen on {victim.client_url}: Address already in use") == 1
 
 
 def test_a_member_that_starts_on_a_full_disk_closes_its_port_and_serves_later(testbed: Testbed) -> None:
