@@ -15,15 +15,15 @@ from raftkv.client import PermissionDenied
 from raftkv.config.urls import Url
 from raftkv.errors import StartError
 from raftkv.state.membership import cluster_id, member_id
-from raftkv.tools.statefulset.plan import NotYet, check_complete, check_rolling_update
+from raftkv.tools.statefulset.plan import Blind, NotYet, blind_change, check_complete, check_rolling_update
 from raftkv.tools.statefulset.pods import MAX_SIZE, restore_token
 from raftkv.tools.statefulset.resize import PATIENCE_S, NoQuorum
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from raftkv.tools.statefulset.kubernetes import Kubernetes, Release
-    from raftkv.tools.statefulset.plan import View
+    from raftkv.tools.statefulset.kubernetes import Kubernetes
+    from raftkv.tools.statefulset.plan import Release, View
     from raftkv.tools.statefulset.resize import Resize
 
 _STALLED: Final = 0.75
@@ -75,8 +75,16 @@ class Hooks:
         try:
             view = resize.look()
         except (NoQuorum, PermissionDenied):
-            if not self._prepare_repair(release):
+            change = blind_change(release, resize.size, self._wanted.template_hash, self._wanted.restored_from)
+            if change is Blind.REJECTED:
                 raise
+            if change is Blind.RESTARTS_ALL:
+                self._kubernetes.delete_statefulset()
+                resize.notify(
+                    "No pod is ready. The StatefulSet was deleted, so that all pods start again with the change."
+                )
+            else:
+                resize.notify("The members cannot be asked, but this change does not touch them.")
             return
         if not release.has_served:
             self._kubernetes.record_has_served()
@@ -86,25 +94,6 @@ class Hooks:
             self._check_not_rolling(release, stalled_s)
         resize.change_members(view)
         resize.notify("The StatefulSet can be changed now.")
-
-    def _prepare_repair(self, release: Release) -> bool:
-        """Whether the change may go ahead although the members cannot be asked: it may be the repair."""
-        resize, wanted = self._resize, self._wanted
-        stops_pods = resize.size < max(release.size, release.replicas)
-        has_same_pods = resize.size == release.size and not stops_pods and release.template_hash == wanted.template_hash
-        if has_same_pods and self._keeps_source(release):
-            resize.notify("The members cannot be asked, but this change does not touch them.")
-            return True
-        # Pods that have never served may be too many for the nodes.
-        if release.ready_replicas or (release.has_served and stops_pods):
-            return False
-        # Kubernetes would replace only the last pod, and then wait for it to be ready, which needs the others.
-        self._kubernetes.delete_statefulset()
-        resize.notify("No pod is ready. The StatefulSet was deleted, so that all pods start again with the change.")
-        return True
-
-    def _keeps_source(self, release: Release) -> bool:
-        return release.has_served or release.restored_from == self._wanted.restored_from
 
     def _check_not_rolling(self, release: Release, stalled_s: float) -> None:
         """A new rolling update starts at the last pod, even if the one in progress has just stopped another."""

@@ -8,11 +8,11 @@ from contextlib import closing
 from http import HTTPStatus
 from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlencode
 
 from raftkv.errors import StartError
-from raftkv.tools.statefulset.plan import NotYet
+from raftkv.tools.statefulset.plan import NotYet, Release
 from raftkv.version import USER_AGENT
 
 if TYPE_CHECKING:
@@ -21,23 +21,6 @@ if TYPE_CHECKING:
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 TIMEOUT_S: Final = 10.0
 _STATE: Final = "ETCD_INITIAL_CLUSTER_STATE"
-
-
-class Release(NamedTuple):
-    """The StatefulSet and its ConfigMap, as they are in the cluster."""
-
-    replicas: int
-    """0 without a StatefulSet, whose pods may still run."""
-    ready_replicas: int
-    unsettled_replicas: int
-    """Pods that a rolling update has still to replace, or that are not available yet."""
-    template_hash: str
-    claim_hash: str
-    size: int
-    """The last replicaCount. It differs from `replicas` after `kubectl scale`."""
-    scheme: str
-    restored_from: str
-    has_served: bool
 
 
 class Kubernetes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple
 
 from raftkv.errors import StartError
@@ -31,6 +32,23 @@ class View(NamedTuple):
 
     def names(self, ordinals: Iterable[int]) -> str:
         return " and ".join(map(self.pods.name, ordinals))
+
+
+class Release(NamedTuple):
+    """The StatefulSet and its ConfigMap, as they are in the cluster."""
+
+    replicas: int
+    """0 without a StatefulSet, whose pods may still run."""
+    ready_replicas: int
+    unsettled_replicas: int
+    """Pods that a rolling update has still to replace, or that are not available yet."""
+    template_hash: str
+    claim_hash: str
+    size: int
+    """The last replicaCount. It differs from `replicas` after `kubectl scale`."""
+    scheme: str
+    restored_from: str
+    has_served: bool
 
 
 class Add(NamedTuple):
@@ -117,3 +135,25 @@ def check_rolling_update(view: View, size: int) -> None:
             f"Repair that first. See why: kubectl describe pod {view.pods.name(down[0])}. If the repair needs this "
             "change, make it with --no-hooks and the present replicaCount: writes then wait while a pod restarts",
         )
+
+
+class Blind(Enum):
+    """What becomes of a change while the members cannot be asked."""
+
+    HARMLESS = auto()
+    RESTARTS_ALL = auto()
+    """It may be the repair. Kubernetes would replace only the last pod, and then wait for it to be ready, which needs
+    the others."""
+    REJECTED = auto()
+
+
+def blind_change(release: Release, size: int, template_hash: str, restored_from: str) -> Blind:
+    """Decides about a change of `release` to these values."""
+    stops_pods = size < max(release.size, release.replicas)
+    has_same_pods = size == release.size and not stops_pods and release.template_hash == template_hash
+    if has_same_pods and (release.has_served or release.restored_from == restored_from):
+        return Blind.HARMLESS
+    # Pods that have never served may be too many for the nodes.
+    if release.ready_replicas or (release.has_served and stops_pods):
+        return Blind.REJECTED
+    return Blind.RESTARTS_ALL

@@ -6,7 +6,18 @@ import pytest
 
 from raftkv.client import Member
 from raftkv.errors import StartError, UsageError
-from raftkv.tools.statefulset.plan import Add, NotYet, Remove, View, check_complete, check_rolling_update, next_change
+from raftkv.tools.statefulset.plan import (
+    Add,
+    Blind,
+    NotYet,
+    Release,
+    Remove,
+    View,
+    blind_change,
+    check_complete,
+    check_rolling_update,
+    next_change,
+)
 from raftkv.tools.statefulset.pods import Pods
 
 PODS = Pods("db", "http://db-{ordinal}.db-members:2380")
@@ -107,3 +118,29 @@ def test_rolling_update_that_would_lose_the_quorum(state):
 def test_unusable_peer_url(url):
     with pytest.raises(UsageError, match="RAFTKV_PEER_URL"):
         Pods.from_environment({"RAFTKV_STATEFULSET": "db", "RAFTKV_PEER_URL": url})
+
+
+DOWN = Release(3, 0, 0, "old", "", 3, "http", "", has_served=True)
+
+
+@pytest.mark.parametrize(
+    ("release", "size", "template", "source", "change"),
+    [
+        ({}, 3, "old", "", Blind.HARMLESS),
+        ({"ready_replicas": 1}, 3, "old", "", Blind.HARMLESS),
+        ({}, 3, "old", "snapshot", Blind.HARMLESS),  # a restore never overwrites data
+        ({"replicas": 1}, 3, "old", "", Blind.HARMLESS),  # it undoes `kubectl scale`
+        ({}, 3, "new", "", Blind.RESTARTS_ALL),
+        ({}, 5, "old", "", Blind.RESTARTS_ALL),
+        ({"has_served": False}, 3, "old", "snapshot", Blind.RESTARTS_ALL),
+        ({"has_served": False}, 1, "old", "", Blind.RESTARTS_ALL),
+        ({"ready_replicas": 1}, 3, "new", "", Blind.REJECTED),
+        ({}, 1, "old", "", Blind.REJECTED),
+        ({"replicas": 5}, 3, "old", "", Blind.REJECTED),  # the pods that `kubectl scale` has added may be members
+        ({"replicas": 5}, 3, "new", "", Blind.REJECTED),
+        ({"replicas": 0}, 1, "new", "", Blind.REJECTED),  # so may those of a StatefulSet that was deleted
+    ],
+    ids=str,
+)
+def test_a_change_while_the_members_cannot_be_asked(release, size, template, source, change):
+    assert blind_change(DOWN._replace(**release), size, template, source) is change

@@ -15,8 +15,10 @@ from cryptography import x509
 
 from raftkv.config import load
 from raftkv.rpc.tls.contexts import SETTLE_S, Loaded, TlsFilesError
+from raftkv.rpc.tls.renewal import _shake_hands
 from raftkv.server.security.tls import load_tls
 from raftkv.system.certificates import CLIENT_AUTH, SERVER_AUTH, KeyPair, create_ca, issue, key_pem
+from tests.support import certificate_matrix
 from tests.support.certificates import Authority
 from tests.support.waiting import wait_until
 
@@ -165,6 +167,32 @@ def test_a_certificate_is_taken_once_it_is_valid(tmp_path, clock, monkeypatch) -
 
     wait_until("the certificate is in use", is_taken)
     assert not member.problems
+
+
+@pytest.mark.slow
+def test_a_renewal_completes_once_its_ca_is_valid(tmp_path, clock) -> None:
+    member, early = Member(tmp_path, pair(OLD) | trusting(OLD)), create_ca("early", DAY, backdate=timedelta(seconds=-2))
+    member.receive(pair(early) | trusting(early))
+
+    def is_complete() -> bool:
+        clock.now += SETTLE_S
+        return member.certs == {member.files["cert"]} and member.cas == ders(early)
+
+    wait_until("the new files are in use", is_complete)
+    assert not member.problems
+
+
+def test_peers_with_old_certificates_are_accepted_beside_a_new_ca_of_the_same_name(tmp_path) -> None:
+    """Without key ids OpenSSL tries only the first CA with the name of a certificate's issuer."""
+    old, new = (certificate_matrix.ca("ca", own_id=None, ca_id=None) for _ in range(2))
+    own = certificate_matrix.leaf("member", old, own_id=None, ca_id=None)
+    cert, old_ca, new_ca = (ssl.DER_cert_to_PEM_cert(each.der).encode() for each in (own, old, new))
+    member = Member(tmp_path, {"cert": cert, "key": key_pem(own.key), "trusted-ca": old_ca})
+    member.receive({"trusted-ca": new_ca})
+    assert member.cas == {old.der, new.der}
+    server, client = member.tls.peers.current().context, member.tls.to_peers.current().context
+    client.check_hostname = False
+    _shake_hands(server, client)
 
 
 def test_an_error_during_the_check_only_delays_a_renewal(tmp_path, clock, monkeypatch) -> None:
