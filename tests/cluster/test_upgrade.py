@@ -15,7 +15,7 @@ from tests.cluster.cluster_load import ClusterLoad, check_all_members_have, chec
 from tests.cluster.load import History, value_of
 from tests.support.cluster import Cluster, Member
 from tests.support.endpoints import client_of
-from tests.support.old_releases import FORMAT_1, FORMAT_2, Releases
+from tests.support.old_releases import FORMAT_1, FORMAT_2, PREVIOUS, Releases
 from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, START_S, Program, clean_environment
 from tests.support.waiting import wait_until
@@ -55,9 +55,10 @@ def _check_has(member: Member, revisions: dict[bytes, int]) -> None:
     assert all(kv.value == value_of(kv.key) for kv in stored)
 
 
-def test_rolling_upgrade_under_load_loses_nothing(new_cluster: NewCluster, releases: Releases) -> None:
+@pytest.mark.parametrize("version", [FORMAT_1, PREVIOUS])
+def test_rolling_upgrade_under_load_loses_nothing(new_cluster: NewCluster, releases: Releases, version: str) -> None:
     """Followers first, as in docs/operations/upgrading.md. Midway, one member of each release is killed."""
-    cluster, history = new_cluster(3, program=releases(FORMAT_1), failover=True).start(), History()
+    cluster, history = new_cluster(3, program=releases(version), failover=True).start(), History()
     last = cluster.leader()
     first, second = cluster.others(last)
     with ClusterLoad(cluster.members, "upgrade", history=history) as load:
@@ -76,6 +77,23 @@ def test_rolling_upgrade_under_load_loses_nothing(new_cluster: NewCluster, relea
         for member in cluster.members:
             member.wait_converted()
     check_all_members_have(cluster, history)
+
+
+def test_emptied_first_member_rejoins_members_of_the_previous_release(
+    new_cluster: NewCluster, releases: Releases
+) -> None:
+    """It lists only itself, so it depends on their calls."""
+    cluster = new_cluster(1, "--strict-reconfig-check=false", program=releases(PREVIOUS), failover=True).start()
+    (first,) = cluster.members
+    first.client.put(b"kept")
+    for name in ("second", "third"):
+        cluster.restart(cluster.add(name, first)[0])
+    old_id = first.id
+    first.kill9()
+    first.wipe()
+    _upgrade(cluster, first)
+    assert first.id != old_id
+    assert first.client.value(b"kept") == b"v"
 
 
 @pytest.mark.slow

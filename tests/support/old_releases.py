@@ -27,6 +27,7 @@ FORMAT_2: Final = "0.1.0.dev"
 _ROOT: Final = Path(__file__).parents[2]
 COMMITS: Final = tomllib.loads((_ROOT / "tests/e2e/releases/commits.toml").read_text())
 """Version -> commit, oldest first."""
+PREVIOUS: Final = list(COMMITS)[-1]
 
 
 def files_of(commit: str, path: str) -> bytes:

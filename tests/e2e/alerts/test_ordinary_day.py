@@ -38,7 +38,7 @@ from tests.support.cluster import Cluster, Member, when_in_sync
 from tests.support.elections import STABLE_LEADER
 from tests.support.endpoints import secure
 from tests.support.member_client import Code, WatchStream, outcome
-from tests.support.old_releases import COMMITS, Releases
+from tests.support.old_releases import PREVIOUS, Releases
 from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Program
 from tests.support.waiting import wait_until
@@ -121,7 +121,7 @@ class Day(Recording):
 
 @pytest.fixture
 def site(releases: Releases, tmp_path: Path) -> Iterator[Site]:
-    site = Site(releases(list(COMMITS)[-1]), tmp_path)
+    site = Site(releases(PREVIOUS), tmp_path)
     yield site
     print(site.logs())
     site.discard()

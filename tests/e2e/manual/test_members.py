@@ -62,7 +62,7 @@ def test_a_lost_member_replaces_itself(machines):
 
 
 def test_member_replace_moves_a_lost_member_to_a_new_machine(machines):
-    [replace] = steps(PAGE, "At a new address, or without the flag")
+    [replace] = steps(PAGE, "At a new address")
     machines.start_cluster()
     machines.lose("db3")
     machines.follow(Example("raftkv get any -o json", '{"revision":...}'))  # waits for a leader, in case db3 led
