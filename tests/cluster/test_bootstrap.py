@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.support.cluster import ELECTION_S, EXISTING, Cluster, Member, when_healthy
+from tests.support.cluster import ELECTION_S, EXISTING, Cluster, Member, like_etcd, when_healthy
 from tests.support.member_client import Code, outcome
 from tests.support.patience import PATIENCE_S
 from tests.support.waiting import stays_true, wait_until
@@ -14,16 +14,9 @@ _IGNORED = "request sent was ignored due to cluster ID mismatch"
 NewCluster = Callable[..., Cluster]
 
 
-def _like_etcd(*members: Member) -> None:
-    """At their next start a majority founds a cluster, and a member that cannot join exits."""
-    for each in members:
-        if each.program.kind == "raftkv":
-            each.once += ("--replace-lost-member=false",)
-
-
 def _check_start_fails(member: Member, *words: str) -> None:
     """Check that the process exits with an error and that its log contains each of the words."""
-    _like_etcd(member)
+    like_etcd(member)
     member.spawn()
     code = member.wait_exit(PATIENCE_S)
     assert code > 0, f"exited with {code}\n{member.tail()}"
@@ -88,9 +81,13 @@ def _check_is_kept_out(cluster: Cluster, outsider: Member) -> None:
     """It may exit or keep running, but must log the mismatch, never serve, and not disturb the others (CL-05)."""
     term = cluster.leader().client.status().raftTerm
     outsider.wait_logged("cluster ID mismatch")
+
+    def is_logged_as_error() -> bool:
+        lines = (line for each in (outsider, *cluster.members) for line in each.log_text().splitlines())
+        return any(_IGNORED in line and "ERROR" in line for line in lines)
+
     if cluster.program.kind == "raftkv":
-        line = next(each for each in outsider.wait_logged(_IGNORED).splitlines() if _IGNORED in each)
-        assert "ERROR" in line
+        wait_until("the caller logs etcd's error", is_logged_as_error)
     leader = cluster.leader()
     stays_true("there is no election", lambda: leader.client.status().raftTerm == term, ELECTION_S)
     if outsider.is_running():
@@ -104,7 +101,7 @@ def test_member_with_another_cluster_token_is_rejected(new_cluster: NewCluster) 
     """CL-04, CL-05: the third member has another --initial-cluster-token, so only the other two form a cluster."""
     cluster = new_cluster(3)
     outsider = cluster.members.pop()
-    _like_etcd(*cluster.members)
+    like_etcd(*cluster.members)
     cluster.start()
     outsider.once = ("--initial-cluster-token=another",)
     outsider.spawn()
@@ -133,7 +130,7 @@ def test_new_majority_serves_beside_a_stale_member(new_cluster: NewCluster) -> N
             member.kill9()
     for member in rebuilt:
         member.once = ("--initial-cluster-token=anew",)
-        _like_etcd(member)
+        like_etcd(member)
         member.spawn()
     for member in rebuilt:
         member.wait_serving()
@@ -163,7 +160,7 @@ def test_data_directory_of_another_cluster_is_rejected(new_cluster: NewCluster) 
     other.kill9(*other.members)
     cluster = new_cluster(3)
     outsider = cluster.members.pop()
-    _like_etcd(*cluster.members)
+    like_etcd(*cluster.members)
     cluster.start()
     outsider.data_dir = other.members[2].data_dir
     outsider.spawn()
@@ -216,7 +213,7 @@ def test_wiped_member_that_starts_first_is_detected_later(cluster: Cluster) -> N
     old_id = victim.id
     cluster.kill9(*cluster.members)
     victim.wipe()
-    _like_etcd(victim)
+    like_etcd(victim)
     victim.spawn()
     wait_until("it has created a new WAL", lambda: list(victim.data_dir.glob("member/wal/*.wal")))
     others = [member for member in cluster.members if member is not victim]

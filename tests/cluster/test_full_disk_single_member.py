@@ -173,8 +173,9 @@ def test_a_store_that_has_filled_its_disk_can_be_shrunk(
             (disk / "other").unlink()
             with connect(server.endpoint) as channel:
                 calls = Calls(channel)
-                _clear_alarm(calls, subject_program)
-                calls.KV.Put(rpc_pb2.PutRequest(key=b"after", value=_value(b"after")), timeout=_TIMEOUT_S)
+                # Not by the alarm: the compaction may have ended it before the disk was filled again.
+                after = rpc_pb2.PutRequest(key=b"after", value=_value(b"after"))
+                wait_until("it has noticed the free space", lambda: calls.KV.Put(after, timeout=_TIMEOUT_S))
                 _check_all_there(calls, kept)
         finally:
             server.stop()

@@ -19,7 +19,7 @@ from tests.cluster.test_starting import start_until_open
 from tests.e2e.metrics.scrape_support import scrape
 from tests.support.backup_service import Backup
 from tests.support.cli import run_cli
-from tests.support.cluster import Member
+from tests.support.cluster import Member, like_etcd
 from tests.support.endpoints import is_open, open_channel
 from tests.support.grpc_calls import Calls
 from tests.support.old_releases import Releases
@@ -192,6 +192,7 @@ def test_a_missing_file_stops_the_first_start(new_cluster: NewCluster, flag: str
 def test_an_interrupted_first_start_still_needs_the_file(new_cluster: NewCluster, flag: str, file: Path) -> None:
     first, second = new_cluster(2).members
     first.once = (flag,)
+    like_etcd(first)
     first.spawn()
     first.wait_logged("initialized data directory", START_S)
     first.kill9()
@@ -210,6 +211,7 @@ def test_an_interrupted_first_start_still_needs_the_file(new_cluster: NewCluster
 
 def test_late_and_replaced_members_keep_the_password(new_cluster: NewCluster, flag: str, file: Path) -> None:
     first, second, late = new_cluster(3, flag).members
+    like_etcd(first, second)
     start(first, second)
     file.write_text("other")
     start(late)
@@ -341,6 +343,7 @@ def test_a_new_member_with_the_flag_stops_no_older_one(
 def test_an_older_founder_stops_instead_of_serving(new_cluster: NewCluster, flag: str, releases: Releases) -> None:
     first, second, older = new_cluster(3).members
     first.once = (flag,)
+    like_etcd(first, second)
     start(first, second)
     older.program = releases(RELEASE_WITHOUT_FLAG)
     older.spawn()

@@ -14,7 +14,7 @@ from raftkv.pb.rpc_pb2 import AuthRoleListRequest
 from raftkv.server.checked_file import write_checked
 from tests.support.auth_calls import AuthCalls
 from tests.support.cli import run_cli
-from tests.support.cluster import Cluster, Member, when_healthy, when_in_sync
+from tests.support.cluster import NOT_REPLACING, Cluster, Member, when_healthy, when_in_sync
 from tests.support.elections import STABLE_LEADER
 from tests.support.old_releases import Releases
 from tests.support.processes import RAFTKV, START_S, free_port
@@ -25,7 +25,6 @@ pytestmark = pytest.mark.slow
 
 NewCluster = Callable[..., Cluster]
 
-NOT_REPLACING = "--replace-lost-member=false"
 AT_ONCE = "--strict-reconfig-check=false"
 """The others need not have been connected for five seconds."""
 

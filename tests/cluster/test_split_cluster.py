@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 import pytest
 
+from raftkv.client import Client
 from raftkv.pb import inspect_pb2
 from tests.support.cli import run_cli
 from tests.support.cluster import Cluster, Member
@@ -208,8 +209,9 @@ def test_members_that_serve_apart_are_never_healthy(new_cluster: NewCluster, tmp
 
     first.terminate()
     first.start()  # now it names the others
-    diagnose = first.client.calls.Inspect.Cluster
-    wait_until("the console says so", lambda: "is split" in diagnose(inspect_pb2.ClusterRequest()).text)
+    with Client(first.endpoint, timeout=START_S) as client:
+        call = ("raftkvpb.Inspect/Cluster", inspect_pb2.ClusterRequest(), inspect_pb2.ClusterResponse)
+        wait_until("the console says so", lambda: "is split" in client.call(*call).text)
     found = json.loads(run_cli(("status", f"--endpoints={first.endpoint}", "-o", "json")).stdout)
     assert found["verdict"] == "attention"
     assert f"{first.name}, {second.name} have the same cluster id" in found["findings"][0]["text"]

@@ -114,7 +114,7 @@ def test_http_requests_wait_while_a_member_looks_for_its_cluster(new_cluster: Ca
     member, other = new_cluster(2, *flags, failover=True).members
     member.initial_cluster = other.initial_cluster = ""
     start_until_open(member)
-    with not_waiting_for_start(client(member.endpoint)) as asking, pytest.raises(Unavailable, match="for its peers"):
+    with not_waiting_for_start(client(member.endpoint)) as asking, pytest.raises(Unavailable, match="is waiting"):
         asking.get("k")
     with closing(HTTPConnection(member.endpoint, timeout=START_S)) as http:
         http.request("POST", "/v3/kv/put", json.dumps({"key": "aw=="}))

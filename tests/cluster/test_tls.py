@@ -17,7 +17,7 @@ from tests.cluster.cluster_load import ClusterLoad, check_all_members_have
 from tests.cluster.load import check_nothing_lost
 from tests.support.certificates import Authority, Pair, write
 from tests.support.cli import run_cli
-from tests.support.cluster import Cluster, Member
+from tests.support.cluster import Cluster, Member, like_etcd
 from tests.support.elections import STABLE_LEADER
 from tests.support.processes import Program, clean_environment
 from tests.support.secure import SecureCluster, SecureMember, reach
@@ -131,6 +131,7 @@ def test_member_of_another_ca_is_kept_out_until_its_certificate_is_replaced(secu
     right = outsider.peer_pair.cert.read_bytes(), outsider.peer_pair.key.read_bytes()
     _renew(outsider.peer_pair, Authority(cluster.directory / "wrong"), "wrong", outsider.name)
     trusted = cluster.members[:2]
+    like_etcd(*trusted)
     for member in cluster.members:
         member.spawn()
     for member in trusted:
@@ -153,6 +154,7 @@ def _serves(member: Member) -> bool:
 
 def test_tls_05_peers_are_authorized_by_common_name(secure_cluster: NewSecureCluster) -> None:
     cluster = secure_cluster("--peer-cert-allowed-cn=m0,m1")
+    like_etcd(*cluster.members[:2])
     for member in cluster.members:
         member.spawn()
     for member in cluster.members[:2]:

@@ -27,6 +27,8 @@ from tests.support.waiting import wait_until
 T = TypeVar("T")
 
 NEW, EXISTING = "new", "existing"
+NOT_REPLACING: Final = "--replace-lost-member=false"
+"""A majority founds a cluster, and a member that cannot join exits."""
 ELECTION_S: Final = 1.0
 """The default election timeout of raftkv and etcd."""
 REQUEST_S: Final = 5.0 + 2 * ELECTION_S
@@ -304,6 +306,13 @@ class Cluster:
         """The last log lines of all members, including removed ones."""
         paths = sorted(self.directory.glob(f"*/{self.program.kind}.log"))
         return "\n".join(f"--- end of the log of {path.parent.name} ---\n{tail(path, _TAIL_LINES)}" for path in paths)
+
+
+def like_etcd(*members: Member) -> None:
+    """Give these members NOT_REPLACING for their next start, unless they are etcd."""
+    for each in members:
+        if each.program.kind == "raftkv":
+            each.once += (NOT_REPLACING,)
 
 
 def _hashes(members: Iterable[Member], revision: int) -> dict[str, tuple[int, int]]:

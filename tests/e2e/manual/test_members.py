@@ -68,7 +68,7 @@ def test_member_replace_moves_a_lost_member_to_a_new_machine(machines):
     machines.follow(Example("raftkv get any -o json", '{"revision":...}'))  # waits for a leader, in case db3 led
 
     command = machines.in_background("replace", replace.command)
-    machines.wait_logged("replace", "--replace-lost-member")
+    machines.wait_logged("replace", "--initial-auto-compaction-on-quota")
     serve = re.search(r"raftkv serve (.*\\\n)+.*", machines.output_of("replace"))
     machines.in_background("db6", serve[0])
 
