@@ -93,9 +93,10 @@ class Cluster:
         self._wait_until_ready(node)
         return node
 
-    def join_control_plane(self):
+    def join_control_plane(self, node=None):
+        """`node`: one that was reset."""
         upload = "kubeadm init phase upload-certs --upload-certs --config /root/kubeadm.yaml | tail -1"
-        return self._join(self._new_control_plane_node(), f"--certificate-key $({upload})")
+        return self._join(node or self._new_control_plane_node(), f"--certificate-key $({upload})")
 
     def join_worker(self):
         return self._join(self._new_node(), "")

@@ -13,12 +13,16 @@ _TLS = f"--cacert={_PKI}/ca.crt --cert={_PKI}/healthcheck-client.crt --key={_PKI
 
 
 def init(cluster):
-    """kubeadm init, and kubeadm join --control-plane."""
+    """kubeadm init and join --control-plane; the first member loses its disk; kubeadm reset, and a new join."""
     first = cluster.init(DROP_IN)
     _check_runs_raftkv(cluster, first, DROP_IN)
     cluster.kubectl("create configmap before --from-literal=key=value")
     passed("kubeadm init")
     _join(cluster, DROP_IN)
+    third = cluster.join_control_plane()
+    _check_runs_raftkv(cluster, third, DROP_IN)
+    _lose_first_disk(cluster)
+    _reset_and_join(cluster, third)
 
 
 def swap(cluster):
@@ -75,6 +79,37 @@ def _join(cluster, image):
     hashes = [each["HashKV"]["hash"] for each in _etcdctl(first, f"endpoint hashkv --cluster --rev={revision}")]
     assert hashes == [hashes[0]] * 2, hashes
     passed("kubeadm join --control-plane: two voters, two API servers, equal hashes")
+
+
+def _voters(node):
+    """Name -> id."""
+    members = _etcdctl(node, "member list")["members"]
+    return {each.get("name"): each["ID"] for each in members if not each.get("isLearner")}
+
+
+def _lose_first_disk(cluster):
+    """Its --initial-cluster lists only itself. It exits when its directory is gone, and the kubelet restarts it."""
+    first, second, _ = cluster.nodes
+    before = _voters(second)
+    first.run("mv /var/lib/etcd/member /var/lib/etcd/lost")
+    first.wait_for(f"test -e /var/lib/etcd/member && etcdctl {_TLS} get /registry/configmaps/default/before >/root/got")
+    assert b"key" in first.path("/root/got").read_bytes(), "its first response was that of an empty store"
+    after = _voters(first)
+    assert [name for name in before if after.get(name) != before[name]] == [first.name]
+    assert after.keys() == before.keys()
+    _check_runs_raftkv(cluster, first, DROP_IN)
+    passed("the first member lost its disk, and rejoined under a new id")
+
+
+def _reset_and_join(cluster, node):
+    first = cluster.nodes[0]
+    node.run("kubeadm reset --force && pkill -x kubelet")  # it would have systemd stop the kubelet
+    assert node.name not in _voters(first)
+    cluster.kubectl(f"delete node {node.name}")
+    cluster.join_control_plane(node)
+    _check_runs_raftkv(cluster, node, DROP_IN)
+    assert sorted(_voters(first)) == sorted(each.name for each in cluster.nodes)
+    passed("kubeadm reset, and a new join of that node")
 
 
 def _check_runs_raftkv(cluster, node, image):
