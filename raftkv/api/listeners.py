@@ -321,8 +321,10 @@ class Serving:
         return len(self._closed_urls) < len(closed)
 
     async def open_probes(self, handler: HttpHandler) -> None:
+        is_first = Purpose.PROBES not in self._listeners
         await self._open_listener(Purpose.PROBES, {}, handler)
-        self._log_addresses("serving metrics", Purpose.PROBES)
+        if is_first:
+            self._log_addresses("serving metrics", Purpose.PROBES)
 
     async def open_peers(self, service: Service, handler: HttpHandler) -> None:
         """Always with raftkv's own server, even if clients get grpcio's."""
@@ -332,8 +334,10 @@ class Serving:
             keepalive_min_time_s=0.0,
             drain_timeout_s=PEER_DRAIN_S,
         )
+        is_first = Purpose.PEER not in self._listeners
         await self._open_listener(Purpose.PEER, build_routes((service,)), handler, limits)
-        self._log_addresses("serving peer traffic", Purpose.PEER)
+        if is_first:
+            self._log_addresses("serving peer traffic", Purpose.PEER)
 
     async def open_clients(self, routes: Routes, handler: HttpHandler) -> None:
         is_grpcio = self._config.rpc_server == "grpcio"

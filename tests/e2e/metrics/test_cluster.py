@@ -10,7 +10,7 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from tests.e2e.metrics.scrape_support import Page, listed, scrape
-from tests.support.cluster import Cluster, Member
+from tests.support.cluster import Cluster, Member, like_etcd
 from tests.support.grpc_calls import Calls, connect
 from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, free_port
@@ -162,7 +162,12 @@ def test_member_waiting_for_its_peers_serves_metrics(tmp_path: Path) -> None:
             except OSError:
                 return None
 
-        page = wait_until("/metrics responds", scraped)
+        assert wait_until("/metrics responds without data", scraped).value("etcd_server_has_leader") == 0
+        member.kill9()
+        like_etcd(member)
+        member.spawn()
+        member.wait_logged("peer is unreachable")
+        page = scrape(port)
         assert page.types["etcd_server_has_leader"] == "gauge"
         assert page.value("etcd_server_has_leader") == 0
         assert page.value("etcd_server_leader_changes_seen_total") == 0
