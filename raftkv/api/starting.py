@@ -56,8 +56,7 @@ class Starting:
     def _long_activity(self) -> str:
         if self.conditions is None:
             return self._startup.activity
-        reason = self.conditions.reason(Condition.APART) or self.conditions.reason(Condition.VERIFYING)
-        return reason.removeprefix("this member is ")
+        return self.conditions.reason(Condition.VERIFYING).removeprefix("this member is ")
 
     def must_wait(self, opening: Opening) -> bool:
         """During a check or a repair probes get a response, so that no supervisor interrupts it."""

@@ -23,7 +23,6 @@ class Condition(Enum):
     VERIFYING = "this member is verifying its store"
     REPAIRING = "this member is repairing its data"
     WITHOUT_DATA = "this member is waiting without data"
-    APART = "this member is waiting, because it was restored apart from running members that --initial-cluster names"
     STARTING = "this member is starting"
     STOPPING = "this member is stopping"
     LAGGING = "this member is behind with applying entries"
@@ -68,7 +67,6 @@ ALLOWED: Final[Mapping[Condition, Allowed]] = {
     Condition.VERIFYING: _NO_CLIENTS._replace(data=False, snapshots=False),
     Condition.REPAIRING: _NOT_READY,
     Condition.WITHOUT_DATA: _NOT_READY,
-    Condition.APART: _NO_CLIENTS,
     Condition.STARTING: _NOT_READY,
     Condition.STOPPING: _NOT_READY,
     Condition.LAGGING: Allowed(leadership=False),

@@ -37,6 +37,7 @@ from raftkv.server.cluster.peer_manager import PeerManager
 from raftkv.server.cluster.promotions import Promotions
 from raftkv.server.cluster.publish import Publisher
 from raftkv.server.cluster.reconfiguration import Reconfiguration
+from raftkv.server.cluster.removed_founder import RemovedFounder
 from raftkv.server.cluster.replacements import Replacements
 from raftkv.server.cluster.rotation import Rotation
 from raftkv.server.cluster.snapshot_installer import Installer
@@ -544,6 +545,8 @@ class Node:
         self.peer_service.disconnected.subscribe(self._failover.on_disconnected)
         self.split_cluster = SplitCluster(raft, peer_manager, partial(record_split, self.config), tls)
         self.peer_service.unknown_called.subscribe(self.split_cluster.on_unknown_caller)
+        removed_founder = RemovedFounder(self.config.initial_cluster_token, peer_manager, self.lifecycle, tls)
+        peer_manager.members_updated.subscribe(removed_founder.on_members_updated)
 
     def _can_lead(self) -> bool:
         return self.conditions.allowed.leadership
@@ -599,7 +602,7 @@ class Node:
         self._ticked.subscribe(poll, self._lost_history.check)
 
     def _make_start_checks(self, booted: Booted, tls: Tls | None) -> None:
-        self.named_members = NamedMembers(self.config, self.peer_manager, self.conditions, self.lifecycle, tls)
+        self.named_members = NamedMembers(self.config, self.peer_manager, self.lifecycle, tls)
         self._ticked.subscribe(self.named_members.on_tick)
         self._verification = None
         if self.config.verifies_at_start and not booted.is_verified:
@@ -664,7 +667,7 @@ class Node:
         The peer URLs must be served already. If the member stops first, raises the reason.
         """
         clear_marker_if_unset(self.config)
-        await self.named_members.await_none_apart()  # before the first tick, from which leases would run out
+        await self.named_members.reject_if_apart()
         self.peer_manager.update_links()
         self._tick_timer = self.loop.call_later(self.config.heartbeat_interval_ms / 1000, self._tick)
         self.peer_manager.first_election.start()

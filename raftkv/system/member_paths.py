@@ -36,6 +36,8 @@ class MemberPaths:
         self.conflict = member / "conflict"
         self.split = member / "split"
         """Another cluster has the same id: see `server/repair/split.py`."""
+        self.apart = member / "apart"
+        """It was restored without members that its settings name: see `server/cluster/named_members.py`."""
         self.replacing = member / "replacing"
         """The request to replace a lost member, until the new one has its WAL."""
         self.founder = member / "founder"

@@ -11,9 +11,7 @@ from raftkv.observability.health.commands import COMPOSE, SUPERVISOR_VARIABLE, C
 from raftkv.rpc import causes
 
 _NO_SERVER: Final = "No server is listening there. Start one with `raftkv serve`, or set --endpoints"
-_STARTING: Final = (
-    "It serves once a majority of the members is up and it has caught up. Start the others, or see its log"
-)
+_STARTING: Final = "If this lasts, start the other members, or see its log"
 _NEEDS_TLS: Final = "If it uses TLS, prefix its address with https://, and pass its CA with --cacert"
 _NO_TLS: Final = "It does not seem to use TLS: prefix its address with http://, and omit --cacert, --cert and --key"
 _TOO_LARGE: Final = "Send less data per request, or start the members with a larger --max-request-bytes"

@@ -3,8 +3,10 @@
 The simulator covers crashes between the steps, and two of five members.
 """
 
+import json
 import shutil
 from collections.abc import Callable
+from urllib.request import urlopen
 
 import pytest
 
@@ -275,6 +277,33 @@ def test_first_member_founds_nothing_beside_its_cluster_even_if_it_may_not_repla
     assert first.wait_exit(START_S) == 1
     assert "has already been bootstrapped" in first.log_text()
     assert not first.data_dir.exists()
+
+
+def test_removed_first_member_waits_to_be_added_again(new_cluster: NewCluster) -> None:
+    """It lists only itself, and is in nobody's member list. Its address is still free for another cluster."""
+    cluster = _started(new_cluster, 1)
+    (first,) = cluster.members
+    for name in ("second", "third"):
+        cluster.restart(cluster.add(name, first)[0])
+    old_id = first.id
+    _lose_volume(first)
+    leader = cluster.leader()
+    when_healthy(lambda: leader.client.remove_member(old_id))
+    wait_until("the links to it are closed", lambda: all(_peer_count(each) == 1 for each in cluster.serving()))
+
+    first.once = ("--initial-cluster-token=another",)
+    assert first.start().client.value(b"kept") is None
+    _lose_volume(first)
+
+    first.spawn()
+    _waits(first, "it was removed, or never added")
+    when_healthy(lambda: leader.client.add_member(first.peer_url))
+    _rejoins(cluster, first)
+
+
+def _peer_count(member: Member) -> int:
+    with urlopen(f"{member.client_url}/raftkv/member", timeout=START_S) as page:
+        return len(json.load(page)["peers"])
 
 
 def test_new_cluster_waits_for_all_members_and_names_the_way_around(new_cluster: NewCluster) -> None:

@@ -167,24 +167,16 @@ def test_restored_member_does_not_serve_beside_a_named_one(new_cluster: NewClust
     first, second, _ = _restored_apart(new_cluster, tmp_path, is_copied=is_copied).members
     first.start()  # the others may be gone for good
     second.spawn()
-    second.wait_logged("--initial-cluster names members of another cluster", START_S)
-    code, said = _status(second)
-    assert code != 0
-    assert f"--initial-cluster names: {first.name}. Stop all members, and restore each again" in said
+    assert second.wait_exit(START_S) == 1
+    assert f"--initial-cluster names members of another cluster: {first.name}." in second.log_text()
 
     first.terminate()
-    first.start()  # a member that has served is not kept out by one that waits
-    assert first.client.value(b"kept") == b"v"
-
-
-def test_restored_member_serves_once_the_others_are_stopped(new_cluster: NewCluster, tmp_path) -> None:
-    first, second, _ = _restored_apart(new_cluster, tmp_path).members
-    first.start()
     second.spawn()
-    second.wait_logged("--initial-cluster names members of another cluster", START_S)
-    first.terminate()
-    second.wait_serving()
-    assert second.client.value(b"kept") == b"v"
+    assert second.wait_exit(START_S) == 1, "the other one may only be restarting"
+    marker = second.data_dir / "member/apart"
+    assert f"delete {marker}" in second.log_text()
+    marker.unlink()
+    assert second.start().client.value(b"kept") == b"v"
 
 
 def test_restored_member_is_not_apart_from_itself(new_cluster: NewCluster, tmp_path) -> None:
@@ -214,7 +206,26 @@ def test_members_that_serve_apart_are_never_healthy(new_cluster: NewCluster, tmp
         wait_until("the console says so", lambda: "is split" in client.call(*call).text)
     found = json.loads(run_cli(("status", f"--endpoints={first.endpoint}", "-o", "json")).stdout)
     assert found["verdict"] == "attention"
-    assert f"{first.name}, {second.name} have the same cluster id" in found["findings"][0]["text"]
+    assert f"{first.name}, {second.name} seem to be one cluster" in found["findings"][0]["text"]
+
+
+def test_named_member_of_another_cluster_is_reported_unless_members_were_removed(new_cluster: NewCluster) -> None:
+    """After a removal the settings are outdated, and the machine may have been given to another cluster."""
+    cluster = new_cluster(2, "--strict-reconfig-check=false", program=RAFTKV).start()
+    shrunk, reused = cluster.members
+    cluster.let_lead(shrunk)
+    cluster.remove(reused, shrunk)
+    cluster.members.append(reused)  # for the teardown
+    reused.wait_exit(START_S)
+    reused.wipe()
+    _only_itself(reused)
+    reused.start()
+    shrunk.terminate()
+    assert _status(shrunk.start())[0] == 0
+
+    reused.terminate()
+    reused.start()  # it has always been alone, and its settings name the other one again
+    wait_until("status says so", lambda: _status(reused)[1].startswith("The cluster is split"))
 
 
 def test_two_forced_members_are_never_healthy(new_cluster: NewCluster) -> None:

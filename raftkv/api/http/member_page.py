@@ -75,7 +75,7 @@ def describe(node: Node) -> dict[str, Any]:
             for each in node.members
         ],
         "members_of_twin_cluster": [_hex(each) for each in node.split_cluster.witnesses()],
-        "members_with_same_id": node.named_members.twins,
+        "members_apart": node.named_members.apart,
         "recent_sync_p99_s": node.samples.recent_sync_p99_s(),
         "defragmentation_error": node.quota_keeper.obstacle,
         "postponed_for_disk_space": [each.value for each in node.postponed.work],

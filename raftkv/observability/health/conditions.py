@@ -22,7 +22,6 @@ REMEDIES: Final = {
     "full": "Free disk space there, and it will catch up.",
     "not_listening": "Its log says why. Free the port, or the volume of a Unix socket: the member keeps trying.",
     WITHOUT_DATA: "Its log says why it waits, and what to do.",
-    "apart": "See docs/operations/recovery.md, 'Two clusters have the same id'.",
     "verifying": "It votes and replicates meanwhile, and serves when it has finished.",
     "starting": "If this lasts, read its log, and check that it can reach its peers.",
     "out_of_rotation": _RECOVERS,

@@ -133,7 +133,7 @@ def _split(view: ClusterView) -> Iterator[Finding]:
     if apart := sides_of_split(view):
         yield Finding(
             Level.ATTENTION,
-            f"{', '.join(apart)} have the same cluster id, but are separate clusters: a write reaches only one side.",
+            f"{', '.join(apart)} seem to be one cluster, but are separate ones: a write reaches only one side.",
             f"Stop the clients, and choose one side: {MANUAL}/recovery.md, 'Two clusters have the same id'.",
         )
 
@@ -555,7 +555,7 @@ def _unreachable(view: ClusterView, member: MemberView, commands: Commands) -> I
         )
     elif Outage.STARTING in member.outage:
         reason, _, remedy = member.error.partition(". ")  # a member without data names the remedy itself
-        remedy = f"{remedy}." if remedy else REMEDIES["starting"]
+        remedy = f"{remedy}." if remedy else REMEDIES["verifying" if "verifying" in reason else "starting"]
         yield Finding(Level.ATTENTION, f"{name} does not serve yet: {reason}.", remedy, "", name)
     elif _fails_with_tls(member):
         yield Finding(

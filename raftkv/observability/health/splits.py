@@ -1,4 +1,4 @@
-"""Finds members that have the same cluster id, but do not work together."""
+"""Finds members that seem to be one cluster, but do not work together."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ def split_endpoints(reports: Sequence[Report]) -> tuple[str, ...]:
 def sides_of_split(view: ClusterView) -> Sequence[str]:
     """Endpoints or names that are known to be apart, also from what a member has found out itself. Usually empty."""
     for member in view.members:
-        twins = member.pages and member.pages.member.get("members_with_same_id")
-        if not view.split and twins and isinstance(twins, list):
-            return [member.name, *map(str, twins)]
+        apart = member.pages and member.pages.member.get("members_apart")
+        if not view.split and apart and isinstance(apart, list):
+            return [member.name, *map(str, apart)]
     return view.split
 
 

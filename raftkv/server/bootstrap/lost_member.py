@@ -108,17 +108,26 @@ class LostMember:
     def service(self) -> Service:
         """Tells every caller that this member has no data. Peers also learn why it waits, for their operators."""
 
+        def note(call: Call) -> None:
+            if (urls := protocol.caller_urls(call)) and len(self._callers) < MAX_MEMBERS:
+                self._callers[f"the member at {urls[0]}"] = urls
+
         def members(call: Call, _message: bytes) -> None:
+            # From `RemovedFounder`. It does not concern a member that is to found some other cluster here.
+            if self._config.initial_cluster and call.metadata(protocol.KEY_CLUSTER) == self._founding_id():
+                note(call)
             call.fail(Code.UNAVAILABLE, self._status)
 
         def messages(call: Call) -> UnaryWaiter:
-            if (urls := protocol.caller_urls(call)) and len(self._callers) < MAX_MEMBERS:
-                self._callers[f"the member at {urls[0]}"] = urls
+            note(call)
             reason = f": {self._wait}" if self._wait and self._status == protocol.TEXT_NO_DATA else ""
             call.fail(Code.UNAVAILABLE, self._status + reason)
             return UnaryWaiter(lambda: None)
 
         return Service(protocol.SERVICE).unary("Members", members).bidi("Messages", messages)
+
+    def _founding_id(self) -> str:
+        return f"{static_initial_cluster(self._config).cluster_id:x}"
 
     async def find_cluster(self) -> InitialCluster | None:
         """Wait until this member may start. Returns None if its data has appeared, because a volume was mounted late.
@@ -179,8 +188,9 @@ class LostMember:
             )
         if decision is Decision.WAIT_FOR_ALL:
             hint = (
-                "Start all members, with the same --initial-cluster-token. If this member is new and must start "
-                "without some, start it once with --replace-lost-member=false"
+                "Start all members, with the same --initial-cluster-token. Stop any that are left from an earlier "
+                "cluster, and then restart this one. If this member is new and must start without some, start it once "
+                "with --replace-lost-member=false"
                 if self._config.replace_lost_member
                 else "They are running: repair the network to them, or stop those that are left from an earlier "
                 "cluster and start this member again"
@@ -244,7 +254,7 @@ class LostMember:
         has_same_ids = (own.ID, view.cluster_id) == (founding.member_id, founding.cluster_id)
         facts = Facts(
             place=place,
-            is_new=is_new,
+            is_new=is_new and not exists(self._paths.replacing),  # that file shows that a cluster exists
             may_replace=config.replace_lost_member,
             has_heard_callers=has_listened and len(self._callers) == callers,
             have_all_responded=not survey.unknown,

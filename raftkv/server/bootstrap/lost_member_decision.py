@@ -49,7 +49,7 @@ class Place(Enum):
 class Facts(NamedTuple):
     place: Place
     is_new: bool
-    """The member was started with --initial-cluster-state=new."""
+    """The member was started with --initial-cluster-state=new, and has not begun to replace itself."""
     may_replace: bool
     """--replace-lost-member."""
     has_heard_callers: bool

@@ -250,6 +250,11 @@ async def test_a_store_without_its_wal_is_not_replaced(peers: Peers) -> None:
     assert not peers.requests
 
 
+async def test_a_member_that_has_begun_to_replace_itself_founds_nothing(peers: Peers) -> None:
+    peers.save_request(peers.founding.cluster_id)
+    await peers.waits("no member with data responds")
+
+
 async def test_a_replacement_continues_after_a_crash(peers: Peers) -> None:
     peers.lead(peers.published())
     await peers.waits("not now")
