@@ -176,6 +176,7 @@ def test_killed_writer_is_restarted(member: Member, client: Client) -> None:
 
 def test_unwritable_audit_log_fails_startup(tmp_path: Path) -> None:
     server = Server(RAFTKV, tmp_path, (f"--audit-log={tmp_path}/none/audit.log",))
+    server.skips_search = False
     server.spawn()
     try:
         assert server.wait_exit() == 1

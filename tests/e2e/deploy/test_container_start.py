@@ -134,10 +134,9 @@ def test_a_peer_name_that_does_not_resolve_is_named_and_waited_for(container: Co
         ETCD_INITIAL_CLUSTER=f"{own},b=http://b.raftkv.invalid:2380,c=http://c.raftkv.invalid:2380",
     )
     try:
-        wait_until("both names are in the log", lambda: container.log().count("raftkv.invalid:2380: ") >= 2)
+        wait_until("it says why it waits", lambda: "this member has no data, waiting" in container.log())
         for name in ("b", "c"):
-            (line,) = (line for line in container.log().splitlines() if f"connecting to {name}.raftkv.invalid" in line)
-            assert "peer is unreachable" in line
+            assert f"{name} does not respond (connecting to {name}.raftkv.invalid:2380: " in container.log()
         assert process.poll() is None
         assert "Traceback" not in container.log()
     finally:
@@ -145,10 +144,14 @@ def test_a_peer_name_that_does_not_resolve_is_named_and_waited_for(container: Co
     assert process.wait(PATIENCE_S) == 0
 
 
-def test_joining_member_exits_if_no_peer_responds(container: Container) -> None:
+def test_joining_member_waits_if_no_peer_responds(container: Container) -> None:
     own = container.environment["ETCD_INITIAL_CLUSTER"]
-    line = container.rejection(
+    process = container.spawn(
         ETCD_INITIAL_CLUSTER=f"{own},b=http://b.raftkv.invalid:2380", ETCD_INITIAL_CLUSTER_STATE="existing"
     )
-    assert line == "cannot join the cluster: none of the members b responded"
+    try:
+        wait_until("it says why", lambda: "no member with data responds: b does not respond" in container.log())
+    finally:
+        process.send_signal(signal.SIGTERM)
+    assert process.wait(PATIENCE_S) == 0
     assert container.is_empty()

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from raftkv.config import load
 from raftkv.tools.statefulset import extra_variables
 from raftkv.tools.statefulset.pods import MAX_SIZE, Pods
 from raftkv.version import RAFTKV_VERSION
@@ -390,6 +391,7 @@ def test_unseen_variables_override_only_what_is_harmless() -> None:
     harmless = {"ETCD_QUOTA_BACKEND_BYTES": "1000000"}
     names = ("MEMBERS", "SCHEME", "ETCD_NAME", "ETCD_REPLACE_LOST_MEMBER", "ETCD_PEER_CLIENT_CERT_AUTH")
     environment = objects.environment(more=harmless, hidden=dict.fromkeys(names, "other"))
-    assert environment == render(seen).environment() | harmless
+    assert environment == render(seen).environment() | harmless | {"ETCD_REPLACE_LOST_MEMBER": ""}
+    assert load([], {"ETCD_REPLACE_LOST_MEMBER": ""}).replace_lost_member
     for hook in ("resize", "settle"):
         assert [each["prefix"] for each in objects.container(hook)["envFrom"]] == [extra_variables.PREFIX] * 2

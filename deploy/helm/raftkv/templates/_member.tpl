@@ -73,6 +73,7 @@ spec:
         - {name: ETCDCTL_ENDPOINTS, value: $(ETCD_ADVERTISE_CLIENT_URLS)}
         {{- if or .Values.extraEnvVarsCM .Values.extraEnvVarsSecret }}
         # The chart cannot see the extra variables, and this list takes precedence over them.
+        - {name: ETCD_REPLACE_LOST_MEMBER, value: ""} # the default
         {{- $keys := concat (include "raftkv.membershipKeys" . | splitList " ") (include "raftkv.tlsSettings" . | fromYaml | keys | sortAlpha) }}
         {{- range .Values.extraEnvVars }}{{ $keys = without $keys .name }}{{ end }}
         {{- range $keys }}

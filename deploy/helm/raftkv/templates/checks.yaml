@@ -54,7 +54,7 @@
 {{- $problems = append $problems "tls.certManager is set, but names no issuer. Set tls.certManager.issuerRef.name" }}
 {{- end }}
 
-{{- $fixed := concat (include "raftkv.membershipKeys" . | splitList " ") (list "POD" "NAMESPACE" "SCHEME" "DOMAIN" "RAFTKV_STATEFULSET" "RAFTKV_PEER_URL" "ETCDCTL_ENDPOINTS") }}
+{{- $fixed := concat (include "raftkv.membershipKeys" . | splitList " ") (list "POD" "NAMESPACE" "SCHEME" "DOMAIN" "RAFTKV_STATEFULSET" "RAFTKV_PEER_URL" "ETCDCTL_ENDPOINTS" "ETCD_REPLACE_LOST_MEMBER") }}
 {{- range $values.extraEnvVars }}
 {{- $isOff := and (not .valueFrom) (has (include "raftkv.text" .value | lower) (list "" "false" "no" "0")) }}
 {{- $problem := "" }}
