@@ -12,7 +12,7 @@ import pytest
 from raftkv.server.conditions import Condition
 from raftkv.state.auth import ROOT
 from tests.sim import simulation
-from tests.sim.scenario import Scenario
+from tests.sim.scenario import NOT_REPLACING, Scenario
 
 if TYPE_CHECKING:
     from tests.sim.faults import Nemesis
@@ -45,6 +45,12 @@ class FirstStart(simulation.Simulation):
             if self._has_faults:
                 self._crash_at[each.name] = self._rng.randint(0, FIRST_ENTRIES)
                 self.world.after(self._rng.choice((0.0, 0.0, 0.3, 5.0)), each.start)
+            elif each is self.voters()[0]:
+                # The leader waits for a member with the flag only if that is connected.
+                each.settings += (NOT_REPLACING,)
+                each.start()
+                while each.node is None:
+                    await asyncio.sleep(STEP_S)
             else:
                 each.start()
         while not all(map(serves, self.voters())):

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from types import SimpleNamespace
 from typing import Any
 
+from raftkv.pb import peer_pb2
 from raftkv.raft import NOBODY, Message, MessageType, RawNode, progress, quorum
 from raftkv.raft import raft as raft_module
 from raftkv.raft.log import RaftLog
@@ -14,6 +15,7 @@ from raftkv.raft.raft import Raft
 from raftkv.server.bootstrap import data_dir, lost_member
 from raftkv.server.bootstrap.lost_member_decision import Place, decide
 from raftkv.server.cluster.inbox import Inbox
+from raftkv.server.cluster.peer_manager import PeerManager
 from raftkv.server.cluster.reconfiguration import Reconfiguration
 from raftkv.server.transport import KnownDirectories
 from raftkv.storage.wal import Wal
@@ -202,10 +204,16 @@ def wiped_member_admitted() -> Iterator[Replacement]:
     faults="kill partition",
 )
 def known_directories_ignored() -> Iterator[Replacement]:
-    recognises = KnownDirectories.recognises
+    recognises, known_members = KnownDirectories.recognises, PeerManager.known_members
 
     def published_only(directories: KnownDirectories, member_id: int, data_id: int) -> bool:
         member = directories._members.get(member_id)
         return recognises(directories, member_id, data_id) or (member is not None and not member.data_id)
 
+    def without_met(manager: PeerManager) -> peer_pb2.MembersResponse:
+        response = known_members(manager)
+        response.ClearField("met")
+        return response
+
     yield KnownDirectories, "recognises", published_only
+    yield PeerManager, "known_members", without_met
