@@ -64,8 +64,11 @@ class DiskSpace:
         self._free_bytes = 0
         self._has_next_segment = True
         """This field and the previous one are as of the last `check`."""
-        self._full_at_bytes: int | None = None
-        """The size of the store when AHEAD_BYTES could no longer be reserved for it. None while they can."""
+        self._has_reserve = True
+        """The last attempt to reserve AHEAD_BYTES for the store has succeeded."""
+        self._reserved_at_bytes = backend.size_bytes
+        """The size of the store at the last success. An attempt just after a defragmentation may fail, because the old
+        file is not freed yet."""
         self.why_held = ""
         """Set while committed entries wait for disk space. They are tried again after each `check`."""
         self._may_retry = False
@@ -83,7 +86,7 @@ class DiskSpace:
     def state(self) -> DiskState:
         if self.holds_entries or self.drops_appends or self._rejects_snapshot():
             return DiskState.EXHAUSTED
-        if self._full_at_bytes is not None or not self._has_next_segment:
+        if not (self._has_reserve and self._has_next_segment):
             return DiskState.FULL
         return DiskState.TIGHT if self._free_bytes < 2 * self._backend.size_bytes + AHEAD_BYTES else DiskState.AMPLE
 
@@ -92,22 +95,18 @@ class DiskSpace:
         self._has_next_segment = not self._log.is_full(space_was_freed=space_was_freed)
         self._free_bytes = self._backend.disk_free_bytes
         self._may_retry = True
-        full_at_bytes = self._full_at_bytes
-        if full_at_bytes is None or self._free_bytes >= DISARM_FREE_BYTES or self._backend.size_bytes < full_at_bytes:
-            self._try_reserve()
+        if self._free_bytes >= DISARM_FREE_BYTES or self._backend.size_bytes < self._reserved_at_bytes:
+            self._has_reserve = True
+        self.reserve()
 
     def reserve(self) -> None:
         """Reserve blocks ahead of the store. Call it after every commit. After a failure only `check` tries again."""
-        if self._full_at_bytes is None:
-            self._try_reserve()
-
-    def _try_reserve(self) -> None:
         try:
-            self._backend.ensure_headroom(AHEAD_BYTES)
+            if self._has_reserve:
+                self._backend.ensure_headroom(AHEAD_BYTES)
+                self._reserved_at_bytes = self._backend.size_bytes
         except NoSpaceError:
-            self._full_at_bytes = self._full_at_bytes or self._backend.size_bytes
-        else:
-            self._full_at_bytes = None
+            self._has_reserve = False
 
     def fitting_entries(self, entries: list[Entry]) -> list[Entry]:
         """Those that can be applied now: all, the first, or none."""

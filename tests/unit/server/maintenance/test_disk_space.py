@@ -47,11 +47,13 @@ def test_a_full_disk_stays_full_until_a_check_finds_much_free_space():
     assert disk.space.state is DiskState.AMPLE
 
 
-def test_a_store_that_was_shrunk_needs_only_its_reserve():
+@pytest.mark.parametrize("was_full", [True, False])
+def test_a_store_that_was_shrunk_needs_only_its_reserve(was_full):
     """A small volume may never have more. The blocks of the old file become free a little later."""
     disk = Disk()
-    disk.store_is_full, disk.disk_free_bytes = True, DISARM_FREE_BYTES - 1
+    disk.store_is_full, disk.disk_free_bytes = was_full, DISARM_FREE_BYTES - 1
     disk.space.reserve()
+    disk.store_is_full = True
     disk.size_bytes -= 1
     disk.space.check()
     assert disk.space.state is DiskState.FULL
