@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from chaos.checkers import revisions
-from chaos.checkers.verdict import Result
+from chaos.checkers.verdict import Result, Verdict
 from chaos.history import Kind, Outcome
 from chaos.workloads.base import World
 from chaos.workloads.register import Register
@@ -152,5 +152,10 @@ def checked_registers(members: Sequence[Member]) -> Iterator[Register]:
     running.result()
     ops = workload.ops()
     assert any(op.kind is Kind.READ and op.outcome is Outcome.OK for op in ops), "no read succeeded"
-    for verdict in (*workload.verdicts(give_up_at=math.inf), revisions.check(workload.name, ops)):
-        assert verdict.result is Result.PASSED, "\n".join((f"violated: {verdict.law}", *verdict.evidence))
+    _assert_passed(revisions.check(workload.name, ops))  # first: the search may never end if it finds no order
+    for verdict in workload.verdicts(give_up_at=math.inf):
+        _assert_passed(verdict)
+
+
+def _assert_passed(verdict: Verdict) -> None:
+    assert verdict.result is Result.PASSED, "\n".join((f"violated: {verdict.law}", *verdict.evidence))

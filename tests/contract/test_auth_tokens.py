@@ -331,6 +331,7 @@ def test_unusable_jwt_keys_fail_startup(start_server: StartServer, subject_progr
         ("jwt,sign-method=ES256", "--auth-token: jwt needs a key file"),
     ):
         server = Server(subject_program, tmp_path / "member", [f"--auth-token={setting}"])
+        server.skips_search = False  # which would create the directory
         with pytest.raises(ServerNotServingError) as caught:
             server.start()
         assert text in str(caught.value)

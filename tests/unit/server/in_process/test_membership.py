@@ -717,17 +717,14 @@ async def test_member_removed_while_down_stops_on_restart(cluster: InProcessClus
 # --- lost data --------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("state", ["new", "existing"])
-async def test_member_without_its_data_does_not_start(cluster: InProcessCluster, state: str) -> None:
+async def test_member_without_its_data_exits_if_it_may_not_replace_itself(cluster: InProcessCluster) -> None:
     """RF-72, F-71, F-72."""
     victim, other = await cluster.followers()
     victim_id, term = victim.id, other.node.raft_status().term
     await victim.stop(kill=True)
     shutil.rmtree(victim.directory)
-    with pytest.raises(
-        StartError, match="already joined" if state == "existing" else "already been bootstrapped"
-    ) as no:
-        await victim.start(f"--initial-cluster-state={state}")
+    with pytest.raises(StartError, match="already been bootstrapped") as no:
+        await victim.start("--initial-cluster-state=existing", "--replace-lost-member=false")
     assert f"raftkv member remove {victim_id:x}; raftkv member add {victim.name}" in no.value.hint
     assert victim.url in no.value.hint
     assert not victim.directory.exists()

@@ -46,7 +46,7 @@ async def test_calls_that_wait_end_and_new_ones_are_sent_elsewhere(make_cluster:
     streams = [api.call("etcdserverpb.Watch/Watch"), api.call("etcdserverpb.Lease/LeaseKeepAlive")]
     read = api.call("etcdserverpb.KV/Range", rpc_pb2.RangeRequest(key=b"k"))
     write = api.call("etcdserverpb.KV/Put", rpc_pb2.PutRequest(key=b"k"))
-    victim.node.disk.holds_entries = True
+    victim.node.disk.why_held = "the disk is full"
     await until(lambda: is_out(victim), "it is out of rotation")
 
     assert [each.failure for each in (*streams, read)] == [errors.OUT_OF_ROTATION] * 3
@@ -106,7 +106,7 @@ async def test_it_returns_only_when_it_has_caught_up(cluster: InProcessCluster) 
     link = victim.node.peer_manager.links.get(leader.id)
     await until(lambda: link.last_index >= leader.node.rawnode.last_index, "it knows what it lacks")
     victim.stall_apply()
-    victim.node.disk.holds_entries = False
+    victim.node.disk.why_held = ""
     await until(lambda: CATCHING_UP in victim.node.conditions.why_not(lambda allowed: allowed.clients), "it says so")
 
     disk.end()
