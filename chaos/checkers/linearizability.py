@@ -45,8 +45,15 @@ Step = Callable[[S, A], S | None]
 """The state after the action, or None if its result is impossible in this state."""
 
 
-def search(intervals: Sequence[Interval[A]], initial: S, step: Step[S, A], give_up_at: float = math.inf) -> Order:
-    """Searches for an order until `give_up_at`, a time of time.monotonic."""
+def search(
+    intervals: Sequence[Interval[A]],
+    initial: S,
+    step: Step[S, A],
+    give_up_at: float = math.inf,
+    only_reads: Callable[[A], bool] = lambda _action: False,
+) -> Order:
+    """Searches for an order until `give_up_at`, a time of time.monotonic. `only_reads`: whether an action changes no
+    state. Taking such a call is never the wrong choice, so the subsets of concurrent reads need not be tried."""
     path = _Path(intervals)
     state = initial
     taken = 0
@@ -67,7 +74,7 @@ def search(intervals: Sequence[Interval[A]], initial: S, step: Step[S, A], give_
             node, state = choices.pop()
             taken &= ~(1 << path.call_at(node))
             left += path.put_back(node)
-            node = path.after(node)
+            node = NO_CANDIDATE if only_reads(intervals[path.call_at(node)].action) else path.after(node)
             continue
         call = path.call_at(node)
         after = step(state, intervals[call].action)

@@ -89,7 +89,7 @@ def check(workload: str, ops: Iterable[Op], give_up_at: float) -> Verdict:
     for key, history in keys.items():
         pairs = intervals_of(history)
         calls += len(pairs)
-        order = search([interval for _, interval in pairs], NO_KEY, step, give_up_at)
+        order = search([interval for _, interval in pairs], NO_KEY, step, give_up_at, lambda each: not each.took)
         if order is Order.IMPOSSIBLE:
             return Verdict(workload, law, Result.FAILED, f"{len(keys)} keys", tuple(_evidence(key, pairs)))
         if order is Order.UNDECIDED:

@@ -81,6 +81,12 @@ def test_out_of_time_is_not_a_pass() -> None:
     assert verdict.evidence
 
 
+def test_reads_that_waited_together_do_not_slow_the_search() -> None:
+    """As during an election. The write that was called first is the wrong one to begin with."""
+    history = [write(0, 100, "later", 3), *(read(1, 100, "later", 3, 3) for _ in range(60)), write(2, 100, "first", 2)]
+    assert register.check("test", history, math.inf).result is Result.PASSED
+
+
 def test_the_evidence_is_few_calls_and_ends_with_the_culprit() -> None:
     """200 correct calls around one stale read: the evidence has only the calls that contradict it."""
     history: list[Op] = []
@@ -202,7 +208,10 @@ def test_simplifications_do_not_change_the_verdict(history: list[Op]) -> None:
         for op in history
         if op.returned_s == math.inf
     ]
-    assert search(kept, register.NO_KEY, register.step) is search(everything, (None, 0, 0), slow_model(history))
+    order = search(everything, (None, 0, 0), slow_model(history))
+    assert register.check("test", history, math.inf).result is (
+        Result.PASSED if order is Order.EXISTS else Result.FAILED
+    )
 
 
 @given(key_histories())
