@@ -204,7 +204,8 @@ def draw(seed: int, focus: Focus | None = None, bug: str = "") -> Scenario:
     mixed = _draw_mixed(seed, focus, bug)
     if not bug and Random(f"{seed} transactions").random() < LONG_TRANSACTIONS:
         mixed = replace(mixed, has_long_transactions=True)
-    if not bug and mixed.faults and Random(f"{seed} early faults").random() < EARLY_FAULTS:
+    is_corrupted = any(each.name.startswith("corrupt") for each in mixed.faults)  # that could hit the only copy
+    if not (bug or is_corrupted) and mixed.faults and Random(f"{seed} early faults").random() < EARLY_FAULTS:
         mixed = replace(mixed, has_early_faults=True)
     if not bug and Random(f"{seed} lost volumes").random() < REPLACED:
         return _without_operator(mixed)

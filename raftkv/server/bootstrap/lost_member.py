@@ -304,7 +304,12 @@ class LostMember:
             for name, each in results.items()
             if isinstance(each, RpcError) and each.text != protocol.TEXT_NO_DATA
         }
-        silent = {name: f"{name} does not respond ({each.text})" for name, each in failures.items()}
+        silent = {
+            name: f"{name} is repairing its data, or is no raftkv member"
+            if each.code is Code.UNIMPLEMENTED
+            else f"{name} does not respond ({each.text})"
+            for name, each in failures.items()
+        }
         unknown = [
             silent[name]
             for name, each in failures.items()
