@@ -138,8 +138,8 @@ class Invariants:
     @staticmethod
     def _check_quotas(name: str, node: Node) -> None:
         """The usage of each quota must equal a recount of the store."""
-        if node.backend.failed.done():
-            return  # a failed write has rolled back the store but not the counters, and the member is stopping
+        if node.backend.failed.done() or node.stopped.done():
+            return  # a failed write has rolled back the store but not the counters, or the store may be closed
         for quota in node.store.all_quotas:
             try:
                 stored = node.store.states(node.backend.read(), quota.prefix, prefix_end(quota.prefix) or b"\0")

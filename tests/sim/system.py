@@ -284,7 +284,7 @@ def _reader_table_on_disk(directory: Path, slots: int) -> AbstractContextManager
 def _in_child(world: World) -> Call:
     """Runs the function immediately and then sleeps, so that the member can meanwhile change what was read."""
 
-    def run_in_child(_doing: str, function: Call, *arguments: Any, pass_fds: Any = (), on_start: Any = None) -> Any:
+    def run_in_child(_doing: str, function: Call, *arguments: Any, **_options: Any) -> Any:
         result = function(*arguments)
         if world.thread is not None and not world.thread.has_loop:
             world.sleep(running(world).rng.uniform(*CHILD_S))

@@ -243,7 +243,7 @@ async def test_restored_peer_is_joined_and_not_outvoted(tmp_path: Path, b: FakeP
 
 async def test_peer_that_is_repairing_its_data_is_waited_for(tmp_path: Path, b: FakePeer) -> None:
     b.response = Code.UNIMPLEMENTED
-    assert "b does not respond" in await why_it_waits(config(tmp_path, f"a={OWN},b={b.url}"), b)
+    assert "b is repairing its data" in await why_it_waits(config(tmp_path, f"a={OWN},b={b.url}"), b)
 
 
 @pytest.mark.parametrize("cluster_id", [0, 0xABC], ids=["same settings", "edited --initial-cluster"])
