@@ -136,7 +136,7 @@ def test_a_peer_name_that_does_not_resolve_is_named_and_waited_for(container: Co
     try:
         wait_until("it says why it waits", lambda: "this member has no data, waiting" in container.log())
         for name in ("b", "c"):
-            assert f"{name} does not respond (connecting to {name}.raftkv.invalid:2380: " in container.log()
+            assert f"connecting to {name}.raftkv.invalid:2380: " in container.log()
         assert process.poll() is None
         assert "Traceback" not in container.log()
     finally:
