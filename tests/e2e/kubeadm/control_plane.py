@@ -103,7 +103,8 @@ def _lose_first_disk(cluster):
 
 def _reset_and_join(cluster, node):
     first = cluster.nodes[0]
-    node.run("kubeadm reset --force && pkill -x kubelet")  # it would have systemd stop the kubelet
+    # It would have systemd stop the kubelet, which otherwise starts the pods again.
+    node.run("pkill -STOP -x kubelet && kubeadm reset --force && pkill -KILL -x kubelet")
     assert node.name not in _voters(first)
     cluster.kubectl(f"delete node {node.name}")
     cluster.join_control_plane(node)
