@@ -30,6 +30,7 @@ from chaos.harness.links import Links, LocalToxiproxy
 from chaos.harness.member import Member, State, free_port
 from chaos.harness.programs import Program
 from chaos.report.results import Report
+from chaos.restores import Restores
 from chaos.rounds import Harness, Pace, Round
 from chaos.soak import settings
 from chaos.soak.soak import Soak
@@ -187,6 +188,9 @@ class _Run:
                 self._log_timed("restoring the last backup, and looking for leaks")
                 await self._soak.finish(self._report)
                 publish(self._report)
+            elif "backup" in self._options.faults and self._options.program.subject != "etcd" and self._report.passed:
+                await self._restore_twice()
+                publish(self._report)
         except GaveUpError as error:
             raise CannotRunError(f"cannot set up the cluster: {error}") from error
         finally:
@@ -241,6 +245,11 @@ class _Run:
                 self._log_timed(f"round {number} finished, {left_s / 60:.0f} minutes to go: {state}")
                 if self._soak is not None:
                     self._log_timed(self._soak.save_progress())
+
+    async def _restore_twice(self) -> None:
+        """Not for etcd, which gives out revisions again."""
+        connect = connector(self._cluster, self._config, self._access(ROOT))
+        self._report.add_verdicts(await Restores(self._operator.context, connect, self._log_timed).run())
 
     async def _monitor(self) -> None:
         while True:

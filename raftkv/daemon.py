@@ -31,7 +31,6 @@ from raftkv.api.starting import Starting
 from raftkv.errors import StartError
 from raftkv.rpc.resolver import running_resolver
 from raftkv.server import Booted, Node
-from raftkv.server.bootstrap.etcd_data import is_conversion_committed
 from raftkv.server.bootstrap.readiness import Readiness
 from raftkv.server.errors import Corrupt, Removed, StopReason, as_corrupt
 from raftkv.server.maintenance.disk_probe import DiskProbe
@@ -42,7 +41,7 @@ from raftkv.server.repair.marker import write_marker
 from raftkv.server.repair.startup import Startup, record
 from raftkv.server.security.tls import MemberTls, load_tls, renew_self_signed, watch_files
 from raftkv.server.start_warnings import warn_at_start
-from raftkv.state.etcdfiles.recognition import is_etcd_directory
+from raftkv.state.etcdfiles.recognition import is_converted, is_etcd_directory
 from raftkv.state.mvcc.children import has_entries
 from raftkv.system.claims import Claim, Displaced, guarded
 from raftkv.system.crash_file import forget_crash, read_crash, record_crashes
@@ -337,7 +336,7 @@ def _load_signed_tokens(config: Config) -> SignedTokens | None:
 def _convert_etcd_data(config: Config) -> bool:
     """Convert etcd's data directory if needed. Returns False if a signal interrupted that. Raises StartError."""
     is_requested = config.convert_etcd_data and is_etcd_directory(config.data_dir)
-    if not is_requested and not is_conversion_committed(config.data_dir):
+    if not is_requested and not is_converted(config.data_dir):
         return True
     # Imported here, because a member needs it once at most.
     from raftkv.tools.snapshot.in_place import convert_in_place

@@ -1,4 +1,4 @@
-"""`make kubernetes`: a real control plane on three members, whose leader is killed.
+"""`make kubernetes`: a real control plane on three members, whose leader is killed, and which are then restored.
 
 Exit codes: 0 everything converged, 1 it did not, 2 the control plane could not be built or started, 130 interrupted.
 """
@@ -34,7 +34,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         prog="python -m bench.kubernetes",
         description="Runs a real Kubernetes control plane on three members of raftkv, kills their leader during a"
-        " rollout, and checks that everything converges. Needs Go; the first build takes long.",
+        " rollout, restores a snapshot, and checks that everything converges. Needs Go; the first build takes long.",
     )
     add = parser.add_argument
     add("--replicas", type=positive_int, default=200, metavar="N", help="pods of the deployment; default %(default)s")
@@ -77,7 +77,9 @@ def _survive(built: programs.Programs, directory: Path, replicas: int) -> None:
         with running_on(built, cluster, directory / "control-plane") as plane:
             _log("the control plane is ready")
             with Kubelets(plane.client, NODES, MAX_PODS):
-                Check(cluster, plane, _log).survive_the_leader(replicas)
+                check = Check(cluster, plane, _log)
+                check.survive_the_leader(replicas)
+                check.survive_a_restore(replicas)
     _log("everything has converged")
 
 

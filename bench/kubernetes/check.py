@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -13,6 +14,7 @@ from bench.harness.status import wait_caught_up, wait_leader
 from bench.kubernetes.client import ApiError, Json
 from bench.kubernetes.controlplane import ControlPlane, wait_for
 from bench.load.meter import close, connect
+from bench.scenarios.whole_store import Tool, backup_tool
 from raftkv.pb import rpc_pb2
 from raftkv.system.launcher.ports import HOST
 
@@ -64,6 +66,30 @@ class Check:
 
         self._retry(lambda: self._client.delete(f"{DEPLOYMENTS}/web", {"propagationPolicy": "Foreground"}))
         self._wait("the pods are gone", lambda: not self._client.get(PODS)["items"])
+        self._compare_members()
+
+    def survive_a_restore(self, replicas: int) -> None:
+        """Restores all members with the default flags, while the control plane and its caches keep running."""
+        servers, directory = self._cluster.servers, self._cluster.directory
+        tool, snapshot = backup_tool(servers[0].program), str(directory / "backup.db")
+        self._client.create(DEPLOYMENTS, _deployment("shop", replicas, "example/shop:1"))
+        self._converge("shop", replicas, "example/shop:1")
+        Tool((*tool.save, snapshot, f"--endpoints={servers[0].url}"), servers[0].program, directory / "tool.log").run()
+        self._retry(lambda: self._client.patch(f"{DEPLOYMENTS}/shop", _change(replicas * 3 // 2, "example/shop:2")))
+        self._converge("shop", replicas * 3 // 2, "example/shop:2")
+
+        self._log("killing all members, and restoring a snapshot from before the last rollout")
+        self._cluster.kill()
+        for server in servers:
+            shutil.rmtree(server.data_dir)
+            Tool(
+                (*tool.restore, snapshot, *server.config.restore_flags()), server.program, directory / "tool.log"
+            ).run()
+            server.start()
+        self._wait("the API server's cache has the restored pods", lambda: self._running() == replicas)
+        self._converge("shop", replicas, "example/shop:1")
+        self._retry(lambda: self._client.patch(f"{DEPLOYMENTS}/shop", _change(replicas, "example/shop:3")))
+        self._converge("shop", replicas, "example/shop:3")
         self._compare_members()
 
     def create_pods(self, count: int) -> tuple[float, float]:

@@ -102,7 +102,8 @@ async def _restored(context: Context, file: Path, revision: int) -> HashKV:
     """The hash of the restored member at this revision."""
     client_url, peer_url = _urls()
     config = MemberConfig(_NAME, file.parent / "data", client_url, peer_url, f"{_NAME}={peer_url}", token=_NAME)
-    await _tool(context, "restore", str(file), *config.restore_flags())
+    keeps_history = () if context.config.program.subject == "etcd" else ("--bump-revision=0",)
+    await _tool(context, "restore", str(file), *config.restore_flags(), *keeps_history)
     process = Process(_NAME, file.parent / "log", cwd=REPOSITORY)
     process.spawn([*KILL_WITH_PARENT, *context.config.program.command, *config.flags()], environment())
     client = context.access._replace(ca=None).client(client_url, TIMEOUT_S)

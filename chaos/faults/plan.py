@@ -89,7 +89,7 @@ DESCRIPTIONS: Final = {
     "compaction": "old revisions are compacted, members defragmented",
     "quota": "the store is filled until it rejects writes, then space is freed",
     "certificates": "every member gets a new certificate",
-    "backup": "a backup is taken, restored to a separate member, and compared",
+    "backup": "a backup is taken, restored to a separate member, and compared; at the end, all are restored twice",
 }
 """Group -> a line for the help text."""
 

@@ -73,13 +73,11 @@ class ClusterConfig:
     def peer_url(self, member: Member) -> str:
         return f"{self._scheme}://{host_of(member.number)}:{member.peer_port}"
 
-    def command(self, member: Member, members: Sequence[Member], *, new: bool) -> list[str]:
+    def identity(self, member: Member, members: Sequence[Member], *, new: bool) -> MemberConfig:
         """`members` includes this one. `new`: they bootstrap the cluster, as opposed to joining it."""
-        hosts = member.directory.with_suffix(".hosts")
-        hosts.write_text(hosts_text(member.number, self.slots))
         schemes = ("http", self._scheme) if self.program.has_plaintext_beside_tls else (self._scheme,)
         client_urls = [f"{scheme}://{member.endpoint}" for scheme in dict.fromkeys(schemes)]
-        config = MemberConfig(
+        return MemberConfig(
             name=member.name,
             data_dir=member.directory,
             client_url=client_urls[-1],
@@ -90,8 +88,13 @@ class ClusterConfig:
             listen_client_urls=",".join(client_urls),
             listen_peer_urls=f"{self._scheme}://{own_address(member.number)}:{member.peer_port}",
         )
+
+    def command(self, member: Member, members: Sequence[Member], *, new: bool) -> list[str]:
+        """The arguments are those of `identity`."""
+        hosts = member.directory.with_suffix(".hosts")
+        hosts.write_text(hosts_text(member.number, self.slots))
         flags = [
-            *config.flags(),
+            *self.identity(member, members, new=new).flags(),
             f"--quota-backend-bytes={QUOTA_BYTES}",
             # Members are added and removed while others are down, which the check would almost always reject.
             "--strict-reconfig-check=false",

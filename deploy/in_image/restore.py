@@ -21,7 +21,7 @@ def prepare(stamp: str) -> None:
     snapshot = Path("restored.db")
     clean(stamp)
     flags = [f"--{name}={os.environ['ETCD_' + name.upper().replace('-', '_')]}" for name in _MEMBER_FLAGS]
-    flags += [f"--initial-cluster-token=restored-{stamp}", "--bump-revision=1000000000", "--mark-compacted"]
+    flags.append(f"--initial-cluster-token=restored-{stamp}")
     try:
         with snapshot.open("wb") as file:
             shutil.copyfileobj(sys.stdin.buffer, file)

@@ -240,7 +240,9 @@ def _context(node: Node, registry: RegistryCounts, linearizable: Linearizable) -
 
 def _maintenance(node: Node, context: ApiContext) -> list[Handlers]:
     """The methods of etcdserverpb.Maintenance except Status."""
-    sender = SnapshotSender(node.backend, node.applier, node.durations.snapshot, node.counters, node.loop)
+    sender = SnapshotSender(
+        node.backend, node.applier, node.durations.snapshot, node.counters, node.loop, node.linearizable
+    )
     sender.sent.subscribe(lambda size: node.events.add("snapshot", f"sent a client a snapshot of {units.size(size)}"))
     return [
         Maintenance(context, node.defragment, node.leadership, node.spawn, node.now).handlers(),

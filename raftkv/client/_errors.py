@@ -110,6 +110,7 @@ class Outcome(Enum):
 
 TEXT_NO_LEADER: Final = "etcdserver: no leader"
 TEXT_COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted"
+TEXT_LEARNER: Final = "etcdserver: rpc not supported for learner"
 TEXT_NO_USER: Final = "etcdserver: user name is empty"
 TEXT_FUTURE: Final = "etcdserver: mvcc: required revision is a future revision"
 _TEXT_TIMED_OUT: Final = "etcdserver: request timed out"
@@ -122,7 +123,7 @@ _OUTCOMES: Final = {
     "etcdserver: too many requests": Outcome.NOT_DONE,
     "raft proposal dropped": Outcome.NOT_DONE,
     f"{TEXT_RESET}: REFUSED_STREAM": Outcome.NOT_DONE,
-    "etcdserver: rpc not supported for learner": Outcome.NOT_HERE,
+    TEXT_LEARNER: Outcome.NOT_HERE,
     "etcdserver: not capable": Outcome.NOT_HERE,
     # etcd sends these with codes that would imply an unknown outcome.
     "etcdserver: unhealthy cluster": Outcome.REJECTED,

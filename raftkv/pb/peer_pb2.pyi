@@ -145,6 +145,31 @@ class LeaseExpiry(_message.Message):
 Global___LeaseExpiry: _TypeAlias = LeaseExpiry  # noqa: Y015
 
 @_typing.final
+class RevisionJump(_message.Message):
+    """A cluster continues without some of its writes (state/mvcc/jump.py)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SEEN_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    seen: _builtins.int
+    """The proposer's revision. If the store is compacted beyond it, another member has made the jump."""
+    target: _builtins.int
+    def __init__(
+        self,
+        *,
+        seen: _builtins.int = ...,
+        target: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["seen", b"seen", "target", b"target"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RevisionJump: _TypeAlias = RevisionJump  # noqa: Y015
+
+@_typing.final
 class Authentication(_message.Message):
     """A member has verified a user's password at that auth revision."""
 

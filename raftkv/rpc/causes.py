@@ -17,6 +17,13 @@ TEXT_RESET: Final = "stream terminated by RST_STREAM with error code"
 TEXT_STARTING: Final = "the member is still starting"
 """Follows TEXT_NOT_SENT in the error that raftkv's own clients get from a member that does not serve yet."""
 
+TEXT_UNCONFIRMED: Final = (
+    "no quorum has confirmed that this member has every acknowledged write. Save the snapshot from another member. If "
+    "the majority is lost, save what this one has: raftkv snapshot save FILE --allow-stale"
+)
+ALLOW_STALE_KEY: Final = "raftkv-allow-stale"
+"""The error of a Snapshot call, and the metadata with which a client accepts such a snapshot."""
+
 TEXT_NO_RESPONSE: Final = "did not respond in time"
 TEXT_NOT_REACHED: Final = "could not be reached in time"
 TEXT_CONNECT_TIMEOUT: Final = "timed out"

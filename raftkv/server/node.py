@@ -245,6 +245,8 @@ class Node:
         policy = Policy(apply_queue.MAX_WORK, self._max_response_bytes)
         metrics = ApplyMetrics(self.counters, self.durations.apply, config.warning_apply_duration_s)
         self._apply_stage = ApplyStage(self.raft, self.applier, policy, backend, self.quota, watchers, metrics)
+        # A revision jump has no events. Watchers that start in the gap must not count as synced.
+        self._apply_stage.applied.subscribe(lambda _index: self.hub.publish_spans(self.store.current_revision, ()))
         self.apply_queue = ApplyQueue(self.raft, self._apply_stage, self.disk, self.scheduler)
         self._ticked.subscribe(self.list_budget.on_tick)
 
@@ -715,6 +717,7 @@ class Node:
         if password_file is not None:
             await publisher.add_initial_root(lambda: self.authenticator.hash(password_file.read()))
         await publisher.publish()
+        await publisher.jump_if_due(self._time_marks.clocks_s)
 
     async def transfer_leadership(self) -> None:
         """Before `stop`: transfer leadership, so that the others need not wait for an election timeout."""

@@ -3,7 +3,7 @@
 import json
 import subprocess
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -14,7 +14,7 @@ from tests.cluster.cluster_load import ClusterLoad
 from tests.cluster.load import History, value_of
 from tests.support.cluster import Cluster, Member
 from tests.support.member_client import COMPACTED, PUT, Event, WatchStream, rejected
-from tests.support.processes import clean_environment
+from tests.support.processes import Program, clean_environment
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.beyond_etcd("raftkv's own tool for its own file format (CT-20)")
@@ -22,6 +22,7 @@ pytestmark = pytest.mark.beyond_etcd("raftkv's own tool for its own file format 
 NewCluster = Callable[..., Cluster]
 
 _BUMP = 1_000_000
+_YEAR_S = 365 * 86_400
 
 
 def _snapshot_command(*argv: str | Path) -> subprocess.CompletedProcess[str]:
@@ -108,7 +109,7 @@ def test_three_members_restored_from_a_snapshot_taken_under_load(
     old_cluster_id = cluster.leader().client.status().header.cluster_id
     cluster.end()
 
-    restored = _restore_all(new_cluster(), backup.path)
+    restored = _restore_all(new_cluster(), backup.path, "--bump-revision=0")
     restored.wait_same_hash()
     assert restored.leader().client.revision() in (
         backup.revision,
@@ -143,6 +144,71 @@ def test_three_members_restored_from_a_snapshot_taken_under_load(
     restored.start()
     assert restored.leader().client.revision() == revision
     restored.wait_same_hash()
+
+
+def _check_lost(cluster: Cluster, lost: Sequence[int]) -> None:
+    """No member serves these revisions, or waits for them."""
+    for member in cluster.members:
+        assert max(lost) < member.client.range(b"k", serializable=True).header.revision < 10**14
+        for revision in lost:
+            with WatchStream(member.client, b"k", b"l", start_revision=revision + 1) as watch:
+                watch.wait("the watch is cancelled as compacted", watch.compacted)
+            with rejected(COMPACTED):
+                member.client.calls.KV.Range(rpc_pb2.RangeRequest(key=b"k", revision=revision))
+
+
+@pytest.mark.parametrize(("size", "ahead_s"), [(3, 0), (1, -50 * _YEAR_S), (1, 100 * _YEAR_S)])
+def test_no_revision_is_given_out_twice(new_cluster: NewCluster, tmp_path: Path, size: int, ahead_s: int) -> None:
+    """After a restore, one of the same file, one of a newer and one of an older file, whatever the clock says."""
+    skewed = Program(
+        "raftkv", (sys.executable, str(Path(__file__).with_name("skewed_raftkv.py")), str(ahead_s), "serve")
+    )
+    cluster, lost = new_cluster(1).start(), []
+    for number, restored in enumerate((0, 0, 2, 1)):
+        client = cluster.leader().client
+        client.put(b"k", b"saved %d" % number)
+        _save(cluster.leader(), tmp_path / f"{number}.db")
+        lost += [client.put(b"k", b"lost").header.revision for _ in range(3)]
+        cluster.end()
+        cluster = _restore_all(new_cluster(size, program=skewed), tmp_path / f"{restored}.db")
+        _check_lost(cluster, lost)
+        assert cluster.leader().client.value(b"k") == b"saved %d" % restored
+    jumped = cluster.wait_same_hash()
+    cluster.kill9(*cluster.members)
+    assert cluster.start().wait_same_hash() == jumped, "a restart is no reason to jump"
+
+
+def test_a_member_that_starts_late_makes_no_second_jump(new_cluster: NewCluster, tmp_path: Path) -> None:
+    cluster = new_cluster(1).start()
+    _save(cluster.leader(), tmp_path / "backup.db")
+    cluster.end()
+    restored = new_cluster(3, failover=True)
+    *early, late = restored.members
+    for member in early:
+        assert _restore(member, tmp_path / "backup.db").returncode == 0
+        member.spawn()
+    for member in early:
+        member.wait_serving()
+    revision = wait_until("a put succeeds", lambda: early[0].client.put(b"k")).header.revision
+    assert _restore(late, tmp_path / "backup.db").returncode == 0
+    restored.restart(late)
+    assert restored.wait_same_hash() == revision > _BUMP
+    assert late.client.hash_kv().compact_revision < revision
+
+
+def test_a_forced_cluster_jumps_beyond_the_writes_that_it_lacks(new_cluster: NewCluster) -> None:
+    cluster = new_cluster(3, failover=True).start()
+    cluster.leader().client.put(b"k", b"kept")
+    cluster.wait_same_hash()
+    survivor = cluster.followers()[0]
+    survivor.kill9()
+    lost = [cluster.leader().client.put(b"k", b"lost").header.revision for _ in range(3)]
+    cluster.end()
+    cluster.members[:] = [survivor]
+    survivor.once = ("--force-new-cluster",)
+    survivor.start()
+    _check_lost(cluster, lost)
+    assert survivor.client.value(b"k") == b"kept"
 
 
 def test_restore_with_bump_revision_and_mark_compacted(new_cluster: NewCluster, tmp_path: Path) -> None:

@@ -2,10 +2,12 @@
 
 import json
 
+import grpc
 import pytest
 
-from raftkv.client import Client
+from raftkv.client import Client, Unavailable
 from raftkv.pb import rpc_pb2
+from raftkv.tools.snapshot.save import snapshot_status
 from tests.support.etcd_names import EtcdNames
 
 pytestmark = pytest.mark.slow
@@ -35,4 +37,28 @@ def test_snapshot_is_current_or_stale_with_a_warning(cluster, tmp_path):
     assert failed.returncode == 1
     assert "add --allow-stale" in failed.stderr
     assert not (tmp_path / "s.db").exists()
-    assert saved_revision(f"etcdctl snapshot save - {both}") == (revision, True)
+    assert names.run(f"etcdctl snapshot save s.db --endpoints={leader.endpoint} --command-timeout=2s").returncode == 1
+    assert saved_revision(f"etcdctl snapshot save - {both} --allow-stale") == (revision, True)
+
+
+def test_the_server_confirms_its_quorum_for_every_client(cluster, tmp_path):
+    leader = cluster.leader()
+    learner, _ = cluster.add("learner", leader, learner=True)
+    learner.spawn()
+    learner.wait_serving()
+    file, revision = tmp_path / "s.db", leader.client.put(b"k").header.revision
+    with Client(learner.endpoint, timeout=60) as client:
+        client.maintenance.snapshot(file)
+    assert snapshot_status(file).revision == revision
+
+    file.unlink()
+    cluster.kill9(*cluster.others(leader, learner))
+    with pytest.raises(grpc.RpcError, match="raftkv snapshot save FILE --allow-stale") as failure:
+        next(leader.client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=120))
+    assert failure.value.code() is grpc.StatusCode.FAILED_PRECONDITION, "etcdctl would retry UNAVAILABLE for ever"
+    with Client(leader.endpoint, timeout=2) as client, pytest.raises(Unavailable, match="--allow-stale"):
+        client.maintenance.snapshot(file)
+    assert not file.exists()
+    with Client(leader.endpoint, timeout=60) as client:
+        client.maintenance.snapshot(file, allow_stale=True)
+    assert snapshot_status(file).revision == revision

@@ -27,7 +27,7 @@ async def restore_old_data(machines: Sequence[Machine]) -> int:
     backup.write_bytes(_snapshot())
     found: list[Restored] = []
     for machine in machines:
-        found += await machine.run_tool(partial(restore, machine.config(), backup))
+        found += await machine.run_tool(partial(restore, machine.config(), backup, bump=0))
     return found[0].revision
 
 

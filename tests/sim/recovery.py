@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.client import EtcdError
+from raftkv.client import EtcdError, KeyValue
 from raftkv.tools.snapshot.rebuild import rebuild
 from raftkv.tools.snapshot.restore import restore
 from raftkv.tools.snapshot.save import save_offline
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 RETRY_S: Final = 0.05
 MAX_CALLS: Final = 150
 """An upper bound on the modifying system calls of a tool."""
+MIN_JUMP: Final = 1_000_000
 
 
 class Recovery:
@@ -47,7 +48,7 @@ class Recovery:
         """The only surviving member continues as a single-node cluster, and then new members join."""
         voters = self._simulation.voters()
         survivor, *lost = self._rng.sample(voters, len(voters))
-        before = await self._hash(survivor)
+        before = await self._keys(survivor)
         for each in self._simulation.machines.values():  # learners too: the flag is rejected while one runs
             if each is not survivor:
                 each.destroy()
@@ -62,7 +63,7 @@ class Recovery:
         await self._stop(survivor)
         survivor.settings = settings
         survivor.start()
-        await self._same_hash(survivor, before)
+        await self._has_jumped(survivor, before)
         await self._same_hash(survivor, written)
         for _ in lost:
             await self._operator.add_voter()
@@ -71,7 +72,8 @@ class Recovery:
         """All members are lost. New ones are restored from a snapshot of one of them."""
         old = self._simulation.voters()
         source = self._rng.choice(old)
-        before = await self._hash(source)
+        bump = self._rng.choice((None, None, 0))
+        hashed, before = await self._hash(source), await self._keys(source)
         for each in old:
             await self._stop(each)
         backup = source.disk.root.parent / "backup.db"
@@ -80,9 +82,12 @@ class Recovery:
             each.destroy()
         new = self._simulation.add_cluster(len(old))
         for each in new:
-            await each.run_tool(partial(restore, each.config(), backup))
+            await each.run_tool(partial(restore, each.config(), backup, bump=bump))
             each.start()
-        await self._same_hash(new[0], before)
+        new[0].disk.calls_left = self._rng.randint(0, MAX_CALLS)
+        for each in reversed(new):
+            await (self._same_hash(each, hashed) if bump == 0 else self._has_jumped(each, before))
+        new[0].disk.calls_left = -1
         await self._disarm(new[0])
 
     # --- steps --------------------------------------------------------------------------------------------------------
@@ -118,6 +123,20 @@ class Recovery:
         found = await _retry(partial(client.maintenance.hash_kv, at))
         await client.close()
         return at, found.hash
+
+    async def _keys(self, machine: Machine) -> tuple[int, list[KeyValue]]:
+        """Returns the revision, and the keys that neither a lease nor the recovery changes."""
+        client = self._simulation.connect(machine.name, 2.0)
+        found = await _retry(lambda: client.range(prefix=""))
+        await client.close()
+        return found.revision, [each for each in found.kvs if not each.lease and not each.key.startswith(b"recovery/")]
+
+    async def _has_jumped(self, machine: Machine, before: tuple[int, list[KeyValue]]) -> None:
+        revision, keys = await self._keys(machine)
+        if keys != before[1]:
+            raise InvariantViolation(f"{machine.name} recovered with other keys than at revision {before[0]}")
+        if revision < before[0] + MIN_JUMP:
+            raise InvariantViolation(f"{machine.name} serves revision {revision}, which may have been given out before")
 
     async def _same_hash(self, machine: Machine, before: tuple[int, int]) -> None:
         after = await self._hash(machine, before[0])

@@ -4,6 +4,9 @@ The stream has etcd's format (etcd_snapshot.py), so that etcd's tools can read i
 `raftkv-snapshot-format: raftkv` it is raftkv's own data file, which is faster to create and restore. A thread reads it
 one chunk at a time, no faster than the client does. So only one chunk is in memory, however large the store is, and
 writes continue meanwhile.
+
+The snapshot is pinned after a linearizable read, so it has every write that was acknowledged before the call, unless
+the metadata says `raftkv-allow-stale: true`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The part of Maintenance.Snapshot that both formats share: pin the store, verify it, and send blobs."""
+"""The part of Maintenance.Snapshot that both formats share: confirm, pin and verify the store, and send blobs."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from raftkv.fair_queue import FairQueue, Ticket
 from raftkv.pb import rpc_pb2
+from raftkv.rpc.causes import ALLOW_STALE_KEY, TEXT_UNCONFIRMED
 from raftkv.rpc.codes import Code
+from raftkv.server.errors import LeaderChanged
 from raftkv.server.hooks import Hook
 from raftkv.server.snapshot_checks import SnapshotChecks
 from raftkv.server.whole_entries import when_whole
@@ -20,6 +22,7 @@ if TYPE_CHECKING:
 
     from raftkv.observability.histogram import Histogram
     from raftkv.rpc.service import Call
+    from raftkv.server.callbacks import Linearizable
     from raftkv.state.apply import Applier
     from raftkv.storage.backend import Backend, SnapshotReader
 
@@ -54,7 +57,9 @@ class SnapshotSender:
         durations: Histogram,
         counters: Counters,
         loop: asyncio.AbstractEventLoop,
+        linearizable: Linearizable,
     ) -> None:
+        self._linearizable = linearizable
         self.backend = backend
         self._checks = SnapshotChecks(loop, backend)
         self.applier = applier
@@ -72,10 +77,24 @@ class SnapshotSender:
         """Call `begin` when it is the call's turn. Release the ticket when the call and its snapshot are closed."""
 
         def on_decided(ticket: Ticket) -> None:
-            if ticket.has_slot:
+            if not ticket.has_slot:
+                if not call.cancelled:
+                    call.fail(Code.UNAVAILABLE, f"{MAX_WAITING} snapshots are already waiting; retry later")
+            elif call.metadata(ALLOW_STALE_KEY) == "true":
                 when_whole(self.loop, self.backend, call, begin)
-            elif not call.cancelled:
-                call.fail(Code.UNAVAILABLE, f"{MAX_WAITING} snapshots are already waiting; retry later")
+            else:
+                self._linearizable(on_confirmed, call)
+
+        def on_confirmed(_call: Call, error: Exception | None) -> None:
+            if call.cancelled:
+                return
+            if error is None:
+                when_whole(self.loop, self.backend, call, begin)
+            elif isinstance(error, LeaderChanged):
+                self._linearizable(on_confirmed, call)
+            else:
+                # Not UNAVAILABLE, which etcdctl would retry for ever without a word.
+                call.fail(Code.FAILED_PRECONDITION, TEXT_UNCONFIRMED)
 
         return queue.enter(call, on_decided)
 

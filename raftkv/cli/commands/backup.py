@@ -58,9 +58,9 @@ def run(session: Session) -> None:
     from raftkv.config.model import LogConfig
     from raftkv.observability.logging import setup
     from raftkv.system.garbage import unmap_large_blocks
+    from raftkv.system.scratch import remove_on_signal
     from raftkv.tools.backup.drill import run_drills
     from raftkv.tools.backup.health import Health, serve_health
-    from raftkv.tools.backup.scratch import remove_on_signal
     from raftkv.tools.backup.service import Schedule, Service
     from raftkv.tools.backup.targets import open_target
 
@@ -205,7 +205,7 @@ def list_ranges(session: Session) -> None:
 
 
 def verify(session: Session) -> None:
-    from raftkv.tools.backup.scratch import remove_on_signal
+    from raftkv.system.scratch import remove_on_signal
     from raftkv.tools.backup.verify import verify as verify_backup
 
     args = session.args
@@ -255,8 +255,8 @@ def restore_point(text: str | None) -> RestorePoint:
 
 
 def restore(session: Session) -> None:
+    from raftkv.system.scratch import remove_on_signal, scratch_directory
     from raftkv.tools.backup.replay import make_snapshot
-    from raftkv.tools.backup.scratch import remove_on_signal, scratch_directory
 
     args = session.args
     wanted = restore_point(args.values.get("to"))

@@ -19,7 +19,7 @@ from raftkv.display.escape import visible_line
 from raftkv.errors import StartError, UsageError
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists, is_directory
-from raftkv.tools.backup.scratch import remove_on_signal, scratch_directory
+from raftkv.system.scratch import remove_on_signal, scratch_directory
 from raftkv.tools.snapshot.restore import restore
 from raftkv.tools.snapshot.salvage import Report, salvage_snapshot
 from raftkv.tools.snapshot.salvage_sources import Source
@@ -104,14 +104,15 @@ def _as_text(report: Report, output: Path, member: Config | None) -> str:
     if losses.entries:
         lines.append(f"Lost log entries: {losses.entries:,}. Their puts and deletes are missing from the result.")
     lines += [f"Warning: {visible_line(each)}." for each in losses.problems]
-    if losses.history_before:
-        lines.append(f"History is compacted up to revision {losses.history_before}, so its watchers will list again.")
+    if losses.history_before and member is None:
+        lines.append(f"History is compacted up to revision {losses.history_before}.")
     if not any(losses.rank):
         lines.append("Nothing that these sources had is lost.")
     if member is None:
         lines.append("Restore every member from it, with its usual settings but a new --data-dir (and --wal-dir):")
         lines.append(f"raftkv snapshot restore {shlex.quote(str(output))}")
     else:
+        lines.append("When it starts, its revision jumps and its history is compacted, so clients list again.")
         lines.append("Start the new member with its usual settings, but with these directories:")
         flags = [f"--name={member.name}", f"--data-dir={member.data_dir}", f"--wal-dir={member.wal_dir}"]
         lines.append(shlex.join(["raftkv", "serve", *flags]))

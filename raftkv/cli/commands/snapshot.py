@@ -203,8 +203,7 @@ def _save_online(flags: ParsedArgs, recipients: Recipients, destination: Path | 
             lambda: SnapshotWriter(destination, recipients),
             progress,
             own_format=_format_of(args) == "raftkv",
-            # etcdctl saves without a quorum, and disaster recovery runbooks rely on that.
-            allow_stale=args["allow-stale"] if args.has("allow-stale") else not is_raftkv,
+            allow_stale=args["allow-stale"],
             timeout_s=args["command-timeout"] or None,
         )
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
@@ -218,8 +217,10 @@ def _save_online(flags: ParsedArgs, recipients: Recipients, destination: Path | 
 def _save_offline(args: ParsedArgs, recipients: Recipients, destination: Path | int, name: str) -> str:
     """Returns the report for the user."""
     require_linux("--data-dir")
+    from raftkv.system.scratch import remove_on_signal
     from raftkv.tools.snapshot.save import save_offline
 
+    remove_on_signal()
     online = (*(flag.name for flag in CONNECTION_FLAGS), "allow-stale")
     _warn_no_effect((name for name in online if args.has(name)), "with --data-dir")
     with (
@@ -248,27 +249,16 @@ def _warn_about_quotas(dropped: int) -> None:
 
 def _describe_offline(file: str, saved: SavedOffline) -> str:
     text = f"Snapshot saved at {file}: {saved.size_bytes:,} bytes, up to entry {saved.applied} of the log."
-    lines = [text, *_describe_log(saved.replayed, saved.left_out)]
+    lines = [text, *_describe_log(saved.replayed)]
     if saved.last_term:
-        lines.append(f"Its log ends in term {saved.last_term} with entry {saved.applied + saved.left_out}.")
+        lines.append(f"Its log ends in term {saved.last_term} with entry {saved.applied}.")
     return "\n".join(lines)
 
 
-def _describe_log(replayed: int, left_out: int) -> list[str]:
+def _describe_log(replayed: int) -> list[str]:
     """Reports the entries that were in a stopped member's WAL but not yet in its store."""
-    lines = []
-    if replayed:
-        lines.append(f"Including {_entries(replayed)} from the log that the store did not have yet.")
-    if left_out:
-        lines.append(
-            f"Without {_entries(left_out)} at the end of the log: this member does not know whether they were "
-            "committed. A snapshot of a running member has all committed entries."
-        )
-    return lines
-
-
-def _entries(count: int) -> str:
-    return f"{count} entr{'y' if count == 1 else 'ies'}"
+    entries = f"{replayed} entr{'y' if replayed == 1 else 'ies'}"
+    return [f"Including {entries} from the log that the store did not have yet."] if replayed else []
 
 
 # --- status -----------------------------------------------------------------------------------------------------------
@@ -393,7 +383,7 @@ def new_member(args: ParsedArgs) -> Config:
     if bool(args["bump-revision"]) != args["mark-compacted"]:
         raise UsageError(
             "--bump-revision and --mark-compacted must be given together",
-            "With only one of them, clients would keep using stale data from their caches",
+            "Without both, the revision jumps by itself. To keep revisions and history, pass only --bump-revision=0",
         )
     return member_config(args)
 
@@ -414,7 +404,7 @@ def restore_from(
     """Create a member from a snapshot. `same` completes the sentence "Restore the others ..."."""
     from raftkv.tools.snapshot.restore import restore as restore_member
 
-    config = new_member(args)
+    config, bump = new_member(args), args["bump-revision"] if args.has("bump-revision") else None
     with (
         translating_storage_errors(f"cannot restore {file} to {config.data_dir}", "No partial data was left behind"),
         progress_bar(args, "restoring") as progress,
@@ -424,10 +414,10 @@ def restore_from(
             file,
             etcd_wal_dir=etcd_wal_dir,
             skip_hash_check=skip_hash_check,
-            bump=args["bump-revision"],
+            bump=bump,
             progress=progress,
         )
-    report = f"{_describe_restored(config.data_dir, config.name, restored, same)}\n"
+    report = f"{_describe_restored(config.data_dir, config.name, restored, bump, same)}\n"
     if program_name() == "raftkv":
         write_stdout(report)
     else:  # etcd's tools print nothing to stdout, and log each member
@@ -435,19 +425,15 @@ def restore_from(
         write_stderr("".join(added) + report)
 
 
-def _describe_restored(data_dir: Path, name: str, restored: Restored, same: str) -> str:
+def _describe_restored(data_dir: Path, name: str, restored: Restored, bump: int | None, same: str) -> str:
     compacted = f", compacted at {restored.compacted_revision}" if restored.compacted_revision >= 0 else ""
     size = len(restored.members)
     place = "its only member" if size == 1 else f"one of {size}"
     identity = f"member {restored.member_id:x} ({name}) of cluster {restored.cluster_id:x}"
     lines = [f"{data_dir} is now {identity}, {place}, at revision {restored.revision}{compacted}."]
-    if restored.replayed is not None:
-        lines += _describe_log(restored.replayed.entries, restored.replayed.left_out)
-    if restored.compacted_revision < restored.revision:  # without --bump-revision
-        lines.append(
-            f"Clients that have seen revisions after {restored.revision} would miss changes, Kubernetes in "
-            "particular. For them, delete this directory and restore with --bump-revision=1000000000 --mark-compacted."
-        )
+    lines += _describe_log(restored.replayed)
+    if bump is None:
+        lines.append("When the cluster starts, its revision jumps and its history is compacted, so clients list again.")
     if restored.same_cluster:
         lines.append(
             "The new cluster has the same id as the one that the snapshot comes from. Stop all members of the old one, "

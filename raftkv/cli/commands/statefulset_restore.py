@@ -19,9 +19,9 @@ from raftkv.storage.backend.snapshot.snapshot_file import file_chunks
 from raftkv.storage.encryption import HEAD_BYTES, is_encrypted
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists, is_directory
+from raftkv.system.scratch import remove_on_signal, scratch_directory
 from raftkv.tools.backup.catalog import read_restorable
 from raftkv.tools.backup.replay import make_snapshot
-from raftkv.tools.backup.scratch import remove_on_signal, scratch_directory
 from raftkv.tools.backup.targets import open_target
 from raftkv.tools.snapshot.save import save_offline
 from raftkv.tools.statefulset.pods import Pods
@@ -70,9 +70,9 @@ def _snapshot(args: ParsedArgs, scratch_file: Path) -> Path:
     if args.has("to"):
         raise UsageError(f"--to is only for a continuous backup, which {source} is not")
     if is_member:
-        copy = shutil.copytree(path, scratch_file.with_name("data"))  # opening it replays the WAL, which writes
+        copy = shutil.copytree(path, scratch_file.with_name("data"))  # opening it writes
         saved = save_offline(copy, None, scratch_file)
-        write_stderr(f"Restoring the member's data, without {saved.left_out} entries not known to be committed.\n")
+        write_stderr(f"Restoring the member's data, up to entry {saved.applied} of its log.\n")
         return scratch_file
     with path.open("rb") as file:
         head = file.read(HEAD_BYTES)

@@ -7,16 +7,16 @@ import os
 from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Final
 
-from raftkv.client._errors import Outcome, Unavailable, outcome_of, rejection
+from raftkv.client._errors import TEXT_LEARNER, Outcome, Refused, Unavailable, cause_in, outcome_of, rejection
 from raftkv.client._io.blocking import in_thread
 from raftkv.client._methods import (
     CHANGE_ALARM,
     DEFRAGMENT,
     GET_ALARMS,
     HASH_KV,
-    LOCAL_RANGE,
     LOG_ENTRIES,
     MOVE_LEADER,
+    RANGE,
     SNAPSHOT,
     STATUS,
 )
@@ -24,6 +24,7 @@ from raftkv.client._requests import range_request
 from raftkv.client._snapshot_file import SnapshotFile
 from raftkv.client._values import Alarm, HashKV, Status, header_of
 from raftkv.pb import backup_pb2, rpc_pb2
+from raftkv.rpc.causes import ALLOW_STALE_KEY, TEXT_UNCONFIRMED, Cause
 from raftkv.rpc.codes import Code, RpcError
 
 if TYPE_CHECKING:
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 _DEFRAGMENT: Final = DEFRAGMENT._replace(repeatable=False)
 """Not retried: a retry would go to the next member while the first one is still busy."""
 _OWN_FORMAT: Final = (("raftkv-snapshot-format", "raftkv"),)
+_ALLOW_STALE: Final = ((ALLOW_STALE_KEY, "true"),)
 SILENCE_S: Final = 15.0
 """A member sends a message on the log stream every few seconds. After this long without one, it is considered lost."""
 SNAPSHOT_SILENCE_S: Final = 600.0
@@ -99,16 +101,24 @@ class Maintenance:
             cleared += [Alarm(one.memberID, rpc_pb2.AlarmType.Name(one.alarm)) for one in response.alarms]
         return tuple(cleared)
 
-    def snapshot(self, path: str | os.PathLike[str], endpoint: str | None = None, *, own_format: bool = False) -> int:
-        """Save a snapshot of one member to a file, and return its size. The format is that of `etcdctl snapshot save`.
-        An existing file is replaced only when the new one is complete.
+    def snapshot(
+        self,
+        path: str | os.PathLike[str],
+        endpoint: str | None = None,
+        *,
+        own_format: bool = False,
+        allow_stale: bool = False,
+    ) -> int:
+        """Save a snapshot with every acknowledged write to a file, and return its size. The format is that of
+        `etcdctl snapshot save`. An existing file is replaced only when the new one is complete.
 
         >>> client.maintenance.snapshot("backup.db")
 
-        `own_format`: request raftkv's native format, whatever the member serves by default.
+        `own_format`: request raftkv's native format, whatever the member serves by default. `allow_stale`: save what
+        the member has, even without a quorum.
         """
         with SnapshotFile(path) as file:
-            chunks = self.snapshot_chunks(endpoint, own_format=own_format)
+            chunks = self.snapshot_chunks(endpoint, own_format=own_format, allow_stale=allow_stale)
             try:
                 for chunk in chunks:
                     file.write(chunk.blob)
@@ -120,16 +130,15 @@ class Maintenance:
         self, endpoint: str | None = None, *, own_format: bool = False, allow_stale: bool = False
     ) -> Generator[rpc_pb2.SnapshotResponse]:
         """Stream a snapshot in chunks, each with a `blob` and the `remaining_bytes`. The last 32 bytes are the SHA-256
-        of the rest, which the caller must verify. `allow_stale`: even from a member of 0.6.0 that does not serve."""
+        of the rest, which the caller must verify."""
         member = self._member(endpoint)
-        # This finds a member that responds.
         if allow_stale:
-            self._calls.call(STATUS, rpc_pb2.StatusRequest(), member)
+            self._calls.call(STATUS, rpc_pb2.StatusRequest(), member)  # finds a member that responds
         else:
-            self._calls.call(LOCAL_RANGE, range_request(b"\0", serializable=True, keys_only=True), member)
+            self._find_current(member)
         member = member or self._calls.cluster.member
         try:
-            wanted = _OWN_FORMAT if own_format else ()
+            wanted = (_OWN_FORMAT if own_format else ()) + (_ALLOW_STALE if allow_stale else ())
             stream, message = self._calls.request_stream(
                 SNAPSHOT,
                 rpc_pb2.SnapshotRequest(),
@@ -147,8 +156,20 @@ class Maintenance:
                 stream.cancel()
         except RpcError as end:
             if end.code is not Code.OK:
-                is_rejected = outcome_of(end) is Outcome.REJECTED
+                is_rejected = outcome_of(end) is Outcome.REJECTED and end.text != TEXT_UNCONFIRMED
                 raise (rejection(end) if is_rejected else Unavailable(end.text, end.code)) from end
+
+    def _find_current(self, member: Member | None) -> None:
+        """Move on to a member that reaches a quorum. etcd would send a snapshot without one."""
+        try:
+            self._calls.call(RANGE, range_request(b"\0", keys_only=True), member)
+        except Unavailable as failure:
+            if cause_in(failure) is not Cause.NONE:
+                raise
+            raise Unavailable(f"{failure.text}: {TEXT_UNCONFIRMED}", failure.code) from failure.__cause__
+        except Refused as failure:
+            if failure.text != TEXT_LEARNER:  # it serves no linearizable read, but confirms its snapshot
+                raise
 
     def log(self, index: int = 0, term: int = 0) -> Iterator[backup_pb2.LogPiece]:
         """Follow the applied Raft log entries after this position (raftkv only). Used for backups; requires the user

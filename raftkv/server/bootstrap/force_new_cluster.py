@@ -2,7 +2,7 @@
 
 Everything in its store and WAL is kept, even entries that were not known to be committed, so no acknowledged write that
 reached this member is lost. Unapplied membership changes are replaced by empty entries, because they were meant for the
-old cluster. This runs at startup, before Raft.
+old cluster. Other writes may be lost, so a revision jump is due. This runs at startup, before Raft.
 
 The flag may stay in the configuration by mistake. New members would then be removed at the next restart, and their data
 lost. So it takes effect only once: a marker file records its use until the member starts without it.
@@ -75,6 +75,7 @@ def force_new_cluster(
     txn = backend.begin_write()
     members.keep_only(txn, member_id)
     backend.tables.meta.put(txn, Meta.CONF_STATE, encode_conf_state(ConfState(voters=(member_id,))))
+    applier.machines.store.jump_due_after = contents.last.index
     backend.make_durable()
     applier.load()
     fields = {"member": f"{member_id:x}", "dropped": [f"{each:x}" for each in others]}

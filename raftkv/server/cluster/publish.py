@@ -6,28 +6,34 @@ data directory is not the one it joined with.
 No member serves a new cluster until its first cluster version is applied. The leader proposes that after a quorum has
 published, and a member with --initial-root-password-file publishes after root was added. So if a majority has that
 flag, authentication is enabled earlier in the log, whoever leads or crashes.
+
+Nor does a member serve a restored or forced cluster until its revision has jumped (state/mvcc/jump.py). Each member
+proposes that, and the first proposal takes effect.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
-from raftkv.pb import rpc_pb2
+from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.callbacks import settle
 from raftkv.server.cluster.cluster_version import due_version
 from raftkv.server.cluster.peer_manager import data_directory_mismatch, removed
 from raftkv.server.errors import RequestTimedOut, Stopped
 from raftkv.state.apply import Kind, Response, Result
 from raftkv.state.membership import DataDirectoryChanged, MemberNotFound
+from raftkv.state.mvcc.jump import jump_target
 from raftkv.version import PROTOCOL_VERSION
 
 if TYPE_CHECKING:
-    from raftkv.pb import peer_pb2
     from raftkv.server.consensus.raft_node import RaftNode
     from raftkv.state.apply import Applier
     from raftkv.state.membership import Members
+
+_log = logging.getLogger(__name__)
 
 
 class Publisher:
@@ -79,6 +85,17 @@ class Publisher:
                 await self._apply(Kind.CLUSTER_VERSION, first.encode("ascii"))
             else:
                 await self._pause()
+
+    async def jump_if_due(self, clocks_s: Callable[[], list[float]]) -> None:
+        """Call it after `publish`, by when the store has all earlier entries. Raises like that."""
+        store = self._applier.machines.store
+        while store.jump_due_after is not None:
+            seen = store.current_revision
+            jump = peer_pb2.RevisionJump(seen=seen, target=jump_target(seen, clocks_s()))
+            await self._apply(Kind.REVISION_JUMP, jump.SerializeToString())
+            if store.compacted_revision > seen:
+                fields = {"before": seen, "revision": store.compacted_revision}
+                _log.info("raised the revision beyond lost writes, and compacted the history", extra={"kv": fields})
 
     def _awaits_founders(self, since_s: float) -> bool:
         """Whether the leader of a new cluster waits for more members to publish, since they may bring a root password.

@@ -64,10 +64,15 @@ class TimeMarks:
         if isinstance(result, Exception):
             self._due_s = 0.0  # it may not have reached the log, so the next batch retries
 
+    def clocks_s(self) -> list[float]:
+        """The members' clocks as far as they are known, as Unix time, ascending."""
+        now_s = time.time()
+        return sorted([now_s + each for each in (0.0, *self._clocks_ahead_s()) if each is not None])
+
     def clock_s(self) -> float:
-        """The median of the members' clocks, as Unix time."""
-        clocks = sorted([0.0, *(each for each in self._clocks_ahead_s() if each is not None)])
-        return time.time() + clocks[(len(clocks) - 1) // 2]
+        """Their median."""
+        clocks_s = self.clocks_s()
+        return clocks_s[(len(clocks_s) - 1) // 2]
 
     def _mark(self) -> bytes | None:
         """The timestamp request to add to the log, if one is due."""

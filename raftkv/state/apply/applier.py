@@ -34,6 +34,7 @@ from raftkv.state.auth import AuthError
 from raftkv.state.lease import LeaseError
 from raftkv.state.membership import MembershipError
 from raftkv.state.mvcc import LongWriter, MvccError, Span, Writer
+from raftkv.state.mvcc.jump import write_due
 from raftkv.state.mvcc.records import BYTES_PER_KEY
 from raftkv.state.mvcc.watch import RevisionEvents
 from raftkv.steps import Steps, run_to_end
@@ -271,6 +272,8 @@ class Applier:
         index, state_hash = pack_consistent_index(self.index, self.term), pack_u64(self.state_hash)
         meta.put(txn, Meta.CONSISTENT_INDEX, index)
         meta.put(txn, Meta.STATE_HASH, state_hash)
+        if self._store.jump_due_after is not None:
+            write_due(txn, self._backend.tables, self._store.jump_due_after)
         seal = self.lineage.seal(index + state_hash)
         if seal:
             meta.put(txn, Meta.LINEAGE_SEAL, seal)

@@ -27,6 +27,7 @@ from raftkv.state.apply.work import VALUE_WORK
 from raftkv.state.auth import UserEmpty
 from raftkv.state.lease import LeaseNotFound, NotPrimaryLessor
 from raftkv.state.mvcc import times
+from raftkv.state.mvcc.jump import write_due
 from raftkv.state.mvcc.query import interval
 from raftkv.state.mvcc.records import BYTES_PER_KEY
 from raftkv.steps import Steps, run_to_end
@@ -141,6 +142,7 @@ class Handlers:
         self._short: dict[int, Callable[[Scope, bytes], Response]] = {
             Kind.PUT: self._put,
             Kind.COMPACT: self._compact,
+            Kind.REVISION_JUMP: self._jump,
             Kind.LEASE_GRANT: self._lease_grant,
             Kind.LEASE_CHECKPOINT: self._lease_checkpoint,
             Kind.ALARM: self._alarm,
@@ -287,6 +289,16 @@ class Handlers:
 
     def _compact(self, scope: Scope, message: bytes) -> Response:
         scope.store.schedule_compaction(scope.txn, rpc_pb2.CompactionRequest.FromString(message).revision)
+        return Response(scope.writer.end())
+
+    def _jump(self, scope: Scope, message: bytes) -> Response:
+        store, request = scope.store, peer_pb2.RevisionJump.FromString(message)
+        if store.compacted_revision <= request.seen and store.current_revision < request.target:
+            store.jump(scope.txn, request.target)
+            # The log of a forced cluster may still have an earlier jump, which lost writes have followed.
+            if store.jump_due_after is not None and store.jump_due_after < scope.entry.index:
+                store.jump_due_after = None
+                write_due(scope.txn, store.tables, None)
         return Response(scope.writer.end())
 
     # --- leases -------------------------------------------------------------------------------------------------------

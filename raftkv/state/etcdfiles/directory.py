@@ -35,7 +35,7 @@ _V2_KEY_IN_SNAPSHOT: Final = b'"Path":"/1/'
 class EtcdDirectory:
     """Close it, or use it in a `with`."""
 
-    __slots__ = ("_lock", "applied", "database", "last", "log")
+    __slots__ = ("_lock", "applied", "committed", "database", "log")
 
     def __init__(self, data_dir: Path, wal_dir: Path | None = None) -> None:
         """`wal_dir`: the directory of the WAL, if it is not in `data_dir`. Reads the WAL.
@@ -59,7 +59,7 @@ class EtcdDirectory:
             try:
                 self.log = EtcdLog(wal_dir, self.applied)
                 self._use_received(path)
-                self.last = self._last_committed()
+                self.committed = self._last_committed()
                 """The last entry that is known to be committed."""
                 self._reject_v2_only(path.parent)
             except DecodeError as error:
@@ -89,10 +89,7 @@ class EtcdDirectory:
         self.applied = self.database.position()[0]
 
     def _last_committed(self) -> int:
-        """All entries after `applied` up to this one must be applied.
-
-        If this member is the sole voter, every entry in its WAL is committed, up to the first membership change.
-        """
+        """If this member is the sole voter, every entry in its WAL is committed, up to the first membership change."""
         log, applied = self.log, self.applied
         if applied > log.last:
             found = f"it has applied log entry {applied}, but the WAL ends at {log.last}: they do not belong together"
@@ -119,7 +116,7 @@ class EtcdDirectory:
         if next(self.database.history(), None) is not None:
             return
         has_old = any(_V2_KEY_IN_SNAPSHOT in path.read_bytes() for path in files_with_suffix(snap_dir, ".snap")[-1:])
-        for entry in self.log.entries(self.log.first, self.last):
+        for entry in self.log.entries(self.log.first, self.log.last):
             if entry.type == Entry.NORMAL:
                 request = InternalRaftRequest.FromString(entry.data)
                 if request.HasField("v2"):
@@ -128,11 +125,6 @@ class EtcdDirectory:
                     return
         if has_old:
             raise CorruptionError(snap_dir.parents[1], "this etcd has only v2 API keys", _COPY_V2_KEYS)
-
-    @property
-    def left_out(self) -> int:
-        """Entries at the end of the WAL that this member does not know to be committed."""
-        return self.log.last - self.last
 
 
 def _change_voters(voters: set[int], entry: Entry) -> None:

@@ -47,7 +47,7 @@ def read_membership(directory: EtcdDirectory) -> Membership:
             change = ConfChange.FromString(entry.data)
             member_id, is_applied = change.node_id, entry.index <= directory.applied
             if change.type == ConfChange.REMOVE_NODE:
-                if member_id in ids and entry.index <= directory.last:
+                if member_id in ids and entry.index <= directory.committed:
                     ids.remove(member_id)
                     removed.add(member_id)
             elif change.type == ConfChange.UPDATE_NODE:

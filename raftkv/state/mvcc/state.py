@@ -33,6 +33,7 @@ class StoreState:
         "deletions",
         "follows_36",
         "is_history_expendable",
+        "jump_due_after",
         "list_counts",
         "lost_before",
         "puts",
@@ -54,6 +55,8 @@ class StoreState:
         """The oldest revision that can be read. Never decreases. Compaction deletes older ones later."""
         self.lost_before = 0
         """See `Meta.LOST_BEFORE`."""
+        self.jump_due_after: int | None = None
+        """The store must not be served before an entry after this one has made its revision jump (jump.py)."""
         self.is_history_expendable = False
         """See `Meta.EXPENDABLE_HISTORY`."""
         self.blocks = Blocks(tables, block_entries)

@@ -20,6 +20,7 @@ from raftkv.state.mvcc.codec import KeyState
 from raftkv.state.mvcc.compaction import Compaction
 from raftkv.state.mvcc.errors import CompactedError, FutureRevisionError
 from raftkv.state.mvcc.hashkv import HashResult, hash_kv
+from raftkv.state.mvcc.jump import read_due
 from raftkv.state.mvcc.live_walk import walk_live
 from raftkv.state.mvcc.pages import RangePages
 from raftkv.state.mvcc.prefix_quotas import load_quotas
@@ -32,7 +33,7 @@ from raftkv.steps import Steps
 from raftkv.storage.backend.handles import ReadTxn, WriteTxn
 from raftkv.storage.backend.schema import KEY_CHUNK, REVISION_BYTES, Meta, Tables, unpack_revision, unpack_u64
 
-_COPIED: Final = ("tables", "current_revision", "compacted_revision", "compress", "follows_36")
+_COPIED: Final = ("tables", "current_revision", "compacted_revision", "jump_due_after", "compress", "follows_36")
 """Attributes that `fork` and `join` copy unchanged."""
 _COUNTERS: Final = ("puts", "deletes", "deletions", "ranges", "transactions")
 """Attributes of StoreState that a fork counts from 0."""
@@ -66,6 +67,7 @@ class Store(StoreState):
         )
         self.is_history_expendable = tables.meta.get(txn, Meta.EXPENDABLE_HISTORY) is not None
         self.lost_before = unpack_u64(tables.meta.get(txn, Meta.LOST_BEFORE) or bytes(8))
+        self.jump_due_after = read_due(txn, tables)
         self.blocks.load(txn, self.current_revision)
         self.quotas = load_quotas(txn, tables, self.current_revision)
 
@@ -186,3 +188,10 @@ class Store(StoreState):
         if revision > self.current_revision:
             raise FutureRevisionError(revision, self.current_revision)
         self.compaction.schedule(txn, revision)
+
+    def jump(self, txn: WriteTxn, revision: int) -> None:
+        """Continues at a later revision, at which everything is compacted."""
+        assert revision > self.current_revision, "a jump goes forward"
+        self.current_revision = revision
+        self.compaction.schedule(txn, revision)
+        self.compaction.unhashed = None  # HashKV would return that hash, on all members but those that join later

@@ -106,6 +106,9 @@ class Meta:
     LOST_BEFORE: Final = b"lost_before"
     """U64. A salvage could not find all revisions that were superseded up to here. The store must not be read until it
     is compacted that far."""
+    JUMP_DUE: Final = b"jump_due"
+    """The consistent index, and U64 for `StoreState.jump_due_after`. Void if the consistent index differs: a release
+    that knows no jump has served the store since, and members of that release would stop at one."""
     EXPENDABLE_HISTORY: Final = b"expendable_history"
     """b"\\x01" if the cluster was created with --initial-auto-compaction-on-quota. Not part of any hash."""
     CONVERSION_POSITION: Final = b"conversion_position"

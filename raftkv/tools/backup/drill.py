@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Final
 from raftkv.storage.backend import BackendError
 from raftkv.storage.backend.snapshot.child_process import start_child, wait_for_child
 from raftkv.storage.encryption import EncryptionError, Identities
+from raftkv.system.scratch import scratch_directory
 from raftkv.tools.backup.catalog import read_restorable
 from raftkv.tools.backup.errors import BackupError
-from raftkv.tools.backup.scratch import scratch_directory
 from raftkv.tools.backup.targets import open_target
 from raftkv.tools.backup.verify import verify
 

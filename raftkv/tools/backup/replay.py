@@ -21,10 +21,10 @@ from raftkv.storage.backend import Backend
 from raftkv.storage.backend.snapshot.snapshot_file import open_snapshot
 from raftkv.storage.encryption import NO_IDENTITIES, EncryptionError, Identities
 from raftkv.system.paths import sync_directory
+from raftkv.system.scratch import scratch_directory
 from raftkv.tools.backup import bases, logfile
 from raftkv.tools.backup.catalog import Plan, plan, read_catalog
 from raftkv.tools.backup.errors import BackupError, CorruptBackup, TargetError
-from raftkv.tools.backup.scratch import scratch_directory
 from raftkv.tools.snapshot.restore import copy_store
 from raftkv.tools.snapshot.save import save_store, snapshot_hash
 
@@ -310,7 +310,12 @@ def _up_to(replay: _Replay) -> str:
 
 
 def _check_reached(replay: _Replay, found: Plan) -> None:
-    """Raises BackupError if the log ends before the restore point."""
+    """Raises BackupError if the log ends before the restore point, or jumps over it."""
+    if replay.point.revision is not None and replay.revision > replay.point.revision:
+        raise BackupError(
+            f"the cluster has skipped revision {replay.point.revision}: --force-new-cluster made its revision jump",
+            "Restore a revision before or after the jump, or a time",
+        )
     if replay.is_done or replay.has_revision:
         return
     wanted, revision = replay.point, replay.revision

@@ -13,12 +13,12 @@ from contextlib import AsyncExitStack, aclosing
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.client import EtcdError, PermissionDenied, Refused, Unavailable
-from raftkv.client._errors import cause_in, is_absent, is_sent_away
+from raftkv.client._errors import TEXT_LEARNER, cause_in, is_absent, is_sent_away
 from raftkv.client._methods import QUOTA_LIST
 from raftkv.client._starting import not_waiting_for_start
 from raftkv.errors import StartError
 from raftkv.pb import quota_pb2
-from raftkv.rpc.causes import Cause
+from raftkv.rpc.causes import TEXT_UNCONFIRMED, Cause
 from raftkv.rpc.codes import Code
 from raftkv.state.etcdfiles.bbolt.writer import file_start
 from raftkv.tools.remedies import described, remedy
@@ -256,13 +256,13 @@ def _may_be_etcd_format(first_chunk: bytes) -> bool:
 
 
 def _is_learner_error(failure: EtcdError) -> bool:
-    return failure.text.endswith("not supported for learner")
+    return failure.text == TEXT_LEARNER
 
 
 def _lacks_quorum(failure: EtcdError) -> bool:
     """A member that has not noticed yet that it is partitioned lets the read time out."""
     return failure.code is Code.DEADLINE_EXCEEDED or (
-        isinstance(failure, Unavailable) and failure.text.startswith("etcdserver: ")
+        isinstance(failure, Unavailable) and failure.text.startswith(("etcdserver: ", TEXT_UNCONFIRMED))
     )
 
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple, Self
+from typing import TYPE_CHECKING, Final, Self
 
 from google.protobuf.message import DecodeError
 
@@ -42,14 +42,6 @@ _RESERVE_BYTES: Final = 1 << 20
 """For the few pages that the last changes copy."""
 
 
-class Replayed(NamedTuple):
-    """The number of entries that were replayed from the WAL."""
-
-    entries: int
-    left_out: int
-    """Entries at the end of the WAL that are not known to be committed."""
-
-
 class EtcdSource:
     """etcd's files, open. Close it, or use it in a `with`."""
 
@@ -67,8 +59,10 @@ class EtcdSource:
     def __exit__(self, *_exception: object) -> None:
         (self._directory or self._database).close()
 
-    def fill(self, store_dir: Path, member_id: int, progress: Progress | None) -> Replayed | None:
-        """Replaces the store in `store_dir`. None if there is no WAL. Raises CorruptionError, NoSpaceError, OSError."""
+    def fill(self, store_dir: Path, member_id: int, progress: Progress | None) -> int:
+        """Replaces the store in `store_dir`. Returns the number of entries that were only in the WAL.
+
+        Raises CorruptionError, NoSpaceError, OSError."""
         path = store_dir / _CONVERTED_NAME
         with _verifying(self._database.path) if self._verifies else nullcontext():
             hashed = convert(self._database, path, progress)
@@ -76,8 +70,8 @@ class EtcdSource:
         install(store_dir, path)
         backend = Backend.open(store_dir)
         try:
-            replayed = None if self._directory is None else _replay(self._directory, backend, progress)
-            _forget_position(backend, None if replayed and replayed.entries else hashed)
+            replayed = 0 if self._directory is None else _replay(self._directory, backend, progress)
+            _forget_position(backend, None if replayed else hashed)
         finally:
             backend.close()
         return replayed
@@ -150,8 +144,9 @@ def _verifying(path: Path) -> Iterator[None]:
             is_over = True
 
 
-def _replay(directory: EtcdDirectory, backend: Backend, progress: Progress | None) -> Replayed:
-    first, last = directory.applied + 1, directory.last
+def _replay(directory: EtcdDirectory, backend: Backend, progress: Progress | None) -> int:
+    """To the end of the WAL: the commit index on disk may be older than acknowledged writes."""
+    first, last = directory.applied + 1, directory.log.last
     total = last + 1 - first
 
     def report(index: int) -> None:
@@ -166,7 +161,7 @@ def _replay(directory: EtcdDirectory, backend: Backend, progress: Progress | Non
         raise CorruptionError(
             directory.database.path, found, "take a snapshot from a running member instead"
         ) from error
-    return Replayed(total, directory.left_out)
+    return total
 
 
 def _forget_position(backend: Backend, hashed: int | None) -> None:

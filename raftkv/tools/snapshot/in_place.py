@@ -6,9 +6,10 @@ neither is renamed. Each gets two subdirectories: `converting` for raftkv's new 
     1  build the store and the WAL in `converting`      etcd's files are only read; etcd can still start
     2  replace member/snap/db with a note, atomically   the commit point: etcd fails on the note from now on
     3  move etcd's files to `etcd`, and ours up         renames only
+    4  replace the note with another guard              a job that copies member/snap/db must fail
 
 The database has a second hard link by step 2, so its name is never free: without it, etcd would bootstrap an empty
-store. After a crash before step 2 the next start begins again. After a later crash, the next start repeats step 3.
+store. After a crash before step 2 the next start begins again. After a later crash, the next start repeats the rest.
 """
 
 from __future__ import annotations
@@ -28,7 +29,15 @@ from raftkv.server.bootstrap.etcd_data import STAGING, is_conversion_committed
 from raftkv.server.bootstrap.initial_cluster import GENESIS, InitialCluster
 from raftkv.state.etcdfiles.directory import EtcdDirectory
 from raftkv.state.etcdfiles.membership import read_membership
-from raftkv.state.etcdfiles.recognition import CONVERTED_NOTE, DATABASE, STORE, has_log, is_etcd_directory, is_etcd_log
+from raftkv.state.etcdfiles.recognition import (
+    CONVERTED_NOTE,
+    DATABASE,
+    STORE,
+    has_log,
+    is_converted,
+    is_etcd_directory,
+    is_etcd_log,
+)
 from raftkv.storage.backend import BackendError, NoSpaceError
 from raftkv.storage.backend.durability.datadir import make_directory
 from raftkv.storage.wal import Wal, WalError, WalFullError
@@ -49,6 +58,9 @@ _log = logging.getLogger(__name__)
 
 KEPT: Final = "etcd"
 """The subdirectory with etcd's files."""
+GUARD: Final = ".touch"
+"""etcd tests whether it may write to member/snap by creating a file of this name, so a directory stops it there. It
+would also fail on raftkv's WAL, but only after it has created an empty database."""
 _ETCD_SUFFIXES: Final = (".wal", ".snap", ".snap.db", ".broken")
 _PROGRESS_INTERVAL_S: Final = 5.0
 _UNCHANGED: Final = "etcd's data is unchanged"
@@ -66,6 +78,8 @@ def convert_in_place(config: Config) -> None:
                 _convert(config, directory, snap_dir)
             if is_conversion_committed(config.data_dir):
                 _finish(snap_dir, config.wal_dir)
+            if is_converted(config.data_dir):
+                _replace_note(snap_dir)
     except (BackendError, WalError, OSError, MemoryError) as failure:
         raise _explain(config, failure) from failure
 
@@ -140,7 +154,6 @@ def _several_members(config: Config, member_id: int, members: tuple[Member, ...]
 def _convert(config: Config, directory: EtcdDirectory, snap_dir: Path) -> None:
     """Steps 1 and 2."""
     initial = _initial_cluster(config, directory)
-    directory.last = directory.log.last  # a sole voter commits everything in its WAL
     fields = {
         "data_dir": str(config.data_dir),
         "member_id": f"{initial.member_id:x}",
@@ -192,6 +205,16 @@ def _finish(snap_dir: Path, wal_dir: Path) -> None:
     _swap(snap_dir)
     kept = [str(snap_dir / KEPT), str(wal_dir / KEPT)]
     _log.info("converted etcd's data directory; etcd's files are kept", extra={"kv": {"kept": kept}})
+
+
+def _replace_note(snap_dir: Path) -> None:
+    """Step 4. On a full disk the member starts all the same, and the next start tries again."""
+    try:
+        make_directory(snap_dir / GUARD)
+    except OSError as failure:
+        _log.warning("cannot remove the note member/snap/db", extra={"kv": {"reason": failure.strerror}})
+    else:
+        (snap_dir / DATABASE.name).unlink()
 
 
 def _swap(directory: Path) -> None:

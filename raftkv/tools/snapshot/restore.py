@@ -1,8 +1,9 @@
 """Creates a member of a new cluster from a snapshot, or from the files of an etcd (from_etcd.py).
 
-The store keeps its keys, revisions, leases, alarms and users. Its identity is new: the members are those of
---initial-cluster, all voters, with the ids that a new cluster with the same settings has, and the log is empty. Every
-member of the new cluster is restored from the same snapshot, with the same settings except for its name.
+The store keeps its keys, leases, alarms and users, and its revision jumps when the cluster starts (state/mvcc/jump.py).
+Its identity is new: the members are those of --initial-cluster, all voters, with the ids that a new cluster with the
+same settings has, and the log is empty. Every member of the new cluster is restored from the same snapshot, with the
+same settings except for its name.
 
 A directory that is not empty is rejected; lost+found does not count. This order ensures that no member can start from
 an unfinished restore:
@@ -30,6 +31,7 @@ from raftkv.server.bootstrap.initial_cluster import GENESIS, static_initial_clus
 from raftkv.state.apply import Response
 from raftkv.state.apply.state_hash import NO_EVENTS, mix
 from raftkv.state.mvcc import Store
+from raftkv.state.mvcc.jump import write_due
 from raftkv.storage.backend import (
     Backend,
     CorruptionError,
@@ -60,7 +62,6 @@ if TYPE_CHECKING:
     from raftkv.state.membership import Member
     from raftkv.storage.backend import StoreInfo, WriteTxn
     from raftkv.storage.backend.snapshot.snapshot_file import Progress, SnapshotFile
-    from raftkv.tools.snapshot.from_etcd import Replayed
 
 _log = logging.getLogger(__name__)
 
@@ -86,8 +87,8 @@ class Restored(NamedTuple):
     """-1: never compacted."""
     same_cluster: bool
     """The snapshot comes from a cluster with the same id: same URLs and token."""
-    replayed: Replayed | None = None
-    """The entries replayed from etcd's WAL; None without one."""
+    replayed: int = 0
+    """The entries replayed from etcd's WAL."""
 
 
 def restore(
@@ -96,13 +97,14 @@ def restore(
     *,
     etcd_wal_dir: Path | None = None,
     skip_hash_check: bool = False,
-    bump: int = 0,
+    bump: int | None = None,
     progress: Progress | None = None,
 ) -> Restored:
     """Create the member that `config` describes, in its data directory, from `path`: a snapshot of raftkv or etcd, or
     the data directory of a stopped etcd, whose WAL may be in `etcd_wal_dir`.
 
-    `bump`: how much to add to the newest revision, which then counts as compacted; 0: leave both as they are.
+    `bump`: in place of the jump, add this much to the newest revision, which then counts as compacted; 0: leave both as
+    they are.
     Raises StartError, CorruptionError, NoSpaceError, WalError, OSError; nothing is left behind then.
     """
     check_new(config)
@@ -126,7 +128,7 @@ class Filled(NamedTuple):
     """What the store was filled from."""
 
     same_cluster: bool = False
-    replayed: Replayed | None = None
+    replayed: int = 0
 
 
 def _open_saved(path: Path, skip_hash_check: bool) -> SnapshotFile:
@@ -144,7 +146,7 @@ def _open_saved(path: Path, skip_hash_check: bool) -> SnapshotFile:
     return saved
 
 
-def create_member(config: Config, fill: Callable[[Path, InitialCluster], Filled], bump: int) -> Restored:
+def create_member(config: Config, fill: Callable[[Path, InitialCluster], Filled], bump: int | None) -> Restored:
     """Like `restore`, for any source of data: `fill` replaces the empty store in a directory."""
     directory = _Directory(config)
     try:
@@ -280,7 +282,7 @@ def copy_store(
     return info
 
 
-def own_store(store_dir: Path, initial: InitialCluster, data_id: int, bump: int) -> tuple[int, int]:
+def own_store(store_dir: Path, initial: InitialCluster, data_id: int, bump: int | None) -> tuple[int, int]:
     """Give the store its new identity, durably; (current revision, compact revision).
 
     The member's record names its data directory before the member has published that. Otherwise its first start could
@@ -292,14 +294,14 @@ def own_store(store_dir: Path, initial: InitialCluster, data_id: int, bump: int)
     try:
         store = Store(backend.tables)
         store.load(backend.read())
-        _check_bump(store, bump)
+        _check_bump(store, bump or 0)
         backend.reserve(_RESERVE_BYTES)
         txn = backend.begin_write()
         if bump:
-            store.current_revision += bump
-            store.schedule_compaction(txn, store.current_revision)
+            store.jump(txn, store.current_revision + bump)
             store.flush(txn)
         _replace_members(txn, backend, initial._replace(members=members), store.current_revision)
+        write_due(txn, backend.tables, GENESIS.index if bump is None else None)
         backend.commit()
     finally:
         backend.close()
@@ -312,7 +314,7 @@ def _check_bump(store: Store, bump: int) -> None:
         raise StartError(
             f"the snapshot is at revision {store.current_revision}, and --bump-revision={bump} would exceed the "
             f"limit of {MAX_BUMPED_REVISION}",
-            "A few times the number of writes since the snapshot is enough",
+            "Leave out --bump-revision and --mark-compacted: the cluster then chooses its revision",
         )
 
 

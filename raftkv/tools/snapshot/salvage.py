@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from raftkv.state.apply import StateMachines
     from raftkv.storage.backend.snapshot.snapshot_file import Progress
 
-UNKNOWN_WRITES: Final = 1_000_000_000
-"""Added to the revision if writes may be lost, so that no client has seen a later one."""
 _PASSES: Final = 3
 """How often the leaves of a store are read."""
 _RESERVE_BYTES: Final = 1 << 20
@@ -113,7 +111,7 @@ def _remove_lost(backend: Backend, state: StateMachines, losses: Losses, *, disa
     backend.reserve(_RESERVE_BYTES)
     txn, compacted = backend.begin_write(), max(losses.history_before, store.lost_before)
     if losses.has_live_data:
-        store.current_revision += UNKNOWN_WRITES if losses.entries or losses.problems else 1
+        store.current_revision += 1
         compacted = store.current_revision
     if store.quotas is not None:  # a Writer does not count the keys that were deleted here, or merged before
         backend.tables.meta.put(txn, Meta.QUOTA_USAGE, UNCOUNTED_USAGE)

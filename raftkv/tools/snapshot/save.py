@@ -1,26 +1,27 @@
 """Saves the snapshot of a stopped member, and shows what a snapshot contains.
 
 The member is opened as its next start would do it, because its store alone may be old: after a crash, what came after
-the last checkpoint is only in the WAL. An existing snapshot file is replaced only when the new one is complete.
+the last checkpoint is only in the WAL. All of the WAL counts, since the commit index on disk may be older than
+acknowledged writes. It is applied to a copy of the store: a leader may still replace the member's last entries.
+
+An existing snapshot file is replaced only when the new one is complete.
 """
 
 from __future__ import annotations
 
 import os
-from contextlib import suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.config import load
 from raftkv.errors import StartError
-from raftkv.raft import EntryType
 from raftkv.server.bootstrap.data_dir import boot
 from raftkv.server.bootstrap.etcd_data import reject_etcd_data
-from raftkv.server.repair.conflict import has_conflict
 from raftkv.server.repair.identity import read_identity
 from raftkv.server.repair.marker import read_marker
-from raftkv.state.apply.offline import apply_offline
+from raftkv.state.apply.offline import apply_offline, load_applier
 from raftkv.state.etcdfiles.conversion import convert
 from raftkv.state.etcdfiles.snapshot import (
     ETCD_FORMAT,
@@ -30,18 +31,20 @@ from raftkv.state.etcdfiles.snapshot import (
 from raftkv.state.etcdfiles.snapshot_pipe import SnapshotPipeParser
 from raftkv.state.mvcc import Store
 from raftkv.steps import run_to_end
-from raftkv.storage.backend import BackendError, Meta, NoSpaceError
+from raftkv.storage.backend import Backend, BackendError, Meta, install
 from raftkv.storage.backend.snapshot.saved_store import SavedStore, check_saved
 from raftkv.storage.backend.snapshot.snapshot_file import CHUNK_BYTES, SnapshotWriter, open_snapshot, verify_snapshot
 from raftkv.system.member_paths import MemberPaths
+from raftkv.system.scratch import scratch_directory
 from raftkv.tools.snapshot.from_etcd import is_of_etcd, open_database, verify_database
 from raftkv.tools.snapshot.ownership import keeping_owner
 
 if TYPE_CHECKING:
-    from raftkv.config import Config
+    from collections.abc import Callable, Iterator
+
     from raftkv.server.bootstrap.data_dir import Booted
     from raftkv.state.mvcc.hashkv import HashResult
-    from raftkv.storage.backend import Backend, SnapshotReader
+    from raftkv.storage.backend import SnapshotReader
     from raftkv.storage.backend.snapshot.snapshot_file import Progress, SnapshotFile
     from raftkv.storage.encryption import Recipients
 
@@ -57,9 +60,7 @@ class SavedOffline(NamedTuple):
     applied: int
     """Index of the last entry that is applied in the snapshot."""
     replayed: int
-    """Entries that were only in the WAL before. They are applied in the snapshot now, and in the member's store."""
-    left_out: int
-    """Entries at the end of the log that may not be committed, and are not in the snapshot."""
+    """Entries that were only in the WAL."""
     last_term: int = 0
     """The term of the last log entry; 0 for a sole voter. Among surviving members, the one with the highest term, and
     then the most entries, has every acknowledged write that any of them has."""
@@ -76,7 +77,7 @@ def save_offline(
     format_: str = RAFTKV_FORMAT,
     recipients: Recipients = (),
 ) -> SavedOffline:
-    """Save the store of a stopped member, with all entries of its log that are known to be committed.
+    """Save the store of a stopped member, with all entries of its log.
 
     `path` may be a file descriptor. Raises StartError if the member could not start either, CorruptionError,
     OSError.
@@ -90,14 +91,16 @@ def save_offline(
             "Check --data-dir, and --wal-dir if the member is started with one",
         )
     _reject_if_unrepaired(config.data_dir)
-    with keeping_owner(MemberPaths(config.data_dir).store, config.wal_dir):
-        try:
-            return _save_offline(config, path, progress, format_, recipients)
-        except NoSpaceError as failure:
-            raise StartError(
-                f"the disk of {config.data_dir} is too full to apply the last entries of the WAL: {failure}",
-                "Free disk space there, or copy the directory to another disk with `cp -a`, and save from the copy",
-            ) from failure
+    with keeping_owner(MemberPaths(config.data_dir).store, config.wal_dir), closing(boot(config)) as booted:
+        first, last = booted.applier.index, booted.storage.last_index()
+        is_sole_voter = booted.applier.conf_state.voters == (booted.member_id,)
+        # The copy is not encrypted, so then it stays where the data is anyway.
+        place = path.parent if isinstance(path, Path) and not recipients else config.data_dir
+        with _whole_store(booted, place, progress) as (backend, store):
+            size_bytes = save_store(backend, path, progress, format_=format_, recipients=recipients)
+            dropped_quotas = len(store.all_quotas) if format_ == ETCD_FORMAT else 0
+        last_term = 0 if is_sole_voter else booted.storage.term(last)
+        return SavedOffline(size_bytes, last, last - first, last_term, dropped_quotas)
 
 
 def _reject_if_unrepaired(data_dir: Path) -> None:
@@ -112,52 +115,26 @@ def _reject_if_unrepaired(data_dir: Path) -> None:
         )
 
 
-def _save_offline(
-    config: Config, path: Path | int, progress: Progress | None, format_: str, recipients: Recipients
-) -> SavedOffline:
-    booted = boot(config)
-    try:
-        before = booted.applier.index
-        # After a conflict, no other member can tell which of the last entries were acknowledged.
-        last = booted.storage.last_index() if has_conflict(config.data_dir) else _last_committed(booted)
-        _apply_up_to(booted, last)
-        size_bytes = save_store(booted.backend, path, progress, format_=format_, recipients=recipients)
-        end = booted.storage.last_index()
-        is_sole_voter = booted.applier.conf_state.voters == (booted.member_id,)
-        last_term = 0 if is_sole_voter else booted.storage.term(end)
-        dropped_quotas = len(booted.store.all_quotas) if format_ == ETCD_FORMAT else 0
-        return SavedOffline(size_bytes, last, last - before, end - last, last_term, dropped_quotas)
-    except BaseException:
-        booted.backend.abort()  # Ctrl-C may arrive in the middle of an entry, and closing would commit that half
-        raise
-    finally:
-        booted.close()
-
-
-def _last_committed(booted: Booted) -> int:
-    """The last entry that is known to be committed.
-
-    The commit index on disk may be older than acknowledged writes. While this member is the sole voter, every entry in
-    its log is committed, up to the first membership change. The store may not know that change yet.
-    """
-    commit, last = booted.storage.initial_state()[0].commit, booted.storage.last_index()
-    if booted.conf_state.voters != (booted.member_id,) or booted.conf_state.voters_outgoing:
-        return commit
-    index = booted.applier.index
-    while index < last:
-        for entry in booted.storage.entries(index + 1, last + 1, _READ_BYTES):
-            index = entry.index
-            if entry.type is EntryType.CONF_CHANGE:
-                return max(commit, index)
-    return max(commit, index)
-
-
-def _apply_up_to(booted: Booted, last: int) -> None:
-    applier, backend = booted.applier, booted.backend
-    while applier.index < last:
-        for entry in booted.storage.entries(applier.index + 1, last + 1, _READ_BYTES):
-            apply_offline(applier, backend, (entry,))  # one at a time, because they may be highly compressed
-    backend.commit()
+@contextmanager
+def _whole_store(booted: Booted, place: Path, progress: Progress | None) -> Iterator[tuple[Backend, Store]]:
+    """The member's store if it has all of the log, and otherwise a copy in `place` that has."""
+    last = booted.storage.last_index()
+    if booted.applier.index == last:
+        yield booted.backend, booted.store
+        return
+    with scratch_directory("save", place) as scratch:
+        with closing(booted.backend.begin_snapshot()) as reader, (scratch / "copy").open("wb") as copy:
+            reader.verification().run()
+            _copy(reader, copy.write, progress)
+        install(scratch / "store", scratch / "copy")
+        with closing(Backend.open(scratch / "store", quota_bytes=None)) as backend:
+            store = Store(backend.tables)
+            applier = load_applier(backend, store)
+            while applier.index < last:
+                for entry in booted.storage.entries(applier.index + 1, last + 1, _READ_BYTES):
+                    apply_offline(applier, backend, (entry,))  # one at a time, because they may be highly compressed
+            backend.commit()
+            yield backend, store
 
 
 def save_store(
@@ -173,20 +150,24 @@ def save_store(
     reader = backend.begin_snapshot()
     try:
         reader.verification().run()
-        write = _convert if format_ == ETCD_FORMAT else _copy
-        write(reader, writer, progress)
+        if format_ == ETCD_FORMAT:
+            _convert(reader, writer, progress)
+        else:
+            _copy(reader, writer.write, progress)
+            writer.write_digest()
         return writer.finish()
     finally:
         reader.close()
         writer.discard()
 
 
-def _copy(reader: SnapshotReader, writer: SnapshotWriter, progress: Progress | None) -> None:
-    while chunk := reader.read(writer.written_bytes, CHUNK_BYTES):
-        writer.write(chunk)
+def _copy(reader: SnapshotReader, write: Callable[[bytes], object], progress: Progress | None) -> None:
+    offset = 0
+    while chunk := reader.read(offset, CHUNK_BYTES):
+        write(chunk)
+        offset += len(chunk)
         if progress is not None:
-            progress(writer.written_bytes, reader.size_bytes)
-    writer.write_digest()
+            progress(offset, reader.size_bytes)
 
 
 def _convert(reader: SnapshotReader, writer: SnapshotWriter, progress: Progress | None) -> None:

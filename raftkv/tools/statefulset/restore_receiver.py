@@ -47,8 +47,6 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-BUMP: Final = 1_000_000_000
-"""More than the writes since any snapshot, so that no client's cache survives the restore."""
 _ID_BYTES: Final = 8
 _RETRY_S: Final = 0.5
 _WAITING: Final = "this member is waiting for a snapshot to restore"
@@ -161,7 +159,7 @@ class _Receiver:
         scratch = replace(config, data_dir=data_dir, wal_dir=paths.default_wal, initial_cluster_token=token)
         _log.info("restoring a snapshot", extra={"kv": {"source": self._source}})
         try:
-            restored = await run_detached(partial(restore, scratch, self._snapshot, bump=BUMP))
+            restored = await run_detached(partial(restore, scratch, self._snapshot))
             await self._ask_others()  # again, because minutes may have passed
             if self._obstacle:
                 self._discard()

@@ -44,7 +44,7 @@ def local_backup(
 ) -> Iterator[LocalBackup]:
     monkeypatch.setattr("raftkv.tools.backup.service.FIRST_PAUSE_S", 0.05)
     monkeypatch.setattr("raftkv.tools.backup.service.MERGE_FILES", 3)
-    monkeypatch.setattr("raftkv.tools.backup.scratch.remove_on_signal", lambda: None)  # it would take pytest's signals
+    monkeypatch.setattr("raftkv.system.scratch.remove_on_signal", lambda: None)  # it would take pytest's signals
     made = LocalBackup(tmp_path, raftkv_server.endpoint)
     yield made
     made.kill()

@@ -200,7 +200,7 @@ def test_verify_finds_intact_files_that_are_inconsistent(raftkv_server, local_ba
 def test_a_mixed_backup_of_the_second_release_is_reported_and_restores_up_to_the_break(tmp_path, capsys, monkeypatch):
     """That release's service and members write it. Then this service takes over from the same members."""
     program = extract_release(FORMAT_2, tmp_path / "release")
-    monkeypatch.setattr("raftkv.tools.backup.scratch.remove_on_signal", lambda: None)
+    monkeypatch.setattr("raftkv.system.scratch.remove_on_signal", lambda: None)
     server = Server(program, tmp_path / "member").start()
     backup = LocalBackup(tmp_path, server.endpoint)
     old_run = [*program.command[:-1], "backup", "run", str(backup.path), "--once", f"--endpoints={server.endpoint}"]

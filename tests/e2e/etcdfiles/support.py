@@ -14,6 +14,8 @@ from zlib import crc32
 import pytest
 
 from raftkv.config import Config, load
+from raftkv.state.etcdfiles.recognition import DATABASE, is_converted
+from raftkv.tools.snapshot.in_place import GUARD
 from tests.support import archives
 from tests.support.archives import StateDump, differences
 
@@ -89,3 +91,7 @@ def crash_images(root: Path, target: Path) -> Iterator[list[Path]]:
         for name in ("mkdir", "rmdir", "link", "unlink", "rename", "fsync"):
             patch.setattr(os, name, copying(getattr(os, name)))
         yield images
+
+
+def is_closed_to_etcd(data_dir: Path) -> bool:
+    return is_converted(data_dir) or (data_dir / DATABASE).with_name(GUARD).is_dir()

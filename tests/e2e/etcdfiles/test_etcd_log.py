@@ -138,8 +138,8 @@ def bootstrap_log(member_id: int, last: int) -> list[Entry]:
     ]
 
 
-def test_possibly_uncommitted_entries_are_not_applied(files: EtcdFiles, tmp_path: Path) -> None:
-    """With other voters, only they know whether the tail of the log is committed. For a sole voter it all is."""
+def test_entries_beyond_the_commit_index_are_applied(files: EtcdFiles, tmp_path: Path) -> None:
+    """They may have been acknowledged. Only the membership is taken from those that are known to be committed."""
     with EtcdDirectory(files.data_dir) as directory:
         member_id, applied = directory.log.member_id, directory.applied
     empty = bootstrap_log(member_id, applied + 7)
@@ -147,12 +147,14 @@ def test_possibly_uncommitted_entries_are_not_applied(files: EtcdFiles, tmp_path
     other = ConfChange(type=ConfChange.ADD_NODE, node_id=99).SerializeToString()
     joined = [*empty[:-5], Entry(type=Entry.CONF_CHANGE, term=2, index=applied + 3, data=other), *empty[-4:]]
     joins = [*empty[:-2], Entry(type=Entry.CONF_CHANGE, term=2, index=applied + 6, data=other), empty[-1]]
-    cases = {"alone": (empty, 7, 0), "joined before": (joined, 3, 4), "joins later": (joins, 6, 1)}
-    for case, (log, applies, left_out) in cases.items():
+    cases = {"alone": (empty, 7), "joined before": (joined, 3), "joins later": (joins, 6)}
+    for case, (log, committed) in cases.items():
         (tmp_path / case).mkdir()
         data_dir = with_log(files, tmp_path / case, [Metadata(node_id=member_id), *log, state])
         made = restore(settings(tmp_path / case / "new"), data_dir)
-        assert made.replayed == (applies, left_out), case
+        assert made.replayed == 7, case
+        with EtcdDirectory(data_dir) as directory:
+            assert directory.committed == applied + committed, case
         assert made.revision == files.dumps["snapshot"]["revision"]
 
 
@@ -171,7 +173,7 @@ def test_voters_are_taken_from_the_wal(files: EtcdFiles, tmp_path: Path) -> None
         database.write_bytes(database.read_bytes().replace(b"%d" % member_id, other.encode()))
         with EtcdDirectory(data_dir) as directory:
             assert directory.database.voters() == {int(other)}
-            assert (directory.applied, directory.last) == (applied, applied + 2)
+            assert (directory.applied, directory.committed) == (applied, applied + 2)
 
 
 def test_mismatched_database_and_wal_are_rejected(files: EtcdFiles, tmp_path: Path) -> None:
@@ -191,7 +193,7 @@ def test_last_segment_may_be_empty(files: EtcdFiles, tmp_path: Path) -> None:
     crc = segment(data_dir / "member" / "wal", log)
     segment(data_dir / "member" / "wal", [node], 1, applied + 1, crc)
     with EtcdDirectory(data_dir) as directory:
-        assert (directory.applied, directory.last, directory.left_out) == (applied, applied, 0)
+        assert (directory.applied, directory.log.last) == (applied, applied)
 
 
 def test_database_received_from_a_peer_is_used(files: EtcdFiles, tmp_path: Path) -> None:
@@ -207,7 +209,7 @@ def test_database_received_from_a_peer_is_used(files: EtcdFiles, tmp_path: Path)
         EtcdDirectory(data_dir)
     (snap / f"{applied:016x}.snap.db").write_bytes(raw)
     with EtcdDirectory(data_dir) as directory:
-        assert (directory.applied, directory.last) == (applied, applied)
+        assert (directory.applied, directory.committed) == (applied, applied)
 
 
 def test_unreadable_v2_data_is_not_treated_as_missing(

@@ -19,11 +19,11 @@ from raftkv.errors import StartError
 from raftkv.pb.etcdfiles_pb2 import ConfChange, ConfState, Entry, HardState, Metadata, SnapshotMark
 from raftkv.server import boot
 from raftkv.state.etcdfiles.directory import EtcdDirectory
-from raftkv.state.etcdfiles.recognition import DATABASE, is_converted, is_etcd_directory
+from raftkv.state.etcdfiles.recognition import CONVERTED_NOTE, DATABASE, is_converted, is_etcd_directory
 from raftkv.steps import run_to_end
 from raftkv.storage.wal.synced_mark import MARK_NAME
-from raftkv.tools.snapshot.in_place import convert_in_place
-from tests.e2e.etcdfiles.support import EtcdFiles, copied, crash_images, digests, settings
+from raftkv.tools.snapshot.in_place import GUARD, convert_in_place
+from tests.e2e.etcdfiles.support import EtcdFiles, copied, crash_images, digests, is_closed_to_etcd, settings
 from tests.e2e.etcdfiles.test_etcd_log import bootstrap_log, segment, with_log
 from tests.e2e.etcdfiles.workload import disable_auth, log_in
 from tests.support.archives import differences
@@ -102,12 +102,28 @@ def test_conversion_recovers_from_a_kill_at_any_point(wal: str, files: EtcdFiles
     assert expected[2] == files.dumps["directory"]["revision"]
     assert {is_converted(image / "data") for image in images} == {False, True}
     for image in images:
-        assert is_converted(image / "data") or (image / "data" / DATABASE).read_bytes() == database
+        assert is_closed_to_etcd(image / "data") or (image / "data" / DATABASE).read_bytes() == database
         convert_in_place(member(image))
         assert state(member(image)) == expected, image
         assert (image / "data/member/snap/etcd/db").read_bytes() == database
         assert [path.name for path in (image / wal / "etcd").iterdir()] == [f"{0:016x}-{0:016x}.wal"]
         assert not list(image.rglob("converting"))
+        assert not (image / "data" / DATABASE).exists()
+
+
+def test_the_note_of_an_earlier_release_is_removed_at_the_next_start(files: EtcdFiles, tmp_path: Path) -> None:
+    """A job that copies member/snap/db must not take the note for a backup."""
+    data_dir = copied(files, tmp_path).data_dir
+    convert_in_place(settings(data_dir))
+    (data_dir / DATABASE).with_name(GUARD).rmdir()
+    (data_dir / DATABASE).write_bytes(CONVERTED_NOTE)
+    server = Server(RAFTKV, tmp_path, data_dir=data_dir)
+    try:
+        server.start()
+        assert not (data_dir / DATABASE).exists()
+        assert is_closed_to_etcd(data_dir)
+    finally:
+        server.stop()
 
 
 def test_everything_is_durable_before_the_commit_point(

@@ -11,9 +11,9 @@ import pytest
 
 from bench.etcd import VERSION
 from raftkv.pb import rpc_pb2
-from raftkv.state.etcdfiles.recognition import is_converted
+from raftkv.state.etcdfiles.recognition import DATABASE
 from raftkv.tools.snapshot.in_place import convert_in_place
-from tests.e2e.etcdfiles.support import crash_images, digests, settings
+from tests.e2e.etcdfiles.support import crash_images, digests, is_closed_to_etcd, settings
 from tests.e2e.etcdfiles.test_live_etcd import found
 from tests.support import etcd_tools
 from tests.support.cluster import EXISTING, Cluster, Member
@@ -68,7 +68,8 @@ def test_convert_and_roll_back(etcd: Program, member: Member) -> None:
     client.put(b"key", b"of raftkv")
     with pytest.raises(ServerNotServingError):
         restart(member, etcd)
-    assert "failed to open database" in member.log_text()
+    assert "member/snap/.touch: is a directory" in member.log_text()
+    assert not (member.data_dir / DATABASE).exists(), "a job that copies it would save an empty database"
     restart(member, CONVERTING)
     assert client.value(b"key") == b"of raftkv"
     member.terminate()
@@ -87,13 +88,13 @@ def test_etcd_has_all_data_or_fails_after_a_kill_at_any_point(etcd: Program, mem
     member.kill9()
     with crash_images(tmp_path / "root", tmp_path / "images") as images:
         convert_in_place(settings(member.data_dir))
-    early = [image for image in images if not is_converted(image / "data")]
+    early = [image for image in images if not is_closed_to_etcd(image / "data")]
     for image in images[len(early) :]:
         member.data_dir = image / "data"
         before = digests(image)
         member.spawn()
         assert member.wait_exit(60) != 0
-        assert "failed to open database" in member.log_text()
+        assert re.search(r"failed to open database|\.touch: is a directory", member.log_text())
         assert digests(image) == before
     # Just before the commit point. What etcd writes now makes the partly converted files obsolete.
     member.data_dir = early[-1] / "data"

@@ -54,6 +54,7 @@ def test_raftkv_violates_no_rule(run_chaos, tmp_path: Path) -> None:
     code, report = run_chaos("--seconds=6 --faults=kill,backup --workloads=register,watch")
     assert violated(report) == []
     assert (code == cli.EXIT_PASSED) == report["passed"]  # an overloaded machine may leave a rule undecided
+    assert "no revision is given out twice" in {each["law"] for each in report["verdicts"]} or not report["passed"]
     assert "kill" in {event["fault"] for event in report["timeline"]}
     assert (tmp_path / "run" / "round-1" / "register.jsonl").exists()
     assert "<svg" in (tmp_path / "report.html").read_text()
@@ -65,6 +66,14 @@ def test_stale_reads_fail_the_run(run_chaos) -> None:
     code, report = run_chaos("--subject=stale_reads --plain --seconds=6 --faults=latency --workloads=register")
     assert code == cli.EXIT_FAILED
     assert {verdict["workload"] for verdict in violated(report)} & {"register", "all"}
+
+
+@pytest.mark.nightly
+@pytest.mark.sources
+def test_reused_revisions_fail_the_run(run_chaos) -> None:
+    code, report = run_chaos("--subject=reused_revisions --plain --seconds=2 --faults=backup --workloads=register")
+    assert code == cli.EXIT_FAILED
+    assert "no revision is given out twice" in {verdict["law"] for verdict in violated(report)}
 
 
 @pytest.mark.nightly

@@ -88,7 +88,9 @@ class Guarded:
             Maintenance(context, lazy("defragment"), lazy("leadership"), lazy("spawn"), node.now),
             Hashes(context, node.store, node.backend, node.compactor, node.scheduler, node.durations),
             Snapshots(
-                SnapshotSender(node.backend, node.applier, node.durations.snapshot, node.counters, lazy("loop")),
+                SnapshotSender(
+                    node.backend, node.applier, node.durations.snapshot, node.counters, lazy("loop"), node.linearizable
+                ),
                 node.store,
             ),
             Downgrade(context, node.applier, lazy("linearizable")),

@@ -82,7 +82,7 @@ children: list[Child] = []
 async def service(fake_node: FakeNode) -> AsyncIterator[Snapshots]:
     """Checks afterwards that no process and no pinned transaction is left."""
     node, loop = fake_node, asyncio.get_running_loop()
-    sender = SnapshotSender(node.backend, node.applier, node.durations.snapshot, node.counters, loop)
+    sender = SnapshotSender(node.backend, node.applier, node.durations.snapshot, node.counters, loop, node.linearizable)
     yield Snapshots(sender, node.store)
     await until(lambda: node.backend.pin_count == 0)
 

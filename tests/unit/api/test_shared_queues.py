@@ -96,7 +96,9 @@ def test_renewals_of_a_connection_are_bounded_across_its_streams(fake_node: Any)
 
 async def test_snapshots_of_a_connection_are_limited(fake_node: FakeNode) -> None:
     unused: Any = None
-    sender = SnapshotSender(fake_node.backend, fake_node.applier, unused, unused, asyncio.get_running_loop())
+    sender = SnapshotSender(
+        fake_node.backend, fake_node.applier, unused, unused, asyncio.get_running_loop(), fake_node.linearizable
+    )
     calls = [call_on(flow) for flow in [GREEDY] * (MAX_PER_CONNECTION + 1) + [OTHER]]
     begun: list[Any] = []
     tickets = [sender.enter(sender.processes, call, partial(begun.append, call)) for call in calls]

@@ -71,4 +71,4 @@ async def test_force_new_cluster_drops_the_other_members(tmp_path: Path) -> None
         await asyncio.wait_for(member.start(), PATIENCE_S)
         assert [each.id for each in member.members] == [member.leader_id] == [member_id]
         assert member.members.removed == [77, 78]
-        assert await put(member) == 3
+        assert await put(member) == member.store.compacted_revision + 1 > 1_000_000, "the others may have had more"

@@ -68,7 +68,7 @@ def test_a_signal_removes_the_scratch_directory(tmp_path: Path, number: signal.S
     """SIGHUP arrives when an SSH connection is lost."""
     work = (
         "import sys, time, pathlib\n"
-        "from raftkv.tools.backup import scratch\n"
+        "from raftkv.system import scratch\n"
         "scratch.remove_on_signal()\n"
         "with scratch.scratch_directory('restore', pathlib.Path(sys.argv[1])) as made:\n"
         "    (made / 'store').touch()\n"

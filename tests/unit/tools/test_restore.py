@@ -114,7 +114,7 @@ def test_everything_else_stays(directory: Path, snapshot: Path) -> None:
     for table in before.keys() - {"members", "members_removed", "meta"}:
         assert after[table] == before[table], table
     old, new = dict(before["meta"]), dict(after["meta"])
-    assert {key for key in old.keys() | new.keys() if old.get(key) != new.get(key)} == NEW_META
+    assert {key for key in old.keys() | new.keys() if old.get(key) != new.get(key)} == NEW_META | {Meta.JUMP_DUE}
     assert unpack_consistent_index(new[Meta.CONSISTENT_INDEX]) == (1, 1)
     assert len(decode_conf_state(new[Meta.CONF_STATE]).voters) == 1
 

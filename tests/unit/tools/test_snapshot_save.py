@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from pyrage.x25519 import Identity
 
 from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
-from raftkv.raft import Entry, EntryType, HardState, encode_conf_change
+from raftkv.raft import Entry, EntryType, encode_conf_change
 from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids
 from raftkv.server.errors import Corrupt, CorruptWal
-from raftkv.server.repair.conflict import record_conflict
 from raftkv.server.repair.identity import SavedIdentity, write_identity
 from raftkv.server.repair.marker import read_marker, write_marker
 from raftkv.state.apply import encode_member_change
@@ -45,11 +45,13 @@ def test_entries_that_are_only_in_the_wal_are_included(data_dir: Path) -> None:
     path = data_dir.parent / "backup.db"
     progress: list[tuple[int, int]] = []
     saved = save_offline(data_dir, None, path, lambda *each: progress.append(each))
-    assert (saved.applied, saved.replayed, saved.left_out) == (len(entries), len(entries) - 60, 0)
+    assert (saved.applied, saved.replayed) == (len(entries), len(entries) - 60)
     assert saved.size_bytes == path.stat().st_size - 32
     assert progress[-1] == (saved.size_bytes, saved.size_bytes)
-    with booted(settings) as member:  # its store is as if it had been started
-        assert member.applier.index == len(entries)
+    assert sorted(each.name for each in data_dir.parent.iterdir()) == ["backup.db", "data"]
+    with booted(settings) as member:
+        member.applier.apply(member.storage.entries(61, len(entries) + 1, 1 << 30))
+        member.backend.commit()
         assert dump_backend(member.backend) == dump_file(path)
         value = member.store.get(member.backend.read(), b"k019")
         assert value is not None
@@ -93,52 +95,38 @@ def test_save_in_etcd_format(data_dir: Path) -> None:
     assert snapshot_hash(of_etcd) == snapshot_hash(own)
 
 
-def test_a_cluster_member_includes_only_committed_entries(data_dir: Path) -> None:
-    """RF-41: what only this member has may have been overwritten on the others."""
+def test_entries_beyond_the_commit_index_are_saved_but_not_applied_to_the_member(data_dir: Path) -> None:
+    """RF-41: they may have been acknowledged, or may yet be overwritten by a leader."""
     settings = config(data_dir, "m2", NAMES)
     live(settings, [put(number) for number in range(20)], applied=5, commit=12)
     path = data_dir.parent / "backup.db"
     saved = save_offline(data_dir, None, path)
-    assert (saved.applied, saved.replayed, saved.left_out) == (13, 7, 8)
+    assert (saved.applied, saved.replayed) == (21, 15)
     assert saved.last_term == 3, "the operator needs it to choose among surviving members"
-    assert snapshot_status(path).total_keys == 12
-    with booted(settings) as member:
-        assert (member.applier.index, member.storage.last_index()) == (13, 21)
-
-
-def test_a_member_with_a_conflict_includes_its_whole_log(data_dir: Path) -> None:
-    """Its commit index on disk may be older than acknowledged writes that no other member has."""
-    settings = config(data_dir, "m2", NAMES)
-    live(settings, [put(number) for number in range(20)], applied=5, commit=12)
-    record_conflict(settings, 7)
-    path = data_dir.parent / "conflict.db"
-    assert save_offline(data_dir, None, path).left_out == 0
     assert snapshot_status(path).total_keys == 20
+    with booted(settings) as member:
+        assert (member.applier.index, member.storage.last_index(), member.store.live_keys) == (6, 21, 5)
 
 
-def test_a_sole_voter_includes_entries_up_to_the_first_membership_change(data_dir: Path) -> None:
+def test_entries_after_a_membership_change_are_saved(data_dir: Path) -> None:
     settings = config(data_dir)
-    live(settings, [put(number) for number in range(4)], commit=2)
+    live(settings, [put(number) for number in range(4)], applied=2, commit=2)
     change = encode_member_change(1, 5, peer_pb2.MemberChange.ADD, 0xB, ["http://127.0.0.1:8001"])
     with booted(settings) as member:
         entries = [Entry(3, 5, EntryType.CONF_CHANGE, encode_conf_change(change)), Entry(3, 6), Entry(3, 7)]
         member.wal.stage(None, entries)
         member.wal.sync()
-    saved = save_offline(data_dir, None, data_dir.parent / "backup.db")
-    assert (saved.applied, saved.left_out) == (5, 2)
+    assert save_offline(data_dir, None, data_dir.parent / "backup.db").applied == 7
 
 
-def test_a_membership_change_counts_before_it_is_applied(data_dir: Path) -> None:
-    """After a kill the store may not have the change yet that is committed in the log."""
-    settings = config(data_dir)
-    live(settings, [put(number) for number in range(4)], applied=2)
-    change = encode_member_change(1, 5, peer_pb2.MemberChange.ADD, 0xB, ["http://127.0.0.1:8001"])
-    with booted(settings) as member:
-        entries = [Entry(3, 5, EntryType.CONF_CHANGE, encode_conf_change(change)), *(Entry(3, 6 + n) for n in range(3))]
-        member.wal.stage(HardState(3, member.member_id, 6), entries)
-        member.wal.sync()
-    saved = save_offline(data_dir, None, data_dir.parent / "backup.db")
-    assert (saved.applied, saved.left_out) == (6, 2)
+def test_no_plaintext_is_written_beside_an_encrypted_snapshot(data_dir: Path) -> None:
+    live(config(data_dir), requests(10), applied=5)
+    backups, seen = data_dir.parent / "backups", set()
+    backups.mkdir()
+    recipients = (str(Identity.generate().to_public()),)
+    save_offline(data_dir, None, backups / "s.db", lambda *_: seen.update(os.listdir(backups)), recipients=recipients)
+    assert [each for each in seen if not each.startswith("s.db")] == []
+    assert os.listdir(data_dir) == ["member"]
 
 
 def test_a_separate_wal_dir(data_dir: Path) -> None:

@@ -71,8 +71,8 @@ MEMBER_FLAGS: Final = (
 """The settings of `serve` that describe a restored member."""
 RESTORE_FLAGS: Final = (
     *MEMBER_FLAGS,
-    Flag("bump-revision", "add N to the revision; choose more than the writes since the snapshot", _REVISIONS),
-    Flag("mark-compacted", "reject reads and watches of older revisions; needs --bump-revision"),
+    Flag("bump-revision", "add N to the revision in place of the jump; 0 keeps revisions and history", _REVISIONS),
+    Flag("mark-compacted", "reject reads and watches of older revisions; goes with --bump-revision above 0"),
 )
 
 # --- snapshot ---------------------------------------------------------------------------------------------------------
@@ -106,14 +106,15 @@ root.
 The data goes to FILE.part, which replaces FILE once it is complete, verified and synced. If FILE is -, the data goes to
 standard output, and only the exit code shows whether it is complete.
 
-With --data-dir it saves the store of a stopped member, including entries that a crash left only in the WAL if they are
-known to be committed. If the cluster has a quorum, save from a running member instead: it has the newer data.""",
+With --data-dir it saves the store of a stopped member, with every entry of its WAL. After a crash that needs space for
+a second copy beside FILE, or in --data-dir if the output is encrypted or -. If the cluster has a quorum, save from a
+running member instead: it has the newer data.""",
     *ignored(GLOBAL_FLAGS),
     *(flag for flag in CONNECTION_FLAGS if not flag.name.endswith("-timeout")),
     Flag("command-timeout", "time limit, including the download (none while the member responds)", _LENIENT_TIMEOUT),
     GLOBAL["dial-timeout"]._replace(kind=_LENIENT_TIMEOUT),
     Flag("no-insecure-transport", "", is_hidden=True, negates="insecure-transport"),
-    Flag("allow-stale", "save even if no member can confirm that it is up to date (false; as etcdctl: true)"),
+    Flag("allow-stale", "save even if no member can confirm that it is up to date"),
     Flag("no-allow-stale", "", is_hidden=True, negates="allow-stale"),
     Flag("data-dir", "save the stopped member with this data directory", DIRECTORY),
     _WAL_DIR,
@@ -154,13 +155,13 @@ members.
 FILE is a snapshot of raftkv or of etcd 3.4 to 3.7, - for standard input, or the data directory of a stopped etcd. That
 directory is not modified, and entries that are only in its WAL are restored too.
 
-Keys, revisions, leases, alarms and users are kept; members and their ids are new. Data is never overwritten: --data-dir
+Keys, leases, alarms and users are kept; members and their ids are new. Data is never overwritten: --data-dir
 must be empty or missing. Choose a token that has never been used, so that members of the old cluster that are still
 running cannot join the new one.
 
-Clients with caches, such as Kubernetes controllers, must find out that the data went back in time. With
---bump-revision=1000000000 --mark-compacted the revision does not decrease, and reads and watches of older revisions
-fail as compacted, which makes those clients list everything again.""",
+When the cluster starts, its revision jumps beyond any that a client has seen. Reads and watches of older revisions
+fail as compacted, which makes clients with caches list everything again. For a drill, or a planned move that loses no
+write, --bump-revision=0 keeps revisions and history.""",
     *_OFFLINE_IGNORED,
     *RESTORE_FLAGS,
     Flag("etcd-wal-dir", "WAL directory of the stopped etcd, if it ran with --wal-dir", DIRECTORY),

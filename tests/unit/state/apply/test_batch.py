@@ -90,4 +90,5 @@ def test_numbers_of_kinds_never_change() -> None:
         "QUOTA_SET": 26,
         "QUOTA_REMOVE": 27,
         "INITIAL_ROOT": 28,
+        "REVISION_JUMP": 29,
     }
