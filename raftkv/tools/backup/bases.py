@@ -100,15 +100,9 @@ def chunks(target: Target, base: Base, hint: str = "") -> Iterator[bytes]:
 
 
 def read_back(target: Target, name: str, path: Path) -> None:
-    """Compare both ends of a stored base with the file that was uploaded. The end takes a ranged read, and shows the
-    length. Not all of it, because providers charge for downloads. Raises CorruptBackup, TargetError, OSError."""
-    size_bytes = path.stat().st_size
+    """Compare a stored base with the file that was uploaded. Raises CorruptBackup, TargetError, OSError."""
     with path.open("rb") as file:
-        first = next(target.chunks(name), b"")
-        is_same = bool(first) and first == file.read(len(first))
-        if is_same and len(first) < size_bytes:
-            start = file.seek(max(len(first), size_bytes - len(first)))
-            is_same = b"".join(target.chunks(name, start)) == file.read()
+        is_same = all(chunk == file.read(len(chunk)) for chunk in target.chunks(name)) and not file.read(1)
     if not is_same:
         raise CorruptBackup(f"{target} returns other bytes for {name} than were written")
 

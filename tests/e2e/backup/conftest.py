@@ -53,7 +53,7 @@ def local_backup(
 @pytest.fixture(scope="session")
 def s3_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The URL of a server with the bucket `backups`."""
-    for module, package in (("obstore", "raftkv[s3]"), ("moto", "moto[server]"), ("flask", "moto[server]")):
+    for module, package in (("boto3", "raftkv[s3]"), ("moto", "moto[server]"), ("flask", "moto[server]")):
         if importlib.util.find_spec(module) is None:
             pytest.skip(f"no S3 server to test with: pip install '{package}'")
     port = free_port()

@@ -10,7 +10,7 @@ from raftkv.config import Config, load
 from raftkv.config.env_files import client_value, client_warnings
 from raftkv.config.tables import SETTINGS
 from raftkv.errors import ConfigError
-from raftkv.tools.backup.targets.s3_settings import read_settings
+from raftkv.tools.backup.targets.s3_settings import Settings
 
 EXAMPLE = Path(__file__).parents[3] / "deploy" / "systemd" / "raftkv.env.example"
 WARNING = "value includes a # and the text after it"
@@ -127,6 +127,6 @@ def test_password_is_kept_with_a_warning(form: str) -> None:
 def test_s3_gets_the_same_settings(form: str) -> None:
     keys = {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "a #1", "AWS_SESSION_TOKEN": "b #2"}
     plain = {"AWS_REGION": "eu-west-1", "AWS_ENDPOINT_URL": "http://127.0.0.1:9000"}
-    settings = read_settings(keys | {name: form.format(text) for name, text in plain.items()})
+    settings = Settings(keys | {name: form.format(text) for name, text in plain.items()})
     assert settings.variables == keys | plain
     assert [each.split()[0] for each in client_warnings(keys)] == ["AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"]

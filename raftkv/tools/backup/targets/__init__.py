@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol
 
+from raftkv.tools.backup.errors import BackupError
+
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from pathlib import Path
@@ -27,8 +29,8 @@ class Target(Protocol):
 
     def get(self, name: str) -> bytes: ...
 
-    def chunks(self, name: str, start: int = 0) -> Iterator[bytes]:
-        """The content of a large file, from this offset."""
+    def chunks(self, name: str) -> Iterator[bytes]:
+        """The content of a large file."""
 
     def delete(self, names: Iterable[str]) -> None:
         """Missing files are ignored."""
@@ -37,8 +39,10 @@ class Target(Protocol):
 def open_target(location: str) -> Target:
     """`location`: a directory, or s3://BUCKET/PREFIX. Raises BackupError."""
     if location.startswith("s3://"):
-        from raftkv.tools.backup.targets.s3 import S3Target
-
+        try:
+            from raftkv.tools.backup.targets.s3 import S3Target
+        except ImportError as why:
+            raise BackupError("S3 needs the library boto3", "Install it with: pip install 'boto3>=1.45'") from why
         return S3Target(location)
     from raftkv.tools.backup.targets.directory import DirectoryTarget
 
