@@ -19,9 +19,10 @@ from raftkv.cli.commands.snapshot import new_member, restore_from
 from raftkv.cli.commands.tables.backups import RESTORE_FLAGS
 from raftkv.cli.framework.connection import (
     Login,
+    Password,
     client_arguments,
     endpoints_of,
-    read_password_file,
+    follow_password_file,
     warn_about_env_file,
     with_environment,
 )
@@ -142,14 +143,15 @@ def _client(flags: ParsedArgs) -> AsyncClient:
 def _login(args: ParsedArgs) -> Login:
     """Never prompts, because a service has no terminal. Raises StartError."""
     name, colon, own_password = args["user"].partition(":")
-    password = own_password if colon else args["password"]
+    password: Password = own_password if colon else args["password"]
     if args.has("password-file"):
-        password = read_password_file(args["password-file"])
+        password = follow_password_file(args["password-file"])
         if not name:
             write_stderr("raftkv: --password-file has no effect without --user\n")
-    if name and not password:
+    login = Login(name, password) if name else Login(None, None)
+    if name and not login.current_password():
         raise UsageError("--user: the password is missing", _PASSWORD_HINT)
-    return Login(name, password) if name else Login(None, None)
+    return login
 
 
 # --- list and verify --------------------------------------------------------------------------------------------------

@@ -9,7 +9,7 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from raftkv.cli.commands.other_cluster import new_prefix_of, other_client_arguments
-from raftkv.cli.framework.connection import Login, client_arguments, login_of, read_password_file
+from raftkv.cli.framework.connection import Login, Password, client_arguments, follow_password_file, login_of
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError, failing_on_closed_output
 from raftkv.cli.framework.program import EXIT_INTERRUPTED
 from raftkv.cli.output.import_progress import display_for, show
@@ -55,12 +55,12 @@ def import_cluster(session: Session) -> int:
 def _login(session: Session) -> Login:
     file = session.flag("password-file")
     name = session.flag("user").partition(":")[0]
-    return Login(name or None, read_password_file(file)) if file else login_of(session.args)
+    return Login(name or None, follow_password_file(file)) if file else login_of(session.args)
 
 
-def _from_password(session: Session) -> str | None:
+def _from_password(session: Session) -> Password | None:
     file = session.flag("from-password-file")
-    return read_password_file(file) if file else session.flag("from-password") or os.environ.get(FROM_PASSWORD)
+    return follow_password_file(file) if file else session.flag("from-password") or os.environ.get(FROM_PASSWORD)
 
 
 async def _run(

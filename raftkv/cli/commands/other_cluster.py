@@ -6,7 +6,7 @@ import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from raftkv.cli.framework.connection import ask_password
+from raftkv.cli.framework.connection import Password, ask_password
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError
 
 if TYPE_CHECKING:
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def other_client_arguments(
-    session: Session, side: str, addresses: Sequence[str], password: str | None, *, verify: bool = True
+    session: Session, side: str, addresses: Sequence[str], password: Password | None, *, verify: bool = True
 ) -> dict[str, Any]:
     """The keyword arguments of Client and AsyncClient. `side`: the prefix of the flags. Raises CommandError."""
     user = session.flag(f"{side}-user") or None

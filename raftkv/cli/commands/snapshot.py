@@ -173,7 +173,8 @@ def _credentials(flags: ParsedArgs, args: ParsedArgs) -> Credentials | None:
         raise UsageError("--password needs --user")
     if ":" in args["user"]:  # ETCDCTL_USER=NAME:PASSWORD overrides ETCDCTL_PASSWORD
         args = args.with_values({**args.values, "password": flags["password"]})
-    user, password = login_of(args)
+    login = login_of(args)
+    user, password = login.user, login.current_password()
     if user is None or password is None:
         return None
     if os.fsencode(user + password).decode(errors="replace") != user + password:

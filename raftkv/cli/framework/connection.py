@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -151,9 +152,16 @@ def _discover(args: ParsedArgs) -> tuple[str, ...]:
 # --- login ------------------------------------------------------------------------------------------------------------
 
 
+Password = str | Callable[[], str]
+"""A function is called at each login."""
+
+
 class Login(NamedTuple):
     user: str | None
-    password: str | None
+    password: Password | None
+
+    def current_password(self) -> str | None:
+        return self.password() if callable(self.password) else self.password
 
 
 def login_of(args: ParsedArgs) -> Login:
@@ -177,15 +185,25 @@ def login_with_file(args: ParsedArgs) -> Login:
         return login_of(args)
     if not args["user"]:
         raise ArgumentError("--password-file needs --user", code=EXIT_BAD_ARGUMENTS)
-    return Login(args["user"], read_password_file(args["password-file"]))
+    return Login(args["user"], follow_password_file(args["password-file"]))
 
 
-def read_password_file(file: str) -> str:
-    """The first line of the file. Raises ArgumentError."""
+def follow_password_file(file: str) -> Callable[[], str]:
+    """A function that returns the first line of the file, read again: a command may outlive a change of the password.
+    It keeps the last one if the file is a pipe, or is missing or empty while it is replaced. Raises ArgumentError."""
     try:
-        return read_password(file)
+        password = read_password(file)
     except ValueError as failure:
         raise ArgumentError(f"cannot read the password from {file}: {failure}", code=EXIT_BAD_ARGUMENTS) from None
+
+    def current() -> str:
+        nonlocal password
+        if os.path.isfile(file):
+            with suppress(ValueError):
+                password = read_password(file) or password
+        return password
+
+    return current
 
 
 def ask_password(prompt: str, instead: str) -> str:

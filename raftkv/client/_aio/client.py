@@ -64,7 +64,7 @@ class AsyncClient:
 
     `endpoints`: one or more members of a cluster, as `host:port`, `https://host:port` or `unix:///path`, in a list or a
     comma-separated string. The client uses the first one that responds.
-    `user`, `password`: or combined as `user="name:password"`.
+    `user`, `password`: or combined as `user="name:password"`. A function as `password` is called at each login.
     `ca`, `cert`, `key`: PEM files for TLS: the trusted CA, and this client's certificate and key. With `ca` or `cert`,
     addresses without a scheme use https. `verify=False` accepts any server certificate.
     `timeout`: seconds that a call may take, including retries.
@@ -83,7 +83,7 @@ class AsyncClient:
         endpoints: str | Iterable[str] = DEFAULT_ENDPOINT,
         *,
         user: str | None = None,
-        password: str | None = None,
+        password: str | Callable[[], str] | None = None,
         ca: str | None = None,
         cert: str | None = None,
         key: str | None = None,
@@ -490,7 +490,7 @@ class AsyncClient:
         return AsyncElection(self._calls, name, ttl)
 
 
-def _credentials(user: str | None, password: str | None) -> Credentials | None:
+def _credentials(user: str | None, password: str | Callable[[], str] | None) -> Credentials | None:
     if user is None:
         if password is not None:
             raise ValueError("password requires user")

@@ -31,6 +31,8 @@ from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.service import TEXT_DEADLINE
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from google.protobuf.message import Message
 
     from raftkv.client._endpoints import Endpoint
@@ -52,7 +54,7 @@ _AUTH_NOT_ENABLED: Final = "etcdserver: authentication is not enabled"
 
 class Credentials(NamedTuple):
     user: str
-    password: str
+    password: str | Callable[[], str]
 
 
 class _Cancellable(Protocol):
@@ -266,6 +268,7 @@ class Calls:
         if cluster.credentials is None or (cluster.metadata != stale and not cluster.must_log_in):
             return
         user, password = cluster.credentials
+        password = password() if callable(password) else password
         request = rpc_pb2.AuthenticateRequest(name=user, password=password).SerializeToString()
         started = time.monotonic()
         target = cluster.member

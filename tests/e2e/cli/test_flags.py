@@ -1,10 +1,11 @@
 """Command lines are parsed as etcdctl parses them."""
 
+import os
 from pathlib import Path
 
 import pytest
 
-from raftkv.cli.framework.connection import GLOBAL, login_of, read_password_file, with_environment
+from raftkv.cli.framework.connection import GLOBAL, follow_password_file, login_of, with_environment
 from raftkv.cli.framework.failures import CommandError
 from raftkv.cli.framework.flags import DURATION, LIST, NUMBER, SWITCH, TEXT, Flag, ParsedArgs, by_name, read
 
@@ -124,4 +125,17 @@ def test_a_password_in_a_flag_wins_over_the_variables(
 def test_password_file_with_bom_and_crlf(tmp_path: Path) -> None:
     file = tmp_path / "password"
     file.write_bytes("\ufeffpässword\r\n".encode())
-    assert read_password_file(str(file)) == "pässword"
+    assert follow_password_file(str(file))() == "pässword"
+
+
+def test_a_password_file_is_followed_while_it_has_a_password(tmp_path: Path) -> None:
+    file = tmp_path / "password"
+    file.write_text("first\n")
+    current = follow_password_file(str(file))
+    for content, expected in ((b"second\n", "second"), (b"", "second"), (b"\xff", "second"), (b"third", "third")):
+        file.write_bytes(content)
+        assert current() == expected
+    file.unlink()
+    assert current() == "third"
+    os.mkfifo(file)  # opening it would block
+    assert current() == "third"
