@@ -356,12 +356,13 @@ groups:
       - alert: RaftkvBackupUnverified
         expr: >-
           raftkv_backup_verify_failed == 1
+          or raftkv_backup_expiry_blocked == 1
           or time() - raftkv_backup_verified_timestamp_seconds > 2 * (raftkv_backup_verify_interval_seconds > 0)
         for: 2h
         labels: {severity: warning}
         annotations:
           summary: A scheduled backup is not known to restore.
-          description: "The restore drill of {{ $labels.instance }} fails, or has not succeeded for two intervals."
+          description: "{{ $labels.instance }} cannot read a snapshot back, or its restore drill fails or is overdue."
           runbook: docs/operations/alerts.md#raftkvbackupunverified
 
   - name: raftkv.disk

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.commands.encryption import identities_of, recipients_of
 from raftkv.cli.commands.snapshot import new_member, restore_from
@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from raftkv.client import AsyncClient
     from raftkv.tools.backup.catalog import Generation
     from raftkv.tools.backup.replay import RestorePoint
+    from raftkv.tools.backup.targets import Target
 
 _STDOUT: Final = "-"
 _MAX_THREADS: Final = 16
@@ -100,7 +101,7 @@ def run(session: Session) -> None:
         setup.teardown(handlers)
     _say(f"The backup in {target} has everything up to revision {health.revision}.")
     if health.has_unchecked_base:
-        _say("Its snapshot could not be read back. Check it with `raftkv backup verify` where that is allowed.")
+        _say("Its snapshot could not be read back. Allow that, or no old file will expire.")
 
 
 def _check_drill_keys(args: ParsedArgs, recipients: Recipients) -> None:
@@ -157,7 +158,7 @@ def _login(args: ParsedArgs) -> Login:
 # --- list and verify --------------------------------------------------------------------------------------------------
 
 
-def _catalog(args: ParsedArgs) -> tuple[Any, list[Generation]]:
+def _catalog(args: ParsedArgs) -> tuple[Target, list[Generation]]:
     from raftkv.tools.backup.catalog import read_restorable
     from raftkv.tools.backup.targets import open_target
 
@@ -165,13 +166,33 @@ def _catalog(args: ParsedArgs) -> tuple[Any, list[Generation]]:
     return target, read_restorable(target)
 
 
-def _time(seconds: int) -> str:
+def time_text(seconds: int) -> str:
     return format_time(datetime.fromtimestamp(seconds, UTC)) if seconds else "unknown"
 
 
+def _left_behind(target: Target, generations: list[Generation]) -> list[str]:
+    """A paragraph for each last state but the newest, with the commands that restore and remove it."""
+    from raftkv.tools.backup.catalog import last_states
+
+    ends, paragraphs = last_states(generations), []
+    for end in ends[:-1]:
+        others = {each.name for each in ends if each is not end}
+        only_its = [each for each in generations if end.name in each.continued_by and not each.continued_by & others]
+        flags = " ".join(f"--history={each.name}" for each in (*only_its, end))
+        asks = "asks" if all(each.is_traced for each in ends) else "checks that, and may ask"
+        paragraphs.append(
+            f"No later history is known to continue {end.name}, so it never expires, and `restore` {asks} for "
+            f"--history.\nOnce you no longer need its data: raftkv backup remove {shlex.quote(str(target))} {flags}"
+        )
+    return paragraphs
+
+
 def list_ranges(session: Session) -> None:
+    from raftkv.tools.backup.catalog import last_states
+
     args = session.args
     target, generations = _catalog(args)
+    ends = {each.name for each in last_states(generations)}
     for generation in generations:
         for error in (*(each.error for each in generation.corrupt), generation.lost_later):
             if error is not None:
@@ -191,7 +212,8 @@ def list_ranges(session: Session) -> None:
                 "from_time": span.bases[0].made_s,
                 "to_revision": span.revision,
                 "to_time": span.complete_s,
-                "copies": [base._asdict() for base in span.bases],
+                "is_last_state": each.name in ends,
+                "copies": [{key: it for key, it in base._asdict().items() if key != "terms"} for base in span.bases],
                 "log_files": len(each.logs),
             }
             for each, span in spans
@@ -202,12 +224,16 @@ def list_ranges(session: Session) -> None:
         _say(f"{target} has no complete backup.")
     for each, span in spans:
         first, history = span.bases[0], f", history {each.name}" if len(generations) > 1 else ""
-        times = f"from {_time(first.made_s)} to {_time(span.complete_s)} or later"
+        times = f"from {time_text(first.made_s)} to {time_text(span.complete_s)} or later"
         _say(f"revisions {first.revision} to {span.revision}, {times}{history}")
+    for paragraph in _left_behind(target, generations):
+        write_stderr(f"{paragraph}\n")
 
 
 def verify(session: Session) -> None:
+    from raftkv.tools.backup.catalog import last_states
     from raftkv.system.scratch import remove_on_signal
+    from raftkv.tools.backup.tracing import trace
     from raftkv.tools.backup.verify import verify as verify_backup
 
     args = session.args
@@ -231,6 +257,16 @@ def verify(session: Session) -> None:
         _say("They are encrypted, and no key was checked. To check that yours can restore them, pass --identity.")
     if verified.restored:
         _say(f"Restored {verified.restored} of the snapshots and replayed the log after them: the state hashes match.")
+    trace(target, generations, args["work-dir"], identities)
+    for paragraph in _left_behind(target, generations):
+        _say(paragraph)
+    # Untraced ones do not count: most likely only a gap separates them, which cannot be shown without their key.
+    ends = [each for each in last_states(generations) if each.is_traced]
+    if args["max-age"] is not None and len(ends) > 1:
+        raise StartError(
+            f"the backup has {len(ends)} last states, so the age of the newest says nothing about your data",
+            "If the cluster has lost its data, restore it. Then remove the other histories, or move them elsewhere",
+        )
     if args["max-age"] is not None and age_s > args["max-age"]:
         raise StartError(f"the backup is {age_s:.0f} s old", "Check the logs of `raftkv backup run`")
     if args["max-age"] is not None and age_s < -args["max-age"]:
@@ -238,6 +274,20 @@ def verify(session: Session) -> None:
             f"the latest point of the backup is {-age_s:.0f} s in the future, so its age is not known",
             "A clock is or was wrong: on this machine, on a member, or on the host of `raftkv backup run`",
         )
+
+
+# --- remove -----------------------------------------------------------------------------------------------------------
+
+
+def remove(session: Session) -> None:
+    from raftkv.tools.backup.expiry import remove as remove_histories
+    from raftkv.tools.backup.targets import open_target
+
+    args = session.args
+    if not args["history"]:
+        raise UsageError("--history is missing", "`raftkv backup list` prints the histories that never expire")
+    files = remove_histories(open_target(args.positional[0]), args["history"])
+    _say(f"Removed {', '.join(dict.fromkeys(args['history']))}: {files:,} files.")
 
 
 # --- restore ----------------------------------------------------------------------------------------------------------
@@ -257,7 +307,7 @@ def restore_point(text: str | None) -> RestorePoint:
 
 
 def restore(session: Session) -> None:
-    from raftkv.system.scratch import remove_on_signal, scratch_directory
+    from raftkv.tools.backup.choice import choose
     from raftkv.tools.backup.replay import make_snapshot
 
     args = session.args
@@ -276,7 +326,6 @@ def restore(session: Session) -> None:
     if member is None:
         _warn_of_member_flags(args)
     target, generations = _catalog(args)
-    chosen = _chosen(generations, args.values.get("history"))
     remove_on_signal()
     file = None if member is not None or is_piped else Path(args["snapshot"])
     # Inside a data directory that exists: it may be a volume, and the only place with disk space or write access.
@@ -286,6 +335,7 @@ def restore(session: Session) -> None:
         scratch_directory("restore", output and scratch_parent(output)) as scratch,
     ):
         path = file if file and not recipients else scratch / "snapshot.db"
+        chosen = choose(target, generations, args.values.get("history"), wanted, scratch, identities, time_text)
         with progress_bar(args, "replaying") as progress:
             made = make_snapshot(target, chosen, wanted, path, progress, identities)
         if has_others and not made.is_final:
@@ -293,7 +343,9 @@ def restore(session: Session) -> None:
         if is_piped or recipients:
             _copy_snapshot(path, file or sys.stdout.fileno(), recipients)
         history = made.history if len(generations) > 1 else ""
-        details = (f", written {_time(made.time_s)}" if made.time_s else "") + (history and f", of history {history}")
+        details = (f", written {time_text(made.time_s)}" if made.time_s else "") + (
+            history and f", of history {history}"
+        )
         write = write_stderr if is_piped else write_stdout
         write(f"Revision {made.revision}{details}. {made.entries:,} log entries were applied.\n")
         if member is not None:
@@ -310,16 +362,6 @@ def _copy_snapshot(path: Path, destination: Path | int, recipients: Recipients) 
         writer.finish()
     finally:
         writer.discard()
-
-
-def _chosen(generations: list[Generation], history: str | None) -> list[Generation]:
-    if history is None:
-        return generations
-    for each in generations:
-        if each.name == history:
-            each.lost_later = None  # the user wants the end of this history, whatever came later
-            return [each]
-    raise StartError(f"the backup has no history {history!r}", "`raftkv backup list -o json` prints their names")
 
 
 def _warn_of_member_flags(args: ParsedArgs) -> None:

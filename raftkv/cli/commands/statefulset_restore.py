@@ -8,7 +8,7 @@ import shutil
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from raftkv.cli.commands.backup import restore_point
+from raftkv.cli.commands.backup import restore_point, time_text
 from raftkv.cli.commands.encryption import identities_of
 from raftkv.cli.framework.connection import tls_for
 from raftkv.cli.framework.failures import translating_storage_errors
@@ -21,6 +21,7 @@ from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists, is_directory
 from raftkv.system.scratch import remove_on_signal, scratch_directory
 from raftkv.tools.backup.catalog import read_restorable
+from raftkv.tools.backup.choice import choose
 from raftkv.tools.backup.replay import make_snapshot
 from raftkv.tools.backup.targets import open_target
 from raftkv.tools.snapshot.save import save_offline
@@ -62,13 +63,15 @@ def _snapshot(args: ParsedArgs, scratch_file: Path) -> Path:
     is_member = exists(MemberPaths(path).member)
     if "://" in source or (is_directory(path) and not is_member):
         wanted, target = restore_point(args.values.get("to")), open_target(source)
-        made = make_snapshot(target, read_restorable(target), wanted, scratch_file, None, identities)
+        history, work_dir = args.values.get("history"), scratch_file.parent
+        chosen = choose(target, read_restorable(target), history, wanted, work_dir, identities, time_text)
+        made = make_snapshot(target, chosen, wanted, scratch_file, None, identities)
         write_stderr(f"Restoring revision {made.revision} of the backup.\n")
         return scratch_file
     if not exists(path):
         raise StartError(f"{source} does not exist", "Specify a snapshot, or the directory of a continuous backup")
-    if args.has("to"):
-        raise UsageError(f"--to is only for a continuous backup, which {source} is not")
+    for flag in filter(args.has, ("to", "history")):
+        raise UsageError(f"--{flag} is only for a continuous backup, which {source} is not")
     if is_member:
         copy = shutil.copytree(path, scratch_file.with_name("data"))  # opening it writes
         saved = save_offline(copy, None, scratch_file)

@@ -67,6 +67,14 @@ class Lineage:
             index, term = entry.index, entry.term
         return lineage
 
+    @classmethod
+    def of_starts(cls, starts: list[TermStart]) -> Lineage:
+        return cls(_encode(starts))
+
+    def starts(self) -> list[TermStart]:
+        """The records that are not inherited."""
+        return list(self._starts)
+
     def positions(self, applied: tuple[int, int]) -> list[tuple[int, int]]:
         """The (index, term) pairs that the store has certainly applied."""
         return _positions(self._starts, [], applied)
@@ -82,8 +90,7 @@ class Lineage:
                 del self._inherited[:1]
         self.is_changed, self.awaits_request = True, not entry.data
         if entry.data:
-            checksum = int(google_crc32c.value(entry.data[_NAME])) or 1
-            self._starts[-1] = self._starts[-1]._replace(first_request=checksum)
+            self._starts[-1] = self._starts[-1]._replace(first_request=request_checksum(entry))
 
     def encode(self) -> bytes:
         """The records that are not inherited, for `Meta.LINEAGE`."""
@@ -151,6 +158,11 @@ class Lineage:
             if each.first_request and each in theirs:
                 return ours[at + 1 :], theirs[theirs.index(each) + 1 :], True
         return ours, theirs, False
+
+
+def request_checksum(entry: Entry) -> int:
+    """For `TermStart.first_request`. 0 if the entry has no data."""
+    return (int(google_crc32c.value(entry.data[_NAME])) or 1) if entry.data else 0
 
 
 def _other_request(ours: list[TermStart], theirs: list[TermStart]) -> int:

@@ -9,6 +9,7 @@ from contextlib import aclosing
 from hashlib import file_digest, sha256
 from typing import TYPE_CHECKING
 
+from raftkv.state.apply.lineage import Lineage, TermStart
 from raftkv.state.mvcc import Store, times
 from raftkv.storage.backend import CorruptionError, Meta, store_info
 from raftkv.storage.backend.schema import unpack_u64
@@ -63,7 +64,13 @@ def describe(path: Path, generation: str, taken_s: int) -> Base:
         sha256=_sha256(path),
         name=f"{generation}/base-{info.consistent_index:020}-{secrets.token_hex(4)}.db",
         state_hash=state_hash,
+        terms=terms_of(path),
     )
+
+
+def terms_of(path: Path) -> tuple[TermStart, ...]:
+    """Those of a snapshot. Raises CorruptionError, OSError."""
+    return tuple(Lineage.load(store_info(path).lineage).starts())
 
 
 def encrypted(base: Base, path: Path, destination: Path, recipients: Recipients) -> Base:
@@ -99,12 +106,10 @@ def chunks(target: Target, base: Base, hint: str = "") -> Iterator[bytes]:
         raise CorruptBackup(f"{base.name} is corrupt: its SHA-256 does not match", hint)
 
 
-def read_back(target: Target, name: str, path: Path) -> None:
-    """Compare a stored base with the file that was uploaded. Raises CorruptBackup, TargetError, OSError."""
-    with path.open("rb") as file:
-        is_same = all(chunk == file.read(len(chunk)) for chunk in target.chunks(name)) and not file.read(1)
-    if not is_same:
-        raise CorruptBackup(f"{target} returns other bytes for {name} than were written")
+def read_back(target: Target, base: Base) -> None:
+    """Read all of a stored base. It needs no key. Raises CorruptBackup, TargetError."""
+    for _ in chunks(target, base):
+        pass
 
 
 def _sha256(path: Path) -> str:

@@ -4,6 +4,7 @@
         base-<index>-<random>.db                      a base snapshot that includes the entries up to <index>
         base-<index>-<random>.json                    its manifest; written once the base has been read back
         log-<first index>-<last index>                Raft log entries
+        term-<index>-<term>-<previous>-<request>      a mark: where a term or its first request is (terms.py)
         status-<number>.json                          up to when the backup is known to be complete; the highest counts
 
 A new generation starts unless the cluster proves that its log continues the old one (position.py). So two generations
@@ -11,6 +12,9 @@ may hold different data at the same revisions; the command line calls each one a
 from an earlier base and the entries after it. Files may overlap: two services may write to one target, and small files
 are merged into larger ones. No file is replaced, because a bucket may keep every version and limit their number.
 Releases up to 0.4.0 did replace their only status file, `status.json`.
+
+A later generation *continues* an earlier one if its cluster has applied all of that one's log, as after a mere gap. The
+end of a generation that none is proven to continue is a *last state*: nothing else in the backup may have its data.
 
 All files of a generation have the same encryption keys, unless release 0.3.0 changed them. A service with other keys
 starts a *successor*, whose log begins where the earlier one ended. Up to the successor's first base, that log is a
@@ -24,13 +28,14 @@ import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import groupby
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from raftkv.state.apply.lineage import TermStart
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup.errors import BackupError, CorruptBackup, TargetError
 from raftkv.tools.backup.position import Position
 from raftkv.tools.backup.targets.names import GENERATION, successor_suffix
+from raftkv.tools.backup.terms import TRACED, is_prefix, merged
 
 if TYPE_CHECKING:
     from raftkv.tools.backup.targets import Target
@@ -39,6 +44,7 @@ FORMAT: Final = 2
 """Format 1 stores no state hashes outside the contents, and one of its generations may mix two histories."""
 _LOG: Final = re.compile(GENERATION + r"/log-(?P<first>\d{20})-(?P<last>\d{20})")
 _BASE: Final = re.compile(GENERATION + r"/base-(?P<index>\d{20})-[0-9a-f]{8}\.(?P<kind>db|json)")
+_MARK: Final = re.compile(GENERATION + r"/term-(\d{20})-(\d{1,19})-(\d{1,19})-(\d{1,10})")
 _STATUS: Final = re.compile(GENERATION + r"/status(-(?P<number>\d{20}))?\.json")
 
 
@@ -64,6 +70,12 @@ class Base(NamedTuple):
     """The state hash at which its generation started. 0: unknown, in format 1."""
     encrypted_to: str = ""
     """Public keys, separated by spaces. Size and SHA-256 are then those of the encrypted file."""
+    terms: tuple[TermStart, ...] | None = None
+    """The last terms of its store. None: not recorded, up to release 0.7.0."""
+
+    @property
+    def manifest_name(self) -> str:
+        return f"{self.name.removesuffix('.db')}.json"
 
     @property
     def recipients(self) -> tuple[str, ...]:
@@ -134,9 +146,29 @@ class Generation:
     """The first generation of those that are linked as successors. They all record the same writes."""
     status_files: list[tuple[int, str]] = field(default_factory=list)
     """(number, name), ascending. The number of `status.json` is 0."""
+    marks: list[TermStart] = field(default_factory=list)
+    unfinished: list[Generation] = field(default_factory=list)
+    """Its successors that have no base. Their log can be restored only from this generation."""
+    continued_by: set[str] = field(default_factory=set)
+    """The generations that are proven to continue it."""
 
     def __post_init__(self) -> None:
         self.root = self.root or self.name
+
+    @property
+    def cluster_id(self) -> str:
+        """There must be a base."""
+        return self.bases[-1].cluster_id
+
+    @property
+    def is_traced(self) -> bool:
+        """Whether its terms were recorded. If not, it may have continuations that are not known."""
+        return TRACED in self.marks or any(base.terms is not None for base in self.bases)
+
+    def terms(self) -> list[TermStart]:
+        tip, marks = self.tip, [mark for each in (self, *self.unfinished) for mark in each.marks]
+        stored = [each for base in self.bases for each in base.terms or ()]
+        return merged(each for each in stored + marks if each.first_index <= tip)
 
     def chain(self, index: int) -> list[LogName]:
         """The files that have the entries after `index`, in order, up to the first gap. The bridge needs another key,
@@ -201,6 +233,11 @@ class Generation:
         return max(self.last_index, self.bases[-1].last_index)
 
     @property
+    def tip(self) -> int:
+        """Like `end`, but the log of an unfinished successor counts too."""
+        return max([self.end, *(each.last_index for each in self.unfinished)])
+
+    @property
     def has_gap(self) -> bool:
         """Whether log files are missing, so that some points in time cannot be restored. There must be a base."""
         return self.last_index > self.reach(self.bases[0].last_index)
@@ -209,10 +246,13 @@ class Generation:
         return time_s is not None and (self.bases[0].time or self.bases[0].taken) <= time_s <= self.complete_s
 
     def outlasts(self, later: Generation) -> bool:
-        """Whether it continued in parallel with a generation that started later, and has more of the log. If it had
-        stopped before, the cluster was rolled back, and the later generation is the valid one."""
+        """Whether it continued in parallel with a generation that started later, and has more of the log or is of
+        another cluster. If it had stopped before, the cluster was rolled back, and the later generation is the valid
+        one."""
         is_parallel = self.complete_s > later.bases[0].taken and self.complete_s >= later.complete_s
-        return self.end > later.end and (is_parallel or self.root == later.root)
+        if self.cluster_id != later.cluster_id:
+            return is_parallel
+        return self.end > later.end and (is_parallel or self.root == later.root or self.name in later.continued_by)
 
 
 def _chain(logs: Iterable[LogName], index: int) -> list[LogName]:
@@ -239,7 +279,7 @@ def read_catalog(target: Target) -> list[Generation]:
     # A listing is not atomic. If the service merges files meanwhile, it may have neither the small files nor the
     # merged one. Then the small files are in the first listing.
     for name in sorted({*names, *target.names()}):
-        match = _LOG.fullmatch(name) or _BASE.fullmatch(name) or _STATUS.fullmatch(name)
+        match = _LOG.fullmatch(name) or _BASE.fullmatch(name) or _STATUS.fullmatch(name) or _MARK.fullmatch(name)
         if match is None:
             continue
         generation = generations.setdefault(match["generation"], Generation(match["generation"]))
@@ -248,6 +288,8 @@ def read_catalog(target: Target) -> list[Generation]:
         elif match.re is _STATUS:
             generation.status = statuses.get(generation.name, generation.status)
             generation.status_files.append((int(match["number"] or 0), name))
+        elif match.re is _MARK:
+            generation.marks += _terms_of([[int(each) for each in match.groups()[1:]]]) or ()
         elif match["kind"] == "db":
             generation.stores.append((int(match["index"]), name))
         else:
@@ -264,6 +306,7 @@ def read_catalog(target: Target) -> list[Generation]:
         generation.status_files.sort()
     found = [generations[name] for name in sorted(generations)]
     _link_successors(found)
+    link_continuations(found)
     return found
 
 
@@ -297,7 +340,35 @@ def _link_successors(generations: Iterable[Generation]) -> None:
         if (previous := earlier.get(each.name.partition("-")[2])) is not None:
             each.root = previous.root
             previous.bridge += [log for log in each.logs if not each.bases or log.first <= each.bases[0].last_index]
+            if previous.bases and not each.bases:
+                previous.unfinished.append(each)
         earlier[successor_suffix(each.name)] = each
+
+
+def link_continuations(generations: Iterable[Generation]) -> None:
+    """Set `continued_by`. Neither the order of the names nor a higher revision proves anything."""
+    found = sorted(((each.tip, each.terms(), each) for each in generations if each.bases), key=lambda each: each[0])
+    for tip, terms, each in reversed(found):
+        for other_tip, other_terms, other in found:
+            if other_tip < tip or other is each or other.name in each.continued_by:
+                continue
+            has_terms = terms and other_terms and each.is_traced and other.is_traced
+            is_proven = is_prefix(terms, tip, other_terms, other_tip) if has_terms else each.root == other.root
+            if is_proven and each.cluster_id == other.cluster_id:
+                # A store has only its last terms, so a proof may lead through the generations in between.
+                each.continued_by |= {other.name, *other.continued_by} - {each.name}
+
+
+def last_states(generations: Sequence[Generation]) -> list[Generation]:
+    """Those that no other continues. Of several with the same end, the last. `generations`: as from `restorable`."""
+    return [
+        each
+        for at, each in enumerate(generations)
+        if not any(
+            other.name in each.continued_by and (other_at > at or each.name not in other.continued_by)
+            for other_at, other in enumerate(generations)
+        )
+    ]
 
 
 def read_restorable(target: Target) -> list[Generation]:
@@ -374,9 +445,20 @@ def _base_of(found: dict[str, Any], name: str) -> Base:
     defaults = Base._field_defaults if found.get("format") == 1 else {}
     fields: dict[str, Any] = defaults | found | {"name": f"{name.removesuffix('.json')}.db"}
     for each in Base._fields:
-        if type(fields.get(each)) is not expected.get(each, int):
+        if each != "terms" and type(fields.get(each)) is not expected.get(each, int):
             raise CorruptBackup(f"{name} is corrupt: it has no {each}")
+    fields["terms"] = _terms_of(found.get("terms"))
     return Base(**{each: fields[each] for each in Base._fields})
+
+
+def _terms_of(found: Any) -> tuple[TermStart, ...] | None:
+    """None unless they are well-formed. A restore does not depend on them."""
+    try:
+        terms = tuple(TermStart(*each) for each in found)
+    except TypeError:
+        return None
+    numbers = (pair for each in terms for pair in zip(each, (64, 64, 64, 32), strict=True))
+    return terms if all(type(number) is int and 0 <= number < 1 << bits for number, bits in numbers) else None
 
 
 # --- what a restore needs ---------------------------------------------------------------------------------------------
@@ -395,7 +477,7 @@ def plan(generations: Sequence[Generation], *, revision: int | None = None, time
     later: Base | None = None
     for at, generation in reversed(list(enumerate(generations))):
         is_earlier = time_s is not None and time_s < generation.bases[0].taken
-        went_back = any(each.revision > generation.bases[0].revision for each in generations[:at])
+        went_back = at > 0 and generation.name not in generations[at - 1].continued_by
         if is_earlier and (went_back or any(each.has_time(time_s) for each in generations[:at])):
             # If the cluster was rolled back in between, this generation lacks the writes up to that time.
             later = generation.bases[0]
@@ -409,58 +491,3 @@ def plan(generations: Sequence[Generation], *, revision: int | None = None, time
                 return Plan(generation, base, later)
             later = base
     return None
-
-
-# --- what is no longer needed -----------------------------------------------------------------------------------------
-
-
-def expired(generations: Sequence[Generation], before_s: int) -> list[str]:
-    """The files that no restore since `before_s` needs, the oldest first. A manifest comes before the files that it
-    needs, so every base that is left can be restored if the deletion stops early."""
-    stores = {name for generation in generations for _, name in generation.stores}
-    old = {
-        generation.name: [base for base in generation.bases if base.made_s <= before_s and base.name in stores]
-        for generation in generations
-    }
-    if not any(old.values()):
-        return []
-    newest_s, newest = max((base.made_s, name) for name, bases in old.items() for base in bases)
-    names: list[str] = []
-    for generation in generations:
-        # An earlier generation may still be active: two services may have started one each.
-        ended = generation.complete_s < newest_s if generation.bases else generation.name < newest
-        is_over = ended and generation.name != newest
-        # The base at which the retention period starts. In an idle cluster several have the same index.
-        oldest, oldest_s = max(((base.last_index, base.made_s) for base in old[generation.name]), default=(-1, 0))
-        gone = [base for base in generation.bases if is_over or (base.last_index, base.made_s) < (oldest, oldest_s)]
-        unused = {base.name for base in gone}
-        # (index, order at that index, name)
-        files = [(each.last, 0, each.name) for each in generation.logs if is_over or each.last <= oldest]
-        files += [(base.last_index, 1, f"{base.name.removesuffix('.db')}.json") for base in gone]
-        files += [(each.last_index, 1, each.name) for each in generation.corrupt if is_over or each.last_index < oldest]
-        files += [(index, 2, name) for index, name in generation.stores if is_over or index < oldest or name in unused]
-        names += [name for _, _, name in sorted(files)]
-        if is_over:
-            names += [name for _, name in generation.status_files]
-    return names
-
-
-def delete_expired(target: Target, generations: Sequence[Generation], before_s: int) -> None:
-    """Delete as many of the expired files and outdated statuses as the target allows: it may lock them for longer. A
-    manifest that stays keeps the files after it, or its generation would have a gap. Raises the first TargetError at
-    the end."""
-    failures: list[TargetError] = []
-    for _, names in groupby(expired(generations, before_s), lambda name: name.partition("/")[0]):
-        for is_manifest, group in groupby(names, lambda name: name.endswith(".json")):
-            try:
-                target.delete(list(group))
-            except TargetError as failure:
-                failures.append(failure)
-                if is_manifest:
-                    break
-    try:
-        target.delete([name for each in generations for number, name in each.status_files[:-1] if number])
-    except TargetError as failure:
-        failures.append(failure)
-    if failures:
-        raise failures[0]

@@ -30,6 +30,7 @@ _FAMILIES: Final = (
     gauge("raftkv_backup_verify_interval_seconds", "Interval between restore drills; 0 if none are scheduled."),
     gauge("raftkv_backup_verified_timestamp_seconds", "When the last successful restore drill started; 0 if none did."),
     gauge("raftkv_backup_verify_failed", "1 if the last restore drill failed."),
+    gauge("raftkv_backup_expiry_blocked", "1 if old files are kept because their replacement cannot be read back."),
 )
 
 
@@ -50,6 +51,7 @@ class Health:
             "raftkv_backup_verify_interval_seconds": lambda: self.verify_every_s,
             "raftkv_backup_verified_timestamp_seconds": lambda: self.verified_s,
             "raftkv_backup_verify_failed": lambda: int(self.verify_failed),
+            "raftkv_backup_expiry_blocked": lambda: int(bool(self.expiry_problem)),
         }
         self._exposition: Final = Exposition(_FAMILIES, readers)
         self.cluster_id = ""
@@ -73,6 +75,8 @@ class Health:
         self.verified_s = 0
         """When the last successful restore drill started."""
         self.verify_failed = False
+        self.expiry_problem = ""
+        """Why old files are kept, and what to do."""
 
     @property
     def behind_s(self) -> float:
@@ -80,7 +84,7 @@ class Health:
 
     @property
     def is_healthy(self) -> bool:
-        return self.behind_s < HEALTHY_S + self.every_s
+        return self.behind_s < HEALTHY_S + self.every_s and not self.expiry_problem
 
     def metrics(self) -> str:
         return "".join(self._exposition.chunks())
@@ -96,7 +100,8 @@ def serve_health(health: Health, address: str) -> ThreadingHTTPServer:
             if self.path == "/metrics":
                 self._respond(200, health.metrics())
             elif self.path == "/health":
-                self._respond(200 if health.is_healthy else 503, f"the backup is {health.behind_s:.0f} s behind\n")
+                lines = filter(None, (f"the backup is {health.behind_s:.0f} s behind", health.expiry_problem))
+                self._respond(200 if health.is_healthy else 503, "".join(f"{each}\n" for each in lines))
             else:
                 self._respond(404, "not found; try /metrics or /health\n")
 

@@ -209,6 +209,17 @@ def replay_from(
             return first, replay.state
 
 
+def last_keys(target: Target, generation: Generation, work_dir: Path | None, identities: Identities) -> int:
+    """How many keys exist at the end of this generation. Raises BackupError, EncryptionError, BackendError, OSError."""
+    found = Plan(generation, generation.bases[-1], None)
+    with scratch_directory("replay", work_dir) as scratch:
+        found = found._replace(base=_fetch_base(target, found, scratch / "base", identities))
+        with closing(_open(target, found, RestorePoint(), scratch, identities)) as replay:
+            _replay_log(target, found, replay, None, identities)
+            _check_reached(replay, found)
+            return replay.keys
+
+
 def _open(target: Target, found: Plan, point: RestorePoint, directory: Path, identities: Identities) -> _Replay:
     """The base must be in the directory already."""
     Backend.open(directory / "store").close()
@@ -374,6 +385,10 @@ class _Replay:
     @property
     def revision(self) -> int:
         return self._store.current_revision
+
+    @property
+    def keys(self) -> int:
+        return self._store.live_keys
 
     @property
     def has_revision(self) -> bool:

@@ -7,7 +7,7 @@ These tasks share the state of one Service. The first two never wait for the oth
     _report_written    writes a status file, and updates the metrics
     _merge_files       merges small files into larger ones
     _take_bases        takes a snapshot for each new generation and every `base_every_s`, then deletes expired files
-    _expire_when_full  deletes expired files if a write finds no space
+    _expire_when_full  deletes expired files (expiry.py) if a write finds no space
     run                checks that no file is missing, and deletes expired files
 
 Another task may run restore drills (drill.py).
@@ -22,26 +22,30 @@ import asyncio
 import json
 import logging
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from functools import partial, reduce
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from raftkv.client import Code, EtcdError, PermissionDenied, Refused
-from raftkv.raft.codec import WireError
+from raftkv.raft.codec import WireError, decode_entries
 from raftkv.storage.backend import BackendError
 from raftkv.system.unnamed_file import unnamed_file
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup.bases import describe, encrypted, read_back, take_store
-from raftkv.tools.backup.catalog import Generation, Status, delete_expired, read_catalog, restorable, status_name
+from raftkv.tools.backup.catalog import Generation, Status, last_states, read_catalog, restorable, status_name
 from raftkv.tools.backup.errors import BackupError, CorruptBackup, TargetError, TargetForbidden, TargetFull
+from raftkv.tools.backup.expiry import Expiry
 from raftkv.tools.backup.position import Position, has_entry, has_state, open_log, position_after
 from raftkv.tools.backup.targets.names import generation_name, started_s
+from raftkv.tools.backup.terms import mark_name, marks_of
+from raftkv.tools.backup.tracing import trace
 
 if TYPE_CHECKING:
     from raftkv.client import AsyncClient
     from raftkv.pb import backup_pb2
+    from raftkv.state.apply.lineage import TermStart
     from raftkv.storage.encryption import Recipients
     from raftkv.tools.backup.catalog import Base
     from raftkv.tools.backup.health import Health
@@ -93,6 +97,12 @@ class _Heartbeat(NamedTuple):
     arrived_s: float
 
 
+def _marks_in(each: _Chunk) -> Iterable[TermStart]:
+    before, after = each.summary.before, each.summary.after
+    is_plain = before.term == after.term and before.batch  # nearly always, and then nothing is decoded
+    return () if is_plain else marks_of(before, decode_entries(each.chunk.entries))
+
+
 class Service:
     def __init__(
         self,
@@ -115,6 +125,11 @@ class Service:
         """Empty until a manifest or the log stream provides it."""
         self._generation = ""
         """The generation to which new entries are added."""
+        self._own = ""
+        """The last generation of this service that has a base. Files expire in it, and in those that it continues."""
+        self._expiry = Expiry(target)
+        self._has_surveyed = False
+        """Whether the other generations were compared with `_own` since its last base."""
         self._started_s = 0
         """When the newest generation started."""
         self._origin = 0
@@ -171,7 +186,7 @@ class Service:
 
     async def run(self, *, once: bool = False, drills: Callable[[], Coroutine[Any, Any, None]] | None = None) -> None:
         """Runs indefinitely, or with `once` until the backup has caught up. `drills` is started when it has caught
-        up. Raises BackupError if the target cannot be used for this cluster."""
+        up. Raises BackupError if the target or the cluster cannot be used."""
         if once:
             self._failures_left = MAX_FAILURES_ONCE
             self._schedule = self._schedule._replace(write_every_s=min(self._schedule.write_every_s, FIRST_PAUSE_S))
@@ -194,6 +209,8 @@ class Service:
                     await self._snapshotting.acquire()  # a snapshot that is due has started by now
                     for task in running:
                         task.cancel()
+                    if self._expiry.blocked is not None:
+                        raise self._expiry.blocked
                     return
                 if drills is not None:
                     tasks.create_task(drills())
@@ -221,12 +238,12 @@ class Service:
         if generations:
             self._started_s = started_s(generations[-1].name)
             self._health.verified_s = max(each.status.verified for each in generations)
-        found = restorable(generations)
+        found = [each for each in restorable(generations) if self._health.cluster_id in ("", each.cluster_id)]
         if not found:
             return
         newest = found[-1]
         first, base = newest.bases[0], newest.bases[-1]
-        self._cluster_id = base.cluster_id
+        self._cluster_id, self._own = base.cluster_id, newest.name
         if newest.is_format_1:
             return  # it may mix two histories already
         position = first.position
@@ -241,6 +258,8 @@ class Service:
                 return
         self._generation, self._position, self._base_index = newest.name, position, base.last_index
         self._origin, self._health.base_s = base.origin, base.taken
+        if base.recipients and base.terms is None:
+            self._health.base_s = 0  # only a new base can show its terms without the key
         if base.recipients != self._recipients:
             self._change_keys(base)
 
@@ -289,7 +308,8 @@ class Service:
         """Read one log stream. Returns if it needs a new generation. Raises EtcdError, WireError."""
         async with open_log(self._client, self._position.last_index, self._position.term) as chunks:
             first = await anext(chunks)
-            self._check_cluster(first)
+            if not await self._is_same_cluster(f"{first.cluster_id:x}"):
+                return
             if self._position.last_index and not await self._continues(position_after(first)):
                 reason = (
                     "the cluster was recreated or restored, or can no longer show that its log continues the backup"
@@ -323,14 +343,18 @@ class Service:
         self._generation, self._base_index = generation_name(self._started_s, follows), -1
         self._is_complete.clear()
 
-    def _check_cluster(self, chunk: backup_pb2.LogPiece) -> None:
-        cluster_id = f"{chunk.cluster_id:x}"
-        if self._cluster_id and cluster_id != self._cluster_id:
-            raise BackupError(
-                f"{self._target} has the backup of cluster {self._cluster_id}, but the members belong to {cluster_id}",
-                "Give each cluster a directory or a prefix of its own",
-            )
+    async def _is_same_cluster(self, cluster_id: str) -> bool:
+        """If not, switch to a generation of that cluster. A restore with a new token changes the id."""
+        before, is_first = self._cluster_id, not self._health.cluster_id
         self._cluster_id = self._health.cluster_id = cluster_id
+        if before in ("", cluster_id):
+            return True
+        _log.warning("backup target has another cluster's history", extra={"kv": {"its": before, "own": cluster_id}})
+        self._own, self._min_base_index = "", 0
+        self._begin_generation()
+        if is_first:
+            await self._find_end()  # the target may have an earlier one of this cluster too
+        return False
 
     async def _receive(self, chunk: backup_pb2.LogPiece) -> None:
         after = position_after(chunk)
@@ -411,6 +435,8 @@ class Service:
                 break
             chunks.append(each)
             size_bytes += len(each.chunk.entries)
+        for mark in (mark for each in chunks for mark in _marks_in(each)):
+            await self._put(mark_name(generation, mark), b"")
         written = await self._write_file(chunks)
         del self._waiting[: len(chunks)]
         self._count_waiting(-size_bytes)
@@ -469,9 +495,11 @@ class Service:
     async def _take_base(self) -> None:
         while (base := await self._upload_snapshot()) is None:
             await asyncio.sleep(FIRST_PAUSE_S)
-        await self._put(f"{base.name.removesuffix('.db')}.json", json.dumps(base._asdict()).encode())
+        await self._put(base.manifest_name, json.dumps(base._asdict()).encode())
         if base.name.partition("/")[0] == self._generation:
-            self._base_index = base.last_index
+            self._base_index, self._own = base.last_index, self._generation
+        self._has_surveyed = False
+        self._expiry.forget()
         self._health.base_s = base.taken
         fields = {"revision": base.revision, "size_bytes": base.size_bytes, "target": str(self._target)}
         _log.info("saved base snapshot", extra={"kv": fields})
@@ -494,26 +522,26 @@ class Service:
                         base = await asyncio.to_thread(encrypted, base, path, ciphertext, self._recipients)
                     stored = ciphertext if self._recipients else path
                     await self._put(base.name, stored)
-                    return base if await self._reads_back(base.name, stored) else None
+                    return base if await self._reads_back(base) else None
         except (EtcdError, BackendError, OSError) as failure:
             reason = str(failure)
         self._failed("take a snapshot", reason)
         return None
 
-    async def _reads_back(self, name: str, path: Path) -> bool:
+    async def _reads_back(self, base: Base) -> bool:
         """Whether this base may get its manifest. If not, it is deleted."""
         what = "read back the new snapshot"
         for is_last in (False, True):  # a server may show a new object late
             try:
-                await asyncio.to_thread(read_back, self._target, name, path)
+                await asyncio.to_thread(read_back, self._target, base)
             except TargetForbidden as rejection:
-                # A host that can write backups but not read them may be intended, and must still get them.
-                fields = {"reason": rejection.text, "remedy": "run `raftkv backup verify` with access to it"}
+                # A host that can write backups but not read them must still get them.
+                fields = {"reason": rejection.text, "remedy": "allow it, or no old file will expire"}
                 _log.warning("base snapshot may not be read back, so it is unchecked", extra={"kv": fields})
                 self._health.has_unchecked_base = True
             except BackupError as failure:
                 if is_last or self._failures_left == 1:
-                    await self._once("delete an unreadable snapshot", partial(self._target.delete, [name]))
+                    await self._once("delete an unreadable snapshot", partial(self._target.delete, [base.name]))
                 hint = failure.hint or "Repair the target, or back up to another one"
                 self._failed(what, f"{failure.text}. It does not count as a backup. {hint}")
                 if not is_last:
@@ -608,7 +636,25 @@ class Service:
     async def _delete_from(self, found: list[Generation]) -> None:
         # If one of the two clocks is ahead, the other one keeps the files. Times are whole seconds, rounded down.
         before_s = int(min(time.time(), self._confirmed.confirmed) - self._schedule.keep_s) - 1
-        await self._once("delete old files", lambda: delete_expired(self._target, found, before_s))
+        if not self._has_surveyed and any(each.name == self._own for each in found):
+            self._has_surveyed = True
+            await self._once("record the terms of earlier histories", partial(self._survey, found))
+        await self._once("delete old files", partial(self._expiry.delete, found, self._own, before_s))
+        blocked, what = self._expiry.blocked, "read back what replaces old files"
+        self._health.expiry_problem = "" if blocked is None else str(blocked)
+        if blocked is None:
+            self._recovered(what)
+        else:
+            self._log_failure(logging.ERROR, "backup cleanup failed, keeping the files", what, str(blocked))
+
+    def _survey(self, found: list[Generation]) -> None:
+        """Find out which generations this one continues, and report the others. Raises TargetError."""
+        for name in trace(self._target, found, self._work_dir):
+            self._target.put(name, b"")
+        ends = last_states(restorable(found))
+        if len(ends) > 1:
+            fields = {"histories": " ".join(each.name for each in ends), "remedy": "see `raftkv backup list`"}
+            _log.warning("backup has several last states, which never expire", extra={"kv": fields})
 
     # --- failures -----------------------------------------------------------------------------------------------------
 

@@ -54,7 +54,8 @@ def verify(
     Raises CorruptBackup, TargetError, EncryptionError; BackendError and OSError from the scratch space."""
     for each in read_catalog(target):
         if each.corrupt:
-            raise CorruptBackup(each.corrupt[0].error.text, _OTHERS_MAY_BE_GOOD)
+            removal = f"Its history never expires. To delete it: raftkv backup remove TARGET --history={each.name}"
+            raise CorruptBackup(each.corrupt[0].error.text, _OTHERS_MAY_BE_GOOD if each.bases else removal)
     checks_keys = full or bool(identities.files)
     for file in _files(generations):
         if checks_keys and isinstance(file, Base):

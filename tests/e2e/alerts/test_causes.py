@@ -577,6 +577,27 @@ def test_a_backup_does_not_restore(trial: Trial, backup: Backup) -> None:
     trial.has_ended()
 
 
+@fires("BackupUnverified warning")
+def test_old_files_of_a_backup_cannot_expire(trial: Trial, backup: Backup) -> None:
+    start_service(trial, backup, "--base-every=1s")
+    wait_until("there are several snapshots", lambda: len(list(Path(backup.target).glob("*/base-*.json"))) > 2)
+    backup.kill()
+    intact = {each: each.read_bytes() for each in Path(backup.target).glob("*/base-*.db")}
+    for base, data in intact.items():
+        base.write_bytes(data[:-1])
+    stopped_s = time.time()
+    wait_until("they are older than --keep", lambda: time.time() > stopped_s + 3)
+    port = start_service(trial, backup, "--keep=1s")
+    wait_for_metric(port, "raftkv_backup_expiry_blocked", 1)
+    trial.has_begun()
+    wait_for_increase(port, "raftkv_backup_confirmed_timestamp_seconds")
+    trial.persists(hours=4)
+    for base, data in intact.items():
+        base.write_bytes(data)
+    start_service(trial, backup, "--keep=1s")
+    trial.has_ended()
+
+
 # --- clients and TLS --------------------------------------------------------------------------------------------------
 
 

@@ -20,8 +20,9 @@ from raftkv.raft import Entry, EntryType
 from raftkv.raft.codec import encode_entries
 from raftkv.state.apply import encode_batch
 from raftkv.tools.backup import logfile
-from raftkv.tools.backup.catalog import Base, Generation, LogName, Status, expired, restorable
+from raftkv.tools.backup.catalog import Base, Generation, LogName, Status, restorable
 from raftkv.tools.backup.errors import BackupError, CorruptBackup
+from raftkv.tools.backup.expiry import expired
 from raftkv.tools.backup.health import Health
 from raftkv.tools.backup.position import Position
 from raftkv.tools.backup.service import Schedule, Service
@@ -111,8 +112,9 @@ async def test_a_snapshot_waits_until_the_log_up_to_it_is_written(ends):
 def test_snapshots_of_an_idle_cluster_expire_except_the_one_that_retention_needs():
     bases = [_base(7, taken_s) for taken_s in (10, 20, 30, 40)]
     generation = Generation("g", bases, stores=[(7, each.name) for each in bases])
-    assert expired([generation], 19) == []
-    assert expired([generation], 39) == [f"g/base-7-{at}.{kind}" for kind in ("json", "db") for at in (10, 20)]
+    assert expired([generation], "g", 19) == {}
+    names = [f"g/base-7-{at}.{kind}" for kind in ("json", "db") for at in (10, 20)]
+    assert expired([generation], "g", 39) == {bases[2]: names}
 
 
 def test_no_revision_in_a_gap_is_offered():
@@ -142,7 +144,7 @@ def test_a_revision_that_two_histories_have_is_restored_only_if_they_agree(raftk
     old, new = backup.listed()
     assert [(row["from_revision"], row["to_revision"]) for row in (old, new)] == [(1, 7), (3, 6)]
     assert re.findall(r"history (\S+)", backup.command("list")) == [old["history"], new["history"]]
-    assert backup.restored() == (6, histories.hashes[1][6])
+    assert backup.restored(f"--history={new['history']}") == (6, histories.hashes[1][6])
     assert backup.restored("--to=3") == (3, histories.hashes[0][3])
     assert backup.restored("--to=7") == (7, histories.hashes[0][7])
     backup.snapshot.unlink()
@@ -225,7 +227,7 @@ def test_a_mixed_backup_of_the_second_release_is_reported_and_restores_up_to_the
             backup.run_once()
         assert [(row["from_revision"], row["to_revision"]) for row in backup.listed()[1:]] == [(15, 17)]
         assert backup.listed()[0] == mixed
-        assert backup.restored() == (17, histories.hashes[1][17])
+        assert backup.restored(f"--history={backup.listed()[1]['history']}") == (17, histories.hashes[1][17])
     finally:
         server.kill9()
 

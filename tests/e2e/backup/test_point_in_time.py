@@ -225,7 +225,7 @@ def test_a_revision_that_only_the_log_of_the_old_cluster_has(backup: Backup, cli
     later = Path(backup.target) / "29991231T000000Z-00000000"
     shutil.copytree(base.parent, later, ignore=shutil.ignore_patterns("log-*", "status-*"))
     taken_s = int(time.time()) + 60
-    (later / base.name).write_text(json.dumps(json.loads(base.read_bytes()) | {"taken": taken_s}))
+    (later / base.name).write_text(json.dumps(json.loads(base.read_bytes()) | {"taken": taken_s, "terms": []}))
 
     assert backup.hash_at(str(revision), tmp_path / "s.db") == hashes_of(client, (revision,))[revision]
     rejected = backup.run("restore", f"--to={revision + 1}", f"--snapshot={tmp_path / 's.db'}")

@@ -48,7 +48,8 @@ class Scenario:
 
     def _newest(self) -> tuple[int, int] | None:
         rows = self.backup.listed()
-        return self.backup.restored() if rows and rows[-1]["to_revision"] == self.histories.revision else None
+        is_current = rows and rows[-1]["to_revision"] == self.histories.revision
+        return self.backup.restored(f"--history={rows[-1]['history']}") if is_current else None
 
     def write(self) -> None:
         for _ in range(self.random.randint(2, 4)):
@@ -56,19 +57,21 @@ class Scenario:
             self.catch_up()
 
     def idle(self) -> None:
-        """With a short window: old histories expire, and so must snapshots of an unchanged store."""
+        """With a short window: snapshots of an unchanged store must expire, and last states must not."""
         self.catch_up()
         self.backup.kill()
-        started_s = time.time()
+        started_s, kept = time.time(), [row for row in self.backup.listed()[:-1] if row["is_last_state"]]
         self.backup.start(base_every_s=0.5, keep_s=SHORT_KEEP_S)
 
         def has_expired() -> bool:
-            return min(row["from_time"] for row in self.backup.listed()) > started_s + 1
+            return self.backup.listed()[-1]["from_time"] > started_s + 1
 
         wait_until("snapshots of the idle cluster expire", has_expired, 60)
         self.backup.kill()
         self.kept_since = time.time() - SHORT_KEEP_S
-        assert self.backup.listed()[0]["from_time"] <= self.kept_since, "the retention period is intact"
+        rows = self.backup.listed()
+        assert rows[-1]["from_time"] <= self.kept_since, "the retention period is intact"
+        assert all(row in rows for row in kept)
 
     def kill_service(self) -> None:
         self.histories.write(self.random.randint(1, 4))
@@ -115,7 +118,11 @@ class Scenario:
         rows = self.backup.listed()
         for row in rows:
             self._check_row(row)
-        assert self.backup.restored()[0] == rows[-1]["to_revision"], "list names the newest revision"
+        if any(row["is_last_state"] for row in rows[:-1]):
+            with pytest.raises(BackupError, match="last states"):
+                self.backup.restored()
+        else:
+            assert self.backup.restored()[0] == rows[-1]["to_revision"], "list names the newest revision"
         self._check_without_history(rows, self.random.randint(1, rows[-1]["to_revision"]))
         for time_s, revision, hash_ in self.random.sample(self.promises, 2):
             if time_s >= self.kept_since:

@@ -243,3 +243,21 @@ def test_a_backup_is_restored_to_a_revision(
         check_restored(cluster, job(cluster, backup.target, f"--to={wanted}", **environ))
         with cluster.client() as restored:
             assert restored.get("point").value == b"wanted"
+
+
+def test_the_job_asks_for_the_history_of_an_emptied_cluster(tmp_path: Path, origin: Server) -> None:
+    (tmp_path / "claim").mkdir()
+    backup = Backup(str(tmp_path / "claim"), "", tmp_path)
+    emptied = Server(RAFTKV, tmp_path / "emptied").start()
+    try:
+        for each in (origin, emptied):
+            assert backup.run("run", "--once", f"--endpoints={each.endpoint}").returncode == 0
+    finally:
+        emptied.kill9()
+    wanted, empty = (row["history"] for row in json.loads(backup.run("list", "-o", "json").stdout))
+    with restoring(tmp_path, 1) as cluster:
+        cluster.scale(1)
+        asked = job(cluster, backup.target)
+        assert (asked.returncode, f"--history={empty}  0 keys".encode() in asked.stderr) == (1, True), asked.stderr
+        check_restored(cluster, job(cluster, backup.target, f"--history={wanted}"))
+        assert value(cluster, 0) == b"saved"

@@ -26,14 +26,13 @@ from raftkv.tools.backup.catalog import (
     Generation,
     LogName,
     Status,
-    delete_expired,
-    expired,
     plan,
     read_catalog,
     read_restorable,
     status_name,
 )
 from raftkv.tools.backup.errors import BackupError, CorruptBackup, TargetError
+from raftkv.tools.backup.expiry import Expiry
 from raftkv.tools.backup.position import Position
 from raftkv.tools.backup.replay import RestorePoint, _candidates, _check_reached, _correction_of, make_snapshot
 from raftkv.tools.backup.targets import Target, open_target
@@ -43,6 +42,7 @@ from tests.unit.tools.backup_support import (
     DAY_S,
     GENERATION,
     encode_log,
+    expired_names,
     log_name,
     make_generation,
     make_service,
@@ -92,7 +92,7 @@ async def test_the_newest_state_is_in_the_generation_that_continued_longest(
     target = open_target(str(tmp_path))
     names = GENERATION, GENERATION.replace("00Z", "01Z")
     for name, taken_s, last, confirmed_s in ((names[0], 10, 900, ended_s), (names[1], 40, 70, 60)):
-        put_base(target, 50, taken_s, name)
+        put_base(target, 50, taken_s, name, terms=None)
         chunk = backup_pb2.LogPiece(index=last - 1, entries=encode_entries([Entry(1, last)]))
         target.put(log_name(51, last, name), encode_log([chunk]))
         status = {"confirmed": confirmed_s, "last_index": last, "revision": last}
@@ -146,8 +146,8 @@ def test_a_time_without_writes_before_a_gap_is_restored() -> None:
 def test_expiry_keeps_what_the_retention_period_needs() -> None:
     old = make_generation(1, (10, 1), (50, 2), logs=((11, 60),))
     new = make_generation(3, (90, 3), (150, 4), logs=((91, 120), (121, 160)))
-    assert expired([old, new], DAY_S - 1) == []
-    names = expired([old, new], 4 * DAY_S)
+    assert expired_names([old, new], DAY_S - 1) == []
+    names = expired_names([old, new], 4 * DAY_S)
     assert {name.partition("/")[2] for name in names if name.startswith(new.name)} == {
         "base-90.json",
         "base-90.db",
@@ -155,7 +155,7 @@ def test_expiry_keeps_what_the_retention_period_needs() -> None:
     }
     assert sum(name.startswith(old.name) for name in names) == 5
     assert names.index(f"{new.name}/base-90.json") < names.index(f"{new.name}/base-90.db")
-    assert not [name for name in expired([old, new], 3 * DAY_S) if name.startswith(new.name)]
+    assert not [name for name in expired_names([old, new], 3 * DAY_S) if name.startswith(new.name)]
 
 
 @given(st.sets(st.integers(0, 13), max_size=3))
@@ -170,13 +170,14 @@ def test_locked_files_leave_no_gap_and_do_not_keep_older_ones(locked_at: set[int
             raise TargetError("locked")
 
     target: Any = SimpleNamespace(put=files.__setitem__, get=files.get, names=lambda: sorted(files), delete=delete)
+    target.chunks = lambda name: [files[name]]
     for index in (10, 20, 30, 40):
         put_base(target, index, index)
         files[log_name(index + 1, index + 5)] = files[log_name(index + 6, index + 10)] = b""
     by_age = list(files)
     locked = {by_age[at] for at in locked_at}
     with pytest.raises(TargetError) if locked & set(by_age[:12]) else nullcontext():
-        delete_expired(target, read_catalog(target), 40)
+        Expiry(target).delete(read_catalog(target), GENERATION, 40)
     [found] = read_catalog(target)
     assert not found.has_gap
     assert {base.name for base in found.bases} <= set(files)
@@ -189,20 +190,20 @@ def test_an_active_generation_is_kept_although_a_later_one_exists() -> None:
     """Two services started one generation each, and the second service stopped long ago."""
     alive = make_generation(1, (10, 1), (50, 5), (90, 12), (150, 20), logs=((11, 160),))
     ended = make_generation(2, (11, 1), (20, 2), logs=((12, 30),))
-    names = expired([alive, ended], 13 * DAY_S)
+    names = expired_names([alive, ended], 13 * DAY_S, alive)
     assert {name for name in names if name.startswith(alive.name)} == {
         f"{alive.name}/base-{index}.{kind}" for index in (10, 50) for kind in ("json", "db")
     }
     assert sum(name.startswith(ended.name) for name in names) == 5
-    assert not [name for name in expired([alive, ended], 4 * DAY_S) if name.startswith(alive.name)]
+    assert not [name for name in expired_names([alive, ended], 4 * DAY_S, alive) if name.startswith(alive.name)]
 
 
 def test_a_base_without_its_file_does_not_expire_earlier_ones() -> None:
     """A restore uses the earlier base and the log after it."""
     made = make_generation(1, (10, 1), (50, 5), (90, 12), logs=((11, 160),))
     made.stores.remove((50, made.bases[1].name))
-    assert expired([made], 6 * DAY_S) == []
-    assert {name[-12:] for name in expired([made], 13 * DAY_S) if name.endswith("json")} == {
+    assert expired_names([made], 6 * DAY_S) == []
+    assert {name[-12:] for name in expired_names([made], 13 * DAY_S) if name.endswith("json")} == {
         "base-10.json",
         "base-50.json",
     }
@@ -252,7 +253,7 @@ async def test_a_corrupt_manifest_does_not_hide_other_bases(tmp_path: Path) -> N
     assert service._position == Position(9, 3), "the service resumes"
     put_base(target, 8)
     [found] = read_catalog(target)
-    assert {name[-8:] for name in expired([found], DAY_S) if "00005-" in name} == {"000.json", "00000.db"}
+    assert {name[-8:] for name in expired_names([found], DAY_S) if "00005-" in name} == {"000.json", "00000.db"}
 
     # Without another base, the newest state is lost. An older state is never restored in its place.
     put_base(target, 20, generation=newer)
@@ -289,7 +290,7 @@ def test_only_the_last_status_counts_and_is_kept(tmp_path: Path) -> None:
         put_status(target, status_name(GENERATION, number), confirmed_s)
     found = read_catalog(target)
     assert found[0].status.confirmed == 20
-    delete_expired(target, found, 0)
+    Expiry(target).delete(found, GENERATION, 0)
     assert [each for each in target.names() if "status" in each] == [status_name(GENERATION, 10)]
 
 
@@ -311,7 +312,7 @@ def test_the_last_status_of_each_release_outlasts_expired_bases(tmp_path: Path) 
     kept = {f"{GENERATION}/status.json", status_name(GENERATION, 2)}
     for name in (status_name(GENERATION, 1), *kept):
         put_status(target, name, 20)
-    delete_expired(target, read_catalog(target), 10)
+    Expiry(target).delete(read_catalog(target), GENERATION, 10)
     assert len(read_catalog(target)[0].bases) == 1
     assert {each for each in target.names() if "status" in each} == kept
 

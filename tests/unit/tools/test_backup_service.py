@@ -28,7 +28,7 @@ from raftkv.raft.codec import decode_entries, encode_entries
 from raftkv.system.launcher.ports import free_port
 from raftkv.tools.backup import logfile
 from raftkv.tools.backup import service as service_module
-from raftkv.tools.backup.catalog import Base, Status, expired, read_catalog, status_name
+from raftkv.tools.backup.catalog import Base, Status, read_catalog, status_name
 from raftkv.tools.backup.errors import BackupError, TargetError, TargetForbidden, TargetFull
 from raftkv.tools.backup.health import HEALTHY_S, Health, serve_health
 from raftkv.tools.backup.position import Position
@@ -40,6 +40,7 @@ from tests.unit.tools.backup_support import (
     DAY_S,
     GENERATION,
     encode_log,
+    expired_names,
     log_name,
     make_generation,
     make_service,
@@ -52,14 +53,14 @@ async def test_a_wrong_service_clock_does_not_shorten_retention(tmp_path: Path) 
     started_s = int(time.time())
     made = make_generation(1, (10, 1), (50, 5), (90, 12), logs=((11, 160),))
     made.bases[1] = made.bases[1]._replace(taken=0)  # the machine had just started, and did not know the time yet
-    assert expired([made], 4 * DAY_S) == []
+    assert expired_names([made], 4 * DAY_S) == []
 
     target = open_target(str(tmp_path))
     for index, taken_s in ((1, started_s - DAY_S), (2, started_s - 60)):
         put_base(target, index, taken_s)
     service = make_service(target)
     service._schedule = service._schedule._replace(keep_s=DAY_S / 2)
-    service._confirmed = Status(started_s, 2, 7)
+    service._own, service._confirmed = GENERATION, Status(started_s, 2, 7)
     with pytest.MonkeyPatch.context() as wrong:
         wrong.setattr(service_module, "time", SimpleNamespace(time=lambda: started_s + 30 * DAY_S))
         await service._delete_expired()
@@ -118,7 +119,7 @@ async def test_under_load_one_file_is_written_per_interval() -> None:
 
     class Busy:
         def put(self, name: str, _data: bytes) -> None:
-            written.append(name)
+            written.extend([name] * ("/log-" in name))
             arrive()
 
     def arrive() -> None:
@@ -522,29 +523,40 @@ async def test_a_base_that_cannot_be_read_back_does_not_count(
 
 @pytest.mark.parametrize(
     ("failures", "uploads"),
-    [([TargetError("not yet")], 1), ([TargetError("lost")] * 2, 2), ([TargetForbidden("AccessDenied")] * 9, 1)],
-    ids=["it appears late", "it is lost once", "reading is forbidden"],
+    [([TargetError("not yet")], 1), ([TargetError("lost")] * 2, 2)],
+    ids=["it appears late", "it is lost once"],
 )
 async def test_reading_back_does_not_stop_a_working_backup(
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    caplog: pytest.LogCaptureFixture,
-    failures: list[TargetError],
-    uploads: int,
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failures: list[TargetError], uploads: int
 ) -> None:
     target = open_target(str(tmp_path))
     service = _service_with_a_due_base(target, monkeypatch)
-    put = Mock(wraps=target.put)
+    put, chunks, left = Mock(wraps=target.put), target.chunks, list(failures)
+
+    def read(name: str) -> Iterator[bytes]:
+        if left and name.endswith("3-00000000.db"):
+            raise left.pop()
+        return chunks(name)
+
     monkeypatch.setattr(target, "put", put)
-    monkeypatch.setattr(target, "chunks", Mock(side_effect=[*failures, iter([b"store"])]))
+    monkeypatch.setattr(target, "chunks", read)
     await service.run(once=True)
     assert [base.last_index for base in read_catalog(target)[0].bases] == [2, 3]
     assert sum(each.args[0].endswith(".db") for each in put.call_args_list) == uploads
-    assert (
-        ("it is unchecked" in caplog.text)
-        == service._health.has_unchecked_base
-        == isinstance(failures[0], TargetForbidden)
-    )
+    assert not service._health.has_unchecked_base
+
+
+async def test_a_target_that_forbids_reading_gets_new_bases_and_keeps_the_old_ones(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    target = open_target(str(tmp_path))
+    service = _service_with_a_due_base(target, monkeypatch)
+    monkeypatch.setattr(target, "chunks", Mock(side_effect=TargetForbidden("AccessDenied")))
+    with pytest.raises(BackupError, match=r"old files are kept, .*2-00000000.db.* cannot be read: AccessDenied"):
+        await service.run(once=True)
+    assert [base.last_index for base in read_catalog(target)[0].bases] == [1, 2, 3]
+    assert service._health.has_unchecked_base
+    assert not service._health.is_healthy
 
 
 async def test_unreadable_bases_are_retried_ever_less_often(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -554,7 +566,7 @@ async def test_unreadable_bases_are_retried_ever_less_often(monkeypatch: pytest.
     monkeypatch.setattr(service_module, "read_back", Mock(side_effect=TargetError("cannot read")))
     monkeypatch.setattr(asyncio, "sleep", sleep)
     for _ in range(6):
-        assert not await service._reads_back(f"{GENERATION}/base", tmp_path)
+        assert not await service._reads_back(make_generation(1, (7, 1)).bases[0])
     assert [each.args[0] for each in sleep.call_args_list] == [1, 2, 4, 8, 10, 10]
 
 
@@ -665,7 +677,7 @@ async def test_a_full_target_deletes_expired_files(tmp_path: Path, monkeypatch: 
     monkeypatch.setattr(target, "put", put_if_space)
     service = make_service(target)
     service._schedule, service._confirmed = Schedule(1, DAY_S, 7 * DAY_S), Status(now_s, 3, 7)
-    service._failures_left = 2 if once else None
+    service._own, service._failures_left = GENERATION, 2 if once else None
     expiring = asyncio.create_task(service._expire_when_full())
     async with asyncio.timeout(PATIENCE_S):
         await service._put(log_name(4, 4), b"log")

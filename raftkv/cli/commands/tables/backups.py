@@ -210,7 +210,7 @@ BACKUP: Final = Group(
 every day. If the member or TARGET fails, it switches to another member or retries.
 
 With authentication enabled it needs the root user. Put the password in ETCDCTL_PASSWORD or in a file: on the command
-line, every user of this machine could read it.""",
+line, every user of this machine could read it. The file is read again at each login.""",
             *CONNECTION_FLAGS,
             Flag("user", "user to log in as", TEXT, metavar="NAME"),
             GLOBAL["password"]._replace(is_hidden=True),
@@ -231,7 +231,7 @@ line, every user of this machine could read it.""",
             "list_ranges",
             "Print the revisions and times that can be restored",
             """The latest range comes last. If the cluster was recreated or restored, or the log has a gap, there are
-several histories, each with a name for `restore --history`.""",
+several histories, each with a name for `restore --history`. It also reports those that no later one continues.""",
             OUTPUT,
         ),
         _backup_command(
@@ -241,7 +241,8 @@ several histories, each with a name for `restore --history`.""",
             """It reads all files, verifies their checksums, and checks that each history is an unbroken chain. With
 --full it also restores every snapshot in scratch space, replays the log after it, and compares the state hashes with
 the members'. The exit code is 1 if anything is corrupt or missing, if a file needs another key than those of
---identity, or if the backup is older than --max-age.""",
+--identity, or if the backup is older than --max-age. That flag also fails it if the newest history does not continue
+an earlier one.""",
             Flag("full", "also restore everything, and compare the state hashes"),
             _WORK_DIR,
             Flag("max-age", "fail if the backup is older than this, such as 5m", _INTERVAL),
@@ -254,13 +255,24 @@ the members'. The exit code is 1 if anything is corrupt or missing, if a file ne
             """The member flags are those of `raftkv snapshot restore`.
 
 With --snapshot=FILE it only writes a snapshot of that point in time. Restore all members of a cluster from one such
-file, with `raftkv snapshot restore`.""",
+file, with `raftkv snapshot restore`.
+
+If the newest history does not continue an earlier one, as after the cluster was emptied, it needs --history or --to.
+Without them it prints the choices, each with its keys and times.""",
             Flag("to", "a revision, '10 minutes ago' or 2026-12-21T14:00Z (the latest)", TEXT, metavar="REVISION|TIME"),
             Flag("history", "one of the histories that `list` prints, if there are several", TEXT, metavar="NAME"),
             Flag("snapshot", "only write a snapshot file; - for standard output", TEXT, metavar="FILE"),
             identity_flag(),
             _encrypt_to("the file of --snapshot"),
             *RESTORE_FLAGS,
+        ),
+        _backup_command(
+            "remove",
+            "remove",
+            "Delete histories that do not expire",
+            """A history that no later one continues may have the only copy of its data, so it never expires.
+`list` prints the command. The service may keep running, and the newest history cannot be removed.""",
+            Flag("history", "a history to delete; may be repeated", REPEATED, metavar="NAME"),
         ),
     ),
     "The backup lags by seconds at most. Its TARGET is a directory or s3://BUCKET/PREFIX. For S3, set "

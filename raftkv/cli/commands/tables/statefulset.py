@@ -55,6 +55,7 @@ _RESTORE: Final = Command(
     "statefulset_restore:restore",
     (
         Flag("to", "for a backup: a revision or a time (the latest)", TEXT, metavar="REVISION|TIME"),
+        Flag("history", "for a backup: one of its histories (restore.history in the chart)", TEXT, metavar="NAME"),
         identity_flag(),
         Flag("endpoints", "client URLs of the members; required", LIST, metavar="HOST:PORT,..."),
         *TLS_FLAGS,

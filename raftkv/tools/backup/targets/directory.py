@@ -96,9 +96,8 @@ class DirectoryTarget:
         with self._explained("read"):
             return (self._root / name).read_bytes()
 
-    def chunks(self, name: str, start: int = 0) -> Iterator[bytes]:
+    def chunks(self, name: str) -> Iterator[bytes]:
         with self._explained("read"), (self._root / name).open("rb") as file:
-            file.seek(start)
             while chunk := file.read(_CHUNK_BYTES):
                 yield chunk
 
