@@ -93,7 +93,7 @@ wants_monitoring() { ! is_set COMPOSE_PROFILES || is_enabled prometheus; }
 not_running() { fail "the members are running, but $1 is not. Logs: $(typed logs "$1")"; }
 
 up() {
-  local size='' build='' is_new='' word endpoints='' urls=''
+  local size='' build='' word endpoints='' urls=''
   for word in "$@"; do
     case $word in
       3 | 5) size=$word ;;
@@ -108,7 +108,6 @@ up() {
   check_ports
   report_unread_files
   if [ -z "$(members -a)$(configured shared)$FOUND_MEMBER_DATA" ]; then
-    is_new=yes
     echo "cluster: $PROJECT starts empty$(projects_with_data | sed '/^'"$PROJECT"'$/d; s/.*/. & keeps its own data/' | tr -d '\n')" >&2
   fi
   if [ "$build" ]; then
@@ -118,7 +117,6 @@ up() {
     build_image
   fi
   check_settings
-  if [ "$is_new" ] && has_backup; then set_backup_aside || fail "the backup of the former cluster cannot be set aside"; fi
   # shellcheck disable=SC2046
   compose_files up -d --wait $(configured members) ||
     fail "the members are not ready. See '$(typed faults)' and '$(typed logs)'. If a port is taken, see Compose in docs/operations/troubleshooting.md"

@@ -5,7 +5,7 @@
 #   deploy/restore.sh backup.db FLAGS OF docker compose    for example -p blue -f deploy/compose.5.yaml
 #
 # First it creates the new data of every member, while the cluster keeps serving. Then it stops all members and starts
-# them with the new data. The old data stays in each volume, in a directory `before-...`, and so does a continuous backup.
+# them with the new data. The old data stays in each volume, in a directory `before-...`.
 #
 #   COMPOSE_PROJECT_NAME, COMPOSE, DOCKER   as for deploy/cluster.sh
 set -euo pipefail
@@ -86,7 +86,7 @@ done
 compose_files up -d --wait $MEMBERS ||
   fail "the members have the restored data, but are not ready. See '$(typed faults)' and '$(typed logs)'"
 RESTORE_CODE=0
-if has_backup && ! { set_backup_aside && start_backup; }; then
+if has_backup && ! start_backup; then
   echo "restore: the restored cluster is not backed up. Has root another password now? See: $(typed logs continuous-backup)" >&2
   RESTORE_CODE=1
 fi

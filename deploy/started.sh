@@ -218,8 +218,7 @@ in_volume() { # SERVICE STEP: with the settings of the service
 }
 
 has_backup() { [ "$(container continuous-backup)$(configured backup-elsewhere)" ] || has_volume continuous-backup; }
-set_backup_aside() { compose_files stop continuous-backup && in_volume continuous-backup set_backup_aside </dev/null; }
-# In a new container, which reads the password again, and is healthy only once it has caught up.
+# In a new container, which is healthy only once it has caught up.
 start_backup() { compose_files up -d --wait --no-deps --force-recreate continuous-backup; }
 
 # --- messages ---------------------------------------------------------------------------------------------------------

@@ -38,28 +38,15 @@ def clean(_stamp: str) -> None:
 
 def swap(stamp: str) -> None:
     new = (_NEW / "member").resolve(strict=True)
-    _set_aside("member", stamp)
+    if Path("member").exists():
+        Path(f"before-{stamp}").mkdir(exist_ok=True)
+        Path("member").rename(f"before-{stamp}/member")
     new.rename("member")
     clean(stamp)
 
 
-def set_backup_aside(stamp: str) -> None:
-    """For a new cluster. Its service would reject the backup, or hide it behind its own and let it expire."""
-    if _set_aside("[0-9]*Z-*", stamp):
-        print(f"The backup of the former cluster is now in before-{stamp}. To restore from it, see", file=sys.stderr)
-        print("'Back up continuously' in docs/operations/containers.md.", file=sys.stderr)
-
-
-def _set_aside(pattern: str, stamp: str) -> list[Path]:
-    found = sorted(Path().glob(pattern))
-    for each in found:
-        Path(f"before-{stamp}").mkdir(exist_ok=True)
-        each.rename(f"before-{stamp}/{each}")
-    return found
-
-
 if __name__ == "__main__":
-    steps = {each.__name__: each for each in (prepare, clean, swap, set_backup_aside)}
+    steps = {each.__name__: each for each in (prepare, clean, swap)}
     os.umask(0o077)
     try:
         os.chdir(os.environ.get("ETCD_DATA_DIR") or ".")

@@ -115,9 +115,9 @@ def test_a_continuous_backup_undoes_a_mistake_and_goes_on(three):
         assert three.cluster("faults") == "no faults"
         three.cluster("down -t 5")
         three.output("COMPOSE_PROFILES= deploy/cluster.sh up")
-        verify = "docker compose exec continuous-backup sh -c 'raftkv backup verify --full {}'"
-        for directory in (".", "before-*"):
-            assert "the state hashes match" in three.output(verify.format(directory))
+        verified = three.output("docker compose exec continuous-backup raftkv backup verify --full .")
+        assert "the state hashes match" in verified
+        assert verified.count("so it never expires") == 1
     finally:
         three.run("docker compose rm -sf continuous-backup; docker volume rm ${COMPOSE_PROJECT_NAME}_continuous-backup")
 
@@ -131,8 +131,10 @@ def test_a_backup_on_another_disk_outlives_all_volumes(tmp_path):
         checkout.output("mkdir -m 777 b && deploy/cluster.sh up && deploy/cluster.sh etcdctl put precious data")
         checkout.cluster("up")  # until the backup has caught up
         checkout.cluster("down -v -t 5")
-        before = re.search(r"former cluster is now in (before-\w+)", checkout.cluster("up"))[1]
-        checkout.output(f"docker compose run --rm -T continuous-backup backup restore {before} --snapshot=- >b.db")
+        checkout.cluster("up")
+        restore = "docker compose run --rm -T continuous-backup backup restore . --snapshot=-"
+        history = re.search(r"(--history=\S+)  1 key ", checkout.run(f"{restore} >b.db").stdout)[1]
+        checkout.output(f"{restore} {history} >b.db")
         checkout.output("deploy/restore.sh b.db")
         assert checkout.cluster("etcdctl get precious") == "precious\ndata"
         assert checkout.cluster("faults") == "no faults"
