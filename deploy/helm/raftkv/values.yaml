@@ -58,7 +58,7 @@ backup:
   persistence:
     size: 20Gi
     storageClass: ""
-    # Another name for the claim. A restored cluster needs a new one.
+    # Another name for the claim.
     name: ""
     existingClaim: ""
   s3:
@@ -78,6 +78,8 @@ restore:
   from: ""
   # A revision or a time of a continuous backup. Its end, if empty.
   to: ""
+  # One of the backup's histories. The restore asks for it if the newest does not continue an earlier one.
+  history: ""
   # As backup.s3.existingSecret.
   existingSecret: ""
   # For encrypted files: a Secret with an age private key under the key `identity`.

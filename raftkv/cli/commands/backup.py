@@ -231,8 +231,8 @@ def list_ranges(session: Session) -> None:
 
 
 def verify(session: Session) -> None:
-    from raftkv.tools.backup.catalog import last_states
     from raftkv.system.scratch import remove_on_signal
+    from raftkv.tools.backup.catalog import last_states
     from raftkv.tools.backup.tracing import trace
     from raftkv.tools.backup.verify import verify as verify_backup
 
@@ -307,6 +307,7 @@ def restore_point(text: str | None) -> RestorePoint:
 
 
 def restore(session: Session) -> None:
+    from raftkv.system.scratch import remove_on_signal, scratch_directory
     from raftkv.tools.backup.choice import choose
     from raftkv.tools.backup.replay import make_snapshot
 

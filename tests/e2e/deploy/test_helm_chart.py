@@ -300,6 +300,28 @@ def test_the_source_of_a_restore_stays_text(to: str, text: str) -> None:
     assert objects.command("restore")[3:5] == ["/restore/a b$$", f"--to={text}"]
 
 
+def test_the_chosen_history_is_a_part_of_the_source() -> None:
+    history = "20261221T160000Z-1f2e3d4c"
+    objects = render(f"restore: {{from: 's3://a/b', history: {history}}}")
+    assert flags(objects, "restore")["--history"] == history
+    assert objects.settings()["RAFTKV_RESTORE_FROM"] == f"s3://a/b#{history}"
+
+
+@pytest.mark.parametrize("claim", [f"{NAME}-backup", "other"])
+def test_a_restore_from_the_claim_of_the_backup_runs_beside_its_pod(claim: str) -> None:
+    pods = render(f"backup: {{enabled: true}}\nrestore: {{from: 'pvc://{claim}/'}}").pods()
+    affinity = pods["restore"]["spec"].get("affinity", {}).get("podAffinity", {})
+    terms = affinity.get("requiredDuringSchedulingIgnoredDuringExecution", [])
+    expected = [] if claim == "other" else [pods["backup"]["metadata"]["labels"]]
+    assert [each["labelSelector"]["matchLabels"] for each in terms] == expected
+
+
+def test_the_backup_is_probed_but_never_killed() -> None:
+    [container] = render("backup: {enabled: true}").pods()["backup"]["spec"]["containers"]
+    assert [name for name in container if name.endswith("Probe")] == ["readinessProbe"]
+    assert container["readinessProbe"]["httpGet"] == {"path": "/health", "port": container["ports"][0]["name"]}
+
+
 def test_the_restore_job_is_replaced_when_it_changes() -> None:
     jobs = [restore_job(render(f"{EVERY_POD}image: {{tag: {tag}}}", release="a" * 53)) for tag in "ab"]
     assert jobs[0]["metadata"]["name"] != jobs[1]["metadata"]["name"]

@@ -83,8 +83,8 @@ def variable(name: str, value: str) -> str:
         ("restore: {to: 5}", "restore.from"),
         ("backup: {enabled: true, s3: {existingSecret: a}}", "backup.s3.url"),
         ("backup: {enabled: true, s3: {url: s3://a}, persistence: {existingClaim: b}}", "Remove one"),
-        ("backup: {enabled: true}\nrestore: {from: pvc://db-raftkv-backup}", "backup.persistence.name"),
-        ("backup: {enabled: true, s3: {url: s3://a/b}}\nrestore: {from: s3://a/b/}", "backup.s3.url"),
+        ("restore: {history: 20261221T160000Z-1f2e3d4c}", "restore.from"),
+        ("restore: {from: s3://a/b, history: newest}", "history"),
     ],
 )
 def test_rejected(values: str, said: str) -> None:
@@ -104,7 +104,7 @@ def test_rejected(values: str, said: str) -> None:
         SECURE + variable("ALLOW_NONE_AUTHENTICATION", "no"),
         SECURE + variable("ETCD_CLIENT_CERT_AUTH", "false"),
         "backup: {enabled: true, persistence: {name: new}}\nrestore: {from: pvc://db-raftkv-backup/}",
-        "backup: {enabled: true, s3: {url: s3://a/b2}}\nrestore: {from: s3://a/b}",
+        "backup: {enabled: true, s3: {url: s3://a/b}}\nrestore: {from: s3://a/b}",
     ],
 )
 def test_accepted(values: str) -> None:

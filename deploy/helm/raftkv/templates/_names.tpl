@@ -59,7 +59,7 @@ http{{ if include "raftkv.tlsSecret" . }}s{{ end }}
 {{- end }}
 
 {{- define "raftkv.restoreFrom" -}}
-{{ .Values.restore.from }}{{ with include "raftkv.text" .Values.restore.to }}@{{ . }}{{ end }}
+{{ .Values.restore.from }}{{ with include "raftkv.text" .Values.restore.to }}@{{ . }}{{ end }}{{ with .Values.restore.history }}#{{ . }}{{ end }}
 {{- end }}
 
 {{/* Empty unless the backup goes to a volume. */}}

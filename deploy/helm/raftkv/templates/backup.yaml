@@ -21,7 +21,6 @@ spec:
       {{- include "raftkv.serviceAccount" . | nindent 6 }}
       {{- include "raftkv.toolPod" . | nindent 6 }}
       containers:
-        # Without probes: it retries by itself, and /health also fails while the cluster or the target is down.
         - name: backup
           {{- include "raftkv.container" . | nindent 10 }}
           command:
@@ -41,6 +40,10 @@ spec:
           {{- end }}
           ports:
             - {name: metrics, containerPort: 2381}
+          # No liveness probe: /health also fails while the target is down, and a restart would drop the buffered writes.
+          readinessProbe:
+            httpGet: {path: /health, port: metrics}
+            timeoutSeconds: 5
           {{- include "raftkv.toolResources" $backup.resources | nindent 10 }}
           terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:

@@ -125,10 +125,8 @@
 {{- if and (not $restore.from) (include "raftkv.text" $restore.to) }}
 {{- $problems = append $problems "restore.to is set, but there is nothing to restore. Set restore.from" }}
 {{- end }}
-{{- $source := printf "%s/" ($restore.from | default "" | trimSuffix "/") }}
-{{- $claim := include "raftkv.backupClaim" . }}
-{{- if and $backup.enabled (or (and $claim (hasPrefix (printf "pvc://%s/" $claim) $source)) (and $backup.s3.url (eq $source (printf "%s/" (trimSuffix "/" $backup.s3.url))))) }}
-{{- $problems = append $problems "restore.from is the target of the backup, but a restored cluster is a new one, and needs its own. Set another backup.persistence.name or backup.s3.url" }}
+{{- if and (not $restore.from) $restore.history }}
+{{- $problems = append $problems "restore.history is set, but there is nothing to restore. Set restore.from" }}
 {{- end }}
 
 {{- with $problems }}

@@ -17,7 +17,19 @@ template:
   spec:
     restartPolicy: Never
     {{- include "raftkv.serviceAccount" . | nindent 4 }}
+    {{- if and $claim (eq $claim (include "raftkv.backupClaim" .)) }}
+    {{- include "raftkv.pod" . | nindent 4 }}
+    # The backup's pod has the same volume, which may attach to only one node.
+    affinity:
+      podAffinity:
+        requiredDuringSchedulingIgnoredDuringExecution:
+          - topologyKey: kubernetes.io/hostname
+            labelSelector:
+              matchLabels:
+                {{- include "raftkv.selector" (dict "root" . "role" "backup") | nindent 16 }}
+    {{- else }}
     {{- include "raftkv.toolPod" . | nindent 4 }}
+    {{- end }}
     containers:
       - name: restore
         {{- include "raftkv.container" . | nindent 8 }}
@@ -28,6 +40,9 @@ template:
           - {{ include "raftkv.argument" $source }}
           {{- with include "raftkv.text" $restore.to }}
           - {{ printf "--to=%s" . | include "raftkv.argument" }}
+          {{- end }}
+          {{- with $restore.history }}
+          - --history={{ . }}
           {{- end }}
           {{- if $restore.identitySecret }}
           - --identity=/etc/raftkv/identity/identity
