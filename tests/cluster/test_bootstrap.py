@@ -247,7 +247,7 @@ def test_last_survivor_forms_a_new_cluster_and_grows_again(cluster: Cluster) -> 
         cluster.members[number % 3].client.put(b"k%d" % number, b"v%d" % number)
     revision = cluster.wait_same_hash()
     survivor, *lost = cluster.members
-    before = survivor.client.hash_kv(revision)
+    before = survivor.client.range(b"k", b"l")
     cluster_id, survivor_id = before.header.cluster_id, survivor.id
     # etcd keeps only entries that the survivor knows to be committed, and a crash may lose the last commit index.
     last = [survivor.client.put(b"last").header.revision for _number in range(5)][-1]
@@ -261,12 +261,12 @@ def test_last_survivor_forms_a_new_cluster_and_grows_again(cluster: Cluster) -> 
     survivor.wait_serving()
     (record,) = cluster.wait_same_members()
     assert (record.ID, record.name) == (survivor_id, survivor.name)
-    after = survivor.client.hash_kv(revision)
-    assert (after.hash, after.header.cluster_id) == (before.hash, cluster_id)
+    after = survivor.client.range(b"k", b"l")
+    assert (after.kvs, after.header.cluster_id) == (before.kvs, cluster_id)
     if cluster.program.kind == "raftkv":
-        assert survivor.client.revision() == last
+        assert survivor.client.range(b"last").kvs[0].mod_revision == last
     now = survivor.client.put(b"alone").header.revision
-    assert revision < now <= last + 1
+    assert now > revision
 
     _crash(survivor)  # it remains a single-node cluster without the flag
     survivor.spawn()

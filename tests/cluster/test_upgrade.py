@@ -3,16 +3,19 @@
 import subprocess
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 import grpc
 import pytest
 
+from raftkv.client import Client
 from raftkv.config import load as load_config
 from raftkv.pb import rpc_pb2
 from raftkv.server.repair.conflict import has_conflict, record_conflict
 from raftkv.storage.backend.integrity import check_directory
 from tests.cluster.cluster_load import ClusterLoad, check_all_members_have, checked_registers
 from tests.cluster.load import History, value_of
+from tests.support.cli import run_raising
 from tests.support.cluster import Cluster, Member
 from tests.support.endpoints import client_of
 from tests.support.old_releases import FORMAT_1, FORMAT_2, PREVIOUS, Releases
@@ -77,6 +80,23 @@ def test_rolling_upgrade_under_load_loses_nothing(new_cluster: NewCluster, relea
         for member in cluster.members:
             member.wait_converted()
     check_all_members_have(cluster, history)
+
+
+def test_a_restore_that_the_previous_release_has_served_makes_no_jump_at_the_upgrade(
+    new_cluster: NewCluster, releases: Releases, tmp_path: Path
+) -> None:
+    """The members that are not upgraded yet would stop at it."""
+    source, backup = new_cluster(1).start(), tmp_path / "backup.db"
+    with Client(source.leader().endpoint, timeout=60) as client:
+        client.maintenance.snapshot(backup)
+    source.end()
+    cluster = new_cluster(3, program=releases(PREVIOUS), failover=True)
+    for member in cluster.members:
+        assert run_raising("snapshot", "restore", str(backup), *member.config().restore_flags()) == 0
+    revision = cluster.start().leader().client.put(b"k").header.revision
+    for member in cluster.members:
+        _upgrade(cluster, member)
+        assert cluster.wait_same_hash() == revision
 
 
 def test_emptied_first_member_rejoins_members_of_the_previous_release(

@@ -367,7 +367,7 @@ def _copy_snapshot(path: Path, destination: Path | int, recipients: Recipients) 
 
 def _warn_of_member_flags(args: ParsedArgs) -> None:
     """--snapshot does not create a member."""
-    unused = [f"--{flag.name}" for flag in RESTORE_FLAGS if args[flag.name]]
+    unused = [f"--{flag.name}" for flag in RESTORE_FLAGS if args.has(flag.name)]
     if unused:
         write_stderr(
             f"raftkv: --snapshot only writes the file. When you restore members from it, give {' and '.join(unused)} "

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.commands.backup import scratch_parent
-from raftkv.cli.commands.snapshot import member_config
-from raftkv.cli.commands.tables.backups import MEMBER_FLAGS
+from raftkv.cli.commands.snapshot import WILL_JUMP, new_member
+from raftkv.cli.commands.tables.backups import RESTORE_FLAGS
 from raftkv.cli.framework.failures import translating_storage_errors
 from raftkv.cli.framework.flags import see_help
 from raftkv.cli.framework.progress import progress_bar
@@ -34,7 +34,7 @@ _HELP: Final = see_help("salvage")
 def run(session: Session) -> None:
     """Raises StartError if nothing was written."""
     args, sources = session.args, _sources(session)
-    member = _member(session)
+    member, bump = _member(session), args.values.get("bump-revision")
     output = Path(args["snapshot"]) if member is None else MemberPaths(member.data_dir).member
     if member is None and exists(output):
         raise StartError(f"{output} exists, and a salvage never overwrites data", "Pass a new file with --snapshot")
@@ -51,8 +51,8 @@ def run(session: Session) -> None:
             report = salvage_snapshot(sources, path, scratch, progress, disable_auth=args["disable-auth"])
         if member is not None:
             with progress_bar(args, "restoring") as progress:
-                restore(member, path, progress=progress)
-    write_stdout(_as_json(report) if args["output"] == "json" else _as_text(report, output, member))
+                restore(member, path, bump=bump, progress=progress)
+    write_stdout(_as_json(report) if args["output"] == "json" else _as_text(report, output, member, bump))
 
 
 def _sources(session: Session) -> list[Source]:
@@ -73,12 +73,12 @@ def _sources(session: Session) -> list[Source]:
 def _member(session: Session) -> Config | None:
     args = session.args
     if args.has("snapshot"):
-        if given := [f"--{flag.name}" for flag in MEMBER_FLAGS if args.has(flag.name)]:
+        if given := [f"--{flag.name}" for flag in RESTORE_FLAGS if args.has(flag.name)]:
             raise UsageError(f"--snapshot only writes a file, so {given[0]} does not apply", _HELP)
         return None
     if not args.has("data-dir"):
         raise UsageError("expected --data-dir for a new member, or --snapshot for a file", _HELP)
-    return member_config(args)
+    return new_member(args)
 
 
 def _as_json(report: Report) -> str:
@@ -96,7 +96,7 @@ def _as_json(report: Report) -> str:
     return json.dumps(fields) + "\n"
 
 
-def _as_text(report: Report, output: Path, member: Config | None) -> str:
+def _as_text(report: Report, output: Path, member: Config | None, bump: int | None) -> str:
     losses = report.losses
     lines = [f"Salvaged {report.live_keys:,} keys at revision {report.revision}."]
     for label, keys in (("Lost key", losses.keys), ("Possibly outdated or deleted key", losses.unconfirmed_keys)):
@@ -104,15 +104,16 @@ def _as_text(report: Report, output: Path, member: Config | None) -> str:
     if losses.entries:
         lines.append(f"Lost log entries: {losses.entries:,}. Their puts and deletes are missing from the result.")
     lines += [f"Warning: {visible_line(each)}." for each in losses.problems]
-    if losses.history_before and member is None:
-        lines.append(f"History is compacted up to revision {losses.history_before}.")
+    if member is not None and bump is None:
+        lines.append(WILL_JUMP)
+    elif losses.history_before:
+        lines.append(f"History is compacted up to revision {losses.history_before}, so its watchers will list again.")
     if not any(losses.rank):
         lines.append("Nothing that these sources had is lost.")
     if member is None:
         lines.append("Restore every member from it, with its usual settings but a new --data-dir (and --wal-dir):")
         lines.append(f"raftkv snapshot restore {shlex.quote(str(output))}")
     else:
-        lines.append("When it starts, its revision jumps and its history is compacted, so clients list again.")
         lines.append("Start the new member with its usual settings, but with these directories:")
         flags = [f"--name={member.name}", f"--data-dir={member.data_dir}", f"--wal-dir={member.wal_dir}"]
         lines.append(shlex.join(["raftkv", "serve", *flags]))

@@ -43,6 +43,8 @@ if TYPE_CHECKING:
     from raftkv.tools.snapshot.restore import Restored
     from raftkv.tools.snapshot.save import SavedOffline, SnapshotStatus
 
+WILL_JUMP: Final = "When the cluster starts, its revision jumps and its history is compacted, so clients list again."
+
 
 def _file_of(args: ParsedArgs) -> Path | None:
     """The FILE argument, or None for standard input or output. A Path could not distinguish - from ./-."""
@@ -381,19 +383,14 @@ def restore(session: Session) -> None:
 
 def new_member(args: ParsedArgs) -> Config:
     """The configuration of the member that the flags describe. Raises StartError if a restore would reject it."""
+    from raftkv.config import load
+    from raftkv.tools.snapshot.restore import check_new
+
     if bool(args["bump-revision"]) != args["mark-compacted"]:
         raise UsageError(
             "--bump-revision and --mark-compacted must be given together",
             "Without both, the revision jumps by itself. To keep revisions and history, pass only --bump-revision=0",
         )
-    return member_config(args)
-
-
-def member_config(args: ParsedArgs) -> Config:
-    """The same for a command that has only MEMBER_FLAGS."""
-    from raftkv.config import load
-    from raftkv.tools.snapshot.restore import check_new
-
     config = load([f"--{flag.name}={args[flag.name]}" for flag in MEMBER_FLAGS if args.has(flag.name)], {})
     check_new(config)
     return config
@@ -405,7 +402,7 @@ def restore_from(
     """Create a member from a snapshot. `same` completes the sentence "Restore the others ..."."""
     from raftkv.tools.snapshot.restore import restore as restore_member
 
-    config, bump = new_member(args), args["bump-revision"] if args.has("bump-revision") else None
+    config, bump = new_member(args), args.values.get("bump-revision")
     with (
         translating_storage_errors(f"cannot restore {file} to {config.data_dir}", "No partial data was left behind"),
         progress_bar(args, "restoring") as progress,
@@ -434,7 +431,7 @@ def _describe_restored(data_dir: Path, name: str, restored: Restored, bump: int 
     lines = [f"{data_dir} is now {identity}, {place}, at revision {restored.revision}{compacted}."]
     lines += _describe_log(restored.replayed)
     if bump is None:
-        lines.append("When the cluster starts, its revision jumps and its history is compacted, so clients list again.")
+        lines.append(WILL_JUMP)
     if restored.same_cluster:
         lines.append(
             "The new cluster has the same id as the one that the snapshot comes from. Stop all members of the old one, "

@@ -41,13 +41,13 @@ class Histories:
                 revision = client.put(f"k{self.revision % 5}", f"{len(self.hashes)}/{self.revision}").revision
                 self.hashes[-1][revision] = client.maintenance.hash_kv(revision).hash
 
-    def recreate(self, snapshot: Path | None = None, hashes: dict[int, int] | None = None) -> None:
-        """Empty, or restored from a snapshot of the history with these hashes."""
+    def recreate(self, snapshot: Path | None = None, hashes: dict[int, int] | None = None, *more: str) -> None:
+        """Empty, or restored from a snapshot of the history with these hashes, and with more flags."""
         self.server.kill9()
         shutil.rmtree(self.server.data_dir)
         if snapshot is not None:
             flags = [each for each in self.server.command() if each.startswith(("--name", "--data-dir", "--initial-"))]
-            assert run_raising("snapshot", "restore", str(snapshot), *flags) == 0
+            assert run_raising("snapshot", "restore", str(snapshot), *flags, *more) == 0
         self.server.start()
         self._record(hashes or {})
 

@@ -140,7 +140,7 @@ def test_a_revision_that_two_histories_have_is_restored_only_if_they_agree(raftk
         backup.run_once()
         if count == 6:
             backup.restored("--to=3")
-            histories.recreate(backup.snapshot, histories.hashes[0])
+            histories.recreate(backup.snapshot, histories.hashes[0], "--bump-revision=0")
     old, new = backup.listed()
     assert [(row["from_revision"], row["to_revision"]) for row in (old, new)] == [(1, 7), (3, 6)]
     assert re.findall(r"history (\S+)", backup.command("list")) == [old["history"], new["history"]]
@@ -156,6 +156,20 @@ def test_a_revision_that_two_histories_have_is_restored_only_if_they_agree(raftk
     assert backup.restored(f"--history={old['history']}") == (7, histories.hashes[0][7])
     with pytest.raises(StartError, match="has no history 'other'"):
         backup.restored("--history=other")
+
+
+def test_a_revision_within_a_jump_is_not_restored(raftkv_server, local_backup):
+    histories, backup = Histories(raftkv_server), local_backup
+    backup.run_once()
+    histories.write(3)
+    backup.run_once()
+    histories.force_new_cluster()
+    histories.write(1)
+    backup.run_once()
+    assert backup.restored("--to=4") == (4, histories.hashes[0][4])
+    assert backup.restored() == (histories.revision, histories.hashes[1][histories.revision])
+    with pytest.raises(BackupError, match="has skipped revision 5"):
+        backup.restored("--to=5")
 
 
 def _rewrite(path, change_summary=lambda summary: summary, state_hash=None):

@@ -98,13 +98,13 @@ class Scenario:
 
     def restore(self) -> None:
         row = self.random.choice(self.backup.listed())
-        to = self.random.randint(row["from_revision"], row["to_revision"])
+        to = self._revision_between(row["from_revision"], row["to_revision"])
         revision, hash_ = self.backup.restored(f"--history={row['history']}", f"--to={to}")
         hashes = next(each for each in self.histories.hashes if each.get(revision) == hash_)
         if self.random.random() < 0.5:
             self.catch_up()
             self.backup.restored(f"--history={row['history']}", f"--to={to}")
-        self.histories.recreate(self.backup.snapshot, hashes)
+        self.histories.recreate(self.backup.snapshot, hashes, *self.random.choice(((), ("--bump-revision=0",))))
         self.write()
 
     def force_new_cluster(self) -> None:
@@ -123,15 +123,20 @@ class Scenario:
                 self.backup.restored()
         else:
             assert self.backup.restored()[0] == rows[-1]["to_revision"], "list names the newest revision"
-        self._check_without_history(rows, self.random.randint(1, rows[-1]["to_revision"]))
+        self._check_without_history(rows, self._revision_between(1, rows[-1]["to_revision"]))
         for time_s, revision, hash_ in self.random.sample(self.promises, 2):
             if time_s >= self.kept_since:
                 assert (revision, hash_) in self._states(rows, revision), "nothing in the window is lost"
         self.backup.command("verify", "--full")
 
+    def _revision_between(self, first: int, last: int) -> int:
+        """One that a cluster has had: most numbers lie within a jump."""
+        revisions = {each for hashes in self.histories.hashes for each in hashes if first <= each <= last}
+        return self.random.choice(sorted(revisions))
+
     def _check_row(self, row: dict) -> None:
         first, last, history = row["from_revision"], row["to_revision"], f"--history={row['history']}"
-        revisions = sorted({first, self.random.randint(first, last), last})
+        revisions = sorted({first, self._revision_between(first, last), last})
         states = [self.backup.restored(history, f"--to={each}") for each in revisions]
         assert [revision for revision, _ in states] == revisions
         times = {datetime.fromtimestamp(row[each], UTC).isoformat() for each in ("from_time", "to_time")}

@@ -364,30 +364,16 @@ def test_status_of_a_missing_file(tmp_path: Path, capsys: Capture) -> None:
 # --- reports ----------------------------------------------------------------------------------------------------------
 
 
-_LEFT_OUT = (
-    "Without 2 entries at the end of the log: this member does not know whether they were committed. "
-    "A snapshot of a running member has all committed entries."
-)
-
-
 @pytest.mark.parametrize(
     ("saved", "lines"),
     [
-        (SavedOffline(4096, 9, 0, 0), ["Snapshot saved at f: 4,096 bytes, up to entry 9 of the log."]),
+        (SavedOffline(4096, 9, 0), ["Snapshot saved at f: 4,096 bytes, up to entry 9 of the log."]),
         (
-            SavedOffline(4096, 9, 1, 2),
+            SavedOffline(4096, 9, 1, last_term=4),
             [
                 "Snapshot saved at f: 4,096 bytes, up to entry 9 of the log.",
                 "Including 1 entry from the log that the store did not have yet.",
-                _LEFT_OUT,
-            ],
-        ),
-        (
-            SavedOffline(4096, 9, 0, 2, last_term=4),
-            [
-                "Snapshot saved at f: 4,096 bytes, up to entry 9 of the log.",
-                _LEFT_OUT,
-                "Its log ends in term 4 with entry 11.",
+                "Its log ends in term 4 with entry 9.",
             ],
         ),
     ],
@@ -396,24 +382,18 @@ def test_output_of_an_offline_save(saved: SavedOffline, lines: list[str]) -> Non
     assert _describe_offline("f", saved).splitlines() == lines
 
 
-_MISS_CHANGES = (
-    "Clients that have seen revisions after 8 would miss changes, Kubernetes in particular. For them, delete this "
-    "directory and restore with --bump-revision=1000000000 --mark-compacted."
-)
-
-
 def test_restore_report() -> None:
     alone = Restored(0xA, 0xC, (Member(0xA, ("http://a:1",)),), 8, -1, same_cluster=False)
-    assert _describe_restored(Path("d"), "m1", alone, "from the same file").splitlines() == [
+    assert _describe_restored(Path("d"), "m1", alone, None, "from the same file").splitlines() == [
         "d is now member a (m1) of cluster c, its only member, at revision 8.",
-        _MISS_CHANGES,
+        "When the cluster starts, its revision jumps and its history is compacted, so clients list again.",
         "Start it: raftkv serve --name=m1 --data-dir=d ...",
     ]
-    assert "--name='m 1' --data-dir='a b' ..." in _describe_restored(Path("a b"), "m 1", alone, "")  # for a shell
+    assert "--name='m 1' --data-dir='a b' ..." in _describe_restored(Path("a b"), "m 1", alone, 0, "")  # for a shell
     three = alone._replace(members=alone.members * 3, revision=1008, compacted_revision=1008, same_cluster=True)
-    text = _describe_restored(Path("d"), "m1", three, "from the same file")
+    text = _describe_restored(Path("d"), "m1", three, 1000, "from the same file")
     assert "cluster c, one of 3, at revision 1008, compacted at 1008." in text
-    assert "would miss changes" not in text
+    assert "jumps" not in text
     assert "Stop all members of the old one" in text
     assert "Restore the others from the same file, then start them all." in text
 

@@ -11,6 +11,7 @@ from contextlib import ExitStack
 import pytest
 
 from raftkv.cli.main import run
+from raftkv.client import Client
 from raftkv.client._io.dial import open_channel
 from raftkv.pb import rpc_pb2
 from raftkv.rpc.codes import Code
@@ -208,6 +209,14 @@ def test_the_next_member_takes_over_a_broken_download(serve, file):
     assert file.read_bytes() == snapshot_of(b"n")
 
 
+@pytest.mark.parametrize("consensus", [NO_LEADER, LEARNER])
+def test_the_python_client_moves_on_to_a_member_that_is_current(consensus, serve, file):
+    members = serve(snapshot_of(b"o"), consensus=consensus), serve(snapshot_of(b"n"))
+    with Client([each.endpoint for each in members], timeout=60) as client:
+        client.maintenance.snapshot(file)
+    assert file.read_bytes() == snapshot_of(b"n")
+
+
 @pytest.mark.parametrize("consensus", [NO_LEADER, LEARNER, HANGS])
 @pytest.mark.usefixtures("short_timeout")
 def test_without_confirmation_the_old_file_stays(consensus, serve, file, capsys):
@@ -217,19 +226,17 @@ def test_without_confirmation_the_old_file_stays(consensus, serve, file, capsys)
     assert file.read_bytes() == b"yesterday"
 
 
-@pytest.mark.parametrize(
-    ("name", "flags"), [("raftkv", ["--allow-stale"]), ("etcdctl", []), ("etcdctl", ["--user=root:right"])]
-)
+@pytest.mark.parametrize(("name", "flags"), [("raftkv", []), ("etcdctl", []), ("etcdctl", ["--user=root:right"])])
 @pytest.mark.usefixtures("short_timeout")
 def test_a_stale_snapshot_is_the_newest_one_and_has_a_warning(name, flags, serve, file, monkeypatch, capsys):
     monkeypatch.setattr("sys.argv", [name])
     old = serve(snapshot_of(b"o"), consensus=NO_LEADER, revision=2)
     new = serve(snapshot_of(b"n"), consensus=LEARNER, revision=9)
-    assert save(file, [old, new], "--format=raftkv", *flags) == 0
+    assert save(file, [old, new], "--format=raftkv", "--allow-stale", *flags) == 0
     assert file.read_bytes() == snapshot_of(b"n")
     warning = f"{name}: warning: the snapshot may lack acknowledged writes: {new.endpoint} was at revision 9"
     assert capsys.readouterr().err.startswith(warning)
-    assert save(file, [new], "--format=raftkv", "--allow-stale=false") == 1
+    assert save(file, [new], "--format=raftkv") == 1
 
 
 # --- timeouts ---------------------------------------------------------------------------------------------------------

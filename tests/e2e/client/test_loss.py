@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.client import AsyncClient, Client, ClusterRestored, LeaseLost, LockTimeout, Op
+from raftkv.client import AsyncClient, Client, ClusterRestored, Compacted, LeaseLost, LockTimeout, Op
 from tests.e2e.client.support import watchers
 from tests.support.grpc_proxy import grpc_proxy
 from tests.support.patience import EXPIRES_S
@@ -187,8 +187,15 @@ def test_lease_lives_behind_a_grpc_proxy(etcd_program: Program, endpoint: str, t
         assert not lock.is_lost
 
 
-@pytest.mark.parametrize("token", ["etcd-cluster", "another"])
-def test_restore_is_detected(raftkv_server: Server, tmp_path: Path, token: str) -> None:
+@pytest.mark.parametrize(
+    ("token", "more", "error", "text"),
+    [
+        ("etcd-cluster", [], Compacted, "has been compacted"),
+        ("etcd-cluster", ["--bump-revision=0"], ClusterRestored, "revision went back"),
+        ("another", [], ClusterRestored, "id changed"),
+    ],
+)
+def test_restore_is_detected(raftkv_server: Server, tmp_path: Path, token: str, more, error, text: str) -> None:
     """With the same token the cluster keeps its id, and only the revision shows what happened."""
     server, backup = raftkv_server, tmp_path / "backup.db"
     with Client(server.endpoint, timeout=60) as client:
@@ -205,12 +212,12 @@ def test_restore_is_detected(raftkv_server: Server, tmp_path: Path, token: str) 
             shutil.rmtree(server.data_dir)
             flags = [f"--initial-cluster=default={server.peer_url}", f"--initial-advertise-peer-urls={server.peer_url}"]
             restore = ["snapshot", "restore", backup, f"--data-dir={server.data_dir}", *flags]
-            command = [sys.executable, "-m", "raftkv", *restore, f"--initial-cluster-token={token}"]
+            command = [sys.executable, "-m", "raftkv", *restore, f"--initial-cluster-token={token}", *more]
             subprocess.run(command, check=True, capture_output=True)
             server.start()
             is_same = client.put("c/new", "1").header.cluster_id == cluster_id
             assert is_same == (token == "etcd-cluster")
-            with pytest.raises(ClusterRestored, match="revision went back" if is_same else "id changed"):
+            with pytest.raises(error, match=text):
                 events.next(60)
             assert cache.wait_for(lambda: [kv.key for kv in cache.values()] == [b"c/new", b"c/old"], 60)
         assert lock.wait_lost(60)

@@ -68,9 +68,8 @@ def test_member_restored_from_a_killed_etcd_has_the_same_state(etcd: Server, tmp
     version = client.status().version
     etcd.kill9()
     shutil.copy(early, etcd.data_dir / "member" / "snap" / "db")  # so that many entries must be replayed from the WAL
-    made = restore(settings(tmp_path / "new"), etcd.data_dir)
-    assert made.replayed is not None
-    assert made.replayed.entries > 10
+    made = restore(settings(tmp_path / "new"), etcd.data_dir, bump=0)
+    assert made.replayed > 10
     member = Server(RAFTKV, tmp_path / "raftkv", ["--auto-disarm=false"], data_dir=tmp_path / "new")
     try:
         client = MemberClient(member.start().endpoint)

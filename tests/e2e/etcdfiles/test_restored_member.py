@@ -16,12 +16,11 @@ from tests.support.state_dump import dump_state
 
 @pytest.mark.parametrize("source", ["snapshot", "directory"])
 def test_restored_member_has_the_state_of_etcd(source: str, files: EtcdFiles, tmp_path: Path) -> None:
-    restored = restore(settings(tmp_path / "data"), files.snapshot if source == "snapshot" else files.data_dir)
+    restore(settings(tmp_path / "data"), files.snapshot if source == "snapshot" else files.data_dir, bump=0)
     server = Server(RAFTKV, tmp_path)
     try:
         client = MemberClient(server.start().endpoint)
         if source == "directory":
-            assert restored.replayed is not None
             log_in(client, "bob", "hidden")
             disable_auth(client)
         assert changes(files.dumps[source], dump_state(client), files.version) == []

@@ -31,7 +31,9 @@ def test_archived_backup_restores_to_the_original_hashes(archive, directory):
         found = snapshot_hash(snapshot)
         assert [found.hash, found.hash_revision] == expected
     flags = (f"--data-dir={directory / 'data'}", f"--name={NAME}", f"--initial-cluster={NAME}=http://localhost:2380")
-    subprocess.run([sys.executable, "-m", "raftkv", "snapshot", "restore", snapshot, *flags], check=True)
+    subprocess.run(
+        [sys.executable, "-m", "raftkv", "snapshot", "restore", snapshot, *flags, "--bump-revision=0"], check=True
+    )
     with member_on(directory) as member:
         member.wait_converted()
         assert member.client.hash_kv(found.hash_revision).hash == found.hash

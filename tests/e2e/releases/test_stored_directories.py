@@ -59,7 +59,7 @@ def test_archived_directory_has_its_original_state(archive: Path, directory: Pat
 @pytest.mark.parametrize("archive", FULL, ids=_name)
 def test_archived_directory_is_salvaged_whole(archive: Path, directory: Path) -> None:
     expected = _without_ids(unpack(archive, directory / "old"))
-    flags = [f"--data-dir={directory / 'data'}", f"--name={NAME}"]
+    flags = [f"--data-dir={directory / 'data'}", f"--name={NAME}", "--bump-revision=0"]
     subprocess.run([*RAFTKV.command[:-1], "salvage", directory / "old" / "data", *flags], check=True)
     with member_on(directory) as member:
         assert not differences(expected, dump_state(member.client))
@@ -118,7 +118,7 @@ def test_snapshot_of_an_earlier_release_is_restored_and_converted(
     _run(releases(version), "save", str(backup), f"--data-dir={directory / 'old' / 'data'}")
     cluster = f"--initial-cluster={NAME}=http://localhost:2380"
     (directory / "new").mkdir()
-    _run(RAFTKV, "restore", str(backup), f"--data-dir={directory / 'new' / 'data'}", name, cluster)
+    _run(RAFTKV, "restore", str(backup), f"--data-dir={directory / 'new' / 'data'}", name, cluster, "--bump-revision=0")
     with member_on(directory / "new") as member:
         member.wait_converted()
         assert not differences(_without_ids(expected), dump_state(member.client))

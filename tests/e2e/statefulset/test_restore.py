@@ -20,7 +20,6 @@ from raftkv.rpc.tls.contexts import Tls, TlsSettings, client_tls
 from raftkv.server.bootstrap.initial_cluster import static_initial_cluster
 from raftkv.server.transport.link import peer_channel
 from raftkv.tools.statefulset.pods import restore_token
-from raftkv.tools.statefulset.restore_receiver import BUMP
 from raftkv.tools.statefulset.start import Pod, settings
 from tests.e2e.backup.conftest import s3_server  # noqa: F401  # a fixture
 from tests.e2e.etcdfiles.support import ARCHIVES, unpack
@@ -106,7 +105,7 @@ def test_three_members_are_restored_once_over_tls(tmp_path: Path, snapshot: Path
         check_restored(cluster, job(cluster, snapshot, f"--cert={nameless.cert}", f"--key={nameless.key}"))
         assert [value(cluster, each) for each in range(3)] == [b"saved"] * 3
         with cluster.client() as client:
-            assert client.put("k", "newer").revision > BUMP
+            assert client.put("k", "newer").revision > 10**9
 
         cluster.lose_volume(0)
         cluster.wait_logged(0, "joining it instead of restoring")
@@ -130,8 +129,8 @@ def test_five_members_are_restored_from_etcd_only_when_all_are_empty(tmp_path: P
 
         cluster.start(4)
         check_restored(cluster, job(cluster, files.snapshot))
-        restored = next(json.loads(line) for line in cluster.log(0).splitlines() if "restored the snapshot" in line)
-        assert restored["revision"] > BUMP
+        with cluster.client() as client:
+            assert client.maintenance.status().header.revision > 10**9
 
 
 def test_bad_sources_leave_the_pod_waiting_for_a_corrected_one(tmp_path: Path, snapshot: Path) -> None:

@@ -324,7 +324,7 @@ SALVAGE: Final = Command(
     "salvage:run",
     (
         Flag("snapshot", "write a snapshot, to restore all members of a cluster from", TEXT, metavar="FILE"),
-        *MEMBER_FLAGS,
+        *RESTORE_FLAGS,
         Flag("source-wal-dir", "the --wal-dir of each data directory, if they have one", REPEATED, metavar="DIR"),
         Flag("disable-auth", "turn authentication off in the result, if the user root is lost"),
         OUTPUT,
@@ -334,8 +334,8 @@ of one cluster and since its last restore; they are only read. A record that is 
 The result is a new member (--data-dir, with the flags of `snapshot restore`) or a snapshot.
 
 A key whose current value has no intact copy is left out and named. A key that only an older source shows at all is
-kept and named. If anything live is lost, all history is compacted, which makes clients such as Kubernetes list again.
-The exit code is 0 if a result was written, whatever it lacks.""",
+kept and named. As after any restore the revision jumps, which makes clients such as Kubernetes list again. The
+exit code is 0 if a result was written, whatever it lacks.""",
     (
         "raftkv salvage /var/lib/raftkv --data-dir=/var/lib/raftkv-salvaged",
         "raftkv salvage copy-of-m1 copy-of-m2 last-night.db --snapshot=salvaged.db",

@@ -67,6 +67,7 @@ def salvaged(work: Path, *sources: Path) -> tuple[Contents, Report]:
     assert files_of(*sources) == before
     restore(settings(work / "new"), work / "salvaged.db")
     with closing(boot(settings(work / "new"))) as member:
+        assert member.store.jump_due_after is not None, "clients may have seen later revisions"
         return contents_of(member), report
 
 
@@ -135,7 +136,6 @@ async def check_any_corruption(original: Original, work: Path, seed: int) -> Non
     if not (report.losses.entries or report.losses.problems):
         assert values(found) == {key: value for key, value in values(right).items() if key not in report.losses.keys}
         assert len(report.losses.keys) <= 30 * hits  # no more than a page holds
-    assert found.revision > right.revision
 
 
 @pytest.mark.slow
@@ -514,7 +514,6 @@ async def test_the_keys_of_a_corrupt_entry_are_named(writer: Writer, tmp_path: P
     found, report = salvaged(tmp_path, data_dir)
     assert (report.losses.entries, report.losses.keys) == (1, [b"a"] if is_last else [b"a", b"b"])
     assert values(found) == {key: value for key, value in values(right).items() if key not in report.losses.keys}
-    assert found.revision > right.revision + 1_000_000
 
 
 @pytest.mark.slow
