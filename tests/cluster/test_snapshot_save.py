@@ -9,6 +9,7 @@ from raftkv.client import Client, Unavailable
 from raftkv.pb import rpc_pb2
 from raftkv.tools.snapshot.save import snapshot_status
 from tests.support.etcd_names import EtcdNames
+from tests.support.patience import EXPIRES_S
 
 pytestmark = pytest.mark.slow
 
@@ -56,7 +57,7 @@ def test_the_server_confirms_its_quorum_for_every_client(cluster, tmp_path):
     with pytest.raises(grpc.RpcError, match="raftkv snapshot save FILE --allow-stale") as failure:
         next(leader.client.calls.Maintenance.Snapshot(rpc_pb2.SnapshotRequest(), timeout=120))
     assert failure.value.code() is grpc.StatusCode.FAILED_PRECONDITION, "etcdctl would retry UNAVAILABLE for ever"
-    with Client(leader.endpoint, timeout=2) as client, pytest.raises(Unavailable, match="--allow-stale"):
+    with Client(leader.endpoint, timeout=EXPIRES_S) as client, pytest.raises(Unavailable, match="--allow-stale"):
         client.maintenance.snapshot(file)
     assert not file.exists()
     with Client(leader.endpoint, timeout=60) as client:
