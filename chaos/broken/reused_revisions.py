@@ -11,7 +11,7 @@ from chaos.broken._launch import launch
 from raftkv.server.cluster import publish
 
 
-def next_revision(revision: int, _clocks_s: object) -> int:
+def next_revision(revision: int, _clock_s: float) -> int:
     return revision + 1
 
 

@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.pb import rpc_pb2
+from raftkv.state.mvcc.jump import jump_target
 from tests.cluster.cluster_load import ClusterLoad
 from tests.cluster.load import History, value_of
 from tests.support.cluster import Cluster, Member
@@ -146,6 +148,10 @@ def test_three_members_restored_from_a_snapshot_taken_under_load(
     restored.wait_same_hash()
 
 
+def _skewed(ahead_s: int) -> Program:
+    return Program("raftkv", (sys.executable, str(Path(__file__).with_name("skewed_raftkv.py")), str(ahead_s), "serve"))
+
+
 def _check_lost(cluster: Cluster, lost: Sequence[int]) -> None:
     """No member serves these revisions, or waits for them."""
     for member in cluster.members:
@@ -160,9 +166,6 @@ def _check_lost(cluster: Cluster, lost: Sequence[int]) -> None:
 @pytest.mark.parametrize(("size", "ahead_s"), [(3, 0), (1, -50 * _YEAR_S), (1, 100 * _YEAR_S)])
 def test_no_revision_is_given_out_twice(new_cluster: NewCluster, tmp_path: Path, size: int, ahead_s: int) -> None:
     """After a restore, one of the same file, one of a newer and one of an older file, whatever the clock says."""
-    skewed = Program(
-        "raftkv", (sys.executable, str(Path(__file__).with_name("skewed_raftkv.py")), str(ahead_s), "serve")
-    )
     cluster, lost = new_cluster(1).start(), []
     for number, restored in enumerate((0, 0, 2, 1)):
         client = cluster.leader().client
@@ -170,7 +173,7 @@ def test_no_revision_is_given_out_twice(new_cluster: NewCluster, tmp_path: Path,
         _save(cluster.leader(), tmp_path / f"{number}.db")
         lost += [client.put(b"k", b"lost").header.revision for _ in range(3)]
         cluster.end()
-        cluster = _restore_all(new_cluster(size, program=skewed), tmp_path / f"{restored}.db")
+        cluster = _restore_all(new_cluster(size, program=_skewed(ahead_s)), tmp_path / f"{restored}.db")
         _check_lost(cluster, lost)
         assert cluster.leader().client.value(b"k") == b"saved %d" % restored
     jumped = cluster.wait_same_hash()
@@ -194,6 +197,24 @@ def test_a_member_that_starts_late_makes_no_second_jump(new_cluster: NewCluster,
     restored.restart(late)
     assert restored.wait_same_hash() == revision > _BUMP
     assert late.client.hash_kv().compact_revision < revision
+
+
+def test_one_wrong_clock_does_not_decide_the_jump(new_cluster: NewCluster, tmp_path: Path) -> None:
+    cluster = new_cluster(1).start()
+    _save(cluster.leader(), tmp_path / "backup.db")
+    cluster.end()
+    restored = new_cluster(3, failover=True)
+    wrong, right, late = restored.members
+    wrong.program = _skewed(_YEAR_S)
+    for member in restored.members:
+        assert _restore(member, tmp_path / "backup.db").returncode == 0
+    wrong.spawn()
+    right.spawn()
+    right.wait_logged("waiting with the revision jump")
+    late.spawn()
+    for member in restored.members:
+        member.wait_serving()
+    assert _BUMP < restored.wait_same_hash() < jump_target(1, time.time() + 60)
 
 
 def test_a_forced_cluster_jumps_beyond_the_writes_that_it_lacks(new_cluster: NewCluster) -> None:

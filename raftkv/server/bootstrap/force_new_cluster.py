@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from raftkv.raft import ConfState, Entry, EntryType, HardState
 from raftkv.raft.codec import encode_conf_state
+from raftkv.server.bootstrap.initial_cluster import GENESIS
 from raftkv.storage.backend import Meta
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import exists, sync_directory
@@ -75,7 +76,9 @@ def force_new_cluster(
     txn = backend.begin_write()
     members.keep_only(txn, member_id)
     backend.tables.meta.put(txn, Meta.CONF_STATE, encode_conf_state(ConfState(voters=(member_id,))))
-    applier.machines.store.jump_due_after = contents.last.index
+    # Even a sole member may be an old copy. Only one that was just created, restored or converted has lost nothing.
+    if others or contents.last.index > GENESIS.index:
+        applier.machines.store.jump_due_after = contents.last.index
     backend.make_durable()
     applier.load()
     fields = {"member": f"{member_id:x}", "dropped": [f"{each:x}" for each in others]}

@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.callbacks import settle
@@ -25,7 +25,7 @@ from raftkv.server.cluster.peer_manager import data_directory_mismatch, removed
 from raftkv.server.errors import RequestTimedOut, Stopped
 from raftkv.state.apply import Kind, Response, Result
 from raftkv.state.membership import DataDirectoryChanged, MemberNotFound
-from raftkv.state.mvcc.jump import jump_target
+from raftkv.state.mvcc.jump import agreed_clock, jump_target
 from raftkv.version import PROTOCOL_VERSION
 
 if TYPE_CHECKING:
@@ -34,6 +34,12 @@ if TYPE_CHECKING:
     from raftkv.state.membership import Members
 
 _log = logging.getLogger(__name__)
+
+_WARN_EVERY_S: Final = 30.0
+_CLOCKS_DIFFER: Final = (
+    "waiting with the revision jump until a majority of the members agrees on the time. Start the other members, or "
+    "correct the clocks"
+)
 
 
 class Publisher:
@@ -89,9 +95,16 @@ class Publisher:
     async def jump_if_due(self, clocks_s: Callable[[], list[float]]) -> None:
         """Call it after `publish`, by when the store has all earlier entries. Raises like that."""
         store = self._applier.machines.store
+        warn_at_s = asyncio.get_running_loop().time() + self._repeat_s
         while store.jump_due_after is not None:
-            seen = store.current_revision
-            jump = peer_pb2.RevisionJump(seen=seen, target=jump_target(seen, clocks_s()))
+            known_s, seen = clocks_s(), store.current_revision
+            if (clock_s := agreed_clock(known_s, len(self._members))) is None:
+                if asyncio.get_running_loop().time() > warn_at_s:
+                    warn_at_s += _WARN_EVERY_S
+                    _log.warning(_CLOCKS_DIFFER, extra={"kv": {"apart_s": round(max(known_s) - min(known_s))}})
+                await self._pause()
+                continue
+            jump = peer_pb2.RevisionJump(seen=seen, target=jump_target(seen, clock_s))
             await self._apply(Kind.REVISION_JUMP, jump.SerializeToString())
             if store.compacted_revision > seen:
                 fields = {"before": seen, "revision": store.compacted_revision}

@@ -27,18 +27,28 @@ MAX_REVISION: Final = 10**14
 """Lua prints larger numbers inexactly. The clock reaches it in 2057."""
 LAP: Final = 10**12
 """The clock counts this many in 116 days."""
+MAX_SKEW_S: Final = 5.0
+"""Clocks that differ by less agree. Two restores are further apart."""
 
 
-def jump_target(revision: int, clocks_s: Sequence[float]) -> int:
-    """Where a store at this revision jumps to. `clocks_s`: those of the members, as Unix time.
+def agreed_clock(known_s: Sequence[float], members: int) -> float | None:
+    """The median of the members' clocks, or None while those that are unknown could still change it much. One wrong
+    clock must not decide: the next restore may not have it, and would then jump to a lower revision."""
+    clocks_s, quorum = sorted(known_s), members // 2 + 1
+    spreads_s = (last - first for first, last in zip(clocks_s, clocks_s[quorum - 1 :], strict=False))
+    is_decided = len(clocks_s) == members or any(each <= MAX_SKEW_S for each in spreads_s)
+    return clocks_s[len(clocks_s) // 2] if is_decided else None
 
-    If all clocks are wrong, or one was at an earlier jump, only the position within a lap counts. That still grows from
-    one restore to the next.
+
+def jump_target(revision: int, clock_s: float) -> int:
+    """Where a store at this revision jumps to. `clock_s`: Unix time.
+
+    If the clock is wrong, or was at an earlier jump, only its position within a lap counts, which grows with it.
     """
-    targets = sorted(int((each - EPOCH_S) * REVISIONS_PER_S) for each in clocks_s)
-    if plausible := [each for each in targets if revision < each < MAX_REVISION]:
-        return plausible[len(plausible) // 2]
-    return revision + 1 + (targets[len(targets) // 2] - revision - 1) % LAP
+    target = int((clock_s - EPOCH_S) * REVISIONS_PER_S)
+    if revision < target < MAX_REVISION:
+        return target
+    return revision + 1 + (target - revision - 1) % LAP
 
 
 def read_due(txn: ReadTxn, tables: Tables) -> int | None:

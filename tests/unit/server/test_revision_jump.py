@@ -9,7 +9,7 @@ import pytest
 from raftkv.pb import peer_pb2
 from raftkv.raft import Entry
 from raftkv.state.apply import Kind, encode_batch
-from raftkv.state.mvcc.jump import LAP, MAX_REVISION, jump_target
+from raftkv.state.mvcc.jump import LAP, MAX_REVISION, agreed_clock, jump_target
 from raftkv.storage.backend import Backend, Meta
 from raftkv.storage.backend.schema import pack_consistent_index
 from raftkv.system.member_paths import MemberPaths
@@ -19,8 +19,8 @@ from tests.support.stopped_member import booted
 from tests.unit.server.backup_support import TERM, config, live, put
 
 
-def at(year: int, later_s: float = 0) -> list[float]:
-    return [datetime(year, 3, 1, tzinfo=UTC).timestamp() + later_s]
+def at(year: int, later_s: float = 0) -> float:
+    return datetime(year, 3, 1, tzinfo=UTC).timestamp() + later_s
 
 
 def jump(seen: int, target: int):
@@ -51,10 +51,23 @@ def test_a_right_clock_gives_the_same_target_whatever_is_restored():
         assert jump_target(revision, at(2027)) == jump_target(1, at(2027))
 
 
-@pytest.mark.parametrize("others", [[1970], [2100], [1970, 2001], [2027, 2040], [2026]])
-def test_a_wrong_clock_is_outvoted_or_ignored(others):
-    clocks_s = [*at(2027), *(at(year)[0] for year in others)]
-    assert jump_target(1, clocks_s) == jump_target(1, at(2027))
+@pytest.mark.parametrize(
+    ("known_s", "members", "agreed_s"),
+    [
+        ([100], 1, 100),
+        ([100], 3, None),
+        ([100, 101], 3, 101),
+        ([100, 3700], 3, None),
+        ([3700, 100, 101], 3, 101),
+        ([0, 3700, 100], 3, 100),
+        ([100, 3700], 2, 3700),
+        ([100, 101, 3700], 5, None),
+        ([100, 101, 102, 3700], 5, 102),
+        ([0, 100, 101, 102], 5, 101),
+    ],
+)
+def test_a_minority_of_the_clocks_never_decides(known_s, members, agreed_s):
+    assert agreed_clock(known_s, members) == agreed_s
 
 
 def test_revisions_stay_exact_in_lua_for_decades():
@@ -106,6 +119,15 @@ def test_an_earlier_jump_in_the_log_of_a_forced_cluster_is_replayed_but_does_not
         assert (member.store.current_revision, member.store.jump_due_after) == (1001, 3)
         apply(member, jump(1001, 2000))
         assert (member.store.current_revision, member.store.jump_due_after) == (2000, None)
+
+
+@pytest.mark.parametrize(("bump", "is_due"), [(None, True), (0, False)])
+def test_forcing_a_member_that_has_never_served_changes_nothing(tmp_path, snapshot, bump, is_due):
+    restore(config(tmp_path / "new"), snapshot, bump=bump)
+    with booted(config(tmp_path / "new", force_new_cluster="true")) as member:
+        assert (member.store.jump_due_after is not None) == is_due
+    with booted(config(tmp_path / "empty", force_new_cluster="true")) as member:
+        assert member.store.jump_due_after is None
 
 
 def test_no_jump_is_due_once_a_release_without_jumps_has_applied_entries(tmp_path, snapshot):
