@@ -18,7 +18,7 @@ from raftkv.tools.migrate.errors import EXIT_DIFFERENT, RESUME_HINT, ImportFaile
 from raftkv.tools.migrate.initial_copy import copy
 from raftkv.tools.migrate.journal import Journal
 from raftkv.tools.migrate.leases import Leases
-from raftkv.tools.migrate.preflight import begin
+from raftkv.tools.migrate.preflight import begin, is_restored
 from raftkv.tools.migrate.side import MAX_PAGE_KEYS, PAGE_BYTES
 from raftkv.tools.migrate.writer import MAX_OPERATIONS, Writer, size_of
 
@@ -187,6 +187,11 @@ class Migration:
 
     async def _repair_after_compaction(self) -> None:
         """The source has compacted changes that are needed. So compare both sides, and repair what differs."""
+        if is_restored(self._journal.state.revision, await self._source.newest()):
+            raise ImportFailed(
+                "the source was restored, so the target may have writes that it has lost",
+                "To replace the target's keys with those of the source, run this again with --replace",
+            )
         self._notify("The source has compacted changes that were not copied yet. Comparing both sides instead.")
         while True:
             now = RevisionPair(await self._source.newest(), await self._target.newest())

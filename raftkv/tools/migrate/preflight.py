@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from raftkv.display.escape import visible_line
 from raftkv.display.units import counted
@@ -17,6 +17,9 @@ if TYPE_CHECKING:
     from raftkv.tools.migrate.journal import Journal
     from raftkv.tools.migrate.leases import Leases
     from raftkv.tools.migrate.side import Side
+
+_MIN_JUMP: Final = 1_000_000_000
+"""More revisions than an import can fall behind. It is also the bump that etcd's manual advises for a restore."""
 
 
 async def begin(
@@ -54,6 +57,11 @@ async def begin(
     return of_source
 
 
+def is_restored(copied: int, newest: int) -> bool:
+    """Whether the source has gone back from the revision that was copied, or has jumped as no writes could make it."""
+    return not 0 <= newest - copied < _MIN_JUMP
+
+
 async def _earlier(
     journal: Journal, of_source: ClusterInfo, source_prefix: bytes, newest: int, *, replaces: bool
 ) -> State | None:
@@ -63,7 +71,7 @@ async def _earlier(
         if state is None:
             return None
         if (state.source_id, state.source_prefix) == (of_source.cluster_id, source_prefix):
-            if state.revision <= newest:
+            if not is_restored(state.revision, newest):
                 return state
             why = f"its source was at revision {state.revision:,}, and this one is at {newest:,}"
         else:

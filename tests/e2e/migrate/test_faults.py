@@ -10,11 +10,12 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client, EtcdError, Op
+from tests.e2e.backup.support import Histories
 from tests.e2e.migrate.support import Import, RunImport, content
 from tests.support import etcd_tools
 from tests.support.cluster import Cluster
 from tests.support.patience import PATIENCE_S
-from tests.support.processes import RAFTKV, Program
+from tests.support.processes import RAFTKV, Program, Server
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -130,3 +131,25 @@ def test_nothing_is_lost_when_members_and_the_import_are_killed(
         assert content(target) == content(source)
         assert len(content(source)) > 5000
         new.wait_same_hash()
+
+
+def test_a_restored_source_does_not_overwrite_the_target(target: Client, run_import: RunImport, tmp_path: Path) -> None:
+    """The target may have the only copy of the lost writes."""
+    old, backup = Server(RAFTKV, tmp_path / "old").start(), tmp_path / "backup.db"
+    sides = (f"--from={old.endpoint}", f"--endpoints={target.endpoints[0]}")
+    try:
+        with Client(old.endpoint, timeout=60) as source:
+            source.put("k", "saved")
+            source.maintenance.snapshot(backup)
+            source.put("k", "lost")
+        with Import(tmp_path, *sides) as running:
+            running.wait_follows()
+            Histories(old).recreate(backup)
+            assert running.wait_exit() == 1
+            assert "the source was restored" in running.text
+        assert run_import(*sides, "--until-synced")[0] == 1
+        assert content(target) == {b"k": (b"lost", 0)}
+        assert run_import(*sides, "--until-synced", "--replace")[0] == 0
+        assert content(target) == {b"k": (b"saved", 0)}
+    finally:
+        old.stop()
