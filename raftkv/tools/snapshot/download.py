@@ -47,6 +47,7 @@ _NO_QUORUM: Final = (
     "Only a member that reaches a majority can confirm that it is current: add more members to --endpoints. If the "
     "majority is lost, add --allow-stale to save what a member has"
 )
+_STARTING: Final = "Wait until the member serves. If the majority is lost, stop it and save with --data-dir"
 _NO_LOGIN: Final = (
     "A password login needs a voting member that reaches a majority. Use root's client certificate, or stop the member "
     "and save with --data-dir"
@@ -234,6 +235,8 @@ class OnlineSave:
                 return _LEARNER if _is_learner_error(failure) else _NO_QUORUM
             if self._targets[0].credentials is not None:
                 return _NO_LOGIN
+        if cause_in(failure) is Cause.STARTING:
+            return _STARTING
         if cause_in(failure).is_tls_failure or cause_in(failure) is Cause.TLS_DROPPED:
             return remedy(failure.text) or _UNAVAILABLE
         return _UNAVAILABLE if isinstance(failure, Unavailable) else remedy(failure.text)

@@ -10,9 +10,9 @@ An existing snapshot file is replaced only when the new one is complete.
 from __future__ import annotations
 
 import os
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import TemporaryDirectory, gettempdir
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.config import load
@@ -31,7 +31,7 @@ from raftkv.state.etcdfiles.snapshot import (
 from raftkv.state.etcdfiles.snapshot_pipe import SnapshotPipeParser
 from raftkv.state.mvcc import Store
 from raftkv.steps import run_to_end
-from raftkv.storage.backend import Backend, BackendError, Meta, install
+from raftkv.storage.backend import Backend, BackendError, Meta, NoSpaceError, install
 from raftkv.storage.backend.snapshot.saved_store import SavedStore, check_saved
 from raftkv.storage.backend.snapshot.snapshot_file import CHUNK_BYTES, SnapshotWriter, open_snapshot, verify_snapshot
 from raftkv.system.member_paths import MemberPaths
@@ -94,8 +94,8 @@ def save_offline(
     with keeping_owner(MemberPaths(config.data_dir).store, config.wal_dir), closing(boot(config)) as booted:
         first, last = booted.applier.index, booted.storage.last_index()
         is_sole_voter = booted.applier.conf_state.voters == (booted.member_id,)
-        # The copy is not encrypted, so then it stays where the data is anyway.
-        place = path.parent if isinstance(path, Path) and not recipients else config.data_dir
+        # The copy is not encrypted, and the member's own disk may be full.
+        place = path.parent if isinstance(path, Path) and not recipients else Path(gettempdir())
         with _whole_store(booted, place, progress) as (backend, store):
             size_bytes = save_store(backend, path, progress, format_=format_, recipients=recipients)
             dropped_quotas = len(store.all_quotas) if format_ == ETCD_FORMAT else 0
@@ -122,19 +122,26 @@ def _whole_store(booted: Booted, place: Path, progress: Progress | None) -> Iter
     if booted.applier.index == last:
         yield booted.backend, booted.store
         return
-    with scratch_directory("save", place) as scratch:
-        with closing(booted.backend.begin_snapshot()) as reader, (scratch / "copy").open("wb") as copy:
-            reader.verification().run()
-            _copy(reader, copy.write, progress)
-        install(scratch / "store", scratch / "copy")
-        with closing(Backend.open(scratch / "store", quota_bytes=None)) as backend:
+    with ExitStack() as stack:
+        try:
+            scratch = stack.enter_context(scratch_directory("save", place))
+            with closing(booted.backend.begin_snapshot()) as reader, (scratch / "copy").open("wb") as copy:
+                reader.verification().run()
+                _copy(reader, copy.write, progress)
+            install(scratch / "store", scratch / "copy")
+            backend = stack.enter_context(closing(Backend.open(scratch / "store", quota_bytes=None)))
             store = Store(backend.tables)
             applier = load_applier(backend, store)
             while applier.index < last:
                 for entry in booted.storage.entries(applier.index + 1, last + 1, _READ_BYTES):
                     apply_offline(applier, backend, (entry,))  # one at a time, because they may be highly compressed
             backend.commit()
-            yield backend, store
+        except (NoSpaceError, OSError) as failure:
+            raise StartError(
+                f"the end of the WAL cannot be applied to a temporary copy of the store in {place}: {failure}",
+                "Save to a disk with space for two snapshots. For - and --encrypt-to, set TMPDIR to one",
+            ) from failure
+        yield backend, store
 
 
 def save_store(

@@ -242,7 +242,7 @@ def test_a_password_file_wins_over_the_variables(tmp_path: Path, monkeypatch: py
     (tmp_path / "password").write_text("new\n")
     arguments = parse("backup", "run", "b", f"--password-file={tmp_path / 'password'}")
     client = dict(backup._client(arguments))
-    assert (client["user"], client["password"]) == ("root", "new")
+    assert (client["user"], client["password"]()) == ("root", "new")
 
 
 def test_a_backup_in_plain_text_needs_no_files_for_tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -452,7 +452,8 @@ def test_save_status_restore_serve(raftkv_server: Server, tmp_path: Path) -> Non
     raftkv_server.start()
     with connect(raftkv_server.endpoint) as channel:
         response = Calls(channel).KV.Range(rpc_pb2.RangeRequest(key=b"k", range_end=b"l"), wait_for_ready=True)
-        assert (response.header.revision, [kv.mod_revision for kv in response.kvs]) == (6, [2, 3, 4, 5, 6])
+        assert [kv.mod_revision for kv in response.kvs] == [2, 3, 4, 5, 6]
+        assert response.header.revision > 10**9
     again = snapshot_command("restore", backup, f"--data-dir={raftkv_server.data_dir}")
     assert again.returncode == 1
     assert "a restore never overwrites data" in again.stderr

@@ -56,7 +56,7 @@ def test_backup_removes_its_scratch_directory(tmp_path: Path, namespaces: None, 
     work = (
         "import os, pathlib, signal, sys\n"
         "from raftkv import __main__\n"
-        "from raftkv.tools.backup import scratch\n"
+        "from raftkv.system import scratch\n"
         "signal.signal(signal.SIGTERM, __main__._exit_on_signal)\n"
         "scratch.remove_on_signal()\n"
         "with scratch.scratch_directory('backup', pathlib.Path(sys.argv[1])) as made:\n"

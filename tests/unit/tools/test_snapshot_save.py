@@ -129,6 +129,16 @@ def test_no_plaintext_is_written_beside_an_encrypted_snapshot(data_dir: Path) ->
     assert os.listdir(data_dir) == ["member"]
 
 
+def test_an_unusable_place_for_the_copy_is_named(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    live(config(data_dir), requests(10), applied=5)
+    monkeypatch.setattr("tempfile.tempdir", str(data_dir.parent / "gone"))
+    with (data_dir.parent / "out").open("wb") as out:
+        with pytest.raises(StartError, match=r"temporary copy of the store in .*/gone.*TMPDIR"):
+            save_offline(data_dir, None, out.fileno())
+        monkeypatch.setattr("tempfile.tempdir", str(data_dir.parent))
+        assert save_offline(data_dir, None, out.fileno()).replayed == 11
+
+
 def test_a_separate_wal_dir(data_dir: Path) -> None:
     wal_dir = data_dir.parent / "wal"
     live(config(data_dir, wal_dir=wal_dir), [put(1)])

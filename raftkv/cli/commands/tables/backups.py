@@ -107,7 +107,7 @@ The data goes to FILE.part, which replaces FILE once it is complete, verified an
 standard output, and only the exit code shows whether it is complete.
 
 With --data-dir it saves the store of a stopped member, with every entry of its WAL. After a crash that needs space for
-a second copy beside FILE, or in --data-dir if the output is encrypted or -. If the cluster has a quorum, save from a
+a second copy beside FILE, or in TMPDIR if the output is encrypted or -. If the cluster has a quorum, save from a
 running member instead: it has the newer data.""",
     *ignored(GLOBAL_FLAGS),
     *(flag for flag in CONNECTION_FLAGS if not flag.name.endswith("-timeout")),
