@@ -174,7 +174,7 @@ def _left_behind(target: Target, generations: list[Generation]) -> list[str]:
     """A paragraph for each last state but the newest, with the commands that restore and remove it."""
     from raftkv.tools.backup.catalog import last_states
 
-    ends, paragraphs = last_states(generations), []
+    ends, place, paragraphs = last_states(generations), shlex.quote(str(target)), []
     for end in ends[:-1]:
         others = {each.name for each in ends if each is not end}
         only_its = [each for each in generations if end.name in each.continued_by and not each.continued_by & others]
@@ -182,7 +182,9 @@ def _left_behind(target: Target, generations: list[Generation]) -> list[str]:
         asks = "asks" if all(each.is_traced for each in ends) else "checks that, and may ask"
         paragraphs.append(
             f"No later history is known to continue {end.name}, so it never expires, and `restore` {asks} for "
-            f"--history.\nOnce you no longer need its data: raftkv backup remove {shlex.quote(str(target))} {flags}"
+            "--history. The cluster may have been emptied or restored since.\n"
+            f"To restore it: raftkv backup restore {place} --history={end.name} --snapshot=FILE\n"
+            f"Once you no longer need its data: raftkv backup remove {place} {flags}"
         )
     return paragraphs
 

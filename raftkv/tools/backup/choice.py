@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING
 
 from raftkv.storage.backend import BackendError
@@ -29,8 +30,8 @@ def choose(
     identities: Identities,
     format_time: Callable[[int], str],
 ) -> list[Generation]:
-    """Those of `read_restorable` that `make_snapshot` may use. Without a history or a point, the backup must have one
-    last state: the newest may be that of a cluster that has lost its data. Raises BackupError."""
+    """Those of `read_restorable` that `make_snapshot` may use. Without a history or a revision, no last state may lie
+    before the point: what follows may be a cluster that has lost its data. Raises BackupError."""
     if history is not None:
         for each in generations:
             if each.name == history:
@@ -41,7 +42,7 @@ def choose(
         trace(target, generations, work_dir, identities)
         generations = restorable(generations)
     ends = last_states(generations)
-    if point != RestorePoint() or len(ends) <= 1:
+    if len(ends) <= 1 or point.revision is not None or (point.time_s or math.inf) <= ends[0].complete_s:
         return generations
     choices = [
         f"\n  --history={each.name}  {_keys(target, each, work_dir, identities)} at revision {each.revision}, "

@@ -21,5 +21,9 @@ class TargetForbidden(TargetError):
     """The bucket's policy or the object's storage class forbids it."""
 
 
+class SkippedRevision(BackupError):
+    """The revision lies within a jump."""
+
+
 class CorruptBackup(BackupError):
     """A file of the backup is not what was written."""

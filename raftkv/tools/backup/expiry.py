@@ -163,15 +163,23 @@ def _delete(target: Target, names: Iterable[str]) -> list[TargetError]:
 def remove(target: Target, histories: Sequence[str]) -> int:
     """Delete these generations. Returns how many files they had. Raises BackupError."""
     generations = {each.name: each for each in read_catalog(target)}
-    newest = [each.name for each in restorable(generations.values())[-1:]]
+    newest = restorable(generations.values())[-1:]
     for name in histories:
         if name not in generations:
             raise BackupError(f"the backup has no history {name!r}", "`raftkv backup list -o json` prints their names")
-        if name in newest:
+        if any(each.name == name for each in newest):
             raise BackupError(
                 f"{name} is the newest history, to which a service may be writing, so nothing was removed",
                 "It can be removed once the backup has a later one",
             )
+    for each in newest:
+        try:
+            read_back(target, each.bases[-1])
+        except (CorruptBackup, TargetError) as failure:
+            raise BackupError(
+                f"the newest snapshot cannot be read back, so nothing was removed: {failure.text}",
+                "Take another one first: raftkv backup run TARGET --once --base-every=1s",
+            ) from failure
     names = [name for each in sorted(set(histories)) for name in _files(generations[each])]
     if failures := _delete(target, names):
         raise failures[0]

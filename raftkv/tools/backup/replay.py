@@ -24,7 +24,7 @@ from raftkv.system.paths import sync_directory
 from raftkv.system.scratch import scratch_directory
 from raftkv.tools.backup import bases, logfile
 from raftkv.tools.backup.catalog import Plan, plan, read_catalog
-from raftkv.tools.backup.errors import BackupError, CorruptBackup, TargetError
+from raftkv.tools.backup.errors import BackupError, CorruptBackup, SkippedRevision, TargetError
 from raftkv.tools.snapshot.restore import copy_store
 from raftkv.tools.snapshot.save import save_store, snapshot_hash
 
@@ -148,12 +148,16 @@ def _from_overlapping(
     """Several generations include the point. They may be parts of one history, so compare their keys."""
     choices = " or ".join(f"--history={each.name}" for each in candidates)
     hint = f"See `raftkv backup list`, and choose one: {choices}"
-    states = set()
+    states: set[tuple[int, int]] = set()
     with scratch_directory("replay", path.parent) as directory:
         snapshot = directory / "snapshot"
         for each in candidates:
             try:
                 made = make_snapshot(target, [each], point, snapshot, progress, identities)
+            except SkippedRevision:
+                if each is candidates[-1] and not states:
+                    raise
+                continue
             except CorruptBackup as error:
                 raise CorruptBackup(f"several histories include that point in time, and {error.text}", hint) from error
             except EncryptionError as error:
@@ -323,7 +327,7 @@ def _up_to(replay: _Replay) -> str:
 def _check_reached(replay: _Replay, found: Plan) -> None:
     """Raises BackupError if the log ends before the restore point, or jumps over it."""
     if replay.point.revision is not None and replay.revision > replay.point.revision:
-        raise BackupError(
+        raise SkippedRevision(
             f"the cluster has skipped revision {replay.point.revision}: --force-new-cluster made its revision jump",
             "Restore a revision before or after the jump, or a time",
         )

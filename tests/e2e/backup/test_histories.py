@@ -170,6 +170,11 @@ def test_a_revision_within_a_jump_is_not_restored(raftkv_server, local_backup):
     assert backup.restored() == (histories.revision, histories.hashes[1][histories.revision])
     with pytest.raises(BackupError, match="has skipped revision 5"):
         backup.restored("--to=5")
+    histories.recreate()
+    backup.run_once()
+    histories.write(5)
+    backup.run_once()
+    assert backup.restored("--to=5") == (5, histories.hashes[2][5]), "another history has it"
 
 
 def _rewrite(path, change_summary=lambda summary: summary, state_hash=None):

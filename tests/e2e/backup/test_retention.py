@@ -83,6 +83,8 @@ def _assert_kept(backup: LocalBackup, state: tuple[int, int], *flags: str) -> No
     assert _files(backup, first) >= files
     with pytest.raises(BackupError, match=f"(?s)2 last states.*--history={first} .* at revision {state[0]},"):
         backup.restored(*flags)
+    with pytest.raises(BackupError, match="2 last states"):
+        backup.restored("--to=0 seconds ago", *flags)
     assert backup.restored(f"--history={first}", *flags) == state
 
 

@@ -8,11 +8,12 @@ from __future__ import annotations
 import os
 import random
 import time
+from contextlib import suppress
 from datetime import UTC, datetime
 
 import pytest
 
-from raftkv.tools.backup.errors import BackupError
+from raftkv.tools.backup.errors import BackupError, SkippedRevision
 from tests.e2e.backup.support import HOUR_S, Histories, LocalBackup
 from tests.support.waiting import wait_until
 
@@ -98,7 +99,7 @@ class Scenario:
 
     def restore(self) -> None:
         row = self.random.choice(self.backup.listed())
-        to = self._revision_between(row["from_revision"], row["to_revision"])
+        to = self._revision_in(row)
         revision, hash_ = self.backup.restored(f"--history={row['history']}", f"--to={to}")
         hashes = next(each for each in self.histories.hashes if each.get(revision) == hash_)
         if self.random.random() < 0.5:
@@ -123,20 +124,21 @@ class Scenario:
                 self.backup.restored()
         else:
             assert self.backup.restored()[0] == rows[-1]["to_revision"], "list names the newest revision"
-        self._check_without_history(rows, self._revision_between(1, rows[-1]["to_revision"]))
+        self._check_without_history(rows, self.random.choice(list(self.random.choice(self.histories.hashes))))
         for time_s, revision, hash_ in self.random.sample(self.promises, 2):
             if time_s >= self.kept_since:
                 assert (revision, hash_) in self._states(rows, revision), "nothing in the window is lost"
         self.backup.command("verify", "--full")
 
-    def _revision_between(self, first: int, last: int) -> int:
-        """One that a cluster has had: most numbers lie within a jump."""
-        revisions = {each for hashes in self.histories.hashes for each in hashes if first <= each <= last}
-        return self.random.choice(sorted(revisions))
+    def _revision_in(self, row: dict) -> int:
+        """One that its cluster has had: most numbers lie within a jump."""
+        last = self.backup.restored(f"--history={row['history']}", f"--to={row['to_revision']}")
+        hashes = next(each for each in self.histories.hashes if last in each.items())
+        return self.random.choice([each for each in hashes if row["from_revision"] <= each <= row["to_revision"]])
 
     def _check_row(self, row: dict) -> None:
         first, last, history = row["from_revision"], row["to_revision"], f"--history={row['history']}"
-        revisions = sorted({first, self._revision_between(first, last), last})
+        revisions = sorted({first, self._revision_in(row), last})
         states = [self.backup.restored(history, f"--to={each}") for each in revisions]
         assert [revision for revision, _ in states] == revisions
         times = {datetime.fromtimestamp(row[each], UTC).isoformat() for each in ("from_time", "to_time")}
@@ -148,12 +150,16 @@ class Scenario:
         if len(states) == 1:
             assert {self.backup.restored(f"--to={revision}")} == states
         else:
-            with pytest.raises(BackupError, match="several histories" if states else "the backup"):
+            with pytest.raises(BackupError, match="several histories" if states else "the backup|has skipped"):
                 self.backup.restored(f"--to={revision}")
 
     def _states(self, rows: list[dict], revision: int) -> set[tuple[int, int]]:
-        offering = [row for row in rows if row["from_revision"] <= revision <= row["to_revision"]]
-        return {self.backup.restored(f"--history={row['history']}", f"--to={revision}") for row in offering}
+        states = set()
+        for row in rows:
+            if row["from_revision"] <= revision <= row["to_revision"]:
+                with suppress(SkippedRevision):
+                    states.add(self.backup.restored(f"--history={row['history']}", f"--to={revision}"))
+        return states
 
 
 @pytest.mark.slow

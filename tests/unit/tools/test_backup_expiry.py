@@ -234,6 +234,16 @@ def test_a_rejected_removal_changes_nothing(target: Target, histories: tuple[str
     assert target.names() == before
 
 
+def test_nothing_is_removed_unless_the_newest_snapshot_is_intact(target: Any) -> None:
+    put_base(target, 10, 1, A)
+    put_base(target, 5, 2, B, terms=OTHER_TERMS)
+    _damage(target, 5)
+    before = target.names()
+    with pytest.raises(StartError, match="the newest snapshot cannot be read back"):
+        run_raising("backup", "remove", str(target), f"--history={A}")
+    assert target.names() == before
+
+
 def test_list_prints_the_command_that_removes_a_former_cluster(
     target: Target, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -241,7 +251,7 @@ def test_list_prints_the_command_that_removes_a_former_cluster(
     put_base(target, 20, 2, B)
     put_base(target, 5, 3, C, terms=OTHER_TERMS)
     assert run_raising("backup", "list", str(target)) == 0
-    command = capsys.readouterr().err.partition(": raftkv ")[2].split()
+    command = capsys.readouterr().err.rpartition(": raftkv ")[2].split()
     assert command[3:] == [f"--history={A}", f"--history={B}"]
     assert run_raising(*command) == 0
     assert sorted(each.name for each in Path(str(target)).iterdir()) == [C]
