@@ -257,8 +257,8 @@ an earlier one.""",
 With --snapshot=FILE it only writes a snapshot of that point in time. Restore all members of a cluster from one such
 file, with `raftkv snapshot restore`.
 
-If the newest history does not continue an earlier one, as after the cluster was emptied, it needs --history or --to.
-Without them it prints the choices, each with its keys and times.""",
+If the newest history does not continue an earlier one, as after the cluster was emptied, it needs --history, unless
+--to is a revision or an earlier time. It prints the choices, each with its keys and times.""",
             Flag("to", "a revision, '10 minutes ago' or 2026-12-21T14:00Z (the latest)", TEXT, metavar="REVISION|TIME"),
             Flag("history", "one of the histories that `list` prints, if there are several", TEXT, metavar="NAME"),
             Flag("snapshot", "only write a snapshot file; - for standard output", TEXT, metavar="FILE"),
