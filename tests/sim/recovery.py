@@ -129,7 +129,7 @@ class Recovery:
         client = self._simulation.connect(machine.name, 2.0)
         found = await _retry(lambda: client.range(prefix=""))
         await client.close()
-        return found.revision, [each for each in found.kvs if not each.lease and not each.key.startswith(b"recovery/")]
+        return found.revision, [each for each in found if not each.lease and not each.key.startswith(b"recovery/")]
 
     async def _has_jumped(self, machine: Machine, before: tuple[int, list[KeyValue]]) -> None:
         revision, keys = await self._keys(machine)
