@@ -247,7 +247,7 @@ def test_signed_tokens(
     guarded = Guarded(connected(start_server(CHEAP_HASHES, f"--auth-token=jwt,{keys},sign-method={method},ttl=1m")))
     name = guarded.add_user((BOTH, b"k", b""))
     token = Admin(guarded.anonymous).token(name, "pass")
-    claims = jwt.decode(token, public.read_bytes(), algorithms=[method])
+    claims = jwt.decode(token, jwt.Key.load(public.read_bytes(), method))
     assert (claims["username"], 50 < claims["exp"] - time.time() <= 61) == (name, True)
     user = with_metadata(guarded.anonymous, ("token", token))
     user.put(b"k")
@@ -265,7 +265,7 @@ def test_signed_tokens(
 
     def signed(key: Path = private, by: str = method, **changes: Any) -> Client:
         claims = {"username": name, "revision": current, "exp": time.time() + 60} | changes
-        return with_metadata(guarded.anonymous, ("token", jwt.encode(claims, key.read_bytes(), by)))
+        return with_metadata(guarded.anonymous, ("token", jwt.encode(claims, jwt.Key.load(key.read_bytes(), by))))
 
     signed().put(b"k")
     assert root_revision == claims["revision"] + 1
@@ -313,7 +313,7 @@ def test_a_member_without_the_private_key_issues_no_tokens(
     assert error.code() is Code.UNKNOWN
     assert "verify-only" in error.details()
     claims = {"username": "root", "revision": 3, "exp": time.time() + 60}
-    root = with_metadata(client, ("token", jwt.encode(claims, private.read_bytes(), "RS256")))
+    root = with_metadata(client, ("token", jwt.encode(claims, jwt.Key.load(private.read_bytes(), "RS256"))))
     assert Admin(root).users() == ["root"]
 
 

@@ -18,7 +18,7 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key
-from jwt import InvalidTokenError, PyJWS
+from jwt import InvalidTokenError, Key, PyJWS
 from jwt.algorithms import HMACAlgorithm
 
 from raftkv.config.durations import parse_duration
@@ -52,11 +52,10 @@ class JwtTokens:
 
     def __init__(self, method: str, ttl_s: float, signing_key: Any, verifying_key: Any) -> None:
         """`signing_key`: None for a member that only verifies."""
-        self._method = method
         self._ttl_s = ttl_s
-        self._signing_key = signing_key
-        self._verifying_key = verifying_key
         self._jws = _make_jws(method)
+        self._signing_key = None if signing_key is None else Key.load(signing_key, method, jws=self._jws)
+        self._verifying_key = Key.load(verifying_key, method, jws=self._jws)
         self._verified: dict[str, tuple[Identity, float, float]] = {}
         """token -> (identity, not before, until), in Unix time. A client sends the same token with every call, and
         verifying it would cost more than the rest of the call."""
@@ -70,7 +69,7 @@ class JwtTokens:
         if self._signing_key is None:
             raise VerifyOnly
         claims = {"username": user, "revision": auth_revision, "exp": int(time.time() + self._ttl_s)}
-        return self._jws.encode(json.dumps(claims).encode(), self._signing_key, self._method)
+        return self._jws.encode(json.dumps(claims).encode(), self._signing_key)
 
     def verify(self, token: str) -> Identity:
         """The token's user and authRevision. Raises InvalidAuthToken, also if it has expired."""
@@ -88,7 +87,7 @@ class JwtTokens:
     def _read(self, token: str) -> tuple[Identity, float, float]:
         """Check all claims: other programs with the key may sign tokens too."""
         try:
-            claims = json.loads(self._jws.decode(token, self._verifying_key, [self._method]))
+            claims = json.loads(self._jws.decode(token, self._verifying_key))
             user, revision = claims["username"], claims["revision"]
             not_before, until = claims.get("nbf", 0), claims.get("exp", float("inf"))
             if not (isinstance(user, str) and all(map(_is_number, (revision, not_before, until)))):

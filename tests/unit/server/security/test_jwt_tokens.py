@@ -114,7 +114,7 @@ def test_token_is_verified_with_public_key_alone(keys: Keys, method: str) -> Non
     token = signer.sign("alice", 7)
     for each in (signer, verifier, _load(method, priv_key=keys.private(name))):
         assert each.verify(token) == Identity("alice", 7)
-    claims = jwt.decode(token, keys.public(name).read_bytes(), algorithms=[method])
+    claims = jwt.decode(token, jwt.Key.load(keys.public(name).read_bytes(), method))
     assert (claims["username"], claims["revision"]) == ("alice", 7)
     assert before + 90 <= claims["exp"] <= time.time() + 90
     with pytest.raises(VerifyOnly, match="token signing attempted with verify-only key"):
@@ -161,7 +161,9 @@ def _forged(keys: Keys, claims: Any, method: str = "RS256", **header: Any) -> st
     """Sign arbitrary claims with the right key."""
     if isinstance(claims, dict):
         claims = {name: _from_now(value) if name in ("exp", "nbf") else value for name, value in claims.items()}
-    return jwt.PyJWS().encode(json.dumps(claims).encode(), keys.key("rsa"), method, headers=header or None)
+    return jwt.PyJWS().encode(
+        json.dumps(claims).encode(), jwt.Key.load(keys.key("rsa"), method), headers=header or None
+    )
 
 
 def _from_now(seconds: Any) -> Any:
@@ -227,14 +229,11 @@ def test_invalid_signatures_are_rejected(keys: Keys, verifier: JwtTokens) -> Non
         base64.urlsafe_b64encode(json.dumps(GOOD | {"exp": 1e12, "username": "root"}).encode()).decode().rstrip("=")
     )
     unsigned = base64.urlsafe_b64encode(b'{"alg":"none","typ":"JWT"}').decode().rstrip("=")
-    public_as_secret = jwt.PyJWS()
-    public_as_secret.unregister_algorithm("HS256")
-    public_as_secret.register_algorithm("HS256", module._Secret(module.hashlib.sha256))
     bad = [
-        jwt.encode(GOOD | {"exp": 1e12}, keys.key("other-rsa"), "RS256"),
+        jwt.encode(GOOD | {"exp": 1e12}, jwt.Key.load(keys.key("other-rsa"), "RS256")),
         _forged(keys, GOOD, "RS512"),
         _forged(keys, GOOD, "PS256"),
-        public_as_secret.encode(json.dumps(GOOD | {"exp": 1e12}).encode(), keys.public("rsa").read_bytes(), "HS256"),
+        jwt.encode(GOOD | {"exp": 1e12}, jwt.Key.from_secret(keys.public("rsa").read_bytes())),
         f"{head}.{forged_payload}.{signature}",
         f"{unsigned}.{payload}.",
         f"{head}.{payload}.",
