@@ -1,7 +1,7 @@
 // gRPC and its dependencies have the versions of bench/etcd_module, so that Go compiles them once.
 module raftkv.test/grpcurl
 
-go 1.26.0
+go 1.27.0
 
 tool github.com/fullstorydev/grpcurl/cmd/grpcurl
 

@@ -1,6 +1,6 @@
 module raftkv.test/clients
 
-go 1.25.0
+go 1.27.0
 
 require (
 	go.etcd.io/etcd/api/v3 v3.6.14

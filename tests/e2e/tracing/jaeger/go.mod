@@ -1,6 +1,6 @@
 module raftkv.test/jaeger
 
-go 1.25
+go 1.27.0
 
 require (
 	github.com/Shopify/sarama v1.37.2 // indirect

@@ -1,7 +1,7 @@
 // Pins what building etcd's tests needs. No package here imports them, so `go mod tidy` would empty this file.
 module raftkv.test/upstream
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/VividCortex/ewma v1.2.0 // indirect

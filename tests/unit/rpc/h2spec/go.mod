@@ -1,6 +1,6 @@
 module raftkv.test/h2spec
 
-go 1.25.0
+go 1.27.0
 
 tool github.com/summerwind/h2spec/cmd/h2spec
 
