@@ -35,7 +35,7 @@ linux:
 
 $(READY): pyproject.toml $(LOCK) raftkv/version.py
 	@$(PYTHON) -c 'import sys; sys.exit(sys.platform not in ("linux", "darwin") and "This needs Linux or macOS. On Windows use WSL, or containers: deploy/cluster.sh up")'
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "raftkv needs Python 3.11 or newer, this is " + sys.version.split()[0] + ". Choose another: make PYTHON=python3.13 ...")'
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "raftkv needs Python 3.11 or newer, this is " + sys.version.split()[0] + ". Choose another: make PYTHON=python3.15 ...")'
 	@echo "Setting up $(VENV) (once, one to two minutes) ..."
 	@$(PYTHON) -m venv $(VENV)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -c $(LOCK) pip

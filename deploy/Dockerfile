@@ -2,7 +2,7 @@
 #   docker build -f deploy/Dockerfile -t raftkv .                       a member, with defaults for a container
 #   docker build -f deploy/Dockerfile -t raftkv-etcd --target etcd .    a drop-in for etcd's image
 
-ARG BASE=python:3.11-slim-bookworm
+ARG BASE=python:3.15-slim-bookworm
 
 FROM ${BASE} AS pip
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_ROOT_USER_ACTION=ignore

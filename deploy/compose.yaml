@@ -125,7 +125,7 @@ services:
       context: ..
       dockerfile: deploy/Dockerfile
       args:
-        BASE: ${RAFTKV_BASE:-python:3.11-slim-bookworm}
+        BASE: ${RAFTKV_BASE:-python:3.15-slim-bookworm}
         RAFTKV_COMPILED: "${RAFTKV_COMPILED:-1}"
         MYPYC_OPT_LEVEL: "${MYPYC_OPT_LEVEL:-}"
     environment:

@@ -6,9 +6,10 @@
 #
 # If the machine has a running Docker, the command uses it. Otherwise, as root on Debian, this starts a temporary daemon
 # in its own network namespace, and runs the command there. That daemon has no registry and no route out. It gets
-# stand-ins for the base image (Debian with its Python), for Toxiproxy's (built with Go) and for Prometheus' (Debian's),
-# but none for Grafana's. Builds install their packages from a server inside the namespace. Images and downloads stay in
-# ~/.cache/raftkv-docker. The stand-in base trusts that server, so it is only for tests: its name is in RAFTKV_BASE.
+# stand-ins for the base image (Debian with conda-forge's Python), for Toxiproxy's (built with Go) and for Prometheus'
+# (Debian's), but none for Grafana's. Builds install their packages from a server inside the namespace. Images and
+# downloads stay in ~/.cache/raftkv-docker. The stand-in base trusts that server, so it is only for tests: its name is
+# in RAFTKV_BASE.
 set -euo pipefail
 
 ENGINE=docker
@@ -21,7 +22,8 @@ CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/raftkv-docker
 BASE=$(sed -n 's/^ARG BASE=//p' "$DEPLOY/Dockerfile")
 TOXIPROXY=$(sed -n 's/^ *image: \(.*toxiproxy:.*\)/\1/p' "$DEPLOY/compose.yaml")
 PROMETHEUS=$(sed -n 's/^ *image: \(.*prometheus:.*\)/\1/p' "$DEPLOY/compose.yaml")
-STAND_IN=raftkv-stand-in-for-tests:${BASE#*:}
+BASE_TAG=${BASE#*:}
+STAND_IN=raftkv-stand-in-for-tests:$BASE_TAG
 BRIDGE=172.17.0.1 # the daemon's own address on its default network
 
 log() { echo "with-docker: $*" >&2; }
@@ -41,29 +43,32 @@ download() {
     micromamba create -qy -p "$CACHE/compose" -c conda-forge --no-deps 'docker-compose>=2.24.4,<3' >/dev/null
     install -D "$(find compose -type f -name docker-compose | head -1)" config/cli-plugins/docker-compose
   fi
-  if [ ! -e base.tar ]; then
+  if [ ! -e "base-$BASE_TAG.tar" ]; then
     log "building the base image"
     mkdir -p packages/debs
     # As python:slim: with pip and Python's headers, without a compiler and without bytecode.
     # shellcheck disable=SC2016
-    DEBS=$CACHE/packages/debs mmdebstrap --quiet --mode=root --variant=minbase --format=tar \
-      --include=python3,python3-pip,python3-venv,libpython3-dev \
+    DEBS=$CACHE/packages/debs VERSION=${BASE_TAG%%-*} mmdebstrap --quiet --mode=root --variant=minbase --format=tar \
+      --include=ca-certificates,netbase,tzdata \
       --dpkgopt='path-exclude=/usr/share/'{man,doc,locale}'/*' \
-      --customize-hook='rm "$1"/usr/lib/python3*/EXTERNALLY-MANAGED; find "$1/usr" -name "*.pyc" -delete' \
+      --customize-hook='micromamba create -qy --always-copy -p "$1/opt/python" --relocate-prefix /opt/python \
+        -c conda-forge "python=$VERSION" pip' \
+      --customize-hook='ln -s /opt/python/bin/python /opt/python/bin/python3 "$1/usr/local/bin"' \
+      --customize-hook='find "$1/opt/python" -name "*.pyc" -delete' \
       --customize-hook='APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get -qq -o Dir::Cache::archives="$DEBS" install \
         --download-only --no-install-recommends gcc libc6-dev' \
       "${BASE##*-}" base.part >/dev/null
     (cd packages/debs && dpkg-scanpackages . >Packages 2>/dev/null)
-    mv base.part base.tar
+    mv base.part "base-$BASE_TAG.tar"
   fi
   if [ ! -e "toxiproxy/${TOXIPROXY##*:}/cli" ]; then
     log "building Toxiproxy"
     CGO_ENABLED=0 GOBIN=$CACHE/toxiproxy/${TOXIPROXY##*:} \
       go install github.com/Shopify/toxiproxy/v2/cmd/{server,cli}"@v${TOXIPROXY##*:}" 2> >(grep -v '^go: downloading' >&2)
   fi
-  local python=${BASE#*:} lock
+  local lock
   for lock in requirements requirements-build; do
-    python3 -m pip download -q --python-version "${python%%-*}" --only-binary :all: --no-deps --require-hashes \
+    python3 -m pip download -q --python-version "${BASE_TAG%%-*}" --only-binary :all: --no-deps --require-hashes \
       -d packages/wheels -r "$DEPLOY/$lock.lock"
   done
 }
@@ -129,7 +134,7 @@ import_stand_ins() {
     engine rmi "$BASE" >/dev/null
   fi
   if ! engine image inspect "$STAND_IN" >/dev/null 2>&1; then
-    engine import base.tar raftkv-debian >/dev/null
+    engine import "base-$BASE_TAG.tar" raftkv-debian >/dev/null
     engine build -q -t "$STAND_IN" -f - "$RUN/bin" >/dev/null <<EOF
 FROM raftkv-debian
 ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \

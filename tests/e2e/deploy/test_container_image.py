@@ -61,7 +61,7 @@ def test_the_image_has_the_optional_dependencies() -> None:
 
 def test_the_base_is_pinned_and_nothing_is_fetched_unchecked() -> None:
     bases = [rest for word, rest in instructions() if word == "ARG" and rest.startswith("BASE=")]
-    assert bases == ["BASE=python:3.11-slim-bookworm"]
+    assert bases == ["BASE=python:3.15-slim-bookworm"]
     assert {rest.split()[0] for word, rest in instructions() if word == "FROM"} == {"${BASE}", "pip", "runtime"}
     installs = [
         step for word, rest in instructions() if word == "RUN" for step in rest.split("&&") if " install " in step
