@@ -6,14 +6,17 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
+import grpc
 import pytest
 
 from raftkv.pb import rpc_pb2
 from raftkv.state.mvcc.jump import jump_target
 from tests.cluster.cluster_load import ClusterLoad
 from tests.cluster.load import History, value_of
+from tests.support.auth_calls import AuthCalls
 from tests.support.cluster import Cluster, Member
 from tests.support.member_client import COMPACTED, PUT, Event, WatchStream, rejected
 from tests.support.processes import Program, clean_environment
@@ -197,6 +200,34 @@ def test_a_member_that_starts_late_makes_no_second_jump(new_cluster: NewCluster,
     restored.restart(late)
     assert restored.wait_same_hash() == revision > _BUMP
     assert late.client.hash_kv().compact_revision < revision
+
+
+def test_a_client_that_was_logged_in_before_the_restore_logs_in_again(new_cluster: NewCluster, tmp_path: Path) -> None:
+    """Its token names a log index that the restored cluster has not reached, and its deadline is below the server's."""
+    cluster = new_cluster(1).start()
+    setup = AuthCalls(cluster.leader().client.calls)
+    for number in range(50):
+        cluster.leader().client.put(b"%d" % number)
+    setup.add_user("root", "secret")
+    setup.grant_role("root", "root")
+    endpoint = cluster.leader().endpoint
+    setup.enable()
+    token = setup.token("root", "secret")
+    saved = _snapshot_command("save", tmp_path / "backup.db", f"--endpoints={endpoint}", "--user=root:secret")
+    assert saved.returncode == 0, saved.stderr
+    cluster.end()
+    restored = new_cluster(3)
+    for member in restored.members:
+        assert _restore(member, tmp_path / "backup.db").returncode == 0
+        member.spawn()
+
+    def is_told_to_log_in(member: Member) -> bool:
+        with pytest.raises(grpc.RpcError) as raised:
+            member.client.calls.KV.Put(rpc_pb2.PutRequest(key=b"k"), timeout=4, metadata=[("token", token)])
+        return raised.value.code() is grpc.StatusCode.UNAUTHENTICATED
+
+    for member in restored.members:
+        wait_until(f"{member.name} rejects the token", partial(is_told_to_log_in, member))
 
 
 def test_one_wrong_clock_does_not_decide_the_jump(new_cluster: NewCluster, tmp_path: Path) -> None:

@@ -15,7 +15,6 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
-from raftkv.pb import rpc_pb2
 from tests.contract.auth import (
     AUTH_FAILED,
     BOTH,
@@ -28,7 +27,6 @@ from tests.contract.auth import (
     with_metadata,
 )
 from tests.contract.support import Client, Code, Connected, StartServer, rejected
-from tests.support.patience import EXPIRES_S
 from tests.support.processes import Program, Server, ServerNotServingError
 
 pytestmark = pytest.mark.all_rpc_servers
@@ -93,23 +91,18 @@ def test_token_metadata_keys_and_precedence(guarded: Guarded, prefix: bytes, met
 
 @pytest.mark.parametrize("token", ["x", "x.", ".", "x.y", "x.1", "x.0", "x.-1", "x.1.1", "x.18446744073709551616"])
 def test_malformed_token_is_rejected(guarded: Guarded, prefix: bytes, token: str) -> None:
-    """AU-47: rejected immediately, unlike a token with a future index."""
+    """AU-47: without a wait for an entry."""
     client = with_metadata(guarded.anonymous, ("token", token))
     with rejected(INVALID_TOKEN):
         client.put(prefix)
 
 
-def test_token_with_a_future_index_is_waited_for(guarded: Guarded, prefix: bytes) -> None:
-    """AU-44: until the client's deadline."""
-    request: Any = guarded.anonymous.calls.KV.Range
-    with pytest.raises(grpc.RpcError) as raised:
-        request(
-            rpc_pb2.RangeRequest(key=prefix, serializable=True),
-            timeout=EXPIRES_S,
-            metadata=[("token", "x.99999999999")],
-        )
-    error: Any = raised.value
-    assert error.code() is Code.DEADLINE_EXCEEDED
+@pytest.mark.beyond_etcd("etcd waits until the client's deadline")
+def test_token_with_an_index_beyond_the_log_is_rejected(guarded: Guarded, prefix: bytes) -> None:
+    """AU-44, AU-47."""
+    client = with_metadata(guarded.anonymous, ("token", "x.99999999999"))
+    with rejected(INVALID_TOKEN):
+        client.range(prefix, serializable=True)
 
 
 def test_concurrent_logins(guarded: Guarded, prefix: bytes) -> None:

@@ -152,6 +152,7 @@ class Authenticator:
         self._held: Counter[Flow | None] = Counter()
         """How many of `_waiting` each connection has."""
         self._arrivals = 0
+        self._is_confirming = False
         self._expired_s = 0.0
         self._tokens.ttl_s = config.auth_token_ttl_s
 
@@ -200,14 +201,27 @@ class Authenticator:
                 waiting.found(waiting.context, NO_IDENTITY)
 
     def on_tick(self, now: float) -> None:
+        if self._waiting and not self._is_confirming:
+            self._is_confirming = True
+            self._linearizable(self._on_confirmed, self._arrivals)
         if now - self._expired_s >= EXPIRE_EVERY_S:
             self._expired_s = now
             self._tokens.expire(now)
-            late = [each for each in self._waiting if each.is_over(now)]
-            if late:
-                self._waiting = [each for each in self._waiting if not each.is_over(now)]
-                heapq.heapify(self._waiting)
-                self._reject(sorted(late), InvalidAuthToken())
+            self._give_up(lambda each: each.is_over(now))
+
+    def _on_confirmed(self, arrivals: int, error: Exception | None) -> None:
+        """Every token that was issued before the read is known by now. One from before a restore names an index that
+        may never come, and its client logs in again only if it is told so before its deadline."""
+        self._is_confirming = False
+        if error is None:
+            self.on_applied(self._applier.index)
+            self._give_up(lambda each: each.number <= arrivals)
+
+    def _give_up(self, is_invalid: Callable[[_Waiting], bool]) -> None:
+        if invalid := [each for each in self._waiting if is_invalid(each)]:
+            self._waiting = [each for each in self._waiting if not is_invalid(each)]
+            heapq.heapify(self._waiting)
+            self._reject(sorted(invalid), InvalidAuthToken())
 
     def fail_all(self, error: NodeError) -> None:
         waiting, self._waiting = self._waiting, []

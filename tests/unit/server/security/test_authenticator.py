@@ -437,6 +437,25 @@ async def test_waiting_tokens_time_out(authenticator: Authenticator, node: Any) 
     assert (len(first), len(second)) == (1, 1)
 
 
+async def test_a_linearizable_read_decides_the_tokens_that_came_before_it(
+    authenticator: Authenticator, node: Any
+) -> None:
+    """AU-44, AU-47."""
+    lagging, lost = _found(authenticator, "lagging.12"), _found(authenticator, "lost.99")
+    node.read_error = RequestTimedOut()
+    authenticator.on_tick(node.clock)
+    await asyncio.sleep(0)
+    assert (lagging, lost) == ([], []), "without a quorum nothing is known"
+    node.read_error = None
+    authenticator.on_tick(node.clock)
+    later = _found(authenticator, "later.13")
+    node.auth.tokens.assign("lagging.12", "alice")
+    node.applier.index = 12
+    await asyncio.sleep(0)
+    assert (lagging, later) == ([Identity("alice", 5)], [])
+    assert isinstance(lost[0], InvalidAuthToken)
+
+
 async def test_token_expires_unless_used(authenticator: Authenticator, node: Any) -> None:
     """AU-43."""
     _, token = await authenticator.authenticate("alice", "right")
