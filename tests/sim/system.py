@@ -387,6 +387,9 @@ class _Lock:
         self._is_held = True
         return True
 
+    def locked(self) -> bool:
+        return self._is_held
+
     def __enter__(self) -> None:
         self.acquire()
 
