@@ -28,6 +28,7 @@ NewCluster = Callable[..., Cluster]
 
 _BUMP = 1_000_000
 _YEAR_S = 365 * 86_400
+_CALL_EXPIRES_S = 4
 
 
 def _snapshot_command(*argv: str | Path) -> subprocess.CompletedProcess[str]:
@@ -222,8 +223,9 @@ def test_a_client_that_was_logged_in_before_the_restore_logs_in_again(new_cluste
         member.spawn()
 
     def is_told_to_log_in(member: Member) -> bool:
+        request = rpc_pb2.PutRequest(key=b"k")
         with pytest.raises(grpc.RpcError) as raised:
-            member.client.calls.KV.Put(rpc_pb2.PutRequest(key=b"k"), timeout=4, metadata=[("token", token)])
+            member.client.calls.KV.Put(request, timeout=_CALL_EXPIRES_S, metadata=[("token", token)])
         return raised.value.code() is grpc.StatusCode.UNAUTHENTICATED
 
     for member in restored.members:
