@@ -218,7 +218,8 @@ class Service:
                     await asyncio.sleep(CHECK_EVERY_S)
                     await self._check_files()
         except* BackupError as failures:
-            raise failures.exceptions[0] from None
+            failure = failures.exceptions[0]
+        raise failure  # Debian 12's Python would wrap it in a group again if it were raised in the handler
 
     async def _find_end(self) -> None:
         while True:
