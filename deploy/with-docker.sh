@@ -129,10 +129,6 @@ start() {
 }
 
 import_stand_ins() {
-  if engine image inspect "$BASE" >/dev/null 2>&1; then # an older cache has the stand-in under the real name
-    engine tag "$BASE" "$STAND_IN"
-    engine rmi "$BASE" >/dev/null
-  fi
   if ! engine image inspect "$STAND_IN" >/dev/null 2>&1; then
     engine import "base-$BASE_TAG.tar" raftkv-debian >/dev/null
     engine build -q -t "$STAND_IN" -f - "$RUN/bin" >/dev/null <<EOF
