@@ -178,7 +178,7 @@ services:
     volumes: ["./toxiproxy/links.3.json:/etc/toxiproxy/links.json:ro,z"]
     ports: ["127.0.0.1:${RAFTKV_TOXIPROXY_PORT:-8474}:8474"]
     networks:
-      clients:
+      # Not `clients`: through the API, an application could redirect the members' traffic to itself.
       links1: {aliases: [from-node1.internal, node2.peer.internal, node3.peer.internal]}
       links2: {aliases: [from-node2.internal, node1.peer.internal, node3.peer.internal]}
       links3: {aliases: [from-node3.internal, node1.peer.internal, node2.peer.internal]}

@@ -130,6 +130,11 @@ def test_every_ordered_pair_has_one_proxy(tree: Tree) -> None:
         assert aliases(members(tree)[listener], f"links{number_of(listener)}") == [f"{listener}.self.internal"]
 
 
+def test_applications_cannot_reach_toxiproxy(tree: Tree) -> None:
+    """Its API has no login, and can redirect the members' traffic."""
+    assert "clients" not in tree["services"]["toxiproxy"]["networks"]
+
+
 def test_members_cannot_bypass_the_proxies(tree: Tree) -> None:
     """A member shares its links' network with Toxiproxy alone, and peer host names resolve nowhere else."""
     for member in members(tree):
