@@ -1,6 +1,5 @@
 # Generated from deploy/helm/raftkv by `make manifests`. Edit a copy.
-# Only members may reach the peer port. Without TLS, every program that reaches it can act as a member
-# (docs/operations/security.md).
+# Only members need to reach the peer port.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

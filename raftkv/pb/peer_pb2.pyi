@@ -20,6 +20,67 @@ else:
 DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
+class OtherBytes(_message.Message):
+    """Stands for bytes without a fixed message type: see transport/protocol.py for Messages, and InspectRequest."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OtherBytes: _TypeAlias = OtherBytes  # noqa: Y015
+
+@_typing.final
+class VouchRequest(_message.Message):
+    """Vouch: the call back. Which key does the responding process present when it calls with these ids?"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CALLER_FIELD_NUMBER: _builtins.int
+    CALLEE_FIELD_NUMBER: _builtins.int
+    caller: _builtins.int
+    callee: _builtins.int
+    def __init__(
+        self,
+        *,
+        caller: _builtins.int = ...,
+        callee: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["callee", b"callee", "caller", b"caller"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VouchRequest: _TypeAlias = VouchRequest  # noqa: Y015
+
+@_typing.final
+class VouchResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DIGEST_FIELD_NUMBER: _builtins.int
+    digest: _builtins.str
+    """The key's SHA-256, in hex."""
+    def __init__(
+        self,
+        *,
+        digest: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VouchResponse: _TypeAlias = VouchResponse  # noqa: Y015
+
+@_typing.final
 class MemberRecord(_message.Message):
     """A member record on disk. Fields 1 to 5 are those of etcdserverpb.Member, so that either can be read as the other."""
 
@@ -100,7 +161,7 @@ class MemberChange(_message.Message):
     """The proposer has --strict-reconfig-check, and asks the leader to check again. Apply ignores it."""
     @_builtins.property
     def member(self) -> Global___MemberRecord:
-        """ADD, ADD_LEARNER: id and peer URLs. Otherwise the id alone."""
+        """ADD, ADD_LEARNER, and REMOVE of a lost member that is to be replaced: id and peer URLs. Otherwise the id alone."""
 
     def __init__(
         self,
@@ -434,23 +495,26 @@ Global___ProbedLinks: _TypeAlias = ProbedLinks  # noqa: Y015
 
 @_typing.final
 class MembersRequest(_message.Message):
-    """Members: the cluster as the responding member knows it. The only method that needs no cluster id, because a joining
-    member learns the id from it.
+    """Members: the cluster as the responding member knows it. It needs no cluster id, because a joining member learns the
+    id from it.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
 
     REPAIRING_FIELD_NUMBER: _builtins.int
+    WITH_DATA_IDS_FIELD_NUMBER: _builtins.int
     repairing: _builtins.int
     """The caller's member id, if it is offline to repair its data. It accepts no calls then, so its peers cannot ask."""
+    with_data_ids: _builtins.bool
     def __init__(
         self,
         *,
         repairing: _builtins.int = ...,
+        with_data_ids: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["repairing", b"repairing"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["repairing", b"repairing", "with_data_ids", b"with_data_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -467,7 +531,6 @@ class MembersResponse(_message.Message):
     COMMITTED_FIELD_NUMBER: _builtins.int
     MET_FIELD_NUMBER: _builtins.int
     TOKEN_ID_FIELD_NUMBER: _builtins.int
-    REVISION_FIELD_NUMBER: _builtins.int
     BEGAN_EMPTY_FIELD_NUMBER: _builtins.int
     MEMBER_ID_FIELD_NUMBER: _builtins.int
     INSTANCE_ID_FIELD_NUMBER: _builtins.int
@@ -477,8 +540,6 @@ class MembersResponse(_message.Message):
     """Nonzero if the responding member has a Raft log, and not just a bootstrap configuration."""
     token_id: _builtins.int
     """Derived from the responding member's --initial-cluster-token. Absent from earlier releases."""
-    revision: _builtins.int
-    """The revision of its store. Only 0.5.0 reads it, and it is absent from earlier releases."""
     began_empty: _builtins.bool
     """Its log is known to begin with an empty store, not with a restored one. Absent from earlier releases."""
     member_id: _builtins.int
@@ -504,14 +565,13 @@ class MembersResponse(_message.Message):
         committed: _builtins.int = ...,
         met: _abc.Iterable[_builtins.int] | None = ...,
         token_id: _builtins.int = ...,
-        revision: _builtins.int = ...,
         began_empty: _builtins.bool = ...,
         member_id: _builtins.int = ...,
         instance_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["began_empty", b"began_empty", "cluster_id", b"cluster_id", "committed", b"committed", "instance_id", b"instance_id", "leader", b"leader", "member_id", b"member_id", "members", b"members", "met", b"met", "removed", b"removed", "revision", b"revision", "token_id", b"token_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["began_empty", b"began_empty", "cluster_id", b"cluster_id", "committed", b"committed", "instance_id", b"instance_id", "leader", b"leader", "member_id", b"member_id", "members", b"members", "met", b"met", "removed", b"removed", "token_id", b"token_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -519,7 +579,9 @@ Global___MembersResponse: _TypeAlias = MembersResponse  # noqa: Y015
 
 @_typing.final
 class ReplaceRequest(_message.Message):
-    """Replace: remove a member that has lost its data, and add a learner in its place. The caller's member id is 0."""
+    """Replace: remove a member that has lost its data, and add a learner in its place. The caller's member id is 0, and
+    its URLs are the lost member's.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1197,3 +1259,58 @@ class SalvageResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SalvageResponse: _TypeAlias = SalvageResponse  # noqa: Y015
+
+@_typing.final
+class BeginRestoreRequest(_message.Message):
+    """The upload of a snapshot to the first pod of a new cluster (raftkv/tools/statefulset/restore_receiver.py)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BeginRestoreRequest: _TypeAlias = BeginRestoreRequest  # noqa: Y015
+
+@_typing.final
+class Upload(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    DATA_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
+    data: _builtins.bytes
+    """In WriteRestore, the next bytes of the snapshot."""
+    def __init__(
+        self,
+        *,
+        id: _builtins.int = ...,
+        data: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Upload: _TypeAlias = Upload  # noqa: Y015
+
+@_typing.final
+class RestoreResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreResponse: _TypeAlias = RestoreResponse  # noqa: Y015

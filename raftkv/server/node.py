@@ -162,7 +162,7 @@ class Node:
         self._make_maintenance()
         self._make_peer_manager(booted, to_peers)
         self._make_comparisons()
-        self._make_cluster(status_of, to_peers)
+        self._make_cluster(status_of)
         self._make_space_watch()
         self._make_auto_compaction()
         self._make_postponed()
@@ -175,7 +175,7 @@ class Node:
         )
         self._apply_stage.applied.subscribe(self.authenticator.on_applied)
         self._ticked.subscribe(self.authenticator.on_tick, self.slow_requests.on_tick)
-        self._prepare_repairs(booted)
+        self._prepare_repairs()
         self._make_conditions()
         self._make_start_checks(booted, to_peers)
         self.quota.update()
@@ -309,7 +309,11 @@ class Node:
     def _make_peer_manager(self, booted: Booted, tls: Tls | None) -> None:
         """The peer links, and the parts that depend only on them."""
         config, raft = self.config, self.raft
-        peer_manager = self.peer_manager = PeerManager(raft, config, booted, self.durations.snapshot, tls)
+        saved = self._identity_keeper = IdentityKeeper(config, booted, self.lifecycle, tls)
+        peer_manager = self.peer_manager = PeerManager(
+            raft, config, booted, saved.identity, saved.callers, self.durations.snapshot, tls
+        )
+        peer_manager.members_updated.subscribe(saved.update)
         links = peer_manager.links
         self._histories = Histories(raft, self.applier, links, partial(record_conflict, config))
         self.installer = Installer(
@@ -366,7 +370,7 @@ class Node:
     def _forbids_repair(self) -> str:
         return record_lost_vote(self.config.data_dir) if self.config.auto_repair else "--auto-repair is off"
 
-    def _make_cluster(self, status_of: Callable[[Exception], Status], tls: Tls | None) -> None:
+    def _make_cluster(self, status_of: Callable[[Exception], Status]) -> None:
         """Membership changes, and calls that only the leader can serve."""
         config, raft, links = self.config, self.raft, self.peer_manager.links
         self.reconfiguration = Reconfiguration(
@@ -398,7 +402,6 @@ class Node:
             self.leader_calls,
             lambda member_id, since_s: self.peer_service.has_heard_since(member_id, since_s),
             status_of,
-            tls,
         )
         self._leader_changes = LeaderChanges(
             raft,
@@ -565,10 +568,8 @@ class Node:
             not_serving={} if self.conditions.allowed.ready else self.conditions.describe(),
         )
 
-    def _prepare_repairs(self, booted: Booted) -> None:
+    def _prepare_repairs(self) -> None:
         self.repairs = read_history(self.config.data_dir)
-        self._identity_keeper = IdentityKeeper(self.config, booted, self.lifecycle)
-        self.peer_manager.members_updated.subscribe(self._identity_keeper.update)
         self.lifecycle.corrupted.subscribe(self._on_corrupted)
         self.backend.corrupted.add_done_callback(lambda found: self.lifecycle.fail(found.result()))
 

@@ -142,7 +142,7 @@ def test_second_process_with_the_same_name_removes_nobody(new_cluster: NewCluste
     twin.once = (f"--listen-peer-urls=http://127.0.0.1:{free_port()}",)
     try:
         twin.spawn()
-        _waits(twin, "leads to a member that has data")
+        _waits(twin, "leads to another process")
         original.kill9()
         _waits(twin, "does not lead to it")
         assert _ids(other) == before

@@ -15,6 +15,7 @@ from raftkv.server.repair.conflict import has_conflict, record_conflict
 from raftkv.storage.backend.integrity import check_directory
 from tests.cluster.cluster_load import ClusterLoad, check_all_members_have, checked_registers
 from tests.cluster.load import History, value_of
+from tests.cluster.peer_calls import call, claim
 from tests.support.cli import run_raising
 from tests.support.cluster import Cluster, Member
 from tests.support.endpoints import client_of
@@ -80,6 +81,25 @@ def test_rolling_upgrade_under_load_loses_nothing(new_cluster: NewCluster, relea
         for member in cluster.members:
             member.wait_converted()
     check_all_members_have(cluster, history)
+
+
+def test_the_peer_port_is_closed_once_no_member_runs_the_previous_release(
+    new_cluster: NewCluster, releases: Releases
+) -> None:
+    cluster = new_cluster(3, program=releases(PREVIOUS), failover=True).start()
+    first, second, last = cluster.members
+
+    def is_open_to(claimed: Member) -> bool:
+        return isinstance(call(first, "Probe", claim(cluster, claimed, first)), bytes)
+
+    for member in (first, second):
+        _upgrade(cluster, member)
+    wait_until("only the old member can be claimed", lambda: is_open_to(last) and not is_open_to(second))
+    _upgrade(cluster, last)
+    wait_until("no member can be claimed", lambda: not is_open_to(last))
+    last.kill9()
+    _upgrade(cluster, first)
+    assert not is_open_to(last)
 
 
 def test_a_restore_that_the_previous_release_has_served_makes_no_jump_at_the_upgrade(

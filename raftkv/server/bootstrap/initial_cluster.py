@@ -21,7 +21,7 @@ from raftkv.state.membership import Member, cluster_id, member_id
 from raftkv.storage.wal import LogPosition
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
+    from collections.abc import Collection, Iterable, Sequence
 
     from raftkv.config import Config
     from raftkv.rpc.tls.contexts import Tls
@@ -129,9 +129,13 @@ class Reply(NamedTuple):
     cluster: peer_pb2.MembersResponse
 
 
-async def ask_member(identity: Identity, member: peer_pb2.MemberRecord, tls: Tls | None) -> Reply | str:
-    """The responses of that member, and of no other at its address; or why there are none."""
-    reason = "it has no peer URL"
+async def ask_member(
+    identity: Identity, member: peer_pb2.MemberRecord, tls: Tls | None, own_urls: Sequence[str] = ()
+) -> Reply | str:
+    """The responses of that member, and of no other at its address; or why there are none. `own_urls`: where to call
+    back an `identity` without a member id."""
+    reason, metadata = "it has no peer URL", identity.metadata(member.ID, own_urls)
+    request = peer_pb2.MembersRequest(with_data_ids=True).SerializeToString()
     for url in member.peerURLs:
         try:
             channel = peer_channel(asyncio.get_running_loop(), url, tls=tls)
@@ -140,8 +144,8 @@ async def ask_member(identity: Identity, member: peer_pb2.MemberRecord, tls: Tls
             continue
         try:
             await channel.look_up()
-            probe = await channel.unary_future(PROBE, b"", REQUEST_TIMEOUT_S, identity.metadata(member.ID))
-            cluster = await channel.unary_future(MEMBERS, b"", REQUEST_TIMEOUT_S)
+            probe = await channel.unary_future(PROBE, b"", REQUEST_TIMEOUT_S, metadata)
+            cluster = await channel.unary_future(MEMBERS, request, REQUEST_TIMEOUT_S, metadata)
             return Reply(peer_pb2.ProbeResponse.FromString(probe), peer_pb2.MembersResponse.FromString(cluster))
         except RpcError as failure:
             reason = failure.text

@@ -26,6 +26,7 @@ from raftkv.server.bootstrap.lost_member_decision import Decision, Facts, Place,
 from raftkv.server.bootstrap.peer_check import nothing_to_force
 from raftkv.server.checked_file import read_checked, write_checked
 from raftkv.server.transport import protocol
+from raftkv.server.transport.callers import vouch
 from raftkv.server.transport.link import peer_channel
 from raftkv.server.transport.transfers import MAX_MEMBERS
 from raftkv.state.membership import replaces_voter, successor_id, token_id
@@ -70,6 +71,8 @@ class _Survey(NamedTuple):
     """The responses of the members of this member's cluster."""
     leader: peer_pb2.MembersResponse | None
     """The response of their leader, if it has given one."""
+    view: peer_pb2.MembersResponse
+    """The leader's response, or else the newest one. Empty if there is none."""
     unknown: list[str]
     """Why the others may have data of this cluster, one reason each."""
     silent: list[str]
@@ -81,8 +84,6 @@ class _Survey(NamedTuple):
 class _Findings(NamedTuple):
     facts: Facts
     survey: _Survey
-    view: peer_pb2.MembersResponse
-    """The leader's response, or else the newest one. Empty if there is none."""
     own: peer_pb2.MemberRecord
     """The member at this one's peer URLs; a lost one as `ReplaceRequest` names it. Empty if there is none."""
 
@@ -97,6 +98,7 @@ class LostMember:
         self._tls = tls
         self._on_wait = on_wait
         self._paths = MemberPaths(config.data_dir)
+        self._secret = protocol.new_secret()
         self._callers: dict[str, list[str]] = {}
         """The URLs of members that have tried to connect. The cluster may have changed since --initial-cluster."""
         self._called_by_s = math.inf
@@ -124,7 +126,8 @@ class LostMember:
             call.fail(Code.UNAVAILABLE, self._status + reason)
             return UnaryWaiter(lambda: None)
 
-        return Service(protocol.SERVICE).unary("Members", members).bidi("Messages", messages)
+        service = Service(protocol.SERVICE).unary("Vouch", vouch(self._secret))
+        return service.unary("Members", members).bidi("Messages", messages)
 
     def _founding_id(self) -> str:
         return f"{static_initial_cluster(self._config).cluster_id:x}"
@@ -146,7 +149,7 @@ class LostMember:
                 if decision is Decision.EXIT:
                     raise self._rejection(findings)
                 if decision is Decision.JOIN:
-                    return joining(findings.own.ID, findings.view)
+                    return joining(findings.own.ID, findings.survey.view)
                 await self._proceed(decision, findings)
             return None
         finally:
@@ -211,7 +214,7 @@ class LostMember:
                 f"its peer URL belongs to the member {name}",
                 f"Correct --name or --initial-advertise-peer-urls. To replace {name}: raftkv member replace",
             )
-        for each in findings.view.members:
+        for each in findings.survey.view.members:
             if each.name == self._config.name:
                 return _Wait(
                     f"the member {each.name} has the peer URL {','.join(each.peerURLs)}",
@@ -248,7 +251,7 @@ class LostMember:
         has_listened = loop.time() >= self._called_by_s
         callers = len(self._callers)
         survey = await self._survey(founding if is_new else None)
-        view = survey.leader or max(survey.responses, key=lambda each: each.committed, default=_NO_VIEW)
+        view = survey.view
         listed = await loop.run_in_executor(None, member_at, config.initial_advertise_peer_urls, view.members)
         place, own = self._place(listed, view, survey)
         has_same_ids = (own.ID, view.cluster_id) == (founding.member_id, founding.cluster_id)
@@ -261,7 +264,7 @@ class LostMember:
             has_leader=survey.leader is not None,
             is_same_founding=has_same_ids and all(each.began_empty for each in survey.responses),
         )
-        return _Findings(facts, survey, view, own)
+        return _Findings(facts, survey, own)
 
     def _place(
         self, listed: peer_pb2.MemberRecord | None, view: peer_pb2.MembersResponse, survey: _Survey
@@ -298,7 +301,7 @@ class LostMember:
         }
         ours = {each.cluster_id for each in found.values() if founding is None or self._is_ours(each, founding)}
         if len(ours) > 1:
-            return _Survey([], None, [_SEVERAL_CLUSTERS], [], other_ids)
+            return _Survey([], None, _NO_VIEW, [_SEVERAL_CLUSTERS], [], other_ids)
         failures = {
             name: each
             for name, each in results.items()
@@ -322,8 +325,12 @@ class LostMember:
         ):
             unknown += [f"{name} belongs to a cluster with another --initial-cluster-token" for name in foreign]
         responses = [each for each in found.values() if each.cluster_id in ours]
-        leader = await self._ask_leader(responses)
-        return _Survey([*responses, leader] if leader else responses, leader, unknown, [*silent.values()], other_ids)
+        # Anybody can call, so a caller says where the cluster is only if no member in the settings does.
+        named = [each for name, each in found.items() if name in config.initial_cluster and each.cluster_id in ours]
+        leader = await self._ask_leader(named or responses)
+        view = leader or max(named or responses, key=lambda each: each.committed, default=_NO_VIEW)
+        responses += filter(None, [leader])
+        return _Survey(responses, leader, view, unknown, [*silent.values()], other_ids)
 
     def _is_ours(self, view: peer_pb2.MembersResponse, founding: InitialCluster) -> bool:
         """A cluster's id changes with each edit of --initial-cluster, and may at a restore. The token stays, and so
@@ -363,7 +370,7 @@ class LostMember:
 
     async def _replace(self, findings: _Findings) -> _Wait | None:
         """Have the lost member removed, and a learner added in its place. Returns why that has not happened."""
-        view, request = findings.view, peer_pb2.ReplaceRequest(lost=findings.own)
+        view, request = findings.survey.view, peer_pb2.ReplaceRequest(lost=findings.own)
         is_first = self._record(view.cluster_id, request)
         others = [each for each in view.members if each.ID != request.lost.ID and not each.isLearner]
         wait = _Wait(
@@ -375,8 +382,13 @@ class LostMember:
                 fields = {"lost_member_id": f"{request.lost.ID:x}"}
                 _log.warning("replaced the member that has lost its data, joining as a learner", extra={"kv": fields})
                 return None
-            if failure.code is not Code.UNIMPLEMENTED:
-                wait = _Wait(f"{member.name or 'the leader'} has not replaced it: {failure.text}")
+            if failure.text.startswith(protocol.TEXT_UNPROVEN) and request.lost.ID in view.removed:
+                # One that has caught up by a snapshot does not know the removed member's URLs.
+                hint = f"{protocol.CHECK_PEER_URL}. If that does not help, add it again: raftkv member add"
+                wait = _Wait(f"its replacement was interrupted, and {failure.text}", hint)
+            elif failure.code is not Code.UNIMPLEMENTED:
+                hint = protocol.CHECK_PEER_URL if failure.text.startswith(protocol.TEXT_UNPROVEN) else ""
+                wait = _Wait(f"{member.name or 'the leader'} has not replaced it: {failure.text}", hint)
                 is_first = is_first and failure.code is Code.FAILED_PRECONDITION
                 break
         if is_first:  # nothing was changed, so a later removal is an operator's
@@ -402,7 +414,8 @@ class LostMember:
         self, cluster_id: int, member: peer_pb2.MemberRecord, request: peer_pb2.ReplaceRequest
     ) -> RpcError | None:
         """Send the request to that member. Returns None, or the error of the last URL that was tried."""
-        error, metadata = None, protocol.Identity(cluster_id, NOBODY, 0).metadata(member.ID)
+        identity = protocol.Identity(cluster_id, NOBODY, 0, self._secret)
+        error, metadata = None, identity.metadata(member.ID, request.lost.peerURLs)
         for url in member.peerURLs:
             try:
                 with closing(peer_channel(asyncio.get_running_loop(), url, tls=self._tls)) as channel:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import secrets
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2
@@ -16,21 +17,24 @@ from raftkv.raft.codec import encode_conf_state
 from raftkv.rpc.codes import RpcError
 from raftkv.server.bootstrap.initial_cluster import GENESIS, fetch_members
 from raftkv.server.cluster.first_election import FirstElection
+from raftkv.server.cluster.member_lookup import newer_urls
 from raftkv.server.cluster.own_removal import OwnRemoval
 from raftkv.server.errors import DataDirectoryMismatch, Removed
 from raftkv.server.hooks import Hook
 from raftkv.server.maintenance.log_readers import LogReaders
 from raftkv.server.transport import (
+    Callers,
     Identity,
     KnownDirectories,
     Links,
     Rejected,
     RejectedAsRemoved,
+    RejectedAsUnproven,
     RejectedByCluster,
     RejectedWithOtherData,
     SnapshotServer,
 )
-from raftkv.server.transport.protocol import LOG_OTHER_CLUSTER, TEXT_REMOVED
+from raftkv.server.transport.protocol import CHECK_PEER_URL, LOG_OTHER_CLUSTER, TEXT_REMOVED
 from raftkv.state.membership import successor_id, token_id
 from raftkv.system.member_paths import MemberPaths
 
@@ -54,7 +58,14 @@ REPORT_REJECTION_EVERY_S: Final = 30.0
 
 class PeerManager:
     def __init__(
-        self, raft: RaftNode, config: Config, booted: Booted, sent_snapshots: Histogram, tls: Tls | None
+        self,
+        raft: RaftNode,
+        config: Config,
+        booted: Booted,
+        identity: Identity,
+        callers: Callers,
+        sent_snapshots: Histogram,
+        tls: Tls | None,
     ) -> None:
         """`tls`: for calling members over https."""
         loop, lifecycle = raft.loop, raft.lifecycle
@@ -66,7 +77,8 @@ class PeerManager:
         self._tls = tls
         self._applier = booted.applier
         self._log_in_memory = booted.storage
-        self.identity = Identity(booted.cluster_id, booted.member_id, booted.data_id)
+        self.identity = identity
+        self.callers = callers
         self.instance_id: Final = secrets.randbits(64)
         """Tells this process from another with the same ids, even on a copy of the data directory."""
         self.members = booted.members
@@ -150,6 +162,7 @@ class PeerManager:
         self._log_in_memory.trim(keep, self.snapshots.oldest_index)
 
     async def stop(self) -> None:
+        self.callers.close()
         await self.snapshots.stop()
         self.links.close()
 
@@ -165,6 +178,9 @@ class PeerManager:
                 extra={"kv": {"peer": f"{peer_id:x}"}},
             )
         return recognised
+
+    async def newer_urls(self, member_id: int) -> Sequence[str]:
+        return await newer_urls(member_id, self.known_members(), self.callers, self._tls)
 
     def on_link_up(self, peer_id: int) -> None:
         self.first_election.on_peer_connected()
@@ -188,6 +204,8 @@ class PeerManager:
             if isinstance(rejection, RejectedByCluster):
                 hint = "its peer URL belongs to another cluster: check --initial-cluster and --initial-cluster-token"
                 _log.error(LOG_OTHER_CLUSTER, extra={"kv": fields | {"hint": hint}})
+            elif isinstance(rejection, RejectedAsUnproven):
+                _log.error("peer cannot call this member back", extra={"kv": fields | {"hint": CHECK_PEER_URL}})
             else:
                 _log.error("connection rejected by peer", extra={"kv": fields})
 
@@ -272,18 +290,18 @@ class PeerManager:
     def _other_links(self) -> list[Link | None]:
         return [self.links.get(each.id) for each in self.members if each.id != self.identity.member_id]
 
-    def known_members(self) -> peer_pb2.MembersResponse:
+    def known_members(self, *, with_data_ids: bool = False) -> peer_pb2.MembersResponse:
+        """Without the data ids it is for anybody, so it tells nothing about the store."""
         return peer_pb2.MembersResponse(
             cluster_id=self.identity.cluster_id,
             member_id=self.identity.member_id,
             instance_id=self.instance_id,
-            members=[each.to_record() for each in self.members],
+            members=[(each if with_data_ids else replace(each, data_id=0)).to_record() for each in self.members],
             removed=self.members.removed,
             leader=self._rawnode.lead,
             committed=self._applier.index,  # the member list is as of this entry; the core may have committed more
             met=[each.id for each in self.members if self.directories.known(each.id) is not None],
             token_id=token_id(self._config.initial_cluster_token),
-            revision=self._applier.machines.store.current_revision,
             began_empty=self._applier.hashes.at(GENESIS.index) == 0,  # a restore leaves another state hash
         )
 

@@ -116,6 +116,11 @@ class Reconfiguration:
         urls = tuple(sorted(peer_urls))
         self._enqueue(_Change(self._clock(), MemberChange.ADD_LEARNER, member_id, urls, finish, context))
 
+    def remove_lost(self, member_id: int, peer_urls: Sequence[str], finish: Finish[Context], context: Context) -> None:
+        """Remove a member, and let the process at these URLs ask for `add_successor` later if that is interrupted."""
+        urls = tuple(sorted(peer_urls))
+        self._enqueue(_Change(self._clock(), MemberChange.REMOVE, member_id, urls, finish, context))
+
     def can_replace(self, member_id: int) -> bool:
         """See `checks.can_replace`."""
         links = self._connectivity(checks.STEADY_S, member_id)

@@ -50,7 +50,8 @@ class RemovedFounder:
 
     async def _call(self, url: str) -> None:
         loop, peers, stopped = asyncio.get_running_loop(), self._peer_manager, self._lifecycle.stopped
-        until_s, metadata = loop.time() + CALL_FOR_S, peers.identity.metadata(NOBODY, peers.own_urls())
+        without_key = peers.identity._replace(secret=b"")  # the URL is no member's any more
+        until_s, metadata = loop.time() + CALL_FOR_S, without_key.metadata(NOBODY, peers.own_urls())
         with suppress(ValueError), closing(peer_channel(loop, url, tls=self._tls)) as channel:
             while loop.time() < until_s and not (
                 stopped.done() or any(url in each.peer_urls for each in peers.members)

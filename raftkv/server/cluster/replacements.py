@@ -2,7 +2,8 @@
 
 The steps are those of `raftkv member replace`: `reconfiguration` removes the member and adds a learner, and the learner
 asks for its promotion. The learner's id is derived from the removed one, so the member list alone shows which steps
-remain after a crash. `server/bootstrap/lost_member.py` is the caller.
+remain after a crash. `server/bootstrap/lost_member.py` is the caller. `PeerService` has reached it at the peer URLs that
+it names, so it is no second process with the settings of a member that is down.
 """
 
 from __future__ import annotations
@@ -14,17 +15,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.rpc.codes import Code, RpcError
-from raftkv.server.bootstrap.initial_cluster import fetch_members
+from raftkv.rpc.codes import Code
 from raftkv.server.callbacks import settle
 from raftkv.server.errors import NodeError, Stopped
 from raftkv.server.transport.link import PROBE_TIMEOUT_S
-from raftkv.server.transport.protocol import TEXT_NO_DATA
 from raftkv.state.membership import MembershipError, checks, replaces_voter, successor_id
 
 if TYPE_CHECKING:
     from raftkv.rpc.service import Call
-    from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.cluster.leader_calls import LeaderCalls, Status
     from raftkv.server.cluster.peer_manager import PeerManager
     from raftkv.server.cluster.reconfiguration import Reconfiguration
@@ -49,9 +47,8 @@ class Replacements:
         leader_calls: LeaderCalls,
         has_heard_since: Callable[[int, float], bool],
         status_of: Callable[[Exception], Status],
-        tls: Tls | None,
     ) -> None:
-        """`has_heard_since`: see `PeerService`. `tls`: for https."""
+        """`has_heard_since`: see `PeerService`."""
         self._raft = raft
         self._members = peer_manager.members
         self._links = peer_manager.links
@@ -59,7 +56,6 @@ class Replacements:
         self._leader_calls = leader_calls
         self._has_heard_since = has_heard_since
         self._status_of = status_of
-        self._tls = tls
         self._in_flight: set[int] = set()
         """The ids of lost members."""
 
@@ -90,37 +86,21 @@ class Replacements:
             self._in_flight.discard(lost.ID)
 
     async def _replace(self, lost: peer_pb2.MemberRecord) -> None:
-        await self._check_empty(lost)
         # A leader without a quorum would leave the removal in its log, for when the old data has perhaps returned.
         try:
             await self._result(self._raft.linearizable)
         except NodeError:
             raise _Refused("the other members have no quorum. Start any that are down") from None
-        fields = {"lost_member_id": f"{lost.ID:x}"}
+        fields, new_id = {"lost_member_id": f"{lost.ID:x}"}, successor_id(lost.ID, is_learner=lost.isLearner)
         if not self._members.was_removed(lost.ID):
             self._check_lost(lost)
-            await self._result(partial(self._reconfiguration.remove, lost.ID))
+            await self._result(partial(self._reconfiguration.remove_lost, lost.ID, lost.peerURLs))
             _log.warning("removed a member that has lost its data", extra={"kv": fields})
-        new_id = successor_id(lost.ID, is_learner=lost.isLearner)
+        elif self._members.get(new_id) is None and self._members.vacated.get(lost.ID) != tuple(sorted(lost.peerURLs)):
+            raise _Refused(f"member {lost.ID:x} was removed. To add it again: raftkv member add")
         if self._members.get(new_id) is None:
             await self._result(partial(self._reconfiguration.add_successor, new_id, lost.peerURLs))
             _log.info("added a learner in place of a lost member", extra={"kv": fields | {"member": f"{new_id:x}"}})
-
-    async def _check_empty(self, lost: peer_pb2.MemberRecord) -> None:
-        """The caller's word is not enough: it may be a second process with the settings of a member that is down."""
-        reasons = []
-        for url in lost.peerURLs:
-            try:
-                await fetch_members(url, tls=self._tls, allow_stale=False)
-                reasons.append(f"{url} leads to a member that has data")
-            except RpcError as failure:
-                if failure.text == TEXT_NO_DATA:
-                    return
-                reasons.append(f"{url} does not lead to it ({failure.text})")
-        raise _Refused(
-            f"{'; '.join(reasons)}. If two processes have the same name, stop one. Otherwise check DNS, firewalls and "
-            "--listen-peer-urls"
-        )
 
     def _check_lost(self, lost: peer_pb2.MemberRecord) -> None:
         member = self._members.get(lost.ID)

@@ -25,9 +25,9 @@ from raftkv.pb import peer_pb2
 from raftkv.raft import NOBODY
 from raftkv.server.bootstrap.initial_cluster import Reply, ask_member
 from raftkv.server.errors import DataDirectoryMismatch
-from raftkv.server.transport import Identity
 from raftkv.server.transport.link import BACKOFF_MAX_S, PROBE_TIMEOUT_S, REJECTED_RETRY_S
 from raftkv.server.transport.transfers import MAX_MEMBERS
+from raftkv.state.membership import cluster_id
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -81,9 +81,10 @@ class SplitCluster:
         """Ask the caller, and the other witnesses again: they may have stopped since they responded."""
         self._witnesses = {each: self._witnesses[each] for each in self.witnesses()}
         members = [caller, *(each.member for each in self._witnesses.values() if each.member.ID != caller.ID)]
-        anonymous = Identity(self._identity.cluster_id, NOBODY, 0)  # a witness rejects this member's own ids
+        # A witness would reject this member's ids, so it is told to call back the URLs.
+        identity, urls = self._identity._replace(member_id=NOBODY, data_id=0), self._own_urls()
         try:
-            replies = await asyncio.gather(*(ask_member(anonymous, each, self._tls) for each in members))
+            replies = await asyncio.gather(*(ask_member(identity, each, self._tls, urls) for each in members))
         finally:
             self._asking.discard(caller.ID)
         views: dict[int, Reply] = {}
@@ -91,7 +92,9 @@ class SplitCluster:
             if isinstance(reply, Reply) and self._knows_other_data(reply.cluster):
                 self._note_witness(member, reply.probe.last_index)
                 views[member.ID] = reply
-        if views and self._shows_majority(views) and not self._raft.lifecycle.stopped.done():
+        # Nothing can show that a witness is genuine, so no other member lets itself be stopped by one.
+        is_lone_founder = cluster_id([self._identity.member_id]) == self._identity.cluster_id
+        if is_lone_founder and views and self._shows_majority(views) and not self._raft.lifecycle.stopped.done():
             self._raft.lifecycle.end(DataDirectoryMismatch(self._record()))
 
     def _note_witness(self, member: peer_pb2.MemberRecord, last_index: int) -> None:
@@ -120,7 +123,7 @@ class SplitCluster:
 
     def _knows_other_data(self, view: peer_pb2.MembersResponse) -> bool:
         """Whether that cluster knows this member with another data directory, or has replaced it."""
-        _, own_id, data_id = self._identity
+        own_id, data_id = self._identity.member_id, self._identity.data_id
         if own_id in view.removed:
             return any(url in each.peerURLs for each in view.members for url in self._own_urls())
         return any(own_id == each.ID and each.data_id not in (0, data_id) for each in view.members)

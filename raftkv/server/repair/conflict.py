@@ -22,7 +22,6 @@ from raftkv.rpc.codes import RpcError
 from raftkv.server.bootstrap.initial_cluster import REQUEST_TIMEOUT_S
 from raftkv.server.checked_file import read_checked, write_checked
 from raftkv.server.repair.identity import directory_flags, read_identity, salvage_identity
-from raftkv.server.transport import Identity
 from raftkv.server.transport.link import peer_channel
 from raftkv.server.transport.protocol import STATE_HASHES
 from raftkv.state.apply.lineage import Lineage
@@ -38,6 +37,7 @@ if TYPE_CHECKING:
 
     from raftkv.config import Config
     from raftkv.rpc.tls.contexts import Tls
+    from raftkv.server.transport import Identity
 
 _log = logging.getLogger(__name__)
 
@@ -88,7 +88,7 @@ async def _is_disproved(data_dir: Path, tls: Tls | None) -> bool:
     own = Lineage.load(read_lineage(meta.get))
     if recorded is None or saved is None or not members or not own.covers(recorded[0], applied):
         return False
-    identity = Identity(saved.ids.cluster_id, saved.ids.member_id, saved.ids.data_id)
+    identity = saved.for_calls
     peers = [each for each in members if each.id != identity.member_id]
     is_disproved = not peers  # after --force-new-cluster
     for response in await asyncio.gather(*(_ask(identity, each, applied[0], tls) for each in peers)):

@@ -1,4 +1,8 @@
-"""A copy of the member's ids and of its peers' URLs. A repair needs them when the store or the WAL cannot be read."""
+"""A copy of the member's ids and of its peers' URLs. A repair needs them when the store or the WAL cannot be read.
+
+The file also has what members recognise each other by (`server/transport/callers.py`). Without it they call each other
+back again, which needs the network in both directions, and a process that listens.
+"""
 
 from __future__ import annotations
 
@@ -6,10 +10,12 @@ import asyncio
 import logging
 import os
 from shlex import quote
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from raftkv.server.bootstrap.data_dir import Ids
 from raftkv.server.checked_file import read_checked, write_checked
+from raftkv.server.transport import Callers, Identity
+from raftkv.server.transport.protocol import new_secret
 from raftkv.state.membership import Member
 from raftkv.storage.backend import Meta, SchemaError
 from raftkv.storage.backend.integrity import salvage_table
@@ -21,6 +27,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from raftkv.config import Config
+    from raftkv.rpc.tls.contexts import Tls
     from raftkv.server.bootstrap.data_dir import Booted
     from raftkv.server.lifecycle import Lifecycle
 
@@ -33,6 +40,16 @@ class SavedIdentity(NamedTuple):
     """Distinguishes a lost WAL from a wrong --wal-dir. See `wal_location`."""
     peer_urls: tuple[str, ...]
     """The URLs of all other members."""
+    secret: str = ""
+    """`Identity.secret`, in hex. Earlier releases wrote neither this field nor the next two."""
+    digests: tuple[tuple[int, str], ...] = ()
+    """`Callers.digests`."""
+    vacated: tuple[tuple[int, tuple[str, ...]], ...] = ()
+    """`Members.vacated`."""
+
+    @property
+    def for_calls(self) -> Identity:
+        return Identity(self.ids.cluster_id, self.ids.member_id, self.ids.data_id, bytes.fromhex(self.secret))
 
 
 def wal_location(data_dir: Path, wal_dir: Path) -> str:
@@ -54,7 +71,20 @@ def other_urls(members: Iterable[Member], own_id: int) -> tuple[str, ...]:
 def read_identity(data_dir: Path) -> SavedIdentity | None:
     """None if it is missing or corrupt. Earlier releases did not write it."""
     saved = read_checked(MemberPaths(data_dir).identity)
-    return None if saved is None else SavedIdentity(Ids(*saved[0]), saved[1], tuple(saved[2]))
+    return None if saved is None else SavedIdentity(Ids(*saved[0]), *_tuples(saved[1:]))
+
+
+def _tuples(value: Any) -> Any:
+    """JSON has only lists."""
+    return tuple(map(_tuples, value)) if isinstance(value, list) else value
+
+
+def own_identity(data_dir: Path, ids: Ids) -> SavedIdentity:
+    """What was saved for this member, with a new secret if there is none."""
+    saved = read_identity(data_dir)
+    if saved is None or saved.ids[:2] != ids[:2]:
+        saved = SavedIdentity(ids, "", ())
+    return saved._replace(ids=ids, secret=saved.secret or new_secret().hex())
 
 
 def salvage_identity(data_dir: Path) -> SavedIdentity | None:
@@ -77,13 +107,18 @@ def write_identity(data_dir: Path, identity: SavedIdentity) -> None:
 
 
 class IdentityKeeper:
-    """Keeps the copy up to date while the member runs."""
+    """Restores what was saved, and keeps the file up to date while the member runs."""
 
-    def __init__(self, config: Config, booted: Booted, lifecycle: Lifecycle) -> None:
+    def __init__(self, config: Config, booted: Booted, lifecycle: Lifecycle, tls: Tls | None) -> None:
+        """`tls`: for calling members over https."""
+        own = own_identity(config.data_dir, Ids(booted.member_id, booted.cluster_id, booted.data_id))
+        self._own = own._replace(wal_location=wal_location(config.data_dir, config.wal_dir))
+        self.identity = own.for_calls
+        self.callers = Callers(booted.cluster_id, tls, own.digests)
+        self.callers.changed.subscribe(self.update)
         self._data_dir = config.data_dir
-        self._ids = Ids(booted.member_id, booted.cluster_id, booted.data_id)
-        self._wal_location = wal_location(config.data_dir, config.wal_dir)
         self._members = booted.members
+        self._members.vacated |= own.vacated
         self._lifecycle = lifecycle
         self._saved = read_identity(config.data_dir)
         self._writer: asyncio.Task[None] | None = None
@@ -98,7 +133,11 @@ class IdentityKeeper:
             await asyncio.wait((self._writer,))
 
     def _current(self) -> SavedIdentity:
-        return SavedIdentity(self._ids, self._wal_location, other_urls(self._members, self._ids.member_id))
+        return self._own._replace(
+            peer_urls=other_urls(self._members, self.identity.member_id),
+            digests=tuple(self.callers.digests.items()),
+            vacated=tuple(self._members.vacated.items()),
+        )
 
     async def _write(self) -> None:
         loop = asyncio.get_running_loop()

@@ -37,15 +37,31 @@ from raftkv.server.errors import Cause, Corrupt, CorruptWal
 from raftkv.server.repair import kept_files
 from raftkv.server.repair.conflict import CONFLICT, clear_conflict, has_conflict
 from raftkv.server.repair.history import SALVAGED, Repair, add_to_history
-from raftkv.server.repair.identity import SavedIdentity, read_identity, salvage_identity, wal_location, write_identity
+from raftkv.server.repair.identity import (
+    SavedIdentity,
+    own_identity,
+    read_identity,
+    salvage_identity,
+    wal_location,
+    write_identity,
+)
 from raftkv.server.repair.marker import WAL_ABSORBED, clear_marker, read_marker, write_marker
-from raftkv.server.repair.survey import REPLACE, Unrepairable, members_known_to, name_of, survey, verify_peer
+from raftkv.server.repair.survey import (
+    REPLACE,
+    UNPROVEN_HINT,
+    Unrepairable,
+    members_known_to,
+    name_of,
+    survey,
+    verify_peer,
+)
 from raftkv.server.repair.threads import run_detached
 from raftkv.server.transport import (
     Identity,
     PeerCallError,
     Rejected,
     RejectedAsRemoved,
+    RejectedAsUnproven,
     RejectedWithOtherData,
     SnapshotInfo,
     fetch_snapshot,
@@ -192,7 +208,7 @@ class Rebuild:
 
     def __init__(self, data_dir: Path, wal_dir: Path, tls: Tls | None, ids: Ids, found: Corrupt | None) -> None:
         """Use `open_rebuild`."""
-        self.ids = ids
+        self.saved = own_identity(data_dir, ids)
         self.found = found
         """None if no corruption is known: an operator wants the store replaced."""
         self._data_dir = data_dir
@@ -219,6 +235,10 @@ class Rebuild:
             self.found = CorruptWal(f"the store has applied entry {applied}, but the WAL ends before it")
             self._log = None
             wal.close()
+
+    @property
+    def ids(self) -> Ids:
+        return self.saved.ids
 
     @property
     def has_wal(self) -> bool:
@@ -285,8 +305,9 @@ class Rebuild:
     async def _replace_both(self, source: _Source) -> Rebuilt:
         assert self.found is not None
         if not self.ids.data_id:
-            own = next(each for each in source.cluster.members if self.ids.member_id == each.ID)
-            self.ids = self.ids._replace(data_id=own.data_id)
+            members = await members_known_to(self._identity, source.peer, self._tls)
+            data_id = next((each.data_id for each in members if self.ids.member_id == each.ID), 0)
+            self.saved = self.saved._replace(ids=self.ids._replace(data_id=data_id))
         promises = await survey(self._identity, source.cluster.members, self._tls)
         received, snapshot = await self._fetch_when_applied(source, promises.last_index)
         try:
@@ -306,7 +327,8 @@ class Rebuild:
 
     def _mark_wal_lost(self, found: Corrupt, peer_urls: tuple[str, ...]) -> None:
         """After a crash, these two files are all that shows that this member had a WAL."""
-        write_identity(self._data_dir, SavedIdentity(self.ids, wal_location(self._data_dir, self._wal_dir), peer_urls))
+        location = wal_location(self._data_dir, self._wal_dir)
+        write_identity(self._data_dir, self.saved._replace(wal_location=location, peer_urls=peer_urls))
         write_marker(self._data_dir, found)
 
     def _replace_wal(self, base: LogPosition, term: int, vote: int, entries: Sequence[Entry] = ()) -> None:
@@ -326,7 +348,7 @@ class Rebuild:
 
     @property
     def _identity(self) -> Identity:
-        return Identity(self.ids.cluster_id, self.ids.member_id, self.ids.data_id)
+        return self.saved.for_calls
 
     async def _fetch_members(self, url: str) -> peer_pb2.MembersResponse:
         try:
@@ -456,6 +478,8 @@ def _explained(data_dir: Path, url: str = "") -> Iterator[None]:
         yield
     except WalFormatError as error:
         raise StartError(str(error), "Use the version of raftkv that wrote it") from error
+    except RejectedAsUnproven as rejection:
+        raise StartError(f"the member at {url} rejected the request: {rejection}", UNPROVEN_HINT) from rejection
     except Rejected as rejection:
         kind = Unrepairable if isinstance(rejection, RejectedAsRemoved | RejectedWithOtherData) else StartError
         raise kind(f"the member at {url} rejected the request: {rejection}", _REPLACE) from rejection

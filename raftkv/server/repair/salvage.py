@@ -18,13 +18,15 @@ from google.protobuf.message import DecodeError
 
 from raftkv.errors import StartError
 from raftkv.pb import peer_pb2
+from raftkv.raft import NOBODY
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.service import Service
 from raftkv.server.errors import Cause, Corrupt, CorruptWal
 from raftkv.server.repair.marker import read_marker_of
 from raftkv.server.repair.salvage_decision import Decision, Facts, decide, distrust
 from raftkv.server.repair.threads import run_detached
-from raftkv.server.transport import Identity, protocol
+from raftkv.server.transport import Callers, protocol
+from raftkv.server.transport.callers import vouch
 from raftkv.server.transport.link import peer_channel
 from raftkv.state.salvage import Copy, Gaps, Log, Wanted, committed_index, copies_of, salvage
 from raftkv.state.salvage.evidence import other_directory
@@ -68,6 +70,7 @@ class SelfSalvage:
         self._config = config
         self._rebuild = rebuild
         self._tls = tls
+        self._callers = Callers(rebuild.ids.cluster_id, tls, rebuild.saved.digests)
         self._stores: asyncio.Task[list[Gaps]] | None = None
         self._wal: WalRemains | None = None
         self._had: set[int] = set()
@@ -215,7 +218,7 @@ class SelfSalvage:
 
     async def _call(self, url: str, wanted: Wanted) -> peer_pb2.SalvageResponse | None:
         ids = self._rebuild.ids
-        metadata = Identity(ids.cluster_id, ids.member_id, ids.data_id).metadata(0)
+        metadata = self._rebuild.saved.for_calls.metadata(NOBODY)  # it is not known which member has the URL
         request = peer_pb2.SalvageRequest(revisions=wanted.revisions, tables=wanted.tables).SerializeToString()
         channel = peer_channel(asyncio.get_running_loop(), url, tls=self._tls)
         try:
@@ -234,23 +237,32 @@ class SelfSalvage:
 
     def service(self) -> Service:
         def on_call(call: Call, message: bytes) -> None:
+            if call.metadata(protocol.KEY_CLUSTER) != f"{self._rebuild.ids.cluster_id:x}":
+                call.fail(Code.FAILED_PRECONDITION, protocol.TEXT_OTHER_CLUSTER)
+            elif protocol.callee_of(call) != NOBODY:  # that key is known to the member that it was made for
+                call.fail(Code.FAILED_PRECONDITION, protocol.TEXT_WRONG_MEMBER)
+            else:  # the member list may be corrupt, so any of the saved URLs will do
+                self._callers.check(call, self._peer_urls, partial(on_checked, call, message))
+
+        def on_checked(call: Call, message: bytes, rejection: str | None) -> None:
+            if rejection is not None:
+                call.fail(Code.FAILED_PRECONDITION, rejection)
+                return
             task = asyncio.get_running_loop().create_task(self._respond(call, message))
             self._answers.add(task)
             task.add_done_callback(self._answers.discard)
 
-        return Service(protocol.SERVICE).unary("Salvage", on_call)
+        secret = self._rebuild.saved.for_calls.secret
+        return Service(protocol.SERVICE).unary("Vouch", vouch(secret)).unary("Salvage", on_call)
 
     def close(self) -> None:
+        self._callers.close()
         for task in (*self._answers, *filter(None, [self._stores])):
             task.cancel()
 
     async def _respond(self, call: Call, message: bytes) -> None:
-        ids = self._rebuild.ids
-        if call.metadata(protocol.KEY_CLUSTER) != f"{ids.cluster_id:x}":
-            call.fail(Code.FAILED_PRECONDITION, protocol.TEXT_OTHER_CLUSTER)
-            return
+        ids, caller = self._rebuild.ids, protocol.caller_of(call)
         try:
-            caller = int(call.metadata(protocol.KEY_FROM) or "", 16)
             request = peer_pb2.SalvageRequest.FromString(message)
             wanted = Wanted(list(request.revisions), list(request.tables))
             stores = await self._open() if any(wanted) else []

@@ -303,9 +303,9 @@ class Startup:
                     reasons.append(failure.text)
                     if isinstance(failure.__cause__, PeerCallError) and failure.__cause__.code is Code.OUT_OF_RANGE:
                         behind.add(member_id)
+            await self._open_peers(salvage.service())  # also for peers that must call this member back
             offline = [url for url in urls if url not in sources]
             if unable := offline + [url for url, member_id in sources.items() if member_id in behind]:
-                await self._open_peers(salvage.service())
                 if await _is_salvaged(salvage, unable, frozenset(behind), reasons):
                     return None
                 reasons += self._why_not_salvaged(salvage)

@@ -17,7 +17,7 @@ from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import RpcError
 from raftkv.server.bootstrap.initial_cluster import REQUEST_TIMEOUT_S, Reply, ask_member
 from raftkv.server.transport.link import peer_channel
-from raftkv.server.transport.protocol import BALLOT
+from raftkv.server.transport.protocol import BALLOT, TEXT_UNPROVEN
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -28,6 +28,11 @@ if TYPE_CHECKING:
 VERIFY_POLL_S: Final = 0.2
 VERIFY_TIMEOUT_S: Final = 900.0
 REPLACE: Final = "Replace this member: raftkv member replace"
+_OR_REPLACE: Final = "Otherwise replace this member: raftkv member replace"
+UNPROVEN_HINT: Final = (
+    "Nothing was changed. That member has never met this one, or member/identity is lost. Start this member, so that it "
+    f"can be called back at its peer URL and repairs itself. {_OR_REPLACE}"
+)
 
 
 class Unrepairable(StartError):
@@ -61,7 +66,7 @@ async def survey(identity: Identity, members: Iterable[peer_pb2.MemberRecord], t
         if silent := [each for each in results if isinstance(each, str)]:
             raise StartError(
                 f"the votes in the lost WAL are unknown until all other members respond, but {'; '.join(silent)}",
-                f"Start that member, or remove it from the cluster. Otherwise {REPLACE[0].lower()}{REPLACE[1:]}",
+                _hint_for(silent[0], f"Start that member, or remove it from the cluster. {_OR_REPLACE}"),
             )
         for member, reply in zip(unasked, results, strict=True):
             assert isinstance(reply, Reply)
@@ -76,7 +81,7 @@ async def survey(identity: Identity, members: Iterable[peer_pb2.MemberRecord], t
         if (probe.term, probe.leader) == (term, member_id) and _has_quorum_without(identity.member_id, cluster):
             if not probe.last_index:
                 text = f"the leader, {name_of(known[member_id])}, runs a release that cannot help to repair a WAL"
-                raise Unrepairable(text, f"Upgrade the other members. Otherwise {REPLACE[0].lower()}{REPLACE[1:]}")
+                raise Unrepairable(text, f"Upgrade the other members. {_OR_REPLACE}")
             return Promises(term, probe.last_index, frozenset(replies))
     raise StartError(f"the other members have no leader in term {term}", "Try again when `raftkv status` shows one")
 
@@ -92,8 +97,13 @@ async def members_known_to(
     """Asks that member, and no other at its address, for its member list. Raises StartError."""
     reply = await _ask(identity, member, tls)
     if isinstance(reply, str):
-        raise StartError(f"the sender of the snapshot must respond, but {reply}", "Nothing was changed. Try again")
+        hint = _hint_for(reply, "Nothing was changed. Try again")
+        raise StartError(f"the sender of the snapshot must respond, but {reply}", hint)
     return reply.cluster.members
+
+
+def _hint_for(reason: str, usual: str) -> str:
+    return UNPROVEN_HINT if TEXT_UNPROVEN in reason else usual
 
 
 async def _ask(identity: Identity, member: peer_pb2.MemberRecord, tls: Tls | None) -> Reply | str:

@@ -4,6 +4,7 @@ It checks the identity of every member that connects. Messages may be lost: send
 cannot be sent now is dropped and reported. What a message means is decided by the Raft core.
 """
 
+from raftkv.server.transport.callers import Callers
 from raftkv.server.transport.directories import KnownDirectories
 from raftkv.server.transport.link import Link
 from raftkv.server.transport.links import Links
@@ -13,6 +14,7 @@ from raftkv.server.transport.protocol import (
     PeerCallError,
     Rejected,
     RejectedAsRemoved,
+    RejectedAsUnproven,
     RejectedByCluster,
     RejectedWithOtherData,
 )
@@ -22,6 +24,7 @@ from raftkv.server.transport.snapshot_server import SnapshotServer
 
 __all__ = [
     "TEXT_NOT_LEADER",
+    "Callers",
     "Identity",
     "KnownDirectories",
     "Link",
@@ -30,6 +33,7 @@ __all__ = [
     "PeerService",
     "Rejected",
     "RejectedAsRemoved",
+    "RejectedAsUnproven",
     "RejectedByCluster",
     "RejectedWithOtherData",
     "SnapshotInfo",

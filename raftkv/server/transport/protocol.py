@@ -6,6 +6,7 @@ call carries the caller's identity as metadata, which costs nothing because the 
     raftkv-cluster   cluster id, hex                 members of other clusters are rejected
     raftkv-from      member id of the caller, hex    removed members are rejected
     raftkv-to        id of the called member, hex    the call is rejected if another member listens there now
+    raftkv-key       see `callers`                   a caller that is not that member is rejected
     raftkv-data      id of the data directory, hex   a member that lost its data is rejected
     raftkv-urls      peer URLs of the caller         a member that does not know the caller yet can still respond to it
     raftkv-protocol  version of this protocol        other versions are rejected
@@ -17,25 +18,31 @@ not be repaired.
 
 from __future__ import annotations
 
+import hmac
+import secrets
 from struct import Struct
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 import google_crc32c
+from google.protobuf.message import DecodeError
 
 from raftkv.raft.codec import WireError, decode_message, message_parts
 from raftkv.rpc.codes import Code
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from raftkv.raft import Message
     from raftkv.rpc.grpc.client_call import Metadata
     from raftkv.rpc.service import Call
 
+Request = TypeVar("Request")
+
 PROTOCOL_VERSION: Final = "1"
 SERVICE: Final = "raftkvpb.Peer"
 
 MESSAGES: Final = b"/raftkvpb.Peer/Messages"
+VOUCH: Final = b"/raftkvpb.Peer/Vouch"
 PROBE: Final = b"/raftkvpb.Peer/Probe"
 MEMBERS: Final = b"/raftkvpb.Peer/Members"
 REPLACE: Final = b"/raftkvpb.Peer/Replace"
@@ -53,6 +60,7 @@ INSPECT: Final = b"/raftkvpb.Peer/Inspect"
 KEY_CLUSTER: Final = "raftkv-cluster"
 KEY_FROM: Final = "raftkv-from"
 KEY_TO: Final = "raftkv-to"
+KEY_KEY: Final = "raftkv-key"
 KEY_DATA: Final = "raftkv-data"
 KEY_URLS: Final = "raftkv-urls"
 KEY_PROTOCOL: Final = "raftkv-protocol"
@@ -63,8 +71,15 @@ TEXT_REMOVED: Final = "the member has been permanently removed from the cluster"
 TEXT_OTHER_DATA: Final = "the member has joined before with another data directory"
 TEXT_WRONG_MEMBER: Final = "another member listens on this peer URL"
 TEXT_PROTOCOL: Final = "incompatible peer protocol"
+TEXT_UNPROVEN: Final = "the caller has not shown that it is a member"
 TEXT_NOT_LEADER: Final = "not the leader"
 TEXT_NO_DATA: Final = "this member has no data yet"
+
+CHECK_PEER_URL: Final = (
+    "Its peers must reach this member at the peer URL in `raftkv member list`. If two processes have the same name, "
+    "stop one. Otherwise check DNS, firewalls and --listen-peer-urls"
+)
+"""What to do after TEXT_UNPROVEN."""
 
 LOG_OTHER_CLUSTER: Final = "request sent was ignored due to cluster ID mismatch"
 """etcd's message. Launchers look for it, at the level error."""
@@ -86,6 +101,8 @@ class Identity(NamedTuple):
     member_id: int
     data_id: int
     """Random, generated with the data directory; 0 if an early version created it."""
+    secret: bytes = b""
+    """No other process knows it. Empty for calls that need no key."""
 
     def metadata(self, to: int, urls: Sequence[str] = ()) -> Metadata:
         """`urls`: where the caller listens for other members, if it does."""
@@ -93,15 +110,54 @@ class Identity(NamedTuple):
             (KEY_CLUSTER, f"{self.cluster_id:x}"),
             (KEY_FROM, f"{self.member_id:x}"),
             (KEY_TO, f"{to:x}"),
+            (KEY_KEY, key_for(self.secret, self.member_id, to) if self.secret else ""),
             (KEY_DATA, f"{self.data_id:x}"),
             (KEY_URLS, ",".join(urls)),
             (KEY_PROTOCOL, PROTOCOL_VERSION),
         )
 
 
+def new_secret() -> bytes:
+    return secrets.token_bytes(32)
+
+
+def key_for(secret: bytes, caller: int, callee: int) -> str:
+    """It differs for each callee, so that none can pose as the caller to another."""
+    return hmac.new(secret, f"{caller:x} {callee:x}".encode(), "sha256").hexdigest()
+
+
+def caller_of(call: Call) -> int:
+    """The member id that the caller claims, or 0."""
+    return _id_in(call, KEY_FROM)
+
+
+def callee_of(call: Call) -> int:
+    return _id_in(call, KEY_TO)
+
+
+def data_id_of(call: Call) -> int:
+    return _id_in(call, KEY_DATA)
+
+
+def _id_in(call: Call, key: str) -> int:
+    try:
+        return int(call.metadata(key) or "0", 16) & ((1 << 64) - 1)
+    except ValueError:
+        return 0
+
+
 def caller_urls(call: Call) -> list[str]:
     """The peer URLs that the caller advertises."""
     return [each for each in (call.metadata(KEY_URLS) or "").split(",") if each]
+
+
+def parsed(call: Call, parse: Callable[[bytes], Request], message: bytes) -> Request | None:
+    """None if the request is malformed. The call has then failed."""
+    try:
+        return parse(message)
+    except DecodeError as error:
+        call.fail(Code.INVALID_ARGUMENT, f"malformed peer request: {error}")
+        return None
 
 
 class PeerCallError(Exception):
@@ -129,7 +185,12 @@ class RejectedWithOtherData(Rejected):
     """This member's data directory is not the one with which it joined."""
 
 
+class RejectedAsUnproven(Rejected):
+    """The other member does not know this one's key, and could not call it back."""
+
+
 _REJECTIONS: Final = {
+    TEXT_UNPROVEN: RejectedAsUnproven,
     TEXT_OTHER_CLUSTER: RejectedByCluster,
     TEXT_REMOVED: RejectedAsRemoved,
     TEXT_OTHER_DATA: RejectedWithOtherData,
@@ -141,7 +202,7 @@ _REJECTIONS: Final = {
 def error_of(code: Code, text: str) -> PeerCallError:
     """The exception for a gRPC status from another member."""
     if code is Code.FAILED_PRECONDITION:
-        return _REJECTIONS.get(text, PeerCallError)(code, text)
+        return _REJECTIONS.get(text.partition(": ")[0], PeerCallError)(code, text)
     return PeerCallError(code, text)
 
 

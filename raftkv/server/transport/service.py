@@ -1,6 +1,6 @@
 """The gRPC service on the peer URLs.
 
-It checks the identity of every caller, and passes messages and requests to the inbox. A malformed message closes its
+It checks the identity of every caller (`callers`), and passes messages and requests to the inbox. A malformed message closes its
 stream and changes nothing.
 """
 
@@ -9,24 +9,25 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
 
-from google.protobuf.message import DecodeError
-
 from raftkv.pb import peer_pb2
-from raftkv.raft import BadMessage, MessageType
+from raftkv.raft import NOBODY, BadMessage, MessageType
 from raftkv.raft.codec import WireError
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import Service
 from raftkv.server.hooks import Hook
 from raftkv.server.transport import protocol
+from raftkv.server.transport.callers import vouch
+from raftkv.server.transport.protocol import caller_of
 from raftkv.server.transport.transfers import MAX_MEMBERS
 
 if TYPE_CHECKING:
     from raftkv.raft import Message
     from raftkv.rpc.grpc.server_call import ServerCall
     from raftkv.rpc.service import Call
+    from raftkv.server.transport.callers import Callers
     from raftkv.server.transport.snapshot_server import SnapshotServer
     from raftkv.state.membership import Members
 
@@ -53,6 +54,10 @@ class Host(Protocol):
 
     identity: protocol.Identity
     members: Members
+    callers: Callers
+
+    async def newer_urls(self, member_id: int) -> Sequence[str]:
+        """The member's peer URLs according to peers that have applied more entries."""
 
     def accepts(self, peer_id: int, data_id: int) -> bool:
         """Whether the member still has the data directory with which it joined."""
@@ -66,7 +71,7 @@ class Host(Protocol):
     def on_unknown_member_gone(self, member_id: int) -> None:
         """That member has disconnected."""
 
-    def known_members(self) -> peer_pb2.MembersResponse: ...
+    def known_members(self, *, with_data_ids: bool = False) -> peer_pb2.MembersResponse: ...
 
 
 class Inbox(Protocol):
@@ -116,9 +121,10 @@ class PeerService:
         return (
             Service(protocol.SERVICE)
             .bidi("Messages", self._open)
-            .unary("Probe", self._checked(peer_pb2.ProbeRequest.FromString, self._probe))
+            .unary("Vouch", vouch(self._host.identity.secret))
             .unary("Members", self._members)
-            .unary("Replace", self._checked(peer_pb2.ReplaceRequest.FromString, self._inbox.on_replace))
+            .unary("Probe", self._checked(peer_pb2.ProbeRequest.FromString, self._probe, needs_id=False))
+            .unary("Replace", self._checked(peer_pb2.ReplaceRequest.FromString, self._replace, needs_id=False))
             .unary("Forward", self._checked(peer_pb2.ForwardRequest.FromString, self._inbox.on_forwarded))
             .unary(
                 "OpenCopy",
@@ -142,6 +148,7 @@ class PeerService:
         for stream in list(self._streams):
             if stream.sender == member_id:
                 stream.reject(protocol.TEXT_REMOVED)
+        self._host.callers.forget(member_id)
         self.received_from.pop(member_id, None)
         self.malformed_from.pop(member_id, None)
         self._repairing.pop(member_id, None)
@@ -154,64 +161,83 @@ class PeerService:
     def check_streams(self) -> None:
         """The member list has changed, and may show that a connected member has lost its data."""
         for stream in list(self._streams):
-            stream.check()
+            if not self._host.accepts(stream.sender, stream.data_id):
+                stream.reject(protocol.TEXT_OTHER_DATA)
 
     # --- the caller's identity ----------------------------------------------------------------------------------------
 
-    def rejection(self, call: Call) -> str | None:
-        """Why this caller is rejected, or None."""
-        identity, members = self._host.identity, self._host.members
+    def _admit(self, call: Call, then: Callable[[str | None], None], *, needs_id: bool = True) -> None:
+        """Calls `then` with the reason for rejecting the caller, or None; later if it must be called back. Without
+        `needs_id` the caller may also be a process that has no member id, but a member's peer URLs."""
+        host, caller = self._host, caller_of(call)
+
+        def on_checked(rejection: str | None) -> None:
+            rejection = rejection or self._wrong_claim(call)  # again: the caller may have been removed meanwhile
+            # Last, because it records the first data id that it sees.
+            if rejection is None and not host.accepts(caller, protocol.data_id_of(call)):
+                rejection = protocol.TEXT_OTHER_DATA
+            then(rejection)
+
+        if (rejection := self._wrong_claim(call)) is not None:
+            then(rejection)
+        elif caller != NOBODY:
+            member = host.members.get(caller)
+            host.callers.check(call, member.peer_urls if member else (), on_checked, partial(host.newer_urls, caller))
+        else:
+            places = () if needs_id else (*(each.peer_urls for each in host.members), *host.members.vacated.values())
+            claimed = protocol.caller_urls(call)
+            host.callers.check(call, [url for urls in places for url in urls if url in claimed], on_checked)
+
+    def _wrong_claim(self, call: Call) -> str | None:
+        """Why the caller is rejected even if it is what it claims, or None."""
+        identity = self._host.identity
         if call.metadata(protocol.KEY_PROTOCOL) != protocol.PROTOCOL_VERSION:
             return protocol.TEXT_PROTOCOL
         if call.metadata(protocol.KEY_CLUSTER) != f"{identity.cluster_id:x}":
             return protocol.TEXT_OTHER_CLUSTER
         if call.metadata(protocol.KEY_TO) != f"{identity.member_id:x}":
             return protocol.TEXT_WRONG_MEMBER
-        caller = caller_of(call)
-        if members.was_removed(caller):
+        if self._host.members.was_removed(caller_of(call)):
             return protocol.TEXT_REMOVED
-        if not self._host.accepts(caller, _hex(call.metadata(protocol.KEY_DATA))):
-            return protocol.TEXT_OTHER_DATA
         return None
 
     def _checked(
-        self, parse: Callable[[bytes], Request], handle: Callable[[Call, Request], None]
+        self, parse: Callable[[bytes], Request], handle: Callable[[Call, Request], None], *, needs_id: bool = True
     ) -> Callable[[Call, bytes], None]:
-        def handler(call: Call, message: bytes) -> None:
-            rejection = self.rejection(call)
+        def serve(call: Call, message: bytes, rejection: str | None) -> None:
             if rejection is not None:
                 call.fail(Code.FAILED_PRECONDITION, rejection)
-                return
-            try:
-                request = parse(message)
-            except Exception as error:
-                call.fail(Code.INVALID_ARGUMENT, f"malformed peer request: {error}")
-                return
-            handle(call, request)
+            elif (request := protocol.parsed(call, parse, message)) is not None:
+                handle(call, request)
 
-        return handler
+        return lambda call, message: self._admit(call, partial(serve, call, message), needs_id=needs_id)
 
     # --- requests -----------------------------------------------------------------------------------------------------
 
     def _open(self, call: Call) -> MessageReceiver:
         stream = MessageReceiver(self, call)
-        rejection = self.rejection(call)
-        urls = protocol.caller_urls(call)
         is_unknown = self._host.members.get(stream.sender) is None
-        if is_unknown and rejection in (None, protocol.TEXT_WRONG_MEMBER):
-            self.unknown_called.emit(stream.sender, urls)
+        if is_unknown and self._wrong_claim(call) in (None, protocol.TEXT_WRONG_MEMBER):
+            self.unknown_called.emit(stream.sender, protocol.caller_urls(call))
+        self._admit(call, partial(self._on_stream_checked, stream, call))
+        return stream
+
+    def _on_stream_checked(self, stream: MessageReceiver, call: Call, rejection: str | None) -> None:
+        if stream.is_closed:
+            return
         if rejection is not None:
             _log_rejection(call, rejection)
             stream.reject(rejection)
-            return stream
+            return
+        stream.is_accepted = True
         self._streams[stream] = None
         self._repairing.pop(stream.sender, None)
-        if is_unknown:
+        urls = protocol.caller_urls(call)
+        if self._host.members.get(stream.sender) is None:
             self._host.on_unknown_member(stream.sender, urls)
         elif not stream.is_bulk:
             self._host.on_member_connected(stream.sender, urls)
         call.send(protocol.HANDSHAKE.pack(self._host.identity.data_id))
-        return stream
 
     def closed(self, stream: MessageReceiver) -> None:
         if self._streams.pop(stream, self) is self:
@@ -251,12 +277,26 @@ class PeerService:
         call.reply(response.SerializeToString(deterministic=True))  # it has a map, and a simulation must repeat
 
     def _members(self, call: Call, message: bytes) -> None:
-        """The caller is not checked: a joining member does not know the cluster ID yet."""
-        with suppress(DecodeError):
-            repairing = peer_pb2.MembersRequest.FromString(message).repairing
-            if self._host.members.get(repairing) is not None:
-                self._repairing[repairing] = time.monotonic()
-        call.reply(self._host.known_members().SerializeToString())
+        """Anybody may ask: a joining member does not know the cluster ID yet. Only members get the data ids."""
+        request = protocol.parsed(call, peer_pb2.MembersRequest.FromString, message)
+        if request is None:
+            return
+        if self._host.members.get(request.repairing) is not None:
+            self._repairing[request.repairing] = time.monotonic()
+        if request.with_data_ids:
+            self._checked(peer_pb2.MembersRequest.FromString, self._list, needs_id=False)(call, message)
+        else:
+            self._list(call, request)
+
+    def _list(self, call: Call, request: peer_pb2.MembersRequest) -> None:
+        call.reply(self._host.known_members(with_data_ids=request.with_data_ids).SerializeToString())
+
+    def _replace(self, call: Call, request: peer_pb2.ReplaceRequest) -> None:
+        """Only the process that was just reached at the lost member's URLs may take its place."""
+        if caller_of(call) == NOBODY and sorted(protocol.caller_urls(call)) == sorted(request.lost.peerURLs):
+            self._inbox.on_replace(call, request)
+        else:
+            call.fail(Code.FAILED_PRECONDITION, f"{protocol.TEXT_UNPROVEN}: it does not have the lost member's URLs")
 
     def _state_hashes(self, call: Call, request: peer_pb2.StateHashesRequest) -> None:
         call.reply(self._inbox.state_hashes(request.first, request.last).SerializeToString())
@@ -276,12 +316,14 @@ class PeerService:
 class MessageReceiver:
     """One stream of Raft messages from one member."""
 
-    __slots__ = ("_call", "_service", "is_bulk", "sender")
+    __slots__ = ("_call", "_service", "data_id", "is_accepted", "is_bulk", "is_closed", "sender")
 
     def __init__(self, service: PeerService, call: Call) -> None:
         self._service = service
         self._call = call
         self.sender = caller_of(call)
+        self.data_id = protocol.data_id_of(call)
+        self.is_accepted = self.is_closed = False
         self.is_bulk = call.metadata(protocol.KEY_BULK) is not None
 
     @property
@@ -289,6 +331,8 @@ class MessageReceiver:
         return cast("ServerCall", self._call).last_received_at  # peers are never served by grpcio
 
     def on_message(self, data: bytes) -> None:
+        if not self.is_accepted:
+            return  # the sender is still being called back
         try:
             self._service.deliver(self.sender, data)
         except (WireError, BadMessage) as error:
@@ -297,11 +341,6 @@ class MessageReceiver:
             fields = {"peer": f"{self.sender:x}", "error": str(error)}
             _log.warning("closed peer stream after malformed message", extra={"kv": fields})
             self._call.fail(Code.INVALID_ARGUMENT, str(error))
-
-    def check(self) -> None:
-        """A removed member is rejected later, when it has learned of its removal."""
-        if self._service.rejection(self._call) == protocol.TEXT_OTHER_DATA:
-            self.reject(protocol.TEXT_OTHER_DATA)
 
     def reject(self, reason: str) -> None:
         self._call.fail(Code.FAILED_PRECONDITION, reason)
@@ -313,27 +352,16 @@ class MessageReceiver:
         self._call.finish()
 
     def on_closed(self) -> None:
+        self.is_closed = True
         self._service.closed(self)
 
     def on_writable(self) -> None: ...
 
 
 def _add(counts: dict[int, int], member_id: int, count: int) -> None:
-    """Members beyond MAX_MEMBERS are not counted, because a caller can claim any id."""
+    """Members beyond MAX_MEMBERS are not counted, so that the metrics stay bounded."""
     if member_id in counts or len(counts) < MAX_MEMBERS:
         counts[member_id] = counts.get(member_id, 0) + count
-
-
-def caller_of(call: Call) -> int:
-    """The member id that the caller sends, or 0."""
-    return _hex(call.metadata(protocol.KEY_FROM))
-
-
-def _hex(text: str | None) -> int:
-    try:
-        return int(text or "0", 16) & ((1 << 64) - 1)
-    except ValueError:
-        return 0
 
 
 def _log_rejection(call: Call, reason: str) -> None:

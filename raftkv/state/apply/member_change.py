@@ -49,7 +49,7 @@ _OPERATIONS: Final[dict[int, _Operation]] = {
     MemberChange.REMOVE: _Operation(
         ConfChangeType.REMOVE,
         lambda members, member: members.check_remove(member.id),
-        lambda members, txn, member: members.remove(txn, member.id),
+        lambda members, txn, member: members.remove(txn, member.id, member.peer_urls),
     ),
     MemberChange.PROMOTE: _Operation(
         ConfChangeType.ADD_VOTER,
@@ -71,8 +71,8 @@ def encode_member_change(
 ) -> ConfChange:
     """The change to propose. Its result is in the `Applied` with this proposer and number.
 
-    operation: MemberChange.ADD, ADD_LEARNER, REMOVE or PROMOTE; the first two need peer URLs. max_learners: the limit
-    for ADD_LEARNER, or 0 for none.
+    operation: MemberChange.ADD, ADD_LEARNER, REMOVE or PROMOTE; the first two need peer URLs, and so does the removal of
+    a lost member that is to be replaced. max_learners: the limit for ADD_LEARNER, or 0 for none.
     """
     member = peer_pb2.MemberRecord(
         ID=member_id, peerURLs=sorted(peer_urls), isLearner=operation == MemberChange.ADD_LEARNER

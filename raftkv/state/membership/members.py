@@ -94,13 +94,16 @@ class Member:
 class Members:
     """All members of the cluster, in order of id."""
 
-    __slots__ = ("_by_id", "_removed", "_tables")
+    __slots__ = ("_by_id", "_removed", "_tables", "vacated")
 
     def __init__(self, tables: Tables) -> None:
         self._tables = tables
         self._by_id: dict[int, Member] = {}
         """In order of id. Each change replaces the whole dictionary, so that a loop over it is not disturbed."""
         self._removed: set[int] = set()
+        self.vacated: dict[int, tuple[str, ...]] = {}
+        """The peer URLs of lost members that were removed in order to be replaced, until a member is added there. They
+        are in no table, so apply does not depend on them, and a snapshot does not have them."""
 
     def load(self, txn: ReadTxn) -> None:
         """Read all records. Raises SchemaError if one is corrupt."""
@@ -143,19 +146,23 @@ class Members:
         """Raises MemberRemoved, MemberExists or PeerURLExists."""
         self.check_add(member)
         self._put(txn, replace(member, peer_urls=tuple(sorted(member.peer_urls))))
+        self.vacated = {each: urls for each, urls in self.vacated.items() if set(urls).isdisjoint(member.peer_urls)}
 
     def check_remove(self, member_id: int) -> None:
         """Raises MemberNotFound, also if the member was removed before."""
         self._must_get(member_id)
 
-    def remove(self, txn: WriteTxn, member_id: int) -> None:
-        """The id can never be reused. Raises MemberNotFound, also if the member was removed before."""
+    def remove(self, txn: WriteTxn, member_id: int, vacated_urls: tuple[str, ...] = ()) -> None:
+        """The id can never be reused. `vacated_urls`: where a successor may be added. Raises MemberNotFound, also if
+        the member was removed before."""
         self.check_remove(member_id)
         key = pack_u64(member_id)
         self._tables.members.delete(txn, key)
         self._tables.members_removed.put(txn, key, b"")
         self._by_id = {each.id: each for each in self if each.id != member_id}
         self._removed.add(member_id)
+        if vacated_urls:
+            self.vacated[member_id] = vacated_urls
 
     def check_promote(self, member_id: int) -> None:
         """Raises MemberNotFound or MemberNotLearner."""

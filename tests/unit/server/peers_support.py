@@ -9,16 +9,19 @@ from typing import Any
 from raftkv.pb import peer_pb2
 from raftkv.raft import BadMessage, Message
 from raftkv.rpc.codes import Code
-from raftkv.server.transport import Identity, PeerService
+from raftkv.server.transport import Callers, Identity, PeerService
+from raftkv.server.transport.callers import digest_of
 from raftkv.server.transport.link import PEER_LIMITS
-from raftkv.server.transport.protocol import HANDSHAKE
+from raftkv.server.transport.protocol import HANDSHAKE, key_for
 from raftkv.state.membership import Member
 
 CLUSTER, ME, PEER, GONE, UNKNOWN = 0xC1, 0xA, 0xB, 0xD, 0xE
 MY_DATA, PEER_DATA = 0x111, 0x222
 
-MINE = Identity(CLUSTER, ME, MY_DATA)
-PEERS = Identity(CLUSTER, PEER, PEER_DATA)
+SECRET = b"of all fakes"
+
+MINE = Identity(CLUSTER, ME, MY_DATA, SECRET)
+PEERS = Identity(CLUSTER, PEER, PEER_DATA, SECRET)
 
 
 PEER_SERVER_LIMITS = PEER_LIMITS._replace(keepalive_min_time_s=0.0, drain_timeout_s=0.1)
@@ -37,6 +40,10 @@ class FakeMembers(dict[int, Member]):
     def __init__(self, *members: Member) -> None:
         super().__init__({each.id: each for each in members})
         self.gone = {GONE}
+        self.vacated: dict[int, tuple[str, ...]] = {}
+
+    def __iter__(self) -> Any:
+        return iter(self.values())
 
     def was_removed(self, member_id: int) -> bool:
         return member_id in self.gone
@@ -44,6 +51,11 @@ class FakeMembers(dict[int, Member]):
     @property
     def removed(self) -> list[int]:
         return sorted(self.gone)
+
+
+def digests(own_id: int, *member_ids: int) -> tuple[tuple[int, str], ...]:
+    """What a member remembers after it has called back these others, which have SECRET."""
+    return tuple((each, digest_of(key_for(SECRET, each, own_id))) for each in member_ids)
 
 
 def no_inspection(call: Any, _request: peer_pb2.InspectRequest) -> None:
@@ -63,6 +75,7 @@ class FakeHost:
 
     def __init__(self) -> None:
         self.identity = MINE
+        self.callers = Callers(CLUSTER, None, digests(ME, PEER, UNKNOWN))
         self.members: Any = FakeMembers(
             Member(ME, ("http://a:1",), "a", data_id=MY_DATA), Member(PEER, ("http://b:1",), "b", data_id=PEER_DATA)
         )
@@ -76,6 +89,9 @@ class FakeHost:
     def accepts(self, peer_id: int, data_id: int) -> bool:
         member = self.members.get(peer_id)
         return member is None or not member.data_id or data_id in (member.data_id, 0)
+
+    async def newer_urls(self, member_id: int) -> Sequence[str]:
+        return ()
 
     def on_member_connected(self, member_id: int, urls: Sequence[str]) -> None:
         self.connected.append(member_id)
@@ -94,7 +110,7 @@ class FakeHost:
     def probed(self) -> peer_pb2.ProbeResponse:
         return peer_pb2.ProbeResponse(version="v", leader=PEER, term=3)
 
-    def known_members(self) -> peer_pb2.MembersResponse:
+    def known_members(self, *, with_data_ids: bool = False) -> peer_pb2.MembersResponse:
         return peer_pb2.MembersResponse(cluster_id=CLUSTER, removed=self.members.removed)
 
     def on_forwarded(self, call: Any, request: peer_pb2.ForwardRequest) -> None:

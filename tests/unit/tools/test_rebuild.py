@@ -24,15 +24,16 @@ from raftkv.raft.codec import encode_conf_state
 from raftkv.rpc.codes import Code
 from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import build_routes
-from raftkv.server.bootstrap.data_dir import Booted, DirectoryLock, boot
+from raftkv.server.bootstrap.data_dir import Booted, DirectoryLock, Ids, boot
+from raftkv.server.repair.identity import SavedIdentity, write_identity
 from raftkv.server.repair.rebuild import must_restart
-from raftkv.server.transport import Identity, SnapshotServer
+from raftkv.server.transport import Callers, Identity, SnapshotServer
 from raftkv.server.transport.snapshot_server import IDLE_S
 from raftkv.state.apply import Kind, encode_batch
 from raftkv.storage.wal import LogPosition, Wal, WalContents
 from raftkv.tools.snapshot.rebuild import Rebuilt, rebuild
 from tests.support.stopped_member import booted, close
-from tests.unit.server.peers_support import no_inspection, peer_service
+from tests.unit.server.peers_support import SECRET, digests, no_inspection, peer_service
 
 OURS, PEER = "m1", "m2"
 PORTS: Final = {OURS: 1, PEER: 2}
@@ -79,6 +80,8 @@ class MemberState:
         booted.wal.stage(HardState(self.hard_term or self.terms[-1], VOTE, self.applied), log)
         booted.wal.sync()
         booted.applier.apply([put(each.index, each.term, self.text) for each in log[: self.applied - 1]])
+        ids = Ids(booted.member_id, booted.cluster_id, booted.data_id)
+        write_identity(directory, SavedIdentity(ids, "", (), SECRET.hex()))
         close(booted)
 
 
@@ -93,13 +96,17 @@ class _Host:
     """The parts of a node that the peer service needs."""
 
     def __init__(self, booted: Booted, url: str) -> None:
-        self.identity = Identity(booted.cluster_id, booted.member_id, booted.data_id)
+        self.identity = Identity(booted.cluster_id, booted.member_id, booted.data_id, SECRET)
         self.members = booted.members
+        self.callers = Callers(booted.cluster_id, None, digests(booted.member_id, *(each.id for each in self.members)))
         self._url = url
         self.removed: list[int] = []
 
     def accepts(self, _peer_id: int, _data_id: int) -> bool:
         return True
+
+    async def newer_urls(self, _member_id: int) -> tuple[str, ...]:
+        return ()
 
     def probed(self) -> peer_pb2.ProbeResponse:
         return peer_pb2.ProbeResponse(leader=self.identity.member_id, term=1, last_index=6)
@@ -109,7 +116,7 @@ class _Host:
 
     on_replace = on_forwarded
 
-    def known_members(self) -> peer_pb2.MembersResponse:
+    def known_members(self, **_options: bool) -> peer_pb2.MembersResponse:
         records = [each.to_record() for each in self.members if each.id not in self.removed]
         for record in records:
             if self.identity.member_id == record.ID:

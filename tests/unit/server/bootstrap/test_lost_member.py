@@ -43,6 +43,8 @@ class Peers:
         self.refusal: RpcError | None = RpcError(Code.ABORTED, "not now")
         self.caller = ""
         """The URL of a member that calls during the first survey."""
+        self.early_caller = ""
+        """The same before it."""
 
     def view(self, own: MemberRecord | None = None, **fields) -> MembersResponse:
         """That of a founder. `own` replaces what it knows of c."""
@@ -74,7 +76,7 @@ class Peers:
     def call_from(self, url: str) -> None:
         call = FakeCall()
         call.metadata = {KEY_URLS: url}.get
-        self.member.service().methods[1].handler(call)
+        self.member.service().methods[-1].handler(call)
 
     async def start(self) -> InitialCluster | None:
         async def on_wait(reason: str, _is_founding: bool) -> None:
@@ -86,6 +88,8 @@ class Peers:
 
         self.member = LostMember(self.config, None, on_wait)
         self.member._call = call
+        if self.early_caller:
+            self.call_from(self.early_caller)
         return await self.member.find_cluster()
 
     async def waits(self, reason: str) -> None:
@@ -136,7 +140,7 @@ async def test_a_leader_counts_only_if_it_says_so_itself(peers: Peers) -> None:
 
 async def test_a_restored_store_is_fetched_although_it_has_no_keys(peers: Peers) -> None:
     """It may have users. A release that does not say how its log began may have been restored too."""
-    peers.responses = {A: peers.view(), B: peers.view(began_empty=False, revision=1)}
+    peers.responses = {A: peers.view(), B: peers.view(began_empty=False)}
     assert (await peers.start()).joins
 
 
@@ -173,6 +177,17 @@ async def test_unlisted_members_get_the_time_to_call(peers: Peers, monkeypatch: 
     monkeypatch.setattr(lost_member, "CALLED_WITHIN_S", 1e6)
     monkeypatch.setattr(asyncio, "sleep", sleep)
     await peers.waits(f"the member at {UNLISTED} does not respond")
+
+
+async def test_a_caller_does_not_lead_it_away_from_the_members_in_its_settings(peers: Peers) -> None:
+    """Anybody can call, and claim to be the leader of a newer member list."""
+    peers.config = replace(peers.config, initial_cluster_state="existing")
+    peers.early_caller, peers.responses[A] = UNLISTED, peers.view()
+    stranger = peers.responses[UNLISTED] = peers.view(leader=7, committed=99)
+    stranger.members.add(ID=7, peerURLs=[UNLISTED])
+    assert (await peers.start()).members == peers.founding.members
+    peers.responses[A] = "connection refused"
+    assert 7 in [each.id for each in (await peers.start()).members], "it may be a member that was added later"
 
 
 async def test_the_newest_member_list_counts(peers: Peers) -> None:

@@ -315,7 +315,7 @@ async def test_connected_peers_are_rechecked_when_member_list_changes(harness: H
     """RF-72."""
     checked: list[object] = []
     service = harness.node.peer_service
-    stream = Mock(check=lambda: checked.append(service))
+    stream = Mock(sender=harness.peer, data_id=4, reject=lambda _reason: checked.append(service))
     service._streams[stream] = None
     for link in harness.peer_manager.links:
         link.check = functools.partial(checked.append, link)
@@ -394,10 +394,11 @@ async def test_election_timer_is_not_advanced_with_known_leader(harness: Harness
 # --- member information -----------------------------------------------------------------------------------------------
 
 
-async def test_known_members_include_data_ids(harness: Harness) -> None:
+async def test_known_members_include_data_ids_only_if_asked(harness: Harness) -> None:
     """F-72."""
     harness.publish(harness.peer, 5)
-    known = harness.peer_manager.known_members()
+    assert not any(each.data_id for each in harness.peer_manager.known_members().members)
+    known = harness.peer_manager.known_members(with_data_ids=True)
     assert known.cluster_id == harness.node.cluster_id
     assert [Member.from_record(each) for each in known.members] == list(harness.node.members)
     assert {each.ID: each.data_id for each in known.members}[harness.peer] == 5
@@ -413,7 +414,6 @@ async def test_known_members_tell_a_member_without_data_that_it_had_some(harness
     assert harness.peer in known.met
     assert harness.other not in known.met
     assert known.token_id == token_id(harness.node.config.initial_cluster_token)
-    assert known.revision == harness.node.store.current_revision
 
 
 async def test_state_hashes_are_served(harness: Harness) -> None:

@@ -14,12 +14,11 @@ import pytest
 
 from raftkv.api.errors import status_of
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.rpc.codes import Code, RpcError
+from raftkv.rpc.codes import Code
 from raftkv.server.cluster import replacements as module
 from raftkv.server.errors import Removed, RequestTimedOut
 from raftkv.server.lifecycle import Lifecycle
 from raftkv.server.transport.link import PROBE_TIMEOUT_S
-from raftkv.server.transport.protocol import TEXT_NO_DATA
 from raftkv.state.membership import LearnerNotReady, Member, UnhealthyCluster, successor_id
 from tests.support.async_waiting import until
 from tests.support.fakes import FakeCall
@@ -47,9 +46,6 @@ class Harness:
     def __init__(self, own_id: int = ME) -> None:
         self.members = FakeMembers(Member(ME, ("http://a:1",)), Member(PEER, ("http://b:1",)), Member(LOST, (URL,)))
         self.links = Links([FakeLink(PEER, 0.0), FakeLink(LOST, None)])
-        self.errors_at: dict[str, str | None] = {URL: TEXT_NO_DATA}
-        """By URL. None: a member with data responds."""
-        self.is_name_server_down = False
         self.heard_s = {PEER: NOW_S}
         self.are_others_steady = True
         self.failures: dict[str, list[Exception]] = {}
@@ -60,7 +56,7 @@ class Harness:
         self.lifecycle = Lifecycle(loop, lambda: None, lambda: None)
         clock = SimpleNamespace(time=lambda: NOW_S, create_future=loop.create_future)
         raft = SimpleNamespace(member_id=own_id, loop=clock, lifecycle=self.lifecycle, linearizable=self.read)
-        self.replacements = module.Replacements(raft, self, self, self, self.has_heard_since, status_of, None)
+        self.replacements = module.Replacements(raft, self, self, self, self.has_heard_since, status_of)
 
     @property
     def changes(self) -> list[tuple[Any, ...]]:
@@ -78,13 +74,6 @@ class Harness:
 
     # --- what `Replacements` calls
 
-    async def fetch_members(self, url: str, *, allow_stale: bool = True, **_: Any) -> peer_pb2.MembersResponse:
-        if self.is_name_server_down and not allow_stale:
-            raise RpcError(Code.UNAVAILABLE, "name lookup failed")
-        if self.errors_at[url] is not None:
-            raise RpcError(Code.UNAVAILABLE, self.errors_at[url])
-        return peer_pb2.MembersResponse()
-
     def has_heard_since(self, member_id: int, since_s: float) -> bool:
         return self.heard_s.get(member_id, float("-inf")) >= since_s
 
@@ -95,9 +84,10 @@ class Harness:
         if self._step(finish, context, "read"):
             self.on_read()
 
-    def remove(self, member_id: int, finish: Any, context: Any) -> None:
+    def remove_lost(self, member_id: int, urls: list[str], finish: Any, context: Any) -> None:
         if self._step(finish, context, "remove", member_id):
             self.drop(member_id)
+            self.members.vacated[member_id] = tuple(urls)
 
     def add_successor(self, member_id: int, urls: list[str], finish: Any, context: Any) -> None:
         if self._step(finish, context, "add", member_id, *urls):
@@ -120,10 +110,8 @@ class Harness:
 
 
 @pytest.fixture
-async def harness(monkeypatch: pytest.MonkeyPatch) -> Harness:
-    harness = Harness()
-    monkeypatch.setattr(module, "fetch_members", harness.fetch_members)
-    return harness
+async def harness() -> Harness:
+    return Harness()
 
 
 async def code_of(call: FakeCall) -> Code:
@@ -191,27 +179,15 @@ async def test_unknown_member_is_not_replaced(harness: Harness) -> None:
     await assert_refused(harness, harness.request(UNKNOWN), "there is no member e")
 
 
-@pytest.mark.parametrize("is_removed", [False, True])
-@pytest.mark.parametrize(("error", "reason"), [(None, "a member that has data"), ("refused", "does not lead to it")])
-async def test_peer_url_must_lead_to_a_process_without_data(
-    harness: Harness, error: str | None, reason: str, is_removed: bool
-) -> None:
-    harness.errors_at[URL] = error
-    if is_removed:
-        harness.drop(LOST)
-    await assert_refused(harness, harness.request(), reason)
+async def test_member_that_an_operator_has_removed_gets_no_successor(harness: Harness) -> None:
+    harness.drop(LOST)
+    await assert_refused(harness, harness.request(), "raftkv member add")
 
 
-async def test_one_of_several_peer_urls_is_enough(harness: Harness) -> None:
-    harness.members[LOST] = Member(LOST, (URL, OTHER_URL))
-    harness.errors_at[OTHER_URL] = "refused"
-    assert await code_of(harness.request(urls=(OTHER_URL, URL))) is Code.OK
-
-
-async def test_process_without_data_at_a_stale_address_proves_nothing(harness: Harness) -> None:
-    """It may be another member, which has got that address."""
-    harness.is_name_server_down = True
-    await assert_refused(harness, harness.request(), "name lookup failed")
+async def test_interrupted_request_is_resumed_only_at_the_same_urls(harness: Harness) -> None:
+    harness.drop(LOST)
+    harness.members.vacated[LOST] = (URL,)
+    await assert_refused(harness, harness.request(urls=(OTHER_URL,)), "was removed")
 
 
 async def test_nothing_is_proposed_without_a_quorum(harness: Harness) -> None:

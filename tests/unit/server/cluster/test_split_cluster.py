@@ -13,6 +13,7 @@ from raftkv.pb import peer_pb2
 from raftkv.server.bootstrap.initial_cluster import Reply
 from raftkv.server.cluster import split_cluster
 from raftkv.server.transport import Identity
+from raftkv.state.membership import cluster_id
 
 ME, A, B, C, LEARNER = range(1, 6)
 OWN_DATA, OTHER_DATA = 10, 11
@@ -64,14 +65,15 @@ _CASES: dict[str, tuple[list[dict[int, Reply]], bool]] = {
 
 
 @pytest.mark.sources
+@pytest.mark.parametrize("founders", [(ME,), (ME, A, B)], ids=["alone", "with others"])
 @pytest.mark.parametrize(("phases", "stops"), _CASES.values(), ids=_CASES)
-async def test_only_evidence_of_a_majority_stops_a_member(
-    monkeypatch: pytest.MonkeyPatch, phases: list[dict[int, Reply]], stops: bool
+async def test_only_evidence_of_a_majority_stops_a_member_that_has_founded_alone(
+    monkeypatch: pytest.MonkeyPatch, phases: list[dict[int, Reply]], stops: bool, founders: tuple[int, ...]
 ) -> None:
     """In each phase, those members run, and call one after the other."""
     running: dict[int, Reply] = {}
 
-    async def ask_member(_identity: Identity, member: peer_pb2.MemberRecord, _tls: None) -> Reply | str:
+    async def ask_member(_identity: Identity, member: peer_pb2.MemberRecord, *_rest: object) -> Reply | str:
         return running.get(member.ID, "connection refused")
 
     monkeypatch.setattr(split_cluster, "ask_member", ask_member)
@@ -80,11 +82,11 @@ async def test_only_evidence_of_a_majority_stops_a_member(
     lifecycle = SimpleNamespace(spawn=asked.append, end=ended.append, stopped=asyncio.Future())
     clock = SimpleNamespace(time=float)
     raft: Any = SimpleNamespace(loop=clock, core=SimpleNamespace(lead=ME), lifecycle=lifecycle)
-    peers: Any = SimpleNamespace(identity=Identity(7, ME, OWN_DATA), own_urls=tuple)
+    peers: Any = SimpleNamespace(identity=Identity(cluster_id(founders), ME, OWN_DATA), own_urls=tuple)
     split = split_cluster.SplitCluster(raft, peers, str, None)
     for second, phase in enumerate(phases):
         running, clock.time = phase, partial(float, second)
         for member_id in running:
             split.on_unknown_caller(member_id, ())
             await asked.pop()
-    assert bool(ended) == stops
+    assert bool(ended) == (stops and founders == (ME,))

@@ -24,7 +24,7 @@ from raftkv.raft import Entry, HardState
 from raftkv.raft.codec import encode_conf_state
 from raftkv.rpc.codes import Code, RpcError
 from raftkv.rpc.listener import Listener
-from raftkv.rpc.service import build_routes
+from raftkv.rpc.service import Service, build_routes
 from raftkv.server.bootstrap.data_dir import Booted, Ids, boot
 from raftkv.server.errors import CHECKSUMS_INTACT, Cause, Corrupt, CorruptWal
 from raftkv.server.repair import conflict, history, kept_files, rebuild, salvage, startup, survey
@@ -33,7 +33,7 @@ from raftkv.server.repair.identity import SavedIdentity, other_urls, write_ident
 from raftkv.server.repair.marker import read_marker, write_marker
 from raftkv.server.repair.salvage import SelfSalvage
 from raftkv.server.repair.startup import Startup
-from raftkv.server.transport import Identity, SnapshotServer, protocol
+from raftkv.server.transport import Callers, Identity, SnapshotServer, protocol
 from raftkv.server.transport.link import peer_channel
 from raftkv.state.apply import encode_batch
 from raftkv.storage.backend import ReceivedSnapshot, header
@@ -43,7 +43,7 @@ from raftkv.storage.wal import Wal, WalFormatError, files
 from raftkv.tools.snapshot.rebuild import rebuild as rebuild_command
 from tests.support.patience import PATIENCE_S
 from tests.support.salvage import flip, put
-from tests.unit.server.peers_support import no_inspection, peer_service
+from tests.unit.server.peers_support import SECRET, digests, no_inspection, peer_service
 
 NAMES: Final = ("ours", "leader", "follower")
 TERM, VOTE, LAST = 3, 0xB0B, 6
@@ -55,8 +55,9 @@ class Peer:
 
     def __init__(self, booted: Booted, sock: socket.socket) -> None:
         self.booted, self.sock = booted, sock
-        self.identity = Identity(booted.cluster_id, booted.member_id, booted.data_id)
+        self.identity = Identity(booted.cluster_id, booted.member_id, booted.data_id, SECRET)
         self.members = booted.members
+        self.callers = Callers(booted.cluster_id, None, digests(booted.member_id, *(each.id for each in self.members)))
         self.probe = peer_pb2.ProbeResponse(term=TERM, last_index=LAST)
         self.checksums = peer_pb2.Ballot.INTACT
         self.also_knows: list[peer_pb2.MemberRecord] = []
@@ -67,6 +68,9 @@ class Peer:
 
     def accepts(self, _peer_id: int, _data_id: int) -> bool:
         return True
+
+    async def newer_urls(self, _member_id: int) -> tuple[str, ...]:
+        return ()
 
     def on_forwarded(self, _call: object, _request: object) -> None:
         raise AssertionError
@@ -79,7 +83,7 @@ class Peer:
     def ballot(self, _caller: int, _request: peer_pb2.BallotRequest) -> peer_pb2.Ballot:
         return peer_pb2.Ballot(checksums=self.checksums)
 
-    def known_members(self) -> peer_pb2.MembersResponse:
+    def known_members(self, **_options: bool) -> peer_pb2.MembersResponse:
         records = [*(each.to_record() for each in self.members), *self.also_knows]
         return peer_pb2.MembersResponse(cluster_id=self.identity.cluster_id, members=records, leader=self.probe.leader)
 
@@ -97,7 +101,9 @@ class Three:
         self.store_dir, self.wal_dir = self.config.data_dir / "member" / "snap", self.config.wal_dir
         ours = self._create("ours")
         self.ids = Ids(ours.member_id, ours.cluster_id, ours.data_id)
-        write_identity(self.config.data_dir, SavedIdentity(self.ids, "", other_urls(ours.members, ours.member_id)))
+        urls = other_urls(ours.members, ours.member_id)
+        write_identity(self.config.data_dir, SavedIdentity(self.ids, "", urls, SECRET.hex()))
+        self._stack = stack
         ours.close()
         self.peers = self.leader, self.follower = [Peer(self._create(name), self._sockets[name]) for name in NAMES[1:]]
         for peer in self.peers:
@@ -122,10 +128,15 @@ class Three:
         booted.applier.apply(log)
         return booted
 
-    async def start(self, *, crashed: bool = True, **changes: Any) -> HardState:
+    async def serve_peers(self, service: Service) -> None:
+        listener = self._stack.enter_context(closing(Listener(asyncio.get_running_loop(), build_routes((service,)))))
+        await listener.start(self._sockets["ours"].dup())
+
+    async def start(self, *, crashed: bool = True, listens: bool = False, **changes: Any) -> HardState:
         """Checks that the member has its identity and the right data, and returns its hard state. Without `crashed`,
         only a node would read the whole store."""
-        booted = await Startup(replace(self.config, **changes)).open(crashed=crashed)
+        serve_peers = self.serve_peers if listens else None
+        booted = await Startup(replace(self.config, **changes), serve_peers=serve_peers).open(crashed=crashed)
         try:
             assert (booted.member_id, booted.cluster_id, booted.data_id) == self.ids
             found = booted.store.get(booted.backend.read(), b"k")
@@ -208,7 +219,8 @@ STORE_FAULTS: Final[dict[str, Callable[[Three], object]]] = {
 async def test_store_is_replaced_and_the_vote_stays(three: Three, fault: str) -> None:
     STORE_FAULTS[fault](three)
     _stop(three.leader)
-    assert await three.start(initial_cluster={}) == HardState(TERM, VOTE, LAST)
+    called_back = {"listens": True, "auto_repair_timeout_s": PATIENCE_S} if fault == "no identity file" else {}
+    assert await three.start(initial_cluster={}, **called_back) == HardState(TERM, VOTE, LAST)
     assert three.repaired == ["store"]
 
 
@@ -343,7 +355,11 @@ async def test_ids_come_from_the_store_and_the_peers_as_a_last_resort(three: Thr
         own = peer.members.get(three.ids.member_id)
         assert own is not None
         peer.members._by_id[own.id] = replace(own, data_id=three.ids.data_id)
-    await three.start()
+    before = three.contents()
+    with pytest.raises(StartError, match="has not shown that it is a member") as raised:
+        await rebuild_command(three.config.data_dir, three.wal_dir, three.urls["follower"])
+    assert ("Start this member" in raised.value.hint, three.contents()) == (True, before)
+    await three.start(listens=True, auto_repair_timeout_s=PATIENCE_S)
 
 
 async def test_rebuild_command_replaces_a_corrupt_wal(three: Three) -> None:
@@ -717,7 +733,7 @@ async def _donated(three: Three, caller: Identity, request: bytes = WANTED) -> l
     loop = asyncio.get_running_loop()
     with (
         rebuild.open_rebuild(three.config.data_dir, three.wal_dir, None) as opened,
-        closing(SelfSalvage(three.config, opened, (), None)) as donor,
+        closing(SelfSalvage(three.config, opened, [three.urls["follower"]], None)) as donor,
         closing(Listener(loop, build_routes((donor.service(),)))) as listener,
     ):
         await listener.start(three._sockets["ours"].dup())
@@ -737,6 +753,12 @@ async def test_a_peer_gets_records_up_to_the_size_limit(
 async def test_another_cluster_gets_no_records(three: Three) -> None:
     with pytest.raises(RpcError, match=protocol.TEXT_OTHER_CLUSTER):
         await _donated(three, three.follower.identity._replace(cluster_id=1))
+
+
+@pytest.mark.parametrize("secret", [b"", b"guessed"])
+async def test_a_stranger_gets_no_records(three: Three, secret: bytes) -> None:
+    with pytest.raises(RpcError, match=protocol.TEXT_UNPROVEN):
+        await _donated(three, three.follower.identity._replace(secret=secret))
 
 
 async def test_a_removed_member_gets_no_records(three: Three) -> None:

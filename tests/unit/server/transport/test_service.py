@@ -26,8 +26,10 @@ from tests.unit.server.peers_support import (
     MY_DATA,
     PEER,
     PEERS,
+    SECRET,
     UNKNOWN,
     FakeHost,
+    digests,
     no_inspection,
     peer_service,
 )
@@ -114,7 +116,8 @@ REJECTED = [
 def test_caller_with_wrong_identity_is_rejected(harness: Harness, changes: dict[str, str | None], text: str) -> None:
     """H-71, H-72, CL-34, RF-72, RF-64."""
     metadata = changed(**changes)
-    calls = [harness.call(path, b"", metadata) for path in harness.routes if path not in (p.MESSAGES, p.MEMBERS)]
+    others = (p.MESSAGES, p.MEMBERS, p.VOUCH)
+    calls = [harness.call(path, b"", metadata) for path in harness.routes if path not in others]
     call, receiver = harness.stream(metadata=metadata)
     for each in (*calls, call):
         assert each.status == (Code.FAILED_PRECONDITION, text)
@@ -136,10 +139,9 @@ def test_caller_with_wrong_identity_is_rejected(harness: Harness, changes: dict[
         changed(**{"raftkv-data": "0"}),
         changed(**{"raftkv-data": None}),
         changed(**{"raftkv-data": "not hex"}),
-        changed(**{"raftkv-from": f"{UNKNOWN:x}", "raftkv-data": "333"}),
-        changed(**{"raftkv-from": None}),
+        Identity(CLUSTER, UNKNOWN, 0x333, SECRET).metadata(ME),
     ],
-    ids=["member", "old version", "no data id", "nonsense", "not known here yet", "nobody"],
+    ids=["member", "old version", "no data id", "nonsense", "not known here yet"],
 )
 def test_caller_with_acceptable_identity_is_admitted(harness: Harness, metadata: Any) -> None:
     """RF-72. Only a data ID known to differ is rejected, and a member may be known elsewhere before it is known here
@@ -183,7 +185,6 @@ def test_a_repair_notice_holds_until_it_expires_or_the_member_connects(
         assert harness.call(p.MEMBERS, peer_pb2.MembersRequest(repairing=member_id).SerializeToString(), ()).replies
         return harness.service.is_repairing(member_id)
 
-    assert harness.call(p.MEMBERS, b"\xff", ()).replies
     assert (notify(UNKNOWN), notify(PEER)) == (False, True)
     harness.stream()
     assert not harness.service.is_repairing(PEER)
@@ -221,6 +222,8 @@ def test_malformed_request_is_rejected(harness: Harness) -> None:
         p.HASH_CONTENT,
         p.DIVERGED,
         p.PROBE,
+        p.MEMBERS,
+        p.VOUCH,
     ):
         call = harness.call(path, b"\xff\xff\xff")
         assert call.status is not None
@@ -254,7 +257,7 @@ def test_probe_reports_only_the_progress_of_the_callers_bulk_stream(harness: Har
         call.last_received_at = received_s
 
     open_stream(PEERS, 9.0)
-    open_stream(Identity(CLUSTER, UNKNOWN, 0), 8.0, (p.KEY_BULK, "1"))
+    open_stream(Identity(CLUSTER, UNKNOWN, 0, SECRET), 8.0, (p.KEY_BULK, "1"))
     assert reported() == 0
     open_stream(PEERS, 7.0, (p.KEY_BULK, "1"))
     assert (reported(), harness.host.connected) == (7.0, [PEER])
@@ -289,7 +292,7 @@ FROM_ANYBODY = {
 @pytest.mark.parametrize("kind", MessageType, ids=lambda kind: kind.name)
 def test_unknown_members_may_only_send_leader_and_candidate_messages(harness: Harness, kind: MessageType) -> None:
     """Thesis §4.1: the leader of a new configuration may be unknown here."""
-    call, receiver = harness.stream(Identity(CLUSTER, UNKNOWN, 0x333))
+    call, receiver = harness.stream(Identity(CLUSTER, UNKNOWN, 0x333, SECRET))
     receiver.on_message(seal(message(kind, sender=UNKNOWN)))
     assert call.status is None, "dropped, as if the network had lost it"
     assert [each.type for each in harness.host.messages] == [kind] * (kind in FROM_ANYBODY)
@@ -298,7 +301,7 @@ def test_unknown_members_may_only_send_leader_and_candidate_messages(harness: Ha
     assert harness.host.messages[-1].sender == PEER, "a listed member may send any type"
 
 
-UNLISTED = Identity(CLUSTER, UNKNOWN, 0x333)
+UNLISTED = Identity(CLUSTER, UNKNOWN, 0x333, SECRET)
 
 
 def test_unknown_member_is_tracked_until_its_last_stream_closes(harness: Harness) -> None:
@@ -384,7 +387,7 @@ def test_streams_of_removed_member_are_closed(harness: Harness) -> None:
     """RF-64."""
     (its, _), (others, _), (again, _) = (
         harness.stream(),
-        harness.stream(Identity(CLUSTER, UNKNOWN, 0)),
+        harness.stream(Identity(CLUSTER, UNKNOWN, 0, SECRET)),
         harness.stream(),
     )
     harness.service.drop(PEER)
@@ -395,10 +398,12 @@ def test_streams_of_removed_member_are_closed(harness: Harness) -> None:
 def test_counters_are_freed_for_removed_members(harness: Harness) -> None:
     """Each replaced machine brings a new member ID."""
     for member_id in range(1000, 1000 + MAX_MEMBERS + 1):
-        _, receiver = harness.stream(Identity(CLUSTER, member_id, 0))
+        harness.host.callers.digests.update(digests(ME, member_id))
+        _, receiver = harness.stream(Identity(CLUSTER, member_id, 0, SECRET))
         receiver.on_message(seal(message(sender=member_id)))
         assert member_id in harness.service.received_from
         harness.service.drop(member_id)
+    assert list(harness.host.callers.digests) == [PEER, UNKNOWN]
 
 
 def test_stopping_closes_only_open_streams(harness: Harness) -> None:
@@ -419,6 +424,7 @@ def test_stopping_closes_only_open_streams(harness: Harness) -> None:
         (p.TEXT_OTHER_CLUSTER, p.RejectedByCluster),
         (p.TEXT_REMOVED, p.RejectedAsRemoved),
         (p.TEXT_OTHER_DATA, p.RejectedWithOtherData),
+        (f"{p.TEXT_UNPROVEN}: the reason", p.RejectedAsUnproven),
         (p.TEXT_WRONG_MEMBER, p.Rejected),
         (p.TEXT_PROTOCOL, p.Rejected),
         (p.TEXT_NOT_LEADER, p.PeerCallError),
@@ -451,6 +457,7 @@ def test_identity_metadata_format() -> None:
         "raftkv-cluster": "f" * 16,
         "raftkv-from": "a",
         "raftkv-to": "b",
+        "raftkv-key": "",
         "raftkv-data": "0",
         "raftkv-urls": "http://a:1,http://b:2",
         "raftkv-protocol": "1",
