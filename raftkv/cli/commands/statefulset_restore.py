@@ -54,7 +54,11 @@ def _sender(args: ParsedArgs) -> Sender:
     except ValueError as why:
         raise UsageError(f"--endpoints: {why}") from None
     endpoints = {each: tls_for(each, args) for each in urls}
-    return Sender(url, tls_for(url, args), endpoints, lambda text: write_stderr(f"{text}\n"))
+    try:
+        port = Url.parse(os.environ.get("RAFTKV_RESTORE_URL", "")).port
+    except ValueError as why:
+        raise UsageError(f"RAFTKV_RESTORE_URL: {why}", "Use the Helm chart of this release, which sets it") from None
+    return Sender(url, tls_for(url, args), endpoints, port, lambda text: write_stderr(f"{text}\n"))
 
 
 def _snapshot(args: ParsedArgs, scratch_file: Path) -> Path:

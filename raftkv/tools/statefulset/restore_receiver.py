@@ -1,8 +1,10 @@
 """Pod 0 of a new cluster receives a snapshot on its peer URL, and restores it as one of all members.
 
     BeginRestore() -> upload id          discards any earlier upload
-    WriteRestore(upload id + bytes)      appends
+    WriteRestore(upload id, bytes)       appends
     FinishRestore(upload id)             responds when the data directory is complete
+
+The caller is the restore Job if the name of the Job's Service leads to it (`server/transport/callers.py`).
 
 UNAVAILABLE means that the caller should begin again later, and FAILED_PRECONDITION that this would not help. All files
 are in a scratch directory until one rename, so a kill leaves all of the data or none.
@@ -21,12 +23,13 @@ from typing import TYPE_CHECKING, Final
 from raftkv.api import listeners
 from raftkv.api.http.request import TEXT
 from raftkv.errors import StartError
+from raftkv.pb import peer_pb2
 from raftkv.rpc.codes import Code
 from raftkv.rpc.service import Service
 from raftkv.server.repair.identity import wal_location
 from raftkv.server.repair.threads import run_detached
 from raftkv.server.security.tls import load_tls
-from raftkv.server.transport import protocol
+from raftkv.server.transport import Callers, protocol
 from raftkv.storage.backend import BackendError
 from raftkv.storage.backend.durability.datadir import make_directory
 from raftkv.storage.wal import WalError
@@ -37,33 +40,33 @@ from raftkv.tools.statefulset.peers import ask_peers
 from raftkv.tools.statefulset.pods import restore_token
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Callable, Collection
     from pathlib import Path
 
     from raftkv.config import Config
     from raftkv.rpc.http_exchange import HttpExchange
-    from raftkv.rpc.service import Call
+    from raftkv.rpc.service import Call, UnaryHandler
     from raftkv.rpc.tls.contexts import Tls
 
 _log = logging.getLogger(__name__)
 
-_ID_BYTES: Final = 8
 _RETRY_S: Final = 0.5
 _WAITING: Final = "this member is waiting for a snapshot to restore"
 
 
-async def receive_restore(config: Config, source: str, peer_urls: Collection[str]) -> None:
+async def receive_restore(config: Config, source: str, job_url: str, peer_urls: Collection[str]) -> None:
     """Returns when this member has data, or when another one turns out to have some. Raises StartError and OSError."""
     # The Job's pod has no name that a certificate could contain.
     tls = load_tls(replace(config, peer_tls=replace(config.peer_tls, skip_client_san_verification=True)))
     server = listeners.Serving(asyncio.get_running_loop(), config, listeners.bind(config), tls)
-    receiver = _Receiver(config, source, peer_urls, tls.to_peers)
+    receiver = _Receiver(config, source, job_url, peer_urls, tls.to_peers)
     try:
         await server.open_probes(_serve_probe)
         await server.open_peers(receiver.service(), _serve_probe)
         await receiver.run()
     finally:
         await server.drain()
+        receiver.callers.close()
         remove_scratch(config)
 
 
@@ -80,7 +83,9 @@ def _serve_probe(exchange: HttpExchange) -> None:
 
 
 class _Receiver:
-    def __init__(self, config: Config, source: str, peer_urls: Collection[str], tls: Tls | None) -> None:
+    def __init__(self, config: Config, source: str, job_url: str, peer_urls: Collection[str], tls: Tls | None) -> None:
+        self.callers = Callers(0, tls)
+        self._job_url = job_url
         self._config = config
         self._source = source
         self._peer_urls = peer_urls
@@ -88,16 +93,28 @@ class _Receiver:
         self._snapshot = _scratch_dir(config) / "snapshot.db"
         self._obstacle = "it has not asked the other members yet"
         """Empty if all others have said that they have no data."""
-        self._upload_id: bytes | None = None
+        self._upload_id: int | None = None
         self._finish: Call | None = None
         """Set from the end of an upload until its response."""
 
     def service(self) -> Service:
         # Not TEXT_NO_DATA, which would allow members with older settings to found an empty cluster.
-        service = Service(protocol.SERVICE).unary("Members", lambda call, _: call.fail(Code.UNAVAILABLE, _WAITING))
-        for name, handler in (("Begin", self._on_begin), ("Write", self._on_write), ("Finish", self._on_finish)):
-            service.unary(f"{name}Restore", handler)
-        return service
+        return (
+            Service(protocol.SERVICE)
+            .unary("Members", lambda call, _: call.fail(Code.UNAVAILABLE, _WAITING))
+            .unary("BeginRestore", self._only_for_job(self._on_begin))
+            .unary("WriteRestore", self._only_for_job(self._on_write))
+            .unary("FinishRestore", self._only_for_job(self._on_finish))
+        )
+
+    def _only_for_job(self, handle: Callable[[Call, peer_pb2.Upload], None]) -> UnaryHandler:
+        def serve(call: Call, message: bytes, rejection: str | None) -> None:
+            if rejection is not None:  # the Service may not have the Job's address yet
+                call.fail(Code.UNAVAILABLE, rejection)
+            elif (upload := protocol.parsed(call, peer_pb2.Upload.FromString, message)) is not None:
+                handle(call, upload)
+
+        return lambda call, message: self.callers.check(call, [self._job_url], partial(serve, call, message))
 
     async def run(self) -> None:
         while await self._ask_others():
@@ -121,36 +138,36 @@ class _Receiver:
         self._obstacle = obstacle
         return True
 
-    def _on_begin(self, call: Call, _message: bytes) -> None:
+    def _on_begin(self, call: Call, _empty: peer_pb2.Upload) -> None:
         if wal_location(self._config.data_dir, self._config.wal_dir):  # two directories cannot be moved in one step
             call.fail(Code.FAILED_PRECONDITION, "it has a separate WAL directory. Remove ETCD_WAL_DIR")
         elif self._obstacle or self._finish is not None:
             call.fail(Code.UNAVAILABLE, self._obstacle or "it is restoring a snapshot")
         else:
             self._discard()
-            self._upload_id = secrets.token_bytes(_ID_BYTES)
-            call.reply(self._upload_id)
+            self._upload_id = secrets.randbits(64)
+            call.reply(peer_pb2.Upload(id=self._upload_id).SerializeToString())
 
-    def _on_write(self, call: Call, message: bytes) -> None:
-        if not self._is_current(call, message):
+    def _on_write(self, call: Call, upload: peer_pb2.Upload) -> None:
+        if not self._is_current(call, upload):
             return
         try:
             make_directory(self._snapshot.parent)
             with self._snapshot.open("ab") as file:
-                file.write(message[_ID_BYTES:])
+                file.write(upload.data)
         except OSError as failure:
             self._reject(call, failure)
         else:
             call.reply(b"")
 
-    def _on_finish(self, call: Call, message: bytes) -> None:
-        if self._is_current(call, message):
+    def _on_finish(self, call: Call, upload: peer_pb2.Upload) -> None:
+        if self._is_current(call, upload):
             self._upload_id, self._finish = None, call
 
-    def _is_current(self, call: Call, message: bytes) -> bool:
-        if message[:_ID_BYTES] != self._upload_id:
+    def _is_current(self, call: Call, upload: peer_pb2.Upload) -> bool:
+        if upload.id != self._upload_id:
             call.fail(Code.UNAVAILABLE, "it has restarted, or another upload has begun")
-        return message[:_ID_BYTES] == self._upload_id
+        return upload.id == self._upload_id
 
     async def _restore(self, call: Call) -> bool:
         """Responds to the call. Returns whether the member has data now."""

@@ -35,6 +35,8 @@ class Pod(NamedTuple):
     strangers: tuple[str, ...]
     """The names in MEMBERS that no pod of this StatefulSet has."""
     restore_from: str
+    restore_url: str
+    """Where the restore Job is called back."""
 
     @classmethod
     def from_environment(cls, environ: Mapping[str, str]) -> Pod:
@@ -50,7 +52,8 @@ class Pod(NamedTuple):
         found = {each: _ordinal(pods, each) for each in names}
         members = tuple(each for each in found.values() if each is not None)
         strangers = tuple(each for each in found if found[each] is None)
-        return cls(pods, ordinal, members, strangers, environ.get("RAFTKV_RESTORE_FROM", ""))
+        source, job_url = environ.get("RAFTKV_RESTORE_FROM", ""), environ.get("RAFTKV_RESTORE_URL", "")
+        return cls(pods, ordinal, members, strangers, source, job_url)
 
     @property
     def may_found(self) -> bool:
@@ -99,7 +102,7 @@ async def prepare(pod: Pod, config: Config) -> dict[str, str]:
 
         remove_scratch(config)
         if may_found and config.initial_cluster_state != "existing" and _is_empty(config):
-            await receive_restore(config, pod.restore_from, pod.peer_urls)
+            await receive_restore(config, pod.restore_from, pod.restore_url, pod.peer_urls)
     return EXISTING
 
 

@@ -121,10 +121,12 @@ class Objects(list[Object]):
         return load([], environ | settings(Pod.from_environment(environ), environ, DEPLOY / "no-secret"))
 
     def member_selectors(self) -> Iterator[dict[str, str]]:
-        yield from (each["spec"]["selector"] for each in self.of("Service"))
+        name = self.one("StatefulSet")["metadata"]["name"]
+        services = [each for each in self.of("Service") if each["metadata"]["name"] != f"{name}-restore"]
+        yield from (each["spec"]["selector"] for each in services)
         for kind in ("StatefulSet", "PodDisruptionBudget"):
             yield self.one(kind)["spec"]["selector"]["matchLabels"]
-        policy, pod = self.one("NetworkPolicy")["spec"], self.pods()["raftkv"]["spec"]
+        policy, pod = self.one("NetworkPolicy", name)["spec"], self.pods()["raftkv"]["spec"]
         yield policy["podSelector"]["matchLabels"]
         yield policy["ingress"][0]["from"][0]["podSelector"]["matchLabels"]
         rules = pod["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]

@@ -332,10 +332,22 @@ def test_the_restore_job_is_replaced_when_it_changes() -> None:
 @pytest.mark.parametrize(("port", "admitted"), [("peer", {"raftkv", "restore"}), ("client", None)])
 def test_the_network_policy_admits_the_tools(port: str, admitted: set[str] | None) -> None:
     objects = render(EVERY_POD + "networkPolicy: {allowExternal: false}")
-    (rule,) = (each for each in objects.one("NetworkPolicy")["spec"]["ingress"] if each["ports"][0]["port"] == port)
+    rules = objects.one("NetworkPolicy", NAME)["spec"]["ingress"]
+    (rule,) = (each for each in rules if each["ports"][0]["port"] == port)
     selectors = [each["podSelector"]["matchLabels"] for each in rule["from"]]
     found = {name for name, pod in objects.pods().items() if any(selects(each, pod) for each in selectors)}
     assert found == (admitted or objects.pods().keys())
+
+
+def test_the_first_member_can_call_back_the_restore_job_and_no_other_pod() -> None:
+    objects = render(EVERY_POD)
+    pods, url = objects.pods(), f"http://{NAME}-restore.{NAMESPACE}.svc:2380"
+    assert objects.settings()["RAFTKV_RESTORE_URL"] == url
+    assert {"name": "RAFTKV_RESTORE_URL", "value": url} in pods["restore"]["spec"]["containers"][0]["env"]
+    service, policy = (objects.one(kind, f"{NAME}-restore")["spec"] for kind in ("Service", "NetworkPolicy"))
+    for selector in (service["selector"], policy["podSelector"]["matchLabels"]):
+        assert [name for name, pod in pods.items() if selects(selector, pod)] == ["restore"]
+    assert selects(policy["ingress"][0]["from"][0]["podSelector"]["matchLabels"], pods["raftkv"])
 
 
 # --- neighbors --------------------------------------------------------------------------------------------------------

@@ -14,11 +14,17 @@ from typing import Final
 import pytest
 
 from raftkv.client import Client
-from raftkv.config import load
+from raftkv.config import Url, load
+from raftkv.pb.peer_pb2 import Upload
 from raftkv.rpc.codes import RpcError
+from raftkv.rpc.listener import Listener
+from raftkv.rpc.service import Service, build_routes
 from raftkv.rpc.tls.contexts import Tls, TlsSettings, client_tls
 from raftkv.server.bootstrap.initial_cluster import static_initial_cluster
+from raftkv.server.transport.callers import vouch
 from raftkv.server.transport.link import peer_channel
+from raftkv.server.transport.protocol import SERVICE, TEXT_UNPROVEN, Identity
+from raftkv.system.launcher.ports import HOST, free_port
 from raftkv.tools.statefulset.pods import restore_token
 from raftkv.tools.statefulset.start import Pod, settings
 from tests.e2e.backup.conftest import s3_server  # noqa: F401  # a fixture
@@ -28,6 +34,7 @@ from tests.support.backup_service import S3_KEYS, Backup
 from tests.support.cli import run_cli
 from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server
+from tests.unit.server.peers_support import SECRET, bound_socket
 
 SOURCE: Final = "pvc://old/snapshot.db"
 WAITS: Final = '"this member is waiting for a snapshot to restore"'
@@ -59,6 +66,7 @@ def save(origin: Server, path: Path, *flags: str) -> Path:
 def restoring(directory: Path, size: int, *, tls: bool = False) -> StatefulSet:
     cluster = StatefulSet(directory, size, tls=tls)
     cluster.config_map["RAFTKV_RESTORE_FROM"] = SOURCE
+    cluster.variables["RAFTKV_RESTORE_URL"] = f"http://{HOST}:{free_port()}"
     return cluster
 
 
@@ -88,14 +96,22 @@ def value(cluster: StatefulSet, ordinal: int) -> bytes | None:
         return found and found.value
 
 
-def call(cluster: StatefulSet, method: str, message: bytes, tls: Tls | None = None) -> bytes:
-    """Raises RpcError."""
+def call(
+    cluster: StatefulSet, method: str, upload: Upload | None = None, tls: Tls | None = None, secret: bytes = SECRET
+) -> Upload:
+    """While the Job's URL leads to a process with SECRET. Raises RpcError."""
 
     async def send() -> bytes:
-        with closing(peer_channel(asyncio.get_running_loop(), cluster.pods.peer_url(0), tls=tls)) as channel:
-            return await channel.unary_future(f"/raftkvpb.Peer/{method}Restore".encode(), message, PATIENCE_S)
+        loop, routes = asyncio.get_running_loop(), build_routes([Service(SERVICE).unary("Vouch", vouch(SECRET))])
+        request, metadata = (upload or Upload()).SerializeToString(), Identity(0, 0, 0, secret).metadata(0)
+        with (
+            closing(Listener(loop, routes)) as job,
+            closing(peer_channel(loop, cluster.pods.peer_url(0), tls=tls)) as channel,
+        ):
+            await job.start(bound_socket(Url.parse(cluster.variables["RAFTKV_RESTORE_URL"]).port))
+            return await channel.unary_future(f"/{SERVICE}/{method}Restore".encode(), request, PATIENCE_S, metadata)
 
-    return asyncio.run(send())
+    return Upload.FromString(asyncio.run(send()))
 
 
 def test_three_members_are_restored_once_over_tls(tmp_path: Path, snapshot: Path) -> None:
@@ -123,7 +139,7 @@ def test_five_members_are_restored_from_etcd_only_when_all_are_empty(tmp_path: P
         cluster.scale(4)
         cluster.wait_logged(0, "waiting until all other members say that they have no data")
         with pytest.raises(RpcError, match=f"the cluster's data may be at .*{cluster.pods.peer_url(4)}"):
-            call(cluster, "Begin", b"")
+            call(cluster, "Begin")
         assert cluster.probe(0, "/livez")
         assert not cluster.probe(0)
 
@@ -159,10 +175,10 @@ def test_an_interrupted_upload_leaves_nothing(tmp_path: Path, snapshot: Path) ->
     with restoring(tmp_path, 1) as cluster:
         cluster.scale(1)
         cluster.wait_logged(0, WAITS)
-        earlier, upload_id = call(cluster, "Begin", b""), call(cluster, "Begin", b"")
+        earlier, latest = call(cluster, "Begin"), call(cluster, "Begin")
         with pytest.raises(RpcError, match="another upload has begun"):
-            call(cluster, "Write", earlier + b"part")
-        call(cluster, "Write", upload_id + b"part")
+            call(cluster, "Write", Upload(id=earlier.id, data=b"part"))
+        call(cluster, "Write", Upload(id=latest.id, data=b"part"))
         assert list(cluster.volume(0).iterdir())
 
         cluster.kill(0)
@@ -177,13 +193,25 @@ def test_an_interrupted_upload_leaves_nothing(tmp_path: Path, snapshot: Path) ->
         assert value(cluster, 0) == b"saved"
 
 
+def test_only_the_job_sends_a_snapshot(tmp_path: Path) -> None:
+    with restoring(tmp_path, 1) as cluster:
+        cluster.scale(1)
+        cluster.wait_logged(0, WAITS)
+        upload = call(cluster, "Begin")
+        for method in ("Begin", "Write", "Finish"):
+            with pytest.raises(RpcError, match=TEXT_UNPROVEN):
+                call(cluster, method, Upload(id=upload.id, data=b"forged"), secret=b"of a stranger")
+        assert not list(cluster.volume(0).iterdir())
+        call(cluster, "Write", Upload(id=upload.id, data=b"part"))
+
+
 def test_a_cluster_that_has_existed_accepts_no_snapshot(tmp_path: Path) -> None:
     with restoring(tmp_path, 1) as cluster:
         cluster.config_map["ETCD_INITIAL_CLUSTER_STATE"] = "existing"
         cluster.scale(1)
         cluster.wait_logged(0, "no member with data responds")
         with pytest.raises(RpcError, match="unknown method"):
-            call(cluster, "Begin", b"")
+            call(cluster, "Begin")
 
 
 def test_with_tls_the_sender_needs_a_certificate(tmp_path: Path) -> None:
@@ -192,7 +220,7 @@ def test_with_tls_the_sender_needs_a_certificate(tmp_path: Path) -> None:
         cluster.wait_logged(0, WAITS)
         anonymous = client_tls(TlsSettings(ca_file=cluster.tls_files["ca"]))
         with pytest.raises(RpcError, match="certificate"):
-            call(cluster, "Begin", b"", anonymous)
+            call(cluster, "Begin", tls=anonymous)
 
 
 def test_the_volume_of_a_survivor_is_restored(tmp_path: Path) -> None:

@@ -62,6 +62,11 @@ http{{ if include "raftkv.tlsSecret" . }}s{{ end }}
 {{ .Values.restore.from }}{{ with include "raftkv.text" .Values.restore.to }}@{{ . }}{{ end }}{{ with .Values.restore.history }}#{{ . }}{{ end }}
 {{- end }}
 
+{{/* Where the first member calls the restore Job back. No secret passes there, so it needs no certificate. */}}
+{{- define "raftkv.restoreUrl" -}}
+http://{{ include "raftkv.name" . }}-restore.{{ .Release.Namespace }}.{{ include "raftkv.svc" . }}:2380
+{{- end }}
+
 {{/* Empty unless the backup goes to a volume. */}}
 {{- define "raftkv.backupClaim" -}}
 {{- if and .Values.backup.enabled (not .Values.backup.s3.url) }}

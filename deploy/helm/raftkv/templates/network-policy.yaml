@@ -1,8 +1,7 @@
 {{- $policy := .Values.networkPolicy }}
 {{- $name := include "raftkv.name" . }}
 {{- if $policy.enabled -}}
-# Only members may reach the peer port. Without TLS, every program that reaches it can act as a member
-# (docs/operations/security.md).
+# Only members need to reach the peer port.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -56,4 +55,24 @@ spec:
     {{- with $policy.extraIngress }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
+{{- if .Values.restore.from }}
+---
+# The first member calls the restore Job back, also in a namespace that denies traffic by default.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "raftkv.metadata" (dict "root" . "role" "restore") | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "raftkv.selector" (dict "root" . "role" "restore") | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels:
+              {{- include "raftkv.memberSelector" . | nindent 14 }}
+      ports:
+        - {protocol: TCP, port: peer}
+{{- end }}
 {{- end }}

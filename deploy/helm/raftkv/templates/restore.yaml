@@ -54,6 +54,9 @@ template:
         {{- end }}
         env:
           {{- include "raftkv.toolVariables" . | nindent 10 }}
+          - {name: RAFTKV_RESTORE_URL, value: {{ include "raftkv.restoreUrl" . | quote }}}
+        ports:
+          - {name: peer, containerPort: 2380}
         {{- include "raftkv.toolResources" $restore.resources | nindent 8 }}
         terminationMessagePolicy: FallbackToLogsOnError
         volumeMounts:
@@ -92,4 +95,17 @@ metadata:
   {{- include "raftkv.metadata" (dict "root" . "role" "restore" "suffix" (printf "restore-%s" (include "raftkv.hash" $spec | trunc 8))) | nindent 2 }}
 spec:
   {{- $spec | nindent 2 }}
+---
+# The first member takes a snapshot only from the pod that has this name.
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "raftkv.metadata" (dict "root" . "role" "restore") | nindent 2 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "raftkv.selector" (dict "root" . "role" "restore") | nindent 4 }}
+  ports:
+    - {name: peer, port: 2380, targetPort: peer}
 {{- end }}

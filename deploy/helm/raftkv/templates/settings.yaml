@@ -8,5 +8,6 @@ data:
   MEMBERS: {{ include "raftkv.members" . | quote }}
   {{- if .Values.restore.from }}
   RAFTKV_RESTORE_FROM: {{ include "raftkv.restoreFrom" . | quote }}
+  RAFTKV_RESTORE_URL: {{ include "raftkv.restoreUrl" . | quote }}
   {{- end }}
   {{- include "raftkv.settings" . | nindent 2 }}

@@ -62,7 +62,7 @@ _RESTORE: Final = Command(
     ),
     """SOURCE is a snapshot of raftkv or etcd, the data directory of a stopped member, or a continuous backup: a
 directory or s3://BUCKET/PREFIX. Pod 0 accepts it only if it was started with RAFTKV_RESTORE_FROM and no member has
-data. The other pods then join it.
+data, and only from the process that it reaches at RAFTKV_RESTORE_URL. The other pods then join it.
 
 The command waits for pod 0. If the cluster already serves, it does nothing and succeeds.""",
     ("raftkv statefulset restore /restore/snapshot.db --endpoints=http://raftkv-0.raftkv-members:2379",),
