@@ -28,8 +28,7 @@
 #   COMPOSE_PROFILES       default `monitoring`: Prometheus and Grafana. Also continuous-backup and client-link
 #   NO_REGISTRY            if set, their images are not pulled
 #   RAFTKV_COMPILED        0: build the image uncompiled. The build is faster, and the members are slower
-#   RAFTKV_ROOT_PASSWORD_FILE   absolute path of a file with root's password: a new cluster then requires a login
-#                          While it is set, the commands that start or check members fail if it requires none
+#   RAFTKV_ROOT_PASSWORD_FILE   absolute path of a file with root's password: the cluster then requires a login
 #   COMPOSE, DOCKER        the commands; default `docker compose` and `docker`, or `podman` if there is no `docker`
 set -euo pipefail
 
@@ -82,7 +81,7 @@ check_settings() { # a wrong one would stop all members at once
   error=$(compose_files run --rm --no-deps -T --entrypoint raftkv node1 serve --print-config 2>&1 </dev/null >/dev/null) && return
   # If Compose itself fails, as it does for a member with a fixed address, that says nothing about the settings.
   if sed -n '/^raftkv/,$p' <<<"$error" | grep . >&2; then
-    [[ $error != *--initial-root-password-file* ]] ||
+    [[ $error != */run/raftkv-root/password* ]] ||
       fail "the members were not changed. RAFTKV_ROOT_PASSWORD_FILE must be the absolute path of such a file. Give it mode 644, and keep it in a private directory. If it was missing, Docker has put a directory there: remove it with rmdir"
     fail "the members were not changed. Correct $DEPLOY/${RAFTKV_SETTINGS:-members.env}, or the file that has this setting"
   fi
@@ -116,11 +115,11 @@ up() {
     echo "cluster: building $LOCAL_IMAGE, because it does not have the version of this checkout" >&2
     build_image
   fi
+  check_password_is_passed
   check_settings
   # shellcheck disable=SC2046
   compose_files up -d --wait $(configured members) ||
     fail "the members are not ready. See '$(typed faults)' and '$(typed logs)'. If a port is taken, see Compose in docs/operations/troubleshooting.md"
-  check_login 30 || exit 1
   if has_backup || is_enabled continuous-backup; then start_backup || not_running continuous-backup; fi
   if is_running client-link || is_enabled client-link; then compose_files up -d --wait client-link || not_running client-link; fi
   if wants_monitoring; then
@@ -312,12 +311,10 @@ client() { # etcdctl|status ARGUMENT...: runs it in the first running member
   docker exec $flags "$(container "$first")" python3 -Ic "$(module client)" "$ports" "$@"
 }
 
-is_not_open() { check_login "$1" || [ $? != 3 ]; } # SECONDS. A minority cannot tell
-
 status() { # FLAG...
   local code=0
   client status "$@" || code=$?
-  { is_not_open 0 && is_backed_up; } || ((code)) || code=6 # needs attention
+  is_backed_up || ((code)) || code=6 # needs attention
   report_faults
   return $code
 }
@@ -399,4 +396,3 @@ case $COMMAND in
   resume) control unpause resumed ${NAMES:-$(in_state paused)} ;;
   *) links "$COMMAND" "$@" ;;
 esac
-case $COMMAND in start | resume | heal) is_not_open 10 ;; esac

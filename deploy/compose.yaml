@@ -36,9 +36,8 @@ x-variables: &variables
   raftkv.variable.RAFTKV_REPLACE_LOST_MEMBER: ${RAFTKV_REPLACE_LOST_MEMBER:-}
   raftkv.variable.RAFTKV_ROOT_PASSWORD_FILE: ${RAFTKV_ROOT_PASSWORD_FILE:-}
 
-# With this variable, a new cluster requires a login from its start. It is the absolute path of a file with root's
-# password, which the members' user (10001) must be able to read. The option z labels a file for SELinux, which must not
-# happen to /dev/null.
+# With this variable, the cluster requires a login. It is the absolute path of a file with root's password, which the
+# members' user (10001) must be able to read. The option z labels a file for SELinux, which must not happen to /dev/null.
 x-root-password: &root-password
   "${RAFTKV_ROOT_PASSWORD_FILE:-/dev/null}:/run/raftkv-root/password:ro${RAFTKV_ROOT_PASSWORD_FILE:+,z}"
 
@@ -96,7 +95,7 @@ x-cluster: &cluster
   ETCD_INITIAL_AUTO_COMPACTION_ON_QUOTA: "true"
   # For `docker compose exec node1 raftkv ...`: the advertised client URLs lead to the members only on the host.
   RAFTKV_MEMBER_URL: http://{name}:2379
-  # So that a member raises an alert if a password was asked for in vain: under a guessed name, or with an override of
+  # So that a member stops if it does not get a password that was asked for: under a guessed name, or with an override of
   # `env_file`. Under their own names, empty values would hide those of members.env.
   RAFTKV_COMPOSE_VARIABLES: "${RAFTKV_ROOT_PASSWORD_FILE:+RAFTKV_ROOT_PASSWORD_FILE=set }\
     ${RAFTKV_ROOT_PASSWORD:+RAFTKV_ROOT_PASSWORD=set }\

@@ -170,18 +170,3 @@ check_project() { # fails unless the project is a cluster, or does not exist yet
   [ "$PROJECT" != "${COMPOSE_PROJECT_NAME:-}" ] || remedy="COMPOSE_PROJECT_NAME selects it. Run: unset COMPOSE_PROJECT_NAME"
   fail "the Compose project $PROJECT is not a raftkv cluster (it has $parts), so nothing was changed. $remedy"
 }
-
-# Returns 3 if a password was asked for and the cluster is open, and 4 if no member tells within SECONDS.
-check_login() { # SECONDS
-  local running file
-  running=$(members --filter status=running)
-  [ "$running" ] || { echo "cluster: no member is running. See: $(typed logs)" >&2; return 4; }
-  # shellcheck disable=SC2086
-  {
-    printf '\fthe shell\n%s\n' "$(env | grep -E '^(RAFTKV|ETCD)_')"
-    for file in "$TOP"{,/deploy}/{.env,.env.txt,members.env,{docker-,}compose.override.{yaml,yml}} "$PWD/.env"; do
-      if [ -f "$file" ] && [ -r "$file" ]; then printf '\f%s\n' "$file" && cat "$file"; fi
-    done
-    printf '\fthe containers\n' && inspect_members '{{json .Config.Env}} {{json .Config.Cmd}}'
-  } | docker exec -i "$(container "${running%%$'\n'*}")" python3 -Ic "$(module login)" "$1" "$(typed | sed 's/ $//')" $running
-}

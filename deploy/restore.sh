@@ -64,6 +64,7 @@ load_given_files() {
 need_docker
 need_compose
 choose_project "$@"
+check_password_is_passed
 MEMBERS=$(configured members)
 [ "$MEMBERS" ] || fail "the files define no members"
 for member in $MEMBERS; do
@@ -91,5 +92,4 @@ if has_backup && ! start_backup; then
   RESTORE_CODE=1
 fi
 echo "All members of $PROJECT serve the restored data. The old data is in before-$SET_ASIDE_AT in each volume."
-check_login 30 || RESTORE_CODE=1
 exit $RESTORE_CODE

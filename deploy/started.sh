@@ -260,3 +260,18 @@ report_unread_files() {
     echo "cluster: ${file##*/} is not among the files of $PROJECT, and is not applied. See docs/operations/containers.md" >&2
   done
 }
+
+# The members enforce a password that they get, and stop for one that only Compose has seen. That leaves the files that
+# Compose does not read. In an override file, ETCD_ROOT_PASSWORD may be for a service with Bitnami's image.
+check_password_is_passed() {
+  local file prefix
+  [ -z "$(configured root-password)" ] && [ "${RAFTKV_ROOT_PASSWORD_FILE-unset}" ] || return 0
+  for file in "$TOP"{,/deploy}/{.env,.env.txt,members.env,{docker-,}compose.override.{yaml,yml}} "$PWD/.env"; do
+    [ -f "$file" ] && [ -r "$file" ] || continue
+    case $file in *.y*ml) prefix='RAFTKV_|RAFTKV_INITIAL_|ETCD_INITIAL_' ;; *) prefix='(RAFTKV|ETCD)_(INITIAL_)?' ;; esac
+    # PowerShell writes UTF-16.
+    LC_ALL=C tr -d '\0' <"$file" |
+      LC_ALL=C grep -aE "^([^#]*[^#{A-Z_])?($prefix)ROOT_PASSWORD(_FILE)?[\"' ]*[=:][\"' ]*[^\"'#[:space:]]" >/dev/null || continue
+    fail "$file asks for a root password, but the members would not get it, so they were not changed. Put RAFTKV_ROOT_PASSWORD_FILE=/A/FILE into $DEPLOY/.env. To run without a login, remove the setting"
+  done
+}

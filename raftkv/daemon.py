@@ -136,7 +136,7 @@ async def _run(config: Config) -> int:
         await server.open_peers(services.peer_service, pages.handle_peer)
 
     async def open_clients(routes: Routes) -> None:
-        warn_at_start(config, node.unenforced_password_settings())
+        warn_at_start(config)
         await client_ports.serve(routes, partial(pages.handle, gateway=_gateway(node, routes, server)))
         # Objects created during startup live until exit, so the garbage collector can skip them.
         gc.collect()

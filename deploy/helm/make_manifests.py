@@ -63,8 +63,8 @@ def _stateful_set() -> str:
     text = _replace(text, r"^  annotations:\n( +raftkv/\w+-hash: .*\n)+")
     text = _replace(text, r"^ +raftkv/(release|settings)-hash: .*\n")
     text = _replace(text, r"optional: false", "optional: true")
-    text = _replace(text, r"# With it, a new .*", "# If it exists, a new cluster requires a login.")
-    # All keys, so that a new cluster with a misnamed one stops instead of starting without a password.
+    text = _replace(text, r"# With it, the cluster .*", "# If it exists, the cluster requires a login.")
+    # All keys, so that a member with a misnamed one stops instead of serving without a password.
     text = _replace(text, r"^ +items: .*\n")
     hint = "# Built from deploy/Dockerfile. Add your registry and your version."
     return _replace(text, r'^( +)image: "(.*)"', rf"\1{hint}\n\1image: \2")

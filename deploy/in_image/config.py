@@ -17,6 +17,7 @@ DEFAULT_DATA_DIR: Final = "/var/lib/raftkv"
 _BACKUP: Final = "continuous-backup"
 """The service and its volume."""
 _PEER_URL: Final = re.compile(r"(https?)://node\d+\.peer\.internal")
+_ROOT_PASSWORD: Final = re.compile(r'"(RAFTKV|ETCD)_(INITIAL_)?ROOT_PASSWORD(_FILE)?": "[^"]|-root-password-file')
 _JSON_STRING: Final = re.compile(r'"(?:[^"\\]|\\.)*"')
 
 
@@ -73,6 +74,7 @@ def describe(project: str, text: str) -> dict[str, str]:
         "size": "5" if "node5" in members else "3",
         "peer-scheme": peer_url[1] if peer_url else "",
         "client-scheme": (first.get("environment", {}).get("ETCD_ADVERTISE_CLIENT_URLS") or "").partition(":")[0],
+        "root-password": "yes" if _ROOT_PASSWORD.search(json.dumps(first)) else "",
         "context": first.get("build", {}).get("context", ""),
         "data": "\n".join(sources),
         # Only a volume that Compose names is separate for each project.

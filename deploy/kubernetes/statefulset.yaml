@@ -130,7 +130,7 @@ spec:
             secretName: "raftkv-tls"
             optional: true
             defaultMode: 0440
-        # If it exists, a new cluster requires a login.
+        # If it exists, the cluster requires a login.
         - name: root
           secret:
             secretName: "raftkv-root"

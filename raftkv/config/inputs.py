@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from raftkv.config.kinds import BOOL, Kind
 from raftkv.config.nearest import nearest
 from raftkv.config.problems import Problems
+from raftkv.config.root_password import RootPassword
 from raftkv.config.settings import FeatureGate, Setting
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
 from raftkv.config.tables.retired import RETIRED
@@ -79,6 +80,8 @@ class Inputs:
     """Setting name -> value."""
     gates: dict[str, Given] = field(default_factory=dict)
     """Feature gate name -> bool, from old flags only. --feature-gates is in `values`."""
+    root_password: RootPassword | None = None
+    """Apart from `values`, which are logged and shown."""
     notices: list[Notice] = field(default_factory=list)
     no_effect: dict[str, str] = field(default_factory=dict)
     """Name of a setting without effect -> why."""

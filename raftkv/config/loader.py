@@ -28,7 +28,14 @@ from raftkv.config.flags import FlagLine, read_flags
 from raftkv.config.inputs import Given, Inputs, Notice
 from raftkv.config.model import AuditConfig, Config, Discovery, LogConfig, TlsFiles, TracingConfig
 from raftkv.config.problems import Problems
-from raftkv.config.root_password import RootPasswordFile
+from raftkv.config.root_password import (
+    FILE_SETTING,
+    FILE_VARIABLE,
+    RootPassword,
+    names_file,
+    password_variables,
+    reject_request_without_password,
+)
 from raftkv.config.settings import MIB, SECOND_NS, env_name
 from raftkv.config.shared import shared_of
 from raftkv.config.tables import FEATURE_GATES, SETTINGS
@@ -66,10 +73,16 @@ def load(argv: Sequence[str], environ: Mapping[str, str], *, unsupported: Unsupp
 
 def gather_inputs(line: FlagLine, environ: Mapping[str, str], defaults: Sequence[str] = ()) -> Inputs:
     """The first half of `load`: merges all sources. `defaults`: flags with the lowest precedence."""
-    inputs = _pick_source(line.inputs, environ)
+    # These are not the variables of flags, so they also apply beside a configuration file.
+    for_password = [name for name in password_variables(environ) if name != FILE_VARIABLE]
+    inputs = _pick_source(line.inputs, {name: text for name, text in environ.items() if name not in for_password})
     _check_root_password_is_kept(line.inputs, environ, inputs)
+    _pick_root_password(inputs, {name: environ[name] for name in for_password})
     _add_defaults(inputs, environ.get(DEFAULTS_VARIABLE, "").split(), f"environment variable {DEFAULTS_VARIABLE}")
     _add_defaults(inputs, defaults, "default for this program name")
+    inputs.root_password = inputs.root_password or _password_in_file(inputs)
+    if inputs.root_password is None:
+        reject_request_without_password(environ)
     return inputs
 
 
@@ -135,9 +148,8 @@ def _pick_source(flags: Inputs, environ: Mapping[str, str]) -> Inputs:
 
 
 def _check_root_password_is_kept(flags: Inputs, environ: Mapping[str, str], inputs: Inputs) -> None:
-    """Raises ConfigError if that setting was given but would not apply. The cluster would start open, and correcting
-    the setting afterwards would not close it."""
-    name = "initial-root-password-file"
+    """Raises ConfigError if that setting was given but would not apply, so that the cluster would be open."""
+    name = FILE_SETTING
     kept = inputs.values.get(name)
     if kept is not None and kept.value:
         return
@@ -149,6 +161,26 @@ def _check_root_password_is_kept(flags: Inputs, environ: Mapping[str, str], inpu
         f"--{name} would be ignored, like all flags and environment variables beside --config-file",
         f"Set {name} in the configuration file.",
     )
+
+
+def _pick_root_password(inputs: Inputs, variables: Mapping[str, str]) -> None:
+    """The setting takes precedence, and then the first variable."""
+    inputs.root_password = _password_in_file(inputs)
+    for name, text in variables.items():
+        origin = f"environment variable {name}"
+        if inputs.root_password is not None:
+            fields = {"setting": inputs.root_password.origin, "ignored": origin}
+            inputs.notices.append(Notice("root's password is set twice", fields))
+        elif names_file(name):
+            inputs.values[FILE_SETTING] = Given(file_named(text), origin)
+            inputs.root_password = _password_in_file(inputs)
+        else:
+            inputs.root_password = RootPassword(origin, text=text)
+
+
+def _password_in_file(inputs: Inputs) -> RootPassword | None:
+    file = inputs.values.get(FILE_SETTING)
+    return RootPassword(file.origin, file.value) if file is not None and file.value else None
 
 
 def _add_defaults(inputs: Inputs, flags: Sequence[str], origin: str) -> None:
@@ -321,7 +353,7 @@ def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) ->
         return float(take(name) / SECOND_NS)
 
     name = take("name")
-    password_file = take("initial-root-password-file")
+    take(FILE_SETTING)
     data_dir = Path(take("data-dir") or f"{name}.etcd")
     wal_dir = take("wal-dir")
     rotation = take("log-rotation")
@@ -405,7 +437,7 @@ def _build(values: dict[str, Any], inputs: Inputs, shared: Mapping[str, str]) ->
         auth_token=take("auth-token"),
         auth_token_ttl_s=take("auth-token-ttl"),
         bcrypt_cost=take("bcrypt-cost"),
-        initial_root_password_file=RootPasswordFile(password_file) if password_file else None,
+        root_password=inputs.root_password,
         log=LogConfig(
             level=take("log-level"),
             format=take("log-format"),

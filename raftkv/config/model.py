@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftkv.config.inputs import Notice
-from raftkv.config.root_password import RootPasswordFile
+from raftkv.config.root_password import RootPassword
 from raftkv.config.urls import Url
 from raftkv.errors import StartError
 from raftkv.system.remedies import remedy_for
@@ -250,7 +250,7 @@ class Config:
     auth_token: AuthToken
     auth_token_ttl_s: int
     bcrypt_cost: int
-    initial_root_password_file: RootPasswordFile | None
+    root_password: RootPassword | None
 
     log: LogConfig
     audit: AuditConfig | None

@@ -7,7 +7,6 @@ ones through a `Hook`. All state belongs to the event loop. Nothing here knows g
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 import secrets
 import sys
@@ -15,7 +14,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftkv.config.console_url import advertised_console_url
-from raftkv.config.root_password import FILE_FLAG, FILE_VARIABLE, password_variables
 from raftkv.display import units
 from raftkv.observability.recent_latency import RecentLatency
 from raftkv.pb import peer_pb2
@@ -88,6 +86,7 @@ from raftkv.server.repair.conflict import record_conflict
 from raftkv.server.repair.history import read_history
 from raftkv.server.repair.identity import IdentityKeeper
 from raftkv.server.repair.split import record_split
+from raftkv.server.root_login import RootLogin
 from raftkv.server.security.authenticator import Authenticator
 from raftkv.server.slow_requests import SlowRequests
 from raftkv.server.timeline.events import Events
@@ -606,7 +605,8 @@ class Node:
 
     def _make_start_checks(self, booted: Booted, tls: Tls | None) -> None:
         self.named_members = NamedMembers(self.config, self.peer_manager, self.lifecycle, tls)
-        self._ticked.subscribe(self.named_members.on_tick)
+        self.root_login = RootLogin(self.config, self.auth, self.raft, self.conditions, self.authenticator.hash)
+        self._ticked.subscribe(self.named_members.on_tick, self.root_login.on_tick)
         self._verification = None
         if self.config.verifies_at_start and not booted.is_verified:
             hand_over = partial(self.leadership.hand_over, "while the store is verified")
@@ -694,6 +694,7 @@ class Node:
         # Under the alarm, this member may be the one that it names, or have the vote that the others lacked.
         if self.config.feature_gates["InitialCorruptCheck"] or self.alarms.active(CORRUPT):
             await self.content_checks.check_before_serving()
+        await self.root_login.enforce()
         self.conditions.set(Condition.STARTING, False)
 
     async def _publish(self) -> None:
@@ -714,9 +715,8 @@ class Node:
             retry_s=config.heartbeat_interval_ms / 1000,
             repeat_s=config.election_timeout_ms / 1000,
         )
-        password_file = config.initial_root_password_file
-        if password_file is not None:
-            await publisher.add_initial_root(lambda: self.authenticator.hash(password_file.read()))
+        if config.root_password is not None and await publisher.is_new_cluster():
+            await self.root_login.enforce()
         await publisher.publish()
         await publisher.jump_if_due(self._time_marks.clocks_s)
 
@@ -836,15 +836,6 @@ class Node:
 
     def raft_status(self) -> RaftStatus:
         return self.rawnode.status()
-
-    def unenforced_password_settings(self) -> list[str]:
-        """The names of the settings that ask for a root password, if this member serves without authentication."""
-        # Until it serves, it may not have applied the entry that enables authentication.
-        if not self.conditions.allowed.ready or self.auth.enabled:
-            return []
-        variables = password_variables(os.environ)
-        has_flag = self.config.initial_root_password_file is not None and FILE_VARIABLE not in variables
-        return [FILE_FLAG, *variables] if has_flag else variables
 
     @property
     def has_peers(self) -> bool:

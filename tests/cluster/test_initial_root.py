@@ -1,7 +1,6 @@
-"""--initial-root-password-file with real members. tests/sim/test_initial_root.py has the crashes and races."""
+"""A root password in the settings of real members. tests/sim/test_initial_root.py has the crashes and races."""
 
 import json
-import re
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from pathlib import Path
@@ -22,7 +21,7 @@ from tests.support.cli import run_cli
 from tests.support.cluster import Member, like_etcd
 from tests.support.endpoints import is_open, open_channel
 from tests.support.grpc_calls import Calls
-from tests.support.old_releases import Releases
+from tests.support.old_releases import PREVIOUS, Releases
 from tests.support.processes import START_S, Program, Server
 from tests.support.waiting import wait_until
 
@@ -30,9 +29,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.beyond_etcd("etcd has no --initial-r
 
 PASSWORD: Final = "correct hörse"
 NO_USER: Final = "user name is empty"
-IS_OFF: Final = "--initial-root-password-file is set, but authentication is off"
+ENABLING: Final = "authentication is off, enabling it"
 UNENFORCED: Final = "raftkv_root_password_unenforced"
-RELEASE_WITHOUT_FLAG: Final = "0.5.0"
 
 
 @pytest.fixture
@@ -63,13 +61,6 @@ def assert_secure(member: Member, password: str = PASSWORD) -> None:
         anonymous.get("k", serializable=True)
     with root(member, password) as client:
         assert client.auth.roles_of("root") == ("root",)
-    assert IS_OFF not in member.wait_logged("ready to serve client requests")
-
-
-def assert_open(member: Member) -> None:
-    with Client(member.endpoint) as anonymous:
-        assert not anonymous.auth.is_enabled()
-    member.wait_logged(IS_OFF)
 
 
 def status(member: Member, *flags: str) -> tuple[int, list[dict[str, str]]]:
@@ -77,19 +68,43 @@ def status(member: Member, *flags: str) -> tuple[int, list[dict[str, str]]]:
     return done.returncode, json.loads(done.stdout)["findings"]
 
 
-def assert_reported(member: Member, setting: str) -> str:
-    """Returns the remedy."""
-    code, [finding] = status(member)
-    assert (code, finding["text"]) == (6, f"Authentication is off, although {setting} is set on m0.")
-    assert scrape(member.client_port).value(UNENFORCED) == 1
-    for probe in ("livez", "readyz", "health"):
-        urlopen(f"{member.client_url}/{probe}", timeout=START_S).close()
-    return finding["remedy"]
+def with_variables(member: Member, **variables: str) -> None:
+    assigned = (f"{name}={value}" for name, value in variables.items())
+    member.program = Program("raftkv", ("env", *assigned, *member.program.command))
+
+
+def restart(member: Member, *flags: str) -> None:
+    member.kill9()
+    member.once = flags
+    start(member)
+
+
+def children_of(pid: int) -> list[str]:
+    return [child for each in Path(f"/proc/{pid}/task").glob("*/children") for child in each.read_text().split()]
+
+
+def kept(member: Member) -> bytes | None:
+    with root(member) as client:
+        found = client.get("k")
+    return found and found.value
 
 
 def assert_not_reported(member: Member, *flags: str) -> None:
     assert status(member, *flags) == (0, [])
     assert scrape(member.client_port).value(UNENFORCED) == 0
+
+
+def assert_same_state(members: list[Member]) -> None:
+    """The state hash covers the result of every request so far."""
+    checks = {each: each.metric("raftkv_state_hash_checks_total") for each in members}
+
+    def followers_have_compared() -> bool:
+        with root(members[0]) as client:
+            client.put("newer", "than the last comparison")
+        return sum(each.metric("raftkv_state_hash_checks_total") > checks[each] for each in members) >= len(members) - 1
+
+    wait_until("the followers compare their state hashes with the leader's", followers_have_compared, START_S)
+    assert [each.metric("raftkv_state_hash_differences_total") for each in members] == [0] * len(members)
 
 
 def restore_flags(member: Member) -> list[str]:
@@ -142,42 +157,140 @@ def test_http_calls_that_wait_for_the_start_need_a_login(new_cluster: NewCluster
             assert NO_USER in connection.getresponse().read().decode()
 
 
-def test_probes_work_and_nothing_shows_the_password(new_cluster: NewCluster, flag: str) -> None:
-    (member,) = new_cluster(1, flag, "--log-level=debug").members
+@pytest.mark.parametrize("variable", ["", "ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"])
+def test_probes_work_and_nothing_shows_the_password(
+    new_cluster: NewCluster, flag: str, file: Path, tmp_path: Path, variable: str
+) -> None:
+    variables = {variable: str(file) if variable.endswith("FILE") else PASSWORD} if variable else {}
+    flags = [] if variable else [flag]
+    (member,) = new_cluster(1, *flags, "--log-level=debug", f"--audit-log={tmp_path}/audit.log").members
+    with_variables(member, **variables)
     start(member)
     assert_secure(member)
-    shown = [run_cli(["serve", flag, "--print-config"]).stdout]
+    printed = run_cli(["serve", *flags, "--print-config"], environ=variables)
+    assert (printed.returncode, printed.stderr) == (0, b"")
+    shown = [printed.stdout]
     for path in ("livez", "readyz", "health", "metrics", "debug/vars", "raftkv/member"):
         with urlopen(f"{member.client_url}/{path}", timeout=START_S) as page:
             shown.append(page.read())
+    children = wait_until("the audit log has its process", lambda: children_of(member.pid), START_S)
+    shown += [Path(f"/proc/{each}/environ").read_bytes() for each in children]
     member.kill9()
     assert not any(PASSWORD.encode() in each for each in shown)
-    files = [member.log_path, *member.data_dir.rglob("*.wal")]
+    files = [member.log_path, tmp_path / "audit.log", *member.data_dir.rglob("*.wal")]
     assert not any(PASSWORD.encode() in each.read_bytes() for each in files)
 
 
-def test_it_acts_once(new_cluster: NewCluster, flag: str, file: Path) -> None:
-    (member,) = new_cluster(1, flag).members
-    start(member)
-    with root(member) as client:
+def test_a_changed_password_and_its_tokens_stay(new_cluster: NewCluster, flag: str, file: Path) -> None:
+    first, second, _ = members = new_cluster(3, flag).members
+    start(*members)
+    with root(first) as client:
         client.auth.change_password("root", "changed")
-    file.write_text("edited")
-    member.kill9()
-    member.once = ("--force-new-cluster",)
-    start(member)
-    assert_secure(member, "changed")
+    with open_channel(second.endpoint, ()) as channel:
+        calls = Calls(channel)
+        login = rpc_pb2.AuthenticateRequest(name="root", password="changed")
+        token = calls.Auth.Authenticate(login, timeout=START_S).token
+        file.write_text("edited")
+        restart(first)
+        assert_secure(first, "changed")
+        file.unlink()
+        restart(first)
+        assert_secure(first, "changed")
+        assert ENABLING not in first.log_text()
+        calls.Auth.UserList(rpc_pb2.AuthUserListRequest(), metadata=[("token", token)], timeout=START_S)
 
+
+def test_auth_disable_lasts_until_a_start_and_says_so(new_cluster: NewCluster, flag: str) -> None:
+    (member,) = new_cluster(1).members
+    member.once = (flag,)
+    start(member)
+    login = f"--user=root:{PASSWORD}"
+    assert_not_reported(member, login)
+    disable = ["auth", "disable", f"--endpoints={member.endpoint}", login]
+    assert b"this lasts until that member starts" in run_cli(disable).stderr
+    member.wait_logged("lasts only until a member with a root password starts")
+    code, [finding] = status(member)
+    assert (code, scrape(member.client_port).value(UNENFORCED)) == (6, 1)
+    assert "a root password is set on m0" in finding["text"]
+    restart(member, flag)
+    assert_secure(member)
+    assert_not_reported(member, login)
+
+    assert run_cli(disable).returncode == 0
+    restart(member)
+    assert_not_reported(member)
+    with Client(member.endpoint) as anonymous:
+        anonymous.put("k", "v")
+
+
+@pytest.mark.parametrize("earlier", ["another password", "the role", "no password"])
+def test_a_root_from_the_time_without_authentication_gets_the_password(
+    new_cluster: NewCluster, flag: str, earlier: str
+) -> None:
+    (member,) = new_cluster(1).start().members
+    with Client(member.endpoint) as client:
+        client.auth.add_user("root", None if earlier == "no password" else "earlier")
+        client.auth.add_user("admin", "own")
+        client.auth.grant_role("admin", "root")
+        if earlier == "the role":
+            client.auth.add_role("root")
+            client.auth.grant_role("root", "root")
+    restart(member, flag, "--max-waiting-requests=1")
+    assert_secure(member)
+    with root(member, "earlier") as client, pytest.raises(EtcdError, match="authentication failed"):
+        client.get("k")
+    with Client(member.endpoint, user="admin", password="own") as client:
+        assert client.auth.users() == ("admin", "root")
+    assert "admin" in member.wait_logged("set root's password").partition("other_users_with_role_root")[2]
+
+
+@pytest.mark.parametrize("content", [None, "\n"], ids=["missing", "empty"])
+def test_an_unusable_file_stops_a_member_of_an_open_cluster(
+    new_cluster: NewCluster, flag: str, file: Path, content: str | None
+) -> None:
+    (member,) = new_cluster(1).start().members
+    member.kill9()
     file.unlink()
-    member.kill9()
-    start(member)
-    assert_secure(member, "changed")
+    if content is not None:
+        file.write_text(content)
+    member.once = (flag,)
+    member.spawn()
+    assert member.wait_exit(START_S) != 0
+    assert f"cannot use root's password from flag --initial-root-password-file: {file}" in member.log_text()
+    assert "ready to serve" not in member.log_text()
+    assert run_cli(["serve", flag, f"--data-dir={member.data_dir}", "--print-config"]).returncode == 1
 
-    with root(member, "changed") as client:
-        client.auth.disable()
-    file.write_text("again")
-    member.kill9()
+    file.write_text(PASSWORD)
+    member.once = (flag,)
     start(member)
-    assert_open(member)
+    assert_secure(member)
+
+
+def test_a_member_without_a_quorum_serves_no_read_from_its_open_store(new_cluster: NewCluster, flag: str) -> None:
+    cluster = new_cluster(3).start()
+    first, second, _ = cluster.members
+    cluster.kill9(*cluster.members)
+    first.once = (flag,)
+    start_until_open(first)
+    with open_channel(first.endpoint, ()) as channel:
+        read = Calls(channel).KV.Range.future(rpc_pb2.RangeRequest(key=b"k", serializable=True), timeout=2 * START_S)
+        start(second)
+        with pytest.raises(grpc.RpcError, match=NO_USER):
+            read.result()
+    assert_secure(second)
+
+
+def test_a_member_that_was_down_during_auth_disable_enables_it(new_cluster: NewCluster, flag: str) -> None:
+    """Its own data says that authentication is on."""
+    behind, other, _ = members = new_cluster(3, flag).members
+    start(*members)
+    assert behind.terminate() == 0
+    with root(other) as client:
+        client.auth.change_password("root", "changed")
+    with root(other, "changed") as client:
+        client.auth.disable()
+    start(behind)
+    assert_secure(behind)
 
 
 def test_a_missing_file_stops_the_first_start(new_cluster: NewCluster, flag: str, file: Path) -> None:
@@ -225,11 +338,11 @@ def test_late_and_replaced_members_keep_the_password(new_cluster: NewCluster, fl
 
 
 @pytest.mark.parametrize("how", ["restart", "force", "restore"])
-def test_an_existing_cluster_stays_open(new_cluster: NewCluster, flag: str, tmp_path: Path, how: str) -> None:
-    """Even one without any key."""
+def test_an_open_cluster_gets_the_password(new_cluster: NewCluster, flag: str, tmp_path: Path, how: str) -> None:
     (member,) = new_cluster(1).start().members
     snapshot = str(tmp_path / "snapshot")
     with Client(member.endpoint) as client:
+        client.put("k", "v")
         client.maintenance.snapshot(snapshot, own_format=True)
     member.kill9()
     if how == "restore":
@@ -237,42 +350,18 @@ def test_an_existing_cluster_stays_open(new_cluster: NewCluster, flag: str, tmp_
         assert run_cli(["snapshot", "restore", snapshot, *restore_flags(member)]).returncode == 0
     member.once = (flag, f"--force-new-cluster={how == 'force'}")
     start(member)
-    assert_open(member)
-    assert_reported(member, "--initial-root-password-file")
+    assert_secure(member)
+    assert kept(member) == b"v"
 
 
-@pytest.mark.parametrize("variable", ["ETCD_INITIAL_ROOT_PASSWORD_FILE", "RAFTKV_ROOT_PASSWORD"])
-def test_an_open_member_is_reported_until_either_advice_is_followed(new_cluster: NewCluster, variable: str) -> None:
-    (member,) = new_cluster(1).start().members
-    plain = member.program
-
-    def restart(value: str) -> None:
-        member.kill9()
-        member.program = Program("raftkv", ("env", f"{variable}={value}", *plain.command))
-        start(member)
-
-    restart("hunter2")
-    add, change, enable = re.findall(r"`\S*raftkv (.*?)`", assert_reported(member, variable))
-    assert run_cli([*add.split(), "--interactive=false"], b"first").returncode == 0
-    assert run_cli([*change.split(), "--interactive=false"], b"second").returncode == 0
-    assert run_cli(enable.split()).returncode == 0
-    assert_not_reported(member, "--user=root:second")
-
-    with root(member, "second") as client:
-        client.auth.disable()
-    assert_reported(member, variable)
-    restart("")
-    assert_not_reported(member)
-
-
-def test_a_member_that_has_not_caught_up_is_not_reported(new_cluster: NewCluster, flag: str) -> None:
+def test_a_member_that_has_not_caught_up_changes_nothing(new_cluster: NewCluster, flag: str) -> None:
     """Its own data says that authentication is off. Without the others, it cannot learn more."""
     cluster = new_cluster(3).start()
     *others, behind = cluster.members
     cluster.let_lead(others[0])
     assert behind.terminate() == 0
     with Client(others[0].endpoint, timeout=START_S) as client:
-        client.auth.add_user("root", PASSWORD)
+        client.auth.add_user("root", "the cluster's own")
         client.auth.grant_role("root", "root")
         client.auth.enable()
     for each in others:
@@ -284,8 +373,26 @@ def test_a_member_that_has_not_caught_up_is_not_reported(new_cluster: NewCluster
     assert wait_until("it has read its data", lambda: scrape(port).samples.get(UNENFORCED)) == {(): 0}
     start(*others)
     Server.wait_serving(behind)
-    assert_secure(behind)
+    assert_secure(behind, "the cluster's own")
     assert scrape(port).value(UNENFORCED) == 0
+
+
+@pytest.mark.real_exec
+def test_a_member_that_restarts_itself_for_a_repair_keeps_the_variable(new_cluster: NewCluster) -> None:
+    first, *_ = members = new_cluster(3).members
+    start(*members)
+    first.client.put(b"k", b"1000 coins")
+    with_variables(first, ETCD_ROOT_PASSWORD=PASSWORD)
+    assert first.terminate() == 0
+    start(first)
+    with root(first) as client:
+        client.auth.disable()
+    first.rot(b"1000 coins", b"9000 coins")
+    with open_channel(first.endpoint, ()) as channel, pytest.raises(grpc.RpcError):
+        Calls(channel).KV.Range(rpc_pb2.RangeRequest(key=b"k"), timeout=START_S)
+    wait_until("it has enabled authentication again", lambda: first.log_text().count(ENABLING) == 2, START_S)
+    Server.wait_serving(first)
+    assert_secure(first)
 
 
 def test_a_point_in_time_restore_keeps_its_password(new_cluster: NewCluster, flag: str, tmp_path: Path) -> None:
@@ -314,7 +421,7 @@ def test_a_point_in_time_restore_keeps_its_password(new_cluster: NewCluster, fla
     assert_secure(member, "changed")
 
 
-def test_converted_data_of_etcd_stays_open(
+def test_converted_data_of_etcd_gets_the_password(
     new_cluster: NewCluster, flag: str, etcd_program: Program, subject_program: Program
 ) -> None:
     (member,) = new_cluster(1, program=etcd_program, failover=True).start().members
@@ -324,29 +431,48 @@ def test_converted_data_of_etcd_stays_open(
     member.program = subject_program
     member.once = (flag, "--convert-etcd-data")
     start(member)
-    assert_open(member)
+    assert_secure(member)
+    assert kept(member) == b"v"
 
 
-def test_a_new_member_with_the_flag_stops_no_older_one(
-    new_cluster: NewCluster, flag: str, releases: Releases, subject_program: Program
+@pytest.mark.parametrize("upgraded_leads", [False, True])
+def test_the_first_upgraded_member_closes_the_cluster(
+    new_cluster: NewCluster, flag: str, releases: Releases, subject_program: Program, upgraded_leads: bool
 ) -> None:
-    cluster = new_cluster(1, program=releases(RELEASE_WITHOUT_FLAG)).start()
-    added, _ = cluster.add("added", cluster.leader())
-    added.program = subject_program
-    added.once = (flag,)
-    cluster.restart(added)
-    assert_open(added)
-    cluster.wait_same_hash()
-    assert cluster.serving() == cluster.members
+    cluster = new_cluster(3, program=releases(PREVIOUS)).start()
+    first, second, third = cluster.members
+    with Client(first.endpoint, timeout=START_S) as client:
+        client.put("k", "v")
+        client.auth.add_user("root", "earlier")
+    cluster.let_lead(first if upgraded_leads else second)
+    if upgraded_leads:  # only its log has this entry when the others return
+        second.kill9()
+        with Client(first.endpoint, timeout=START_S) as client:
+            client.put("k", "v")
+        third.kill9()
+    first.kill9()
+    first.program, first.once = subject_program, (flag,)
+    start(first, *([second] if upgraded_leads else []))
+    if upgraded_leads:
+        start(third)
+    for each in cluster.members:
+        assert kept(each) == b"v"
+        assert_secure(each)
+    assert_same_state(cluster.members)
+
+    for each in (second, third):
+        each.program = subject_program
+        restart(each, flag)
+        assert_secure(each)
+        assert ENABLING not in each.log_text()
+    assert_same_state(cluster.members)
 
 
-def test_an_older_founder_stops_instead_of_serving(new_cluster: NewCluster, flag: str, releases: Releases) -> None:
-    first, second, older = new_cluster(3).members
-    first.once = (flag,)
-    like_etcd(first, second)
-    start(first, second)
-    older.program = releases(RELEASE_WITHOUT_FLAG)
-    older.spawn()
-    assert older.wait_exit(START_S) != 0
-    assert "upgrade this raftkv" in older.log_text()
-    assert_secure(second)
+def test_founders_of_two_releases_agree_on_one_password(new_cluster: NewCluster, flag: str, releases: Releases) -> None:
+    members = new_cluster(3, flag).members
+    members[0].program = releases(PREVIOUS)
+    like_etcd(*members)
+    start(*members)
+    for each in members:
+        assert_secure(each)
+    assert_same_state(members)

@@ -36,7 +36,6 @@ def serve(node: Node, request: Request) -> None:
 def describe(node: Node) -> dict[str, Any]:
     """The page as a dictionary. Sizes in bytes, times in seconds. None (null in JSON) means unknown or absent."""
     status = node.raft_status()
-    unenforced = node.unenforced_password_settings()
     return {
         "name": node.config.name,
         "id": _hex(node.member_id),
@@ -79,8 +78,8 @@ def describe(node: Node) -> dict[str, Any]:
         "recent_sync_p99_s": node.samples.recent_sync_p99_s(),
         "defragmentation_error": node.quota_keeper.obstacle,
         "postponed_for_disk_space": [each.value for each in node.postponed.work],
-        "is_open_despite_root_password": bool(unenforced),
-        "unenforced_password_settings": unenforced,
+        "requires_login": node.auth.enabled,
+        "is_open_despite_root_password": node.root_login.is_unenforced,
         "supervisor": supervisor(),
         "last_scrub_time_s": round(node.scrubber.last_finished_s, 3) or None,
         "repairs": [each._asdict() for each in node.repairs.recent],

@@ -119,7 +119,7 @@ def _server(node: Node, health: HealthPages) -> dict[str, Reader]:
         "etcd_server_is_learner": lambda: int(node.is_learner),
         "etcd_server_leader_changes_seen_total": lambda: counters.leader_changes,
         "raftkv_failovers_total": lambda: counters.failovers,
-        "raftkv_root_password_unenforced": lambda: int(bool(node.unenforced_password_settings())),
+        "raftkv_root_password_unenforced": lambda: int(node.root_login.is_unenforced),
         "raftkv_election_timeout_seconds": lambda: config.election_timeout_ms / 1000,
         "etcd_server_learner_promote_successes": lambda: promotions.promoted,
         "etcd_server_learner_promote_failures": lambda: _promotions_failed(promotions.failed.values()),

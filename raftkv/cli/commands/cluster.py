@@ -20,7 +20,7 @@ from raftkv.config.durations import parse_duration
 from raftkv.errors import StartError, UsageError, require_64_bits
 from raftkv.system.launcher.process import tail
 from raftkv.system.remedies import remedy_for
-from raftkv.tools.devcluster import launcher, proxies, root_password
+from raftkv.tools.devcluster import launcher, password, proxies
 from raftkv.tools.devcluster.directory import (
     DEFAULT_BASE_PORT,
     DEFAULT_SIZE,
@@ -91,7 +91,7 @@ def _create(args: ParsedArgs) -> LocalCluster:
     base_port = args["base-port"] if args.has("base-port") else DEFAULT_BASE_PORT
     cluster = LocalCluster.plan(args["dir"], int(args["size"] or DEFAULT_SIZE), base_port)
     reject_taken_ports(cluster.members, on_other_ports(cluster, cluster.directory))  # before there is a directory
-    root_password.check_before_first_start(cluster)
+    password.check_variables()
     with locked(args["dir"]):
         existing = LocalCluster.load(args["dir"])
         if existing is None:
@@ -114,7 +114,6 @@ def _start_members(
     cluster: LocalCluster, wanted: Sequence[LocalMember], join: bool = False, direct: bool = False
 ) -> None:
     with locked(cluster.directory):
-        root_password.check_before_first_start(cluster)
         dead = [each for each in wanted if each.process.state is State.DEAD]
         launcher.spawn(cluster, dead, _say, join, direct)
     for member in wanted:
@@ -122,22 +121,21 @@ def _start_members(
             _say(f"{member.name} is paused. Resume it: {typed(cluster.directory, 'resume', member.name)}")
         elif member not in dead:
             _say(f"{member.name} is already running")
+    if not dead:
+        password.reject_if_not_passed(cluster)
     if not launcher.can_elect(cluster):
         _say(f"No leader can be elected until {cluster.quorum} of {len(cluster.members)} members are running.")
-        root_password.confirm_login_required(cluster, view_of(cluster), _say)
         return
     if lines := proxies.LocalNetwork(cluster).faults().lines():
         _say("\n".join([*lines, f"Some members may not serve until: {typed(cluster.directory, 'heal')}"]))
-        root_password.confirm_login_required(cluster, view_of(cluster), _say)
         return
     with _progress() as progress:
         view = launcher.wait_serving(cluster, dead, progress)
     _say(f"{table.headline(view)}.")
-    needs_login = root_password.confirm_login_required(cluster, view, _say)
     if serving := next((row for row in view.rows if row.page is not None), None):
         _say(f"Console: {_named(cluster, [serving.name])[0].client_url}/console")
     if len(dead) == len(cluster.members):
-        _say(what_next(cluster, needs_login))
+        _say(what_next(cluster, any((row.page or {}).get("requires_login") for row in view.rows)))
 
 
 @contextmanager
@@ -292,6 +290,7 @@ def stop(args: ParsedArgs) -> None:
 def restart(args: ParsedArgs) -> None:
     cluster = _open(args)
     members = _named(cluster, args.positional)
+    password.check_variables()
     _stop_members(cluster, members)
     _start_members(cluster, members)
 

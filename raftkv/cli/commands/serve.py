@@ -26,6 +26,7 @@ from raftkv.config.flags import read_flags
 from raftkv.config.inputs import Inputs
 from raftkv.config.loader import build_config, gather_inputs
 from raftkv.config.model import Config
+from raftkv.config.root_password import password_variables
 from raftkv.errors import StartError, require_64_bits
 from raftkv.observability.logging import setup
 from raftkv.system.compiled import IS_COMPILED
@@ -55,9 +56,12 @@ def run(argv: Sequence[str], command: Command = SERVE, defaults: Sequence[str] =
     config = build_config(inputs)
     if line.print_config:
         _check_before_start(config)
+        if config.root_password is not None:  # only a start can tell whether it is needed
+            config.root_password.read()
         _print_config(inputs, config, line.print_config)
         return EXIT_OK
     inherited = inherited_descriptors()
+    hidden_from_children = {name: os.environ.pop(name) for name in password_variables(os.environ)}
     try:
         return _start_with_logs(config)
     except Restart:
@@ -65,6 +69,7 @@ def run(argv: Sequence[str], command: Command = SERVE, defaults: Sequence[str] =
         if file is not None and not is_file(Path(file.value)):  # a pipe would be empty, which means all defaults
             text = f"this member must restart to repair its data, but --config-file {file.value} cannot be read again"
             raise StartError(text, "Start it again") from None
+        os.environ.update(hidden_from_children)
         reexec(inherited)
 
 
@@ -103,8 +108,8 @@ def _check_before_start(config: Config) -> None:
     """Raises StartError."""
     if not config.has_data() and not exists(MemberPaths(config.data_dir).identity):  # a lost WAL can be repaired
         verify_bootstrap(config)
-        if config.initial_root_password_file is not None and config.initial_cluster_state == "new":
-            config.initial_root_password_file.read()
+        if config.root_password is not None and config.initial_cluster_state == "new":
+            config.root_password.read()
     if config.rpc_server == "grpcio" and importlib.util.find_spec("grpc") is None:
         raise StartError("--rpc-server=grpcio needs the grpcio library", "Install it with: pip install grpcio")
     _require_fast_checksums()

@@ -40,7 +40,7 @@ def resize(session: Session) -> None:
             if args["hook"]:
                 check_extra_variables(os.environ, has_password=bool(args["user"]), has_tls=bool(args["cacert"]))
                 hashes = args["release-hash"], args["template-hash"], args["claim-hash"]
-                wanted = Wanted(*hashes, args["restored-from"], lambda: login().current_password())
+                wanted = Wanted(*hashes, args["restored-from"])
                 hooks = Hooks(work, wanted, Kubernetes(pods.statefulset, os.environ))
                 (hooks.before if args["hook"] == "before" else hooks.after)(args["wait"])
             else:

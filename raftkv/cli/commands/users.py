@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftkv.cli.framework.connection import ask_password
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError
+from raftkv.cli.framework.program import program_name
 from raftkv.cli.framework.stdin import read_line
 from raftkv.cli.output.gotext import go_bool
+from raftkv.cli.output.stdio import write_stderr
 from raftkv.cli.output.stream import Format
 from raftkv.client import EtcdError
 from raftkv.client._interval import TO_THE_END, after_prefix
@@ -71,6 +73,8 @@ def _add_root_role(session: Session) -> None:
 def disable(session: Session) -> None:
     session.no_arguments()
     session.out.confirm(session.call(AUTH_DISABLE, rpc_pb2.AuthDisableRequest()), "Authentication Disabled")
+    if program_name() != "etcdctl":  # whose output is etcd's
+        write_stderr("If a member has a root password in its settings, this lasts until that member starts.\n")
 
 
 def auth_status(session: Session) -> None:

@@ -186,8 +186,8 @@ AUTH: Final = (
         STRING,
         "",
         Group.AUTH,
-        "File whose first line is root's password. A new cluster adds the user root and enables authentication before "
-        "it serves clients. An existing cluster is not changed. Set it on all members. raftkv only.",
+        "File whose first line is root's password. If authentication is off at its start, the member enables it with "
+        "this password before it serves clients. ETCD_ROOT_PASSWORD may hold the password instead. raftkv only.",
     ),
     Setting(
         "auth-token",

@@ -18,7 +18,6 @@ SYSTEMD: Final = "systemd"
 COMPOSE: Final = "compose"
 LOCAL: Final = "cluster"
 """`raftkv cluster`."""
-PASSWORD_PATH_NAME: Final = "root-password.path"
 """In the directory of `raftkv cluster`: names the file with root's password."""
 _SUPERVISOR: Final = re.compile(rf"({SYSTEMD}|{COMPOSE}):(\w[\w.-]*)|{LOCAL}", re.ASCII)
 
@@ -130,18 +129,6 @@ class Commands:
             return [self.control("stop", member), wipe, f"RAFTKV_CLUSTER_STATE=existing {up}"]
         wipe = shlex.join(("rm", "-rf", self._local_data_dir(member)))
         return [self.control("stop", member), wipe, self._cluster("start", member, "--join")]
-
-    def remove_password(self, settings: Sequence[str], members: Sequence[str]) -> str:
-        """How to remove the settings that ask for a root password: a clause, with commands between backticks."""
-        if self.kind == LOCAL:
-            # These members get flags of the user's only through RAFTKV_DEFAULTS.
-            unset = shlex.join(("unset", *("RAFTKV_DEFAULTS" if each[0] == "-" else each for each in settings)))
-            forget = shlex.join(("rm", "-f", f"{self._caller.cluster_dir}/{PASSWORD_PATH_NAME}"))
-            return f"remove the setting: `{unset}; {forget}; {self._cluster('restart', *members)}`"
-        if self.kind == COMPOSE:  # a restart keeps a container's variables
-            return "remove the setting: docs/operations/containers.md, 'Require a password'"
-        restart = self.control("restart")
-        return f"remove the setting there, and restart one member at a time{f': `{restart}`' if restart else ''}"
 
     def _on_member(self, member: str, *words: str) -> str:
         """A raftkv command that must run on the member's machine or in its container."""

@@ -12,13 +12,11 @@ from enum import IntEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import urlsplit
 
-from raftkv.config.root_password import FILE_FLAG
 from raftkv.display.units import rough_duration, size
 from raftkv.observability.health.commands import Caller, Commands, legend, supervisor_of
 from raftkv.observability.health.conditions import REMEDIES
 from raftkv.observability.health.drift import QUOTA, drifts
 from raftkv.observability.health.links import broken_links, leader_has_quorum, links, may_have_quorum_elsewhere, sides
-from raftkv.observability.health.open_cluster import are_set, password_remedies
 from raftkv.observability.health.quotas import prefix_quotas
 from raftkv.observability.health.readings import (
     cas,
@@ -43,7 +41,6 @@ from raftkv.observability.health.readings import (
     sides_with_unusable_files,
     timeout_factor,
     twin_members,
-    unenforced_password_settings,
     version_of,
 )
 from raftkv.observability.health.splits import sides_of_split
@@ -731,13 +728,11 @@ def _settings(view: ClusterView) -> Iterator[Finding]:
 
 def _authentication_off(view: ClusterView, commands: Commands) -> Iterator[Finding]:
     if members := [each for each in view.members if is_open_despite_root_password(each)]:
-        named = sorted({setting for each in members for setting in unenforced_password_settings(each)})
-        settings = named or [FILE_FLAG]
         yield Finding(
-            # A member of 0.6.0 names no setting, and also reports this before it has caught up.
-            Level.ATTENTION if named else Level.HEALTHY,
-            f"Authentication is off, although {are_set(settings)} on {_names(members)}.",
-            " ".join(password_remedies(commands, settings, [each.name for each in members])),
+            Level.ATTENTION,
+            f"Authentication is off, although a root password is set on {_names(members)}. A start there enables it.",
+            f"To require a login now, run `{commands.client('auth', 'enable')}`. To stay without one, remove the "
+            "setting, and restart one member at a time.",
         )
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.config.root_password import is_password_setting
 from raftkv.observability.health.conditions import NotServing, explain, why_not_serving
 from raftkv.observability.health.view import BUILD, DISK_FULL, DISK_STALLED, Expiry, Outage
 
@@ -74,15 +73,8 @@ def not_serving(member: MemberView) -> NotServing | None:
     return why_not_serving(member.pages.member) if member.pages is not None else None
 
 
-def unenforced_password_settings(member: MemberView) -> list[str]:
-    """The settings with which it asks for a password while authentication is off. 0.6.0 does not name them."""
-    found = _field(member, "unenforced_password_settings")
-    # They end up in a suggested command.
-    return [each for each in found if is_password_setting(str(each))] if isinstance(found, list) else []
-
-
 def is_open_despite_root_password(member: MemberView) -> bool:
-    """Whether the member asks for a password, and authentication is off."""
+    """Whether the member has a root password in its settings, and authentication is off."""
     return _field(member, "is_open_despite_root_password") is True
 
 

@@ -229,7 +229,7 @@ OWN_FAMILIES: Final[tuple[Family, ...]] = (
     counter("raftkv_tls_reload_failures_total", "Failed reloads of TLS files.", ("side",)),
     gauge(
         "raftkv_root_password_unenforced",
-        "1 while this member serves without authentication, although a flag or variable asks for a root password.",
+        "1 after `auth disable`, if this member has a root password and so enables authentication at its next start.",
     ),
     counter("raftkv_registry_requests_total", "Requests for keys under /registry/.", REGISTRY, REGISTRY_HERE),
     counter("raftkv_registry_received_bytes_total", "Bytes of requests for keys under /registry/.", REGISTRY),

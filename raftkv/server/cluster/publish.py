@@ -4,8 +4,8 @@ The member proposes its record until it is applied. Two rejections are final and
 data directory is not the one it joined with.
 
 No member serves a new cluster until its first cluster version is applied. The leader proposes that after a quorum has
-published, and a member with --initial-root-password-file publishes after root was added. So if a majority has that
-flag, authentication is enabled earlier in the log, whoever leads or crashes.
+published, and a member with a root password publishes after authentication was enabled (server/root_login.py). So if a
+majority has one, not even the members without it serve an open store, whoever leads or crashes.
 
 Nor does a member serve a restored or forced cluster until its revision has jumped (state/mvcc/jump.py). Each member
 proposes that, and the first proposal takes effect.
@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from raftkv.pb import peer_pb2, rpc_pb2
@@ -69,16 +69,11 @@ class Publisher:
         self._retry_s = retry_s
         self._repeat_s = repeat_s
 
-    async def add_initial_root(self, hash_password: Callable[[], Awaitable[bytes]]) -> None:
-        """Adds root and enables authentication if the cluster is new. Call it before `publish`. Raises like that, and
-        like `hash_password`."""
-        if not self._applier.is_new_cluster():
-            return
-        # Every cluster looks new to a member that has not caught up, so first pass a read through the log. An existing
-        # cluster must not need the password, and may have members of a release that stops at INITIAL_ROOT.
-        await self._apply(Kind.ALARM, rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.GET).SerializeToString())
-        if self._applier.is_new_cluster():
-            await self._apply(Kind.INITIAL_ROOT, await hash_password())
+    async def is_new_cluster(self) -> bool:
+        """Whether no member has served a client yet. Raises like `publish`."""
+        if self._applier.is_new_cluster():  # as every cluster looks to a member that has not caught up
+            await self._apply(Kind.ALARM, rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.GET).SerializeToString())
+        return self._applier.is_new_cluster()
 
     async def publish(self) -> None:
         """Returns when this member may serve clients. The leader of a new cluster also decides the cluster version.

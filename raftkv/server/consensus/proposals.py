@@ -159,6 +159,13 @@ class Proposals:
         self._bytes = size
         return True
 
+    def add_together(self, requests: Sequence[tuple[int, bytes]], finish: Finish[Context], context: Context) -> None:
+        """Add a few small requests, even to a full queue. They share an entry if the queue is below MAX_ENTRY_BYTES."""
+        self._requests += requests
+        self._since += [self._clock()] * len(requests)
+        self._waiters += [(finish, context)] * len(requests)
+        self._bytes += sum(len(message) for _, message in requests)
+
     def add_first(self, kind: int, message: bytes, finish: Finish[Context], context: Context) -> None:
         """Add a small request before the others. Something must be `queued`."""
         self._requests.insert(0, (kind, message))

@@ -55,6 +55,11 @@ class RaftNode:
         else:
             finish(context, TooManyRequests())
 
+    def propose_together(self, requests: list[tuple[int, bytes]], finish: Finish[Context], context: Context) -> None:
+        """Like `propose`, for one entry of a member that serves no clients yet. `finish` is called for each request."""
+        self.proposals.add_together(requests, finish, context)
+        self.wake()
+
     def linearizable(self, read: Read[Context], context: Context) -> None:
         """Call `read(context, None)` when a read of the local store is linearizable, or `read(context, error)`."""
         if self.lifecycle.stopped.done():

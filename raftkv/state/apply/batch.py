@@ -103,7 +103,7 @@ class Kind(IntEnum):
     """raftkvpb.QuotaRemoveRequest"""
     INITIAL_ROOT = 28
     """The bcrypt hash of root's password. Adds root and enables authentication if the cluster is new, and otherwise
-    does nothing. Releases up to 0.5.0 stop at it, instead of serving without authentication"""
+    does nothing. Only 0.6.0 and 0.7.0 propose it"""
     REVISION_JUMP = 29
     """raftkvpb.RevisionJump. Releases up to 0.7.0 stop at it, instead of giving out revisions again"""
 

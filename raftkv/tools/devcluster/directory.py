@@ -5,7 +5,7 @@
     m1.log          its output, across restarts
     m1.pid          its current or last process (see processes.py)
     faults.json     the links that are cut or delayed
-    root-password.path  names the file with root's password, if one was set (see root_password.py)
+    root-password.path  names the file with root's password, if one was set (see password.py)
     proxies/        for the proxy of each member: its process, its output, and the faults that it has applied
 
 This module defines the layout and the members' command lines. It never connects to a member.

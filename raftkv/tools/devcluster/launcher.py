@@ -13,7 +13,7 @@ from typing import Final
 
 from raftkv.errors import StartError
 from raftkv.system.launcher.process import tail
-from raftkv.tools.devcluster import proxies, root_password
+from raftkv.tools.devcluster import password, proxies
 from raftkv.tools.devcluster.directory import LocalCluster, LocalMember, reject_taken_ports
 from raftkv.tools.devcluster.hints import on_other_ports, typed
 from raftkv.tools.devcluster.processes import State
@@ -39,7 +39,7 @@ def spawn(
         proxies.stop(member)
     # A cluster keeps its ports, so other ports need another directory.
     reject_taken_ports(members, on_other_ports(cluster, Path(f"{cluster.directory}2")))
-    variables = root_password.member_variables(cluster)
+    variables = password.member_variables(cluster)
     for member in members:
         state = ["--initial-cluster-state=existing"] if join else []
         pid = member.process.start([*cluster.command(member, direct), *state], member.log, variables)

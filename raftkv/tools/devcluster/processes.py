@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from raftkv.config.root_password import password_variables
 from raftkv.observability.health.commands import LOCAL, SUPERVISOR_VARIABLE
 from raftkv.system.launcher.command import clean_environment
 
@@ -49,9 +50,14 @@ class DetachedProcess:
     def start(self, command: Sequence[str], log: Path, variables: Mapping[str, str] | None = None) -> int:
         """Starts it in its own session, so that it survives Ctrl-C and the exit of this command. Returns the pid.
 
-        Its output is appended to `log`. It gets `variables`, but inherits no ETCD_* variables. Raises OSError.
+        Its output is appended to `log`. It gets `variables`, but inherits no ETCD_* variables and no password.
+        Raises OSError.
         """
-        environment = {**clean_environment(("ETCD_",)), **(variables or {}), SUPERVISOR_VARIABLE: LOCAL}
+        environment = {
+            **clean_environment(("ETCD_", *password_variables(os.environ))),
+            **(variables or {}),
+            SUPERVISOR_VARIABLE: LOCAL,
+        }
         with open(log, "ab", opener=partial(os.open, mode=0o600)) as output:
             self._child = subprocess.Popen(
                 command, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True

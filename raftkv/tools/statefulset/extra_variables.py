@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from raftkv.config.root_password import password_variables
+from raftkv.config.root_password import forbids_open_store, password_variables
 from raftkv.errors import StartError
 
 if TYPE_CHECKING:
@@ -18,10 +18,10 @@ _OFF: Final = ("false", "no", "0")
 
 
 def check_extra_variables(environ: Mapping[str, str], *, has_password: bool, has_tls: bool) -> None:
-    """Raises StartError if the members would ignore such a request."""
+    """Raises StartError if the chart's own pods could not reach the members after such a request."""
     extra = {name.removeprefix(PREFIX): value for name, value in environ.items() if name.startswith(PREFIX) and value}
     off = {name for name, value in extra.items() if value.strip().lower() in _OFF}
-    for_password = [*password_variables(extra), *(off & {"ALLOW_NONE_AUTHENTICATION"})]
+    for_password = [*password_variables(extra), *(["ALLOW_NONE_AUTHENTICATION"] if forbids_open_store(extra) else [])]
     if for_password and not has_password:
         raise StartError(
             f"{for_password[0]} in extraEnvVarsCM or extraEnvVarsSecret asks for a password, but the chart has none",

@@ -20,8 +20,6 @@ from raftkv.tools.statefulset.pods import MAX_SIZE, restore_token
 from raftkv.tools.statefulset.resize import PATIENCE_S, NoQuorum
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from raftkv.tools.statefulset.kubernetes import Kubernetes
     from raftkv.tools.statefulset.plan import Release, View
     from raftkv.tools.statefulset.resize import Resize
@@ -37,7 +35,6 @@ class Wanted(NamedTuple):
     template_hash: str
     claim_hash: str
     restored_from: str
-    root_password: Callable[[], str | None]
 
 
 class Hooks:
@@ -142,7 +139,6 @@ class Hooks:
         if not self._own_release().has_served:
             self._kubernetes.record_has_served()
         self._check_restored(view)
-        self._require_login(view)
         self._resize.change_members(view)
 
     def _completed(self) -> View:
@@ -157,22 +153,6 @@ class Hooks:
         if release is None or release.replicas != self._resize.size:
             raise StartError("the StatefulSet was scaled or deleted in the meantime", "Repeat the last change")
         return release
-
-    def _require_login(self, view: View) -> None:
-        """Members apply the password only to a new cluster, not to one that was open or is restored."""
-        password = self._wanted.root_password()
-        if password is None:
-            return
-        with self._resize.client(view) as client:
-            if client.auth.is_enabled():
-                return
-            if "root" in client.auth.users():
-                client.auth.change_password("root", password)
-            else:
-                client.auth.add_user("root", password)
-            client.auth.grant_role("root", "root")
-            client.auth.enable()
-        self._resize.notify("The cluster was open. It now requires a login, and root has the password of the Secret.")
 
     # --- both ---------------------------------------------------------------------------------------------------------
 

@@ -7,6 +7,7 @@ import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from raftkv.config.root_password import FILE_VARIABLE
 from raftkv.errors import UsageError
 from raftkv.server.security.tls import load_tls
 from raftkv.system.member_paths import MemberPaths
@@ -24,7 +25,6 @@ _log = logging.getLogger(__name__)
 ROOT_SECRET: Final = Path("/etc/raftkv/root")
 EXISTING: Final = {"ETCD_INITIAL_CLUSTER_STATE": "existing"}
 _DEFAULT_SIZE: Final = 3
-_PASSWORD_FILE: Final = "ETCD_INITIAL_ROOT_PASSWORD_FILE"
 
 
 class Pod(NamedTuple):
@@ -75,10 +75,10 @@ def settings(pod: Pod, environ: Mapping[str, str], root_secret: Path = ROOT_SECR
     """The variables that Kubernetes cannot set: it expands none in a ConfigMap, and cannot test for a Secret."""
     ordinals = dict.fromkeys((*pod.members, pod.ordinal) if pod.may_found else (0, *pod.members, pod.ordinal))
     found = {"ETCD_INITIAL_CLUSTER": ",".join(f"{pod.pods.name(each)}={pod.pods.peer_url(each)}" for each in ordinals)}
-    # Any key counts, so that a new cluster with a misnamed one stops instead of starting without a password. Names
+    # Any key counts, so that a member with a misnamed one stops instead of serving without a password. Names
     # with two dots are the kubelet's own, which an empty Secret has too.
     if is_directory(root_secret) and any(not each.name.startswith("..") for each in root_secret.iterdir()):
-        found[_PASSWORD_FILE] = environ.get(_PASSWORD_FILE) or str(root_secret / "password")
+        found[FILE_VARIABLE] = environ.get(FILE_VARIABLE) or str(root_secret / "password")
     return found
 
 

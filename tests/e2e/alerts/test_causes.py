@@ -698,7 +698,7 @@ def test_authentication_is_disabled_while_a_password_is_set(trial: Trial, tmp_pa
     trial.watch([member])
     raftkv(member, "auth", "disable", "--user=root:secret")
     trial.has_begun()
-    trial.persists(finding="--initial-root-password-file is set on m0")
+    trial.persists(finding="a root password is set on m0")
     raftkv(member, "auth", "enable")
     assert status(trial.endpoints, "--user=root:secret")["verdict"] == "healthy"
     trial.has_ended(is_healthy=False)

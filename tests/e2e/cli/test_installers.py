@@ -233,11 +233,8 @@ def test_bitnami(host):
     host.start("log0", **first)
     assert "hunter2" not in host.wait_for("log0", READY)
     etcdctl = f"etcdctl --endpoints={first['ETCD_LISTEN_CLIENT_URLS']}"
-    said = host.output(
-        f"{etcdctl} user add root --interactive=false <<<hunter2; {etcdctl} user grant-role root root\n"
-        f"{etcdctl} auth enable; {etcdctl} auth status"
-    )
-    assert "Authentication Status: true" in said
+    # Otherwise the scripts would enable it.
+    assert "Authentication Status: true" in host.output(f"{etcdctl} auth status")
 
     etcdctl = f"ETCDCTL_USER=root:hunter2 {etcdctl}"
     peer = second["ETCD_LISTEN_PEER_URLS"]
@@ -274,4 +271,5 @@ def test_bitnami_with_a_generated_config_file_and_auto_tls(host):
     host.start("log", "--config-file", "etcd.yaml", **bitnami_environment("ignored"))
     host.wait_for("log", READY)
     tls = "--cert data/fixtures/client/cert.pem --key data/fixtures/client/key.pem --insecure-skip-tls-verify"
-    assert "is healthy" in host.output(f"etcdctl endpoint health {tls} --endpoints={client.removeprefix('https://')}")
+    health = f"etcdctl endpoint health --user root:hunter2 {tls} --endpoints={client.removeprefix('https://')}"
+    assert "is healthy" in host.output(health)

@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 import shutil
 import signal
 import subprocess
@@ -194,7 +193,11 @@ def test_network_faults_in_a_cluster_that_was_created_without_proxies(shell: She
 
 # --- a root password --------------------------------------------------------------------------------------------------
 
-REJECTED = "A login is required: a call without one was rejected."
+
+def requires_login(shell: Shell, port: int) -> bool:
+    put = f"raftkv put k v --endpoints=127.0.0.1:{port} --command-timeout=1m"
+    assert shell.run_line(f"{put} --user=root:secret").stdout == "OK\n"
+    return "user name is empty" in shell.run_line(put).stderr
 
 
 @pytest.mark.slow
@@ -202,71 +205,45 @@ REJECTED = "A login is required: a call without one was rejected."
 def test_a_root_password_is_in_force_from_any_shell(shell: Shell, variable: str) -> None:
     (shell.directory / "password").write_bytes("\ufeffsecret\r\n".encode())
     port = free_port(PORTS)
-    assert REJECTED in shell.cluster("start", f"--base-port={port}", **{variable: "password"})
-    put = f"raftkv put k v --endpoints=127.0.0.1:{port} --command-timeout=1m"
-    assert "user name is empty" in shell.run_line(put).stderr
-    assert shell.run_line(f"{put} --user=root:secret").stdout == "OK\n"
-
+    assert "--user root" in shell.cluster("start", f"--base-port={port}", **{variable: "password"})
+    assert requires_login(shell, port)
     assert shell.cluster("leader").strip() in ("m1", "m2", "m3")
-    shell.cluster("isolate", "m3")
-    assert REJECTED in shell.cluster("restart", "m3")
-    shell.cluster("heal")
     shell.cluster("stop")
 
     for name in ("m1", "m2", "m3"):
         shutil.rmtree(shell.directory / "raftkv.cluster" / name)
-    assert "No member serves yet" in shell.cluster("start", "m1")
     elsewhere = shell.run_line(f"cd / && raftkv cluster start --dir {shell.directory}/raftkv.cluster")
-    assert REJECTED in elsewhere.stdout, elsewhere.stderr
+    assert elsewhere.returncode == 0, elsewhere.stderr
+    assert requires_login(shell, port)
+
+    assert shell.run_line(f"raftkv auth disable --endpoints=127.0.0.1:{port} --user=root:secret").returncode == 0
+    (shell.directory / "raftkv.cluster/root-password.path").unlink()
+    shell.cluster("restart", "m1")
+    assert not requires_login(shell, port)
     shell.cluster("stop")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("variable", "value", "named"),
-    [
-        ("RAFTKV_ROOT_PASSWORD_FILE", "password", "RAFTKV_ROOT_PASSWORD_FILE"),
-        ("ETCD_ROOT_PASSWORD", "hunter2", "ETCD_ROOT_PASSWORD"),
-        ("RAFTKV_DEFAULTS", "--initial-root-password-file=password", "--initial-root-password-file"),
-    ],
+    "asked", [{"ETCD_ROOT_PASSWORD": "secret"}, {"RAFTKV_DEFAULTS": "--initial-root-password-file=password"}], ids=str
 )
-def test_old_data_fails_the_start_until_either_advice_is_followed(
-    shell: Shell, variable: str, value: str, named: str
-) -> None:
-    (shell.directory / "password").write_text("hunter2")
-    asked = {variable: value}
-    assert REJECTED not in shell.cluster("start", f"--base-port={free_port(PORTS)}")
-    if variable == "RAFTKV_DEFAULTS":
-        shell.cluster("start", code=1, **asked)  # although no member gets it
-    failure = shell.cluster("restart", "m2", code=1, **asked)
-    assert "running without authentication" in failure
-    assert named in failure
-    assert "hunter2" not in failure + shell.logs()
-    assert named in shell.cluster("start", code=1), "another shell is told too"
-    add, _, enable, remove = re.findall("`(.*?)`", failure)
-    assert shell.run_line(remove, **asked).returncode == 0
-    assert "authentication" not in shell.cluster("start")
-
-    shell.cluster("restart", "m2", code=1, **asked)
-    assert shell.run_line(f"echo secret | {add} --interactive=false && {enable}").returncode == 0
+def test_a_running_cluster_gets_a_password_with_a_restart(shell: Shell, asked: dict[str, str]) -> None:
+    (shell.directory / "password").write_text("secret")
+    port = free_port(PORTS)
+    assert "--user root" not in shell.cluster("start", f"--base-port={port}")
+    assert "missing" in shell.cluster("restart", "m1", code=1, ETCD_ROOT_PASSWORD_FILE="missing")
+    failure = shell.cluster("start", code=1, **asked)
+    assert shell.run_line(failure.partition("Restart one: ")[2], **asked).returncode == 0
+    assert requires_login(shell, port)
+    assert "secret" not in failure + shell.logs()
     shell.cluster("start", **asked)
-    shell.cluster("stop")
-
-
-@pytest.mark.slow
-def test_an_open_member_fails_the_start_without_a_quorum_or_with_faults(shell: Shell) -> None:
-    shell.cluster("start", f"--base-port={free_port(PORTS)}")
-    shell.cluster("isolate", "m3")
-    assert "without authentication" in shell.cluster("start", code=1, ETCD_ROOT_PASSWORD="x")
-    shell.cluster("kill", "m2", "m3")
-    assert "without authentication" in shell.cluster("start", "m1", code=1, ETCD_ROOT_PASSWORD="x")
     shell.cluster("stop")
 
 
 @pytest.mark.parametrize(
     ("variable", "value", "reason"),
     [
-        ("RAFTKV_ROOT_PASSWORD", "hunter2", "only from a file"),
+        ("ETCD_ROOT_PASSWORD", " ", "it is blank"),
         ("RAFTKV_ROOT_PASSWORD_FILE", "missing", "missing, or not a regular file"),
         ("ETCD_INITIAL_ROOT_PASSWORD_FILE", "empty", "its first line is empty"),
     ],

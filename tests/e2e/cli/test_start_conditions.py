@@ -16,8 +16,6 @@ from tests.support.processes import RAFTKV, Program, Server
 
 pytestmark = pytest.mark.real_exec
 
-NO_AUTH = "ETCD_ROOT_PASSWORD is set, but authentication is off"
-
 
 def test_no_process_of_a_member_imports_from_the_working_directory(tmp_path: Path) -> None:
     """Not even if it is started with `python -m`, and restarts itself for an ASCII locale."""
@@ -87,23 +85,3 @@ def test_a_32_bit_python_starts_no_member(python_32_bit: dict[str, str], tmp_pat
 
 def test_a_32_bit_python_runs_a_client(python_32_bit: dict[str, str], member: Server) -> None:
     assert run_cli(["put", "k", "v", f"--endpoints={member.endpoint}"], environ=python_32_bit).returncode == 0
-
-
-def test_a_root_password_is_warned_of_until_the_advice_is_followed(tmp_path: Path) -> None:
-    server = Server(Program("raftkv", ("env", "ETCD_ROOT_PASSWORD=hunter2", *RAFTKV.command)), tmp_path).start()
-    try:
-        assert server.terminate() == 0
-        log = server.log_text()
-        assert "hunter2" not in log
-        assert "--initial-root-password-file" in log
-        advice = log.partition(NO_AUTH)[2].partition("run: ")[2].partition('"')[0]
-        server.start()
-        for command in advice.split(" && "):
-            typed = ["--interactive=false"] if " add " in command else []
-            done = run_cli([*command.split()[1:], *typed, f"--endpoints={server.endpoint}"], b"hunter2\n")
-            assert done.returncode == 0, done.stderr
-        assert server.terminate() == 0
-        assert server.start().terminate() == 0
-        assert NO_AUTH not in server.log_text()
-    finally:
-        server.stop()

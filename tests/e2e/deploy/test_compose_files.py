@@ -16,8 +16,9 @@ from raftkv.config import load
 from raftkv.config.bootstrap import verify_bootstrap
 from raftkv.config.inputs import SPELLINGS
 from raftkv.config.model import Config
-from raftkv.config.root_password import password_variables
+from raftkv.config.root_password import reject_request_without_password
 from raftkv.config.settings import env_name
+from raftkv.errors import ConfigError
 from tests.e2e.deploy.compose_support import (
     DEPLOY,
     PROJECTS,
@@ -200,10 +201,12 @@ def test_containers_record_the_variables_that_they_were_started_with(tree: Tree)
 
 @pytest.mark.parametrize("variable", PASSWORD_VARIABLES)
 def test_members_learn_the_name_of_a_variable_for_the_password_and_not_its_value(name: str, variable: str) -> None:
-    for given in ({}, {variable: "/secret"}):
-        for service in members(project(name, given)).values():
-            assert password_variables(service["environment"]) == list(given)
-            assert "/secret" not in str(service["environment"])
+    for service in members(project(name, {})).values():
+        reject_request_without_password(service["environment"])
+    for service in members(project(name, {variable: "/secret"})).values():
+        with pytest.raises(ConfigError, match=f"^{variable} is set for Compose"):
+            reject_request_without_password(service["environment"])
+        assert "/secret" not in str(service["environment"])
 
 
 @pytest.mark.parametrize("files", [*PROJECTS.values(), ("compose.yaml", "compose.direct.yaml")], ids=" ".join)

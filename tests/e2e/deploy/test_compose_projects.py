@@ -9,7 +9,6 @@ import sys
 
 import pytest
 
-from deploy.in_image import login
 from raftkv.version import RAFTKV_VERSION
 from tests.e2e.deploy.compose_support import DEPLOY, project
 from tests.support.processes import clean_environment
@@ -34,7 +33,6 @@ peers() { seq -s , -f "$(cat "$1.scheme")://node%g.peer.internal:2380" "$(cat "$
 case $* in
   run*def?describe*) shift $(($# - 3)); exec "$PYTHON" "$@" ;;
   run*def?member_data*) for word; do case $word in *:ro) grep -s "^${word%%:*} " data ;; esac; done; exit 0 ;;
-  exec*def?request_for*) cat >places; exit "${LOGIN_CHECK:-0}" ;;
   exec*execvp*) member=$3; shift 4; MEMBER=$member PATH=$PWD/bin:$PATH exec "$PYTHON" "$@" ;;
   compose*def?swap*) echo "${RAFTKV_PORT_3:+RAFTKV_PORT_3=$RAFTKV_PORT_3 }$*" | head -1 >>changes; exit ;;
 esac
@@ -80,8 +78,8 @@ case $* in
     printf '{"services": {"grafana": {"ports": [{"published": "3000"}]}'
     printf ', "prometheus": {"ports": [{"published": "9090"}]}'
     for n in $numbers; do
-      printf ', "node%s": {"image": "raftkv:local", "volumes": [{"source": "%s", "target": "/var/lib/raftkv"}]}' \
-        $n "$3_${VOLUME:-data}$n"
+      printf ', "node%s": {"image": "raftkv:local", "environment": {"ETCD_ROOT_PASSWORD": "%s"}' $n "$MEMBERS_PASSWORD"
+      printf ', "volumes": [{"source": "%s", "target": "/var/lib/raftkv"}]}' "$3_${VOLUME:-data}$n"
     done
     echo '}}' ;;
   "compose -p $3 down -v" | "compose -p $3 down -v --rmi local")
@@ -264,25 +262,30 @@ def test_down_finds_the_data_of_a_cluster_that_is_down_and_checks_that_it_is_del
 
 
 @pytest.mark.parametrize(
-    ("line", "if_open", "if_unknown"),
+    ("line", "file", "content"),
     [
-        ("cluster.sh up", 1, 1),
-        ("restore.sh backup.db", 1, 1),
-        ("cluster.sh start", 1, 0),
-        ("cluster.sh heal", 1, 0),
-        ("cluster.sh status", 6, 0),
+        ("cluster.sh up", ".env", b"A=b\nRAFTKV_ROOT_PASSWORD_FILE=/a\n"),
+        ("cluster.sh up", "members.env", b"export ETCD_ROOT_PASSWORD = 'a'"),
+        ("cluster.sh up", "deploy/.env.txt", "RAFTKV_ROOT_PASSWORD_FILE=/a\r\n".encode("utf-16")),
+        ("cluster.sh up", "deploy/compose.override.yaml", b'    "ETCD_INITIAL_ROOT_PASSWORD_FILE": /a'),
+        ("restore.sh backup.db", ".env", "RAFTKV_ROOT_PASSWORD_FILE=/a".encode("utf-8-sig")),
     ],
 )
-def test_an_open_cluster_fails_the_command(host, line, if_open, if_unknown):
+def test_a_password_in_a_file_that_compose_does_not_read_changes_nothing(host, line, file, content):
     host.add_cluster("raftkv")
-    files = (".env", "deploy/.env", "deploy/members.env", "members.env", "compose.override.yaml")
-    for name in files:
-        (host.directory / name).touch()
-    host.run(line, code=if_open, LOGIN_CHECK=str(login.OPEN), RAFTKV_ROOT_PASSWORD="guessed")
-    places = (host.directory / "places").read_text()
-    assert login.request_for_a_password(places) == "RAFTKV_ROOT_PASSWORD is set in the shell"
-    assert [name for name in files if f"\f{host.directory}/{name}\n" not in places] == []
-    host.run(line, code=if_unknown, LOGIN_CHECK=str(login.UNKNOWN))
+    (host.directory / file).write_bytes(content)
+    assert f"{file} asks for a root password" in host.run(line, code=1)
+    assert not host.changes
+    host.run(line, MEMBERS_PASSWORD="a")
+    host.run(line, RAFTKV_ROOT_PASSWORD_FILE="")
+
+
+def test_other_mentions_of_a_password_are_no_request(host):
+    host.add_cluster("raftkv")
+    lines = ("# RAFTKV_ROOT_PASSWORD=a", "RAFTKV_ROOT_PASSWORD_FILE=", 'ETCD_ROOT_PASSWORD="" # none')
+    (host.directory / ".env").write_text("\r\n".join((*lines, "MYSQL_ROOT_PASSWORD=a", "MY_ETCD_ROOT_PASSWORD=a")))
+    (host.directory / "deploy/compose.override.yaml").write_text("ETCD_ROOT_PASSWORD: a\nb: ${RAFTKV_ROOT_PASSWORD:-}")
+    host.run("cluster.sh up")
 
 
 @pytest.mark.parametrize(("version", "builds"), [("0.6.0", False), ("0.5.0", True), ("0.6.01", True)])

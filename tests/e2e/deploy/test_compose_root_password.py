@@ -8,7 +8,6 @@ from tests.e2e.deploy.test_compose_started import Started
 from tests.support.manual import examples, section
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(1200)]
-UNHEALTHY = 6
 PASSWORD = "open $esame"
 LOGIN = f"--user='root:{PASSWORD}'"
 TLS_FILES = "deploy/compose.yaml:deploy/compose.tls.yaml"
@@ -60,35 +59,47 @@ def test_life_of_a_cluster_with_a_root_password(checkout, tmp_path):
     checkout.eventually(f"status {LOGIN}", "The cluster is healthy")
 
 
-def test_the_manual_ends_with_a_login_or_an_error_although_there_are_old_volumes(checkout, tmp_path):
+def test_the_manual_ends_with_a_login_although_there_are_old_volumes(checkout, tmp_path):
     checkout.start("")
+    checkout.cluster("etcdctl put kept value")
+    checkout.output("docker compose exec node1 raftkv snapshot save open.db")
+    checkout.output("docker compose cp node1:/var/lib/raftkv/open.db .")
     checkout.cluster("down -t 5")
     checkout.environment |= dict(each.split("=") for each in checkout.variables.split())
     text = section(CONTAINERS, "Require a password").replace("~/", "$HOME/").replace("$HOME", str(tmp_path))
     create, configure, up, rejected, accepted = examples(text)
     checkout.output(f"{create.command} && {configure.command}")
-    assert "deploy/.env, but the cluster is running and requires NO login" in checkout.output(up.command, 1)
-    assert "Authentication is off" in checkout.output("docker compose exec node1 raftkv status", UNHEALTHY)
-
-    checkout.cluster("down -v -t 5")
     file = tmp_path / "raftkv-secrets/root"
+    login = f"--user=root:{file.read_text().strip()}"
     file.write_text(f"\ufeff{file.read_text()}", newline="\r\n")
     for example in (up, rejected, accepted):
         check(checkout, example)
 
+    checkout.output("deploy/restore.sh open.db")
+    check(checkout, rejected)
+    assert checkout.cluster(f"etcdctl {login} get kept --print-value-only") == "value"
+
+    checkout.cluster(f"etcdctl {login} auth disable")
+    checkout.output("RAFTKV_ROOT_PASSWORD_FILE= deploy/cluster.sh up")
+    checkout.eventually("etcdctl put greeting hello", "OK")
+
 
 @pytest.mark.parametrize(
-    ("file", "name"), [(".env", "RAFTKV_ROOT_PASSWORD_FILE"), ("deploy/.env", "RAFTKV_ROOT_PASSWORD")]
+    ("file", "name", "reason"),
+    [
+        (".env", "RAFTKV_ROOT_PASSWORD_FILE", ".env asks for a root password"),
+        ("", "ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD is set for Compose"),
+    ],
 )
-def test_a_password_that_the_members_do_not_get_fails_each_command_until_it_is_removed(checkout, tmp_path, file, name):
-    (tmp_path / file).write_text(f"{name}=/dev/null\n")
+def test_a_password_that_the_members_would_not_get_changes_nothing(checkout, tmp_path, file, name, reason):
     checkout.start("-f deploy/compose.yaml")
-    for verb in ("up", "start", "status"):
-        assert f"{name} is set in {tmp_path / file}, but" in checkout.cluster(
-            verb, UNHEALTHY if verb == "status" else 1
-        )
-    (tmp_path / file).unlink()
-    checkout.output("RAFTKV_ROOT_PASSWORD_FILE= deploy/cluster.sh up")
+    containers = checkout.members()
+    if file:
+        (tmp_path / file).write_text(f"{name}=/dev/null\n")
+    assert reason in checkout.output(f"{'' if file else f'{name}=guessed'} deploy/cluster.sh up", 1)
+    assert checkout.members() == containers
+    (tmp_path / ".env").unlink(missing_ok=True)
+    checkout.cluster("up")
     checkout.eventually("status", "The cluster is healthy")
 
 

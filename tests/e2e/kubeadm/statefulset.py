@@ -35,7 +35,7 @@ def tls(cluster):
 
 
 def root_password(cluster):
-    """The StatefulSet with a root password: bootstrap, and a lost volume after the Secret was deleted."""
+    """The StatefulSet with a root password: bootstrap, `auth disable`, and a lost volume without the Secret."""
     members = _set_up(cluster)
     members.login = "root:secret"
     _run(cluster, r"printf '\357\273\277secret\r\n' >password")  # as Windows saves it
@@ -46,6 +46,12 @@ def root_password(cluster):
         printed = cluster.kubectl(f"{example.command.removeprefix('kubectl ')} 2>&1 || true")
         assert example.shows(printed), printed
     passed("bootstrap")
+
+    members.raftkv(0, "auth disable")
+    cluster.kubectl("rollout restart statefulset/raftkv")
+    cluster.kubectl("rollout status statefulset/raftkv --timeout=10m")
+    members.check_requires_login(3)
+    passed("a restart enables authentication again")
 
     cluster.kubectl("delete secret raftkv-root")
     _replace_volume(cluster)

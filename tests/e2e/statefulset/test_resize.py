@@ -145,7 +145,10 @@ def test_requests_for_a_password_tls_or_a_restore_are_not_ignored(new_release, m
     with pytest.raises(StartError, match="cannot read the password"):
         release.before(1, template="second", wait_s=0)
     cluster.password_file.write_text("secret\n")
-    release.upgrade(1)
+    release.before(1)
+    cluster.config_map["ETCD_INITIAL_ROOT_PASSWORD_FILE"] = str(cluster.password_file)
+    cluster.stop(0)
+    release.install(1)
     with Client(cluster.client_url(0)) as anyone, pytest.raises(PermissionDenied):
         anyone.put("key", "value")
     assert list(release.members()) == ["kv-0"]

@@ -359,22 +359,15 @@ def test_history_that_a_member_compacts_by_itself_is_no_finding() -> None:
     assert findings(view(member), NOW_S, Caller()) == []
 
 
-@pytest.mark.parametrize(
-    ("named", "level"),
-    [
-        ({"unenforced_password_settings": ["ETCD_ROOT_PASSWORD", "$(reboot)"]}, Level.ATTENTION),
-        ({}, Level.HEALTHY),  # 0.6.0
-    ],
-)
-def test_a_password_that_is_not_in_force(named: dict[str, list[str]], level: Level) -> None:
-    member = healthy(3, page={"is_open_despite_root_password": True, **named})
+def test_a_password_that_is_not_in_force() -> None:
+    member = healthy(3, page={"is_open_despite_root_password": True})
     [found] = findings(view(healthy(1), healthy(2), member), NOW_S, Caller())
-    assert found.level is level
-    assert "`systemctl restart raftkv`" in found.remedy
-    assert "reboot" not in found.text + found.remedy
+    assert found.level is Level.ATTENTION
+    assert "auth enable" in found.remedy
 
 
 def test_a_placeholder_in_a_remedy_is_explained() -> None:
-    member = healthy(1, page={"is_open_despite_root_password": True, "supervisor": "cluster"})
-    [found] = findings(view(member), NOW_S, Caller())
-    assert "--dir=DIR`. DIR is the directory" in found.remedy
+    members = [healthy(each, page={"supervisor": "cluster"}) for each in (1, 2)]
+    [found] = findings(view(*members, down(3)), NOW_S, Caller())
+    assert found.command.endswith("--dir=DIR")
+    assert "DIR is the directory of the cluster" in found.remedy

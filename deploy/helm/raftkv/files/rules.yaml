@@ -595,7 +595,6 @@ groups:
             {{ $labels.instance }} keeps using its previous {{ $labels.side }} TLS files, but would start with the new ones. See
             its logs for what is wrong with them.
           runbook: docs/operations/alerts.md#raftkvcertificateunusable
-      # The delay is for installers that enable authentication after the start, as Bitnami's does.
       - alert: RaftkvAuthenticationOff
         expr: raftkv_root_password_unenforced{job=~"RELEASE_JOBS"} == 1
         for: 5m
@@ -603,8 +602,8 @@ groups:
         annotations:
           summary: A root password is set, but authentication is off.
           description: >-
-            {{ $labels.instance }} serves every client without a login. `raftkv status` names the setting, and says how to
-            enable authentication.
+            {{ $labels.instance }} serves every client without a login since `auth disable`. Its next start enables
+            authentication again. Run `raftkv auth enable`, or remove the setting.
           runbook: docs/operations/alerts.md#raftkvauthenticationoff
 
   - name: raftkv.process

@@ -89,7 +89,7 @@ storageClassName: {{ eq . "-" | ternary "" . | quote }}
     defaultMode: {{ include "raftkv.secretMode" $.root }}
 {{- end }}
 {{- with and (not .withoutPassword) .root.Values.auth.rbac.existingSecret }}
-# With it, a new cluster requires a login.
+# With it, the cluster requires a login.
 - name: root
   secret:
     secretName: {{ quote . }}

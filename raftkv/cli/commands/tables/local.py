@@ -59,7 +59,7 @@ CLUSTER: Final = Group(
             Flag("base-port", "first port of a new cluster; each member uses two (2379)", NUMBER, metavar="PORT"),
             Flag("join", "start the named members without data, after `raftkv member replace`"),
             Flag("direct", "start without proxies between the members: faster, but links cannot be cut or delayed"),
-            details="MEMBER is a number, a name, or the word leader: 2, m2, leader. A new cluster requires a login if "
+            details="MEMBER is a number, a name, or the word leader: 2, m2, leader. The cluster requires a login if "
             "ETCD_INITIAL_ROOT_PASSWORD_FILE names a file with root's password.",
         ),
         _cluster_command(

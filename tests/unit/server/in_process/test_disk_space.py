@@ -218,3 +218,22 @@ async def test_a_leader_that_drops_a_forwarded_write_does_not_count_as_behind(
     await until(lambda: states, "the leader has dropped it")
     assert states[0] < DiskState.FULL
     assert not leader.node.log_writer.drops_appends
+
+
+async def test_member_with_a_root_password_and_a_full_disk_does_not_serve_its_open_store(
+    cluster: InProcessCluster, tmp_path: Path
+) -> None:
+    leader, (victim, _) = await cluster.leader(), await cluster.followers()
+    await cluster.converged()
+    await victim.stop()
+    for number in range(5):
+        await leader.put(b"%d" % number, bytes(10_000))
+    (tmp_path / "password").write_text("secret")
+    starting = await victim.start(f"--initial-root-password-file={tmp_path}/password")
+    disk = FullDisk(victim)
+    await until(lambda: leader.node.auth.enabled, "it has given up catching up, and closed the cluster")
+    assert (victim.node.auth.enabled, starting.done()) == (False, False)
+    disk.end()
+    await starting
+    assert victim.node.auth.enabled
+    await cluster.converged()

@@ -1,7 +1,8 @@
-"""INITIAL_ROOT changes only a new cluster, wherever it is in the log."""
+"""A member's root password changes only the cluster that it is meant for, wherever its entry is in the log."""
 
 import pytest
 
+from raftkv.server.root_login import enabling_requests
 from raftkv.state.apply import Kind, Response
 from raftkv.state.auth import ROOT
 from raftkv.version import PROTOCOL_VERSION
@@ -39,3 +40,13 @@ def test_a_late_request_changes_nothing(machine: Machine, earlier: list[Request]
     before = auth_state(machine)
     machine.apply(LATE)
     assert auth_state(machine) == before
+
+
+@pytest.mark.parametrize("earlier", EARLIER.values(), ids=EARLIER)
+def test_the_enabling_requests_do_all_or_nothing(machine: Machine, earlier: list[Request]) -> None:
+    requests = enabling_requests(machine.applier.machines.auth, b"own hash")
+    machine.apply(*earlier)
+    was_enabled, _, _ = before = auth_state(machine)
+    machine.apply(*requests)
+    is_enabled, _, password = after = auth_state(machine)
+    assert after == before if was_enabled else (is_enabled, password) == (True, b"own hash")
