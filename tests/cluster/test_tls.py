@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from datetime import timedelta
 from pathlib import Path
 
+import grpc
 import pytest
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
@@ -15,11 +16,12 @@ from raftkv.system.certificates import self_signed
 from raftkv.system.launcher.ports import HOST
 from tests.cluster.cluster_load import ClusterLoad, check_all_members_have
 from tests.cluster.load import check_nothing_lost
+from tests.contract.support import Client
 from tests.support.certificates import Authority, Pair, write
 from tests.support.cli import run_cli
 from tests.support.cluster import Cluster, Member, like_etcd
 from tests.support.elections import STABLE_LEADER
-from tests.support.processes import Program, clean_environment
+from tests.support.processes import RAFTKV, Program, clean_environment
 from tests.support.secure import SecureCluster, SecureMember, reach
 from tests.support.waiting import stays_true, wait_until
 
@@ -146,6 +148,37 @@ def test_member_of_another_ca_is_kept_out_until_its_certificate_is_replaced(secu
     outsider.wait_serving()
     assert outsider.client.value(b"k") == b"v"
     cluster.wait_same_hash()
+
+
+def test_a_removed_ca_of_clients_is_rejected_while_peers_keep_that_of_the_members(tmp_path: Path) -> None:
+    """Both ports have one CA file, and it loses both CAs before the members have their new certificates."""
+    cluster = SecureCluster(RAFTKV, tmp_path, 2, [STABLE_LEADER])
+    members_ca, old, new = cluster.authority, Authority(tmp_path, "old"), Authority(tmp_path, "new")
+    roots = members_ca.ca.read_bytes()
+    write(members_ca.ca, roots + old.ca.read_bytes())
+    first, second = cluster.members
+
+    def client(authority: Authority) -> Client:
+        pair = authority.client("app")
+        secured = grpc.ssl_channel_credentials(roots, pair.key.read_bytes(), pair.cert.read_bytes())
+        options = [("grpc.use_local_subchannel_pool", 1)]
+        return Client(stack.enter_context(grpc.secure_channel(first.endpoint, secured, options)))
+
+    with ExitStack() as stack:
+        stack.callback(cluster.discard)
+        cluster.start()
+        connected = client(old)
+        connected.put(b"k")
+        write(members_ca.ca, new.ca.read_bytes())
+        for rejected in (client(old), client(members_ca)):
+            with pytest.raises(grpc.RpcError):
+                rejected.put(b"k")
+        first.wait_logged("closing connection whose certificate is no longer accepted")
+        with pytest.raises(grpc.RpcError):
+            connected.put(b"k")
+        second.wait_logged("does not accept the member's own certificate")
+        client(new).put(b"k")  # needs both members
+        assert "lost connection to peer" not in first.log_text() + second.log_text()
 
 
 def _serves(member: Member) -> bool:

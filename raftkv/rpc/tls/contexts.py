@@ -49,11 +49,8 @@ class Tls:
 
     def __init__(self, settings: TlsSettings, make_context: _MakeContext, beside: Tls | None) -> None:
         self.settings: Final = settings
-        # Taken before the files are read, so that a change during reading is noticed at the next check.
-        signature = _signature(settings)
-        shared = None if beside is None else beside._group  # noqa: SLF001
-        self._group: Final[_Group] = shared if shared and shared.cas.path == settings.ca_file else _Group(settings)
-        self._side: Final = _Side(settings, make_context, self._group.cas, signature)
+        self._side: Final = _Side(settings, make_context)
+        self._group: Final[_Group] = _Group() if beside is None else beside._group  # noqa: SLF001
         self._group.sides.append(self._side)
 
     @property
@@ -82,7 +79,7 @@ class Tls:
 
 
 def server_tls(settings: TlsSettings, beside: Tls | None = None) -> Tls:
-    """If `beside` has the same CA file, both are reloaded together. Raises TlsFilesError."""
+    """`beside`: another side of the same member. They are reloaded together. Raises TlsFilesError."""
     return Tls(settings, server_context, beside)
 
 
@@ -92,23 +89,23 @@ def client_tls(settings: TlsSettings, beside: Tls | None = None) -> Tls:
 
 
 class _Side:
-    """The certificate, key, revocation list and context of one server or client."""
+    """The files and the context of one server or client."""
 
-    def __init__(
-        self, settings: TlsSettings, make_context: _MakeContext, cas: Bundle[bytes], signature: object
-    ) -> None:
+    def __init__(self, settings: TlsSettings, make_context: _MakeContext) -> None:
         self.settings: Final = settings
         self._make_context: Final = make_context
-        self._cas: Final = cas
-        self.signature = signature
+        # Taken before the files are read, so that a change during reading is noticed at the next check.
+        self.signature = _signature(settings)
         self._last_read = checked_pair(settings) if settings.cert_file else None
         """Kept so that a pair that has to wait is not checked, and warned about, at each attempt."""
         self.on_disk = self._last_read
         """The pair on disk, or the one in use if that cannot be used."""
+        self.cas: Final = Bundle(settings.names.ca, "" if settings.skips_verification else settings.ca_file, parse_cas)
         self.lists: Final = Bundle(settings.names.crl, settings.crl_file, parse_crls)
         now = monotonic()
-        self.lists.read(now)
-        self.lists.use(self.lists.on_disk, now)
+        for bundle in (self.cas, self.lists):
+            bundle.read(now)
+        self._use_bundles((), now)
         self._built_from: object = None
         self._build(self.on_disk)
         self._rebuild_at_pinned = MAX_PINNED
@@ -122,6 +119,10 @@ class _Side:
     def is_full(self) -> bool:
         return len(self.loaded.trust.pinned) >= self._rebuild_at_pinned
 
+    @property
+    def verifies_peers(self) -> bool:
+        return self.settings.is_peer and bool(self.cas.path)
+
     def read(self, now: float) -> None:
         """Reads each file that can be used: a broken key file must not hold up a revocation."""
         self.failures, self.on_disk = [], self.loaded.pair
@@ -131,12 +132,21 @@ class _Side:
                 if self._last_read != self.on_disk:  # the removal of a CA must not wait for a pair that never loads
                     check_loadable(self.settings, self._last_read)
                 self.on_disk = self._last_read
-        with self._noting_failure():
-            self.lists.read(now)
-        self.lists.use(self.lists.on_disk, now)
+        for bundle in (self.cas, self.lists):
+            with self._noting_failure():
+                bundle.read(now)
 
-    def use(self, pair: OwnPair | None) -> None:
-        """Builds the context again if anything has changed."""
+    def use(self, waiting: Waiting | None, now: float) -> None:
+        """Takes what need not wait, and builds the context again if anything has changed."""
+        pair = self.on_disk
+        own_cas: tuple[bytes, ...] = ()
+        if waiting is not None:
+            stays = self.settings.cert_file in waiting.cert_files
+            pair = self.loaded.pair if stays else pair
+            own_cas = waiting.cas if self.verifies_peers else ()
+            if stays or own_cas:
+                self.failures.append(waiting.why)
+        self._use_bundles(own_cas, now)
         if pair != self.loaded.pair:
             with self._noting_failure():
                 self._build(pair)
@@ -158,11 +168,17 @@ class _Side:
                 fields["serial"] = f"{self.loaded.serial:x}"
             _log.info("reloaded TLS files", extra={"kv": fields})
 
+    def _use_bundles(self, own_cas: tuple[bytes, ...], now: float) -> None:
+        # A new CA never waits, because other members may have their new certificates already. Our own come first:
+        # among CAs with the same subject, OpenSSL may try no other.
+        self.cas.use(list(dict.fromkeys((*own_cas, *self.cas.on_disk))), now)
+        self.lists.use(self.lists.on_disk, now)
+
     def _content(self) -> object:
-        return tuple(self._cas.entries), set(self._cas.missing), self.lists.in_force
+        return tuple(self.cas.entries), set(self.cas.missing), self.lists.in_force
 
     def _build(self, pair: OwnPair | None) -> None:
-        self.loaded: Loaded = load(self._make_context(self.settings), self.settings, pair, self._cas, self.lists)
+        self.loaded: Loaded = load(self._make_context(self.settings), self.settings, pair, self.cas, self.lists)
         self._built_from, self._rebuild_at_pinned = self._content(), MAX_PINNED
 
     @contextmanager
@@ -174,18 +190,12 @@ class _Side:
 
 
 class _Group:
-    """The servers and clients that share a CA file. They are reloaded together, so they always trust the same CAs."""
+    """The servers and clients of a member. They are reloaded together, because they may share a certificate."""
 
-    def __init__(self, settings: TlsSettings) -> None:
+    def __init__(self) -> None:
         self._lock: Final = threading.Lock()
         """grpcio and the blocking client call `refresh` from their threads."""
         self.sides: Final[list[_Side]] = []
-        self.cas: Final = Bundle(settings.names.ca, "" if settings.skips_verification else settings.ca_file, parse_cas)
-        now = monotonic()
-        self.cas.read(now)
-        self.cas.use(self.cas.on_disk, now)
-        self._complete_cas = self.cas.on_disk
-        """The content of the CA file when it last took full effect."""
         self._renewal: Final = Renewal()
         self._reload_at_s = math.inf
 
@@ -204,12 +214,9 @@ class _Group:
         signatures, logged = [_signature(each.settings) for each in sides], _failures_of(sides)
         for side in sides:
             side.read(now)
-        try:
-            self.cas.read(now)
-        except TlsFilesError as failure:
-            for side in sides:
-                side.failures.append(failure)
-        self._use_what_works(now)
+        waiting = self._waiting()
+        for side in sides:
+            side.use(waiting, now)
         failures = _failures_of(sides)
         for text, hint in failures.items():
             if text not in logged:
@@ -219,29 +226,18 @@ class _Group:
             side.conclude(signature)
         # A read error may pass without a change, and a certificate may become valid.
         retry_at_s = now + SETTLE_S if failures else math.inf
-        settled_at_s = [*self.cas.missing.values(), *(at_s for each in sides for at_s in each.lists.missing.values())]
+        settled_at_s = [at_s for each in sides for bundle in (each.cas, each.lists) for at_s in bundle.missing.values()]
         self._reload_at_s = min([retry_at_s, *settled_at_s])
 
-    def _use_what_works(self, now: float) -> None:
-        waiting = self._waiting()
-        if waiting is None or not waiting.keeps_cas:
-            self._complete_cas = self.cas.on_disk
-        # A new CA never waits, because other members may have their new certificates already. The old ones come first:
-        # among CAs with the same subject, OpenSSL may try no other.
-        self.cas.use(list(dict.fromkeys(self._complete_cas + self.cas.on_disk)), now)
-        for side in self.sides:
-            stays = waiting is not None and side.settings.cert_file in waiting.cert_files
-            if waiting is not None and (stays or waiting.keeps_cas):
-                side.failures.append(waiting.why)
-            side.use(side.loaded.pair if stays else side.on_disk)
-
     def _waiting(self) -> Waiting | None:
+        peers = [each for each in self.sides if each.verifies_peers]
         changes = [
-            Change(each.settings, each.loaded.pair, each.on_disk)
-            for each in self.sides
-            if self.cas.path and each.settings.is_peer and each.loaded.pair and each.on_disk
+            Change(each.settings, each.loaded.pair, each.on_disk) for each in peers if each.loaded.pair and each.on_disk
         ]
-        return self._renewal.must_wait(tuple(self._complete_cas), tuple(self.cas.on_disk), changes)
+        if not changes:
+            return None
+        cas = peers[0].cas
+        return self._renewal.must_wait(tuple(cas.entries), tuple(cas.on_disk), changes)
 
 
 def _failures_of(sides: Iterable[_Side]) -> dict[str, str]:

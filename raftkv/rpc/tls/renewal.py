@@ -3,6 +3,9 @@
 The files of a renewal arrive one by one, and members usually have the same CA file. So a CA file that rejects the
 member's own certificate means that the renewal is half done, not that all peers are to be distrusted. Nothing waits
 unless the files in use do better: members may have a CA each, and an expired certificate is not worth keeping.
+
+Of the CAs that have left the file, only those of the member's own certificates stay, and only for peers. Any other may
+have been removed because its key is compromised.
 """
 
 from __future__ import annotations
@@ -40,8 +43,8 @@ class Change(NamedTuple):
 
 class Waiting(NamedTuple):
     why: TlsFilesError
-    keeps_cas: bool
-    """The CAs that have left the CA file stay trusted."""
+    cas: _Cas
+    """The CAs that stay trusted for peers, whatever the CA file has."""
     cert_files: frozenset[str]
     """The certificates that stay as they are."""
 
@@ -64,14 +67,14 @@ class Renewal:
 
     def must_wait(self, cas_in_use: _Cas, cas_on_disk: _Cas, changes: Sequence[Change]) -> Waiting | None:
         """None if all files can take effect."""
-        if not changes or (cas_in_use == cas_on_disk and all(each.on_disk == each.in_use for each in changes)):
+        if cas_in_use == cas_on_disk and all(each.on_disk == each.in_use for each in changes):
             return None
         facts = cas_in_use, cas_on_disk, changes, _validities(cas_in_use + cas_on_disk, changes)
         if facts != self._decided_for:
             try:
                 self._decided_for, self._waiting = facts, _decide(cas_in_use, cas_on_disk, changes)
             except TlsFilesError as failure:  # it may pass, so it is not remembered
-                return Waiting(failure, True, frozenset(each.settings.cert_file for each in changes))
+                return Waiting(failure, cas_in_use, frozenset(each.settings.cert_file for each in changes))
         return self._waiting
 
 
@@ -95,7 +98,7 @@ def _decide(cas_in_use: _Cas, cas_on_disk: _Cas, changes: Sequence[Change]) -> W
     def standing(cas: _Cas, change: Change, pair: OwnPair) -> _Standing:
         if rejected(cas, change.settings, pair) is None:
             return _Standing.ACCEPTED
-        return _Standing.SIGNED if _is_signed(cas, pair) else _Standing.UNKNOWN
+        return _Standing.SIGNED if _signers(cas, pair) else _Standing.UNKNOWN
 
     def stays(cas: _Cas, change: Change) -> bool:
         settings, in_use, on_disk = change
@@ -107,7 +110,12 @@ def _decide(cas_in_use: _Cas, cas_on_disk: _Cas, changes: Sequence[Change]) -> W
         return after is not _Standing.ACCEPTED and after < standing(cas_in_use, change, change.in_use)
 
     needy = list(filter(needs_old_cas, changes)) if cas_in_use != cas_on_disk else []
-    staying = [each for each in changes if stays(cas_in_use if needy else cas_on_disk, each)]
+    orphans = [each for each in changes if needy and rejected(cas_on_disk, each.settings, each.in_use) is not None]
+    own_cas = tuple(dict.fromkeys(ca for each in orphans for ca in _issuers(cas_in_use, each.settings, each.in_use)))
+    # While one certificate needs its old CA, the others stay with it: peers that have only one CA must accept all.
+    staying = [
+        each for each in changes if stays(own_cas + cas_on_disk, each) or (each in orphans and stays(own_cas, each))
+    ]
     if not (needy or staying):
         return None
     settings, _, pair = (needy or staying)[0]
@@ -117,7 +125,7 @@ def _decide(cas_in_use: _Cas, cas_on_disk: _Cas, changes: Sequence[Change]) -> W
         "Install a valid certificate from a CA in that file, or add its CA to the file. "
         "Do not restart the member before that, unless its peers trust a CA that it does not",
     )
-    return Waiting(why, bool(needy), frozenset(each.settings.cert_file for each in staying))
+    return Waiting(why, own_cas, frozenset(each.settings.cert_file for each in staying))
 
 
 def _rejection(cas: _Cas, settings: TlsSettings, pair: OwnPair) -> str | None:
@@ -131,7 +139,8 @@ def _rejection(cas: _Cas, settings: TlsSettings, pair: OwnPair) -> str | None:
     client.check_hostname = False
     verifier = server if is_client else client
     try:
-        verifier.load_verify_locations(cadata=b"".join(cas))
+        if cas:
+            verifier.load_verify_locations(cadata=b"".join(cas))
         Trust(verifier, Revoked(()))
         for context in (server, client):
             present(context, settings, pair)
@@ -150,8 +159,17 @@ def _shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> None:
             end.do_handshake()
 
 
-def _is_signed(cas: _Cas, pair: OwnPair) -> bool:
-    try:
-        return trusted_issuer(parse_pem(pair.cert), Authorities(cas), (), any_date=True) is not None
-    except UNREADABLE:
-        return False
+def _issuers(cas: _Cas, settings: TlsSettings, pair: OwnPair) -> list[bytes]:
+    """The CAs that a certificate needs. A handshake with each decides if the signatures cannot be followed. Raises
+    TlsFilesError."""
+    return _signers(cas, pair) or [each for each in cas if _rejection((each,), settings, pair) is None]
+
+
+def _signers(cas: _Cas, pair: OwnPair) -> list[bytes]:
+    """The CA that is nearest to the certificate in its chain, in all its copies, whatever their dates."""
+    with suppress(*UNREADABLE):
+        chain = parse_pem(pair.cert)
+        for end in range(1, len(chain) + 1):
+            if found := [each for each in cas if trusted_issuer(chain[:end], Authorities([each]), (), any_date=True)]:
+                return found
+    return []

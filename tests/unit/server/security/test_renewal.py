@@ -239,13 +239,9 @@ def test_an_expired_certificate_keeps_its_ca_but_holds_up_no_new_certificate(tmp
 
 
 def test_nothing_waits_on_a_member_that_does_not_trust_its_own_ca(tmp_path) -> None:
-    member = Member(tmp_path / "own CA", pair(OTHER) | trusting(OLD))
+    member = Member(tmp_path, pair(OTHER) | trusting(OLD))
     member.receive(pair(OTHER) | trusting(NEW))
     assert (member.certs, member.cas, member.problems) == ({member.files["cert"]}, ders(NEW), set())
-
-    member = Member(tmp_path / "self-signed", trusting(OLD), ["--peer-auto-tls"])
-    member.receive(trusting(NEW))
-    assert (set(member.tls.peers.loaded.cas), member.problems) == (ders(NEW), set())
 
 
 def test_a_set_that_is_not_whole_holds_up_no_revocation_and_no_other_ca(tmp_path) -> None:
@@ -279,14 +275,58 @@ def test_a_certificate_that_cannot_be_loaded_holds_up_no_removal_of_a_ca(tmp_pat
     assert member.problems
 
 
-@pytest.mark.parametrize("is_shared", [True, False], ids=["the peers' file", "their own file"])
-def test_clients_wait_only_if_they_have_the_peers_ca_file(tmp_path, is_shared) -> None:
-    ca_file = tmp_path / ("trusted-ca" if is_shared else "..data/trusted-ca")
+def serving_clients(directory: Path, files: Files) -> Member:
+    """Clients have the same files as peers."""
     flags = [f"--{name}-client-urls=https://127.0.0.1:2379" for name in ("listen", "advertise")]
-    flags += [f"--cert-file={tmp_path}/cert", f"--key-file={tmp_path}/key", f"--trusted-ca-file={ca_file}"]
-    member = Member(tmp_path, pair(OLD) | trusting(OLD), flags)
-    clients = member.tls.clients
+    return Member(directory, files, [*flags, *(f"--{name}-file={directory / name}" for name in files)])
+
+
+def test_only_peers_keep_a_removed_ca_and_only_that_of_the_own_certificate(tmp_path, clock) -> None:
+    member = serving_clients(tmp_path, pair(OLD) | trusting(OTHER, OLD))
     member.receive(trusting(NEW))
-    assert (ders(OLD) <= set(clients.loaded.cas), bool(clients.problem)) == (is_shared, is_shared)
+    expected = [ders(NEW), ders(OLD, NEW), ders(OLD, NEW)]
+    assert [set(each.cas) for each in member.look()] == expected
+    clock.now += SETTLE_S
+    assert [each.kept_cas for each in member.look()] == expected, "open connections end too"
+    assert [bool(each.problem) for each in member.tls] == [False, True, True]
     member.receive(pair(NEW))
-    assert (set(clients.loaded.cas), clients.loaded.pair.cert, clients.problem) == (ders(NEW), member.files["cert"], "")
+    assert (member.certs, member.cas, member.problems) == ({member.files["cert"]}, ders(NEW), set())
+
+
+def test_clients_are_not_shown_a_certificate_that_waits(tmp_path) -> None:
+    old = pair(OLD)
+    member = serving_clients(tmp_path, old | trusting(OLD))
+    member.receive(pair(NEW))
+    assert member.certs == {old["cert"]}
+    assert member.tls.clients.problem
+
+
+def test_a_certificate_from_a_removed_ca_does_not_bring_it_back(tmp_path) -> None:
+    old = pair(OLD)
+    member = Member(tmp_path, old | trusting(OLD, OTHER))
+    member.receive(trusting(NEW))
+    member.receive(pair(OTHER))
+    assert (member.certs, member.cas) == ({old["cert"]}, ders(OLD, NEW))
+
+
+@pytest.mark.parametrize("is_trusted", [True, False])
+def test_a_root_is_kept_only_if_the_intermediate_ca_was_not_in_the_file(tmp_path, is_trusted) -> None:
+    intermediate = create_ca("intermediate", DAY, issuer=OLD)
+    own = pair(intermediate)
+    own["cert"] += intermediate.cert_pem
+    member = Member(tmp_path, own | trusting(OTHER, OLD, *[intermediate] * is_trusted))
+    member.receive(trusting(NEW))
+    assert member.cas == ders(intermediate if is_trusted else OLD, NEW)
+
+
+def test_each_of_two_own_certificates_keeps_its_ca(tmp_path) -> None:
+    member = Member(tmp_path, pair(OLD) | pair(OTHER, "client-") | trusting(OLD, create_ca("y", DAY), OTHER))
+    member.receive(trusting(NEW))
+    assert member.cas == ders(OLD, OTHER, NEW)
+
+
+def test_a_certificate_that_was_trusted_by_itself_is_kept(tmp_path) -> None:
+    own = pair(OLD)
+    member = Member(tmp_path, own | {"trusted-ca": OTHER.cert_pem + own["cert"]})
+    member.receive(trusting(NEW))
+    assert member.cas == {ssl.PEM_cert_to_DER_cert(own["cert"].decode()), *ders(NEW)}
