@@ -62,9 +62,6 @@ def _next_steps(directory: Path, requests: Sequence[Request]) -> Iterator[str]:
         for side in ("--", "--peer-"):
             yield f"  {side}cert-file={cert} {side}key-file={key}"
             yield f"  {side}trusted-ca-file={ca} {side}client-cert-auth"
-        names = shlex.quote(",".join(request.name for request in requests if request.hosts))
-        yield "The CA signs clients too. To keep them off the peer port, name all members, future ones included:"
-        yield f"  --peer-cert-allowed-cn={names}"
     if browser := next((request for request in requests if request.is_browser), None):
         own = directory / browser.name
         yield "\nTo open the console, import into the browser:"

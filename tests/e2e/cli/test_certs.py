@@ -82,8 +82,6 @@ def test_cluster_serves_with_the_printed_flags(certs, tmp_path):
         assert b"etcdserver" in version(url, with_certificate=True)
         with pytest.raises(OSError, match=r"(?i)certificate.required|closed|reset|EOF|broken pipe"):
             version(url, with_certificate=False)
-        with pytest.raises(OSError, match=r"(?i)certificate|closed|reset|EOF|broken pipe"):
-            version(cluster.members[0].peer_url, with_certificate=True)
     finally:
         cluster.discard()
 
