@@ -40,7 +40,7 @@ def _load(config: TracingConfig) -> Export:
 
         return Collector(config).export
     except Exception as failure:
-        problem = f"cannot set up OpenTelemetry: {failure!r}"
+        problem = f"cannot set up OpenTelemetry: {type(failure).__name__}: {failure}"
         return lambda _: problem
 
 

@@ -261,7 +261,7 @@ MONITORING: Final = (
         STRING,
         "localhost:4317",
         Group.MONITORING,
-        "Address of the trace collector, which takes OTLP over gRPC without TLS.",
+        "Address of the trace collector, which takes OTLP over gRPC. OTEL_EXPORTER_OTLP_CERTIFICATE turns on TLS.",
         experimental=True,
     ),
     Setting(

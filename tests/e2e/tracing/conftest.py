@@ -2,9 +2,11 @@ from contextlib import ExitStack
 
 import pytest
 
+from bench.etcd import VERSION
 from tests.e2e.tracing.support import Collector
 from tests.support.cluster import Member
-from tests.support.processes import RAFTKV
+from tests.support.etcd_tools import ToolMissingError, program_of
+from tests.support.processes import RAFTKV, Program
 
 
 @pytest.fixture
@@ -12,6 +14,14 @@ def collector():
     collector = Collector().start()
     yield collector
     collector.stop()
+
+
+@pytest.fixture
+def etcd(tmp_path):
+    try:
+        return Program("etcd", (str(program_of(VERSION, "etcd", tmp_path)),))
+    except ToolMissingError as reason:
+        pytest.skip(str(reason))
 
 
 @pytest.fixture

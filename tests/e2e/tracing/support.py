@@ -64,12 +64,17 @@ class Collector(trace_service_pb2_grpc.TraceServiceServicer):
         self.is_responding.set()
         self.seconds_left = 0
         """Until the deadline of the latest export."""
+        self.headers: dict[str, str] = {}
+        """Of the latest export."""
         self._server = None
 
-    def start(self) -> Collector:
+    def start(self, credentials: grpc.ServerCredentials | None = None) -> Collector:
         self._server = grpc.server(ThreadPoolExecutor(4))
         trace_service_pb2_grpc.add_TraceServiceServicer_to_server(self, self._server)
-        self._server.add_insecure_port(self.address)
+        if credentials is None:
+            self._server.add_insecure_port(self.address)
+        else:
+            self._server.add_secure_port(self.address, credentials)
         self._server.start()
         return self
 
@@ -79,6 +84,7 @@ class Collector(trace_service_pb2_grpc.TraceServiceServicer):
 
     def Export(self, request, context):  # noqa: N802
         self.seconds_left = context.time_remaining()
+        self.headers = dict(context.invocation_metadata())
         self.is_responding.wait()
         self.spans += [
             Span(span, _values(each.resource.attributes))

@@ -5,12 +5,10 @@ from contextlib import suppress
 import grpc
 import pytest
 
-from bench.etcd import VERSION
 from raftkv.pb import election_pb2, lock_pb2, rpc_pb2
 from tests.e2e.tracing.support import CALLER_SPAN, STAGES, Trace
-from tests.support.etcd_tools import ToolMissingError, program_of
 from tests.support.member_client import Stream
-from tests.support.processes import RAFTKV, Program
+from tests.support.processes import RAFTKV
 
 PUT = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"b", value=b"1", lease=7))
 GET = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"c"))
@@ -77,14 +75,6 @@ def outline(spans, member):
             status = each.raw.status.code, each.raw.status.message
             found.append((each.name, parent, each.raw.kind, sorted(attributes.items()), events, status, each.resource))
     return sorted(found, key=repr)
-
-
-@pytest.fixture
-def etcd(tmp_path):
-    try:
-        return Program("etcd", (str(program_of(VERSION, "etcd", tmp_path)),))
-    except ToolMissingError as reason:
-        pytest.skip(str(reason))
 
 
 def test_names_attributes_events_and_parents_are_those_of_etcd(start_member, collector, etcd):
