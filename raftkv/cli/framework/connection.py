@@ -115,7 +115,19 @@ def endpoints_of(args: ParsedArgs) -> tuple[str, ...]:
     if args.has("endpoints") and not args["endpoints"]:
         # Probably an unset variable in a script. The default endpoint may belong to a different cluster.
         raise ArgumentError("--endpoints is empty", "Specify a member, or omit --endpoints", EXIT_BAD_CONNECTION)
+    _reject_unused_tls_flags(args)
     return args["endpoints"] or DEFAULT_ENDPOINTS
+
+
+def _reject_unused_tls_flags(args: ParsedArgs) -> None:
+    """Variables do not count: they are set once, also for the calls to other clusters. Raises ArgumentError."""
+    endpoints = args["endpoints"]
+    if not endpoints or not all(each.startswith(("http://", "unix:")) for each in endpoints):
+        return
+    for name in ("cacert", "cert", "key"):
+        if name in args.typed and args[name]:
+            hint = "Write https:// in --endpoints. To call without TLS, omit --cacert, --cert and --key"
+            raise ArgumentError(f"--{name} needs an https:// URL, not {endpoints[0]}", hint, EXIT_BAD_ARGUMENTS)
 
 
 def endpoints_of_member(member: rpc_pb2.Member) -> tuple[str, ...]:

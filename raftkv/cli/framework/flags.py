@@ -5,7 +5,7 @@ Parsing, help and completion all use the same declarations.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftkv.cli.framework.failures import ArgumentError
@@ -120,7 +120,12 @@ class ParsedArgs:
     """A parsed command line."""
 
     def __init__(
-        self, positional: tuple[str, ...], dashes_at: int | None, values: Mapping[str, Any], table: Mapping[str, Flag]
+        self,
+        positional: tuple[str, ...],
+        dashes_at: int | None,
+        values: Mapping[str, Any],
+        table: Mapping[str, Flag],
+        typed: Collection[str],
     ) -> None:
         self.positional: Final = positional
         self.dashes_at: Final = dashes_at
@@ -128,6 +133,8 @@ class ParsedArgs:
         self.values: Final = values
         """Flag name -> value, only for the flags that were set."""
         self.table: Final = table
+        self.typed: Final = typed
+        """The flags on the command line. `values` may also come from variables."""
 
     def __getitem__(self, name: str) -> Any:
         """The value of a flag, or its default."""
@@ -137,7 +144,7 @@ class ParsedArgs:
         return name in self.values
 
     def with_values(self, values: Mapping[str, Any]) -> ParsedArgs:
-        return ParsedArgs(self.positional, self.dashes_at, values, self.table)
+        return ParsedArgs(self.positional, self.dashes_at, values, self.table, self.typed)
 
 
 def tokens_of(argv: Sequence[str], table: Mapping[str, Flag]) -> Iterator[Token]:
@@ -169,7 +176,7 @@ def read(argv: Sequence[str], table: Mapping[str, Flag], command: str, *, is_str
             raise ArgumentError(f"--{token.name} needs a value: {example}", see_help(command))
         else:
             store(values, table[token.name], token.value, f"--{token.name}")
-    return ParsedArgs(tuple(positional), dashes_at, values, table)
+    return ParsedArgs(tuple(positional), dashes_at, values, table, frozenset(values))
 
 
 def store(values: dict[str, Any], flag: Flag, text: str, origin: str) -> None:

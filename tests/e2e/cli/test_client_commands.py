@@ -101,6 +101,7 @@ _NO_PASSWORD = "the password is missing\n        There is no terminal to prompt 
         ("member remove", 128, "expected one argument: the member id"),
         ("endpoint status --user=root", 1, "the password is missing"),
         ("get a --cacert=", 128, "--cacert is empty"),
+        ("get a --cacert=ca --endpoints=http://127.0.0.1:1", 128, "--cacert needs an https:// URL, not http://"),
         ("get a --endpoints=", 2, "--endpoints is empty"),
         ("endpoint health --endpoints=", 2, "--endpoints is empty"),
         ("get a --user=ann", 1, f"{_NO_PASSWORD} write --user ann:PASSWORD"),
