@@ -29,6 +29,8 @@ _INTRODUCTION: Final = """\
   [The image](../operations/containers.md#the-images) uses it.
 - **Nothing is ignored silently.** An unknown flag is an error that suggests the closest name. Unknown YAML keys and
   `ETCD_*` variables are logged, and so are settings that have no effect in raftkv, with the reason.
+- **Protection is never ignored.** A setting that asks for it, but would have no effect,
+  [stops the start](../operations/security.md#settings-that-stop-the-start).
 - **All problems are reported together**, with line numbers if they are in a file.
 
 Exit codes: 0 after a clean shutdown, 2 for an unknown flag or an unparsable flag value, 1 for any other error.

@@ -1,4 +1,4 @@
-"""Checks for the first start only: the member has a name, and --initial-cluster agrees with its other settings.
+"""Checks for the first start only: the member has a name, and --initial-cluster or discovery fit its other settings.
 
 A member that already has data ignores the --initial-* settings, so the caller checks `Config.has_data` first. Resolves
 host names, which can block until the system resolver times out.
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 
 from raftkv.config.lookup import look_up
-from raftkv.config.model import Config
+from raftkv.config.model import Config, Discovery
 from raftkv.config.urls import Url, join_urls
 from raftkv.errors import ConfigError
 
@@ -29,6 +29,8 @@ def verify_bootstrap(config: Config, resolver: Resolver = resolve) -> None:
     """Raises ConfigError if this member has no name, or if --initial-cluster lacks it or has other URLs for it."""
     if not config.name:
         raise ConfigError("--name is empty", "Give this member a name that is unique in the cluster, or omit --name.")
+    if config.discovery is not None:
+        _verify_discovery(config.discovery)
     if not config.initial_cluster:
         return  # discovery finds the members
     own = config.initial_cluster.get(config.name)
@@ -44,6 +46,16 @@ def verify_bootstrap(config: Config, resolver: Resolver = resolve) -> None:
             f"--initial-cluster gives member {config.name!r} the URLs {join_urls(own)}, but "
             f"--initial-advertise-peer-urls is {join_urls(advertised)}",
             "Use the same URLs in both.",
+        )
+
+
+def _verify_discovery(service: Discovery) -> None:
+    if (service.cacert_file or service.cert_file) and not any(url.is_tls for url in service.endpoints):
+        flag = "--discovery-cacert" if service.cacert_file else "--discovery-cert"
+        raise ConfigError(
+            f"{flag} asks for protection, but no URL in --discovery-endpoints uses TLS",
+            "Write https:// in --discovery-endpoints. To run without this protection, remove --discovery-cacert, "
+            "--discovery-cert and --discovery-key.",
         )
 
 

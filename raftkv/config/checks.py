@@ -1,17 +1,23 @@
 """Checks of settings that depend on each other: one small function for each rule.
 
-A check rejects values, or adds a notice where etcd only warns. It reads no files and resolves no names: `bootstrap` has
-the checks that do.
+A check rejects values, or adds a notice where etcd only warns. Protection that would not be in force is always
+rejected. A check reads no files and resolves no names: `bootstrap` has those that do.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from itertools import chain
 from typing import Any, Final
 
+from raftkv.config import protection
 from raftkv.config.capabilities import Unsupported
+from raftkv.config.durations import parse_duration
 from raftkv.config.inputs import Given, Inputs, Notice
-from raftkv.config.settings import MIB, Status
+from raftkv.config.kinds import parse_list
+from raftkv.config.settings import MIB, SECOND_NS, Status
 from raftkv.config.tables import SETTINGS
 from raftkv.config.urls import Url, is_wildcard, join_urls, listen_problem
 from raftkv.errors import ConfigError
@@ -20,6 +26,7 @@ from raftkv.system.cipher_suites import OBSOLETE_SUITES, OPENSSL_NAMES, openssl_
 MAX_ELECTION_MS: Final = 50_000
 LARGE_REQUEST_BYTES: Final = 10 * MIB
 LARGE_QUOTA_BYTES: Final = 8 * 1024 * MIB
+MAX_BCRYPT_COST: Final = 31
 
 MAX_QUOTA_BYTES: Final = 64 << 40
 """A process cannot map a larger file, which also holds free pages that the quota does not count. A larger quota
@@ -54,6 +61,18 @@ class CheckContext:
 
     def note_no_effect(self, name: str, why: str) -> None:
         self._inputs.no_effect[name] = why
+
+    def asking(self, *names: str) -> list[str]:
+        """Those of the settings that ask for protection."""
+        return [name for name in names if name in self.given and protection.is_stricter(name, self.given[name].value)]
+
+    def reject_protection(self, names: list[str], why: str, remedy: str, *involved: str) -> None:
+        """If there are `names`, rejects these settings because they would not protect."""
+        if names:
+            origins = [self.given[name].origin for name in names]
+            spellings = ", ".join(origin.rpartition(" ")[2] for origin in origins)
+            hint = f"{remedy}. To run without this protection, remove {spellings}."
+            self.reject(f"{origins[0]} asks for protection, but {why}", hint, *names, *involved)
 
 
 def check_all(context: CheckContext) -> None:
@@ -250,22 +269,100 @@ def _tls_pairs(context: CheckContext) -> None:
                 "clients can connect without a certificate through an http URL, although https URLs require one",
                 url=str(plain[0]),
             )
-        limits_certs = bool(tls.crl_file or tls.allowed_cns or tls.allowed_hostnames)
-        if not secure and (limits_certs or tls.wants_client_cert or not tls.is_empty):
-            context.notice(
-                "TLS settings are ignored, because no listen URL is https", side=side.rstrip("-") or "client"
+
+
+def _has_tls(context: CheckContext, *flags: str) -> bool:
+    return any(url.is_tls for flag in flags for url in context.values[flag])
+
+
+def _tls_for_clients(context: CheckContext) -> None:
+    """An http URL beside an https one is allowed, for a migration or for local clients, if it is not just a default."""
+    given = context.given.get("listen-client-urls")
+    is_listed = given is not None and not given.origin.endswith("RAFTKV_DEFAULTS")
+    if _has_tls(context, "listen-client-urls") or (is_listed and _has_tls(context, "listen-client-http-urls")):
+        _client_certificates(context, "", protection.CLIENT_LIMITS)
+        return
+    unused: tuple[str, ...] = (*protection.CLIENT_AUTH, *protection.CLIENT_LIMITS)
+    if not _has_tls(context, "listen-metrics-urls"):
+        unused += protection.CLIENT_CERTIFICATE
+    _reject_without_tls(context, unused, "listen-client-urls", "--advertise-client-urls")
+
+
+def _tls_for_peers(context: CheckContext) -> None:
+    values = context.values
+    if _has_tls(context, "listen-peer-urls"):
+        _client_certificates(context, "peer-", protection.PEER_LIMITS)
+        if values["peer-tls"].auto_tls and not values["peer-tls"].cert_file:
+            context.reject_protection(
+                context.asking("peer-trusted-ca-file"),
+                "with --peer-auto-tls a member does not verify the peers that it calls",
+                "Replace --peer-auto-tls with --peer-cert-file and --peer-key-file from that CA",
             )
-        if secure and limits_certs and not tls.wants_client_cert:
-            context.notice(
-                "clients can connect without a certificate, although the allowed certificates are restricted",
-                side=side.rstrip("-") or "client",
-                instead=f"--{side}client-cert-auth",
+        return
+    unused: tuple[str, ...] = ("peer-client-cert-auth", "peer-auto-tls")
+    # Behind a proxy that ends TLS, or during a migration, the files serve the calls to other members.
+    listed = (*values["initial-advertise-peer-urls"], *chain.from_iterable(values["initial-cluster"].values()))
+    if not any(url.is_tls for url in listed):
+        unused += ("peer-trusted-ca-file", *protection.PEER_LIMITS, *protection.PEER_CERTIFICATE)
+    _reject_without_tls(context, unused, "listen-peer-urls", "the member's peer URL")
+
+
+def _reject_without_tls(context: CheckContext, names: tuple[str, ...], flag: str, advertised: str) -> None:
+    plain = join_urls(context.values[flag])
+    secure = re.sub(r"\b(http|unix)://", r"\1s://", plain)
+    context.reject_protection(
+        context.asking(*names),
+        f"no URL in --{flag} uses TLS",
+        f"Set --{flag}={secure}, and change {advertised} too. While others still call without TLS, list both: "
+        f"--{flag}={plain},{secure}",
+        *names,
+        flag,
+    )
+
+
+def _client_certificates(context: CheckContext, side: str, limits: tuple[str, ...]) -> None:
+    """For a port with TLS. `limits`: the settings that restrict the certificates of its callers."""
+    if context.asking(f"{side}trusted-ca-file"):
+        return
+    if required := context.asking(f"{side}client-cert-auth"):
+        why = "a certificate from any public CA would do"
+    else:
+        why = "callers need no certificate at all"
+    remedy = f"Set --{side}trusted-ca-file to the CA of their certificates"
+    context.reject_protection(required + context.asking(*limits), why, remedy, f"{side}trusted-ca-file")
+
+
+def _curves(context: CheckContext) -> None:
+    """OpenSSL chooses the curve. That is harmless unless the list is meant to exclude the usual one."""
+    curves = context.values["listen-curve-preferences"]
+    if curves and "X25519" not in curves and _has_tls(context, *LISTEN_FLAGS):
+        context.reject(
+            "--listen-curve-preferences excludes X25519, but raftkv leaves the choice of a curve to OpenSSL",
+            "Remove it. To restrict the curves, set Groups in OpenSSL's configuration file.",
+        )
+
+
+def _credentials(context: CheckContext) -> None:
+    """etcd ignores these values. That is harmless only if what applies instead is as strict."""
+    values, given = context.values, context.given
+    if "bcrypt-cost" in given and given["bcrypt-cost"].value > MAX_BCRYPT_COST:
+        context.reject(f"--bcrypt-cost is above {MAX_BCRYPT_COST}, the maximum", "The default is 10; 14 is strong.")
+    token, ttl_s = values["auth-token"], values["auth-token-ttl"]
+    if token.kind == "jwt":
+        is_shorter = ttl_s * SECOND_NS < parse_duration(token.options.get("ttl", "5m"))
+        if is_shorter and "auth-token-ttl" in given and given["auth-token-ttl"].value > 0:
+            context.reject(
+                "--auth-token-ttl does not apply to jwt tokens, which would be valid for longer",
+                f"Set ttl={ttl_s}s in --auth-token, or remove --auth-token-ttl.",
             )
-        if tls.client_cert_auth and not tls.trusted_ca_file:
-            context.notice(
-                "no CA file is set, so client certificates are verified against the system CAs",
-                side=side.rstrip("-") or "client",
-            )
+        return
+    for option in parse_list(given["auth-token"].value) if "auth-token" in given else ():
+        with suppress(ValueError):
+            if option.startswith("ttl=") and (asked_ns := parse_duration(option[4:])) < ttl_s * SECOND_NS:
+                context.reject(
+                    f"{option} in --auth-token does not apply to simple tokens, which would be valid for longer",
+                    f"Replace it with --auth-token-ttl={max(asked_ns // SECOND_NS, 1)}.",
+                )
 
 
 def _tls_versions(context: CheckContext) -> None:
@@ -302,13 +399,11 @@ def _grpcio_tls(context: CheckContext) -> None:
     urls = values["listen-client-urls"]
     if values["rpc-server"] != "grpcio" or not any(url.is_tls for url in urls):
         return
-    tls = values["client-tls"]
     addresses = [url.address for url in urls]
     for is_unsupported, what in (
         (values["cipher-suites"], "--cipher-suites on a single server"),
         (values["tls-min-version"] != "TLS1.2", "a --tls-min-version other than TLS1.2"),
         (values["tls-max-version"], "--tls-max-version"),
-        (tls.client_cert_auth and not tls.trusted_ca_file, "--client-cert-auth without --trusted-ca-file"),
         (len(addresses) != len(set(addresses)), "http and https on one port"),
     ):
         if is_unsupported:
@@ -376,7 +471,11 @@ CHECKS: Final[tuple[Callable[[CheckContext], None], ...]] = (
     _single_bootstrap_source,
     _duplicate_urls,
     _tls_pairs,
+    _tls_for_clients,
+    _tls_for_peers,
     _tls_versions,
+    _curves,
+    _credentials,
     _grpcio_tls,
     _log_outputs,
     _gates,

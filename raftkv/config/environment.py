@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Final
 
 from raftkv.config import compound
 from raftkv.config.env_files import COMMENT_ADVICE, has_comment, without_comment
 from raftkv.config.inputs import SPELLINGS, Inputs, Notice, Spelling
 from raftkv.config.kinds import parse_list
+from raftkv.config.nearest import nearest
+from raftkv.config.protection import reject_ignored
 from raftkv.config.settings import env_name
 from raftkv.config.tables.retired import RETIRED
 from raftkv.config.tidy import tidy
@@ -28,12 +32,17 @@ _OWN_SYNTAX: Final[Mapping[str, Callable[[str], object]]] = {
 """Settings whose kind accepts any text -> the parser that the loader applies later."""
 _FILES_TO_READ: Final = ("-file", "discovery-cert", "discovery-key", "discovery-cacert")
 """How the names of these settings end."""
+_SERVICE_LINK: Final = re.compile("_(SERVICE_HOST|PORT)(_|$)")
+"""Kubernetes sets such variables for every Service, and many have names like etcd-client."""
+_TYPO_SIMILARITY: Final = 0.8
+"""Higher than for a hint: the environment also has variables of other programs, such as ETCD_CACERT."""
 
 
 def read_environ(environ: Mapping[str, str], inputs: Inputs) -> None:
     """Adds every ETCD_* variable that is not empty. Unknown ones become notices.
 
-    Invalid values, and settings that a flag has set too, become problems of `inputs`.
+    Invalid values, settings that a flag has set too, and unknown variables that ask for protection become problems of
+    `inputs`.
     """
     known = {env_name(name): spelling for name, spelling in SPELLINGS.items()}
     retired = {env_name(name): gone.why for name, gone in RETIRED.items()}
@@ -60,6 +69,30 @@ def read_environ(environ: Mapping[str, str], inputs: Inputs) -> None:
             inputs.problems.add_parse_error(ConfigError(f"{origin}: {why}"), spelling.about)
         except ConfigError as why:
             inputs.problems.add_parse_error(why, spelling.about)
+    unread = {variable: text for variable, text in environ.items() if variable not in known}
+    reject_ignored_variables(unread, inputs, "a member does not read it")
+
+
+def reject_ignored_variables(environ: Mapping[str, str], inputs: Inputs, why: str) -> None:
+    """Adds a problem for each variable that asks for protection which `inputs` lack, even if it is misspelt."""
+    for variable, text in sorted(environ.items()):
+        spelling = SPELLINGS.get(_setting_meant_by(variable))
+        if spelling is not None and (cleaned := tidy(without_comment(text) if has_comment(text) else text)):
+            with suppress(ValueError):  # not a value of that setting
+                value = spelling.parse(cleaned)
+                reject_ignored(inputs, spelling.about, value, f"environment variable {variable}", why)
+
+
+def _setting_meant_by(variable: str) -> str:
+    prefix, _, rest = variable.partition("_")
+    name = rest.lower().replace("_", "-")
+    if prefix == "RAFTKV":
+        return name
+    if prefix != "ETCD" or _SERVICE_LINK.search(variable):
+        return ""
+    if name in RETIRED:
+        return name.replace("ca-file", "trusted-ca-file")
+    return name if name in SPELLINGS else nearest(name, SPELLINGS, _TYPO_SIMILARITY)
 
 
 def file_named(text: str) -> str:

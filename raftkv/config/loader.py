@@ -23,11 +23,12 @@ from raftkv.config.compound import (
     with_stages,
 )
 from raftkv.config.durations import format_duration, parse_duration
-from raftkv.config.environment import file_named, read_environ
+from raftkv.config.environment import file_named, read_environ, reject_ignored_variables
 from raftkv.config.flags import FlagLine, read_flags
 from raftkv.config.inputs import Given, Inputs, Notice
 from raftkv.config.model import AuditConfig, Config, Discovery, LogConfig, TlsFiles, TracingConfig
 from raftkv.config.problems import Problems
+from raftkv.config.protection import reject_ignored
 from raftkv.config.root_password import (
     FILE_SETTING,
     FILE_VARIABLE,
@@ -141,6 +142,10 @@ def _pick_source(flags: Inputs, environ: Mapping[str, str]) -> Inputs:
 
     inputs = read_yaml(Path(path.value))
     inputs.values["config-file"] = path
+    why = "flags and environment variables are ignored beside --config-file"
+    for name, given in flags.values.items():
+        reject_ignored(inputs, name, given.value, given.origin, why)
+    reject_ignored_variables(environ, inputs, why)
     if ignored:
         fields = {"config_file": path.value, "ignored": ignored}
         inputs.notices.append(Notice("using configuration file; flags and environment variables are ignored", fields))
@@ -267,7 +272,8 @@ def _read(values: dict[str, Any], problems: Problems, parse: Callable[..., Any],
 
 def _discovery(values: dict[str, Any], read: Callable[..., Any]) -> Discovery | None:
     """None without a token and endpoints. `checks` rejects one without the other."""
-    scheme = "http" if values.pop("discovery-insecure-transport") else "https"
+    has_tls_settings = any(values[f"discovery-{name}"] for name in ("cacert", "cert", "insecure-skip-tls-verify"))
+    scheme = "http" if values.pop("discovery-insecure-transport") and not has_tls_settings else "https"
     endpoints = read(partial(parse_endpoints, "--discovery-endpoints", scheme=scheme), "discovery-endpoints")
     user, _, password = values.pop("discovery-user").partition(":")
     found = Discovery(

@@ -20,6 +20,7 @@ from raftkv.config.kinds import COMMAS, DURATION, JSON, LIST, Kind, parse_bool
 from raftkv.config.nearest import nearest
 from raftkv.config.numbers import parse_int
 from raftkv.config.problems import Problems
+from raftkv.config.protection import PROTECTIVE
 from raftkv.config.settings import Group
 from raftkv.config.tables.retired import RETIRED
 from raftkv.config.tidy import tidy
@@ -127,8 +128,11 @@ def _is_safe_to_ignore(key_path: str, meant: str) -> bool:
     """False if the key may be meant to secure the member, or to say where its data is. `meant`: the most similar."""
     if "." in key_path or key_path == "<<" or meant in _MAPS or meant in ("name", "data-dir", "wal-dir"):
         return False
+    is_unindented = any(path.endswith(f"-transport-security.{key_path}") for path in YAML_PATHS)
+    if is_unindented or "password" in key_path.lower():
+        return False
     setting = YAML_PATHS[meant].setting if meant in YAML_PATHS else None
-    return setting is None or setting.group not in (Group.SECURITY, Group.AUTH)
+    return setting is None or not (setting.name in PROTECTIVE or setting.group in (Group.SECURITY, Group.AUTH))
 
 
 def _read_unknown(inputs: Inputs, key: yaml.ScalarNode, prefix: str) -> None:

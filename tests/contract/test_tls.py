@@ -283,14 +283,15 @@ def test_tls_01_mismatched_key_fails_startup(new_server: NewServer, subject_prog
         assert not server.data_dir.exists()
 
 
-def test_tls_01_files_for_http_are_ignored(subject_program: Program, tmp_path: Path) -> None:
-    server = Server(subject_program, tmp_path, ["--cert-file=/no/such", "--key-file=/no/such"])
-    try:
-        server.start()
-        if subject_program.kind == "raftkv":
-            server.wait_logged("TLS settings are ignored, because no listen URL is https")
-    finally:
-        server.stop()
+@pytest.mark.beyond_etcd("etcd ignores the files, and serves everyone")
+def test_tls_01_files_without_https_stop_the_start_until_its_advice_is_taken(new_server: NewServer) -> None:
+    server = new_server()
+    secure, plain = server.client_url, f"http://{server.endpoint}"
+    server.client_url = plain
+    assert f"Set --listen-client-urls={secure}," in startup_error(server)
+    server.client_url = secure
+    with Callers(server.start()) as callers:
+        assert is_rejected(callers.with_pair(None))
 
 
 def test_tls_08_auto_tls_generates_a_certificate(subject_program: Program, tmp_path: Path) -> None:

@@ -157,7 +157,8 @@ DISCOVERY: Final = (
         BOOL,
         "true",
         Group.DISCOVERY,
-        "Connect to the discovery service without TLS. Applies only to endpoints without http:// or https://.",
+        "Connect to the discovery service without TLS, unless another of its TLS settings is given. Applies only to "
+        "endpoints without http:// or https://.",
         yaml=_discovery_paths("secure.insecure-transport"),
     ),
     Setting(

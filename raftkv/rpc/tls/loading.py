@@ -75,7 +75,7 @@ def load(
     lists: Bundle[RevocationList],
 ) -> Loaded:
     """Fills a new context. Raises TlsFilesError."""
-    cas, missing = ((), ()) if settings.skips_verification else (tuple(bundle.entries), tuple(bundle.missing))
+    cas, missing = tuple(bundle.entries), tuple(bundle.missing)
     if pair is not None:
         present(context, settings, pair)
     if cas and context.verify_mode != ssl.CERT_NONE:
@@ -117,8 +117,6 @@ def server_context(settings: TlsSettings) -> ssl.SSLContext:
     context.num_tickets = 0
     if settings.wants_client_cert:
         context.verify_mode = ssl.CERT_REQUIRED
-        if not settings.ca_file:
-            context.load_default_certs(ssl.Purpose.CLIENT_AUTH)
     return context
 
 

@@ -35,7 +35,7 @@ class TlsSettings(NamedTuple):
     cert_file: str = ""
     key_file: str = ""
     ca_file: str = ""
-    """Empty: the CAs that the operating system trusts."""
+    """Empty: a client trusts the CAs of the operating system, and a server none."""
     crl_file: str = ""
     """Revocation lists in PEM or DER form."""
     wants_client_cert: bool = False

@@ -39,9 +39,9 @@ def load_tls(config: Config) -> MemberTls:
     """Raises StartError for files that cannot be used."""
     client_urls = _client_urls(config)
     clients = _for_clients(config, client_urls) if _any_tls(client_urls) else None
-    # If clients have the peers' CA file, a renewal that is half done must not lock them out either.
+    # A certificate that peers would reject must not be shown to clients either.
     peers = _for_peers(config, clients) if _any_tls(config.listen_peer_urls) else None
-    return MemberTls(clients, peers, _to_peers(config, peers))
+    return MemberTls(clients, peers, _to_peers(config, peers or clients))
 
 
 async def watch_files(tls: MemberTls) -> None:
@@ -97,8 +97,7 @@ def _for_peers(config: Config, beside: Tls | None) -> Tls:
 def _to_peers(config: Config, beside: Tls | None) -> Tls | None:
     files = config.peer_tls
     listens = _any_tls(config.listen_peer_urls)
-    required = listens or any(_any_tls(urls) for urls in config.initial_cluster.values())
-    if not required and not (files.cert_file or files.trusted_ca_file):
+    if not (listens or any(map(_any_tls, (config.initial_advertise_peer_urls, *config.initial_cluster.values())))):
         return None
     from raftkv.rpc.tls.contexts import client_tls
 
@@ -115,13 +114,7 @@ def _to_peers(config: Config, beside: Tls | None) -> Tls | None:
         is_peer=True,
         usages=("clientAuth",),
     )
-    try:
-        return _load(lambda: client_tls(settings, beside))
-    except StartError as failure:
-        if required:
-            raise
-        _log.warning("ignoring unusable peer TLS settings", extra={"kv": {"problem": failure.text}})
-        return None
+    return _load(lambda: client_tls(settings, beside))
 
 
 def to_discovery(discovery: Discovery) -> Tls:

@@ -123,7 +123,8 @@ def local_flags(client):
 )
 def test_lines_that_launchers_wait_for(host, scheme, line):
     client = new_url(scheme)
-    host.start("log", *local_flags(client), "--auto-tls", f"--listen-metrics-urls={new_url('http')}")
+    auto_tls = f"--auto-tls={scheme == 'https'}"
+    host.start("log", *local_flags(client), auto_tls, f"--listen-metrics-urls={new_url('http')}")
     log = host.wait_for("log", "now serving peer/client/metrics")
     host.output(f"etcdctl --endpoints={client} --insecure-skip-tls-verify put k v")
     expected = [

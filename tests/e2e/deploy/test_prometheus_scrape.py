@@ -95,10 +95,11 @@ def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]
     tool("prometheus")  # skip before starting a cluster
     directory = tmp_path_factory.mktemp("prometheus")
     (directory / "ca.pem").write_bytes(create_ca("ca", timedelta(days=365)).cert_pem)
-    with_ca = ["--auto-tls", f"--trusted-ca-file={directory}/ca.pem", "--listen-metrics-urls=https://127.0.0.1:0"]
+    with_ca = ["--auto-tls", f"--trusted-ca-file={directory}/ca.pem"]
     cluster = Cluster(RAFTKV, directory, 3, ["--metrics=extensive", "--peer-auto-tls", *with_ca])
     for member in cluster.members:  # so that there are handshakes and certificates to show
         member.peer_url = member.peer_url.replace("http://", "https://")
+        member.once = (f"--listen-client-urls={member.client_url},https://127.0.0.1:0",)
     cluster.use_initial_cluster(cluster.members)
     members = {member.name: member.endpoint for member in cluster.members}
     target = directory / "backup"

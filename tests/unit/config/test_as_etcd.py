@@ -8,6 +8,7 @@ from raftkv.config.loader import load
 from raftkv.errors import ConfigError
 
 GOOD_SUITE = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
+HTTPS = "listen-client-urls: https://127.0.0.1:1\nauto-tls: true"
 
 
 def from_file(tmp_path, text):
@@ -20,10 +21,10 @@ def from_file(tmp_path, text):
     [
         (f"cipher-suites: [{GOOD_SUITE}, TLS_RSA_WITH_3DES_EDE_CBC_SHA]", "3DES are not offered"),
         ("listen-client-urls: http://127.0.0.1:1", "advertise-client-urls is not set"),
-        ("client-transport-security: {ca-file: ca.pem, trusted-ca-file: ca.pem}", "no effect"),
+        (f"{HTTPS}\nclient-transport-security: {{ca-file: ca.pem, trusted-ca-file: ca.pem}}", "no effect"),
         ("distributed-tracing-sampling-rate: 100", "no effect"),
         ("log-outputs: [systemd/journal]", "logging to stderr"),
-        ("bcrypt-cost: 40", "using the default"),
+        ("bcrypt-cost: 3", "using the default"),
         ("{auto-compaction-mode: revision, auto-compaction-retention: 1h}", "automatic compaction is off"),
         ("auth-token: simple,ttl=5m", "simple tokens have no options"),
         ("discovery-srv-name: x", "no effect"),

@@ -11,6 +11,12 @@ from raftkv.errors import ConfigError, StartError, UsageError
 
 TLS = ["--cert-file=c", "--key-file=k"]
 HTTPS = ["--listen-client-urls=https://127.0.0.1:2379", "--advertise-client-urls=https://127.0.0.1:2379"]
+PEERS = [
+    "--listen-peer-urls=https://127.0.0.1:2380",
+    "--peer-cert-file=c",
+    "--peer-key-file=k",
+    "--peer-trusted-ca-file=ca",
+]
 
 
 def load_all(*argv: str) -> Config:
@@ -223,21 +229,7 @@ def test_duplicate_peer_url_is_rejected() -> None:
 
 def test_client_certificates_without_a_ca() -> None:
     """F-68."""
-    config = load_all("--name=a", *HTTPS, *TLS, "--client-cert-auth")
-    assert notices(config) == ["no CA file is set, so client certificates are verified against the system CAs"]
-    assert config.client_tls.wants_client_cert
-
-
-@pytest.mark.parametrize(
-    "flag", ["--client-crl-file=crl", "--client-cert-allowed-hostname=a.example", "--trusted-ca-file=ca"]
-)
-def test_restricting_client_certificates_does_not_require_one(flag: str) -> None:
-    """TLS-05. Only a CA does, or --client-cert-auth."""
-    text = "clients can connect without a certificate, although the allowed certificates are restricted"
-    requires = flag.startswith("--trusted")
-    assert notices(load_all("--name=a", *HTTPS, *TLS, flag)) == ([] if requires else [text])
-    assert notices(load_all("--name=a", *HTTPS, *TLS, flag, "--trusted-ca-file=ca")) == []
-    assert notices(load_all("--name=a", flag)) == ["TLS settings are ignored, because no listen URL is https"]
+    assert "any public CA" in problem(*HTTPS, *TLS, "--client-cert-auth")
 
 
 @pytest.mark.parametrize(
@@ -246,7 +238,7 @@ def test_restricting_client_certificates_does_not_require_one(flag: str) -> None
         ("log-rotation-config-json", '{"maxsize": 1}', "--enable-log-rotation is off", "--enable-log-rotation"),
         ("audit-log-rotation-config-json", '{"maxsize": 1}', "--audit-log is not set", "--audit-log=a"),
         ("auto-compaction-mode", "revision", "automatic compaction is off", "--auto-compaction-retention=9"),
-        ("auth-token-ttl", "9", "jwt tokens use the ttl option of --auth-token", ""),
+        ("auth-token-ttl", "900", "jwt tokens use the ttl option of --auth-token", ""),
     ],
 )
 def test_option_of_a_disabled_feature_logs_a_warning(name: str, value: str, why: str, other: str) -> None:
@@ -283,18 +275,16 @@ def test_https_needs_a_certificate() -> None:
     """TLS-01."""
     assert problem(*HTTPS).endswith("but no certificate is configured")
     load_all(*HTTPS, "--auto-tls")
-    config = load_all("--name=a", *TLS)
-    assert notices(config) == ["TLS settings are ignored, because no listen URL is https"]
 
 
 def test_certificate_and_key_must_be_set_together() -> None:
     assert "must be set together" in problem(*HTTPS, "--cert-file=c")
-    assert "must be set together" in problem("--peer-client-key-file=k")
+    assert "must be set together" in problem(*PEERS, "--peer-client-key-file=k")
 
 
 def test_allowed_cn_and_allowed_hostname_are_mutually_exclusive() -> None:
     """TLS-05."""
-    text = problem("--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b")
+    text = problem(*PEERS, "--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b")
     assert text == "--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive"
 
 
@@ -323,7 +313,6 @@ def test_cipher_suites() -> None:
         (("--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",), "--cipher-suites on a single server"),
         (("--tls-min-version=TLS1.3",), "a --tls-min-version other than TLS1.2"),
         (("--tls-max-version=TLS1.2",), "--tls-max-version"),
-        (("--client-cert-auth",), "--client-cert-auth without --trusted-ca-file"),
         (("--listen-client-urls=http://127.0.0.1:2379,https://127.0.0.1:2379",), "http and https on one port"),
     ],
 )

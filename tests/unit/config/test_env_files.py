@@ -12,6 +12,7 @@ from raftkv.config.tables import SETTINGS
 from raftkv.errors import ConfigError
 from raftkv.tools.backup.targets.s3_settings import Settings
 
+TLS = ["--auto-tls", *(f"--{name}-client-urls=https://127.0.0.1:1" for name in ("listen", "advertise"))]
 EXAMPLE = Path(__file__).parents[3] / "deploy" / "systemd" / "raftkv.env.example"
 WARNING = "value includes a # and the text after it"
 
@@ -58,7 +59,7 @@ def test_comment_is_removed_where_it_cannot_belong_to_the_value(form: str, name:
     if '"' in text and '"' in form:
         form = form.replace('"', "'")
     variable = SETTINGS[name].env
-    assert load([], {variable: form.format(text)}) == load([], {variable: text})
+    assert load(TLS, {variable: form.format(text)}) == load(TLS, {variable: text})
 
 
 def test_invalid_value_is_rejected_with_or_without_a_comment() -> None:
@@ -94,7 +95,7 @@ def test_existing_file_keeps_its_name(tmp_path: Path) -> None:
     assert client_value("ETCDCTL_CACERT", str(odd)) == str(plain)
     odd.write_text("name: odd")
     assert load([], {"ETCD_CONFIG_FILE": str(odd)}).name == "odd"
-    assert load([], {"ETCD_TRUSTED_CA_FILE": str(odd)}).client_tls.trusted_ca_file == str(odd)
+    assert load(TLS, {"ETCD_TRUSTED_CA_FILE": str(odd)}).client_tls.trusted_ca_file == str(odd)
     assert client_value("ETCDCTL_CACERT", str(odd)) == str(odd)
     assert client_value("ETCDCTL_ENDPOINTS", f"a:1,unix://{odd}") == f"a:1,unix://{odd}"
 

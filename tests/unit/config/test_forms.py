@@ -174,7 +174,10 @@ def test_mangled_argument_is_explained(argument: str, message: str) -> None:
 
 # --- the file ---------------------------------------------------------------------------------------------------------
 
-TEXT = "name: n1  # é\ndata-dir: /d\nclient-transport-security:\n  cert-file: c\n  key-file: k\n"
+TEXT = (
+    "name: n1  # é\ndata-dir: /d\nlisten-client-urls: https://127.0.0.1:1\n"
+    "client-transport-security:\n  cert-file: c\n  key-file: k\n"
+)
 
 
 @pytest.mark.parametrize(

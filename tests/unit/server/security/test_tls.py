@@ -32,17 +32,15 @@ def settings(tmp_path: Path, *flags: str) -> Config:
     return load([f"--data-dir={tmp_path / 'data'}", *flags], {})
 
 
-def test_f_68_unused_files_are_not_read(tmp_path: Path) -> None:
-    tls = load_tls(settings(tmp_path, "--cert-file=/no/such", "--key-file=/no/such", "--client-cert-auth"))
-    assert tls.clients is None
-
-
 @pytest.mark.parametrize(
     "urls",
     [
         HTTPS_CLIENTS,
         ("--listen-metrics-urls=https://127.0.0.1:2381",),
-        ("--listen-client-http-urls=https://127.0.0.1:2382",),
+        (
+            "--listen-client-http-urls=https://127.0.0.1:2382",
+            *(each.replace("https", "http") for each in HTTPS_CLIENTS),
+        ),
         ("--listen-client-urls=unixs:///run/x,http://127.0.0.1:1", "--advertise-client-urls=http://127.0.0.1:1"),
     ],
 )
@@ -56,13 +54,12 @@ def test_any_tls_client_url_uses_client_certificate(tmp_path: Path, urls: tuple[
     assert not tls.clients.settings.wants_client_cert
 
 
-@pytest.mark.parametrize("flag", ["--trusted-ca-file={ca}", "--client-cert-auth"])
-def test_tls_03_either_setting_requires_client_certificates(tmp_path: Path, flag: str) -> None:
+def test_tls_03_a_ca_file_requires_client_certificates(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
-    tls = load_tls(settings(tmp_path, *HTTPS_CLIENTS, *files(authority.server()), flag.format(ca=authority.ca)))
+    tls = load_tls(settings(tmp_path, *HTTPS_CLIENTS, *files(authority.server()), f"--trusted-ca-file={authority.ca}"))
     assert tls.clients is not None
     assert tls.clients.settings.wants_client_cert
-    peers = f"--peer-{flag[2:].format(ca=authority.ca)}"
+    peers = f"--peer-trusted-ca-file={authority.ca}"
     tls = load_tls(settings(tmp_path, *HTTPS_PEERS, *files(authority.server(), "peer-"), peers))
     assert tls.peers is not None
     assert tls.peers.settings.wants_client_cert
@@ -101,16 +98,12 @@ def test_tls_09_separate_peer_client_certificate(tmp_path: Path) -> None:
 def test_plaintext_member_can_call_peers_over_tls(tmp_path: Path) -> None:
     """Needed during a rolling migration to TLS."""
     authority = Authority(tmp_path)
-    tls = load_tls(settings(tmp_path, f"--peer-trusted-ca-file={authority.ca}"))
+    mixed = "--initial-cluster=default=http://localhost:2380,b=https://b:2380"
+    tls = load_tls(settings(tmp_path, mixed, f"--peer-trusted-ca-file={authority.ca}"))
     assert tls.peers is None
     assert tls.to_peers is not None
-    mixed = "--initial-cluster=default=http://localhost:2380,b=https://b:2380"
+    assert tls.to_peers.loaded.cas
     assert load_tls(settings(tmp_path, mixed)).to_peers is not None
-
-
-def test_unusable_optional_peer_files_do_not_prevent_startup(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    assert load_tls(settings(tmp_path, "--peer-trusted-ca-file=/no/such")).to_peers is None
-    assert [record.getMessage() for record in caplog.records] == ["ignoring unusable peer TLS settings"]
 
 
 @pytest.mark.parametrize(

@@ -50,7 +50,8 @@ async def test_append_of_any_size_is_delivered(tmp_path: Path, scheme: str) -> N
     ]
     loop = asyncio.get_running_loop()
     listen = [f"--listen-peer-urls={scheme}://127.0.0.1:0", "--listen-client-urls=http://127.0.0.1:0"]
-    config = load([f"--data-dir={tmp_path}", "--advertise-client-urls=http://127.0.0.1:1", *listen, *files], {})
+    flags = [*listen, *files] if scheme == "https" else listen
+    config = load([f"--data-dir={tmp_path}", "--advertise-client-urls=http://127.0.0.1:1", *flags], {})
     tls = load_tls(config)
     host, serving = FakeHost(), Serving(loop, config, bind(config), tls)
     snapshots: Any = SimpleNamespace(read=None, close=None)
