@@ -52,6 +52,7 @@ CALLED_WITHIN_S: Final = 0.8
 
 
 _SEVERAL_CLUSTERS: Final = "the members in --initial-cluster belong to different clusters"
+_ONLY_CALLS: Final = "has data, but is not in --initial-cluster. To join it, add it there"
 _NO_VIEW: Final = peer_pb2.MembersResponse()
 _NO_MEMBER: Final = peer_pb2.MemberRecord()
 
@@ -325,8 +326,12 @@ class LostMember:
         ):
             unknown += [f"{name} belongs to a cluster with another --initial-cluster-token" for name in foreign]
         responses = [each for each in found.values() if each.cluster_id in ours]
-        # Anybody can call, so a caller says where the cluster is only if no member in the settings does.
+        # Anybody can call. So a caller says where the cluster is only if no member in the settings does, and it can
+        # only delay the start of a new cluster of several members.
         named = [each for name, each in found.items() if name in config.initial_cluster and each.cluster_id in ours]
+        if responses and not named and founding is not None and len(config.initial_cluster) > 1:
+            unknown += [f"{name} {_ONLY_CALLS}" for name, each in found.items() if each.cluster_id in ours]
+            responses = []
         leader = await self._ask_leader(named or responses)
         view = leader or max(named or responses, key=lambda each: each.committed, default=_NO_VIEW)
         responses += filter(None, [leader])

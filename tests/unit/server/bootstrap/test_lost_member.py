@@ -188,6 +188,9 @@ async def test_a_caller_does_not_lead_it_away_from_the_members_in_its_settings(p
     assert (await peers.start()).members == peers.founding.members
     peers.responses[A] = "connection refused"
     assert 7 in [each.id for each in (await peers.start()).members], "it may be a member that was added later"
+    peers.config = replace(peers.config, initial_cluster_state="new")
+    peers.responses[A] = TEXT_NO_DATA
+    await peers.waits(f"the member at {UNLISTED} has data, but is not in --initial-cluster")
 
 
 async def test_the_newest_member_list_counts(peers: Peers) -> None:
