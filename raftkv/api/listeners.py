@@ -9,7 +9,7 @@ The first two accept connections from the start, and hold them until the member 
 again while it runs.
 
 This module owns the sockets, and the order in which they are opened and closed. The caller supplies routes and
-handlers.
+handlers. No HTTP request reaches a handler without passing the `Entrance`.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from enum import Enum
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
+from raftkv.api.entrance import Entrance
 from raftkv.config import Url
 from raftkv.config.lookup import look_up
 from raftkv.config.urls import is_wildcard
@@ -257,6 +258,7 @@ class Serving:
         self._loop = loop
         self.scheduler: Scheduler | None = None
         """Shares the event loop between client connections of the URLs that are opened later. Peers never wait."""
+        self.entrance: Final = Entrance(config)
         self._config = config
         self._bound_urls = bound_urls
         self._tls = tls
@@ -406,6 +408,8 @@ class Serving:
     ) -> None:
         stats = self.stats if purpose is not Purpose.PEER else self.peer_stats
         scheduler = None if purpose is Purpose.PEER else self.scheduler
+        if handler is not None:
+            handler = self.entrance.guarded(handler, is_for_clients=purpose in _FOR_CLIENTS)
         if purpose in self._listeners:
             self._listeners[purpose].switch(routes, handler, scheduler)
             return

@@ -241,5 +241,5 @@ def parse_rate_limit_overrides(text: str) -> dict[str, int]:
 
 
 def parse_allowed(text: str) -> frozenset[str]:
-    """Origins or host names. Empty means all, like *. A trailing slash is dropped, because browsers send none."""
-    return frozenset(part.rstrip("/") for part in parse_list(text)) or frozenset({"*"})
+    """Origins or host names. A trailing slash is dropped, because browsers send none."""
+    return frozenset(part.rstrip("/") for part in parse_list(text))

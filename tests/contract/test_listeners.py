@@ -54,9 +54,9 @@ def split(
         server.stop()
 
 
-def get(endpoint: str, path: str, host: str = "kv.example") -> tuple[http.client.HTTPResponse, bytes]:
+def get(endpoint: str, path: str, host: str = "kv.example", **headers: str) -> tuple[http.client.HTTPResponse, bytes]:
     with closing(http.client.HTTPConnection(endpoint, timeout=PATIENCE_S)) as connection:
-        connection.request("GET", path, headers={"host": host, "origin": "https://ui.example"})
+        connection.request("GET", path, headers={"host": host, **headers})
         response = connection.getresponse()
         return response, response.read()
 
@@ -87,7 +87,7 @@ def test_client_urls_serve_only_grpc(split: Split) -> None:
 def test_http_urls_serve_only_http(split: Split) -> None:
     """H-04, H-09, H-10."""
     for path in PAGES:
-        response, _ = get(split.http, path)
+        response, _ = get(split.http, path, origin="https://ui.example")
         assert (response.status, response.headers["access-control-allow-origin"]) == (200, "https://ui.example")
         assert status(split.http, path, "evil.example") == 421
     with pytest.raises(grpc.RpcError) as caught:
@@ -99,7 +99,7 @@ def test_metrics_urls_serve_only_probes_and_metrics(split: Split) -> None:
     """H-08, F-81: including kubeadm's probes, old and new. The host whitelist does not apply."""
     kubeadm = ("/health?exclude=NOSPACE&serializable=true", "/health?serializable=false", "/livez", "/readyz")
     for path in ("/health", "/metrics", *kubeadm):
-        assert status(split.metrics, path, "127.0.0.1") == 200, path
+        assert status(split.metrics, path, "any.example") == 200, path
     assert status(split.metrics, "/version") == 404
 
 

@@ -342,7 +342,7 @@ def get(server: SecureServer, path: str, port: int | None = None) -> tuple[int, 
         "127.0.0.1", port or server.client_port, timeout=PATIENCE_S, context=context
     )
     try:
-        connection.request("GET", path)
+        connection.request("GET", path, headers={"host": "other.example"})
         response = connection.getresponse()
         return response.status, response.read()
     finally:
@@ -362,7 +362,7 @@ def test_h_05_http_and_https_on_one_port(new_server: NewServer) -> None:
         status, body = get(server, "/health")
         assert (status, body[:16]) == (200, b'{"health":"true"')
         with closing(http.client.HTTPConnection(server.endpoint, timeout=PATIENCE_S)) as connection:
-            connection.request("GET", "/health")
+            connection.request("GET", "/health", headers={"host": "other.example"})
             assert connection.getresponse().status == 421
         urls = callers.known_as("anybody").members().members[0].clientURLs
         assert sorted(urls) == [f"http://{server.endpoint}", f"https://{server.endpoint}"]

@@ -1,4 +1,4 @@
-"""Routes plain HTTP requests, and enforces the host whitelist and CORS.
+"""Routes plain HTTP requests, once their port has admitted them.
 
 /version and /members are served here, the others by their own modules. Paths of the JSON gateway are passed to it;
 every other path is 404.
@@ -7,8 +7,7 @@ every other path is 404.
 from __future__ import annotations
 
 import json
-import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -16,6 +15,7 @@ from raftkv.api.gateway.gateway import PREFIXES
 from raftkv.api.http import debug_vars, member_page
 from raftkv.api.http.health import HealthPages
 from raftkv.api.http.request import JSON, TEXT, Request, not_found
+from raftkv.rpc.http_guard import Guard
 from raftkv.version import ETCD_VERSION
 
 if TYPE_CHECKING:
@@ -24,55 +24,8 @@ if TYPE_CHECKING:
     from raftkv.rpc.http_exchange import HttpExchange
     from raftkv.server import Node
 
-_log = logging.getLogger(__name__)
-
 MAX_QUERY_CHARS: Final = 2048
 _LONG_QUERY: Final = f"The query of a URL may have at most {MAX_QUERY_CHARS} characters.\n".encode()
-
-_CORS: Final = [
-    ("access-control-allow-methods", "POST, GET, OPTIONS, PUT, DELETE"),
-    ("access-control-allow-headers", "accept, content-type, authorization"),
-]
-_MISDIRECTED: Final = (
-    b"The Host header of this request names a host that this server does not serve.\n"
-    b"Use a name that --host-whitelist allows, or add this one to it.\n"
-)
-
-_FORBIDDEN_ORIGIN: Final = b"Web pages of this origin may not open a WebSocket here. Add the origin to --cors.\n"
-
-
-class Guard:
-    """Checks browser requests: which hosts a request may name, against DNS rebinding, and which origins
-    may read the response."""
-
-    def __init__(self, hosts: Iterable[str], origins: Iterable[str]) -> None:
-        self._hosts = frozenset(host.lower() for host in hosts)
-        self._origins = frozenset(origins)
-
-    def admits(self, exchange: HttpExchange) -> bool:
-        """Over TLS every host is fine, because the browser has checked the certificate."""
-        return exchange.is_tls or "*" in self._hosts or _host_name(exchange.header("host") or "") in self._hosts
-
-    def admits_socket(self, exchange: HttpExchange) -> bool:
-        """Browsers let every page open a WebSocket and read from it, so the server must check the origin."""
-        origin = exchange.header("origin")
-        if origin is None or "*" in self._origins or origin in self._origins:
-            return True
-        return origin.partition("://")[2] == exchange.header("host")
-
-    def cors(self, exchange: HttpExchange) -> Headers:
-        """The CORS headers for any response to this request."""
-        origin = "*" if "*" in self._origins else exchange.header("origin")
-        if origin is None or origin not in self._origins:
-            return ()
-        return [*_CORS, ("access-control-allow-origin", origin)]
-
-
-def _host_name(host: str) -> str:
-    """The host without its port. An IPv6 address loses its brackets."""
-    if host.startswith("["):
-        return host[1:].partition("]")[0].lower()
-    return host.partition(":")[0].lower()
 
 
 def health_pages(node: Node) -> HealthPages:
@@ -106,14 +59,7 @@ class Pages:
 
     def handle(self, exchange: HttpExchange, gateway: Gateway | None = None) -> None:
         """Without a gateway its paths are 404."""
-        if not self._guard.admits(exchange):
-            _log.warning("rejected HTTP request for an unknown host", extra={"kv": {"host": exchange.header("host")}})
-            exchange.respond(421, TEXT, _MISDIRECTED)
-            return
-        if exchange.wants_socket and not self._guard.admits_socket(exchange):
-            exchange.respond(403, TEXT, _FORBIDDEN_ORIGIN)
-            return
-        cors = self._guard.cors(exchange)
+        cors = self._guard.cors(exchange.header)
         if exchange.method == "OPTIONS":
             exchange.respond(200, cors)
         elif gateway is not None and exchange.path.startswith(PREFIXES) and len(exchange.query) <= MAX_QUERY_CHARS:
@@ -122,11 +68,9 @@ class Pages:
             _dispatch(self._pages, exchange, cors)
 
     def handle_probe(self, exchange: HttpExchange) -> None:
-        """Does not check the Host header: a kubelet may send any, and browsers do not use these URLs."""
         _dispatch(self._probes, exchange, ())
 
     def handle_peer(self, exchange: HttpExchange) -> None:
-        """On the peer URLs. Browsers do not use them either."""
         _dispatch(self._peer_pages, exchange, ())
 
     def _members(self, request: Request) -> None:

@@ -413,16 +413,18 @@ REQUESTS: Final = (
     Setting(
         "cors",
         COMMAS,
-        "*",
+        "",
         Group.REQUESTS,
-        "Comma-separated origins that may call the HTTP API from a browser (CORS). Empty or * allows all.",
+        "Comma-separated origins whose web pages may call the HTTP API, besides the console. * allows all, which is "
+        "etcd's default.",
     ),
     Setting(
         "host-whitelist",
         COMMAS,
-        "*",
+        "",
         Group.REQUESTS,
-        "Allowed Host headers of plaintext HTTP requests, to prevent DNS rebinding. Empty or * allows all.",
+        "Comma-separated host names that a browser may use without TLS, besides localhost and the advertised ones. If "
+        "set, it also applies to plaintext HTTP of programs. * allows all, which is etcd's default.",
     ),
     Setting(
         "raft-read-timeout",

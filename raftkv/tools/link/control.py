@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
-from urllib.parse import parse_qs, urlsplit
+from urllib.parse import parse_qs
 
-from raftkv.config.urls import Url, is_ip
+from raftkv.config.urls import Url
 from raftkv.proxy.faults import MAX_DELAY_S, delay_seconds, total
 from raftkv.proxy.listener import Listener
 from raftkv.rpc.http1.requests import Request, RequestError
+from raftkv.rpc.http_guard import Guard, Objection, host_name
 
 _PARAMETERS: Final = {
     "/status": (),
@@ -27,11 +28,11 @@ class Control:
         """`port` is the control port. Requests may address the link by `host_names`, localhost or an IP address."""
         self._listeners = {str(number): each for number, each in enumerate(listeners, 1)}
         self._port = port
-        self._host_names = {"localhost", *(name.lower() for name in host_names)}
+        self._guard = Guard(host_names)
 
     def handle(self, request: Request) -> dict[str, Any]:
         """Carries out a request, and returns the status after it. Raises RequestError."""
-        host = self._admit(dict(request.headers))
+        host = self._admit(request)
         path, query = _parse(request)
         chosen = self._choose(query.get("member", []))
         delay_s = _delay_s(query.get("time", [])) if path == "/delay" else 0.0
@@ -65,20 +66,17 @@ class Control:
             "counts": total(each.counts for each in listeners)._asdict(),
         }
 
-    def _admit(self, headers: dict[str, str]) -> str:
+    def _admit(self, request: Request) -> str:
         """Returns the host that a request names. Raises RequestError for the request of a web page."""
-        # Browsers send Origin with every POST, and only a POST changes anything.
-        if "origin" in headers:
-            raise RequestError(403, "web pages may not control a link; send the request without an Origin header")
-        try:
-            host = urlsplit(f"//{headers.get('host', '')}").hostname or ""
-        except ValueError:
-            raise RequestError(400, "the Host header is not of the form host:port") from None
-        # A page whose own name resolves to this machine (DNS rebinding) could otherwise read the status.
-        if host not in self._host_names and not is_ip(host):
-            raise RequestError(
-                403, f"the host {host!r} is not allowed; use an IP address, or add it to --host-whitelist"
-            )
+        header = dict(reversed(request.headers)).get
+        host = host_name(header)
+        match self._guard.objection(request.method, header, is_strict=True):
+            case Objection.FOREIGN_ORIGIN:
+                raise RequestError(403, "web pages may not control a link; send the request without an Origin header")
+            case Objection.UNKNOWN_HOST:
+                raise RequestError(
+                    403, f"the host {host!r} is not allowed; use an IP address, or add it to --host-whitelist"
+                )
         return host
 
     def _choose(self, numbers: Sequence[str]) -> list[Listener]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import os
 import shutil
 import urllib.parse
 from typing import Any, Final
@@ -14,6 +15,18 @@ from tests.support.waiting import WaitTimeoutError, wait_until
 
 NEEDED: Final = "it needs Chromium with its driver (Debian's chromium-driver) and `pip install --group browser`"
 
+_FLAGS: Final = (
+    "--headless=new",
+    "--disable-gpu",
+    "--disable-quic",
+    "--no-first-run",
+    "--no-proxy-server",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+    # Every name below .test is this machine, and no other is looked up.
+    "--host-resolver-rules=MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.*",
+)
 _HAS_ROUTED: Final = """
     if (!document.querySelector('footer')?.hasChildNodes()) return false;
     if (!('routedTo' in window)) {
@@ -36,16 +49,18 @@ class Browser:
         from selenium.webdriver.chrome.service import Service
 
         options = webdriver.ChromeOptions()
-        # No sandbox: tests may run as root, and open only pages of their own members.
-        for each in ("--headless=new", "--no-sandbox", "--disable-gpu", f"--window-size={width},{height}"):
+        for each in (*_FLAGS, f"--window-size={width},{height}"):
             options.add_argument(each)
+        if os.geteuid() == 0:  # Chromium has no sandbox for root
+            options.add_argument("--no-sandbox")
+        options.accept_insecure_certs = True  # those of the tests' own CAs
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
         self.driver: Any = webdriver.Chrome(options=options, service=Service(shutil.which("chromedriver")))
         self.driver.set_script_timeout(240)  # on a busy machine, a large page may block scripts for more than 30 s
         self._size = width, height
 
-    def open(self, endpoint: str, fragment: str = "#/") -> None:
-        url = f"http://{endpoint}/console"
+    def open(self, endpoint: str, fragment: str = "#/", *, scheme: str = "http") -> None:
+        url = f"{scheme}://{endpoint}/console"
         if self.driver.current_url.startswith(url):
             self.driver.get("about:blank")  # a new fragment alone would not load the page again
         self.driver.get(f"{url}{fragment}")

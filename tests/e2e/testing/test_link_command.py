@@ -134,7 +134,7 @@ def test_reset_discards_a_held_write(link):
         ("POST /heal", {"headers": {"Origin": "null"}}, 403, "web pages may not"),
         ("POST /cut", {"headers": {"Host": "127.0.0.1.page.example"}}, 403, "--host-whitelist"),
         ("GET /status", {"headers": {"Host": "page.example:2470"}}, 403, "--host-whitelist"),
-        ("POST /cut", {"headers": {"Host": "["}}, 400, "Host header"),
+        ("POST /cut", {"headers": {"Host": "["}}, 403, "--host-whitelist"),
     ],
 )
 def test_a_bad_request_changes_nothing(link, line, options, code, message):

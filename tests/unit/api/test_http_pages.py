@@ -1,4 +1,4 @@
-"""The HTTP pages on a node that can be made to fail: probes (10.3, 10.4), host check (H-09), CORS (H-10), the rest."""
+"""The HTTP pages on a node that can be made to fail: probes (10.3, 10.4), CORS (H-10), the rest."""
 
 import json
 import re
@@ -7,15 +7,16 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from raftkv.api.http.router import Guard, Pages, health_pages
+from raftkv.api.http.router import Pages, health_pages
 from raftkv.raft import PeerStatus, ProgressState, Role
 from raftkv.rpc.http_exchange import HttpExchange
+from raftkv.rpc.http_guard import Guard
 from raftkv.server.conditions import Condition, Conditions
 from raftkv.server.errors import RequestTimedOut
 from raftkv.state.apply import CORRUPT, NOSPACE
 from tests.support.fakes import FakeLoop
 
-ALL = Guard(("*",), ("*",))
+ALL = Guard(origins=("*",))
 
 
 class HealthNode:
@@ -244,39 +245,6 @@ def test_probes_have_no_version() -> None:
     assert fetch(HealthNode(), "/version", probe=True)[0].status == 404
 
 
-@pytest.mark.parametrize(
-    ("host", "status"),
-    [
-        ("kv.example", 200),
-        ("KV.Example:2379", 200),
-        ("[::1]:2379", 200),
-        ("[::1]", 200),
-        ("evil.example", 421),
-        ("kv.example.evil.example", 421),
-        ("", 421),
-    ],
-)
-def test_host_check(host: str, status: int) -> None:
-    """H-09."""
-    guard = Guard(("kv.example", "::1"), ("*",))
-    [response] = fetch(HealthNode(), "/version", guard=guard, host=host)
-    assert response.status == status
-    if status == 421:
-        assert response.headers["content-type"].startswith("text/plain")
-        assert b"--host-whitelist" in response.body
-        assert "access-control-allow-origin" not in response.headers
-
-
-def test_host_check_comes_before_options() -> None:
-    guard = Guard(("kv.example",), ("*",))
-    assert fetch(HealthNode(), "/version", "OPTIONS", guard, host="evil.example")[0].status == 421
-
-
-def test_probes_have_no_host_check() -> None:
-    guard = Guard(("kv.example",), ("*",))
-    assert fetch(HealthNode(), "/livez", guard=guard, probe=True, host="127.0.0.1")[0].status == 200
-
-
 CORS = {
     "access-control-allow-methods": "POST, GET, OPTIONS, PUT, DELETE",
     "access-control-allow-headers": "accept, content-type, authorization",
@@ -295,12 +263,12 @@ def test_every_origin() -> None:
 
 
 def test_named_origins() -> None:
-    guard = Guard(("*",), ("https://ui.example",))
+    guard = Guard(origins=("https://ui.example",))
     [allowed] = fetch(HealthNode(), "/version", guard=guard, origin="https://ui.example")
     assert cors_headers(allowed) == CORS | {"access-control-allow-origin": "https://ui.example"}
-    [other] = fetch(HealthNode(), "/version", guard=guard, origin="https://evil.example")
+    [own] = fetch(HealthNode(), "/version", guard=guard, origin="http://localhost:2379", host="localhost:2379")
     [none] = fetch(HealthNode(), "/version", guard=guard)
-    for response in (other, none):
+    for response in (own, none):
         assert (response.status, cors_headers(response)) == (200, {})
 
 
@@ -355,11 +323,6 @@ def test_console_can_be_disabled() -> None:
     assert json.loads(fetch(node, "/console/settings.json")[0].body) == {"may_write": True, "has_gateway": True}
 
 
-def test_the_console_is_for_known_hosts_only() -> None:
-    guard = Guard(("good.example",), ())
-    assert fetch(HealthNode(), "/console", guard=guard, host="bad.example")[0].status == 421
-
-
 class Gateway:
     def __init__(self) -> None:
         self.requests: list[tuple[str, Any]] = []
@@ -368,8 +331,8 @@ class Gateway:
         self.requests.append((exchange.target, dict(headers)))
 
 
-def pages_of(node: Any, guard: Guard = ALL) -> Pages:
-    return Pages(node, guard, {})
+def pages_of(node: Any) -> Pages:
+    return Pages(node, ALL, {})
 
 
 def request(
@@ -400,43 +363,13 @@ def test_the_gateway_serves_its_paths_if_it_is_enabled(target: str) -> None:
     assert status == 404
 
 
-def test_the_gateway_is_guarded() -> None:
-    """H-09, H-10."""
+def test_a_preflight_does_not_reach_the_gateway() -> None:
+    """H-10."""
     gateway: Any = Gateway()
-    pages = pages_of(HealthNode(), Guard(("good.example",), ("*",)))
-    [(status, _, _)] = request(pages, "/v3/kv/put", gateway=gateway, host="evil.example")
-    assert status == 421
-    [(status, headers, body)] = request(pages, "/v3/kv/put", "OPTIONS", gateway=gateway, host="good.example")
+    [(status, headers, body)] = request(pages_of(HealthNode()), "/v3/kv/put", "OPTIONS", gateway=gateway)
     assert (status, body) == (200, b"")
     assert dict(headers)["access-control-allow-methods"] == "POST, GET, OPTIONS, PUT, DELETE"
     assert gateway.requests == []
-
-
-@pytest.mark.parametrize(
-    ("origin", "status"),
-    [
-        ("http://127.0.0.1:8000", 0),
-        ("http://127.0.0.1:2379", 0),
-        (None, 0),
-        ("http://127.0.0.1:9000", 403),
-        ("null", 403),
-    ],
-    ids=["named", "own", "no browser", "other", "file"],
-)
-def test_websocket_origin_check(origin: str | None, status: int) -> None:
-    """Browsers do not enforce CORS for WebSockets."""
-    gateway: Any = Gateway()
-    pages = pages_of(HealthNode(), Guard(("*",), ("http://127.0.0.1:8000",)))
-    headers = [("host", "127.0.0.1:2379")] + ([("origin", origin)] if origin is not None else [])
-    responses: list[Any] = []
-    pages.handle(
-        HttpExchange(
-            "GET", "/v3/watch", headers, b"", "", None, lambda *response: responses.append(response), None, True
-        ),
-        gateway,
-    )
-    assert [response[0] for response in responses] == ([status] if status else [])
-    assert len(gateway.requests) == (not status)
 
 
 def test_debug_vars_shows_raft_status() -> None:

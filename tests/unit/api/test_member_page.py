@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 
 from raftkv.api.http import member_page
-from raftkv.api.http.router import Guard, Pages
+from raftkv.api.http.router import Pages
 from raftkv.raft import ConfState, PeerStatus, ProgressState, Role, Status
 from raftkv.rpc.http_exchange import HttpExchange
+from raftkv.rpc.http_guard import Guard
 from raftkv.server.conditions import Conditions
 from raftkv.server.repair.history import History, Repair
 from raftkv.state.apply import CORRUPT
@@ -90,7 +91,7 @@ def node(**status: Any) -> Any:
     )
 
 
-def fetch(node: Any, method: str = "GET", guard: Guard | None = None, probe: bool = False) -> tuple[int, Any]:
+def fetch(node: Any, method: str = "GET", probe: bool = False) -> tuple[int, Any]:
     responses: list[tuple[int, Any]] = []
     exchange = HttpExchange(
         method,
@@ -101,7 +102,7 @@ def fetch(node: Any, method: str = "GET", guard: Guard | None = None, probe: boo
         None,
         lambda status, headers, body: responses.append((status, (dict(headers), body))),
     )
-    pages = Pages(node, guard or Guard(("*",), ()), {})
+    pages = Pages(node, Guard(), {})
     (pages.handle_probe if probe else pages.handle)(exchange)
     [(status, (headers, body))] = responses
     if status == 200:
@@ -208,11 +209,9 @@ def test_a_link_that_has_not_measured_yet() -> None:
     assert (peer["rtt_s"], peer["mean_rtt_s"]) == (None, None)
 
 
-def test_host_check_and_methods() -> None:
-    """H-08, H-09: as for the other pages."""
-    strict = Guard(("kv.example",), ())
-    assert fetch(node(), guard=strict)[0] == 421
-    assert fetch(node(), guard=strict, probe=True)[0] == 200
+def test_it_is_on_the_metrics_urls_and_read_only() -> None:
+    """H-08: as the other pages."""
+    assert fetch(node(), probe=True)[0] == 200
     assert fetch(node(), method="POST")[0] == 405
 
 

@@ -45,7 +45,7 @@ def test_defaults_are_valid() -> None:
     assert config.election_ticks == 10
     assert config.request_timeout_s == 7.0
     assert config.max_recv_bytes == 2 * 2**20
-    assert config.cors == config.host_whitelist == {"*"}
+    assert config.cors == config.host_whitelist == frozenset()
     assert [str(url) for url in config.initial_cluster["default"]] == ["http://localhost:2380"]
     assert notices(config) == []
 

@@ -28,7 +28,7 @@ _POLICY: Final = (
 _SECURITY_HEADERS: Final = [
     ("content-security-policy", _POLICY),
     ("x-content-type-options", "nosniff"),
-    ("referrer-policy", "no-referrer"),
+    ("referrer-policy", "same-origin"),  # with no-referrer, some browsers send the Origin null
     ("cache-control", "no-cache"),
 ]
 
