@@ -84,10 +84,6 @@ def salvage_one(gaps: Gaps, stores: Sequence[Gaps], log: Log, store_dir: Path, *
                     losses = losses._replace(entries=1)
             backend.reserve(_RESERVE_BYTES)
             meta = backend.tables.meta
-            is_auth_unknown = "meta" in gaps.incomplete_tables and Meta.AUTH_ENABLED not in gaps.tables["meta"]
-            if is_auth_unknown and b"root" in gaps.tables["auth_users"]:
-                meta.put(backend.begin_write(), Meta.AUTH_ENABLED, b"\x01")
-                losses.problems.append("it is unknown whether authentication was enabled, so it is enabled now")
             if losses.history_before <= store.compacted_revision:
                 losses = losses._replace(history_before=0)
             elif losses.history_before > gaps.number(Meta.LOST_BEFORE):

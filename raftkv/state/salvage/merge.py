@@ -16,7 +16,7 @@ from raftkv.state.apply.offline import load_applier
 from raftkv.state.mvcc import Store, Writer
 from raftkv.state.mvcc.codec import KeyState
 from raftkv.state.salvage.choice import salvage_one
-from raftkv.storage.backend import Backend, Meta
+from raftkv.storage.backend import Backend
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -176,8 +176,3 @@ class _Merger:
                     table.put(backend.begin_write(), key, value)
                     text = "is from another source, and may have been changed or deleted since"
                     self._problems.append(f"the {_ACCOUNTS[name]} {key.decode(errors='replace')!r} {text}")
-        is_enabled = donor.tables.meta.get(donor.read(), Meta.AUTH_ENABLED)
-        if "meta" in self._incomplete and is_enabled and not backend.tables.meta.get(backend.read(), Meta.AUTH_ENABLED):
-            backend.reserve_batch(0, PAGES_PER_REQUEST)
-            backend.tables.meta.put(backend.begin_write(), Meta.AUTH_ENABLED, is_enabled)
-            self._problems.append("it is unknown whether authentication was enabled, so it is enabled now")

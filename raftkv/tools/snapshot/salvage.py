@@ -23,6 +23,7 @@ from raftkv.tools.snapshot.save import save_store
 
 if TYPE_CHECKING:
     from raftkv.state.apply import StateMachines
+    from raftkv.state.salvage.logs import Log
     from raftkv.storage.backend.snapshot.snapshot_file import Progress
 
 _PASSES: Final = 3
@@ -67,6 +68,11 @@ def salvage_snapshot(
             if each.has_diverged and salvaged.source in each.stores:
                 losses.problems.append(f"{each.path} had diverged from its cluster, so values may be wrong")
     with closing(Backend.open(salvaged.store_dir)) as backend:
+        if not disable_auth and _may_have_lost_auth(backend, salvaged.source, stores, log, losses):
+            backend.reserve(_RESERVE_BYTES)
+            backend.tables.meta.put(backend.begin_write(), Meta.AUTH_ENABLED, b"\x01")
+            backend.commit()
+            losses.problems.append("it is unknown whether authentication was enabled, so it is enabled now")
         applier = load_applier(backend, Store(backend.tables))
         state = applier.machines
         is_auth_removed = disable_auth and backend.tables.meta.get(backend.read(), Meta.AUTH_ENABLED)
@@ -81,6 +87,19 @@ def salvage_snapshot(
             losses.problems.append("the source has a format without checksums, so only its structure was verified")
         save_store(backend, path)
         return Report(state.store.current_revision, state.store.live_keys, losses)
+
+
+def _may_have_lost_auth(result: Backend, source: Gaps, stores: Sequence[Gaps], log: Log, losses: Losses) -> bool:
+    """Whether authentication is off in the result, but may have been on in the cluster. `source`: the result's base."""
+    txn, tables = result.read(), result.tables
+    if tables.meta.get(txn, Meta.AUTH_ENABLED):
+        return False
+    is_setting_lost = "meta" in source.incomplete_tables and Meta.AUTH_ENABLED not in source.tables["meta"]
+    if not (is_setting_lost or losses.entries or log.is_end_lost):
+        return False
+    # Authentication needs the user root, so a cluster that never had one stays open.
+    may_have_root = "auth_users" in source.incomplete_tables or tables.auth_users.get(txn, ROOT.encode()) is not None
+    return may_have_root or any(ROOT.encode() in each.tables["auth_users"] for each in stores)
 
 
 def _show_progress(stores: Sequence[Gaps], progress: Progress) -> None:

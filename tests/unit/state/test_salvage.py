@@ -23,7 +23,7 @@ from raftkv.storage.backend import Backend, Meta
 from raftkv.storage.backend.integrity.remains import remains_of_file
 from raftkv.version import QUOTAS_VERSION
 from tests.support.salvage import flip
-from tests.unit.state.apply.auth_requests import add_user, enable_auth
+from tests.unit.state.apply.auth_requests import add_user
 from tests.unit.state.apply.support import (
     TERM,
     Machine,
@@ -113,14 +113,6 @@ def test_a_lost_value_under_a_quota_is_reported_even_if_overwritten(machine: Mac
     losses = salvaged(machine, tmp_path, log_of(3, put(b"a")), b"first value").losses
     assert losses.keys == []
     assert losses.problems == ["some requests in the WAL depend on a lost value, so revisions may have changed"]
-
-
-def test_authentication_stays_enabled_if_its_record_is_lost(machine: Machine, tmp_path: Path) -> None:
-    enable_auth(machine)
-    result = salvaged(machine, tmp_path, NO_LOG, Meta.AUTH_ENABLED)
-    assert "so it is enabled now" in result.losses.problems[-1]
-    with closing(Backend.open(result.store_dir)) as backend:
-        assert backend.tables.meta.get(backend.read(), Meta.AUTH_ENABLED) == b"\x01"
 
 
 def test_a_lost_applied_index_is_reported(machine: Machine, tmp_path: Path) -> None:

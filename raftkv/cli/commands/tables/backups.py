@@ -326,7 +326,7 @@ SALVAGE: Final = Command(
         Flag("snapshot", "write a snapshot, to restore all members of a cluster from", TEXT, metavar="FILE"),
         *RESTORE_FLAGS,
         Flag("source-wal-dir", "the --wal-dir of each data directory, if they have one", REPEATED, metavar="DIR"),
-        Flag("disable-auth", "turn authentication off in the result, if the user root is lost"),
+        Flag("disable-auth", "turn authentication off in the result, as when the user root is lost"),
         OUTPUT,
     ),
     """Use it when no member can repair itself. Each SOURCE is the data directory of a stopped member or a snapshot, all

@@ -573,3 +573,56 @@ async def test_a_disk_error_during_salvage_keeps_the_store(
         await Startup(settings(data_dir, "--auto-repair-timeout=0s")).open(crashed=True)
     assert ("second copy of the store" in raised.value.hint) == is_full
     assert files_of(store_file(data_dir).parent) == before
+
+
+def add_root(writer: Writer, *, enables: bool) -> None:
+    writer.write(
+        (Kind.USER_ADD, rpc_pb2.AuthUserAddRequest(name="root", hashedPassword="Uk9PVC1IQVNI").SerializeToString()),
+        (Kind.USER_GRANT_ROLE, rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root").SerializeToString()),
+    )
+    if enables:
+        writer.write((Kind.AUTH_ENABLE, b""))
+    assert writer.member.applier.machines.auth.enabled == enables
+
+
+def is_protected(work: Path, *sources: Path) -> bool:
+    """For sources that do not show that authentication was on."""
+    problems = salvaged(work, *sources)[1].losses.problems
+    with closing(boot(settings(work / "new"))) as member:
+        is_enabled = member.applier.machines.auth.enabled
+    assert any("so it is enabled now" in each for each in problems) == is_enabled
+    return is_enabled
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("lost", [(Meta.AUTH_ENABLED,), (Meta.AUTH_ENABLED, b"ROOT-HASH")], ids=["setting", "and root"])
+def test_a_lost_record_does_not_turn_authentication_off(writer: Writer, tmp_path: Path, lost: tuple[bytes]) -> None:
+    add_root(writer, enables=True)
+    writer.member.close()
+    save_offline(writer.data_dir, None, snapshot := tmp_path / "snapshot.db")
+    for marker in lost:
+        zero_pages(snapshot, marker)
+    assert is_protected(tmp_path, snapshot)
+
+
+@pytest.mark.slow
+def test_a_lost_entry_does_not_turn_authentication_off(writer: Writer, tmp_path: Path) -> None:
+    add_root(writer, enables=False)
+    writer.checkpoint()
+    writer.write(put(b"beside", b"THE-LOST-ENTRY"), (Kind.AUTH_ENABLE, b""))
+    writer.write((Kind.CLUSTER_VERSION, PROTOCOL_VERSION.encode()))
+    writer.write((Kind.CLUSTER_VERSION, PROTOCOL_VERSION.encode()))
+    writer.crash(data_dir := tmp_path / "data")
+    flip(wal_file(data_dir), b"THE-LOST-ENTRY")
+    assert is_protected(tmp_path, data_dir)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("has_root", "lost"), [(True, b"NEW-A"), (False, Meta.CONSISTENT_INDEX)])
+def test_a_cluster_that_was_open_stays_open(writer: Writer, tmp_path: Path, has_root: bool, lost: bytes) -> None:
+    if has_root:
+        add_root(writer, enables=False)
+    writer.member.close()
+    save_offline(writer.data_dir, None, snapshot := tmp_path / "snapshot.db")
+    zero_pages(snapshot, lost)
+    assert not is_protected(tmp_path, snapshot)
