@@ -6,6 +6,7 @@ import asyncio
 import os
 import signal
 import sys
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from raftkv.cli.commands.other_cluster import new_prefix_of, other_client_arguments
@@ -20,6 +21,7 @@ from raftkv.tools.migrate import summary
 from raftkv.tools.migrate.errors import RESUME_HINT, first_of
 from raftkv.tools.migrate.migration import Migration, Options
 from raftkv.tools.migrate.progress import Progress
+from raftkv.tools.migrate.protection import require_protected_target
 from raftkv.tools.migrate.side import Side
 
 if TYPE_CHECKING:
@@ -37,17 +39,19 @@ def import_cluster(session: Session) -> int:
         raise CommandError("--max-txn-ops must be 2 or more: one change, and the journal", code=EXIT_BAD_ARGUMENTS)
     prefix = os.fsencode(session.flag("prefix"))
     new_prefix = new_prefix_of(session)
+    verify = not session.flag("from-insecure-skip-tls-verify")
+    password = _from_password(session)
+    from_arguments = other_client_arguments(session, "from", session.flag("from"), password, verify=verify)
+    to_arguments = client_arguments(session.args, session.endpoints, _login(session))
+    check = partial(require_protected_target, from_arguments, to_arguments)
     options = Options(
         replaces=session.flag("replace"),
         until_synced=session.flag("until-synced"),
         copies_users=session.flag("users"),
         max_operations=session.flag("max-txn-ops"),
         is_interactive=sys.stdin.isatty(),
+        check_protection=None if session.flag("allow-unprotected") else check,
     )
-    verify = not session.flag("from-insecure-skip-tls-verify")
-    password = _from_password(session)
-    from_arguments = other_client_arguments(session, "from", session.flag("from"), password, verify=verify)
-    to_arguments = client_arguments(session.args, session.endpoints, _login(session))
     with failing_on_closed_output(RESUME_HINT):
         return asyncio.run(_run(session, from_arguments, to_arguments, prefix, new_prefix, options))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -11,11 +12,13 @@ from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
 from raftkv.cli.commands.other_cluster import new_prefix_of, other_client_arguments
+from raftkv.cli.framework.connection import client_arguments
 from raftkv.cli.framework.failures import EXIT_BAD_ARGUMENTS, CommandError, failing_on_closed_output
 from raftkv.cli.framework.outages import outlasting
 from raftkv.cli.framework.signals import exit_on_interrupt, propagating_thread_errors, start_thread
 from raftkv.client import Client, Op
 from raftkv.client._interval import after_prefix
+from raftkv.tools.migrate.protection import require_protected_target
 
 if TYPE_CHECKING:
     from raftkv.cli.framework.session import Session
@@ -125,11 +128,16 @@ class _Copy:
 
 
 def _destination(session: Session, address: str) -> Client:
-    """Raises CommandError."""
+    """A client of a cluster that may get the keys. Raises CommandError, StartError and EtcdError."""
     if "://" not in address and not session.flag("dest-insecure-transport"):
         address = f"https://{address}"
     arguments = other_client_arguments(session, "dest", [address], session.flag("dest-password") or None)
+    arguments |= {"connect_timeout": session.flag("dial-timeout") or None, "wait_for_ready": True}
     try:
-        return Client(**arguments, connect_timeout=session.flag("dial-timeout") or None, wait_for_ready=True)
+        destination = Client(**arguments)
     except ValueError as error:
         raise CommandError(f"the destination: {error}", code=EXIT_BAD_ARGUMENTS) from None
+    if not session.flag("allow-unprotected"):
+        source = client_arguments(session.args, session.client.endpoints, session.login) | {"wait_for_ready": True}
+        asyncio.run(require_protected_target(source, arguments))
+    return destination

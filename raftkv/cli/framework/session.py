@@ -65,10 +65,10 @@ class Session:
 
     def client_of(self, *endpoints: str, waits: bool = True) -> Client:
         """A client for these members only. `waits`: for one to serve, as etcdctl does. Raises CommandError."""
-        return connect(self.args, endpoints, self._login, waits=waits)
+        return connect(self.args, endpoints, self.login, waits=waits)
 
     @cached_property
-    def _login(self) -> Login:
+    def login(self) -> Login:
         return login_of(self.args)
 
     def call(self, method: Method[R], request: Message) -> R:

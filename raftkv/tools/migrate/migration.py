@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftkv.client import Compacted
@@ -51,6 +51,8 @@ class Options(NamedTuple):
     max_operations: int = MAX_OPERATIONS
     is_interactive: bool = False
     """Standard input is a terminal, so the user can press Enter."""
+    check_protection: Callable[[], Awaitable[None]] | None = None
+    """Runs once both clusters have responded, and before any write."""
 
 
 class Result(NamedTuple):
@@ -93,9 +95,15 @@ class Migration:
         """Set by the caller when it is time to switch over."""
 
     async def run(self) -> Result:
-        """Raises ImportFailed and EtcdError."""
+        """Raises StartError and EtcdError."""
         self._source_info = await begin(
-            self._source, self._target, self._journal, self._leases, self._notify, replaces=self._options.replaces
+            self._source,
+            self._target,
+            self._journal,
+            self._leases,
+            self._notify,
+            replaces=self._options.replaces,
+            check_protection=self._options.check_protection,
         )
         async with asyncio.TaskGroup() as group:
             lease_task = group.create_task(self._leases.maintain())

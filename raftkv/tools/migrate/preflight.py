@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
 from raftkv.display.escape import visible_line
@@ -23,14 +23,23 @@ _MIN_JUMP: Final = 1_000_000_000
 
 
 async def begin(
-    source: Side, target: Side, journal: Journal, leases: Leases, notify: Callable[[str], None], *, replaces: bool
+    source: Side,
+    target: Side,
+    journal: Journal,
+    leases: Leases,
+    notify: Callable[[str], None],
+    *,
+    replaces: bool,
+    check_protection: Callable[[], Awaitable[None]] | None,
 ) -> ClusterInfo:
     """Resume an earlier import, or start a new one. `replaces`: existing keys in the target may be deleted.
 
-    Returns information about the source. Raises ImportFailed."""
+    Returns information about the source. Raises StartError."""
     of_source = await checks.cluster_info(source)
     of_target = await checks.cluster_info(target)
     await checks.reject_same_cluster(source, target, of_source, of_target)
+    if check_protection is not None:
+        await check_protection()
     newest = await source.newest()
     state = await _earlier(journal, of_source, source.prefix, newest, replaces=replaces)
     await checks.check_target(target, target.prefix or b"a")

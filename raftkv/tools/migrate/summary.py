@@ -80,11 +80,11 @@ def _about_users(result: Result) -> Iterator[str]:
     if not result.new_users:
         yield "- Users: the target has all of these names already, and they were not changed."
         return
-    yield "- Passwords: the API does not expose them. Set new ones, and turn on authentication:"
+    yield "- Passwords: the API does not expose them. Set new ones:"
     for user in result.new_users:
         yield f"    raftkv user passwd {_shown(user.encode())}"
     if accounts.has_auth:
-        yield "    raftkv auth enable"
+        yield "  Unless authentication is on in the target already: raftkv auth enable"
 
 
 def _shown(word: bytes) -> str:

@@ -176,7 +176,7 @@ def test_permissions_and_passwords(
     assert content(target) == {}
 
     environ = {"RAFTKV_FROM_PASSWORD": "ann-secret"}
-    code, text = run_import(*flags, "--from-user", "ann", "--prefix=jobs/", environ=environ)
+    code, text = run_import(*flags, "--from-user", "ann", "--prefix=jobs/", "--allow-unprotected", environ=environ)
     assert code == 0, text
     assert "ann-secret" not in text
     assert content(target) == {b"jobs/1": (b"1", 0)}

@@ -182,6 +182,7 @@ DOWNGRADE: Final = Group(
         Command("cancel", "", "Cancel a downgrade in progress", "maintenance:cancel_downgrade", formats=WITHOUT_FIELDS),
     ),
 )
+_ALLOW_UNPROTECTED: Final = Flag("allow-unprotected", "copy keys that need credentials to a cluster that needs none")
 MAKE_MIRROR: Final = Command(
     "make-mirror",
     "ADDRESS",
@@ -193,6 +194,7 @@ MAKE_MIRROR: Final = Command(
         Flag("no-dest-prefix", "strip --prefix at the destination"),
         Flag("rev", "copy only the changes from this revision on", NUMBER),
         Flag("max-txn-ops", "maximum operations per transaction (128)", NUMBER, default=128),
+        _ALLOW_UNPROTECTED,
         Flag("dest-user", "user at the destination", TEXT, metavar="NAME[:PASSWORD]"),
         Flag("dest-password", "password of --dest-user", TEXT),
         Flag("dest-cacert", "CA certificates to verify the destination with", TEXT, metavar="FILE"),
@@ -212,6 +214,7 @@ IMPORT: Final = Command(
         Flag("until-synced", "exit as soon as both clusters are in sync"),
         Flag("replace", "delete the target's existing keys"),
         Flag("users", "also create the users and roles, with new passwords"),
+        _ALLOW_UNPROTECTED,
         Flag("prefix", "copy only keys with this prefix", TEXT, completes="key"),
         Flag("dest-prefix", "replace --prefix with this at the destination", TEXT),
         Flag("no-dest-prefix", "strip --prefix at the destination"),
