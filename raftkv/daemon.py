@@ -24,7 +24,7 @@ from raftkv.api.client_ports import ClientPorts
 from raftkv.api.gateway.gateway import Gateway
 from raftkv.api.gateway.requests import RequestParser
 from raftkv.api.http.metrics_page import MetricsPage
-from raftkv.api.http.router import Guard, Pages, health_pages
+from raftkv.api.http.router import Pages, health_pages
 from raftkv.api.registry_counts import new_registry_counts
 from raftkv.api.services import Services
 from raftkv.api.starting import Starting
@@ -121,11 +121,12 @@ async def _run(config: Config) -> int:
     node.lifecycle.spawn(watch_files(tls))
     server = opener.server
     server.scheduler = node.scheduler
+    server.entrance.needs_login = lambda: node.auth.enabled
     for sender in senders:
         node.on_tick(sender.on_tick)
     health, registry = health_pages(node), new_registry_counts(partial(has_entries, node.store, node.backend.read))
     metrics = MetricsPage(node, server, health, registry, recorder)
-    pages = Pages(node, Guard(config.host_whitelist, config.cors), {**health.pages(), MetricsPage.PATH: metrics.serve})
+    pages = Pages(node, server.entrance.guard, {**health.pages(), MetricsPage.PATH: metrics.serve})
     services = Services(node, registry, metrics.excerpt, recorder, tracer)
     readiness = Readiness(loop.time(), config.election_timeout_ms / 1000, lambda: node.leader_id)
     node.on_tick(readiness.on_tick)

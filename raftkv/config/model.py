@@ -200,9 +200,9 @@ class Config:
     enable_grpc_gateway: bool
     enable_grpc_reflection: bool
     cors: frozenset[str]
-    """Allowed origins; {"*"} allows all."""
+    """Origins that are allowed besides the member's own; "*" allows all."""
     host_whitelist: frozenset[str]
-    """Allowed Host names; {"*"} allows all."""
+    """Host names that are allowed besides the member's own; "*" allows all."""
 
     initial_cluster: Mapping[str, tuple[Url, ...]]
     """Member name -> its peer URLs. Empty if discovery finds the members."""
