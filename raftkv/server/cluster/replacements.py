@@ -2,8 +2,8 @@
 
 The steps are those of `raftkv member replace`: `reconfiguration` removes the member and adds a learner, and the learner
 asks for its promotion. The learner's id is derived from the removed one, so the member list alone shows which steps
-remain after a crash. `server/bootstrap/lost_member.py` is the caller. `PeerService` has reached it at the peer URLs that
-it names, so it is no second process with the settings of a member that is down.
+remain after a crash. `server/bootstrap/lost_member.py` is the caller. `PeerService` has reached it at the peer URLs
+that it names, so it is no second process with the settings of a member that is down.
 """
 
 from __future__ import annotations

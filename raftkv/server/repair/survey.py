@@ -30,8 +30,8 @@ VERIFY_TIMEOUT_S: Final = 900.0
 REPLACE: Final = "Replace this member: raftkv member replace"
 _OR_REPLACE: Final = "Otherwise replace this member: raftkv member replace"
 UNPROVEN_HINT: Final = (
-    "Nothing was changed. That member has never met this one, or member/identity is lost. Start this member, so that it "
-    f"can be called back at its peer URL and repairs itself. {_OR_REPLACE}"
+    "Nothing was changed. That member has never met this one, or member/identity is lost. Start this member, so that "
+    f"it can be called back at its peer URL and repairs itself. {_OR_REPLACE}"
 )
 
 

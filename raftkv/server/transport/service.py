@@ -1,7 +1,7 @@
 """The gRPC service on the peer URLs.
 
-It checks the identity of every caller (`callers`), and passes messages and requests to the inbox. A malformed message closes its
-stream and changes nothing.
+It checks the identity of every caller (`callers`), and passes messages and requests to the inbox. A malformed message
+closes its stream and changes nothing.
 """
 
 from __future__ import annotations

@@ -71,8 +71,8 @@ def encode_member_change(
 ) -> ConfChange:
     """The change to propose. Its result is in the `Applied` with this proposer and number.
 
-    operation: MemberChange.ADD, ADD_LEARNER, REMOVE or PROMOTE; the first two need peer URLs, and so does the removal of
-    a lost member that is to be replaced. max_learners: the limit for ADD_LEARNER, or 0 for none.
+    operation: MemberChange.ADD, ADD_LEARNER, REMOVE or PROMOTE; the first two need peer URLs, and so does the removal
+    of a lost member that is to be replaced. max_learners: the limit for ADD_LEARNER, or 0 for none.
     """
     member = peer_pb2.MemberRecord(
         ID=member_id, peerURLs=sorted(peer_urls), isLearner=operation == MemberChange.ADD_LEARNER
