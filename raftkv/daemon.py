@@ -247,7 +247,7 @@ class _Opener:
             await self.server.open_probes(self.starting.handle)
 
     async def _serve_peers(self, service: Service) -> None:
-        await self.server.open_peers(service, self.starting.handle)
+        await self.server.open_peers(service, self.starting.handle_peer)
 
 
 def new_node(config: Config, booted: Booted, signed_tokens: SignedTokens | None, to_peers: Tls | None) -> Node:

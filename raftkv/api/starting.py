@@ -10,7 +10,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from raftkv.api import errors
-from raftkv.api.http.offline import serve_offline
+from raftkv.api.http.offline import serve_offline, serve_unavailable
 from raftkv.api.listeners import PROBE_PATHS
 from raftkv.api.methods import served_rows
 from raftkv.rpc.causes import TEXT_STARTING
@@ -69,6 +69,9 @@ class Starting:
 
     def handle(self, exchange: HttpExchange) -> None:
         serve_offline(self._startup, self.activity, exchange)
+
+    def handle_peer(self, exchange: HttpExchange) -> None:
+        serve_unavailable(self.activity, exchange)
 
     def _reject(self, metadata: Callable[[str], str | None]) -> tuple[Code, str]:
         return errors.not_executed(metadata("user-agent"), f"{TEXT_STARTING}: it is {self.activity}")

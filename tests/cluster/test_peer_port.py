@@ -1,6 +1,8 @@
 """Who may call each method on the peer URLs. test_who_may_call.py has the other ports, and the pages."""
 
 import ast
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import grpc
@@ -10,6 +12,7 @@ import raftkv
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.transport import protocol
 from tests.cluster.peer_calls import call, claim
+from tests.support.patience import PATIENCE_S
 
 ANYBODY, MEMBER, RESTORE_JOB = "anybody", "a member", "the restore Job"
 AT_MEMBER_URL = "the process at a member's peer URL"
@@ -64,6 +67,16 @@ def test_a_stranger_is_served_only_what_is_for_anybody(shared_cluster, method):
             assert response.code() is grpc.StatusCode.UNIMPLEMENTED
         else:
             assert response.details().startswith(protocol.TEXT_UNPROVEN if metadata else protocol.TEXT_PROTOCOL)
+
+
+def test_a_member_without_data_has_no_page_on_its_peer_port(new_cluster):
+    waiting = new_cluster().members[0]
+    waiting.spawn()
+    waiting.wait_logged("this member has no data, waiting")
+    for path in ("/metrics", "/livez", "/members"):
+        with closing(HTTPConnection("127.0.0.1", waiting.peer_port, timeout=PATIENCE_S)) as connection:
+            connection.request("GET", path)
+            assert connection.getresponse().status == 503
 
 
 def test_a_stranger_learns_only_about_the_membership(shared_cluster):

@@ -1,4 +1,7 @@
-"""Who may call each method and route while authentication is on. A new one fails here until it has an entry."""
+"""Who may call each method and route while authentication is on. A new one fails here until it has an entry.
+
+The methods of the peer port are in test_peer_port.py.
+"""
 
 from __future__ import annotations
 
@@ -156,7 +159,8 @@ ROUTES = {f"/v3/{path}": name for name, entry in METHODS.items() for path in ent
 
 PROBES = dict.fromkeys(("/health", "/livez", "/livez/*", "/readyz", "/readyz/*", "/metrics", "/raftkv/member"), ANYONE)
 CLIENT_PAGES = PROBES | dict.fromkeys(("/version", "/debug/vars", "/", "/console", "/console/*"), ANYONE)
-PAGES = {"client": CLIENT_PAGES, "client-http": CLIENT_PAGES, "metrics": PROBES}
+PEER_PAGES = dict.fromkeys(("/members", "/version"), ANYONE)
+PAGES = {"client": CLIENT_PAGES, "client-http": CLIENT_PAGES, "metrics": PROBES, "peer": PEER_PAGES}
 """By port, the paths that serve GET. They cannot identify a caller, so they must show nothing of the store."""
 
 LINK = dict.fromkeys(("/status", "/cut", "/delay", "/drop-responses", "/heal", "/reset"), ANYONE)
@@ -194,7 +198,7 @@ def started(directory: Path, *purposes: str) -> Iterator[Member]:
     urls = [f"--listen-{purpose}-urls=http://127.0.0.1:{port}" for purpose, port in ports.items()]
     server = Server(RAFTKV, directory, [CHEAP_HASHES, "--enable-grpc-reflection", *urls])
     try:
-        member = Member(server.start(), ports | {"client": server.client_port})
+        member = Member(server.start(), ports | {"client": server.client_port, "peer": server.peer_port})
         with member.client(None) as client:
             for user in ("root", USER.name, PERMITTED.name, SECRET_USER):
                 client.auth.add_user(user, "secret")
@@ -325,12 +329,14 @@ def test_a_route(member: Member, split: Member, port: str, path: str) -> None:
 @pytest.mark.parametrize("port", PAGES)
 def test_a_port_serves_no_other_method(member: Member, split: Member, port: str) -> None:
     asked = split if port == "client-http" else member
-    for name in set(_DESCRIPTORS) - set(METHODS if port == "client" else ()):
+    served = {"client": METHODS, "peer": [name for name in _DESCRIPTORS if name.startswith("raftkvpb.Peer/")]}
+    for name in set(_DESCRIPTORS) - set(served.get(port, ())):
         assert over_grpc(asked, name, {}, {}, port)[0] is grpc.StatusCode.UNIMPLEMENTED, name
 
 
-def test_the_metrics_port_has_no_gateway(member: Member) -> None:
-    assert {over_http(member.ports["metrics"], "POST", path, {})[0] for path in ROUTES} == {404}
+@pytest.mark.parametrize("port", ["metrics", "peer"])
+def test_a_port_has_no_gateway(member: Member, port: str) -> None:
+    assert {over_http(member.ports[port], "POST", path, {})[0] for path in ROUTES} == {404}
 
 
 def candidate_pages() -> set[str]:

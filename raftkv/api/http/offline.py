@@ -60,8 +60,13 @@ def serve_offline(startup: Startup, activity: str, exchange: HttpExchange) -> No
         readers |= serving_readers(lambda: False, lambda: False)
         text = "".join(Exposition((each for each in ALL_FAMILIES if each.name in readers), readers).chunks())
         exchange.respond(200, [("content-type", CONTENT_TYPE)], text.encode())
-    else:  # in the form of the gateway's errors, with the code UNAVAILABLE
-        exchange.respond(503, JSON, _json({"code": 14, "message": f"raftkv: this member is {activity}"}))
+    else:
+        serve_unavailable(activity, exchange)
+
+
+def serve_unavailable(activity: str, exchange: HttpExchange) -> None:
+    """In the form of the gateway's errors, with the code UNAVAILABLE."""
+    exchange.respond(503, JSON, _json({"code": 14, "message": f"raftkv: this member is {activity}"}))
 
 
 def _json(value: object) -> bytes:
