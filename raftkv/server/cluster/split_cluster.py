@@ -72,6 +72,8 @@ class SplitCluster:
 
     def on_unknown_caller(self, member_id: int, urls: Sequence[str]) -> None:
         """A member that has this cluster's id, but is not in the member list, has called."""
+        if cluster_id([self._identity.member_id]) != self._identity.cluster_id:
+            return  # nothing can show that a witness is genuine, so only a member that has founded alone heeds one
         # Without a leader this member is no second cluster, but perhaps an outdated one that must catch up.
         if self._raft.core.lead != NOBODY and member_id not in self._asking and len(self._asking) < MAX_MEMBERS:
             self._asking.add(member_id)
@@ -92,10 +94,9 @@ class SplitCluster:
             if isinstance(reply, Reply) and self._knows_other_data(reply.cluster):
                 self._note_witness(member, reply.probe.last_index)
                 views[member.ID] = reply
-        # Nothing can show that a witness is genuine, so no other member lets itself be stopped by one.
-        is_lone_founder = cluster_id([self._identity.member_id]) == self._identity.cluster_id
-        if is_lone_founder and views and self._shows_majority(views) and not self._raft.lifecycle.stopped.done():
-            self._raft.lifecycle.end(DataDirectoryMismatch(self._record()))
+        if views and self._shows_majority(views) and not self._raft.lifecycle.stopped.done():
+            urls = ", ".join(url for each in views for url in self._witnesses[each].member.peerURLs)
+            self._raft.lifecycle.end(DataDirectoryMismatch(f"{self._record()}. That cluster has responded at {urls}"))
 
     def _note_witness(self, member: peer_pb2.MemberRecord, last_index: int) -> None:
         now_s = self._raft.loop.time()

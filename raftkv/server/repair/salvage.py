@@ -239,7 +239,8 @@ class SelfSalvage:
         def on_call(call: Call, message: bytes) -> None:
             if call.metadata(protocol.KEY_CLUSTER) != f"{self._rebuild.ids.cluster_id:x}":
                 call.fail(Code.FAILED_PRECONDITION, protocol.TEXT_OTHER_CLUSTER)
-            elif protocol.callee_of(call) != NOBODY:  # that key is known to the member that it was made for
+            elif protocol.callee_of(call) != NOBODY or protocol.caller_of(call) == NOBODY:
+                # Members present the keys for those ids to others.
                 call.fail(Code.FAILED_PRECONDITION, protocol.TEXT_WRONG_MEMBER)
             else:  # the member list may be corrupt, so any of the saved URLs will do
                 self._callers.check(call, self._peer_urls, partial(on_checked, call, message))

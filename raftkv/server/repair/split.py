@@ -44,5 +44,6 @@ def _hint(config: Config) -> str:
     return (
         f"Save what it has written: raftkv snapshot save split.db {flags}; then move its data away, and start it "
         "while the others run. To keep this side instead, stop the others for good, and delete "
-        f"{MemberPaths(config.data_dir).split}"
+        f"{MemberPaths(config.data_dir).split}. Do that too if there never were others: then a stranger has called the "
+        "peer port, which --peer-client-cert-auth prevents"
     )

@@ -88,5 +88,6 @@ async def test_only_evidence_of_a_majority_stops_a_member_that_has_founded_alone
         running, clock.time = phase, partial(float, second)
         for member_id in running:
             split.on_unknown_caller(member_id, ())
-            await asked.pop()
+            while asked:
+                await asked.pop()
     assert bool(ended) == (stops and founders == (ME,))

@@ -761,6 +761,12 @@ async def test_a_stranger_gets_no_records(three: Three, secret: bytes) -> None:
         await _donated(three, three.follower.identity._replace(secret=secret))
 
 
+async def test_the_key_that_a_member_shows_to_an_unlisted_caller_gets_no_records(three: Three) -> None:
+    """See `SplitCluster`."""
+    with pytest.raises(RpcError, match=protocol.TEXT_WRONG_MEMBER):
+        await _donated(three, three.follower.identity._replace(member_id=0))
+
+
 async def test_a_removed_member_gets_no_records(three: Three) -> None:
     with closing(boot(three.config)) as booted:
         booted.members.remove(booted.backend.begin_write(), three.follower.identity.member_id)
