@@ -295,12 +295,20 @@ class LostMember:
         asked = await asyncio.gather(*(members_at(urls, self._tls) for urls in others.values()))
         results = dict(zip(others, asked, strict=True))
         found = {name: each for name, each in results.items() if not isinstance(each, RpcError)}
+        # Anybody can call. So if a member in the settings has the cluster's data, only callers that it lists count.
+        named = [
+            each for name, each in found.items() if name in config.initial_cluster and self._is_ours(each, founding)
+        ]
+        if named:
+            listed |= {url for view in named for each in view.members for url in each.peerURLs}
+            results = {name: each for name, each in results.items() if listed.issuperset(others[name])}
+            found = {name: each for name, each in found.items() if name in results}
         other_ids = {
             name: f"{each.cluster_id:x}"
             for name, each in found.items()
             if founding is not None and each.cluster_id != founding.cluster_id
         }
-        ours = {each.cluster_id for each in found.values() if founding is None or self._is_ours(each, founding)}
+        ours = {each.cluster_id for each in found.values() if self._is_ours(each, founding)}
         if len(ours) > 1:
             return _Survey([], None, _NO_VIEW, [_SEVERAL_CLUSTERS], [], other_ids)
         failures = {
@@ -326,22 +334,20 @@ class LostMember:
         ):
             unknown += [f"{name} belongs to a cluster with another --initial-cluster-token" for name in foreign]
         responses = [each for each in found.values() if each.cluster_id in ours]
-        # Anybody can call. So a caller says where the cluster is only if no member in the settings does, and it can
-        # only delay the start of a new cluster of several members.
-        named = [each for name, each in found.items() if name in config.initial_cluster and each.cluster_id in ours]
-        if responses and not named and founding is not None and len(config.initial_cluster) > 1:
+        if not named and founding is not None and len(config.initial_cluster) > 1:  # callers can only delay these
             unknown += [f"{name} {_ONLY_CALLS}" for name, each in found.items() if each.cluster_id in ours]
             responses = []
-        leader = await self._ask_leader(named or responses)
-        view = leader or max(named or responses, key=lambda each: each.committed, default=_NO_VIEW)
+        leader = await self._ask_leader(responses)
+        view = leader or max(responses, key=lambda each: each.committed, default=_NO_VIEW)
         responses += filter(None, [leader])
         return _Survey(responses, leader, view, unknown, [*silent.values()], other_ids)
 
-    def _is_ours(self, view: peer_pb2.MembersResponse, founding: InitialCluster) -> bool:
+    def _is_ours(self, view: peer_pb2.MembersResponse, founding: InitialCluster | None) -> bool:
         """A cluster's id changes with each edit of --initial-cluster, and may at a restore. The token stays, and so
         does a member's id, which is derived from it."""
         return (
-            view.cluster_id == founding.cluster_id
+            founding is None
+            or view.cluster_id == founding.cluster_id
             or view.token_id == token_id(self._config.initial_cluster_token)
             or any(founding.member_id == each.ID for each in view.members)
         )

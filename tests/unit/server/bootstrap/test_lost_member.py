@@ -186,6 +186,9 @@ async def test_a_caller_does_not_lead_it_away_from_the_members_in_its_settings(p
     stranger = peers.responses[UNLISTED] = peers.view(leader=7, committed=99)
     stranger.members.add(ID=7, peerURLs=[UNLISTED])
     assert (await peers.start()).members == peers.founding.members
+    stranger.cluster_id += 1
+    assert (await peers.start()).members == peers.founding.members
+    stranger.cluster_id -= 1
     peers.responses[A] = "connection refused"
     assert 7 in [each.id for each in (await peers.start()).members], "it may be a member that was added later"
     peers.config = replace(peers.config, initial_cluster_state="new")
