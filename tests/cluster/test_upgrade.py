@@ -95,11 +95,12 @@ def test_the_peer_port_is_closed_once_no_member_runs_the_previous_release(
     for member in (first, second):
         _upgrade(cluster, member)
     wait_until("only the old member can be claimed", lambda: is_open_to(last) and not is_open_to(second))
+    last.kill9()
+    wait_until("no member can be claimed", lambda: not is_open_to(last))
+    cluster.restart(last)
+    assert is_open_to(last)
     _upgrade(cluster, last)
     wait_until("no member can be claimed", lambda: not is_open_to(last))
-    last.kill9()
-    _upgrade(cluster, first)
-    assert not is_open_to(last)
 
 
 def test_a_restore_that_the_previous_release_has_served_makes_no_jump_at_the_upgrade(

@@ -35,7 +35,9 @@ Result = TypeVar("Result")
 FindUrls: TypeAlias = Callable[[], Awaitable[Sequence[str]]]
 
 _WITHOUT_KEY: Final = hashlib.sha256(b"").hexdigest()
-"""The digest for a member of 0.7.0 or earlier. It presents no key, so until its upgrade anybody can claim to be it."""
+"""The digest for a member of 0.7.0 or earlier. It presents no key, so anybody can claim to be it while it runs."""
+WITHOUT_KEY_S: Final = 5.0
+"""Such a member is called back again after this long."""
 
 
 def vouch(secret: bytes) -> UnaryHandler:
@@ -63,6 +65,7 @@ class Callers:
         self.changed: Final[Hook[[]]] = Hook()
         self._cluster_id = cluster_id
         self._tls = tls
+        self._without_key_until_s: dict[int, float] = {}
         self._checks: dict[asyncio.Task[str | None], None] = {}
         self._asking: dict[Hashable, asyncio.Task[Any]] = {}
         """Calls to other members in flight. All checks share them, so that a stranger cannot multiply them."""
@@ -72,7 +75,8 @@ class Callers:
     ) -> None:
         """Calls `then` with the reason for rejecting the caller, or None; at once if its key is known, and never if the
         call ends first. `urls`: where the cluster lists the caller. `find_more` is used if they do not lead to it."""
-        if self.digests.get(protocol.caller_of(call)) == _presented(call):
+        caller = protocol.caller_of(call)
+        if self.digests.get(caller) == _presented(call) or self._is_without_key(call):
             then(None)
             return
 
@@ -84,6 +88,10 @@ class Callers:
         check = asyncio.get_running_loop().create_task(self._check(call, urls, find_more))
         self._checks[check] = None
         check.add_done_callback(on_done)
+
+    def _is_without_key(self, call: Call) -> bool:
+        until_s = self._without_key_until_s.get(protocol.caller_of(call))
+        return until_s is not None and _presented(call) == _WITHOUT_KEY and asyncio.get_running_loop().time() < until_s
 
     def forget(self, member_id: int) -> None:
         if self.digests.pop(member_id, None) is not None:
@@ -107,10 +115,14 @@ class Callers:
             is_proven = await self._leads_to_caller(
                 call, [url for url in await find_more() if url not in urls], reasons
             )
+        caller, digest = protocol.caller_of(call), _presented(call)
         if not is_proven:
-            return f"{protocol.TEXT_UNPROVEN}: {'; '.join(reasons) or 'no member list has it'}"
-        if (caller := protocol.caller_of(call)) != NOBODY:  # a process without an id is called back every time
-            self.digests[caller] = _presented(call)
+            upgrade = ". If it runs 0.7.0 or earlier, upgrade it" if digest == _WITHOUT_KEY else ""
+            return f"{protocol.TEXT_UNPROVEN}: {'; '.join(reasons) or 'no member list has it'}{upgrade}"
+        if digest == _WITHOUT_KEY:
+            self._without_key_until_s[caller] = asyncio.get_running_loop().time() + WITHOUT_KEY_S
+        elif caller != NOBODY:  # a process without an id is called back every time
+            self.digests[caller] = digest
             self.changed.emit()
         return None
 

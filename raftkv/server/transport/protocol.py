@@ -76,8 +76,8 @@ TEXT_NOT_LEADER: Final = "not the leader"
 TEXT_NO_DATA: Final = "this member has no data yet"
 
 CHECK_PEER_URL: Final = (
-    "Its peers must reach this member at the peer URL in `raftkv member list`. If two processes have the same name, "
-    "stop one. Otherwise check DNS, firewalls and --listen-peer-urls"
+    "Its peers must reach this member at the peer URL in `raftkv member list`, which `raftkv member update` changes. "
+    "If two processes have the same name, stop one. Otherwise check DNS, firewalls and --listen-peer-urls"
 )
 """What to do after TEXT_UNPROVEN."""
 
