@@ -310,11 +310,13 @@ def _tls_for_peers(context: CheckContext) -> None:
 def _reject_without_tls(context: CheckContext, names: tuple[str, ...], flag: str, advertised: str) -> None:
     plain = join_urls(context.values[flag])
     secure = re.sub(r"\b(http|unix)://", r"\1s://", plain)
+    is_variable = flag in context.given and context.given[flag].origin.endswith(SETTINGS[flag].env)
+    setting = SETTINGS[flag].env if is_variable else f"--{flag}"  # a flag beside its variable is an error
     context.reject_protection(
         context.asking(*names),
         f"no URL in --{flag} uses TLS",
-        f"Set --{flag}={secure}, and change {advertised} too. While others still call without TLS, list both: "
-        f"--{flag}={plain},{secure}",
+        f"Set {setting}={secure}, and change {advertised} too. While others still call without TLS, list both: "
+        f"{setting}={plain},{secure}",
         *names,
         flag,
     )

@@ -92,7 +92,10 @@ def _setting_meant_by(variable: str) -> str:
         return ""
     if name in RETIRED:
         return name.replace("ca-file", "trusted-ca-file")
-    return name if name in SPELLINGS else nearest(name, SPELLINGS, _TYPO_SIMILARITY)
+    meant = name if name in SPELLINGS else nearest(name, SPELLINGS, _TYPO_SIMILARITY)
+    if meant and name not in SPELLINGS and "ca" in name.split("-"):  # the nearest name may be that of another file
+        return "peer-trusted-ca-file" if "peer" in name else "trusted-ca-file"
+    return meant
 
 
 def file_named(text: str) -> str:

@@ -23,8 +23,8 @@ PROTECTIVE: Final = frozenset(
         *PEER_LIMITS,
         *("peer-auto-tls", "peer-client-cert-auth", "peer-trusted-ca-file", "tls-min-version", "cipher-suites"),
         *("discovery-insecure-transport", "discovery-cacert", "discovery-cert", "discovery-key"),
-        *("auth-token-ttl", "bcrypt-cost", "audit-log", "console", "enable-grpc-gateway"),
-        *("rate-limit", "rate-limit-overrides"),
+        *("auth-token", "auth-token-ttl", "bcrypt-cost", "audit-log", "console", "enable-grpc-gateway"),
+        *("host-whitelist", "rate-limit", "rate-limit-overrides"),
     }
 )
 """Settings that can be stricter than their default. The loader has its own rules for root's password."""
@@ -38,6 +38,10 @@ def is_stricter(name: str, value: Any) -> bool:
     match name:
         case "auth-token-ttl":
             return bool(0 < value < default)
+        case "auth-token":
+            return "ttl=" in value
+        case "host-whitelist":
+            return bool(value) and "*" not in value
         case "bcrypt-cost":
             return bool(value > default)
         case "console":

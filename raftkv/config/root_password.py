@@ -15,6 +15,7 @@ FILE_SETTING: Final = "initial-root-password-file"
 FILE_VARIABLE: Final = "ETCD_INITIAL_ROOT_PASSWORD_FILE"
 _VARIABLE: Final = re.compile(r"(RAFTKV|ETCD)_(INITIAL_)?ROOT_PASSWORD(_FILE)?")
 """Ours, those of Bitnami's image, and their mixtures: whoever guesses one must not get an open store."""
+_MISSPELT: Final = re.compile(r"(RAFTKV|ETCD)_\w*ROOT_?P(ASS|WD)\w*")
 _COMPOSE_VARIABLES: Final = "RAFTKV_COMPOSE_VARIABLES"
 """deploy/compose.yaml lists in it the variables that Compose has seen, without their values."""
 _NO: Final = ("false", "no", "0")
@@ -44,6 +45,12 @@ def reject_request_without_password(environ: Mapping[str, str]) -> None:
             "Put the password into a file, and RAFTKV_ROOT_PASSWORD_FILE=/THAT/FILE into deploy/.env. An override of "
             "env_file must keep root-password.env. To run without a login, remove the variable.",
         )
+    for name in sorted(filter(_MISSPELT.fullmatch, environ)):
+        if environ[name] and not _VARIABLE.fullmatch(name):
+            raise ConfigError(
+                f"environment variable {name} asks for a login, but a member does not read it",
+                f"Set {FILE_VARIABLE} or ETCD_ROOT_PASSWORD instead. To run without a login, remove {name}.",
+            )
     if forbids_open_store(environ):
         raise ConfigError(
             "ALLOW_NONE_AUTHENTICATION asks for a login, but no password is set for root",

@@ -29,7 +29,7 @@ def rejection(flags: str = "", **environ: str) -> ConfigError:
 
 def test_every_security_setting_is_classified() -> None:
     others = {
-        *("client-cert-file", "client-key-file", "self-signed-cert-validity", "auth-token"),  # choose no protection
+        *("client-cert-file", "client-key-file", "self-signed-cert-validity"),  # choose no protection
         *("peer-skip-client-san-verification", "tls-max-version"),  # only weaken
         *("listen-curve-preferences", "initial-root-password-file"),  # have their own rules
     }
@@ -122,6 +122,8 @@ def test_settings_that_start(flags: str) -> None:
         ("RAFTKV_CLIENT_CERT_AUTH", "true", "ETCD_CLIENT_CERT_AUTH"),
         ("ETCD_TRUSTED_CA", "ca", "ETCD_TRUSTED_CA_FILE"),
         ("ETCD_CA_FILE", "ca", "ETCD_TRUSTED_CA_FILE"),
+        ("ETCD_CA_CERT_FILE", "ca", "ETCD_TRUSTED_CA_FILE"),
+        ("ETCD_CLIENT_CA_FILE", "ca", "ETCD_TRUSTED_CA_FILE"),
         ("ETCD_PEER_CA_FILE", "ca", "ETCD_PEER_TRUSTED_CA_FILE"),
         ("ETCD_AUDITLOG", "audit", "ETCD_AUDIT_LOG"),
     ],
@@ -133,6 +135,20 @@ def test_a_variable_that_is_not_read(variable: str, value: str, meant: str) -> N
     assert error.hint.startswith(f"Set {meant} instead.")
     ca = {"ETCD_TRUSTED_CA_FILE": "ca"}
     load(flags.split(), ca | {variable: value, meant: value.partition(" ")[0]})
+
+
+@pytest.mark.parametrize(
+    "variable", ["ETCD_ROOT_PASSWD", "ETCD_ROOTPASSWORD", "ETCD_ROOT_PASSWORD_PATH", "ETCD_INITIAL_ROOT_PASSWORD_FLIE"]
+)
+def test_a_misspelt_variable_for_the_password(variable: str) -> None:
+    assert f"environment variable {variable} asks for" in rejection(**{variable: "secret"}).text
+    assert load([], {variable: "secret", "ETCD_ROOT_PASSWORD": "secret"}).root_password is not None
+    load([], {variable: ""})
+
+
+def test_the_way_out_for_a_variable_is_a_variable() -> None:
+    hint = rejection(f"{ADVERTISED} {MUTUAL}", ETCD_LISTEN_CLIENT_URLS=PLAIN).hint
+    assert hint.startswith("Set ETCD_LISTEN_CLIENT_URLS=https://")
 
 
 def test_variables_that_ask_for_nothing_do_not_stop_the_start() -> None:
@@ -169,7 +185,14 @@ def test_tls_settings_of_discovery_turn_on_tls_for_an_address_without_a_scheme(f
 
 @pytest.mark.parametrize(
     ("name", "value"),
-    [("trusted-ca-file", "ca"), ("tls-min-version", "TLS1.3"), ("audit-log", "audit"), ("console", "off")],
+    [
+        ("trusted-ca-file", "ca"),
+        ("tls-min-version", "TLS1.3"),
+        ("audit-log", "audit"),
+        ("console", "off"),
+        ("host-whitelist", "db.example"),
+        ("auth-token", "jwt,sign-method=HS256,priv-key=k,ttl=10s"),
+    ],
 )
 def test_protection_beside_a_configuration_file_must_be_in_the_file(tmp_path, name: str, value: str) -> None:
     file = tmp_path / "etcd.yml"
