@@ -10,7 +10,7 @@ from raftkv.storage.backend.space import volume
 
 
 def advice(caplog: pytest.LogCaptureFixture, *flags: str) -> list[str]:
-    warn_at_start(load(flags, {}), ())
+    warn_at_start(load(flags, {}))
     return [each.kv["advice"] for each in caplog.records]
 
 
