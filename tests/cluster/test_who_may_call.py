@@ -33,9 +33,9 @@ from raftkv.tools.link import control
 from tests.contract.auth import CHEAP_HASHES
 from tests.e2e.testing.support import served_link
 from tests.support.grpc_calls import connect
+from tests.support.health_node import HealthNode
 from tests.support.patience import PATIENCE_S
 from tests.support.processes import RAFTKV, Server, free_port
-from tests.unit.api.test_http_pages import HealthNode
 
 
 class Who(IntEnum):
