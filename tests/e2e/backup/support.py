@@ -51,9 +51,9 @@ class Histories:
         self.server.start()
         self._record(hashes or {})
 
-    def force_new_cluster(self) -> None:
+    def force_new_cluster(self, *flags: str) -> None:
         self.server.kill9()
-        self.server._extra_flags = ("--force-new-cluster",)
+        self.server._extra_flags = ("--force-new-cluster", *flags)
         self.server.start()
         self.server._extra_flags = ()
         self._record(self.hashes[-1])

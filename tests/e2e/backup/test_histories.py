@@ -163,7 +163,8 @@ def test_a_revision_within_a_jump_is_not_restored(raftkv_server, local_backup):
     backup.run_once()
     histories.write(3)
     backup.run_once()
-    histories.force_new_cluster()
+    # The first tick would trim the log before it has a reader, and the backup would then start a new history.
+    histories.force_new_cluster("--heartbeat-interval=10000", "--election-timeout=50000")
     histories.write(1)
     backup.run_once()
     assert backup.restored("--to=4") == (4, histories.hashes[0][4])
