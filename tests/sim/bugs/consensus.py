@@ -210,8 +210,8 @@ def known_directories_ignored() -> Iterator[Replacement]:
         member = directories._members.get(member_id)
         return recognises(directories, member_id, data_id) or (member is not None and not member.data_id)
 
-    def without_met(manager: PeerManager) -> peer_pb2.MembersResponse:
-        response = known_members(manager)
+    def without_met(manager: PeerManager, **options: bool) -> peer_pb2.MembersResponse:
+        response = known_members(manager, **options)
         response.ClearField("met")
         return response
 
