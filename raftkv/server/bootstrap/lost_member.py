@@ -26,7 +26,7 @@ from raftkv.server.bootstrap.lost_member_decision import Decision, Facts, Place,
 from raftkv.server.bootstrap.peer_check import nothing_to_force
 from raftkv.server.checked_file import read_checked, write_checked
 from raftkv.server.transport import protocol
-from raftkv.server.transport.callers import vouch
+from raftkv.server.transport.callers import new_secret, vouch
 from raftkv.server.transport.link import peer_channel
 from raftkv.server.transport.transfers import MAX_MEMBERS
 from raftkv.state.membership import replaces_voter, successor_id, token_id
@@ -99,7 +99,7 @@ class LostMember:
         self._tls = tls
         self._on_wait = on_wait
         self._paths = MemberPaths(config.data_dir)
-        self._secret = protocol.new_secret()
+        self._secret = new_secret()
         self._callers: dict[str, list[str]] = {}
         """The URLs of members that have tried to connect. The cluster may have changed since --initial-cluster."""
         self._called_by_s = math.inf

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from raftkv.server.bootstrap.data_dir import Ids
 from raftkv.server.checked_file import read_checked, write_checked
 from raftkv.server.transport import Callers, Identity
-from raftkv.server.transport.protocol import new_secret
+from raftkv.server.transport.callers import new_secret
 from raftkv.state.membership import Member
 from raftkv.storage.backend import Meta, SchemaError
 from raftkv.storage.backend.integrity import salvage_table

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import secrets
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable, Sequence
 from contextlib import closing
 from functools import partial
@@ -38,6 +39,10 @@ _WITHOUT_KEY: Final = hashlib.sha256(b"").hexdigest()
 """The digest for a member of 0.7.0 or earlier. It presents no key, so anybody can claim to be it while it runs."""
 WITHOUT_KEY_S: Final = 5.0
 """Such a member is called back again after this long."""
+
+
+def new_secret() -> bytes:
+    return secrets.token_bytes(32)
 
 
 def vouch(secret: bytes) -> UnaryHandler:

@@ -19,7 +19,6 @@ not be repaired.
 from __future__ import annotations
 
 import hmac
-import secrets
 from struct import Struct
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
@@ -115,10 +114,6 @@ class Identity(NamedTuple):
             (KEY_URLS, ",".join(urls)),
             (KEY_PROTOCOL, PROTOCOL_VERSION),
         )
-
-
-def new_secret() -> bytes:
-    return secrets.token_bytes(32)
 
 
 def key_for(secret: bytes, caller: int, callee: int) -> str:

@@ -17,7 +17,7 @@ from raftkv.rpc.listener import Listener
 from raftkv.rpc.service import Service, build_routes
 from raftkv.server.repair.threads import run_detached
 from raftkv.server.transport import protocol
-from raftkv.server.transport.callers import vouch
+from raftkv.server.transport.callers import new_secret, vouch
 from raftkv.storage.backend.snapshot.snapshot_file import file_chunks
 from raftkv.tools.http_client import HTTP_ERRORS, HttpClient
 
@@ -46,7 +46,7 @@ class Sender:
         """`url`: the peer URL of pod 0. `endpoints`: client URLs, whose contexts must not be `tls`. `port`: where pod 0
         calls back."""
         self._port = port
-        self._identity = protocol.Identity(0, _JOB_ID, 0, protocol.new_secret())
+        self._identity = protocol.Identity(0, _JOB_ID, 0, new_secret())
         self._url = url
         self._tls = tls
         self._endpoints = endpoints
