@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from raftkv.config.durations import parse_duration
 from raftkv.config.inputs import Inputs
+from raftkv.config.kinds import parse_list
+from raftkv.config.settings import SECOND_NS
 from raftkv.config.tables import SETTINGS
 from raftkv.errors import ConfigError
 
@@ -39,7 +42,7 @@ def is_stricter(name: str, value: Any) -> bool:
         case "auth-token-ttl":
             return bool(0 < value < default)
         case "auth-token":
-            return "ttl=" in value
+            return any(map(_shortens_tokens, parse_list(value)))
         case "host-whitelist":
             return bool(value) and "*" not in value
         case "bcrypt-cost":
@@ -47,6 +50,14 @@ def is_stricter(name: str, value: Any) -> bool:
         case "console":
             return bool(value == "off")
     return bool(value != default)
+
+
+def _shortens_tokens(option: str) -> bool:
+    """For an option of --auth-token."""
+    try:
+        return option.startswith("ttl=") and is_stricter("auth-token-ttl", parse_duration(option[4:]) / SECOND_NS)
+    except ValueError:
+        return False
 
 
 def reject_ignored(inputs: Inputs, name: str, value: Any, origin: str, why: str) -> None:

@@ -207,5 +207,5 @@ def test_protection_beside_a_configuration_file_must_be_in_the_file(tmp_path, na
 
 def test_other_settings_beside_a_configuration_file_are_ignored(tmp_path) -> None:
     (tmp_path / "etcd.yml").write_text("name: a")
-    flags = [f"--config-file={tmp_path}/etcd.yml", "--console=read-write", "--auth-token-ttl=900", JWT]
+    flags = [f"--config-file={tmp_path}/etcd.yml", "--console=read-write", "--auth-token-ttl=900", f"{JWT},ttl=10m"]
     assert load(flags, {"ETCD_AUTO_TLS": "false", "ETCD_CERT_FILE": "", "ETCD_NAME": "b"}).name == "a"
