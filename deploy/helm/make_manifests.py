@@ -26,8 +26,8 @@ _TLS: Final = """\
 """
 _LEFT_OUT: Final = """\
 #
-# MEMBERS and ETCD_INITIAL_CLUSTER_STATE are left out on purpose. They change during the life of a cluster, with
-# `kubectl patch` (docs/operations/statefulset.md), and `kubectl apply` keeps only the keys that its file does not have.
+# MEMBERS and ETCD_INITIAL_CLUSTER_STATE are left out on purpose. They are patched in (docs/operations/statefulset.md),
+# and `kubectl apply` keeps only the keys that its file does not have.
 """
 _OF_HELM: Final = r"(# Source|namespace|app\.kubernetes\.io/(instance|managed-by)|helm\.sh/chart): .*"
 _SELECTOR: Final = re.compile(
@@ -58,16 +58,17 @@ def _settings(introduction: str, *values: str) -> str:
 
 
 def _stateful_set() -> str:
-    """One file for all cases, since its Secrets are optional."""
+    """One file for all cases, since its Secrets are optional. It includes the rights that its pods need."""
     text = _render("statefulset.yaml", *_SECRETS)
     text = _replace(text, r"^  annotations:\n( +raftkv/\w+-hash: .*\n)+")
     text = _replace(text, r"^ +raftkv/(release|settings)-hash: .*\n")
     text = _replace(text, r"optional: false", "optional: true")
     text = _replace(text, r"# With it, the cluster .*", "# If it exists, the cluster requires a login.")
     # All keys, so that a member with a misnamed one stops instead of serving without a password.
-    text = _replace(text, r"^ +items: .*\n")
+    text = _replace(text, r"^ +items: \[\{key: .*\n")
     hint = "# Built from deploy/Dockerfile. Add your registry and your version."
-    return _replace(text, r'^( +)image: "(.*)"', rf"\1{hint}\n\1image: \2")
+    text = _replace(text, r'^( +)image: "(.*)"', rf"\1{hint}\n\1image: \2")
+    return f"{_render('service-account.yaml')}---\n{text}"
 
 
 def scoped(query: str) -> str:

@@ -2,8 +2,8 @@
 # Use this instead of settings.yaml for TLS with the files of the Secret raftkv-tls (docs/operations/statefulset.md).
 # Only for new clusters: members of an existing one would have to learn their new peer URLs first.
 #
-# MEMBERS and ETCD_INITIAL_CLUSTER_STATE are left out on purpose. They change during the life of a cluster, with
-# `kubectl patch` (docs/operations/statefulset.md), and `kubectl apply` keeps only the keys that its file does not have.
+# MEMBERS and ETCD_INITIAL_CLUSTER_STATE are left out on purpose. They are patched in (docs/operations/statefulset.md),
+# and `kubectl apply` keeps only the keys that its file does not have.
 apiVersion: v1
 kind: ConfigMap
 metadata:

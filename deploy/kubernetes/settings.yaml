@@ -1,8 +1,8 @@
 # Generated from deploy/helm/raftkv by `make manifests`. Edit a copy.
 # Settings that are the same for all members. Connections without TLS; settings-tls.yaml is the same with TLS.
 #
-# MEMBERS and ETCD_INITIAL_CLUSTER_STATE are left out on purpose. They change during the life of a cluster, with
-# `kubectl patch` (docs/operations/statefulset.md), and `kubectl apply` keeps only the keys that its file does not have.
+# MEMBERS and ETCD_INITIAL_CLUSTER_STATE are left out on purpose. They are patched in (docs/operations/statefulset.md),
+# and `kubectl apply` keeps only the keys that its file does not have.
 apiVersion: v1
 kind: ConfigMap
 metadata:

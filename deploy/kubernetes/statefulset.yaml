@@ -1,4 +1,39 @@
 # Generated from deploy/helm/raftkv by `make manifests`. Edit a copy.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  labels:
+    app.kubernetes.io/name: raftkv
+  name: raftkv
+automountServiceAccountToken: false
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: raftkv
+  labels:
+    app.kubernetes.io/name: raftkv
+rules:
+  # The members follow `replicas`.
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["raftkv"], verbs: [get]}
+  # They record that the cluster exists, and found none beside the claims of an earlier one.
+  - {apiGroups: [""], resources: [configmaps], resourceNames: ["raftkv"], verbs: [get, patch]}
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    resourceNames: [data-raftkv-0, data-raftkv-1, data-raftkv-2, data-raftkv-3, data-raftkv-4, data-raftkv-5, data-raftkv-6]
+    verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: raftkv
+  labels:
+    app.kubernetes.io/name: raftkv
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: "raftkv"}
+subjects:
+  - kind: ServiceAccount
+    name: "raftkv"
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -6,7 +41,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftkv
 spec:
-  # Do not change only this number: `raftkv statefulset resize` must change the membership first.
+  # The members follow this number, from 1 to 7. At 0 they stop, and stay members.
   replicas: 3
   serviceName: raftkv-members
   # A member is ready only when a majority is running, so Kubernetes must start them in parallel.
@@ -27,6 +62,8 @@ spec:
         prometheus.io/port: "2381"
         prometheus.io/scrape: "true"
     spec:
+      serviceAccountName: "raftkv"
+      # Only the member's container gets the token, from the volume `kubernetes`.
       automountServiceAccountToken: false
       # Without variables for other Services, which could look like settings.
       enableServiceLinks: false
@@ -39,7 +76,7 @@ spec:
         runAsUser: 10001
         seccompProfile:
           type: RuntimeDefault
-      # Time to transfer leadership and sync the database.
+      # Time to leave the cluster after a scale-down, to transfer leadership, and to sync the database.
       terminationGracePeriodSeconds: 60
       affinity:
         podAntiAffinity:
@@ -65,7 +102,7 @@ spec:
               drop:
               - ALL
             readOnlyRootFilesystem: true
-          # It turns the names in MEMBERS into URLs, looks at the volume and at /etc/raftkv/root, and runs `raftkv serve`.
+          # It looks at the volume and at /etc/raftkv/root, runs `raftkv serve`, and joins or leaves as `replicas` says.
           command: [raftkv, statefulset, serve]
           # Settings are environment variables. The ConfigMap has those that are the same for all members.
           envFrom:
@@ -122,9 +159,17 @@ spec:
             limits: {memory: 4Gi}
           volumeMounts:
             - {name: data, mountPath: /var/lib/raftkv}
+            - {name: kubernetes, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
             - {name: tls, mountPath: /etc/raftkv/tls, readOnly: true}
             - {name: root, mountPath: /etc/raftkv/root, readOnly: true}
       volumes:
+        - name: kubernetes
+          projected:
+            sources:
+              - serviceAccountToken: {path: token}
+              - configMap: {name: kube-root-ca.crt}
+              - downwardAPI:
+                  items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]
         - name: tls
           secret:
             secretName: "raftkv-tls"

@@ -168,14 +168,16 @@ containerSecurityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 
-# For members, backup and restore. They need no rights in Kubernetes, but a cloud may tie access to S3 to the account.
+# The members always run under an account, which the chart creates unless only `name` is set. It may read the
+# StatefulSet and its claims, and patch their ConfigMap, so share it with no other pods. With `create` or `name`, backup
+# and restore use it too, without its token: a cloud may tie access to S3 to the account.
 serviceAccount:
   create: false
   name: ""
   labels: {}
   annotations: {}
 
-# The hook that checks a change and resizes the cluster.
+# The hooks that check a change, and wait until the members have followed it.
 resizeJob:
   # Keep it below Helm's --timeout, so that the hook can say what it was waiting for.
   wait: 4m30s

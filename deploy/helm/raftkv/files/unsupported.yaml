@@ -38,7 +38,7 @@
   advice: The chart sets the state itself
 - values: [preUpgradeJob.enabled]
   harmless: [true]
-  advice: Without the hook, a change of replicaCount could lose the quorum. Its values are under resizeJob
+  advice: Without the hook, nothing would reject a change that loses the quorum. Its values are under resizeJob
 - values: [podManagementPolicy]
   harmless: [Parallel]
   advice: No member is ready until a majority runs, so they must start in parallel
@@ -58,7 +58,7 @@
 - values: [lifecycleHooks]
   advice: A member that is stopped transfers leadership by itself
 - values: [automountServiceAccountToken, serviceAccount.automountServiceAccountToken]
-  advice: Members do not use the Kubernetes API. For a sidecar, project a token with extraVolumes
+  advice: Only the members' own container gets a token. For a sidecar, project a token with extraVolumes
 - values: [podAffinityPreset]
   advice: Set affinity.podAffinity instead
 - values: [namespaceOverride]

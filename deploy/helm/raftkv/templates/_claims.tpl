@@ -25,3 +25,11 @@ volumeClaimTemplates:
 {{- define "raftkv.claimHash" -}}
 {{ include "raftkv.claims" . | include "raftkv.hash" }}
 {{- end }}
+
+{{/* An item of a Role's rules. */}}
+{{- define "raftkv.claimsRule" -}}
+- apiGroups: [""]
+  resources: [persistentvolumeclaims]
+  resourceNames: [{{ range until 7 }}{{ if . }}, {{ end }}data-{{ include "raftkv.name" $ }}-{{ . }}{{ end }}]
+  verbs: [get]
+{{- end }}

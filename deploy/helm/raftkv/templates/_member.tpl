@@ -11,9 +11,11 @@ metadata:
   annotations:
     {{- include "raftkv.strings" (concat $scrape (list .Values.podAnnotations $checksum)) | nindent 4 }}
 spec:
-  {{- include "raftkv.serviceAccount" . | nindent 2 }}
+  serviceAccountName: {{ .Values.serviceAccount.name | default $name | quote }}
+  # Only the member's container gets the token, from the volume `kubernetes`.
+  automountServiceAccountToken: false
   {{- include "raftkv.pod" . | nindent 2 }}
-  # Time to transfer leadership and sync the database.
+  # Time to leave the cluster after a scale-down, to transfer leadership, and to sync the database.
   terminationGracePeriodSeconds: {{ include "raftkv.text" .Values.terminationGracePeriodSeconds | default 60 }}
   {{- with include "raftkv.memberAffinity" . | trim }}
   affinity:
@@ -38,7 +40,7 @@ spec:
   containers:
     - name: raftkv
       {{- include "raftkv.container" . | nindent 6 }}
-      # It turns the names in MEMBERS into URLs, looks at the volume and at /etc/raftkv/root, and runs `raftkv serve`.
+      # It looks at the volume and at /etc/raftkv/root, runs `raftkv serve`, and joins or leaves as `replicas` says.
       command: [raftkv, statefulset, serve]
       # Settings are environment variables. The ConfigMap has those that are the same for all members.
       envFrom:
@@ -123,6 +125,7 @@ spec:
       {{- end }}
       volumeMounts:
         - {name: data, mountPath: /var/lib/raftkv}
+        - {name: kubernetes, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         {{- with include "raftkv.secretMounts" (dict "root" .) | trim }}
         {{- . | nindent 8 }}
         {{- end }}
@@ -132,14 +135,20 @@ spec:
     {{- with .Values.sidecars }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
-  {{- $secrets := include "raftkv.secretVolumes" (dict "root" .) | trim }}
-  {{- if or $secrets .Values.extraVolumes }}
   volumes:
-    {{- $secrets | nindent 4 }}
+    - name: kubernetes
+      projected:
+        sources:
+          - serviceAccountToken: {path: token}
+          - configMap: {name: kube-root-ca.crt}
+          - downwardAPI:
+              items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]
+    {{- with include "raftkv.secretVolumes" (dict "root" .) | trim }}
+    {{- . | nindent 4 }}
+    {{- end }}
     {{- with .Values.extraVolumes }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
-  {{- end }}
 {{- end }}
 
 {{- define "raftkv.memberAffinity" -}}

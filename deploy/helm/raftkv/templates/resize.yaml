@@ -15,7 +15,8 @@ rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote $name }}], verbs: [get, delete]}
   # To notice that the release has one under another name.
   - {apiGroups: [apps], resources: [statefulsets], verbs: [list]}
-  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ quote $name }}], verbs: [get, patch]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ quote $name }}], verbs: [get]}
+  {{- include "raftkv.claimsRule" . | nindent 2 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -28,7 +29,7 @@ subjects:
 {{- $events := ternary "pre-upgrade,pre-rollback" "post-install,post-upgrade,post-rollback" (eq $phase "before") }}
 {{- with $ }}
 ---
-# The first Job rejects an unsafe change, and changes the membership. The second waits until all members vote.
+# The first Job rejects an unsafe change. The second waits until the members are those of the pods, and vote.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -38,7 +39,7 @@ spec:
   backoffLimit: 0
   {{- if eq $phase "before" }}
   {{- $start := toDate "2006-01-02" "2000-01-01" }}
-  # A pod that starts only after Helm has given up must not change the members.
+  # A pod that starts only after Helm has given up must not restart the members.
   activeDeadlineSeconds: {{ sub (dateModify .Values.resizeJob.wait $start | unixEpoch) (unixEpoch $start) | add 30 | max 300 }}
   {{- end }}
   # A failed Job stays for its log, and `helm uninstall` deletes no hooks.

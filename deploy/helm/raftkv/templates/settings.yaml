@@ -1,5 +1,5 @@
-# Settings that are the same for all members. ETCD_INITIAL_CLUSTER_STATE is left out on purpose: the hook sets it to
-# `existing` once the cluster has served, and an upgrade keeps only the keys that the chart does not have.
+# Settings that are the same for all members. ETCD_INITIAL_CLUSTER_STATE is left out on purpose: the pods set it to
+# `existing` once the cluster exists, and an upgrade keeps only the keys that the chart does not have.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -3,7 +3,7 @@ kind: StatefulSet
 metadata:
   {{- include "raftkv.metadata" (dict "root" . "labels" (dict "raftkv/release-hash" (include "raftkv.releaseHash" .)) "annotations" (dict "raftkv/template-hash" (include "raftkv.templateHash" .) "raftkv/claim-hash" (include "raftkv.claimHash" .))) | nindent 2 }}
 spec:
-  # Do not change only this number: `raftkv statefulset resize` must change the membership first.
+  # The members follow this number, from 1 to 7. At 0 they stop, and stay members.
   replicas: {{ int .Values.replicaCount }}
   serviceName: {{ include "raftkv.name" . }}-members
   # A member is ready only when a majority is running, so Kubernetes must start them in parallel.
