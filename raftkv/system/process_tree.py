@@ -11,7 +11,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -31,6 +31,16 @@ class _Process(NamedTuple):
     """Distinguishes it from a later process with the same pid."""
 
 
+def start_bound_child(command: Sequence[str], environ: Mapping[str, str], last: int) -> subprocess.Popen[bytes]:
+    """On Linux the command gets the signal `last` when the calling thread ends, however it does. Raises OSError."""
+    prctl = _find_prctl()  # before the fork, at which another thread may hold the loader's lock
+    return subprocess.Popen(command, env=environ, preexec_fn=lambda: prctl(_PR_SET_PDEATHSIG, int(last)))
+
+
+def _find_prctl() -> Callable[[int, int], object]:
+    return find_function("prctl") or (lambda _option, _value: None)
+
+
 class ProcessTree:
     """A running command and its descendants. The command gets SIGTERM when this process dies, even by SIGKILL.
 
@@ -40,16 +50,12 @@ class ProcessTree:
 
     def __init__(self, command: Sequence[str], environ: Mapping[str, str]) -> None:
         """Raises OSError."""
-        # Looked up before the fork, at which another thread may hold the loader's lock.
-        prctl = find_function("prctl") or (lambda *_arguments: None)
-        prctl(_PR_SET_CHILD_SUBREAPER, 1)
+        _find_prctl()(_PR_SET_CHILD_SUBREAPER, 1)
         self._unrelated: Final = _children(_running(), {os.getpid()})
         """The children of a shell that was replaced by this process."""
         self._seen: set[_Process] = set()
         """Still part of the tree if they become orphans that this process cannot adopt."""
-        self._command: Final = subprocess.Popen(
-            command, env=environ, preexec_fn=lambda: prctl(_PR_SET_PDEATHSIG, int(signal.SIGTERM))
-        )
+        self._command: Final = start_bound_child(command, environ, signal.SIGTERM)
 
     def poll(self) -> int | None:
         """Reap the processes that have exited. Returns the command's exit code or negated signal, once it has one."""

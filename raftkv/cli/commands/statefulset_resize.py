@@ -15,14 +15,15 @@ from raftkv.tools.statefulset.extra_variables import check_extra_variables
 from raftkv.tools.statefulset.hook import Hooks, Wanted
 from raftkv.tools.statefulset.kubernetes import Kubernetes
 from raftkv.tools.statefulset.pods import MAX_SIZE, Pods
-from raftkv.tools.statefulset.resize import Resize
+from raftkv.tools.statefulset.view import look
 
 if TYPE_CHECKING:
     from raftkv.cli.framework.flags import ParsedArgs
     from raftkv.cli.framework.session import Session
     from raftkv.client import Client
+    from raftkv.tools.statefulset.plan import View
 
-_RESUME = "Run the same command to resume"
+_RESUME = "Nothing was changed. Run the same command again"
 _HOOK_FLAGS = ("release-hash", "template-hash", "claim-hash", "restored-from")
 
 
@@ -34,24 +35,29 @@ def resize(session: Session) -> None:
     def client_of(members: Sequence[str]) -> Client:
         return connect(args, members, login(), waits=False)
 
-    work = Resize(pods, size, endpoints, client_of, session.notify)
+    wanted = Wanted(size, args["release-hash"], args["template-hash"], args["claim-hash"], args["restored-from"])
     try:
         with stoppable(), failing_on_closed_output(_RESUME):
             if args["hook"]:
                 check_extra_variables(os.environ, has_password=bool(args["user"]), has_tls=bool(args["cacert"]))
-                hashes = args["release-hash"], args["template-hash"], args["claim-hash"]
-                wanted = Wanted(*hashes, args["restored-from"])
-                hooks = Hooks(work, wanted, Kubernetes(pods.statefulset, os.environ))
-                (hooks.before if args["hook"] == "before" else hooks.after)(args["wait"])
             else:
                 client_of(endpoints).close()  # an unusable file is reported at once
-                work.run(args["wait"])
-                scale = f"kubectl scale statefulset/{pods.statefulset} --replicas={size}"
-                session.notify(f"Now scale the StatefulSet: {scale}")
+            view_now = partial(look, pods, endpoints, client_of)
+            hooks = Hooks(pods, wanted, Kubernetes(pods, os.environ), view_now, session.notify)
+            if args["hook"]:
+                (hooks.before if args["hook"] == "before" else hooks.after)(args["wait"])
+            else:
+                _report(session, hooks.before_scaling(args["wait"]), size, args["output"])
     except Stopped:
         raise StartError("interrupted", _RESUME) from None
-    if args["output"] == "json":
-        session.out.json({"size": size, "added": work.added, "removed": work.removed})
+
+
+def _report(session: Session, view: View, size: int, output: str) -> None:
+    scale = f"kubectl scale statefulset/{view.pods.statefulset} --replicas={size}"
+    session.notify(f"Now scale the StatefulSet, and the members follow: {scale}")
+    if output == "json":
+        joining, leaving = ([*map(view.pods.name, each)] for each in (view.missing(size), view.surplus(size)))
+        session.out.json({"size": size, "joining": joining, "leaving": leaving})
 
 
 def _size(args: ParsedArgs) -> int:

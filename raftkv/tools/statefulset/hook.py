@@ -1,36 +1,52 @@
-"""What the Helm chart's hooks do before and after each change of a release.
+"""What the Helm chart's hooks do: one rejects an unsafe change of a release, and one waits until a change is complete.
 
-Membership changes come *before*: members must leave before their pods stop, and `helm --wait` and Argo CD start the
-second hook only when the new pods are ready, which they become only as members. Both hooks start from what they find,
-so it does not matter where an earlier attempt has stopped.
+Neither changes the members. The pods do that (`resize.py`), so they also follow changes that no hook has seen.
 """
 
 from __future__ import annotations
 
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from raftkv.client import PermissionDenied
 from raftkv.config.urls import Url
 from raftkv.errors import StartError
 from raftkv.state.membership import cluster_id, member_id
-from raftkv.tools.statefulset.plan import Blind, NotYet, blind_change, check_complete, check_rolling_update
+from raftkv.tools.statefulset.plan import (
+    Blind,
+    NotYet,
+    blind_change,
+    check_complete,
+    check_resize,
+    check_rolling_update,
+    check_shrink,
+    earlier_claims,
+    still_rolling,
+)
 from raftkv.tools.statefulset.pods import MAX_SIZE, restore_token
-from raftkv.tools.statefulset.resize import PATIENCE_S, NoQuorum
+from raftkv.tools.statefulset.view import NoQuorum, login_needed
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from raftkv.tools.statefulset.kubernetes import Kubernetes
     from raftkv.tools.statefulset.plan import Release, View
-    from raftkv.tools.statefulset.resize import Resize
+    from raftkv.tools.statefulset.pods import Pods
 
+T = TypeVar("T")
+
+POLL_S: Final = 1.0
+PATIENCE_S: Final = 60.0
+"""How long an unsafe change is delayed before it is rejected: a pod that is only restarting returns within this."""
 _STALLED: Final = 0.75
 """A rolling update that replaces no pod for this part of the hook's patience is stuck, and may be repaired."""
 
 
 class Wanted(NamedTuple):
-    """The chart's values, other than the size."""
+    """The chart's values."""
 
+    size: int
     release_hash: str
     template_hash: str
     claim_hash: str
@@ -38,121 +54,149 @@ class Wanted(NamedTuple):
 
 
 class Hooks:
-    def __init__(self, resize: Resize, wanted: Wanted, kubernetes: Kubernetes) -> None:
-        self._resize = resize
+    def __init__(
+        self,
+        pods: Pods,
+        wanted: Wanted,
+        kubernetes: Kubernetes,
+        look: Callable[[], View],
+        notify: Callable[[str], None],
+    ) -> None:
+        """`look` raises NoQuorum and PermissionDenied. `notify` gets each line of progress."""
+        self._pods = pods
         self._wanted = wanted
         self._kubernetes = kubernetes
+        self._look = look
+        self._notify = notify
         self._unsettled_since_s: dict[int, float] = {}
         """When each number of unsettled pods was first seen."""
 
     def before(self, wait_s: float) -> None:
-        """Rejects an unsafe change, and changes the members for a safe one. Raises StartError."""
-        self._resize.repeat(partial(self._prepare, _STALLED * min(wait_s, PATIENCE_S)), wait_s)
+        """Raises StartError if the change is unsafe."""
+        patience_s = min(wait_s, PATIENCE_S)
+        self._repeat(partial(self._check_change, _STALLED * patience_s), patience_s, "No member was changed")
+
+    def before_scaling(self, wait_s: float) -> View:
+        """For a change of `replicas` alone, without Helm. Raises StartError if it is unsafe."""
+
+        def check() -> View:
+            self._kubernetes.replicas()  # or the pods could not follow
+            check_resize(view := self._look(), self._wanted.size)
+            return view
+
+        return self._repeat(check, min(wait_s, PATIENCE_S), "No member was changed")
 
     def after(self, wait_s: float) -> None:
         """Returns when the cluster is as the values describe it. Raises StartError."""
-        resize = self._resize
-        resize.is_unfinished = True
-        resize.repeat(self._adopt, wait_s)
-        view = resize.repeat(self._completed, wait_s)
-        down = [ordinal for ordinal in range(resize.size) if ordinal not in view.up]
-        members = "1 voting member" if resize.size == 1 else f"{resize.size} voting members"
-        resize.notify(f"The cluster has {members}" + (f", but {view.names(down)} cannot be reached." if down else "."))
+        view = self._repeat(self._completed, wait_s, "The pods go on by themselves; to wait again, repeat the upgrade")
+        size = self._wanted.size
+        down = [ordinal for ordinal in range(size) if ordinal not in view.up]
+        members = "1 voting member" if size == 1 else f"{size} voting members"
+        self._notify(f"The cluster has {members}" + (f", but {view.names(down)} cannot be reached." if down else "."))
+
+    def _repeat(self, attempt: Callable[[], T], wait_s: float, outcome: str) -> T:
+        """Calls `attempt` until it returns, or has raised NotYet for `wait_s`. Raises StartError."""
+        deadline, reported = time.monotonic() + wait_s, ""
+        while True:
+            try:
+                return attempt()
+            except PermissionDenied as denial:
+                raise login_needed(denial) from denial
+            except NotYet as obstacle:
+                if time.monotonic() >= deadline:
+                    raise StartError(obstacle.text, f"{obstacle.hint}. {outcome}") from obstacle
+                if obstacle.text != reported:
+                    reported = obstacle.text
+                    self._notify(f"Waiting: {reported} ...")
+            time.sleep(POLL_S)
 
     # --- before -------------------------------------------------------------------------------------------------------
 
-    def _prepare(self, stalled_s: float) -> None:
-        resize, release = self._resize, self._kubernetes.release()
+    def _check_change(self, stalled_s: float) -> None:
+        wanted, release = self._wanted, self._kubernetes.release()
         if release is None:  # Argo CD runs this hook before the first sync too
             self._check_name()
-            resize.notify("The release is new, so there is nothing to prepare.")
+            self._notify("The release is new, so there is nothing to check.")
             return
         self._check_scheme(release)
         self._check_claims(release)
         try:
-            view = resize.look()
+            view = self._look()
         except (NoQuorum, PermissionDenied):
-            change = blind_change(release, resize.size, self._wanted.template_hash, self._wanted.restored_from)
+            change = blind_change(release, wanted.size, wanted.template_hash, wanted.restored_from)
             if change is Blind.REJECTED:
                 raise
-            if change is Blind.RESTARTS_ALL:
+            if change is Blind.RESTARTS_ALL and release.replicas:
                 self._kubernetes.delete_statefulset()
-                resize.notify(
-                    "No pod is ready. The StatefulSet was deleted, so that all pods start again with the change."
-                )
+                self._notify("No pod is ready. The StatefulSet was deleted, so that all start again with the change.")
             else:
-                resize.notify("The members cannot be asked, but this change does not touch them.")
+                self._notify("The members cannot be asked, but this change stops none of them.")
             return
-        if not release.has_served:
-            self._kubernetes.record_has_served()
         self._check_restored(view)
-        if release.template_hash != self._wanted.template_hash:
-            check_rolling_update(view, resize.size)
+        if wanted.size != release.size:
+            check_shrink(view, release, wanted.size, wanted.template_hash)
+            check_resize(view, wanted.size)
+        if release.template_hash != wanted.template_hash:
+            check_rolling_update(view, wanted.size)
             self._check_not_rolling(release, stalled_s)
-        resize.change_members(view)
-        resize.notify("The StatefulSet can be changed now.")
+        self._notify("The StatefulSet can be changed now.")
 
     def _check_not_rolling(self, release: Release, stalled_s: float) -> None:
         """A new rolling update starts at the last pod, even if the one in progress has just stopped another."""
         since_s = self._unsettled_since_s.setdefault(release.unsettled_replicas, time.monotonic())
         if release.unsettled_replicas and time.monotonic() - since_s < stalled_s:
-            raise NotYet(
-                "Kubernetes is still restarting the pods",
-                f"Wait for it: kubectl rollout status statefulset/{self._resize.pods.statefulset}",
-            )
+            raise still_rolling(self._pods)
 
     def _check_name(self) -> None:
         if names := self._kubernetes.names_of(self._wanted.release_hash):
             raise StartError(
-                f"this change would replace the cluster {names[0]} by an empty one, {self._resize.pods.statefulset}",
+                f"this change would replace the cluster {names[0]} by an empty one, {self._pods.statefulset}",
                 "Nothing was changed. Keep fullnameOverride and nameOverride as they were, or restore a snapshot into "
                 "a new release",
             )
 
     def _check_scheme(self, release: Release) -> None:
-        if release.has_served and release.scheme != Url.parse(self._resize.pods.peer_url(0)).scheme:
+        if release.has_served and release.scheme != Url.parse(self._pods.peer_url(0)).scheme:
             raise StartError(
                 "TLS cannot be switched on or off in a running release: restarted members could not reach the others",
                 "Nothing was changed. Restore a snapshot into a new release: see docs/operations/helm.md",
             )
 
     def _check_claims(self, release: Release) -> None:
-        """Kubernetes would reject it too, but only after the members and their quota have changed."""
+        """Kubernetes would reject it too, but only after the members' quota has changed."""
         if release.claim_hash not in ("", self._wanted.claim_hash):
             raise StartError(
                 "the values under `persistence` have changed, but the claims of a StatefulSet cannot",
                 "Nothing was changed. Change the claims with kubectl, run `kubectl delete statefulset "
-                f"{self._resize.pods.statefulset} --cascade=orphan`, which keeps the pods, and repeat the upgrade",
+                f"{self._pods.statefulset} --cascade=orphan`, which keeps the pods, and repeat the upgrade",
             )
 
     # --- after --------------------------------------------------------------------------------------------------------
 
-    def _adopt(self) -> None:
-        """The members need a change here only if the release was installed over volumes of another size."""
-        try:
-            view = self._resize.look()
-        except NoQuorum as failure:
-            if not self._wanted.restored_from:
-                raise
-            logs = f"kubectl logs -l app.kubernetes.io/name={self._resize.pods.statefulset}-restore"
-            raise NoQuorum(failure.text, f"{failure.hint}. For the restore: {logs}") from failure
-        if not self._own_release().has_served:
-            self._kubernetes.record_has_served()
-        self._check_restored(view)
-        self._resize.change_members(view)
-
     def _completed(self) -> View:
-        """Changes nothing, because it may outlast Helm, and so run beside the first hook of the next change."""
-        self._own_release()
-        view = self._resize.look()
-        check_complete(view, self._resize.size)
+        release = self._kubernetes.release()
+        if release is None or release.replicas != self._wanted.size:
+            raise StartError("the StatefulSet was scaled or deleted in the meantime", "Repeat the last change")
+        try:
+            view = self._look()
+        except NoQuorum as failure:
+            raise self._why_no_quorum(release, failure) from failure
+        self._check_restored(view)
+        check_complete(view, self._wanted.size)
+        if not release.has_served:
+            raise NotYet(
+                "the pods have not recorded that the cluster exists",
+                f"They need the Kubernetes API for that. See why: kubectl logs {self._pods.name(0)}",
+            )
         return view
 
-    def _own_release(self) -> Release:
-        release = self._kubernetes.release()
-        if release is None or release.replicas != self._resize.size:
-            raise StartError("the StatefulSet was scaled or deleted in the meantime", "Repeat the last change")
-        return release
+    def _why_no_quorum(self, release: Release, failure: NoQuorum) -> NotYet:
+        if not release.has_served and (found := self._kubernetes.earlier_claims(range(self._wanted.size, MAX_SIZE))):
+            return earlier_claims(self._pods, found)
+        if self._wanted.restored_from and not release.has_served:
+            logs = f"kubectl logs -l app.kubernetes.io/name={self._pods.statefulset}-restore"
+            return NotYet(failure.text, f"{failure.hint}. For the restore: {logs}")
+        return failure
 
     # --- both ---------------------------------------------------------------------------------------------------------
 
@@ -163,6 +207,6 @@ class Hooks:
         if source and all(view.cluster_id != cluster_id(ids[:size]) for size in range(1, MAX_SIZE + 1)):
             raise StartError(
                 f"{source} was not restored, because the volumes of this release have other data",
-                "To keep that data, remove restore.from. To restore, install a release with another name, or "
-                "uninstall this one and delete its claims first",
+                "To keep that data, remove restore.from. To restore, install a release with another name, or delete "
+                "the data first: see docs/operations/helm.md, 'Under the same name'",
             )

@@ -9,36 +9,23 @@ from __future__ import annotations
 
 import logging
 import shutil
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids
 from raftkv.server.repair.identity import read_identity, wal_location
 from raftkv.storage.backend.durability.datadir import make_directory
-from raftkv.storage.backend.integrity import salvage_table
-from raftkv.storage.backend.schema import pack_u64
 from raftkv.storage.wal import salvage_metadata
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import contents, exists, sync_directory
-from raftkv.tools.statefulset.peers import ask_peers
+from raftkv.tools.statefulset.peers import leaders, views
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Container, Mapping
     from pathlib import Path
 
     from raftkv.config import Config
-    from raftkv.pb import peer_pb2
-    from raftkv.rpc.tls.contexts import Tls
+    from raftkv.tools.statefulset.peers import Responses
 
 _log = logging.getLogger(__name__)
-
-
-class Own(NamedTuple):
-    """What this pod knows without asking."""
-
-    ids: Ids
-    peer_url: str
-    removed: Container[bytes]
-    """The packed ids that its data knows as removed."""
 
 
 def former_dir(config: Config) -> Path:
@@ -46,59 +33,34 @@ def former_dir(config: Config) -> Path:
     return config.data_dir.with_name("former")
 
 
-async def tidy_volume(config: Config, own_url: str, urls: Collection[str], tls: Tls | None) -> None:
-    """Set the data aside if it is left over, or delete what was set aside if it is no longer needed. `urls`: the peers
-    to ask. Raises OSError, and StartError if the data is in use."""
-    ids = _ids_in(config.data_dir, config.wal_dir)
-    if ids is None or config.force_new_cluster:
-        return
-    views = await _views(urls, tls)
-    own = Own(ids, own_url, salvage_table(MemberPaths(config.data_dir).store, "members_removed"))
-    reason = why_left_over(own, views)
-    if exists(former_dir(config)) and (reason or is_started_voter(ids, views)):
-        _delete_former(former_dir(config), views)
-    if reason:
-        _set_aside(config, ids, reason)
+def tidy_volume(config: Config, ids: Ids, responses: Responses) -> None:
+    """Set the data with these ids aside if it is left over, or delete what was set aside if it is no longer needed.
+    Raises OSError, and StartError if the data is in use."""
+    is_removed = was_removed(ids, responses)
+    if exists(former_dir(config)) and (is_removed or _is_started_voter(ids, responses)):
+        _delete_former(former_dir(config), responses)
+    if is_removed:
+        _set_aside(config, ids)
 
 
-def why_left_over(own: Own, views: Mapping[str, peer_pb2.MembersResponse]) -> str:
-    """Empty unless the data is certainly left over. `views`: the responses by peer URL."""
-    ours = [each for each in views.values() if each.cluster_id == own.ids.cluster_id]
-    if any(view.leader and own.ids.member_id == each.ID for view in ours for each in view.members):
-        return ""
-    met = {each for view in views.values() for each in view.met}
-    for leader in _leaders(views):
-        if leader.cluster_id == own.ids.cluster_id and own.ids.member_id in leader.removed:
-            return "its member was removed"
-        for each in leader.members:
-            is_unused = not each.name and each.ID not in met and pack_u64(each.ID) not in own.removed
-            if own.peer_url in each.peerURLs and is_unused and own.ids.member_id != each.ID:
-                return f"the new member {each.ID:x} was added for this pod"
-    return ""
+def was_removed(ids: Ids, responses: Responses) -> bool:
+    """False unless that is certain."""
+    ours = [each for each in views(responses).values() if each.cluster_id == ids.cluster_id]
+    is_listed = any(view.leader and ids.member_id == each.ID for view in ours for each in view.members)
+    return not is_listed and (ids.cluster_id, ids.member_id) in _removed(responses)
 
 
-def is_started_voter(ids: Ids, views: Mapping[str, peer_pb2.MembersResponse]) -> bool:
-    members = [each for view in _leaders(views) if view.cluster_id == ids.cluster_id for each in view.members]
-    return any(ids.member_id == each.ID and each.name and not each.isLearner for each in members)
+def _removed(responses: Responses) -> set[tuple[int, int]]:
+    """Cluster ids and member ids."""
+    return {(view.cluster_id, each) for view in leaders(responses).values() for each in view.removed}
 
 
-def _leaders(views: Mapping[str, peer_pb2.MembersResponse]) -> list[peer_pb2.MembersResponse]:
-    return [view for url, view in views.items() if url in _leader_urls(view)]
+def _is_started_voter(ids: Ids, responses: Responses) -> bool:
+    ours = [view for view in leaders(responses).values() if view.cluster_id == ids.cluster_id]
+    return any(ids.member_id == each.ID and each.name and not each.isLearner for view in ours for each in view.members)
 
 
-def _leader_urls(view: peer_pb2.MembersResponse) -> list[str]:
-    return [url for each in view.members if view.leader == each.ID for url in each.peerURLs]
-
-
-async def _views(urls: Collection[str], tls: Tls | None) -> dict[str, peer_pb2.MembersResponse]:
-    """Also asks the leader that these peers name: MEMBERS may lack it."""
-    responses = await ask_peers(urls, tls)
-    named = {url for each in responses.values() if not isinstance(each, str) for url in _leader_urls(each)}
-    responses |= await ask_peers(named - responses.keys(), tls)
-    return {url: each for url, each in responses.items() if not isinstance(each, str)}
-
-
-def _ids_in(data_dir: Path, wal_dir: Path) -> Ids | None:
+def ids_in(data_dir: Path, wal_dir: Path) -> Ids | None:
     """None without data, or if its ids cannot be read. The WAL comes first, because every release wrote them there."""
     if ids := Ids.decode(salvage_metadata(wal_dir) or b""):
         return ids
@@ -106,9 +68,9 @@ def _ids_in(data_dir: Path, wal_dir: Path) -> Ids | None:
     return None if saved is None else saved.ids
 
 
-def _set_aside(config: Config, ids: Ids, reason: str) -> None:
+def _set_aside(config: Config, ids: Ids) -> None:
     former = former_dir(config) / f"{ids.member_id:x}-{ids.data_id:x}"
-    fields = {"member_id": f"{ids.member_id:x}", "reason": reason}
+    fields = {"member_id": f"{ids.member_id:x}"}
     if wal_location(config.data_dir, config.wal_dir):  # two directories cannot be moved in one step
         hint = f"To let this pod join again, empty {config.data_dir} and {config.wal_dir}"
         _log.error("the data is left over, but its WAL is elsewhere", extra={"kv": fields | {"hint": hint}})
@@ -124,12 +86,11 @@ def _set_aside(config: Config, ids: Ids, reason: str) -> None:
     _log.warning("set aside the data of a former member, starting empty", extra={"kv": fields | {"path": str(former)}})
 
 
-def _delete_former(directory: Path, views: Mapping[str, peer_pb2.MembersResponse]) -> None:
+def _delete_former(directory: Path, responses: Responses) -> None:
     """Only the data of members that the cluster has removed. Any other may be the last copy of an earlier cluster."""
-    removed = {(view.cluster_id, each) for view in _leaders(views) for each in view.removed}
     for former in contents(directory):
-        ids, fields = _ids_in(former, MemberPaths(former).default_wal), {"path": str(former)}
-        if ids is not None and (ids.cluster_id, ids.member_id) in removed:
+        ids, fields = ids_in(former, MemberPaths(former).default_wal), {"path": str(former)}
+        if ids is not None and (ids.cluster_id, ids.member_id) in _removed(responses):
             shutil.rmtree(former)
             _log.info("deleted the data of a former member", extra={"kv": fields})
         else:

@@ -1,4 +1,4 @@
-"""Decides the next membership change on the way to a size, and whether that change or a rolling update is safe now."""
+"""Decides which member leaves next on the way to a size, and whether a resize or a rolling update is safe now."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from raftkv.errors import StartError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Set
+    from collections.abc import Iterable, Mapping, Sequence, Set
 
     from raftkv.client import Member
     from raftkv.tools.statefulset.pods import Pods
@@ -33,6 +33,16 @@ class View(NamedTuple):
     def names(self, ordinals: Iterable[int]) -> str:
         return " and ".join(map(self.pods.name, ordinals))
 
+    def missing(self, size: int) -> list[int]:
+        return [ordinal for ordinal in range(size) if ordinal not in self.members]
+
+    def surplus(self, size: int) -> list[int]:
+        return [ordinal for ordinal in sorted(self.members) if ordinal >= size]
+
+    @property
+    def voters(self) -> set[int]:
+        return {ordinal for ordinal, each in self.members.items() if not each.is_learner}
+
 
 class Release(NamedTuple):
     """The StatefulSet and its ConfigMap, as they are in the cluster."""
@@ -40,47 +50,82 @@ class Release(NamedTuple):
     replicas: int
     """0 without a StatefulSet, whose pods may still run."""
     ready_replicas: int
+    outdated_replicas: int
+    """Pods that a rolling update has still to replace."""
     unsettled_replicas: int
-    """Pods that a rolling update has still to replace, or that are not available yet."""
+    """Those, or the pods that are not available yet."""
     template_hash: str
     claim_hash: str
     size: int
-    """The last replicaCount. It differs from `replicas` after `kubectl scale`."""
+    """`replicas`, or the last replicaCount if that is 0."""
     scheme: str
     restored_from: str
     has_served: bool
 
 
-class Add(NamedTuple):
-    ordinal: int
+def next_to_leave(view: View, size: int) -> int | None:
+    """The ordinal of a member beyond `size`, if there is one. Raises NotYet.
 
-
-class Remove(NamedTuple):
-    ordinal: int
-    member_id: int
-
-
-def next_change(view: View, size: int) -> Add | Remove | None:
-    """None if the members are those of the pods 0 to size - 1, which may still be learners. Raises StartError.
-
-    Learners leave first, because the quorum does not depend on them. Voters leave last, when all that stay can vote.
+    Those pods stop whatever is decided here, so a voter leaves as soon as the others have a quorum. Learners and voters
+    that are down go first: each of those that are up may be needed for that.
     """
-    leaving = {ordinal: each for ordinal, each in view.members.items() if ordinal >= size}
-    learners = [ordinal for ordinal, each in leaving.items() if each.is_learner]
-    voters = [ordinal for ordinal in leaving if ordinal not in learners]
-    missing = [ordinal for ordinal in range(size) if ordinal not in view.members]
-    if missing or voters:
-        _check_no_strangers(view)
-        _check_staying(view, size, must_vote=bool(voters))
-    if learners:
-        ordinal = max(learners)
-    elif missing:
-        return Add(missing[0])
-    elif voters:
-        ordinal = max(voters, key=lambda each: (each not in view.up, each))
-    else:
-        return None
-    return Remove(ordinal, leaving[ordinal].id)
+    surplus = view.surplus(size)
+    if learners := set(surplus) - view.voters:
+        return max(learners)
+    staying = view.voters - set(surplus)
+    if surplus and 2 * len(staying & view.up) <= len(staying):
+        unable = [ordinal for ordinal in range(size) if ordinal not in view.up]
+        raise NotYet(
+            f"the pods that stay would have no quorum, because {view.names(unable)} cannot vote",
+            f"Scale back until that is repaired. See why: kubectl describe pod {view.pods.name(unable[0])}",
+        )
+    return max(surplus, key=lambda each: (each not in view.up, each), default=None)
+
+
+def check_resize(view: View, size: int) -> None:
+    """Raises StartError unless all members that stay are up, so that the change leaves the cluster no weaker."""
+    loses_voters = not view.voters.isdisjoint(view.surplus(size))
+    if not loses_voters and not view.missing(size):
+        return
+    _check_no_strangers(view)
+    if down := sorted(ordinal for ordinal in view.voters - view.up if ordinal < size):
+        raise NotYet(
+            f"the size can change only while all members that stay are up, and {view.names(down)} cannot be reached",
+            f"Repair that first. See why: kubectl describe pod {view.pods.name(down[0])}",
+        )
+    if loses_voters:
+        _check_voting(view, size)
+
+
+def check_shrink(view: View, release: Release, size: int, template_hash: str) -> None:
+    """Raises StartError if voters would leave during a rolling update. They have only their grace period, in which a
+    pod that stays must not be down for a new image."""
+    if view.voters.isdisjoint(view.surplus(size)):
+        return
+    if release.template_hash != template_hash:
+        raise StartError(
+            "this change both removes members and restarts the others, which could lose the quorum",
+            f"Nothing was changed. Make it with replicaCount={release.size} first, and then set it to {size}. For a "
+            "rollback, change replicaCount first",
+        )
+    if release.outdated_replicas:
+        raise still_rolling(view.pods)
+
+
+def still_rolling(pods: Pods) -> NotYet:
+    return NotYet(
+        "Kubernetes is still restarting the pods", f"Wait for it: kubectl rollout status statefulset/{pods.statefulset}"
+    )
+
+
+def earlier_claims(pods: Pods, ordinals: Sequence[int]) -> NotYet:
+    claims = " ".join(map(pods.claim, ordinals))
+    return NotYet(
+        f"no cluster is founded, because an earlier install may have left one on these claims: {claims}",
+        f"To use that data, set replicaCount to its last size, which was at most {max(ordinals) + 1}. To start empty "
+        f"or to restore, delete it: kubectl delete pvc {claims}; kubectl delete pod -l "
+        f"app.kubernetes.io/name={pods.statefulset}",
+    )
 
 
 def _check_no_strangers(view: View) -> None:
@@ -94,25 +139,18 @@ def _check_no_strangers(view: View) -> None:
         )
 
 
-def _check_staying(view: View, size: int, *, must_vote: bool) -> None:
-    staying = {ordinal: each for ordinal, each in sorted(view.members.items()) if ordinal < size}
-    if down := [ordinal for ordinal, each in staying.items() if not each.is_learner and ordinal not in view.up]:
-        raise NotYet(
-            f"the size can change only while all members that stay are up, and {view.names(down)} cannot be reached",
-            f"Repair that first. See why: kubectl describe pod {view.pods.name(down[0])}",
-        )
-    if must_vote:
-        _check_voting(view, [ordinal for ordinal, each in staying.items() if each.is_learner])
-
-
 def check_complete(view: View, size: int) -> None:
-    """Raises NotYet until the members of all pods have started, and vote."""
-    voting = {ordinal for ordinal, each in view.members.items() if each.name and not each.is_learner}
-    _check_voting(view, sorted(set(range(size)) - voting))
+    """Raises NotYet until the members are those of the pods, have started, and vote."""
+    _check_voting(view, size)
+    if surplus := view.surplus(size):
+        raise NotYet(
+            f"{view.names(surplus)} must still leave the cluster",
+            f"If that is not a matter of time, see why: kubectl logs {view.pods.name(0)}",
+        )
 
 
-def _check_voting(view: View, joining: list[int]) -> None:
-    if joining:
+def _check_voting(view: View, size: int) -> None:
+    if joining := [each for each in range(size) if each not in view.voters or not view.members[each].name]:
         name = view.pods.name(joining[0])
         raise NotYet(
             f"{view.names(joining)} must still start and catch up",
@@ -149,11 +187,12 @@ class Blind(Enum):
 
 def blind_change(release: Release, size: int, template_hash: str, restored_from: str) -> Blind:
     """Decides about a change of `release` to these values."""
-    stops_pods = size < max(release.size, release.replicas)
-    has_same_pods = size == release.size and not stops_pods and release.template_hash == template_hash
-    if has_same_pods and (release.has_served or release.restored_from == restored_from):
-        return Blind.HARMLESS
+    if release.template_hash == template_hash:
+        if size == release.size and (release.has_served or release.restored_from == restored_from):
+            return Blind.HARMLESS
+        if size > release.size and release.has_served and not release.ready_replicas:
+            return Blind.HARMLESS  # the quorum may be on the claims of these pods
     # Pods that have never served may be too many for the nodes.
-    if release.ready_replicas or (release.has_served and stops_pods):
+    if release.ready_replicas or (release.has_served and size < release.size):
         return Blind.REJECTED
     return Blind.RESTARTS_ALL

@@ -8,7 +8,7 @@ from raftkv.config.urls import Url
 from raftkv.errors import UsageError
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
 MAX_SIZE: Final = 7
 _ORDINAL: Final = "{ordinal}"
@@ -40,6 +40,13 @@ class Pods(NamedTuple):
 
     def peer_url(self, ordinal: int) -> str:
         return self.peer_url_pattern.replace(_ORDINAL, str(ordinal))
+
+    def ordinal_at(self, peer_urls: Sequence[str]) -> int | None:
+        """That of the pod whose member has these URLs."""
+        return next((each for each in range(MAX_SIZE) if [self.peer_url(each)] == list(peer_urls)), None)
+
+    def claim(self, ordinal: int) -> str:
+        return f"data-{self.name(ordinal)}"
 
 
 def restore_token(source: str) -> str:

@@ -1,134 +1,106 @@
-"""Changes the members to those of the pods 0 to size - 1.
+"""Changes the members, from within a pod, to those of the pods 0 to `replicas` - 1.
 
-It keeps no state: before each change it reads the member list again. So it can be interrupted and repeated, and a
-change whose outcome is unknown needs no special case.
+A pod adds only itself, and only while it has no data. Any pod removes the members beyond `replicas`, also one that was
+killed before it could leave. No state is kept: each change follows a new reading of the member list and of `replicas`.
+So several pods may do the same work, and a change whose outcome is unknown needs no special case.
 """
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+import logging
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
 
-from raftkv.client import EtcdError, PermissionDenied
+from raftkv.client import Client, NotFound
+from raftkv.client._starting import not_waiting_for_start
+from raftkv.config.urls import Url
 from raftkv.errors import StartError
-from raftkv.tools.statefulset.plan import Add, NotYet, View, next_change
+from raftkv.tools.statefulset.peers import leaders, views
+from raftkv.tools.statefulset.plan import next_to_leave
 from raftkv.tools.statefulset.pods import MAX_SIZE
+from raftkv.tools.statefulset.view import look
 
 if TYPE_CHECKING:
-    from raftkv.client import Client, Member
-    from raftkv.tools.statefulset.pods import Pods
+    from collections.abc import Sequence
 
-T = TypeVar("T")
+    from raftkv.config import Config
+    from raftkv.pb import peer_pb2
+    from raftkv.tools.statefulset.kubernetes import Kubernetes
+    from raftkv.tools.statefulset.peers import Responses
+    from raftkv.tools.statefulset.start import Pod
 
-POLL_S: Final = 1.0
-PATIENCE_S: Final = 60.0
-"""How long an unsafe change is delayed before it is rejected: a pod that is only restarting returns within this."""
+_log = logging.getLogger(__name__)
 
-Connect: TypeAlias = "Callable[[Sequence[str]], Client]"
-
-
-class NoQuorum(NotYet):
-    """No member has confirmed the member list."""
+CONNECT_S: Final = 2.0
 
 
 class Resize:
-    def __init__(
-        self, pods: Pods, size: int, endpoints: Sequence[str], connect: Connect, notify: Callable[[str], None]
-    ) -> None:
-        """`connect` returns a client for these endpoints, or raises StartError. `notify` gets each line of progress."""
-        self.pods: Final = pods
-        self.size: Final = size
-        self.notify: Final = notify
-        self._endpoints = endpoints
-        self._connect = connect
-        self.added: list[str] = []
-        self.removed: list[str] = []
-        self._began_s = time.monotonic()
-        self.is_unfinished = False
-        """Something may have been changed, so giving up leaves work for the next run."""
+    """Its methods raise StartError and EtcdError."""
 
-    def run(self, wait_s: float) -> None:
-        """Does not wait for new pods. Raises StartError."""
-        self.repeat(lambda: self.change_members(self.look()), wait_s)
+    def __init__(self, pod: Pod, config: Config, kubernetes: Kubernetes) -> None:
+        self._pods = pod.pods
+        self._ordinal = pod.ordinal
+        self._config = config
+        self._kubernetes = kubernetes
 
-    def repeat(self, attempt: Callable[[], T], wait_s: float) -> T:
-        """Calls `attempt` until it returns. Raises StartError if the command has taken `wait_s`, or PATIENCE_S
-        without having changed anything."""
-        reported = ""
-        while True:
-            try:
-                return attempt()
-            except PermissionDenied as denial:
-                raise StartError(
-                    f"the cluster requires root's login: {denial}",
-                    "In the Helm chart, auth.rbac.existingSecret must have root's present password. To roll back to "
-                    "values without it and the same replicaCount, add --no-hooks. Without the chart, add --user=root",
-                ) from denial
-            except EtcdError as failure:
-                obstacle = NotYet(f"the cluster has not made the change: {failure}", "See `raftkv status` in a pod")
-            except NotYet as failure:
-                obstacle = failure
-            if time.monotonic() - self._began_s >= (wait_s if self.is_unfinished else min(wait_s, PATIENCE_S)):
-                outcome = (
-                    "Then run the upgrade or the command again, to finish the change"
-                    if self.is_unfinished
-                    else "No member was changed"
-                )
-                raise StartError(obstacle.text, f"{obstacle.hint}. {outcome}")
-            if obstacle.text != reported:
-                reported = obstacle.text
-                self.notify(f"Waiting: {reported} ...")
-            time.sleep(POLL_S)
+    def follow(self, replicas: int, responses: Responses) -> None:
+        """The responses of the peer URLs show whether a change is due, so that most calls need no login."""
+        if self._ordinal >= MAX_SIZE:
+            raise StartError(f"a cluster has at most {MAX_SIZE} members", "Scale the StatefulSet down")
+        own = views(responses).get(self._pods.peer_url(self._ordinal))
+        if own is not None:
+            if any(0 < replicas <= each for each in self._ordinals(own)):
+                self._remove_surplus()
+        elif self._ordinal < replicas and not self._config.has_data():
+            for url, leader in leaders(responses).items():
+                if self._ordinal not in self._ordinals(leader):
+                    self._join(url, replicas)
 
-    def look(self) -> View:
-        """Raises NoQuorum and PermissionDenied."""
+    def leave(self) -> None:
+        """For a pod that stops. Returns when it is no member, or is to stay one."""
+        if 0 < self._kubernetes.replicas() <= self._ordinal:
+            self._remove_surplus(until_left=True)
+
+    def _ordinals(self, response: peer_pb2.MembersResponse) -> set[int]:
+        return {ordinal for each in response.members if (ordinal := self._pods.ordinal_at(each.peerURLs)) is not None}
+
+    def _join(self, leader_url: str, replicas: int) -> None:
+        with self._connect([self._client_url(leader_url)]) as client:
+            member = client.members.add(self._pods.peer_url(self._ordinal), learner=True)
+        _log.info("added this pod as a learner", extra={"kv": {"member_id": f"{member.id:x}", "replicas": replicas}})
+
+    def _remove_surplus(self, *, until_left: bool = False) -> None:
+        endpoints = [self._client_url(self._pods.peer_url(each)) for each in sorted({0, self._ordinal})]
+        while self._ordinal in (view := look(self._pods, endpoints, self._connect)).members or not until_left:
+            replicas = self._kubernetes.replicas()  # again, because members that hang have taken seconds
+            ordinal = next_to_leave(view, replicas) if replicas else None
+            if ordinal is None:
+                return
+            member = view.members[ordinal]
+            # Through a member that stays, since one that is removed may stop before it responds.
+            staying = [url for each in view.up if each < replicas for url in view.members[each].client_urls]
+            with self._connect(staying or endpoints) as client, suppress(NotFound):  # another pod was faster
+                client.members.remove(member.id)
+                fields = {"pod": self._pods.name(ordinal), "member_id": f"{member.id:x}", "replicas": replicas}
+                _log.info("removed a member beyond the StatefulSet's replicas", extra={"kv": fields})
+
+    def _client_url(self, peer_url: str) -> str:
+        return str(replace(self._config.advertise_client_urls[0], host=Url.parse(peer_url).host))
+
+    def _connect(self, endpoints: Sequence[str]) -> Client:
+        """One certificate serves clients and peers. It and the password are read again, since their Secrets change."""
+        files, root = self._config.peer_tls, self._config.root_password
         try:
-            with self._connect(self._endpoints) as client:
-                members = client.members.list()
-                cluster_id = client.maintenance.status().header.cluster_id
-        except PermissionDenied:
-            raise
-        except StartError as failure:
-            raise NoQuorum(failure.text, "Check that the Secrets in the chart's values exist") from failure
-        except EtcdError as failure:
-            raise NoQuorum(
-                f"the cluster has no quorum, or cannot be reached ({failure})",
-                f"See why: kubectl describe pod {self.pods.name(0)}; kubectl logs {self.pods.name(0)}",
-            ) from failure
-        ordinals = {(self.pods.peer_url(ordinal),): ordinal for ordinal in range(MAX_SIZE)}
-        known = {ordinals[each.peer_urls]: each for each in members if each.peer_urls in ordinals}
-        strangers = tuple(each for each in members if each.peer_urls not in ordinals)
-        up = {ordinal for ordinal, each in known.items() if self._is_up(each)}
-        return View(self.pods, cluster_id, known, strangers, up)
-
-    def _is_up(self, member: Member) -> bool:
-        if member.is_learner or not member.client_urls:
-            return False
-        try:
-            with self._connect(member.client_urls) as client:
-                client.members.list()
-        except EtcdError:
-            return False
-        return True
-
-    def client(self, view: View) -> Client:
-        """For the members that stay, since one that is removed may stop before it responds."""
-        staying = [url for ordinal in view.up if ordinal < self.size for url in view.members[ordinal].client_urls]
-        return self._connect(staying or self._endpoints)
-
-    def change_members(self, view: View) -> None:
-        """Raises StartError and EtcdError."""
-        while (change := next_change(view, self.size)) is not None:
-            name = self.pods.name(change.ordinal)
-            self.is_unfinished = True
-            with self.client(view) as client:
-                if isinstance(change, Add):
-                    member = client.members.add(self.pods.peer_url(change.ordinal), learner=True)
-                    self.added.append(name)
-                    self.notify(f"{name} ({member.id:x}) was added as a learner.")
-                else:
-                    client.members.remove(change.member_id)
-                    self.removed.append(name)
-                    self.notify(f"{name} ({change.member_id:x}) was removed.")
-            view = self.look()
+            client = Client(
+                endpoints,
+                user=None if root is None else "root",
+                password=None if root is None else replace(root).read(),
+                ca=files.trusted_ca_file or None,
+                cert=files.cert_file or None,
+                key=files.key_file or None,
+                connect_timeout=CONNECT_S,
+            )
+        except ValueError as failure:
+            raise StartError(str(failure)) from failure
+        return not_waiting_for_start(client)

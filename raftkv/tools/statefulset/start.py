@@ -12,13 +12,17 @@ from raftkv.errors import UsageError
 from raftkv.server.security.tls import load_tls
 from raftkv.system.member_paths import MemberPaths
 from raftkv.system.paths import contents, exists, is_directory
-from raftkv.tools.statefulset.leftover import former_dir, tidy_volume
-from raftkv.tools.statefulset.pods import Pods
+from raftkv.tools.statefulset import other_cluster
+from raftkv.tools.statefulset.leftover import former_dir, ids_in, tidy_volume
+from raftkv.tools.statefulset.peers import ask_peers_and_leader
+from raftkv.tools.statefulset.plan import earlier_claims
+from raftkv.tools.statefulset.pods import MAX_SIZE, Pods
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from raftkv.config import Config
+    from raftkv.tools.statefulset.kubernetes import Kubernetes
 
 _log = logging.getLogger(__name__)
 
@@ -82,18 +86,22 @@ def settings(pod: Pod, environ: Mapping[str, str], root_secret: Path = ROOT_SECR
     return found
 
 
-async def prepare(pod: Pod, config: Config) -> dict[str, str]:
+async def prepare(pod: Pod, config: Config, kubernetes: Kubernetes | None) -> dict[str, str]:
     """Returns more variables for `raftkv serve`. Raises StartError and OSError."""
     if pod.strangers:
         _log.warning("ignoring names in MEMBERS that are not pods", extra={"kv": {"names": pod.strangers}})
     if "config-file" in config.given:  # the member would ignore the variables
         return {}
-    tls = load_tls(config)
     try:
-        await tidy_volume(config, pod.pods.peer_url(pod.ordinal), pod.peer_urls, tls.to_peers)
+        await _check_volume(pod, config)
     except OSError as failure:  # the member can repair its data, or explain why not
         _log.warning("failed to check for the data of a former member", extra={"kv": {"reason": str(failure)}})
     may_found = pod.may_found and not exists(former_dir(config))
+    is_founding = may_found and config.initial_cluster_state != "existing" and _is_empty(config)
+    # Founders ask each other for data, but nobody can ask a claim without a pod.
+    unasked = [each for each in range(MAX_SIZE) if each not in pod.members]
+    if is_founding and kubernetes is not None and (found := kubernetes.earlier_claims(unasked)):
+        raise earlier_claims(pod.pods, found)
     if not pod.restore_from:
         return {} if may_found else EXISTING
     if pod.ordinal == 0:
@@ -101,9 +109,20 @@ async def prepare(pod: Pod, config: Config) -> dict[str, str]:
         from raftkv.tools.statefulset.restore_receiver import receive_restore, remove_scratch
 
         remove_scratch(config)
-        if may_found and config.initial_cluster_state != "existing" and _is_empty(config):
+        if is_founding:
             await receive_restore(config, pod.restore_from, pod.restore_url, pod.peer_urls)
     return EXISTING
+
+
+async def _check_volume(pod: Pod, config: Config) -> None:
+    ids = ids_in(config.data_dir, config.wal_dir)
+    if ids is None or config.force_new_cluster:
+        other_cluster.forget(config)
+        return
+    urls = {*pod.peer_urls, *other_cluster.recorded(config)}
+    responses = await ask_peers_and_leader(urls, load_tls(config).to_peers)
+    other_cluster.check(config, pod.pods, ids.cluster_id, responses)
+    tidy_volume(config, ids, responses)
 
 
 def _is_empty(config: Config) -> bool:

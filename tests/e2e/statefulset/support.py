@@ -9,28 +9,32 @@ Pod N has the address 127.0.0.1N, and all pods have the same ports.
 
 from __future__ import annotations
 
+import os
 import shutil
+import signal
 import subprocess
 import sys
 import threading
 import urllib.error
 import urllib.request
 from collections.abc import Iterable, Mapping
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final, Self
 
-from raftkv.client import Client
+from raftkv.client import Client, EtcdError
 from raftkv.system.launcher.command import clean_environment
 from raftkv.system.launcher.ports import HOST, free_port
 from raftkv.system.launcher.process import Process, tail
 from raftkv.testing._reaper import DIRECTORY_FLAG, reaper
 from raftkv.tools.statefulset.pods import MAX_SIZE, Pods
+from tests.e2e.statefulset.api import NAME, STATE, Api
 from tests.support.certificates import Authority
 from tests.support.cli import run_cli
 from tests.support.patience import PATIENCE_S
 from tests.support.waiting import wait_until
 
-NAME: Final = "kv"
+_CONTAINER: Final = Path(__file__).with_name("container.py")
 _HOST: Final = "127.0.0.1{ordinal}"
 _RESTART_S: Final = 0.2
 
@@ -54,6 +58,7 @@ class StatefulSet:
             "ETCD_LEARNER_AUTO_PROMOTE": "true",
             "ETCD_MAX_LEARNERS": "6",
             "ETCD_LOG_FORMAT": "json",
+            "SCHEME": self.scheme,
         }
         """Read at each start of a container."""
         self.set_members(size)
@@ -65,6 +70,10 @@ class StatefulSet:
             self.password_file.write_text(password)
             self.config_map["ETCD_INITIAL_ROOT_PASSWORD_FILE"] = str(self.password_file)
         self._containers: dict[int, Process] = {}
+        self._terminating: dict[int, Process] = {}
+        self.api = Api(self.config_map, self.directory / "account", self._count_ready, self.delete)
+        self._exits = ExitStack()
+        self.variables |= self._exits.enter_context(self.api.serving())
         self._lock = threading.Lock()
         self._stopping = threading.Event()
         self._kubelet = threading.Thread(target=self._restart_exited, daemon=True)
@@ -89,8 +98,9 @@ class StatefulSet:
     def __exit__(self, *_exception: object) -> None:
         self._stopping.set()
         self._kubelet.join()
-        for each in self._containers.values():
-            each.kill()
+        for each in (*self._containers.values(), *self._terminating.values()):
+            _kill(each)
+        self._exits.close()
         for log in sorted(self.directory.glob("*.log")):  # pytest shows it if the test has failed
             sys.stdout.write(f"--- end of {log.name} ---\n{tail(log, 30)}\n")
         shutil.rmtree(self.directory)
@@ -112,38 +122,72 @@ class StatefulSet:
         """The ordinals of the pods that exist."""
         return sorted(self._containers)
 
+    def _count_ready(self) -> int:
+        return len(self.running) if len(self.running) > (self.api.replicas or 0) // 2 else 0
+
     # --- what Kubernetes does
 
     def set_members(self, size: int) -> None:
         self.config_map["MEMBERS"] = " ".join(map(self.pods.name, range(size)))
 
-    def scale(self, replicas: int) -> None:
-        """Like `kubectl scale`, it does not change MEMBERS."""
+    def scale(self, replicas: int, *, schedulable: int = MAX_SIZE) -> None:
+        """Like `kubectl scale`, it does not change MEMBERS. Returns when the surplus pods are gone."""
+        self.api.install()
+        self.api.replicas = replicas
         self.stop(*(each for each in self.running if each >= replicas))
-        self.start(*(each for each in range(replicas) if each not in self.running))
+        for each in range(replicas):
+            self.api.claim(each)
+        self.start(*(each for each in range(min(replicas, schedulable)) if each not in self.running))
+
+    def delete(self) -> None:
+        """The StatefulSet, with its pods."""
+        self.api.replicas = None
+        self.stop(*self.running)
+
+    def uninstall(self) -> None:
+        self.api.installed = None
+        self.delete()
+        self.config_map.pop(STATE, None)
 
     def start(self, *ordinals: int) -> None:
         with self._lock:
             for each in ordinals:
                 assert each not in self._containers, f"pod {each} exists already"
                 self.volume(each).mkdir(exist_ok=True)
-                self._containers[each] = Process(self.pods.name(each), self._log_path(each), new_session=False)
+                self.api.claim(each)
+                self._containers[each] = Process(self.pods.name(each), self._log_path(each))
                 self._spawn(each)
 
     def stop(self, *ordinals: int, kill: bool = False) -> None:
         """Delete these pods until `start`. `kill`: without a grace period, as when their nodes fail."""
+        self.terminate(*ordinals, kill=kill)
+        self.wait_terminated(*ordinals)
+
+    def terminate(self, *ordinals: int, kill: bool = False) -> None:
+        """Begin to delete these pods. Their containers are no longer restarted."""
         with self._lock:
-            containers = [self._containers.pop(each) for each in ordinals]
-        for each in containers:
-            if kill:
-                each.kill()
-            else:
-                assert each.stop(PATIENCE_S), f"{each.name} did not stop on SIGTERM"
+            for each in ordinals:
+                if each in self._containers:
+                    self._terminating[each] = self._containers.pop(each)
+                if kill:
+                    _kill(self._terminating[each])
+                else:
+                    self._terminating[each].send_signal(signal.SIGTERM)
+
+    def wait_terminated(self, *ordinals: int) -> list[int | None]:
+        """Returns their exit codes."""
+        for each in ordinals:
+            self._terminating[each].wait(2 * PATIENCE_S)
+        return [self._terminating.pop(each).exit_code for each in ordinals]
 
     def kill(self, ordinal: int) -> None:
         """Kill the container, which is then started again."""
         with self._lock:
-            self._containers[ordinal].kill()
+            _kill(self._containers[ordinal])
+
+    def send_signal(self, ordinal: int, number: signal.Signals, *, to_member: bool = True) -> None:
+        """To the container's first process, and by default to its member too."""
+        (os.killpg if to_member else os.kill)(self._containers[ordinal].pid, number)
 
     def lose_volume(self, *ordinals: int) -> None:
         """The pods that existed start again, with empty volumes."""
@@ -151,10 +195,8 @@ class StatefulSet:
         self.stop(*existed, kill=True)
         for each in ordinals:
             shutil.rmtree(self.volume(each))
+            del self.api.claims[each]
         self.start(*existed)
-
-    def container(self, ordinal: int) -> Process:
-        return self._containers[ordinal]
 
     def environment(self, ordinal: int) -> dict[str, str]:
         client_url, peer_url = self.client_url(ordinal), self.pods.peer_url(ordinal)
@@ -167,13 +209,14 @@ class StatefulSet:
             "ETCD_INITIAL_ADVERTISE_PEER_URLS": peer_url,
             "ETCD_LISTEN_METRICS_URLS": self._metrics_url(ordinal),
             "ETCDCTL_ENDPOINTS": client_url,
+            "SERVICE_ACCOUNT": str(self.api.account / "pod"),
         }
         return self.config_map | self.variables | own
 
     def _spawn(self, ordinal: int) -> None:
         # The interpreter ignores this option. The reaper finds the process by it.
         python = (sys.executable, "-P", "-X", f"{DIRECTORY_FLAG}{self.volume(ordinal)}")
-        command = (*python, "-m", "raftkv", "statefulset", "serve")
+        command = (*python, str(_CONTAINER), "statefulset", "serve")
         self._containers[ordinal].spawn(command, clean_environment() | self.environment(ordinal))
 
     def _restart_exited(self) -> None:
@@ -231,3 +274,22 @@ class StatefulSet:
     def job(self, *argv: str, environ: Mapping[str, str] | None = None) -> subprocess.CompletedProcess[bytes]:
         """Runs `raftkv statefulset argv...` to its end."""
         return run_cli(["statefulset", *argv], environ={**self.variables, **(environ or {})})
+
+    def members(self) -> dict[str, int]:
+        """Name -> id, once the members are those of the StatefulSet's pods, and all vote."""
+        names = sorted(map(self.pods.name, range(self.api.replicas)))
+
+        def complete() -> dict[str, int] | None:
+            with suppress(EtcdError), self.client() as client:
+                members = client.members.list()
+                if sorted(each.name for each in members) == names and not any(each.is_learner for each in members):
+                    return {each.name: each.id for each in members}
+            return None
+
+        return wait_until(f"the voters are {names}", complete, 2 * PATIENCE_S)
+
+
+def _kill(container: Process) -> None:
+    if container.is_running:
+        os.killpg(container.pid, signal.SIGKILL)
+    container.kill()

@@ -1,20 +1,23 @@
-"""`raftkv statefulset resize` on real members, by hand and as the chart's hook."""
+"""`raftkv statefulset resize` on real members: the chart's hooks, and the check before `kubectl scale`."""
 
 import json
-import threading
+import ssl
 from contextlib import ExitStack
 
 import pytest
 
 from raftkv.client import Client, PermissionDenied
 from raftkv.errors import StartError
-from tests.e2e.statefulset.release import STATE, release_of, writing
+from raftkv.tools.statefulset import kubernetes
+from tests.e2e.statefulset.api import STATE, Api
+from tests.e2e.statefulset.release import Release, writing
 from tests.e2e.statefulset.support import StatefulSet
-from tests.support.cli import run_cli
+from tests.support.certificates import Authority
+from tests.support.cli import run_cli, run_raising
 from tests.support.patience import EXPIRES_S
-from tests.support.waiting import wait_until
 
 _EXPIRES = f"--command-timeout={EXPIRES_S}s"
+_NO_PODS = {"RAFTKV_STATEFULSET": "kv", "RAFTKV_PEER_URL": "http://127.0.0.1{ordinal}:1"}
 
 
 @pytest.fixture
@@ -22,7 +25,7 @@ def new_release(tmp_path, monkeypatch):
     with ExitStack() as stack:
 
         def new(**options):
-            return stack.enter_context(release_of(stack.enter_context(StatefulSet(tmp_path, **options)), monkeypatch))
+            return Release(stack.enter_context(StatefulSet(tmp_path, **options)), monkeypatch)
 
         yield new
 
@@ -34,74 +37,65 @@ def test_to_five_and_back_with_tls_and_a_password(new_release):
     with writing(release.cluster):
         for size in (3, 5, 3, 1):
             release.upgrade(size)
-            sizes[size] = release.members()
-            assert sorted(sizes[size]) == [f"kv-{ordinal}" for ordinal in range(size)]
+            with release.cluster.client() as client:
+                sizes[size] = {each.name: each.id for each in client.members.list() if not each.is_learner}
+            assert sorted(sizes[size]) == [f"kv-{ordinal}" for ordinal in range(size)], "the hook has not waited"
         release.upgrade(3)
-    assert set(release.members().values()) & set(sizes[5].values()) == {sizes[1]["kv-0"]}, "an old id has returned"
+    assert set(release.cluster.members().values()) & set(sizes[5].values()) == {sizes[1]["kv-0"]}, (
+        "an old id has returned"
+    )
 
 
-def test_interrupted_changes(new_release):
-    """Helm stops after the first hook, and the change is then repeated or rolled back. The leader dies meanwhile."""
+def test_the_first_hook_changes_no_member_and_keeps_a_shrink_from_a_rolling_update(new_release):
     release = new_release()
     release.install(3)
-    cluster, founders = release.cluster, release.members()
+    members = release.cluster.members()
+    release.before(5, template="second")
+    release.before(1)
+    with pytest.raises(StartError, match="Make it with replicaCount=3 first"):
+        release.before(1, template="second")
+    release.cluster.api.statuses = [{"updatedReplicas": 2}]
+    with pytest.raises(StartError, match="still restarting the pods"):
+        release.before(1, wait_s=0)
+    assert release.cluster.members() == members
 
-    def kill_leader():
-        with cluster.client(0, 1, 2) as client:
-            leader = wait_until("there is a leader", lambda: client.maintenance.status().leader)
-            wait_until("a learner is added", lambda: len(client.members.list()) > 3)
-        cluster.kill(next(int(name[-1]) for name, each in founders.items() if each == leader))
-
-    with writing(cluster):
-        killer = threading.Thread(target=kill_leader)
-        killer.start()
-        release.before(5)
-        killer.join()
-        release.upgrade(3)
-        assert release.members() == founders
-
-        release.before(5)
-        release.upgrade(5)
-        five = release.members()
-
-        release.before(3)
-        release.upgrade(5)
-        assert set(release.members().items()) & set(five.items()) == set(founders.items())
-        assert release.members().keys() == five.keys()
+    release.apply(5, schedulable=3)  # as with a bad image, whose rollback must pass
+    release.before(3, template="second", wait_s=0)
 
 
 def test_a_member_that_is_down_blocks_only_unsafe_changes(new_release, capsys):
     release = new_release()
     release.install(3)
-    cluster, members = release.cluster, release.members()
+    cluster, members = release.cluster, release.cluster.members()
 
     cluster.stop(1)
-    for size, template, reason in ((5, None, "kv-1 cannot be reached"), (3, "second", "would lose the quorum")):
+    for size, template, reason in ((5, "first", "kv-1 cannot be reached"), (3, "second", "would lose the quorum")):
         with pytest.raises(StartError, match=f"{reason}.*No member was changed"):
             release.before(size, template=template, wait_s=0)
     release.before(3)
     release.after(3)
+    with pytest.raises(StartError, match="kv-1 cannot be reached"):
+        release.run(5, wait_s=0)
     assert "3 voting members, but kv-1 cannot be reached" in capsys.readouterr().out
 
     cluster.start(1)
     cluster.wait_ready()
     cluster.stop(2)  # as after a bad image
     release.before(3, template="second")
-    assert release.replicas == 3
+    assert cluster.api.replicas == 3
 
     cluster.stop(1, kill=True)
     with pytest.raises(StartError, match="no quorum"):
         release.before(1, _EXPIRES, wait_s=0)
     release.before(3, _EXPIRES)
-    assert release.replicas == 3
+    assert cluster.api.replicas == 3
     release.before(3, _EXPIRES, template="second")
     assert cluster.running == [], "the repair would not reach all pods"
     with pytest.raises(StartError, match="no quorum"):
         release.before(1, _EXPIRES, wait_s=0)
-    cluster.set_members(1)  # as after a shrink with --no-hooks
     release.before(3, _EXPIRES)
     release.install(3)
-    assert release.members() == members
+    assert release.cluster.members() == members
 
 
 def test_pods_that_never_ran_may_become_one(new_release):
@@ -151,7 +145,7 @@ def test_requests_for_a_password_tls_or_a_restore_are_not_ignored(new_release, m
     release.install(1)
     with Client(cluster.client_url(0)) as anyone, pytest.raises(PermissionDenied):
         anyone.put("key", "value")
-    assert list(release.members()) == ["kv-0"]
+    assert list(release.cluster.members()) == ["kv-0"]
 
     cluster.password_file.write_text("another")
     with pytest.raises(StartError, match="root's present password"):
@@ -164,8 +158,8 @@ def test_other_claims_need_a_new_statefulset(new_release):
     release.install(1)
     with pytest.raises(StartError, match="--cascade=orphan"):
         release.before(3, "--claim-hash=40Gi")
-    assert list(release.members()) == ["kv-0"]
-    release.replicas = None  # its pod runs on
+    assert list(release.cluster.members()) == ["kv-0"]
+    release.cluster.api.replicas = None  # its pod runs on
     release.before(1, "--claim-hash=40Gi")
     assert release.cluster.running == [0]
 
@@ -181,15 +175,13 @@ def test_another_name_would_be_an_empty_cluster(new_release, monkeypatch):
 
 def test_a_rolling_update_delays_the_next_until_it_is_stuck(new_release, capsys):
     release = new_release()
-    release.apply(1)
-    release.cluster.wait_ready()
-    release.statuses = [{"updatedReplicas": 0}] * 2
+    release.install(1)
+    release.cluster.api.statuses = [{"updatedReplicas": 0}] * 2
     release.before(1)
-    assert release.cluster.config_map[STATE] == "existing", "the hook after the install has not run"
     release.before(1, template="second", wait_s=0)
     assert "still restarting" not in capsys.readouterr().out
     for count in ("updatedReplicas", "availableReplicas"):
-        release.statuses = [{count: 0}]
+        release.cluster.api.statuses = [{count: 0}]
         release.before(1, template="second")
         assert "Waiting: Kubernetes is still restarting the pods" in capsys.readouterr().out
 
@@ -199,22 +191,54 @@ def test_install_over_the_volumes_of_another_size(new_release):
     release.install(1)
     with release.cluster.client() as client:
         client.put("greeting", "hello")
-    release.uninstall()
+    release.cluster.uninstall()
     release.install(3)
     with release.cluster.client(2) as client:
         assert client.get("greeting").value == b"hello"
 
 
-def test_by_hand(tmp_path):
-    with StatefulSet(tmp_path, 1) as cluster:
-        cluster.scale(1)
-        done = cluster.job("resize", "3", "-o", "json", *cluster.flags([0]))
-        assert json.loads(done.stdout) == {"size": 3, "added": ["kv-1", "kv-2"], "removed": []}
-        assert b"kubectl scale statefulset/kv --replicas=3" in done.stderr
-        cluster.scale(3)  # MEMBERS still has only kv-0
-        cluster.wait_ready()
-        with cluster.client() as client:
-            wait_until("all vote", lambda: [each.is_learner for each in client.members.list()] == [False] * 3)
+def test_by_hand(new_release, capsys):
+    release = new_release()
+    release.install(1)
+    capsys.readouterr()
+    release.run(3, "-o", "json")
+    printed = capsys.readouterr()
+    assert json.loads(printed.out) == {"size": 3, "joining": ["kv-1", "kv-2"], "leaving": []}
+    assert "kubectl scale statefulset/kv --replicas=3" in printed.err
+    release.cluster.api.failure = 403
+    with pytest.raises(StartError, match="403 Forbidden"):
+        release.run(3, wait_s=0)
+
+
+def hook_before_install(api, monkeypatch, authority=None):
+    with api.serving(authority) as variables:
+        for name, value in (variables | _NO_PODS).items():
+            monkeypatch.setenv(name, value)
+        monkeypatch.setattr(kubernetes, "SERVICE_ACCOUNT", api.account / "hook")
+        flags = ("--hook=before", "--release-hash=db", "--template-hash=new", "--wait=0s", "--endpoints=127.0.0.1:1")
+        assert run_raising("statefulset", "resize", "3", *flags, _EXPIRES) == 0
+
+
+@pytest.mark.parametrize("replicas", [0, 3])
+def test_the_statefulset_of_another_chart_is_left_alone(tmp_path, monkeypatch, replicas):
+    deleted = []
+    api = Api({}, tmp_path, on_delete=lambda: deleted.append(True))
+    api.replicas, api.metadata = replicas, {"labels": {"helm.sh/chart": "etcd-12.0.18"}}
+    with pytest.raises(StartError, match=r"was not made by this chart.*Nothing was changed"):
+        hook_before_install(api, monkeypatch)
+    assert not deleted
+
+
+def test_the_api_servers_ca_may_be_an_intermediate(tmp_path, monkeypatch):
+    hook_before_install(Api({}, tmp_path), monkeypatch, Authority(tmp_path / "root").subordinate("intermediate"))
+    assert not kubernetes._trust().verify_flags & ssl.VERIFY_X509_STRICT, "some clusters' CAs have no key usage"
+
+
+def test_an_api_server_of_another_ca_is_rejected(tmp_path, monkeypatch):
+    authority = Authority(tmp_path / "ours")
+    authority.server = Authority(tmp_path / "other").server
+    with pytest.raises(StartError, match="CERTIFICATE_VERIFY_FAILED"):
+        hook_before_install(Api({}, tmp_path), monkeypatch, authority)
 
 
 @pytest.mark.parametrize(
@@ -226,12 +250,11 @@ def test_by_hand(tmp_path):
         (["3", "--restored-from=s3://backups"], "needs --hook"),
         (["3", "--password-file=missing"], "needs --user"),
         (["3", "--user=root", "--password-file=missing"], "cannot read the password"),
-        (["3", "--hook=before"], "needs a pod with a service account"),
+        (["3", "--hook=before"], "only in pods with a service account"),
     ],
 )
 def test_bad_input(arguments, message, monkeypatch):
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
-    variables = {"RAFTKV_STATEFULSET": "kv", "RAFTKV_PEER_URL": "http://127.0.0.1{ordinal}:1"}
-    done = run_cli(["statefulset", "resize", *arguments, "--endpoints=127.0.0.1:1"], environ=variables)
+    done = run_cli(["statefulset", "resize", *arguments, "--endpoints=127.0.0.1:1"], environ=_NO_PODS)
     assert done.returncode != 0
     assert message in done.stderr.decode()

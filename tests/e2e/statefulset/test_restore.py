@@ -29,6 +29,7 @@ from raftkv.tools.statefulset.pods import restore_token
 from raftkv.tools.statefulset.start import Pod, settings
 from tests.e2e.backup.conftest import s3_server  # noqa: F401  # a fixture
 from tests.e2e.etcdfiles.support import ARCHIVES, unpack
+from tests.e2e.statefulset.api import STATE
 from tests.e2e.statefulset.support import StatefulSet
 from tests.support.backup_service import S3_KEYS, Backup
 from tests.support.cli import run_cli
@@ -123,6 +124,7 @@ def test_three_members_are_restored_once_over_tls(tmp_path: Path, snapshot: Path
         with cluster.client() as client:
             assert client.put("k", "newer").revision > 10**9
 
+        cluster.variables[STATE] = "new"  # as after an uninstall
         cluster.lose_volume(0)
         cluster.wait_logged(0, "joining it instead of restoring")
         again = job(cluster, tmp_path / "deleted.db")
@@ -207,7 +209,7 @@ def test_only_the_job_sends_a_snapshot(tmp_path: Path) -> None:
 
 def test_a_cluster_that_has_existed_accepts_no_snapshot(tmp_path: Path) -> None:
     with restoring(tmp_path, 1) as cluster:
-        cluster.config_map["ETCD_INITIAL_CLUSTER_STATE"] = "existing"
+        cluster.config_map[STATE] = "existing"
         cluster.scale(1)
         cluster.wait_logged(0, "no member with data responds")
         with pytest.raises(RpcError, match="unknown method"):

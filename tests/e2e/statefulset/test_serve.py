@@ -1,94 +1,189 @@
-"""`raftkv statefulset serve`. tests/unit/tools/test_statefulset_start.py has the rarer cases of a leftover volume."""
+"""`raftkv statefulset serve`: what a pod does with its volume, and when it founds a cluster.
 
-from __future__ import annotations
+tests/unit/tools/test_statefulset_start.py has the rarer cases of a leftover volume.
+"""
 
-from pathlib import Path
+import signal
 
+import pytest
+
+from raftkv.errors import StartError
+from tests.e2e.statefulset.api import STATE
+from tests.e2e.statefulset.release import Release
 from tests.e2e.statefulset.support import StatefulSet
-from tests.support.cli import run_cli
+from tests.support.cli import run_cli, run_raising
+from tests.support.patience import EXPIRES_S
 from tests.support.waiting import wait_until
 
-
-def change(cluster: StatefulSet, *words: str) -> None:
-    """It is rejected until the members have been connected for a while."""
-    flags = cluster.flags([0], login=False) + ([f"--user=root:{cluster.password}"] if cluster.password else [])
-    wait_until(f"member {words} succeeds", lambda: run_cli(["member", *words, *flags]).returncode == 0)
+EARLIER = "may have left one on these claims: data-kv-1 data-kv-2"
+OTHER = "has led a different cluster"
 
 
-def add_learner(cluster: StatefulSet, ordinal: int) -> None:
-    change(cluster, "add", cluster.pods.name(ordinal), f"--peer-urls={cluster.pods.peer_url(ordinal)}", "--learner")
+def install(cluster, size):
+    cluster.set_members(size)
+    cluster.scale(size)
 
 
-def wait_voter(cluster: StatefulSet, ordinal: int) -> int:
-    """Returns its id."""
-    name = cluster.pods.name(ordinal)
-    with cluster.client(0) as client:
-
-        def voters() -> list[int]:
-            return [each.id for each in client.members.list() if each.name == name and not each.is_learner]
-
-        return wait_until(f"{name} is a voter", voters)[0]
+def put(cluster, value):
+    cluster.wait_ready()
+    with cluster.client() as client:
+        client.put("k", value)
 
 
-def test_one_member_founds_a_cluster_only_once(tmp_path: Path) -> None:
+def values(cluster):
+    cluster.members()
+    cluster.wait_ready()
+    found = set()
+    for each in cluster.running:
+        with cluster.client(each) as client:
+            found.add(getattr(client.get("k"), "text", None))
+    return found
+
+
+def test_one_member_founds_a_cluster_only_once(tmp_path):
     with StatefulSet(tmp_path, 1) as cluster:
         cluster.config_map["ETCD_INITIAL_CLUSTER"] = "other=http://127.0.0.1:1"
         cluster.scale(1)
-        cluster.wait_ready()
-        cluster.config_map["ETCD_INITIAL_CLUSTER_STATE"] = "existing"
+        wait_until("the pod has recorded its cluster", lambda: cluster.config_map.get(STATE) == "existing")
         cluster.lose_volume(0)
         cluster.wait_logged(0, "no member with data responds")
         assert cluster.probe(0, "/livez")
         assert not cluster.probe(0)
 
 
-def test_a_removed_member_joins_again_with_the_same_volume(tmp_path: Path) -> None:
+def test_no_cluster_is_founded_beside_the_claims_of_an_earlier_install(tmp_path, monkeypatch):
+    with StatefulSet(tmp_path) as cluster:
+        install(cluster, 3)
+        put(cluster, "real")
+        cluster.uninstall()
+        cluster.lose_volume(0)
+
+        install(cluster, 1)
+        cluster.wait_logged(0, EARLIER)
+        with pytest.raises(StartError, match=f"{EARLIER}.*at most 3"):
+            Release(cluster, monkeypatch).after(1, f"--command-timeout={EXPIRES_S}s", wait_s=0)
+        assert not list(cluster.volume(0).iterdir())
+        cluster.scale(3)  # MEMBERS still has only kv-0
+        assert values(cluster) == {"real"}
+
+        cluster.uninstall()
+        cluster.lose_volume(0)
+        starts = cluster.log(0).count(EARLIER)
+        install(cluster, 1)
+        cluster.wait_logged(0, EARLIER, starts + 1)
+        cluster.lose_volume(1, 2)
+        assert values(cluster) == {None}
+
+
+def test_claims_without_data_do_not_keep_a_cluster_from_being_founded(tmp_path):
+    with StatefulSet(tmp_path, 1) as cluster:
+        cluster.api.claim(1, is_bound=False)
+        cluster.api.install()
+        cluster.api.claim(2)  # of a pod that did not fit on the nodes
+        cluster.api.failure = 503
+        cluster.scale(1)
+        cluster.wait_logged(0, "503 Service Unavailable")
+        assert not list(cluster.volume(0).iterdir())
+        cluster.api.failure = None
+        cluster.wait_ready()
+
+
+def two_clusters(cluster):
+    """Claim 0 has a cluster of its own, and claims 1 and 2 have the quorum of another, as 0.7.0 could leave them."""
+    install(cluster, 3)
+    put(cluster, "old")
+    cluster.uninstall()
+    cluster.lose_volume(0)
+    cluster.api.claims.clear()
+    install(cluster, 1)
+    put(cluster, "new")
+
+
+def test_the_data_of_another_cluster_neither_serves_nor_is_set_aside(tmp_path):
+    with StatefulSet(tmp_path) as cluster:
+        two_clusters(cluster)
+        install(cluster, 3)
+        for each in (1, 2):
+            cluster.wait_logged(each, f"kv-0 {OTHER}")
+        assert cluster.probe(0)
+
+        cluster.stop(0)
+        starts = [cluster.log(each).count(OTHER) for each in (1, 2)]
+        for each, count in zip((1, 2), starts, strict=True):
+            cluster.wait_logged(each, OTHER, count + 2)
+        cluster.lose_volume(0)
+        cluster.start(0)
+        assert values(cluster) == {"old"}
+
+
+def test_two_clusters_that_start_together_do_not_both_serve_on(tmp_path):
+    with StatefulSet(tmp_path) as cluster:
+        two_clusters(cluster)
+        cluster.send_signal(0, signal.SIGSTOP)
+        install(cluster, 3)
+        cluster.wait_ready(1, 2)
+        for each in (1, 2):
+            cluster.send_signal(each, signal.SIGSTOP, to_member=False)
+        cluster.send_signal(0, signal.SIGCONT)
+        cluster.send_signal(0, signal.SIGSTOP, to_member=False)
+        with pytest.raises(StartError, match="belong to different clusters"):
+            run_raising("statefulset", "check", *cluster.flags(range(3)))
+
+        for each in (1, 2):
+            cluster.send_signal(each, signal.SIGCONT)
+        for each in (1, 2):
+            cluster.wait_logged(each, f"kv-0 {OTHER}")
+        cluster.lose_volume(1, 2)
+        cluster.send_signal(0, signal.SIGCONT)
+        assert values(cluster) == {"new"}
+
+
+def test_a_removed_member_joins_again_with_the_same_volume(tmp_path):
     with StatefulSet(tmp_path, 1, tls=True, password="secret") as cluster:
         former = cluster.volume(1) / "former"
-        cluster.scale(2)
-        cluster.wait_logged(1, "no member with its peer URL")  # MEMBERS lacks it, so it founds nothing
-        cluster.wait_ready(0)
-        add_learner(cluster, 1)
-        first_id = wait_voter(cluster, 1)
+        cluster.scale(3)
+        first_id = cluster.members()["kv-1"]
 
-        change(cluster, "remove", f"{first_id:x}")
-        cluster.wait_logged(1, "set aside the data of a former member")
-        add_learner(cluster, 1)
-        second_id = wait_voter(cluster, 1)
+        remove = ["member", "remove", f"{first_id:x}", *cluster.flags([0], login=False), "--user=root:secret"]
+        wait_until("the members have been connected for a while", lambda: run_cli(remove).returncode == 0)
+        second_id = cluster.members()["kv-1"]
         assert second_id != first_id
         assert former.exists()
 
-        # Its only peer hangs, which must not keep it from starting.
-        cluster.container(0).pause()
+        # The only peer in MEMBERS hangs, which must not keep it from starting.
+        cluster.send_signal(0, signal.SIGSTOP)
         starts = cluster.log(1).count("starting raftkv")
         cluster.kill(1)
         cluster.wait_logged(1, "starting raftkv", starts + 1)
         assert former.exists()
-        cluster.container(0).resume()
-        cluster.wait_ready()
-        assert wait_voter(cluster, 1) == second_id
+        cluster.send_signal(0, signal.SIGCONT)
+        assert cluster.members()["kv-1"] == second_id
 
-
-def test_a_volume_from_an_earlier_size_joins_under_a_new_id(tmp_path: Path) -> None:
-    with StatefulSet(tmp_path, 3) as cluster:
-        former = cluster.volume(2) / "former"
-        cluster.scale(3)
-        cluster.wait_ready()
-        first_id = wait_voter(cluster, 2)
-        cluster.scale(2)
-        change(cluster, "remove", f"{first_id:x}")
-        add_learner(cluster, 2)
-
-        cluster.scale(3)
-        second_id = wait_voter(cluster, 2)
-        assert second_id != first_id
-        assert former.exists()
-
-        def restart_deletes_it() -> bool:  # not if the leader is slow to respond
-            cluster.stop(2)
-            cluster.start(2)
+        def restart_deletes_it():  # not if the leader is slow to respond
+            cluster.stop(1)
+            cluster.start(1)
             cluster.wait_ready()
             return not former.exists()
 
         wait_until("the former data is deleted", restart_deletes_it)
-        assert cluster.log(2).count("set aside") == 1
+        assert cluster.log(1).count("set aside") == 1
+
+
+def test_without_a_service_account_the_member_runs_and_says_so(tmp_path):
+    with StatefulSet(tmp_path, 1) as cluster:
+        del cluster.variables["KUBERNETES_SERVICE_HOST"]
+        cluster.scale(1)
+        cluster.wait_ready()
+        assert "running without the Kubernetes API" in cluster.log(0)
+
+
+def test_the_container_ends_with_its_member_and_has_its_exit_code(tmp_path):
+    with StatefulSet(tmp_path, 1) as cluster:
+        cluster.scale(1)
+        cluster.wait_ready()
+        cluster.terminate(0)
+        assert cluster.wait_terminated(0) == [0]
+        environ = cluster.environment(0) | {"KUBERNETES_SERVICE_PORT": ""}
+        environ["ETCD_LISTEN_PEER_URLS"] = "http://192.0.2.1:2380"  # no address of this machine
+        done = run_cli(["statefulset", "serve"], environ=environ)
+        assert (done.returncode, b"192.0.2.1" in done.stderr) == (1, True), done.stderr

@@ -1,4 +1,4 @@
-"""The decisions of `raftkv statefulset resize`, for every state of up to five pods."""
+"""The decisions about a resize, for every state of up to five pods."""
 
 import itertools
 
@@ -7,16 +7,15 @@ import pytest
 from raftkv.client import Member
 from raftkv.errors import StartError, UsageError
 from raftkv.tools.statefulset.plan import (
-    Add,
     Blind,
     NotYet,
     Release,
-    Remove,
     View,
     blind_change,
     check_complete,
+    check_resize,
     check_rolling_update,
-    next_change,
+    next_to_leave,
 )
 from raftkv.tools.statefulset.pods import Pods
 
@@ -45,36 +44,41 @@ STATES = [state for state in map("".join, itertools.product("UDL-", repeat=5)) i
 
 
 @pytest.mark.parametrize("size", range(1, 6))
-def test_no_change_loses_the_quorum(size):
-    """Also if the pods that leave stop right after the last change, and whenever learners are promoted."""
-    for state in STATES:
+def test_members_leave_without_losing_the_quorum_whenever_the_others_have_one(size):
+    for first in STATES:
+        state = first
         try:
-            change = next_change(view_of(state), size)
+            while (ordinal := next_to_leave(view_of(state), size)) is not None:
+                assert ordinal >= size, first
+                state = with_letter(state, ordinal, "-")
+                assert has_quorum(state), first
         except NotYet:
-            assert set(state[:size]) & {"D", "L"}, f"{state} is rejected, although all that stay are up"
-            continue
-        if change is None:
-            assert ("-" in state[:size], set(state[size:]) <= {"-"}) == (False, True), state
+            assert not has_quorum(first[:size]), first
+            assert state.replace("L", "-") == first.replace("L", "-"), "a voter has left in vain"
+            with pytest.raises(NotYet):
+                check_resize(view_of(first), size)
         else:
-            assert (change.ordinal < size) == isinstance(change, Add), state
-            assert has_quorum(with_letter(state, change.ordinal, "L" if isinstance(change, Add) else "-")), state
+            assert state == first[:size].ljust(5, "-")
 
 
 @pytest.mark.parametrize(
-    ("state", "size", "change"),
+    ("state", "size", "ordinal"),
     [
-        ("U", 3, Add(1)),
-        ("UL", 3, Add(2)),
         ("ULL", 3, None),
-        ("UUUUU", 3, Remove(4, 104)),
-        ("UUUDU", 3, Remove(3, 103)),
-        ("UUULU", 3, Remove(3, 103)),
-        ("DUULL", 3, Remove(4, 104)),  # a growth that has failed can always be rolled back
-        ("DUU", 3, None),  # a member that is down blocks no other change of the release
+        ("UUUUU", 3, 4),
+        ("UUUDU", 3, 3),
+        ("UUULU", 3, 3),
+        ("UDUUU", 3, 4),  # its pod stops anyway
+        ("DUULL", 1, 4),
     ],
 )
-def test_next_change(state, size, change):
-    assert next_change(view_of(state), size) == change
+def test_next_to_leave(state, size, ordinal):
+    assert next_to_leave(view_of(state), size) == ordinal
+
+
+@pytest.mark.parametrize(("state", "size"), [("U", 3), ("UL", 3), ("UUUDU", 3), ("DUU", 3), ("DUULL", 3)])
+def test_safe_change(state, size):
+    check_resize(view_of(state), size)
 
 
 @pytest.mark.parametrize(
@@ -87,20 +91,22 @@ def test_next_change(state, size, change):
 )
 def test_unsafe_change_is_delayed(state, size, reason):
     with pytest.raises(NotYet, match=reason):
-        next_change(view_of(state), size)
+        check_resize(view_of(state), size)
 
 
 def test_a_member_that_is_no_pod_blocks_only_a_resize():
     view = view_of("UUU", (Member(0xAB, "other", ("http://10.0.0.9:2380",), (), True),))
-    assert next_change(view, 3) is None
+    check_resize(view, 3)
     with pytest.raises(StartError, match="raftkv member remove ab"):
-        next_change(view, 5)
+        check_resize(view, 5)
 
 
 def test_complete_only_when_all_vote():
     check_complete(view_of("UDU"), 3)
     with pytest.raises(NotYet, match="db-2 must still start"):
         check_complete(view_of("UUL"), 3)
+    with pytest.raises(NotYet, match="db-3 must still leave"):
+        check_complete(view_of("UUUD"), 3)
 
 
 @pytest.mark.parametrize("state", ["U", "UU", "UUU", "UUD", "UUL", "DUUUU", "UUUDD", "UDUUD"])
@@ -120,7 +126,7 @@ def test_unusable_peer_url(url):
         Pods.from_environment({"RAFTKV_STATEFULSET": "db", "RAFTKV_PEER_URL": url})
 
 
-DOWN = Release(3, 0, 0, "old", "", 3, "http", "", has_served=True)
+DOWN = Release(3, 0, 0, 0, "old", "", 3, "http", "", has_served=True)
 
 
 @pytest.mark.parametrize(
@@ -129,16 +135,15 @@ DOWN = Release(3, 0, 0, "old", "", 3, "http", "", has_served=True)
         ({}, 3, "old", "", Blind.HARMLESS),
         ({"ready_replicas": 1}, 3, "old", "", Blind.HARMLESS),
         ({}, 3, "old", "snapshot", Blind.HARMLESS),  # a restore never overwrites data
-        ({"replicas": 1}, 3, "old", "", Blind.HARMLESS),  # it undoes `kubectl scale`
+        ({}, 5, "old", "", Blind.HARMLESS),  # it may undo a shrink
+        ({"ready_replicas": 1}, 5, "old", "", Blind.REJECTED),  # the new pods could not join either
         ({}, 3, "new", "", Blind.RESTARTS_ALL),
-        ({}, 5, "old", "", Blind.RESTARTS_ALL),
+        ({"has_served": False}, 5, "old", "", Blind.RESTARTS_ALL),
         ({"has_served": False}, 3, "old", "snapshot", Blind.RESTARTS_ALL),
         ({"has_served": False}, 1, "old", "", Blind.RESTARTS_ALL),
         ({"ready_replicas": 1}, 3, "new", "", Blind.REJECTED),
         ({}, 1, "old", "", Blind.REJECTED),
-        ({"replicas": 5}, 3, "old", "", Blind.REJECTED),  # the pods that `kubectl scale` has added may be members
-        ({"replicas": 5}, 3, "new", "", Blind.REJECTED),
-        ({"replicas": 0}, 1, "new", "", Blind.REJECTED),  # so may those of a StatefulSet that was deleted
+        ({"replicas": 0}, 1, "new", "", Blind.REJECTED),  # the pods of a StatefulSet that was deleted are members
     ],
     ids=str,
 )

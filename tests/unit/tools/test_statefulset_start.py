@@ -14,11 +14,10 @@ from raftkv.errors import StartError, UsageError
 from raftkv.pb.peer_pb2 import MemberRecord, MembersResponse
 from raftkv.server.bootstrap.data_dir import DirectoryLock, Ids
 from raftkv.server.repair.identity import SavedIdentity, write_identity
-from raftkv.storage.backend.schema import pack_u64
 from raftkv.storage.wal import ORIGIN, Wal
 from raftkv.system.member_paths import MemberPaths
-from raftkv.tools.statefulset import leftover
-from raftkv.tools.statefulset.leftover import Own, former_dir, why_left_over
+from raftkv.tools.statefulset import peers as asking
+from raftkv.tools.statefulset.leftover import former_dir, was_removed
 from raftkv.tools.statefulset.start import EXISTING, Pod, prepare, settings
 
 ENVIRON: Final = {"RAFTKV_STATEFULSET": "kv", "RAFTKV_PEER_URL": "http://127.0.0.1{ordinal}:2380", "ETCD_NAME": "kv-2"}
@@ -37,11 +36,9 @@ def member(member_id: int, *, started: bool = True, learner: bool = False) -> Me
     return MemberRecord(ID=member_id, name=name, peerURLs=[url(member_id % 10)], isLearner=learner)
 
 
-def view(
-    *more: MemberRecord, leader: int = 10, removed: Sequence[int] = (), cluster: int = CLUSTER, met: Sequence[int] = ()
-) -> MembersResponse:
+def view(*more: MemberRecord, leader: int = 10, removed: Sequence[int] = (), cluster: int = CLUSTER) -> MembersResponse:
     members = [member(10), member(11), *more]
-    return MembersResponse(cluster_id=cluster, members=members, leader=leader, removed=removed, met=met)
+    return MembersResponse(cluster_id=cluster, members=members, leader=leader, removed=removed)
 
 
 ADDED: Final = member(NEW_ID, started=False, learner=True)
@@ -65,7 +62,7 @@ def test_members_become_the_initial_cluster(members: str, ordinals: list[int], m
     pod = Pod.from_environment(ENVIRON | {"MEMBERS": members})
     expected = ",".join(f"kv-{each}={url(each)}" for each in ordinals)
     assert settings(pod, {"ETCD_INITIAL_CLUSTER": "a=http://a:1"}, tmp_path) == {"ETCD_INITIAL_CLUSTER": expected}
-    assert asyncio.run(prepare(pod, config_of(tmp_path))) == ({} if may_found else EXISTING)
+    assert asyncio.run(prepare(pod, config_of(tmp_path), None)) == ({} if may_found else EXISTING)
 
 
 @pytest.mark.parametrize("name", ["", "kv", "kv-01", "kv-2-0", "other-2"])
@@ -88,12 +85,12 @@ def test_any_key_of_the_root_secret_requires_a_password(tmp_path: Path) -> None:
 
 LEFT_OVER: Final = {
     "the leader has removed it": {0: REMOVED},
-    "a new member was added in a cluster with the same id": {0: view(ADDED)},
-    "a new member was added in another cluster": {0: view(ADDED, cluster=OTHER_CLUSTER)},
     "only another leftover pod lists it": {0: REMOVED, 3: view(member(OWN_ID), leader=0)},
 }
 IN_USE: Final = {
     "nobody responds": {},
+    "a new member was added in a cluster with the same id": {0: view(ADDED)},
+    "a new member was added in another cluster": {0: view(ADDED, cluster=OTHER_CLUSTER)},
     "it is a voter": {0: VOTER},
     "it has joined and has not published yet": {0: view(member(OWN_ID, started=False, learner=True))},
     "the leader has not applied its addition yet": {0: view()},
@@ -104,17 +101,13 @@ IN_USE: Final = {
         1: VOTER,
         3: view(member(13), ADDED, leader=13, removed=[OWN_ID]),
     },
-    "the other member has started": {0: view(member(NEW_ID))},
-    "a peer has met the other member": {0: view(ADDED), 1: view(ADDED, met=[NEW_ID])},
-    "the new member is for another pod": {0: view(member(23, started=False))},
-    "a deposed leader lists its predecessor": {0: view(member(32, started=False))},
 }
 
 
 @pytest.mark.parametrize("case", [*LEFT_OVER, *IN_USE])
 def test_data_is_left_over_only_if_a_leader_says_so(case: str) -> None:
     views = {url(ordinal): each for ordinal, each in (LEFT_OVER | IN_USE)[case].items()}
-    assert bool(why_left_over(Own(IDS, url(2), {pack_u64(32)}), views)) == (case in LEFT_OVER)
+    assert was_removed(IDS, views) == (case in LEFT_OVER)
 
 
 # --- the volume
@@ -128,7 +121,7 @@ def peers(monkeypatch: pytest.MonkeyPatch) -> dict[str, MembersResponse]:
     async def ask_peers(urls: Collection[str], _tls: object) -> dict[str, MembersResponse | str]:
         return {each: responses.get(each, "down") for each in urls}
 
-    monkeypatch.setattr(leftover, "ask_peers", ask_peers)
+    monkeypatch.setattr(asking, "ask_peers", ask_peers)
     return responses
 
 
@@ -146,7 +139,7 @@ def with_data(volume: Path, *flags: str, ids: Ids = IDS) -> Config:
 
 
 def start(config: Config) -> dict[str, str]:
-    return asyncio.run(prepare(Pod.from_environment(ENVIRON), config))
+    return asyncio.run(prepare(Pod.from_environment(ENVIRON), config, None))
 
 
 def test_a_pod_that_has_set_data_aside_never_founds_a_cluster(tmp_path: Path, peers: dict) -> None:
@@ -196,6 +189,24 @@ def test_data_stays_while_another_process_uses_it(tmp_path: Path, peers: dict) -
     assert config.has_data()
 
 
+def test_only_a_leader_at_its_own_url_shows_another_cluster(tmp_path: Path, peers: dict) -> None:
+    config = with_data(tmp_path)
+    peers[url(0)] = view(leader=0, cluster=OTHER_CLUSTER)
+    peers[url(1)] = view(member(15), leader=15, cluster=OTHER_CLUSTER)  # an address that a stranger has got
+    assert start(config) == {}
+
+    peers[url(0)] = view(cluster=OTHER_CLUSTER, removed=[OWN_ID])
+    for _ in ("while it responds", "when it is down"):
+        with pytest.raises(StartError, match="kv-0 has led a different cluster"):
+            start(config)
+        peers.clear()
+    peers[url(0)] = VOTER
+    assert start(config) == {}
+    peers.clear()
+    assert start(config) == {}
+    assert config.has_data()
+
+
 FORMER: Final = {
     "voter": (0, view(member(OWN_ID), removed=[32]), CLUSTER, True),
     "left over again": (0, view(removed=[32, OWN_ID]), CLUSTER, True),
@@ -205,7 +216,6 @@ FORMER: Final = {
     "no leader": (1, view(member(OWN_ID), removed=[32]), CLUSTER, False),
     "learner": (0, view(member(OWN_ID, learner=True), removed=[32]), CLUSTER, False),
     "not started": (0, view(member(OWN_ID, started=False), removed=[32]), CLUSTER, False),
-    "leader of another cluster": (0, view(member(OWN_ID), removed=[32], cluster=OTHER_CLUSTER), CLUSTER, False),
 }
 
 

@@ -16,7 +16,10 @@ _SERVE: Final = Command(
     "statefulset_pod:serve",
     details="""It sets --initial-cluster from the variables MEMBERS and RAFTKV_PEER_URL, and runs `raftkv serve`. If the
 volume has the data of a member that was removed, it first moves the data directory into `former`, so that the pod can
-join again. With RAFTKV_RESTORE_FROM, the pods of a new cluster wait for `raftkv statefulset restore`.""",
+join again. With RAFTKV_RESTORE_FROM, the pods of a new cluster wait for `raftkv statefulset restore`.
+
+While the member runs, it follows the StatefulSet's replicas: an empty pod adds itself as a learner, and the members
+beyond that number are removed. A pod beyond it that is stopped leaves the cluster first.""",
     examples=("raftkv statefulset serve",),
     is_admin=True,
     needs_linux=True,
@@ -25,7 +28,7 @@ join again. With RAFTKV_RESTORE_FROM, the pods of a new cluster wait for `raftkv
 _RESIZE: Final = Command(
     "resize",
     "SIZE",
-    "Change the members to the pods 0 to SIZE-1",
+    "Check that the StatefulSet can be scaled to SIZE pods",
     "statefulset_resize:resize",
     (
         *CONNECTION_FLAGS,
@@ -38,12 +41,11 @@ _RESIZE: Final = Command(
         Flag("restored-from", "for --hook: what the data must have been restored from", TEXT, metavar="SOURCE"),
         OUTPUT,
     ),
-    """Run it before you scale the StatefulSet. It removes the members whose pods will stop, and adds the missing ones
-as learners, which are promoted when their pods have caught up. It changes nothing unless all members that stay are up.
-If it is interrupted, run it again.
+    """Run it in a pod before you scale the StatefulSet. It fails unless all members that stay are up. It changes no
+member: the pods do that when they see the new number.
 
 The Helm chart runs it before and after each change, with --hook. Before, it also rejects a rolling update that would
-lose the quorum. Afterwards it records in the ConfigMap that the cluster exists, and waits for the promotions.""",
+lose the quorum. Afterwards it waits until the members are those of the pods, and all vote.""",
     ("kubectl exec raftkv-0 -- raftkv statefulset resize 5",),
     is_admin=True,
 )
