@@ -10,7 +10,7 @@ from contextlib import closing
 from pathlib import Path
 
 from bench.gomodule import BuildError
-from tests.e2e.kubeadm import control_plane, helm, helm_secure, statefulset
+from tests.e2e.kubeadm import control_plane, earlier, helm, helm_secure, scale, statefulset
 from tests.e2e.kubeadm.cluster import Cluster
 from tests.e2e.kubeadm.machines import Lab
 from tests.e2e.kubeadm.supplies import CACHE, ROOT, gather, missing_requirement
@@ -21,9 +21,11 @@ SCENARIOS = {
     "statefulset": statefulset.plain,
     "statefulset-tls": statefulset.tls,
     "statefulset-root": statefulset.root_password,
-    "statefulset-0.6": statefulset.from_0_6,
+    "statefulset-0.7": statefulset.from_0_7,
     "helm": helm.day_two,
     "helm-secure": helm_secure.day_two,
+    "helm-0.7": earlier.upgrade_release,
+    "scale": scale.every_way,
 }
 
 

@@ -1,7 +1,6 @@
 """The Helm chart without TLS and passwords, with the commands of docs/operations/helm.md, while a client writes."""
 
 import json
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 from tests.e2e.kubeadm.cluster import passed
@@ -9,17 +8,9 @@ from tests.e2e.kubeadm.tenant import CHART, Tenant, upgrade
 from tests.e2e.kubeadm.workers import NEW_IMAGE
 from tests.e2e.kubeadm.writes import acknowledged_keys, start_writer, while_writing
 
-_UNTIL_MEMBERS_CHANGE = """
-import sys, time
-from raftkv.client import Client
-with Client.from_env(timeout=60) as client:
-    while len(client.members.list()) == int(sys.argv[1]):
-        time.sleep(0.01)
-"""
-
 
 def day_two(cluster):
-    """The Helm chart: resizing, also under faults; rollbacks, rejected changes, upgrades, and lost volumes."""
+    """The Helm chart: resizing, rollbacks, rejected changes, upgrades, and lost volumes."""
     tenant = Tenant.set_up(cluster)
     members = tenant.members("db")
     for step in STEPS:
@@ -60,21 +51,9 @@ def _resize(tenant, members):
     assert [name for name, id_ in members.ids().items() if id_ in earlier.values()] == [members.pod(0)]
 
 
-def _kill_the_leader(tenant, members):
-    for size, wanted in ((5, 3), (3, 5)):
-        members.make_leader(0)
-        kill = members.killer(0)
-        what = f"from {size} to {wanted}, with the leader killed"
-        with while_writing(members, what, wanted, restarted=[0]), ThreadPoolExecutor() as threads:
-            change = threads.submit(tenant.run, _resize_to(wanted))
-            members.kubectl(f"exec writer -- timeout 300 python3 -c '{_UNTIL_MEMBERS_CHANGE}' {size}")
-            kill()
-            change.result()
-
-
 def _interrupt_and_roll_back(tenant, members):
     five = _revision(tenant)
-    with while_writing(members, "from 5 to 3, interrupted and rolled back", 5, restarted=[3, 4], max_down=2):
+    with while_writing(members, "from 5 to 3, interrupted and rolled back", 5):
         _interrupt(tenant, members, 3)
         tenant.run(f"helm rollback db {five}")
     with while_writing(members, "from 5 to 3, interrupted and repeated", 3):
@@ -90,22 +69,23 @@ def _interrupt_and_roll_back(tenant, members):
 
 def _interrupt(tenant, members, size):
     """Kills Helm between its first hook and the change of the StatefulSet."""
-    before, job = len(members.ids()), f"job/{members.name}-resize"
+    before, job = members.ids(), f"job/{members.name}-resize"
     tenant.run(f"""
         {_resize_to(size)} >/dev/null 2>&1 &
         kubectl wait {job} --for=create --timeout=5m
         kill -KILL $!
         kubectl wait {job} --for=condition=Complete --timeout=5m
     """)
-    assert (len(members.ids()), members.get(f"statefulset {members.name}")["spec"]["replicas"]) == (size, before)
+    assert (members.ids(), members.get(f"statefulset {members.name}")["spec"]["replicas"]) == (before, len(before))
 
 
 def _reject(tenant, members):
     def state():
         return members.ids(), members.settings(), members.get(f"statefulset {members.name}")["spec"]
 
-    with while_writing(members, "a rejected name, and two rejected changes while a member is down", 3, restarted=[1]):
+    with while_writing(members, "two rejected changes, and two more while a member is down", 3, restarted=[1]):
         before = state()
+        assert "restarts the others" in tenant.fail(upgrade("db", "--set replicaCount=1,image.tag=0.7.1"))
         assert "by an empty one" in tenant.fail(upgrade("db", "--set fullnameOverride=other"))
         with _kept_down(members, 1):
             tenant.follow("A rejected change")
@@ -184,6 +164,20 @@ def _reinstall(tenant, members):
     passed(f"uninstall and install: the same members, with all {len(keys)} acknowledged writes")
 
 
+def _lose_the_first_claim(tenant, members):
+    keys = acknowledged_keys(members)
+    tenant.follow("Uninstall")
+    members.wait_for(f"wait {members.selection} --for=delete")
+    tenant.run(f"kubectl delete pvc data-{members.pod(0)}")
+    failure = tenant.fail(f"helm install db {CHART} -f values.yaml --set replicaCount=1,resizeJob.wait=20s")
+    assert f"may have left one on these claims: data-{members.pod(1)}" in failure, failure
+    members.wait_for(f"logs {members.pod(0)} | grep 'no cluster is founded'")
+    tenant.run(f"helm upgrade db {CHART} -f values.yaml")
+    members.wait_until_ready(3)
+    members.check(3, keys)
+    passed(f"no empty store beside two claims; at the last size, all {len(keys)} acknowledged writes")
+
+
 def _lose_the_majority(tenant, members):
     keys = acknowledged_keys(members)
     tenant.run("kubectl delete pod writer")
@@ -234,7 +228,6 @@ STEPS = (
     _repair_an_install,
     _install,
     _resize,
-    _kill_the_leader,
     _interrupt_and_roll_back,
     _reject,
     _repair_without_hooks,
@@ -243,6 +236,7 @@ STEPS = (
     _expand_volumes,
     _lose_one_volume,
     _reinstall,
+    _lose_the_first_claim,
     _lose_the_majority,
     _lose_all_volumes,
 )

@@ -71,11 +71,24 @@ def _subchart(tenant, members):
     passed("a password that is added to an open release is enforced; an alias of the chart is added beside it")
 
 
+def _back_up(members, greeting):
+    revision = json.loads(members.raftkv(0, f"put greeting {greeting} -w json"))["header"]["revision"]
+    members.wait_for(f"exec deployment/{members.name}-backup -- raftkv backup list /backup | grep 'to {revision},'")
+
+
 def _restore(tenant, members):
     keys = acknowledged_keys(members)
     tenant.run("kubectl delete pod writer")
-    revision = json.loads(members.raftkv(0, "put greeting last -w json"))["header"]["revision"]
-    members.wait_for(f"exec deployment/{members.name}-backup -- raftkv backup list /backup | grep 'to {revision},'")
+    _back_up(members, "earlier")
+    ids = members.ids()
+    tenant.follow("Under the same name")
+    members.wait_until_ready(1)
+    members.check(1, keys)
+    members.check_requires_login(1)
+    assert (members.raftkv(0, "get greeting --print-value-only"), members.ids() != ids) == ("earlier", True)
+    passed(f"a restore under the same name, with all {len(keys)} acknowledged writes")
+
+    _back_up(members, "last")
     tenant.follow("Restore")
     restored = tenant.members("db2", _LOGIN)
     restored.wait_until_ready(3)
@@ -108,6 +121,7 @@ def _move_from_etcd(tenant, _members):
     tenant.run(f"{etcdctl} put greeting 'from etcd'; {etcdctl} user add app:its-own; {etcdctl} role add app")
     tenant.run(f"{etcdctl} role grant-permission app read greeting; {etcdctl} user grant-role app app")
     tenant.run(f"{etcdctl} user add {_LOGIN}; {etcdctl} auth enable")
+    _reject_taking_over(tenant)
     tenant.follow("Move from Bitnami's chart")
     moved = tenant.members("kv", _LOGIN)
     moved.wait_until_ready(3)
@@ -115,6 +129,19 @@ def _move_from_etcd(tenant, _members):
     moved.check_requires_login(3)
     assert tenant.members("kv", "app:its-own").raftkv(0, "get greeting --print-value-only") == "from etcd"
     passed("the move from etcd, with its users")
+
+
+def _reject_taking_over(tenant):
+    """A parent chart replaces its own StatefulSet by the subchart's, under the same name."""
+    tenant.write("old/Chart.yaml", {"apiVersion": "v2", "name": "old", "version": "1.0.0"})
+    stopped = _etcd(tenant.node)
+    stopped["metadata"]["name"], stopped["spec"]["replicas"] = "old-raftkv", 0
+    tenant.write("old/templates/etcd.yaml", stopped)
+    tenant.run("helm install old ./old")
+    before = tenant.run("kubectl get statefulset old-raftkv -o yaml")
+    assert "was not made by this chart" in tenant.fail(f"helm upgrade old {CHART} -f values.yaml")
+    assert tenant.run("kubectl get statefulset old-raftkv -o yaml") == before
+    passed("the StatefulSet of another chart is left alone")
 
 
 def _etcd(node):

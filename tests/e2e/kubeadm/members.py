@@ -67,15 +67,19 @@ class Members:
         """Until there are exactly that many pods, all ready and from the current template."""
         fields = "{.status.replicas} {.status.updatedReplicas} {.status.readyReplicas}"
         self.wait_for(f"get statefulset {self.name} -o jsonpath='{fields}' | grep -x '{count} {count} {count}'")
+        # Those that stay may still have to remove a member that was killed.
+        user = f"--user={self.login}" if self.login else ""
+        voters = "awk '/, started, .*false$/ { n++ } END { print n, NR }'"
+        self.wait_for(f"exec {self.pod(0)} -- raftkv {user} member list | {voters} | grep -x '{count} {count}'")
 
     def make_leader(self, ordinal):
         ids = self.ids()
         self.raftkv(0, f"move-leader {ids[self.pod(ordinal)]:x} --endpoints={self.endpoints(len(ids))}")
 
     def killer(self, ordinal):
-        """A function that kills the member's present container without delay."""
+        """A function that kills the member's present container without delay. It returns False if that has exited."""
         pod = self.get(f"pod {self.pod(ordinal)}")
-        return lambda: self._node(pod).run(_kill(pod))
+        return lambda: self._node(pod).attempt(_kill(pod)).returncode == 0
 
     def lose_volume(self, ordinal):
         """Takes the data from under a running member, and waits until it has replaced itself."""

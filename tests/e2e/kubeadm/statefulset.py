@@ -1,22 +1,17 @@
 """deploy/kubernetes, with the commands of docs/operations/statefulset.md, while a client writes."""
 
 import shutil
-import tempfile
-from pathlib import Path
 
-from tests.e2e.kubeadm import workers
-from tests.e2e.kubeadm.cluster import REGISTRY, documented, passed
+from tests.e2e.kubeadm import earlier, workers
+from tests.e2e.kubeadm.cluster import documented, passed
 from tests.e2e.kubeadm.members import Members
-from tests.e2e.kubeadm.supplies import ROOT, add_sources
+from tests.e2e.kubeadm.supplies import ROOT
 from tests.e2e.kubeadm.workers import NEW_IMAGE, OLD_IMAGE
 from tests.e2e.kubeadm.writes import start_writer, while_writing
 from tests.support.manual import examples, section
-from tests.support.old_releases import files_of
 
 _PAGE = "docs/operations/statefulset.md"
 _DIRECTORY = "/root/deploy/kubernetes"
-_RELEASE_0_6 = "c8723b856671"
-"""The last one whose manifests were not generated from the chart."""
 
 
 def plain(cluster):
@@ -61,30 +56,21 @@ def root_password(cluster):
     passed("a lost volume")
 
 
-def from_0_6(cluster):
-    """The manifests and sources of 0.6.0, grown to four members, are replaced by the present ones."""
+def from_0_7(cluster):
+    """The manifests and sources of 0.7.0, grown to four members, are replaced by the present ones."""
     workers.set_up_three(cluster)
     workers.add_two(cluster)
-    members, first, image = Members(cluster, "raftkv"), cluster.nodes[0], f"{REGISTRY}/raftkv:0.6.0"
-    with tempfile.TemporaryDirectory(dir="/var/tmp") as directory:
-        archive = Path(directory, "earlier.tar")
-        add_sources(cluster.supplies.images["raftkv"], files_of(_RELEASE_0_6, "raftkv"), archive)
-        for node in cluster.nodes:
-            cluster.load_image(node, archive.stem, image, archive=archive)
-    first.path("/root/manifests.tar").write_bytes(files_of(_RELEASE_0_6, "deploy/kubernetes"))
-    first.run("tar -C /root -xf /root/manifests.tar")
-    _set_image(cluster, image)
+    members = Members(cluster, "raftkv")
+    earlier.unpack(cluster, "deploy/kubernetes", "/root")
+    _set_image(cluster, earlier.load_image(cluster))
     _follow(cluster, "Settings without TLS")
     _follow(cluster, "Bootstrap")
-    assert "raftkv Version: 0.6.0" in members.raftkv(0, "version")
     start_writer(members, "raftkv-tls")
-    with while_writing(members, "from three to four, as in 0.6.0", 4):
-        members.raftkv(0, f"member add raftkv-3 --learner --peer-urls=http://{members.hosts(4)[3]}:2380")
-        cluster.kubectl("""patch configmap raftkv -p '{"data": {"MEMBERS": "raftkv-0 raftkv-1 raftkv-2 raftkv-3"}}'""")
+    with while_writing(members, "from three to four, as in 0.7.0", 4):
+        assert "was added as a learner" in cluster.kubectl("exec raftkv-0 -- raftkv statefulset resize 4 2>&1")
         cluster.kubectl("scale statefulset/raftkv --replicas=4")
-        members.wait_for("wait statefulset/raftkv --for=jsonpath='{.status.availableReplicas}'=4")
 
-    ids, settings = members.ids(), members.settings()
+    ids = members.ids()
     _copy_manifests(cluster, NEW_IMAGE)
     _run(cluster, "sed -i 's/replicas: 3/replicas: 4/' statefulset.yaml")
     with while_writing(members, "the present manifests", 4, restarted=range(4)):
@@ -92,10 +78,10 @@ def from_0_6(cluster):
         _run(cluster, "kubectl apply -f services.yaml -f network-policy.yaml -f disruption.yaml")
         _follow(cluster, "Upgrade")
     assert (members.ids(), members.images()) == (ids, [NEW_IMAGE] * 4)
-    for key in ("MEMBERS", "ETCD_INITIAL_CLUSTER_STATE"):
-        assert members.settings()[key] == settings[key], key
-    with while_writing(members, "from four to five", 5):
-        _follow(cluster, "Resize")
+    assert members.settings()["ETCD_INITIAL_CLUSTER_STATE"] == "existing"
+    with while_writing(members, "from four to three, with the commands of 0.7.0", 3):
+        cluster.kubectl("exec raftkv-0 -- raftkv statefulset resize 3")
+        cluster.kubectl("scale statefulset/raftkv --replicas=3")
 
 
 def _life_cycle(members, settings):

@@ -16,6 +16,7 @@ HOME = "/root/tenant"
 NAMESPACE = "stores"
 VALUES = {
     "image": {"registry": REGISTRY, "tag": "0.7.0", "pullPolicy": "Never"},
+    "auth": {"rbac": {"allowNoneAuthentication": True}},
     # Up to seven members share three nodes, which share one machine.
     "podAntiAffinityPreset": "soft",
     "resources": {"requests": {"cpu": "10m", "memory": "128Mi"}},

@@ -50,7 +50,7 @@ def acknowledged_keys(members):
 
 
 @contextmanager
-def while_writing(members, what, count, restarted=(), max_down=1, may_fail=True):
+def while_writing(members, what, count, restarted=(), max_down=1, may_fail=True, max_stall_s=MAX_STALL_S):
     """Checks a change that ends with `count` members.
 
     Of those that stay, only the ordinals in `restarted` may restart, and only `max_down` at a time.
@@ -74,7 +74,7 @@ def while_writing(members, what, count, restarted=(), max_down=1, may_fail=True)
     errors = [error for outcome, _, error in writes[start:] if outcome == "failed"]
     assert may_fail or not errors, f"writes have failed: {errors}"
     stall = max(later - earlier for earlier, later in itertools.pairwise(times))
-    assert stall < MAX_STALL_S, f"no write was acknowledged for {stall:.0f} s"
+    assert stall < max_stall_s, f"no write was acknowledged for {stall:.0f} s"
     down = _max_pods_down((first.logs / f"{watch}.log").read_text(), staying)
     assert down <= min(max_down, len(restarted)), f"{down} pods were down simultaneously"
     now = members.containers()
