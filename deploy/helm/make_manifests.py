@@ -47,7 +47,7 @@ def _replace(text: str, pattern: str, replacement: str = "") -> str:
 def _render(template: str, *values: str) -> str:
     """Without a namespace, and without the labels of a release: selectors are immutable, and 0.6.0's had none."""
     command = ["helm", "template", "raftkv", str(CHART), f"--show-only=templates/{template}"]
-    command += [f"--set={each}" for each in ("image.tag=VERSION", *values)]
+    command += [f"--set={each}" for each in ("image.tag=VERSION", "auth.rbac.allowNoneAuthentication=true", *values)]
     text = _replace(subprocess.check_output(command, text=True), rf"^ *{_OF_HELM}\n")
     return re.sub(r"(?m)^ *\n", "", text).removeprefix("---\n")
 

@@ -94,6 +94,8 @@ auth:
     existingSecret: ""
     # The key `password`, if empty.
     existingSecretPasswordKey: ""
+    # Without a password or client certificates, set this to true: whoever reaches a member may read and write all keys.
+    # allowNoneAuthentication: true
 
 autoCompactionMode: periodic
 autoCompactionRetention: 1h

@@ -26,16 +26,21 @@ _REFERENCE = re.compile(r"\$\$|\$\(([A-Z_]+)\)")
 
 Object = dict[str, Any]
 
+OPEN = "auth.rbac.allowNoneAuthentication=true"
 SECURE = "tls: {existingSecret: db-tls}\nauth: {rbac: {existingSecret: db-root}}\n"
 MONITORED = "metrics: {podMonitor: {enabled: true}, prometheusRule: {enabled: true}, dashboard: {enabled: true}}\n"
 EVERY_POD = "backup: {enabled: true}\nrestore: {from: pvc://old/snapshot.db}\n"
 
 
-def helm(*arguments: str | Path, values: str = "", program: str = "helm") -> subprocess.CompletedProcess[str]:
-    """`values`: YAML. Skips the test without Helm."""
+def helm(
+    *arguments: str | Path, values: str = "", program: str = "helm", allow_open: bool = True
+) -> subprocess.CompletedProcess[str]:
+    """`values`: YAML. `allow_open` allows an open cluster, unless they decide that. Skips the test without Helm."""
     if shutil.which(program) is None:
         pytest.skip(f"no {program} on the PATH: it is in conda-forge's kubernetes-helm")
     command = [program, *map(str, arguments), "--values=-", f"--namespace={NAMESPACE}"]
+    if allow_open and "allowNoneAuthentication" not in values:
+        command.append(f"--set={OPEN}")
     return subprocess.run(command, input=values, capture_output=True, text=True, check=False)
 
 
@@ -83,6 +88,9 @@ class Objects(list[Object]):
     def container(self, name: str = "raftkv") -> Object:
         found: Object = self.pods()[name]["spec"]["containers"][0]
         return found
+
+    def secrets(self, name: str = "raftkv") -> list[Object]:
+        return [each["secret"] for each in self.pods()[name]["spec"]["volumes"] if "secret" in each]
 
     def command(self, name: str) -> list[str]:
         return [_expanded(word, {}) for word in self.container(name)["command"]]

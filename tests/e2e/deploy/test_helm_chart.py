@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shutil
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -31,6 +32,9 @@ from tests.e2e.deploy.helm_support import (
 from tests.support.cli import parse
 
 HOOKS = ("resize", "settle")
+READING = {("get", "statefulsets", NAME), ("get", "configmaps", NAME)} | {
+    ("get", "persistentvolumeclaims", f"data-{NAME}-{each}") for each in range(MAX_SIZE)
+}
 BITNAMI = Path(__file__).with_name("bitnami_values.yaml").read_text()
 CERT_MANAGER = "tls: {certManager: {issuerRef: {name: ca, kind: ClusterIssuer}, extraDnsNames: [kv.example]}}\n"
 VARIANTS = {
@@ -164,7 +168,8 @@ def test_pods_pass_the_restricted_level(variant: str) -> None:
     for name, pod in render(VARIANTS[variant]).pods().items():
         spec = pod["spec"]
         assert not spec.keys() & {"hostNetwork", "hostPID", "hostIPC"}
-        assert all(each.keys() & {"secret", "emptyDir", "persistentVolumeClaim"} for each in spec.get("volumes", ()))
+        kinds = {"secret", "emptyDir", "persistentVolumeClaim", "projected"}
+        assert all(each.keys() & kinds for each in spec.get("volumes", ()))
         assert spec["automountServiceAccountToken"] is (name in HOOKS)
         (container,) = spec["containers"]
         security = spec["securityContext"] | container["securityContext"]
@@ -196,8 +201,49 @@ def test_the_versions_are_raftkvs() -> None:
 
 
 def test_secrets_are_readable_without_an_fs_group() -> None:
-    volumes = render(SECURE + "podSecurityContext: {enabled: false}").pods()["raftkv"]["spec"]["volumes"]
-    assert [each["secret"]["defaultMode"] for each in volumes] == [0o444, 0o444]
+    secrets = render(SECURE + "podSecurityContext: {enabled: false}").secrets()
+    assert [each["defaultMode"] for each in secrets] == [0o444, 0o444]
+
+
+def rights(objects: Objects, pod: str) -> set[tuple[str, str, str]]:
+    """What the account of a pod may do, as verb, resource and name."""
+    account = {"kind": "ServiceAccount", "name": objects.pods()[pod]["spec"]["serviceAccountName"]}
+    (binding,) = (
+        each for each in objects.of("RoleBinding") if each["subjects"] == [account | {"namespace": NAMESPACE}]
+    )
+    return {
+        right
+        for rule in objects.one("Role", binding["roleRef"]["name"])["rules"]
+        for right in product(rule["verbs"], rule["resources"], rule.get("resourceNames", ["*"]))
+    }
+
+
+@pytest.mark.parametrize(
+    ("values", "account", "is_created"),
+    [("{}", NAME, True), ("{name: mine}", "mine", False), ("{create: true, name: mine}", "mine", True)],
+)
+def test_the_members_may_read_their_own_objects_and_patch_their_settings(
+    values: str, account: str, is_created: bool
+) -> None:
+    objects = render(f"serviceAccount: {values}")
+    assert objects.pods()["raftkv"]["spec"]["serviceAccountName"] == account
+    assert (account in [each["metadata"]["name"] for each in objects.of("ServiceAccount")]) is is_created
+    assert rights(objects, "raftkv") == READING | {("patch", "configmaps", NAME)}
+
+
+def test_only_the_members_own_container_gets_their_token() -> None:
+    pods = render(VARIANTS["extras"] + "serviceAccount: {create: true}\nrestore: {from: s3://a/b}").pods()
+    spec = pods["raftkv"]["spec"]
+    (volume,) = (each for each in spec["volumes"] if "projected" in each)
+    assert {"serviceAccountToken": {"path": "token"}} in volume["projected"]["sources"]
+    assert [
+        (container["name"], mount["mountPath"])
+        for container in spec["initContainers"] + spec["containers"]
+        for mount in container.get("volumeMounts", ())
+        if mount["name"] == volume["name"]
+    ] == [("raftkv", "/var/run/secrets/kubernetes.io/serviceaccount")]
+    for name in ("raftkv", "backup", "restore"):
+        assert pods[name]["spec"]["automountServiceAccountToken"] is False
 
 
 # --- changes ----------------------------------------------------------------------------------------------------------
@@ -240,17 +286,17 @@ def test_a_hook_starts_without_the_release_and_may_touch_only_it(role: str, phas
     job = objects.one("Job", f"{NAME}-{role}")["metadata"]["annotations"]
     assert (job["helm.sh/hook"], flags(objects, role)["--hook"]) == (events, phase)
     for kind in ("ServiceAccount", "Role", "RoleBinding"):
-        right = objects.one(kind)["metadata"]["annotations"]
+        right = objects.one(kind, f"{NAME}-resize")["metadata"]["annotations"]
         assert set(events.split(",")) <= set(right["helm.sh/hook"].split(","))
         assert int(right["helm.sh/hook-weight"]) < int(job["helm.sh/hook-weight"])
-    assert all(rule["verbs"] == ["list"] or rule["resourceNames"] == [NAME] for rule in objects.one("Role")["rules"])
+    assert rights(objects, role) == READING | {("delete", "statefulsets", NAME), ("list", "statefulsets", "*")}
     assert (
         objects.one("Job", f"{NAME}-{role}")["spec"].get("activeDeadlineSeconds")
         == {"before": 300, "after": None}[phase]
     )
     assert all(each["secret"]["optional"] for each in objects.pods()[role]["spec"]["volumes"])
     assert "envFrom" not in objects.container(role)
-    assert "ETCD_INITIAL_CLUSTER_STATE" not in objects.settings(), "an upgrade would undo the hook's patch"
+    assert "ETCD_INITIAL_CLUSTER_STATE" not in objects.settings(), "an upgrade would undo the pods' patch"
 
 
 def test_the_hook_finds_the_statefulset_under_its_former_name() -> None:
@@ -273,7 +319,7 @@ def test_members_do_not_start_without_their_secrets() -> None:
     objects = render(
         "tls: {existingSecret: a}\nauth: {rbac: {create: true, existingSecret: b, existingSecretPasswordKey: c}}"
     )
-    tls, root = (each["secret"] for each in objects.pods()["raftkv"]["spec"]["volumes"])
+    tls, root = objects.secrets()
     assert [(each["secretName"], each["optional"]) for each in (tls, root)] == [("a", False), ("b", False)]
     assert root["items"] == [{"key": "c", "path": "password"}]
     assert objects.config().client_tls.client_cert_auth
@@ -289,7 +335,7 @@ def test_the_certificate_names_every_possible_member(domain: str) -> None:
     assert spec["dnsNames"][:MAX_SIZE] == hosts
     assert {NAME, f"{NAME}.{NAMESPACE}.svc", "kv.example"} <= set(spec["dnsNames"])
     assert {"server auth", "client auth"} <= set(spec["usages"])
-    assert spec["secretName"] == objects.pods()["raftkv"]["spec"]["volumes"][0]["secret"]["secretName"]
+    assert spec["secretName"] == objects.secrets()[0]["secretName"]
 
 
 @pytest.mark.parametrize(("to", "text"), [("1000000", "1000000"), ("'a: $(b) #\"'", 'a: $(b) #"')])
@@ -374,7 +420,7 @@ def test_as_a_subchart(tmp_path: Path, program: str) -> None:
     values = {
         "global": {"storageClass": "fast", "tls": "of another chart", "image": {"tag": 1}},
         "etcd": yaml.safe_load(BITNAMI),
-        "lockStore": yaml.safe_load(MONITORED) | {"replicaCount": 1},
+        "lockStore": yaml.safe_load(MONITORED + SECURE) | {"replicaCount": 1},
         "unused": {"enabled": False},
     }
     (tmp_path / "values.yaml").write_text(yaml.safe_dump(values))

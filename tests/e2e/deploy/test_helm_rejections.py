@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.e2e.deploy.helm_support import CHART, SECURE, helm, render
+from tests.e2e.deploy.helm_support import CHART, OPEN, SECURE, helm, render
 
 PASSWORD, TLS = "auth.rbac.existingSecret", "tls.existingSecret"
 UNSUPPORTED = yaml.safe_load((CHART / "files" / "unsupported.yaml").read_text())
@@ -108,6 +108,24 @@ def test_rejected(values: str, said: str) -> None:
     ],
 )
 def test_accepted(values: str) -> None:
+    assert render(values)
+
+
+@pytest.mark.parametrize(
+    ("values", "is_open"),
+    [
+        ("", True),
+        ("auth: {rbac: {create: false}}", True),
+        ("networkPolicy: {allowExternal: false}", True),
+        (variable("ALLOW_NONE_AUTHENTICATION", "yes"), True),
+        ("auth: {rbac: {existingSecret: a}}", False),
+        ("tls: {existingSecret: a}", False),
+        ("tls: {certManager: {issuerRef: {name: a}}}", False),
+    ],
+)
+def test_an_open_cluster_is_a_choice(values: str, is_open: bool) -> None:
+    done = helm("template", "db", CHART, values=values, allow_open=False)
+    assert (done.returncode != 0, f"set {OPEN}" in done.stderr) == (is_open, is_open)
     assert render(values)
 
 

@@ -31,6 +31,8 @@
 {{- end }}
 {{- if and (eq (toString $rbac.allowNoneAuthentication) "false") (not $rbac.existingSecret) }}
 {{- $problems = append $problems "auth.rbac.allowNoneAuthentication is false, but there is no password. Put one into a Secret, and set auth.rbac.existingSecret" }}
+{{- else if not (or $rbac.allowNoneAuthentication $rbac.existingSecret (include "raftkv.tlsSecret" .)) }}
+{{- $problems = append $problems "There is neither a password nor a demand for client certificates, so whoever reaches a member could read and write all keys. Put a password into a Secret, and set auth.rbac.existingSecret. For an open cluster, set auth.rbac.allowNoneAuthentication=true" }}
 {{- end }}
 {{- if and $rbac.existingSecretPasswordKey (not $rbac.existingSecret) }}
 {{- $problems = append $problems "auth.rbac.existingSecretPasswordKey is set, but there is no Secret. Set auth.rbac.existingSecret" }}
