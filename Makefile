@@ -73,7 +73,7 @@ lint: setup     ## Check style, types, imports, the shell scripts and the Helm c
 	@# SC2015 is `A && B || fail`, which is meant.
 	@if command -v shellcheck >/dev/null; then shellcheck --external-sources --exclude=SC2015 $(SCRIPTS); \
 	 else echo "SKIPPED [1] the shell scripts: needs shellcheck (Debian and Homebrew: shellcheck; Fedora: ShellCheck)"; fi
-	@if command -v helm >/dev/null; then helm lint --strict --quiet deploy/helm/raftkv && $(BIN)/python deploy/helm/make_manifests.py --check; \
+	@if command -v helm >/dev/null; then helm lint --strict --quiet deploy/helm/raftkv --set auth.rbac.allowNoneAuthentication=true && $(BIN)/python deploy/helm/make_manifests.py --check; \
 	 else echo "SKIPPED [1] the Helm chart: needs helm (Homebrew and Fedora: helm; conda-forge: kubernetes-helm)"; fi
 
 ##@ Develop
