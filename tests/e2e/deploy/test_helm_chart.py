@@ -305,6 +305,15 @@ def test_the_hook_finds_the_statefulset_under_its_former_name() -> None:
     assert flags(render(release="other"), "resize")["--release-hash"] != label
 
 
+def test_helm_3_finds_a_log_for_every_hook_of_the_test() -> None:
+    """It asks for them after it has applied the policies, whatever their kind."""
+    annotations = [(each["kind"], each["metadata"].get("annotations", {})) for each in render(VARIANTS["cloud"])]
+    hooks = [
+        (kind, each["helm.sh/hook-delete-policy"]) for kind, each in annotations if each.get("helm.sh/hook") == "test"
+    ]
+    assert hooks == [("Pod", "before-hook-creation")]
+
+
 def test_nothing_deletes_a_claim() -> None:
     objects = render(EVERY_POD)
     assert "persistentVolumeClaimRetentionPolicy" not in objects.one("StatefulSet")["spec"]

@@ -1,4 +1,5 @@
-{{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" "helm.sh/hook-output-log-policy" "hook-failed" }}
+{{- /* The pod stays until the next test: Helm 3 would delete it before `helm test --logs` reads its log. */}}
+{{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation" "helm.sh/hook-output-log-policy" "hook-failed" }}
 {{- $role := dict "root" . "role" "test" -}}
 apiVersion: v1
 kind: Pod
