@@ -43,7 +43,8 @@ tls:
 
 # A StatefulSet cannot change these: the manual says how to expand volumes. Claims outlive their members and the release.
 persistence:
-  # The store's quota is 40 % of it, and at most 8 GiB. ETCD_QUOTA_BACKEND_BYTES in extraEnvVars sets another.
+  # The store's quota is 40 % of it, and at most 8 GiB. ETCD_QUOTA_BACKEND_BYTES in extraEnvVars sets another,
+  # which must fit into the volume.
   size: 20Gi
   # Empty: the default class. "-": no class, for volumes that you create.
   storageClass: ""

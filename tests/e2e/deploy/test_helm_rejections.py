@@ -12,6 +12,7 @@ import yaml
 from tests.e2e.deploy.helm_support import CHART, OPEN, SECURE, helm, render
 
 PASSWORD, TLS = "auth.rbac.existingSecret", "tls.existingSecret"
+QUOTA, SMALL = "ETCD_QUOTA_BACKEND_BYTES", "persistence: {size: 1Gi}\n"
 UNSUPPORTED = yaml.safe_load((CHART / "files" / "unsupported.yaml").read_text())
 SCHEMA = json.loads((CHART / "values.schema.json").read_text())
 
@@ -72,6 +73,9 @@ def variable(name: str, value: str) -> str:
         ("image: {repository: bitnamilegacy/etcd}", "image.repository"),
         ("image: {tag: 3.5.21-debian-12-r5}", "image.tag"),
         ("persistence: {enabled: false}", "persistence.enabled=false"),
+        (SMALL + variable(QUOTA, str(2**30 + 1)), "raise persistence.size"),
+        (SMALL + variable(QUOTA, "0"), "allows 2147483648 bytes"),
+        (f"extraEnvVars: [{{name: {QUOTA}, value: {2**35}}}]", f"allows {2**35} bytes"),
         ("startFromSnapshot: {enabled: true}", "restore.from"),
         ("disasterRecovery: {enabled: true}", "backup.enabled"),
         ("podLabels: {app.kubernetes.io/name: etcd}", "selects the members"),
@@ -101,6 +105,8 @@ def test_rejected(values: str, said: str) -> None:
         "tls: {enabled: false}",
         variable("ETCD_ROOT_PASSWORD", ""),
         variable("ETCD_AUTO_TLS", "false"),
+        SMALL + variable(QUOTA, str(2**30)),
+        SMALL + f"extraEnvVars: [{{name: {QUOTA}, valueFrom: {{configMapKeyRef: {{name: a, key: b}}}}}}]",
         SECURE + variable("ALLOW_NONE_AUTHENTICATION", "no"),
         SECURE + variable("ETCD_CLIENT_CERT_AUTH", "false"),
         "backup: {enabled: true, persistence: {name: new}}\nrestore: {from: pvc://db-raftkv-backup/}",

@@ -1,11 +1,15 @@
 {{/* The members' settings. */}}
 
-{{/* 40 % of the volume, and at most 8 GiB. */}}
-{{- define "raftkv.quota" -}}
+{{- define "raftkv.volumeBytes" -}}
 {{- $size := .Values.persistence.size }}
 {{- $number := regexFind "^[0-9.]+" $size }}
 {{- $units := dict "M" 1e6 "G" 1e9 "T" 1e12 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
-{{- mulf $number (get $units (trimPrefix $number $size)) 0.4 | int64 | min 8589934592 }}
+{{- mulf $number (get $units (trimPrefix $number $size)) | int64 }}
+{{- end }}
+
+{{/* 40 % of the volume, and at most 8 GiB. */}}
+{{- define "raftkv.quota" -}}
+{{ mulf (include "raftkv.volumeBytes" .) 0.4 | int64 | min 8589934592 }}
 {{- end }}
 
 {{/* Those that take effect at a restart, so that a change must roll the pods. */}}

@@ -76,6 +76,12 @@
 {{- if not (or $hasTls $isOff) }}
 {{- $problem = "It needs TLS. Set tls.existingSecret or tls.certManager.issuerRef.name" }}
 {{- end }}
+{{- else if and (eq .name "ETCD_QUOTA_BACKEND_BYTES") (not .valueFrom) }}
+{{- /* A member takes 0 for 2 GiB. */}}
+{{- $quota := include "raftkv.text" .value | trim | int64 | default 2147483648 }}
+{{- if gt (int64 $quota) (include "raftkv.volumeBytes" $ | int64) }}
+{{- $problems = append $problems (printf "%s in extraEnvVars allows %d bytes, so the volume of %s would be full before the quota stops writes. Remove it, which gives %s bytes, or raise persistence.size" .name $quota $values.persistence.size (include "raftkv.quota" $)) }}
+{{- end }}
 {{- else if or (has .name $fixed) (regexMatch "^ETCD_(NAME|DATA_DIR|WAL_DIR|CONFIG_FILE|INITIAL_CLUSTER|FORCE_NEW_CLUSTER|STRICT_RECONFIG_CHECK|DISCOVERY.*|.*_URLS|EXPERIMENTAL_MAX_LEARNERS)$" .name) }}
 {{- $problem = "Starting, resizing and restoring the cluster rely on the chart's own value. Remove it" }}
 {{- end }}
