@@ -72,6 +72,8 @@ backup:
   # An age public key, or a list of them.
   encryptTo: ""
   resources: {}
+  podLabels: {}
+  podAnnotations: {}
 
 # Fills a new release, once.
 restore:
@@ -86,6 +88,8 @@ restore:
   # For encrypted files: a Secret with an age private key under the key `identity`.
   identitySecret: ""
   resources: {}
+  podLabels: {}
+  podAnnotations: {}
 
 # --- Settings ---------------------------------------------------------------------------------------------------------
 
@@ -117,6 +121,7 @@ podAntiAffinityPreset: hard
 affinity: {}
 # If empty, members are spread over zones where that is possible.
 topologySpreadConstraints: []
+# For the members. The other pods have their own, under resizeJob, backup and restore. commonLabels go to all.
 podLabels: {}
 podAnnotations: {}
 terminationGracePeriodSeconds: 60
@@ -184,8 +189,11 @@ serviceAccount:
 resizeJob:
   # Keep it below Helm's --timeout, so that the hook can say what it was waiting for.
   wait: 4m30s
-  # Also for the pod of `helm test`. If empty, these pods and those of backup and restore request 50m and 128Mi.
+  # The rest is also for the pod of `helm test`.
+  # If empty, these pods and those of backup and restore request 50m and 128Mi.
   resources: {}
+  podLabels: {}
+  podAnnotations: {}
 
 # --- Other objects ----------------------------------------------------------------------------------------------------
 

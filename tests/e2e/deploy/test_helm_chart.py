@@ -195,6 +195,24 @@ def test_all_pods_get_the_image_and_the_placement() -> None:
         assert selects({"sidecar.istio.io/inject": "false"}, pod) is must_end
 
 
+def test_every_pod_gets_its_labels_and_annotations() -> None:
+    def own(name: str) -> Object:
+        return {
+            "podLabels": {"of": name, "sidecar.istio.io/inject": True},
+            "podAnnotations": {"linkerd.io/inject": name},
+        }
+
+    values = own("members") | {"commonLabels": {"team": "shop"}, "resizeJob": own("hooks")}
+    values |= {name: each | own(name) for name, each in yaml.safe_load(EVERY_POD).items()}
+    expected = {"raftkv": "members", "backup": "backup", "restore": "restore"} | dict.fromkeys(
+        (*HOOKS, "test"), "hooks"
+    )
+    pods = render(yaml.safe_dump(values)).pods()
+    assert {name: pod["metadata"]["annotations"]["linkerd.io/inject"] for name, pod in pods.items()} == expected
+    for name, pod in pods.items():
+        assert selects({"of": expected[name], "team": "shop", "sidecar.istio.io/inject": "true"}, pod)
+
+
 def test_the_versions_are_raftkvs() -> None:
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     assert chart["version"] == chart["appVersion"] == RAFTKV_VERSION, "set both in Chart.yaml"

@@ -146,14 +146,21 @@ resources:
   {{- end }}
 {{- end }}
 
-{{/* For pods that must end, which an injected proxy would prevent. Takes root and role. */}}
-{{- define "raftkv.jobLabels" -}}
-{{ include "raftkv.strings" (list .root.Values.commonLabels (include "raftkv.selector" . | fromYaml) (dict "sidecar.istio.io/inject" "false")) }}
+{{/* A pod's labels and annotations. Takes root, role, and as `own` the values that have podLabels and podAnnotations. */}}
+{{- define "raftkv.toolMetadata" -}}
+{{- $labels := dict }}
+{{- $annotations := dict }}
+{{- if ne .role "backup" }}
+{{- /* These pods must end, which an injected proxy would prevent. */}}
+{{- $labels = dict "sidecar.istio.io/inject" "false" }}
+{{- $annotations = dict "linkerd.io/inject" "disabled" "consul.hashicorp.com/connect-inject" "false" }}
+{{- end -}}
+labels:
+  {{- include "raftkv.strings" (list .root.Values.commonLabels $labels .own.podLabels (include "raftkv.selector" . | fromYaml)) | nindent 2 }}
+{{- with include "raftkv.strings" (list $annotations .own.podAnnotations) }}
+annotations:
+  {{- . | nindent 2 }}
 {{- end }}
-
-{{- define "raftkv.jobAnnotations" -}}
-linkerd.io/inject: disabled
-consul.hashicorp.com/connect-inject: "false"
 {{- end }}
 
 {{- define "raftkv.toolPod" -}}

@@ -15,8 +15,7 @@ spec:
       {{- include "raftkv.selector" $role | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "raftkv.strings" (list .Values.commonLabels (include "raftkv.selector" $role | fromYaml)) | nindent 8 }}
+      {{- include "raftkv.toolMetadata" (dict "root" . "role" "backup" "own" $backup) | nindent 6 }}
     spec:
       {{- include "raftkv.serviceAccount" . | nindent 6 }}
       {{- include "raftkv.toolPod" . | nindent 6 }}

@@ -98,10 +98,10 @@
 {{- if not (regexMatch "^[a-z]([-a-z0-9]*[a-z0-9])?$" (include "raftkv.name" .)) }}
 {{- $problems = append $problems (printf "%s cannot be the name of a Service, which starts with a letter and has no dots. Set fullnameOverride" (include "raftkv.name" .)) }}
 {{- end }}
-{{- range $map := list "commonLabels" "podLabels" }}
+{{- range $path, $map := dict "commonLabels" $values.commonLabels "podLabels" $values.podLabels "resizeJob.podLabels" $values.resizeJob.podLabels "backup.podLabels" $values.backup.podLabels "restore.podLabels" $values.restore.podLabels }}
 {{- range $label, $_ := include "raftkv.memberSelector" $ | fromYaml }}
-{{- if hasKey (index $values $map | default dict) $label }}
-{{- $problems = append $problems (printf "%s must not set %s, which selects the members. Remove it" $map $label) }}
+{{- if hasKey ($map | default dict) $label }}
+{{- $problems = append $problems (printf "%s must not set %s, which selects the chart's pods. Remove it" $path $label) }}
 {{- end }}
 {{- end }}
 {{- end }}

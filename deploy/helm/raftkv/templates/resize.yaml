@@ -46,10 +46,7 @@ spec:
   ttlSecondsAfterFinished: 86400
   template:
     metadata:
-      labels:
-        {{- include "raftkv.jobLabels" (dict "root" . "role" "resize") | nindent 8 }}
-      annotations:
-        {{- include "raftkv.jobAnnotations" . | nindent 8 }}
+      {{- include "raftkv.toolMetadata" (dict "root" . "role" "resize" "own" .Values.resizeJob) | nindent 6 }}
     spec:
       serviceAccountName: {{ $name }}-resize
       automountServiceAccountToken: true

@@ -10,10 +10,7 @@
 {{- $client := dict "root" . "withoutPassword" true -}}
 template:
   metadata:
-    labels:
-      {{- include "raftkv.jobLabels" (dict "root" . "role" "restore") | nindent 6 }}
-    annotations:
-      {{- include "raftkv.jobAnnotations" . | nindent 6 }}
+    {{- include "raftkv.toolMetadata" (dict "root" . "role" "restore" "own" $restore) | nindent 4 }}
   spec:
     restartPolicy: Never
     {{- include "raftkv.serviceAccount" . | nindent 4 }}

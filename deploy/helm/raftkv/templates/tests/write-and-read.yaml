@@ -1,10 +1,11 @@
 {{- /* The pod stays until the next test: Helm 3 would delete it before `helm test --logs` reads its log. */}}
 {{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation" "helm.sh/hook-output-log-policy" "hook-failed" }}
-{{- $role := dict "root" . "role" "test" -}}
+{{- $role := dict "root" . "role" "test" "own" .Values.resizeJob }}
+{{- $pod := include "raftkv.toolMetadata" $role | fromYaml -}}
 apiVersion: v1
 kind: Pod
 metadata:
-  {{- include "raftkv.metadata" (dict "root" . "role" "test" "labels" (include "raftkv.jobLabels" $role | fromYaml) "annotations" (merge $hook (include "raftkv.jobAnnotations" . | fromYaml))) | nindent 2 }}
+  {{- include "raftkv.metadata" (dict "root" . "role" "test" "labels" $pod.labels "annotations" (merge $hook $pod.annotations)) | nindent 2 }}
 spec:
   restartPolicy: Never
   automountServiceAccountToken: false
