@@ -36,6 +36,8 @@ tls:
     issuerRef:
       name: ""
       # kind: ClusterIssuer
+    # For issuers that require one. With a password, the certificate logs in as the user of that name, so avoid `root`.
+    commonName: ""
     # Besides the names of the pods and Services.
     extraDnsNames: []
 

@@ -365,6 +365,12 @@ def test_the_certificate_names_every_possible_member(domain: str) -> None:
     assert spec["secretName"] == objects.secrets()[0]["secretName"]
 
 
+def test_the_certificate_has_a_common_name_only_if_asked() -> None:
+    assert "commonName" not in render(CERT_MANAGER).one("Certificate")["spec"]
+    named = render("tls: {certManager: {issuerRef: {name: ca}, commonName: kv.example}}")
+    assert named.one("Certificate")["spec"]["commonName"] == "kv.example"
+
+
 @pytest.mark.parametrize(("to", "text"), [("1000000", "1000000"), ("'a: $(b) #\"'", 'a: $(b) #"')])
 def test_the_source_of_a_restore_stays_text(to: str, text: str) -> None:
     objects = render(f"restore: {{from: 'pvc://old/a b$$', to: {to}}}")

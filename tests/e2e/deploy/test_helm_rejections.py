@@ -63,6 +63,7 @@ def variable(name: str, value: str) -> str:
         ("tls: {enabled: false, existingSecret: a}", "Remove one"),
         ("tls: {existingSecret: a, certManager: {issuerRef: {name: b}}}", "Remove one"),
         ("tls: {certManager: {issuerRef: {kind: ClusterIssuer}}}", "names no issuer"),
+        ("tls: {existingSecret: a, certManager: {commonName: b}}", "names no issuer"),
         ("auth: {client: {secureTransport: true}}", TLS),
         ("auth: {peer: {useAutoTLS: true}}", TLS),
         (variable("ETCD_CERT_FILE", "/a"), TLS),

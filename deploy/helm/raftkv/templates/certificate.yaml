@@ -10,6 +10,9 @@ metadata:
 spec:
   secretName: {{ include "raftkv.tlsSecret" . }}
   issuerRef: {{ toJson $manager.issuerRef }}
+  {{- with $manager.commonName }}
+  commonName: {{ quote . }}
+  {{- end }}
   # Members are each other's clients.
   usages: [digital signature, key encipherment, server auth, client auth]
   # All possible members, so that growing needs no new certificate. No wildcard: a member checks a peer by resolving

@@ -52,7 +52,7 @@
 {{- else if and (eq (toString $tls.enabled) "false") $hasTls }}
 {{- $problems = append $problems "tls.enabled is false, but tls.existingSecret or tls.certManager asks for TLS. Remove one of them" }}
 {{- end }}
-{{- if and (not $issuer.name) (or (omit $issuer "name") $tls.certManager.extraDnsNames) }}
+{{- if and (not $issuer.name) (or (omit $issuer "name") $tls.certManager.commonName $tls.certManager.extraDnsNames) }}
 {{- $problems = append $problems "tls.certManager is set, but names no issuer. Set tls.certManager.issuerRef.name" }}
 {{- end }}
 
