@@ -27,8 +27,10 @@ fullnameOverride: ""
 clusterDomain: ""
 initialClusterToken: raftkv-1
 
-# Naming a Secret or an issuer turns TLS on. One certificate serves clients and peers, and clients need one from its CA.
+# Naming a Secret or an issuer turns TLS on. One certificate serves clients and peers.
 tls:
+  # Clients need a certificate from its CA unless this is false. Peers always do. This value may change later.
+  # clientCertAuth: false
   # With the keys tls.crt, tls.key and ca.crt.
   existingSecret: ""
   certManager:

@@ -41,6 +41,7 @@ VARIANTS = {
     "default": "",
     "one": "replicaCount: 1",
     "everything": f"replicaCount: 7\n{SECURE}{EVERY_POD}{MONITORED}",
+    "no client certificates": "tls: {existingSecret: a, clientCertAuth: false}\n" + EVERY_POD,
     "bitnami": BITNAMI + EVERY_POD,
     "cloud": CERT_MANAGER
     + """
@@ -499,7 +500,7 @@ def test_numbers_keep_their_digits() -> None:
 
 
 def test_unseen_variables_override_only_what_is_harmless() -> None:
-    seen = SECURE + "extraEnvVars: [{name: ETCD_CLIENT_CERT_AUTH, value: false}]\n"
+    seen = SECURE + "extraEnvVars: [{name: ETCD_CLIENT_CERT_AUTH, value: true}]\n"
     objects = render(seen + "extraEnvVarsCM: more\nextraEnvVarsSecret: hidden")
     harmless = {"ETCD_QUOTA_BACKEND_BYTES": "1000000"}
     names = ("MEMBERS", "SCHEME", "ETCD_NAME", "ETCD_REPLACE_LOST_MEMBER", "ETCD_PEER_CLIENT_CERT_AUTH")

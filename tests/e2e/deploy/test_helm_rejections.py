@@ -13,6 +13,7 @@ from tests.e2e.deploy.helm_support import CHART, OPEN, SECURE, helm, render
 
 PASSWORD, TLS = "auth.rbac.existingSecret", "tls.existingSecret"
 QUOTA, SMALL = "ETCD_QUOTA_BACKEND_BYTES", "persistence: {size: 1Gi}\n"
+NO_CERTIFICATES = "tls: {existingSecret: a, clientCertAuth: false}\n"
 UNSUPPORTED = yaml.safe_load((CHART / "files" / "unsupported.yaml").read_text())
 SCHEMA = json.loads((CHART / "values.schema.json").read_text())
 
@@ -70,6 +71,11 @@ def variable(name: str, value: str) -> str:
         (variable("ETCD_PEER_AUTO_TLS", "true"), TLS),
         (variable("ETCD_CLIENT_CERT_AUTH", "true"), TLS),
         (SECURE + variable("ETCD_PEER_CLIENT_CERT_AUTH", "false"), TLS),
+        ("tls: {clientCertAuth: true}", TLS),
+        (SECURE + variable("ETCD_CLIENT_CERT_AUTH", "false"), "set tls.clientCertAuth=false"),
+        (SECURE + "extraEnvVars: [{name: ETCD_CLIENT_CERT_AUTH, valueFrom: {a: b}}]", "set tls.clientCertAuth=false"),
+        (NO_CERTIFICATES + variable("ETCD_CLIENT_CERT_AUTH", "true"), "needs client certificates"),
+        (NO_CERTIFICATES + variable("ETCD_CLIENT_CRL_FILE", "/a"), "needs client certificates"),
         # others
         ("image: {repository: bitnamilegacy/etcd}", "image.repository"),
         ("image: {tag: 3.5.21-debian-12-r5}", "image.tag"),
@@ -110,7 +116,9 @@ def test_rejected(values: str, said: str) -> None:
         SMALL + variable(QUOTA, str(2**30)),
         SMALL + f"extraEnvVars: [{{name: {QUOTA}, valueFrom: {{configMapKeyRef: {{name: a, key: b}}}}}}]",
         SECURE + variable("ALLOW_NONE_AUTHENTICATION", "no"),
-        SECURE + variable("ETCD_CLIENT_CERT_AUTH", "false"),
+        SECURE + variable("ETCD_CLIENT_CERT_AUTH", "true"),
+        NO_CERTIFICATES + variable("ETCD_CLIENT_CERT_AUTH", "false"),
+        NO_CERTIFICATES + variable("ETCD_PEER_CRL_FILE", "/a"),
         "backup: {enabled: true, persistence: {name: new}}\nrestore: {from: pvc://db-raftkv-backup/}",
         "backup: {enabled: true, s3: {url: s3://a/b}}\nrestore: {from: s3://a/b}",
     ],
@@ -127,7 +135,10 @@ def test_accepted(values: str) -> None:
         ("networkPolicy: {allowExternal: false}", True),
         (variable("ALLOW_NONE_AUTHENTICATION", "yes"), True),
         ("auth: {rbac: {existingSecret: a}}", False),
+        (NO_CERTIFICATES, True),
+        (NO_CERTIFICATES + "auth: {rbac: {existingSecret: a}}", False),
         ("tls: {existingSecret: a}", False),
+        ("tls: {existingSecret: a}\nauth: {client: {enableAuthentication: false}}", False),
         ("tls: {certManager: {issuerRef: {name: a}}}", False),
     ],
 )

@@ -15,7 +15,7 @@
     - auth.tls.existingSecret
     - client.secureTransport
     - peer.secureTransport
-  advice: Set tls.existingSecret or tls.certManager.issuerRef.name instead, which turns on TLS with certificates for clients and peers
+  advice: Set tls.existingSecret or tls.certManager.issuerRef.name instead, which turns on TLS for clients and peers. tls.clientCertAuth says whether clients need a certificate
 - values: [auth.token.privateKey.existingSecret]
   advice: For JWT, mount the key with extraVolumes, and set ETCD_AUTH_TOKEN in extraEnvVars
 - values: [startFromSnapshot.enabled]

@@ -44,6 +44,11 @@ svc{{ with .Values.clusterDomain }}.{{ . }}{{ end }}
 {{- if .Values.tls.certManager.issuerRef.name }}{{ include "raftkv.name" . }}-tls{{ else }}{{ .Values.tls.existingSecret | default "" }}{{ end }}
 {{- end }}
 
+{{/* Empty unless clients need a certificate. */}}
+{{- define "raftkv.clientCertAuth" -}}
+{{- if and (include "raftkv.tlsSecret" .) (ne (toString .Values.tls.clientCertAuth) "false") }}true{{ end }}
+{{- end }}
+
 {{- define "raftkv.scheme" -}}
 http{{ if include "raftkv.tlsSecret" . }}s{{ end }}
 {{- end }}

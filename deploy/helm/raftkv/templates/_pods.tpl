@@ -115,7 +115,10 @@ storageClassName: {{ eq . "-" | ternary "" . | quote }}
 {{ replace "$" "$$" . | quote }}
 {{- end }}
 
-{{/* Items of `command` that reach the members. Takes root, and optionally `withoutPassword`. */}}
+{{/*
+Items of `command` that reach the members. Takes root, and optionally `withoutPassword`. They always have the
+certificate, since some members still demand it while tls.clientCertAuth changes.
+*/}}
 {{- define "raftkv.connection" -}}
 - --endpoints={{ include "raftkv.endpoints" .root }}
 {{- if include "raftkv.tlsSecret" .root }}

@@ -38,8 +38,11 @@ ETCD_LOG_LEVEL: {{ . }}
 {{- define "raftkv.tlsSettings" -}}
 ETCD_CERT_FILE: /etc/raftkv/tls/tls.crt
 ETCD_KEY_FILE: /etc/raftkv/tls/tls.key
+{{- /* The CA alone would make a member demand certificates. */}}
+{{- if ne (toString .Values.tls.clientCertAuth) "false" }}
 ETCD_TRUSTED_CA_FILE: /etc/raftkv/tls/ca.crt
 ETCD_CLIENT_CERT_AUTH: "true"
+{{- end }}
 ETCD_PEER_CERT_FILE: /etc/raftkv/tls/tls.crt
 ETCD_PEER_KEY_FILE: /etc/raftkv/tls/tls.key
 ETCD_PEER_TRUSTED_CA_FILE: /etc/raftkv/tls/ca.crt

@@ -21,6 +21,7 @@
 
 {{- /* A request for a password or for TLS is never ignored. */}}
 {{- $rbac := $values.auth.rbac }}
+{{- $asksForCertificates := include "raftkv.clientCertAuth" . }}
 {{- range $key := list "create" "enabled" }}
 {{- $switch := toString (index $rbac $key) }}
 {{- if and (eq $switch "true") (not $rbac.existingSecret) }}
@@ -31,7 +32,7 @@
 {{- end }}
 {{- if and (eq (toString $rbac.allowNoneAuthentication) "false") (not $rbac.existingSecret) }}
 {{- $problems = append $problems "auth.rbac.allowNoneAuthentication is false, but there is no password. Put one into a Secret, and set auth.rbac.existingSecret" }}
-{{- else if not (or $rbac.allowNoneAuthentication $rbac.existingSecret (include "raftkv.tlsSecret" .)) }}
+{{- else if not (or $rbac.allowNoneAuthentication $rbac.existingSecret $asksForCertificates) }}
 {{- $problems = append $problems "There is neither a password nor a demand for client certificates, so whoever reaches a member could read and write all keys. Put a password into a Secret, and set auth.rbac.existingSecret. For an open cluster, set auth.rbac.allowNoneAuthentication=true" }}
 {{- end }}
 {{- if and $rbac.existingSecretPasswordKey (not $rbac.existingSecret) }}
@@ -47,10 +48,13 @@
 {{- $hasTls := include "raftkv.tlsSecret" . }}
 {{- if and $tls.existingSecret $issuer.name }}
 {{- $problems = append $problems "tls.existingSecret and tls.certManager.issuerRef.name are both set. Remove one of them" }}
-{{- else if and $tls.enabled (not $hasTls) }}
-{{- $problems = append $problems "tls.enabled is true, but there is no certificate. Set tls.existingSecret or tls.certManager.issuerRef.name" }}
 {{- else if and (eq (toString $tls.enabled) "false") $hasTls }}
 {{- $problems = append $problems "tls.enabled is false, but tls.existingSecret or tls.certManager asks for TLS. Remove one of them" }}
+{{- end }}
+{{- range $path, $value := dict "tls.enabled" $tls.enabled "tls.clientCertAuth" $tls.clientCertAuth }}
+{{- if and $value (not $hasTls) }}
+{{- $problems = append $problems (printf "%s asks for TLS, but the members have no certificate. Set tls.existingSecret or tls.certManager.issuerRef.name" $path) }}
+{{- end }}
 {{- end }}
 {{- if and (not $issuer.name) (or (omit $issuer "name") $tls.certManager.commonName $tls.certManager.extraDnsNames) }}
 {{- $problems = append $problems "tls.certManager is set, but names no issuer. Set tls.certManager.issuerRef.name" }}
@@ -75,6 +79,10 @@
 {{- else if regexMatch "^ETCD_(PEER_|CLIENT_)(CERT_AUTH|CRL_FILE|CERT_ALLOWED_.*)$" .name }}
 {{- if not (or $hasTls $isOff) }}
 {{- $problem = "It needs TLS. Set tls.existingSecret or tls.certManager.issuerRef.name" }}
+{{- else if and (hasPrefix "ETCD_CLIENT_" .name) (not (or $asksForCertificates $isOff)) }}
+{{- $problem = "It needs client certificates. Remove it, or tls.clientCertAuth=false" }}
+{{- else if and (eq .name "ETCD_CLIENT_CERT_AUTH") $asksForCertificates (include "raftkv.text" .value | lower | ne "true") }}
+{{- $problem = "Clients would need a certificate whatever it says. Remove it. To admit them without one, set tls.clientCertAuth=false" }}
 {{- end }}
 {{- else if and (eq .name "ETCD_QUOTA_BACKEND_BYTES") (not .valueFrom) }}
 {{- /* A member takes 0 for 2 GiB. */}}
