@@ -235,6 +235,16 @@ networkPolicy:
   ingressNSMatchLabels: {}
   ingressNSPodMatchLabels: {}
   extraIngress: []
+  # false: the chart's pods reach only DNS, each other, the Kubernetes API, and what extraEgress allows, such as S3.
+  # Use it in a namespace that denies egress by default. true adds no rule for egress.
+  allowExternalEgress: true
+  extraEgress: []
+  # A policy cannot name the API server. `kubectl get endpointslice kubernetes -n default` shows where it is.
+  apiServer:
+    # If empty, the members and the hooks reach any address on these ports.
+    cidrs: []
+    # If empty, 443 and 6443.
+    ports: []
 
 metrics:
   # Only adds the annotations prometheus.io/*. Members always serve metrics on port 2381.

@@ -49,7 +49,13 @@ serviceAccount: {create: true, name: stores, annotations: {role: backups}}
 backup: {enabled: true, s3: {url: s3://b/new, existingSecret: s3}, encryptTo: [age1abc, age1def]}
 restore: {from: s3://b/old, to: 10 minutes ago, existingSecret: s3, identitySecret: age}
 service: {type: LoadBalancer, nodePorts: {client: 31379}, loadBalancerSourceRanges: [10.0.0.0/8]}
-networkPolicy: {allowExternal: false, ingressNSMatchLabels: {team: shop}, extraIngress: [{ports: [{port: 9}]}]}
+networkPolicy:
+  allowExternal: false
+  ingressNSMatchLabels: {team: shop}
+  extraIngress: [{ports: [{port: 9}]}]
+  allowExternalEgress: false
+  extraEgress: [{ports: [{port: 9000}]}]
+  apiServer: {cidrs: [192.0.2.0/28, "2001:db8::/64"], ports: [8443]}
 """,
     "extras": """
 fullnameOverride: "no"

@@ -85,11 +85,6 @@
     - service.peerPortNameOverride
     - service.metricsPortNameOverride
   advice: The Service has only the port `client`. Create another Service for others
-- values: [networkPolicy.allowExternalEgress]
-  harmless: [true]
-  advice: The chart's policy does not limit egress. Add a policy of your own
-- values: [networkPolicy.extraEgress]
-  advice: The chart's policy does not limit egress. Add a policy of your own
 - values: [metrics.podMonitor.scheme]
   harmless: [http]
   advice: Metrics have their own port, without TLS

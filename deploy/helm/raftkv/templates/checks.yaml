@@ -130,6 +130,15 @@
 {{- $problems = append $problems "metrics.prometheusRule would never fire, because it selects the jobs of the chart's PodMonitors. Set metrics.podMonitor.enabled" }}
 {{- end }}
 
+{{- $policy := $values.networkPolicy }}
+{{- if include "raftkv.limitsEgress" . }}
+{{- if not $policy.enabled }}
+{{- $problems = append $problems "networkPolicy.allowExternalEgress is false, but there is no policy. Set networkPolicy.enabled" }}
+{{- end }}
+{{- else if or $policy.extraEgress ($policy.apiServer).cidrs ($policy.apiServer).ports }}
+{{- $problems = append $problems "networkPolicy.extraEgress or networkPolicy.apiServer is set, but egress is not limited. Set networkPolicy.allowExternalEgress=false" }}
+{{- end }}
+
 {{- $backup := $values.backup }}
 {{- $restore := $values.restore }}
 {{- if and $backup.s3.url (or $backup.persistence.existingClaim $backup.persistence.name) }}

@@ -2,15 +2,7 @@
 {{- $name := include "raftkv.name" . }}
 {{- if $policy.enabled -}}
 # Only members need to reach the peer port.
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata:
-  {{- include "raftkv.metadata" (dict "root" .) | nindent 2 }}
-spec:
-  podSelector:
-    matchLabels:
-      {{- include "raftkv.memberSelector" . | nindent 6 }}
-  policyTypes: [Ingress]
+{{ include "raftkv.policy" (dict "root" . "ingress" true) }}
   ingress:
     - from:
         - podSelector:
@@ -58,15 +50,7 @@ spec:
 {{- if .Values.restore.from }}
 ---
 # The first member calls the restore Job back, also in a namespace that denies traffic by default.
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata:
-  {{- include "raftkv.metadata" (dict "root" . "role" "restore") | nindent 2 }}
-spec:
-  podSelector:
-    matchLabels:
-      {{- include "raftkv.selector" (dict "root" . "role" "restore") | nindent 6 }}
-  policyTypes: [Ingress]
+{{ include "raftkv.policy" (dict "root" . "role" "restore" "ingress" true) }}
   ingress:
     - from:
         - podSelector:
@@ -74,5 +58,18 @@ spec:
               {{- include "raftkv.memberSelector" . | nindent 14 }}
       ports:
         - {protocol: TCP, port: peer}
+{{- end }}
+{{- if include "raftkv.limitsEgress" . }}
+---
+# No hook, because `helm test --logs` of Helm 3 would ask for its log. resize.yaml has the policy of the other hooks.
+{{ include "raftkv.policy" (dict "root" . "role" "test") }}
+{{- if .Values.backup.enabled }}
+---
+{{ include "raftkv.policy" (dict "root" . "role" "backup" "ingress" true) }}
+  ingress:
+    # Probes and Prometheus.
+    - ports:
+        - {protocol: TCP, port: metrics}
+{{- end }}
 {{- end }}
 {{- end }}

@@ -1,6 +1,7 @@
 {{- $name := include "raftkv.name" . }}
 {{- $hook := dict "helm.sh/hook" "post-install,pre-upgrade,post-upgrade,pre-rollback,post-rollback" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
-{{- $rights := include "raftkv.metadata" (dict "root" . "role" "resize" "annotations" (merge (dict "helm.sh/hook-weight" "-1") $hook)) -}}
+{{- $first := dict "root" . "role" "resize" "annotations" (merge (dict "helm.sh/hook-weight" "-1") $hook) }}
+{{- $rights := include "raftkv.metadata" $first -}}
 # The rights are hooks too, because Argo CD runs the Job before the release's first object exists.
 apiVersion: v1
 kind: ServiceAccount
@@ -25,6 +26,10 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-resize}
 subjects:
   - {kind: ServiceAccount, name: {{ $name }}-resize, namespace: {{ quote .Release.Namespace }}}
+{{- if include "raftkv.limitsEgress" . }}
+---
+{{ include "raftkv.policy" $first }}
+{{- end }}
 {{- range $phase := list "before" "after" }}
 {{- $events := ternary "pre-upgrade,pre-rollback" "post-install,post-upgrade,post-rollback" (eq $phase "before") }}
 {{- with $ }}
